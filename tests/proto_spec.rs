@@ -238,8 +238,9 @@ fn examples() -> Vec<(&'static str, Vec<u8>)> {
         version: 2,
         created: seq(5),
         modified: seq(8),
+        lease: Default::default(),
     };
-    let read = OpResult::Read { entries: vec![tide], more: false };
+    let read = OpResult::Read { entries: vec![tide], more: false, count: None };
     let txn_result = TxnResult { seq: seq(9), succeeded: false, ops: vec![read] };
     let watch = Request::Watch {
         from: seq(8),
@@ -249,7 +250,12 @@ fn examples() -> Vec<(&'static str, Vec<u8>)> {
         end: b"tide\0",
     };
     let change = |at, kind| Change { seq: seq(at), key: Bytes::from_static(b"tide"), kind };
-    let low = ChangeKind::Put { value: Bytes::from_static(b"low"), version: 3, created: seq(5) };
+    let low = ChangeKind::Put {
+        value: Bytes::from_static(b"low"),
+        version: 3,
+        created: seq(5),
+        lease: Default::default(),
+    };
     let changes = vec![change(9, low), change(11, ChangeKind::Delete)];
     let changes =
         Response::Changes { floor: seq(4), changes: Changes { changes, through: seq(12) } };

@@ -37,6 +37,7 @@ pub(super) use decode::{bad_length, decode_slice};
 
 use super::access::Secret;
 use super::conditions::{self, Expect};
+use super::lease::LeaseChange;
 use super::txn::{self, Txn};
 use super::varint;
 use crate::SequenceNumber;
@@ -77,6 +78,10 @@ pub mod kind {
     pub const DELETE_EACH: u8 = 0x05;
     /// Only in a transaction: read a key or a range.
     pub const READ: u8 = 0x06;
+    /// Only in a transaction: set a key, and attach it to a lease.
+    pub const PUT_LEASED: u8 = 0x07;
+    /// Only in a transaction: change the value or the lease of an existing key, and keep the other.
+    pub const UPDATE: u8 = 0x08;
     /// The no-op that a new leader appends (Raft §8).
     pub const NO_OP: u8 = 0x80;
     /// Start a client session; its id is the entry's index.
@@ -87,6 +92,8 @@ pub mod kind {
     pub const ACCESS: u8 = 0x83;
     /// Raise the history floor.
     pub const FLOOR: u8 = 0x84;
+    /// Begin, renew, or end [leases](crate::lease).
+    pub const LEASE: u8 = 0x85;
     /// The first internal kind.
     pub const INTERNAL: u8 = 0x80;
 }
@@ -272,6 +279,14 @@ pub enum BatchError {
         /// Where it is.
         offset: usize,
     },
+    /// A field of an entry about leases, or the lease of a put, is out of its range.
+    #[error("the lease's field {field} at byte {offset} is out of range")]
+    LeaseField {
+        /// The field.
+        field: &'static str,
+        /// Where it is.
+        offset: usize,
+    },
     /// A batch with a transaction also has another operation, or conditions.
     #[error("a transaction must be the only operation of its batch, without conditions")]
     TxnNotAlone,
@@ -366,6 +381,16 @@ impl WriteBatch {
     pub fn floor(floor: SequenceNumber) -> Self {
         let mut batch = Self::internal(kind::FLOOR);
         batch.bytes.extend_from_slice(&floor.0.to_be_bytes());
+        batch
+    }
+
+    /// The batch of a change of leases.
+    #[must_use]
+    pub fn lease(change: &LeaseChange) -> Self {
+        let mut encoded = Vec::new();
+        change.encode(&mut encoded);
+        let mut batch = Self::internal(kind::LEASE);
+        varint::put_slice(&mut batch.bytes, &encoded);
         batch
     }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! one change:  sequence number - that of the change before it, 0 before the first (varint) | kind (1) | length (varint) | key | fields
-//! Put:         length (varint) | value | version (varint) | sequence number - created (varint)
+//! Put:         length (varint) | value | version (varint) | sequence number - created (varint) | lease (varint)
 //! Delete:      nothing
 //! DeleteRange: length (varint) | end
 //! ```
@@ -10,14 +10,15 @@
 //! A list of changes has no count and fills its bytes.
 //!
 //! Invariants:
-//! - The changes of a list are sorted by sequence number. Those of one sequence number are sorted by key.
+//! - The changes of a list are sorted by sequence number. Those of one transaction are in the order of its operations, and the keys
+//!   of one deleted range or one ended lease are sorted.
 //! - Key and sequence number identify a change.
 //! - No key is under [`RESERVED_KEY_PREFIX`]. A deleted range may contain such keys, which it passes over.
 //! - [`decode`] allocates in proportion to the bytes that it was given, whatever lengths they contain.
 
 use super::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use super::limits::{CHANGE_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES};
-use super::{KeyVersion, SequenceNumber, varint};
+use super::{KeyVersion, LeaseId, SequenceNumber, varint};
 use bytes::Bytes;
 
 /// Longest bound of a deleted range. The range of one key ends at the key with a zero byte after it.
@@ -50,6 +51,8 @@ pub enum ChangeKind {
         version: u64,
         /// The sequence number of the first of these puts.
         created: SequenceNumber,
+        /// The lease of the key; 0 = none.
+        lease: LeaseId,
     },
     /// The key was deleted. It may not have existed.
     Delete,
@@ -100,8 +103,8 @@ impl Change {
     /// The put of a value whose key has this version.
     #[must_use]
     pub const fn put(key: Bytes, version: KeyVersion, value: Bytes) -> Self {
-        let KeyVersion { version, created, modified } = version;
-        Self { seq: modified, key, kind: ChangeKind::Put { value, version, created } }
+        let KeyVersion { version, created, modified, lease } = version;
+        Self { seq: modified, key, kind: ChangeKind::Put { value, version, created, lease } }
     }
 
     /// What it counts of a limit in bytes: key, value, and a constant.
@@ -151,10 +154,11 @@ pub fn encode(changes: &[Change], out: &mut Vec<u8>) {
         });
         varint::put_slice(out, key);
         match kind {
-            ChangeKind::Put { value, version, created } => {
+            ChangeKind::Put { value, version, created, lease } => {
                 varint::put_slice(out, value);
                 varint::put_u64(out, *version);
                 varint::put_u64(out, seq.0 - created.0);
+                varint::put_u64(out, lease.0);
             }
             ChangeKind::Delete => {}
             ChangeKind::DeleteRange { end } => varint::put_slice(out, end),
@@ -183,9 +187,10 @@ pub fn decode(bytes: &Bytes) -> Result<Vec<Change>, ChangeError> {
             kind::PUT => {
                 let value = reader.slice(MAX_VALUE_BYTES)?;
                 let (version, age) = (reader.number()?, reader.number()?);
+                let lease = LeaseId(reader.number()?);
                 match seq.checked_sub(age) {
                     Some(created) if version > 0 => {
-                        ChangeKind::Put { value, version, created: SequenceNumber(created) }
+                        ChangeKind::Put { value, version, created: SequenceNumber(created), lease }
                     }
                     _ => return fail("version that no key can have"),
                 }
@@ -256,7 +261,7 @@ mod tests {
 
     fn put(seq: u64, at: &'static str, version: u64, created: u64) -> Change {
         let created = SequenceNumber(created);
-        change(seq, at, ChangeKind::Put { value: key("v"), version, created })
+        change(seq, at, ChangeKind::Put { value: key("v"), version, created, lease: LeaseId::ZERO })
     }
 
     fn delete_range(seq: u64, start: &'static str, end: &'static str) -> Change {

@@ -161,7 +161,12 @@ impl KnownKeys {
                 }
                 // See `changed`.
                 Op::Txn(_) => continue,
-                Op::NoOp | Op::Register | Op::Membership(_) | Op::Access(_) | Op::Floor(_) => {
+                Op::NoOp
+                | Op::Register
+                | Op::Membership(_)
+                | Op::Access(_)
+                | Op::Floor(_)
+                | Op::Lease(_) => {
                     continue;
                 }
             };
@@ -172,7 +177,7 @@ impl KnownKeys {
     }
 
     /// A transaction has changed these keys under `seq`.
-    pub fn changed(&mut self, changes: &BTreeMap<Vec<u8>, Change>, seq: SequenceNumber) {
+    pub fn changed(&mut self, changes: &[(Vec<u8>, Change)], seq: SequenceNumber) {
         if self.0.is_empty() {
             return;
         }

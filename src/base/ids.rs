@@ -56,6 +56,10 @@ id! {
     NodeId
 }
 id! {
+    /// A [lease](crate::lease). 0 means "no lease".
+    LeaseId
+}
+id! {
     /// Monotonic time in nanoseconds since an origin that only the `Clock` knows.
     Nanos
 }

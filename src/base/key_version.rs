@@ -1,21 +1,25 @@
 //! [`KeyVersion`]: how often a key was put since it was last deleted, and by which operations.
 //!
 //! A value that a plain write has set is stored as it is, and has version 1. Only a transaction continues the versions of a key. From
-//! version 2 on, it stores a header before the value, and the kind of the entry is
+//! version 2 on, and for a key with a lease, it stores a header before the value, and the kind of the entry is
 //! [`Versioned`](crate::internal_key::ValueKind::Versioned):
 //!
 //! ```text
-//! length n of the fields (1) | fields (n): version (varint), sequence number - created (varint) | value
+//! length n of the fields (1) | fields (n): version, sequence number - created, lease, position (varints) | value
 //! ```
+//!
+//! The *position* orders the changes of one transaction for watches. It is 0 for all of them if the transaction changes its keys in
+//! ascending order. A tombstone stores a position other than 0 in place of a value. Zeros at the end of the fields are left out, from
+//! the lease on.
 //!
 //! A reader skips fields that it does not know, so later versions can add some.
 
-use super::SequenceNumber;
 use super::internal_key::{ValueKind, unpack_trailer};
 use super::varint;
+use super::{LeaseId, SequenceNumber};
 
 /// The longest header that this version writes.
-pub const MAX_HEADER_BYTES: usize = 1 + 2 * varint::MAX_VARINT_BYTES;
+pub const MAX_HEADER_BYTES: usize = 1 + 4 * varint::MAX_VARINT_BYTES;
 
 /// See the module.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -26,35 +30,41 @@ pub struct KeyVersion {
     pub created: SequenceNumber,
     /// The sequence number of the last of these puts.
     pub modified: SequenceNumber,
+    /// The lease of the last of these puts; 0 = none.
+    pub lease: LeaseId,
 }
 
 impl KeyVersion {
     /// The version after a plain put, or after the first put of a key.
     #[must_use]
     pub const fn first(seq: SequenceNumber) -> Self {
-        Self { version: 1, created: seq, modified: seq }
+        Self { version: 1, created: seq, modified: seq, lease: LeaseId::ZERO }
     }
 
-    /// The version after a transaction has put the key, which had the version `before`.
+    /// The version after a transaction has put the key with `lease`. The key had the version `before`.
     #[must_use]
-    pub fn next(before: Option<Self>, seq: SequenceNumber) -> Self {
+    pub fn next(before: Option<Self>, seq: SequenceNumber, lease: LeaseId) -> Self {
         match before {
             Some(Self { version, created, .. }) => {
-                Self { version: version.saturating_add(1), created, modified: seq }
+                Self { version: version.saturating_add(1), created, modified: seq, lease }
             }
-            None => Self::first(seq),
+            None => Self { lease, ..Self::first(seq) },
         }
     }
 
     /// The kind of an entry with this version. Appends its header, if it needs one, to `out`.
-    pub fn encode(self, out: &mut Vec<u8>) -> ValueKind {
-        if self == Self::first(self.modified) {
+    pub fn encode(self, position: u32, out: &mut Vec<u8>) -> ValueKind {
+        if self == Self::first(self.modified) && position == 0 {
             return ValueKind::Put;
         }
         let length_at = out.len();
         out.push(0);
         varint::put_u64(out, self.version);
         varint::put_u64(out, self.modified.0 - self.created.0);
+        if self.lease != LeaseId::ZERO || position != 0 {
+            varint::put_u64(out, self.lease.0);
+        }
+        encode_position(position, out);
         out[length_at] = (out.len() - length_at - 1) as u8;
         ValueKind::Versioned
     }
@@ -68,9 +78,13 @@ impl KeyVersion {
             (seq, ValueKind::Versioned) => {
                 let (fields, value) = split(stored)?;
                 let (version, n) = varint::get_u64(fields)?;
-                let (age, _) = varint::get_u64(&fields[n..])?;
+                let (age, m) = varint::get_u64(&fields[n..])?;
+                let lease = match &fields[n + m..] {
+                    [] => LeaseId::ZERO,
+                    rest => LeaseId(varint::get_u64(rest)?.0),
+                };
                 let created = SequenceNumber(seq.0.checked_sub(age)?);
-                Some((Self { version, created, modified: seq }, value))
+                Some((Self { version, created, modified: seq, lease }, value))
             }
             (_, ValueKind::Delete) => None,
         }
@@ -89,6 +103,32 @@ pub fn header_len(trailer: u64, stored: &[u8]) -> usize {
     }
 }
 
+/// Appends what a tombstone, or the end of a header, stores of its position.
+pub fn encode_position(position: u32, out: &mut Vec<u8>) {
+    if position != 0 {
+        varint::put_u64(out, position.into());
+    }
+}
+
+/// Whether a tombstone may store these bytes: none, or a position.
+#[must_use]
+pub fn is_position(stored: &[u8]) -> bool {
+    stored.is_empty() || varint::get_u32(stored).is_some_and(|(at, n)| at != 0 && n == stored.len())
+}
+
+/// The position of an entry among the changes of its sequence number.
+#[must_use]
+pub fn position(trailer: u64, stored: &[u8]) -> u32 {
+    let last_field = || match unpack_trailer(trailer)? {
+        (_, ValueKind::Put) => None,
+        (_, ValueKind::Delete) => Some(stored),
+        (_, ValueKind::Versioned) => {
+            (0..3).try_fold(split(stored)?.0, |rest, _| Some(&rest[varint::get_u64(rest)?.1..]))
+        }
+    };
+    last_field().and_then(varint::get_u32).map_or(0, |(position, _)| position)
+}
+
 fn split(stored: &[u8]) -> Option<(&[u8], &[u8])> {
     let (&len, rest) = stored.split_first()?;
     rest.split_at_checked(len.into())
@@ -101,7 +141,7 @@ mod tests {
 
     fn stored(version: KeyVersion) -> (u64, Vec<u8>) {
         let mut out = Vec::new();
-        let kind = version.encode(&mut out);
+        let kind = version.encode(0, &mut out);
         out.extend_from_slice(b"value");
         (pack_trailer(version.modified, kind), out)
     }
@@ -110,14 +150,17 @@ mod tests {
     fn version_round_trip() {
         let first = KeyVersion::first(SequenceNumber(300));
         assert_eq!(stored(first), (300 << 8 | 1, b"value".to_vec()), "as a plain put");
-        let second = KeyVersion::next(Some(first), SequenceNumber(600));
+        let second = KeyVersion::next(Some(first), SequenceNumber(600), LeaseId::ZERO);
         assert_eq!(stored(second), (600 << 8 | 3, b"\x03\x02\xac\x02value".to_vec()));
         let oldest = KeyVersion {
             version: u64::MAX,
             created: SequenceNumber(0),
             modified: SequenceNumber::MAX,
+            lease: LeaseId(u64::MAX),
         };
-        for version in [first, second, oldest] {
+        let leased = KeyVersion::next(None, SequenceNumber(300), LeaseId(7));
+        assert_eq!(stored(leased), (300 << 8 | 3, b"\x03\x01\x00\x07value".to_vec()));
+        for version in [first, second, leased, oldest] {
             let (trailer, bytes) = stored(version);
             assert_eq!(KeyVersion::decode(trailer, &bytes), Some((version, &b"value"[..])));
             assert_eq!(header_len(trailer, &bytes), bytes.len() - 5);
@@ -126,10 +169,30 @@ mod tests {
     }
 
     #[test]
+    fn position_is_stored_with_puts_and_tombstones() {
+        let first = KeyVersion::first(SequenceNumber(9));
+        for at in [0, 1, 99_999] {
+            let (mut put, mut tombstone) = (Vec::new(), Vec::new());
+            let trailer = pack_trailer(first.modified, first.encode(at, &mut put));
+            put.push(7);
+            assert_eq!(position(trailer, &put), at);
+            assert_eq!(KeyVersion::decode(trailer, &put), Some((first, &[7][..])));
+            encode_position(at, &mut tombstone);
+            assert!(is_position(&tombstone));
+            assert_eq!(position(pack_trailer(first.modified, ValueKind::Delete), &tombstone), at);
+        }
+        assert!(!is_position(b"\0") && !is_position(b"value"));
+    }
+
+    #[test]
     fn unknown_fields_are_skipped_and_damage_is_found() {
         let trailer = pack_trailer(SequenceNumber(9), ValueKind::Versioned);
-        let version =
-            KeyVersion { version: 2, created: SequenceNumber(5), modified: SequenceNumber(9) };
+        let version = KeyVersion {
+            version: 2,
+            created: SequenceNumber(5),
+            modified: SequenceNumber(9),
+            lease: LeaseId(7),
+        };
         assert_eq!(
             KeyVersion::decode(trailer, b"\x04\x02\x04\x07\x07v"),
             Some((version, &b"v"[..]))

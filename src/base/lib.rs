@@ -11,6 +11,7 @@
 //! - [`internal_key`]: (user key, sequence number, kind) and its order.
 //! - [`internal_op`]: a change of a row under the reserved prefix.
 //! - [`key_version`]: how often a key was put, and by which operations.
+//! - [`lease`]: the entries of the log that begin, renew, and end leases.
 //! - [`membership`]: the members of the cluster, and which of them vote.
 //! - `membership_history`: the membership in force at each entry of the log.
 //! - [`nearest`]: the known word that is closest to a misspelled one.
@@ -48,6 +49,7 @@ pub mod ids;
 pub mod internal_key;
 pub mod internal_op;
 pub mod key_version;
+pub mod lease;
 pub mod limits;
 pub mod membership;
 mod membership_history;
@@ -62,7 +64,7 @@ mod variables;
 pub mod varint;
 
 pub use hint::prefetch;
-pub use ids::{ClusterUid, LogIndex, Nanos, NodeId, ReplicaId, SequenceNumber, Term};
+pub use ids::{ClusterUid, LeaseId, LogIndex, Nanos, NodeId, ReplicaId, SequenceNumber, Term};
 pub use internal_op::InternalOp;
 pub use key_version::KeyVersion;
 pub use membership::{Member, MemberRole, Membership, MembershipError};

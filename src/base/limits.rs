@@ -43,6 +43,21 @@ pub const MAX_TXN_BYTES_WITH_RANGES: usize = 3 << 20;
 pub const CHANGE_BYTES: usize = 32;
 /// Most reads in a transaction, nested ones included. More are refused with `BATCH_TOO_LARGE`.
 pub const MAX_TXN_READS: usize = 128;
+/// Most leases of a cluster. Every node keeps all of them in memory. A further grant is refused with `LEASE_LIMIT`.
+pub const MAX_LEASES: usize = 250_000;
+/// Most keys of one lease. A put that would exceed it is refused with `LEASE_LIMIT`, because apply waits until all keys of an ending
+/// lease are read.
+pub const MAX_LEASE_KEYS: usize = 100_000;
+/// Most bytes of these keys. One reply to a watch contains the deletes of all of them.
+pub const MAX_LEASE_KEY_BYTES: usize = 8 << 20;
+/// The longest time to live of a lease, about 285 years. etcd has the same.
+pub const MAX_LEASE_TTL_MS: u64 = 9_000_000_000_000;
+/// Most leases in one request to renew, and in one page of a list.
+pub const MAX_REQUEST_LEASES: usize = 16_384;
+/// Most leases that one entry of the log renews.
+pub const MAX_RENEWED_LEASES: usize = 16 * MAX_REQUEST_LEASES;
+/// Most [rounds](crate::lease::Renewals) of renewals in one entry of the log.
+pub const MAX_RENEWAL_ROUNDS: usize = 256;
 /// Most writes of one session whose outcomes its client still needs; the client waits when its window is full. A
 /// sequence this far above *acked below* is refused with `SESSION_WINDOW_FULL`. A session keeps at most this many
 /// outcomes.
@@ -357,9 +372,10 @@ const _: () = assert!(
 );
 const _: () = assert!(MAX_APPLIED_RANGE_DELETES + MAX_RANGE_DELETES < MAX_STORED_RANGE_DELETES);
 const _: () = assert!(MAX_SNAPSHOT_BODY_BYTES < MAX_RECORD_BYTES);
-// A reply to a watch can contain all changes of a transaction. The encoding of a put has at most 20 bytes more than the operation, and that
+// A reply to a watch can contain all changes of a transaction. The encoding of a put has at most 21 bytes more than the operation, and that
 // of a deleted key has 4 bytes more than the key.
-const _: () = assert!(MAX_BATCH_BYTES + 20 * MAX_BATCH_OPS + 1024 <= MAX_FRAME_BYTES);
+const _: () = assert!(MAX_BATCH_BYTES + 21 * MAX_BATCH_OPS + 1024 <= MAX_FRAME_BYTES);
+const _: () = assert!(MAX_LEASE_KEY_BYTES + 16 * MAX_LEASE_KEYS + 1024 <= MAX_FRAME_BYTES);
 const _: () = assert!(
     MAX_TXN_BYTES_WITH_RANGES + MAX_BATCH_BYTES + 4 * MAX_TXN_RANGE_KEYS + 1024 <= MAX_FRAME_BYTES
 );

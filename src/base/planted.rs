@@ -138,6 +138,9 @@ bugs! {
     FloorNotInstalled: "an installed snapshot brings no history floor",
     ChangesLostAfterJob: "a watch that found nothing in the tables continues at the present, not where its search ended",
     ProgressOvertakesChange: "a watch whose time ends reports that there was no change, although one was just applied",
+    RenewalAckedEarly: "the renewal of a lease is acknowledged when the leader receives it, before its entry is committed",
+    LeaseEndsByOwnClock: "a node ends leases by its own clock, not by the clock in the log",
+    LeaseEndDeletesMovedKey: "the end of a lease deletes a key that was put again with another lease, or without one",
     KeepsLogForNobody: "a leader keeps the log that slow followers needed until its next flush",
 }
 

@@ -16,7 +16,9 @@
 //! transaction  number of compares, compares | number of then-operations, operations | number of else-operations, operations
 //! compare      target (1) | operator (1) | keys | for VALUE: bytes; else: number
 //! operation    kind (1) | PUT: key bytes, value bytes | DELETE: key bytes | DELETE_EACH: start bytes, end bytes
-//!                       | READ: keys, limit, keys only (1) | TXN: transaction
+//!                       | READ: keys, limit, flags (1: 01 keys only, 02 count, 04 snapshot), snapshot if flagged | TXN: transaction
+//!                       | PUT_LEASED: key bytes, value bytes, lease
+//!                       | UPDATE: key bytes, flags (1: 01 value, 02 lease), value bytes if flagged, lease if flagged
 //! keys         key bytes, 00 | start bytes, 01, end bytes
 //! ```
 //!
@@ -31,22 +33,30 @@
 mod changes;
 mod execution;
 mod plan;
+mod refusal;
 mod result;
 
 pub use execution::{ExecutedOps, ExecutedRead, ReadPart};
 pub use plan::{Change, Plan, State, TxnSummary};
+pub use refusal::TxnRefusal;
 pub use result::{Entry, OpResult, TxnResult};
 
-use super::SequenceNumber;
 use super::batch::{
     BatchError, RESERVED_KEY_PREFIX, bad_length, check_bound_len, check_key_len, check_range,
     check_value_len, decode_slice, kind,
 };
+use super::conditions::Expect;
 use super::varint;
+use super::{LeaseId, SequenceNumber};
 use crate::limits::{CHANGE_BYTES, MAX_BATCH_OPS, MAX_TXN_BYTES_WITH_RANGES, MAX_TXN_DEPTH};
 
 const ONE_KEY: u8 = 0x00;
 const RANGE: u8 = 0x01;
+const READ_KEYS_ONLY: u8 = 0x01;
+const READ_COUNT: u8 = 0x02;
+const READ_SNAPSHOT: u8 = 0x04;
+const UPDATE_VALUE: u8 = 0x01;
+const UPDATE_LEASE: u8 = 0x02;
 /// A transaction has at most this many times as many compares and operations as its longest list may have.
 const LISTS: usize = 8;
 
@@ -70,6 +80,17 @@ pub enum TxnOp {
         key: Vec<u8>,
         /// The value.
         value: Vec<u8>,
+        /// The key is deleted when this lease ends; 0 = none. The transaction fails if the lease does not exist.
+        lease: LeaseId,
+    },
+    /// Put a key that exists, and keep its value, its lease, or both. The transaction fails if the key does not exist.
+    Update {
+        /// The key.
+        key: Vec<u8>,
+        /// The new value; `None` keeps the value.
+        value: Option<Vec<u8>>,
+        /// The new lease, 0 = none; `None` keeps the lease.
+        lease: Option<LeaseId>,
     },
     /// Delete `key`.
     Delete {
@@ -93,12 +114,17 @@ pub enum TxnOp {
         limit: u32,
         /// Leave the values out.
         keys_only: bool,
+        /// Also count all keys of the range, whatever the limit is.
+        count: bool,
+        /// Read the state at this sequence number; 0 = the state within the transaction. The transaction fails if the number is
+        /// below the history floor, or does not exist yet.
+        snapshot: SequenceNumber,
     },
     /// A nested transaction.
     Txn(Txn),
 }
 
-/// One compare. For a range, it must hold for each existing key. A missing key, or a range without keys, has version and
+/// One compare. For a range, it must hold for each existing key. A missing key, or a range without keys, has version, lease, and
 /// sequence numbers 0, and no value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Compare {
@@ -123,6 +149,8 @@ pub enum CompareTarget {
     Created(SequenceNumber),
     /// The sequence number of the last put.
     Modified(SequenceNumber),
+    /// The lease of the last put.
+    Lease(LeaseId),
 }
 
 /// The operator of a compare.
@@ -162,7 +190,10 @@ impl Txn {
     #[must_use]
     pub fn has_changes(&self) -> bool {
         self.then_ops.iter().chain(&self.else_ops).any(|op| match op {
-            TxnOp::Put { .. } | TxnOp::Delete { .. } | TxnOp::DeleteEach { .. } => true,
+            TxnOp::Put { .. }
+            | TxnOp::Update { .. }
+            | TxnOp::Delete { .. }
+            | TxnOp::DeleteEach { .. } => true,
             TxnOp::Read { .. } => false,
             TxnOp::Txn(txn) => txn.has_changes(),
         })
@@ -172,10 +203,38 @@ impl Txn {
     #[must_use]
     pub fn has_puts(&self) -> bool {
         self.then_ops.iter().chain(&self.else_ops).any(|op| match op {
-            TxnOp::Put { .. } => true,
+            TxnOp::Put { .. } | TxnOp::Update { .. } => true,
             TxnOp::Txn(txn) => txn.has_puts(),
             TxnOp::Read { .. } | TxnOp::Delete { .. } | TxnOp::DeleteEach { .. } => false,
         })
+    }
+
+    /// The leases that the puts of all branches name.
+    #[must_use]
+    pub fn leases(&self) -> Vec<LeaseId> {
+        let leases = |op: &TxnOp| match op {
+            TxnOp::Put { lease, .. } | TxnOp::Update { lease: Some(lease), .. }
+                if *lease != LeaseId::ZERO =>
+            {
+                vec![*lease]
+            }
+            TxnOp::Txn(txn) => txn.leases(),
+            _ => Vec::new(),
+        };
+        self.then_ops.iter().chain(&self.else_ops).flat_map(leases).collect()
+    }
+
+    /// Whether a put or a compare of any branch concerns leases. An update does, because it keeps or changes the lease of its key.
+    #[must_use]
+    pub fn uses_leases(&self) -> bool {
+        let uses = |op: &TxnOp| match op {
+            TxnOp::Put { lease, .. } => *lease != LeaseId::ZERO,
+            TxnOp::Update { .. } => true,
+            TxnOp::Txn(txn) => txn.uses_leases(),
+            _ => false,
+        };
+        self.compares.iter().any(|compare| matches!(compare.target, CompareTarget::Lease(_)))
+            || self.then_ops.iter().chain(&self.else_ops).any(uses)
     }
 
     /// The number of reads in all branches.
@@ -184,7 +243,7 @@ impl Txn {
         let reads = |op: &TxnOp| match op {
             TxnOp::Read { .. } => 1,
             TxnOp::Txn(txn) => txn.reads(),
-            TxnOp::Put { .. } | TxnOp::Delete { .. } | TxnOp::DeleteEach { .. } => 0,
+            _ => 0,
         };
         self.then_ops.iter().chain(&self.else_ops).map(reads).sum()
     }
@@ -194,19 +253,22 @@ impl Txn {
     pub fn without_values(mut self) -> Self {
         for op in self.then_ops.iter_mut().chain(&mut self.else_ops) {
             match op {
-                TxnOp::Put { value, .. } => *value = Vec::new(),
+                TxnOp::Put { value, .. } | TxnOp::Update { value: Some(value), .. } => {
+                    *value = Vec::new()
+                }
                 TxnOp::Txn(txn) => *txn = std::mem::take(txn).without_values(),
-                TxnOp::Read { .. } | TxnOp::Delete { .. } | TxnOp::DeleteEach { .. } => {}
+                _ => {}
             }
         }
         self
     }
 
-    /// The same without its reads, which do not change the state. The other operations keep their order.
+    /// The same without its reads, which do not change the state. The other operations keep their order. A read of a snapshot stays, because
+    /// all nodes must judge whether the snapshot exists.
     #[must_use]
     pub fn without_reads(mut self) -> Self {
         for ops in [&mut self.then_ops, &mut self.else_ops] {
-            ops.retain(|op| !matches!(op, TxnOp::Read { .. }));
+            ops.retain(|op| !matches!(op, TxnOp::Read { snapshot: SequenceNumber::ZERO, .. }));
             for op in ops {
                 if let TxnOp::Txn(txn) = op {
                     *txn = std::mem::take(txn).without_reads();
@@ -246,7 +308,14 @@ impl Txn {
         let of_list = |ops: &[TxnOp]| {
             ops.iter().fold((0, false), |(bytes, has_ranges), op| {
                 let (more, is_range) = match op {
-                    TxnOp::Put { key, value } => (CHANGE_BYTES + key.len() + value.len(), false),
+                    TxnOp::Put { key, value, .. } => {
+                        (CHANGE_BYTES + key.len() + value.len(), false)
+                    }
+                    // A value that is kept counts towards the bytes of the ranges.
+                    TxnOp::Update { key, value, .. } => (
+                        CHANGE_BYTES + key.len() + value.as_ref().map_or(0, Vec::len),
+                        value.is_none(),
+                    ),
                     TxnOp::Delete { key } => (CHANGE_BYTES + key.len(), false),
                     TxnOp::DeleteEach { .. } => (0, true),
                     TxnOp::Read { .. } => (0, false),
@@ -281,7 +350,9 @@ impl Txn {
         }
         for op in self.then_ops.iter().chain(&self.else_ops) {
             match op {
-                TxnOp::Put { key, .. } | TxnOp::Delete { key } => check_keys(key, None),
+                TxnOp::Put { key, .. } | TxnOp::Update { key, .. } | TxnOp::Delete { key } => {
+                    check_keys(key, None)
+                }
                 TxnOp::DeleteEach { start, end } => check_keys(start, Some(end)),
                 TxnOp::Read { start, end, .. } => check_keys(start, end.as_deref()),
                 TxnOp::Txn(txn) => txn.check_items(left, limit),
@@ -305,12 +376,35 @@ pub(super) fn check_bytes(bytes: &[u8]) -> Result<(), BatchError> {
 }
 
 impl TxnOp {
+    /// A put without a lease.
+    pub fn put(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Self {
+        Self::Put { key: key.into(), value: value.into(), lease: LeaseId::ZERO }
+    }
+
+    /// A read of the state within the transaction, with values and without a count. `end`: as in [`TxnOp::Read`].
+    pub fn read(start: impl Into<Vec<u8>>, end: Option<Vec<u8>>, limit: u32) -> Self {
+        let (start, snapshot) = (start.into(), SequenceNumber::ZERO);
+        Self::Read { start, end, limit, keys_only: false, count: false, snapshot }
+    }
+
     fn encode(&self, out: &mut Vec<u8>) {
+        let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
         match self {
-            Self::Put { key, value } => {
-                out.push(kind::PUT);
+            Self::Update { key, value, lease } => {
+                out.push(kind::UPDATE);
+                varint::put_slice(out, key);
+                out.push(flag(value.is_some(), UPDATE_VALUE) | flag(lease.is_some(), UPDATE_LEASE));
+                value.iter().for_each(|value| varint::put_slice(out, value));
+                lease.iter().for_each(|lease| varint::put_u64(out, lease.0));
+            }
+            Self::Put { key, value, lease } => {
+                let is_leased = *lease != LeaseId::ZERO;
+                out.push(if is_leased { kind::PUT_LEASED } else { kind::PUT });
                 varint::put_slice(out, key);
                 varint::put_slice(out, value);
+                if is_leased {
+                    varint::put_u64(out, lease.0);
+                }
             }
             Self::Delete { key } => {
                 out.push(kind::DELETE);
@@ -321,11 +415,19 @@ impl TxnOp {
                 varint::put_slice(out, start);
                 varint::put_slice(out, end);
             }
-            Self::Read { start, end, limit, keys_only } => {
+            Self::Read { start, end, limit, keys_only, count, snapshot } => {
                 out.push(kind::READ);
                 put_keys(out, start, end.as_deref());
                 varint::put_u64(out, (*limit).into());
-                out.push((*keys_only).into());
+                let has_snapshot = *snapshot != SequenceNumber::ZERO;
+                out.push(
+                    flag(*keys_only, READ_KEYS_ONLY)
+                        | flag(*count, READ_COUNT)
+                        | flag(has_snapshot, READ_SNAPSHOT),
+                );
+                if has_snapshot {
+                    varint::put_u64(out, snapshot.0);
+                }
             }
             Self::Txn(txn) => {
                 out.push(kind::TXN);
@@ -336,6 +438,17 @@ impl TxnOp {
 }
 
 impl Compare {
+    /// The compare that holds when this condition of a batch does.
+    #[must_use]
+    pub fn of(key: &[u8], expect: Expect) -> Self {
+        let (target, is) = match expect {
+            Expect::Absent => (CompareTarget::Version(0), CompareIs::Equal),
+            Expect::Exists => (CompareTarget::Version(0), CompareIs::Greater),
+            Expect::Seq(seq) => (CompareTarget::Modified(seq), CompareIs::Equal),
+        };
+        Self { start: key.to_vec(), end: None, target, is }
+    }
+
     /// Appends the encoding to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let (target, number) = match &self.target {
@@ -343,6 +456,7 @@ impl Compare {
             CompareTarget::Version(version) => (2, *version),
             CompareTarget::Created(seq) => (3, seq.0),
             CompareTarget::Modified(seq) => (4, seq.0),
+            CompareTarget::Lease(lease) => (5, lease.0),
         };
         out.push(target);
         out.push(match self.is {
@@ -420,7 +534,7 @@ impl<'a> Reader<'a> {
     }
 
     fn compare(&mut self) -> Result<Compare, BatchError> {
-        let target = self.byte_below("target", 1, 5)?;
+        let target = self.byte_below("target", 1, 6)?;
         let is = match self.byte_below("operator", 1, 5)? {
             1 => CompareIs::Equal,
             2 => CompareIs::NotEqual,
@@ -432,7 +546,8 @@ impl<'a> Reader<'a> {
             1 => CompareTarget::Value(self.bytes(check_value_len)?),
             2 => CompareTarget::Version(self.number()?),
             3 => CompareTarget::Created(SequenceNumber(self.number()?)),
-            _ => CompareTarget::Modified(SequenceNumber(self.number()?)),
+            4 => CompareTarget::Modified(SequenceNumber(self.number()?)),
+            _ => CompareTarget::Lease(LeaseId(self.number()?)),
         };
         Ok(Compare { start, end, target, is })
     }
@@ -440,8 +555,14 @@ impl<'a> Reader<'a> {
     fn op(&mut self, depth: usize) -> Result<TxnOp, BatchError> {
         let offset = self.at;
         Ok(match self.byte()? {
-            kind::PUT => {
-                TxnOp::Put { key: self.bytes(check_key_len)?, value: self.bytes(check_value_len)? }
+            kind::PUT => TxnOp::put(self.bytes(check_key_len)?, self.bytes(check_value_len)?),
+            kind::PUT_LEASED => {
+                let (key, value) = (self.bytes(check_key_len)?, self.bytes(check_value_len)?);
+                let offset = self.at;
+                match LeaseId(self.number()?) {
+                    LeaseId::ZERO => return Err(BatchError::LeaseField { field: "id", offset }),
+                    lease => TxnOp::Put { key, value, lease },
+                }
             }
             kind::DELETE => TxnOp::Delete { key: self.bytes(check_key_len)? },
             kind::DELETE_EACH => {
@@ -454,8 +575,22 @@ impl<'a> Reader<'a> {
                 let at = self.at;
                 let limit = u32::try_from(self.number()?)
                     .map_err(|_| BatchError::BadLength { offset: at })?;
-                let keys_only = self.byte_below("keys only", 0, 2)? == 1;
-                TxnOp::Read { start, end, limit, keys_only }
+                let flags = self.byte_below("read flags", 0, 2 * READ_SNAPSHOT)?;
+                let (keys_only, count) = (flags & READ_KEYS_ONLY != 0, flags & READ_COUNT != 0);
+                let (offset, has_snapshot) = (self.at, flags & READ_SNAPSHOT != 0);
+                let snapshot = SequenceNumber(if has_snapshot { self.number()? } else { 0 });
+                if has_snapshot && snapshot == SequenceNumber::ZERO {
+                    return Err(BatchError::TxnField { field: "snapshot", found: 0, offset });
+                }
+                TxnOp::Read { start, end, limit, keys_only, count, snapshot }
+            }
+            kind::UPDATE => {
+                let key = self.bytes(check_key_len)?;
+                let flags = self.byte_below("update flags", 0, 2 * UPDATE_LEASE)?;
+                let value =
+                    (flags & UPDATE_VALUE != 0).then(|| self.bytes(check_value_len)).transpose()?;
+                let lease = (flags & UPDATE_LEASE != 0).then(|| self.number()).transpose()?;
+                TxnOp::Update { key, value, lease: lease.map(LeaseId) }
             }
             kind::TXN => TxnOp::Txn(self.txn(depth + 1)?),
             kind => return Err(BatchError::UnknownKind { kind, offset }),

@@ -143,7 +143,7 @@ impl<C> TxnBuilder<C> {
 
     /// Sets a key.
     pub fn put(self, key: &[u8], value: &[u8]) -> Self {
-        self.op(TxnOp::Put { key: key.to_vec(), value: value.to_vec() })
+        self.op(TxnOp::put(key.to_vec(), value.to_vec()))
     }
 
     /// Deletes a key.
@@ -159,13 +159,27 @@ impl<C> TxnBuilder<C> {
 
     /// Reads a key.
     pub fn get(self, key: &[u8]) -> Self {
-        self.op(TxnOp::Read { start: key.to_vec(), end: None, limit: 0, keys_only: false })
+        self.op(TxnOp::Read {
+            start: key.to_vec(),
+            end: None,
+            limit: 0,
+            keys_only: false,
+            count: false,
+            snapshot: Default::default(),
+        })
     }
 
     /// Reads the keys that begin with `prefix`.
     pub fn scan_prefix(self, prefix: &[u8]) -> Self {
         let end = Some(prefix_end(prefix).unwrap_or_default());
-        self.op(TxnOp::Read { start: prefix.to_vec(), end, limit: 0, keys_only: false })
+        self.op(TxnOp::Read {
+            start: prefix.to_vec(),
+            end,
+            limit: 0,
+            keys_only: false,
+            count: false,
+            snapshot: Default::default(),
+        })
     }
 
     /// Adds any operation, such as another transaction.

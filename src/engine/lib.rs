@@ -323,7 +323,12 @@ impl Engine {
                 Op::DeleteRange { start, end } => self.delete_range(start, end),
                 Op::Txn(_) => panic!("the owner applies the changes of a transaction"),
                 // The changes of these operations are in `internal`.
-                Op::NoOp | Op::Register | Op::Membership(_) | Op::Access(_) | Op::Floor(_) => {}
+                Op::NoOp
+                | Op::Register
+                | Op::Membership(_)
+                | Op::Access(_)
+                | Op::Floor(_)
+                | Op::Lease(_) => {}
             }
         }
         let applied = Applied { first_seq, last_seq: self.last_seq };
@@ -344,23 +349,36 @@ impl Engine {
         &mut self,
         index: LogIndex,
         term: Term,
-        changes: &BTreeMap<Vec<u8>, TxnChange>,
+        changes: &[(Vec<u8>, TxnChange)],
         internal: &[InternalOp],
     ) -> Applied {
         self.begin_entry(index);
+        self.applied = (index, term);
+        self.continue_entry(changes, internal)
+    }
+
+    /// Makes further changes under the next sequence number, as [`Engine::apply_txn`] does. This is a part of applying the last entry,
+    /// and must follow it directly, so that a flush contains all of the entry or nothing of it.
+    pub fn continue_entry(
+        &mut self,
+        changes: &[(Vec<u8>, TxnChange)],
+        internal: &[InternalOp],
+    ) -> Applied {
         let before = self.last_seq;
         let seq = before.next();
         if !changes.is_empty() || !internal.is_empty() {
             self.last_seq = seq;
         }
         let mut stored = Vec::new();
-        for (key, change) in changes {
+        let is_sorted = changes.is_sorted_by_key(|(key, _)| key);
+        for (n, (key, change)) in changes.iter().enumerate() {
+            let position = if is_sorted { 0 } else { n as u32 };
             self.counters.user_bytes += key.len() as u64;
+            stored.clear();
             match change {
-                TxnChange::Put { value, before } => {
+                TxnChange::Put { value, before, lease } => {
                     self.counters.user_bytes += value.len() as u64;
-                    stored.clear();
-                    match KeyVersion::next(*before, seq).encode(&mut stored) {
+                    match KeyVersion::next(*before, seq, *lease).encode(position, &mut stored) {
                         ValueKind::Versioned => {
                             stored.extend_from_slice(value);
                             self.active.insert(key, seq, ValueKind::Versioned, &stored);
@@ -368,11 +386,13 @@ impl Engine {
                         plain => self.active.insert(key, seq, plain, value),
                     }
                 }
-                TxnChange::Delete => self.active.insert(key, seq, ValueKind::Delete, &[]),
+                TxnChange::Delete => {
+                    beachdb_base::key_version::encode_position(position, &mut stored);
+                    self.active.insert(key, seq, ValueKind::Delete, &stored);
+                }
             }
         }
         internal.iter().for_each(|op| self.set_row(op));
-        self.applied = (index, term);
         Applied { first_seq: seq, last_seq: if changes.is_empty() { before } else { seq } }
     }
 

@@ -20,6 +20,7 @@ use super::version::{LiveTable, Version};
 use super::{Engine, InternalRows};
 use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use beachdb_base::internal_key::{ValueKind, pack_trailer};
+use beachdb_base::lease::{LINKS_END, LINKS_START};
 use beachdb_base::{KeyVersion, SequenceNumber};
 use beachdb_sstable::{Fetch, Probe};
 use bytes::Bytes;
@@ -110,7 +111,8 @@ impl GetJob {
 }
 
 impl Engine {
-    /// All rows under the reserved prefix as they are now, by ascending key. Blocks on the disk: for the time before the
+    /// The rows under the reserved prefix as they are now, by ascending key, without the [links](LINKS_START) of leases.
+    /// Blocks on the disk: for the time before the
     /// owner's loop begins.
     pub fn internal_rows(&self) -> Result<InternalRows, EngineError> {
         let frozen: Vec<_> =
@@ -281,27 +283,24 @@ impl From<GetVersioned> for Get {
     }
 }
 
-/// All rows under the reserved prefix at `seq`. Blocks on the disk.
+/// The rows under the reserved prefix at `seq`, without the links of leases. Blocks on the disk.
 pub(super) fn read_internal_rows(
     active: &Memtable,
     frozen: &[Arc<Memtable>],
     version: &Version,
     seq: SequenceNumber,
 ) -> Result<InternalRows, EngineError> {
-    let mut options = ScanOptions {
-        start: RESERVED_KEY_PREFIX.to_vec(),
-        end: Some(RESERVED_KEY_END.to_vec()),
-        ..ScanOptions::default()
-    };
     // No range delete hides an internal row.
     let none = Arc::default();
     let mut rows = Vec::new();
-    loop {
-        let slice = scan::start(active, frozen.iter(), version, &none, &options, seq)?.run()?;
-        rows.extend(slice.entries.into_iter().map(|entry| (entry.key, entry.value)));
-        match slice.resume {
-            Some(resume) => options.start = resume,
-            None => return Ok(rows),
+    for (start, end) in [(RESERVED_KEY_PREFIX, LINKS_START), (LINKS_END, RESERVED_KEY_END)] {
+        let mut next = Some(start.to_vec());
+        while let Some(start) = next {
+            let options = ScanOptions { start, end: Some(end.to_vec()), ..ScanOptions::default() };
+            let slice = scan::start(active, frozen.iter(), version, &none, &options, seq)?.run()?;
+            rows.extend(slice.entries.into_iter().map(|entry| (entry.key, entry.value)));
+            next = slice.resume;
         }
     }
+    Ok(rows)
 }

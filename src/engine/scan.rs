@@ -90,6 +90,8 @@ pub struct ScanEntry {
     pub version: u64,
     /// The sequence number of the first of these puts.
     pub created: SequenceNumber,
+    /// The lease of the key; 0 = none.
+    pub lease: beachdb_base::LeaseId,
 }
 
 /// A part of a scan.
@@ -298,8 +300,8 @@ fn add_entries(
             *steps = 0;
         }
         let value = if options.keys_only { Bytes::new() } else { visible.value_bytes() };
-        let KeyVersion { version, created, modified: seq } = visible.version();
-        out.entries.push(ScanEntry { key: key.to_vec(), seq, value, version, created });
+        let KeyVersion { version, created, modified: seq, lease } = visible.version();
+        out.entries.push(ScanEntry { key: key.to_vec(), seq, value, version, created, lease });
         visible.pass();
     }
 }

@@ -14,6 +14,7 @@ mod breakdown;
 mod conditions;
 mod drain;
 mod harness;
+mod lease_reads;
 mod leases;
 mod pressure;
 mod ranges;

@@ -100,6 +100,7 @@ pub use node::{Node, Parts};
 pub use replica::apply::ReplayStatus;
 pub use replica::conditions::ConditionStats;
 pub use replica::engine_machine::EngineMachine;
+pub use replica::leases::LeaseStats;
 pub use replica::outbox::PeerCounters;
 pub use replica::replicated::Replicated;
 pub use replica::sessions::{RowError, SessionStats};
@@ -118,7 +119,7 @@ pub use status::{
     UserStatus, UsersStatus,
 };
 pub use types::{
-    Action, Admin, EntryOutcome, Event, FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_RANGE_DELETES,
-    FEATURE_SESSIONS, FEATURE_TXNS, FEATURE_USERS, FEATURES, FatalError, LOG_FEATURES, Observed,
-    Origin, PeerFacts,
+    Action, Admin, EntryOutcome, Event, FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LEASES,
+    FEATURE_RANGE_DELETES, FEATURE_SESSIONS, FEATURE_TXNS, FEATURE_USERS, FEATURES, FatalError,
+    LOG_FEATURES, Observed, Origin, PeerFacts,
 };

@@ -143,6 +143,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             JobOwner::SnapshotReceiver => replica.snapshot_write_done(now, done, out),
             JobOwner::Reads => requests.read_done(replica, now, done, out),
             JobOwner::TxnReplies => requests.txn_reply_read(replica, now, done, out),
+            JobOwner::LeaseKeys => requests.lease_keys_read(replica, now, done, out),
             JobOwner::Watches => requests.changes_read(replica, now, done, out),
             JobOwner::Maintenance => {
                 self.cluster.maintenance_done(replica, requests, now, done, out);
@@ -457,6 +458,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             self.requests.reads.wire.next_expiry(),
             self.requests.reads.next_try(),
             self.requests.watches.next_end(),
+            self.requests.leases_due_at(&self.replica),
             self.replica.conditions.retry_at().filter(|_| self.replica.phase != Phase::Closing),
             self.replica.txns.retry_at().filter(|_| self.replica.phase != Phase::Closing),
             self.replica.sender.next_deadline(timeout),
@@ -607,6 +609,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
 
     fn end_of_turn(&mut self, now: Nanos, out: &mut Vec<Action>) -> Result<(), FatalError> {
         self.requests.propose_turn(&mut self.replica, now, out);
+        self.requests.tend_leases(&mut self.replica, now, out);
         if self.replica.wants_history() {
             self.replica.tend_history(now, out);
             self.requests.take_events(&mut self.replica, now);
@@ -795,6 +798,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
                 watches: self.requests.watches.waiting() as u64,
             },
             sessions: self.replica.replicated.session_stats(),
+            leases: self.replica.replicated.leases().stats(),
             conditions: self.replica.conditions.stats,
             log: self.replica.log.stats(),
             tally: self.replica.tally,
@@ -846,6 +850,8 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         earliest = turn.fold(earliest, Nanos::min);
         earliest = earliest.min(self.requests.expire_reads(&mut self.replica, now, out));
         earliest = earliest.min(self.requests.expire_txns(now, out));
+        earliest = earliest.min(self.requests.expire_renewals(now, out));
+        earliest = earliest.min(self.requests.expire_lease_keys(now, out));
         earliest = earliest.min(self.requests.expire_watches(&mut self.replica, now, out));
         earliest = earliest.min(self.cluster.expire_introduction(&mut self.requests, now, out));
         earliest = earliest.min(self.cluster.expire_checkpoint(&mut self.requests, now, out));

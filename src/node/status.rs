@@ -280,6 +280,8 @@ pub struct Stats {
     pub reads: ReadStats,
     /// Sessions for exactly-once writes.
     pub sessions: SessionStats,
+    /// Leases.
+    pub leases: crate::LeaseStats,
     /// Compare-and-set since start-up.
     pub conditions: ConditionStats,
     /// The log.

@@ -128,6 +128,8 @@ pub const FEATURE_SEQ_STEP: u64 = 32;
 pub const FEATURE_TXNS: u64 = 64;
 /// The feature of nodes that apply changes of the history floor.
 pub const FEATURE_HISTORY: u64 = 128;
+/// The feature of nodes that apply entries about leases, and transactions that use leases.
+pub const FEATURE_LEASES: u64 = 256;
 /// The features that entries of the log may need: who lacks one cannot be a member.
 pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
     | FEATURE_CONDITIONS
@@ -135,7 +137,8 @@ pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
     | FEATURE_USERS
     | FEATURE_SEQ_STEP
     | FEATURE_TXNS
-    | FEATURE_HISTORY;
+    | FEATURE_HISTORY
+    | FEATURE_LEASES;
 /// All that this software can do; what HELLO says between nodes.
 pub const FEATURES: u64 = LOG_FEATURES | FEATURE_PRESSURE;
 const _: () = assert!(FEATURES >> LEASE_SHIFT == 0, "a feature's bit is a part of that number");
@@ -266,7 +269,7 @@ pub enum EntryOutcome {
         /// The entry that applied it.
         index: LogIndex,
     },
-    /// Nothing was applied, by the rules of sessions or of users.
+    /// Nothing was applied, by the rules of sessions, users, transactions, or leases.
     Refused(ErrorCode),
     /// A session began.
     Registered {

@@ -7,6 +7,7 @@ use super::Opcode;
 use beachdb_base::batch::BatchError;
 use beachdb_base::conditions::FailedCondition;
 use beachdb_base::limits::MAX_ADDRESS_BYTES;
+use beachdb_base::txn::TxnRefusal;
 use beachdb_base::{LogIndex, SequenceNumber};
 use std::fmt;
 
@@ -190,6 +191,16 @@ error_codes! {
     Internal = 39 "INTERNAL" retryable=false closes=false effects=[NotApplied, Applied, Unknown];
     /// What was asked for does not fit in one reply: ask for less at once.
     ReplyTooLarge = 40 "REPLY_TOO_LARGE" retryable=false closes=false effects=[NotApplied, Applied];
+    /// The lease does not exist: it has ended, or it was never granted.
+    LeaseNotFound = 41 "LEASE_NOT_FOUND" retryable=false closes=false effects=[NotApplied];
+    /// A lease with the requested id exists already.
+    LeaseExists = 42 "LEASE_EXISTS" retryable=false closes=false effects=[NotApplied];
+    /// The cluster has the most leases that it may have, or the lease has the most keys.
+    LeaseLimit = 43 "LEASE_LIMIT" retryable=false closes=false effects=[NotApplied];
+    /// A transaction updates a key that does not exist.
+    KeyNotFound = 44 "KEY_NOT_FOUND" retryable=false closes=false effects=[NotApplied];
+    /// A transaction reads a snapshot that does not exist yet.
+    SnapshotTooNew = 45 "SNAPSHOT_TOO_NEW" retryable=false closes=false effects=[NotApplied];
 }
 
 impl ErrorCode {
@@ -197,6 +208,19 @@ impl ErrorCode {
     #[must_use]
     pub const fn status(self) -> u32 {
         self as u32
+    }
+
+    /// The code for a transaction that apply has refused.
+    #[must_use]
+    pub const fn of_txn(refusal: TxnRefusal) -> Self {
+        match refusal {
+            TxnRefusal::TooManyKeys => Self::BatchTooLarge,
+            TxnRefusal::NoLease(_) => Self::LeaseNotFound,
+            TxnRefusal::LeaseFull(_) => Self::LeaseLimit,
+            TxnRefusal::NoKey => Self::KeyNotFound,
+            TxnRefusal::SnapshotTooOld(_) => Self::SnapshotTooOld,
+            TxnRefusal::SnapshotTooNew(_) => Self::SnapshotTooNew,
+        }
     }
 
     /// The code for a batch that is refused.

@@ -31,7 +31,8 @@ mod rule;
 mod walk;
 
 pub use json::{
-    access_text, batch_json, conditions_json, frame_json, membership_json, peer_frame_json,
+    access_text, batch_json, conditions_json, frame_json, lease_text, membership_json,
+    peer_frame_json,
 };
 
 /// Longest run of key or value rows that is shown in full, if not all are asked for; the middle of a longer one is left out.

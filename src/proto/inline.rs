@@ -14,6 +14,10 @@
 //!                               a line for each executed operation, then END then|else seq=N (`inline/txn.rs`)
 //! WATCH key | prefix* | start end [FROM n]
 //!                               a line for each change, then END count=N next=N (`inline/watch.rs`)
+//! PUT key value LEASE id        as TXN; the key is deleted when the lease ends
+//! LEASE GRANT ttl | RENEW id… | GET id | LIST [AFTER id]
+//!                               a line for each lease, then END count=N seq=N (`inline/lease.rs`)
+//! LEASE REVOKE id               OK seq=N index=N
 //! STATUS | STATS | MEMBERS      a JSON document on one line
 //! AUTH user token               OK; HEX does not show the token
 //! HELP [command]                what may be typed, or one command with an example, then END
@@ -29,6 +33,7 @@
 //! batch that a binary PUT carries. Normative: `proto-spec/text-protocol.md`.
 
 mod help;
+mod lease;
 mod options;
 mod txn;
 mod watch;
@@ -42,6 +47,7 @@ use super::Opcode;
 use super::auth::AuthRequest;
 use super::error::{Effect, ErrorCode, ErrorReply};
 use super::explain::explain;
+use super::lease::{LeaseIds, LeaseRequest};
 use super::multi_get::{KeyList, check_key};
 use super::request::{Request, ScanRange, ScanRequest};
 use super::response::{Response, ScanReply};
@@ -120,6 +126,10 @@ pub enum InlineRequest {
         /// The first key past the range; empty = no end.
         end: Vec<u8>,
     },
+    /// LEASE, except for RENEW.
+    Lease(LeaseRequest<'static>),
+    /// LEASE RENEW, with the ids as a frame has them.
+    Renew(Vec<[u8; 8]>),
     /// STATUS.
     Status,
     /// STATS.
@@ -174,6 +184,9 @@ pub enum InlineError {
     /// The key or value.
     #[error(transparent)]
     Batch(#[from] BatchError),
+    /// The time to live of a lease.
+    #[error("{0}")]
+    Ttl(String),
     /// The statements of a transaction.
     #[error(transparent)]
     Txn(#[from] TxnError),
@@ -237,6 +250,7 @@ fn parse_command(command: &Token, args: &[Token]) -> Result<InlineCommand, Inlin
         b"DELRANGE" => parse_del_range(args)?,
         b"SCAN" => parse_scan(args)?,
         b"WATCH" => watch::parse(args)?,
+        b"LEASE" => lease::parse(args)?,
         b"HELP" => return parse_help(args),
         b"HEX" => return parse_hex(args),
         b"QUIT" | b"EXIT" => return Ok(InlineCommand::Quit),
@@ -302,6 +316,9 @@ fn parse_put(args: &[Token]) -> Result<InlineRequest, InlineError> {
     let [key, value, condition @ ..] = args else {
         return Err(InlineError::Usage { usage: USAGE, many: false });
     };
+    if let Some(at) = condition.iter().position(|word| word.is_keyword("LEASE")) {
+        return lease::parse_put(key, value, condition, at);
+    }
     let mut batch = WriteBatch::new();
     batch.put(&key.bytes, &value.bytes)?;
     add_condition(&mut batch, key, condition, USAGE)?;
@@ -326,8 +343,15 @@ fn add_condition(
     words: &[Token],
     usage: &'static str,
 ) -> Result<(), InlineError> {
+    match parse_condition(words, usage)? {
+        Some(expect) => Ok(batch.require(&key.bytes, expect)?),
+        None => Ok(()),
+    }
+}
+
+fn parse_condition(words: &[Token], usage: &'static str) -> Result<Option<Expect>, InlineError> {
     let expect = match words {
-        [] => return Ok(()),
+        [] => return Ok(None),
         [word] if word.is_keyword("IFABSENT") => Expect::Absent,
         [word] if word.is_keyword("IFEXISTS") => Expect::Exists,
         [word, n] if word.is_keyword("IFSEQ") => {
@@ -336,7 +360,7 @@ fn add_condition(
         }
         _ => return Err(InlineError::Usage { usage, many: true }),
     };
-    Ok(batch.require(&key.bytes, expect)?)
+    Ok(Some(expect))
 }
 
 fn parse_mget(args: &[Token]) -> Result<InlineRequest, InlineError> {
@@ -424,6 +448,8 @@ impl InlineRequest {
                 let (from, wait_ms, max_bytes) = (*from, watch::WAIT_MS, 0);
                 Request::Watch { from, wait_ms, max_bytes, start, end }
             }
+            Self::Lease(request) => Request::Lease(*request),
+            Self::Renew(ids) => Request::Lease(LeaseRequest::Renew(LeaseIds::new(ids))),
             Self::Status => Request::Status,
             Self::Stats => Request::Stats,
             Self::Members => Request::Members,
@@ -490,6 +516,7 @@ fn render_line(out: &mut Vec<u8>, response: &Response) {
         Response::Scan(scan) => render_scan(out, scan),
         Response::Txn(result) => render_result(out, result, None),
         Response::Changes { changes, .. } => watch::render(out, changes),
+        Response::Leases(reply) => lease::render(out, reply),
         Response::Values(reply) => {
             for found in &reply.values {
                 match found {

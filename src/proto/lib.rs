@@ -13,6 +13,7 @@
 //! | [`auth`] | the body of AUTH |
 //! | [`monitor`] | the body of MONITOR |
 //! | `watch` | the bodies of WATCH |
+//! | [`lease`] | the bodies of the requests about leases |
 //! | [`inline`] | text commands typed into netcat, and their text replies |
 //! | `layout` | the fields of every body, as a table |
 //! | [`explain`] | frames in words and as JSON, for people and tests |
@@ -71,6 +72,7 @@ pub mod explain;
 pub mod frame;
 pub mod inline;
 mod layout;
+pub mod lease;
 pub mod monitor;
 pub mod multi_get;
 pub mod peer;
@@ -84,6 +86,7 @@ pub use auth::AuthRequest;
 pub use body::BodyError;
 pub use error::{ConditionFailed, Effect, ErrorCode, ErrorReply};
 pub use frame::{Decoded, FrameError, FrameHeader};
+pub use lease::{LeaseIds, LeaseInfo, LeaseReply, LeaseRequest};
 pub use monitor::MonitorRequest;
 pub use multi_get::{KeyList, MultiGetReply, MultiGetRequest};
 pub use request::{AdminRequest, HelloRequest, Request, RequestError, ScanRange, ScanRequest};
@@ -141,6 +144,16 @@ opcodes! {
         Txn = 18 "TXN";
         /// Read the changes of a range, or wait for them.
         Watch = 19 "WATCH";
+        /// Begin a lease.
+        LeaseGrant = 20 "LEASE_GRANT";
+        /// End a lease, and delete its keys.
+        LeaseRevoke = 21 "LEASE_REVOKE";
+        /// Give leases their whole time to live again.
+        LeaseRenew = 22 "LEASE_RENEW";
+        /// Read one lease, and its keys.
+        LeaseGet = 23 "LEASE_GET";
+        /// Read all leases in pages.
+        LeaseList = 24 "LEASE_LIST";
     }
 }
 
@@ -161,9 +174,16 @@ impl Opcode {
     #[must_use]
     pub const fn is_write(self) -> bool {
         match self {
-            Self::Put | Self::Delete | Self::Write | Self::Register | Self::Admin | Self::Txn => {
-                true
-            }
+            Self::Put
+            | Self::Delete
+            | Self::Write
+            | Self::Register
+            | Self::Admin
+            | Self::Txn
+            | Self::LeaseGrant
+            | Self::LeaseRevoke => true,
+            // A renewal may be repeated: it only prolongs.
+            Self::LeaseRenew | Self::LeaseGet | Self::LeaseList => false,
             Self::Hello
             | Self::Ping
             | Self::Get

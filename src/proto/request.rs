@@ -5,6 +5,7 @@ use super::auth::AuthRequest;
 use super::body::Fault;
 use super::error::{Effect, ErrorCode, ErrorReply};
 use super::frame::{self, EncodeTooLarge, FrameHeader};
+use super::lease::LeaseRequest;
 use super::monitor::MonitorRequest;
 use super::multi_get::{MultiGetRequest, RequestFault, check_key};
 use super::peer::PeerOpcode;
@@ -97,6 +98,8 @@ pub enum Request<'a> {
     Trace(TraceRequest),
     /// What others asked since the last time.
     Monitor(MonitorRequest<'a>),
+    /// Begin, renew, end, or read leases.
+    Lease(LeaseRequest<'a>),
     /// Read the changes of a range in the order of their sequence numbers. If there are none, wait for some.
     Watch {
         /// The first sequence number that the client has not seen. 0 = the one after the last that the node has applied when the request
@@ -391,6 +394,7 @@ impl<'a> Request<'a> {
             Self::Trace(_) => Opcode::Trace,
             Self::Monitor(_) => Opcode::Monitor,
             Self::Watch { .. } => Opcode::Watch,
+            Self::Lease(lease) => lease.opcode(),
         }
     }
 
@@ -453,6 +457,11 @@ impl<'a> Request<'a> {
             Opcode::Trace => TraceRequest::decode(body).map(Self::Trace).map_err(bad),
             Opcode::Monitor => MonitorRequest::decode(body).map(Self::Monitor).map_err(bad),
             Opcode::Watch => watch::decode_request(body).map_err(bad),
+            Opcode::LeaseGrant
+            | Opcode::LeaseRevoke
+            | Opcode::LeaseRenew
+            | Opcode::LeaseGet
+            | Opcode::LeaseList => LeaseRequest::decode(opcode, body).map(Self::Lease).map_err(bad),
         }
     }
 
@@ -490,6 +499,7 @@ impl<'a> Request<'a> {
             Self::Admin(admin) => encode_admin(out, admin),
             Self::Trace(what) => what.encode(out),
             Self::Monitor(wanted) => wanted.encode(out),
+            Self::Lease(lease) => lease.encode(out),
             Self::Watch { from, wait_ms, max_bytes, start, end } => {
                 watch::encode_request(out, (*from, *wait_ms, *max_bytes, start, end));
             }

@@ -4,6 +4,7 @@
 use super::body::{BodyError, Reader, padding, put_padded, put_u64s};
 use super::error::{ConditionFailed, Effect, ErrorCode, ErrorReply};
 use super::frame::{self, FLAG_EXPLAIN, FLAG_STALE, FrameHeader};
+use super::lease::LeaseReply;
 use super::multi_get::MultiGetReply;
 use super::request::{MAX_BOUND_BYTES, MAX_NAME_BYTES};
 use super::{CONNECTION_OPCODE, Opcode, REPLY_BIT, watch};
@@ -92,6 +93,8 @@ pub enum Response {
         /// The changes, and the sequence number up to which they are complete. The next request asks for the one after it.
         changes: Changes,
     },
+    /// To LEASE_GRANT, LEASE_RENEW, LEASE_GET, and LEASE_LIST. LEASE_REVOKE gets [`Response::Written`].
+    Leases(LeaseReply),
     /// To anything.
     Error(ErrorReply),
 }
@@ -263,6 +266,7 @@ impl Response {
             Self::Values(values) => values.encode(out),
             Self::Txn(result) => result.encode(out),
             Self::Changes { floor, changes } => watch::encode_reply(out, *floor, changes),
+            Self::Leases(leases) => leases.encode(out),
             Self::Hello(hello) => encode_hello(out, hello),
             Self::Status(json) | Self::Stats(json) | Self::Members(json) | Self::Users(json) => {
                 out.extend_from_slice(json.as_bytes())
@@ -311,11 +315,14 @@ impl Response {
             Some(Opcode::Auth) => r.len_is(0, "0").map(|()| Self::LoggedIn),
             Some(Opcode::Users) => r.text(0, body.len(), "document").map(Self::Users),
             Some(Opcode::Get) => decode_get(&r),
-            Some(Opcode::Put | Opcode::Delete | Opcode::Write | Opcode::Admin) => {
-                decode_written(&r)
-            }
+            Some(
+                Opcode::Put | Opcode::Delete | Opcode::Write | Opcode::Admin | Opcode::LeaseRevoke,
+            ) => decode_written(&r),
             Some(Opcode::Txn) => decode_txn(&r).map(Self::Txn),
             Some(Opcode::Watch) => watch::decode_reply(&r),
+            Some(
+                Opcode::LeaseGrant | Opcode::LeaseRenew | Opcode::LeaseGet | Opcode::LeaseList,
+            ) => LeaseReply::decode(&r).map(Self::Leases),
             Some(Opcode::Scan) => decode_scan(&r).map(Self::Scan),
             Some(Opcode::MultiGet) => MultiGetReply::decode(&r).map(Self::Values),
             Some(Opcode::Hello) => decode_hello(&r).map(Self::Hello),
@@ -422,7 +429,7 @@ fn decode_txn(r: &Reader<'_>) -> Result<TxnResult, BodyError> {
             r.bad("body length", r.body.len() - extra, "nothing after the result", extra as u64)
         }
         BatchError::TxnField { field, found, offset } => {
-            r.bad(field, offset, "0 or 1", found.into())
+            r.bad(field, offset, "only known bits", found.into())
         }
         BatchError::UnknownKind { kind, offset } => {
             r.bad("result", offset, "that of an operation", kind.into())

@@ -374,13 +374,20 @@ fn seq() -> impl Strategy<Value = SequenceNumber> {
 fn txn_result() -> impl Strategy<Value = TxnResult> {
     let entry = (bytes_up_to(20), bytes_up_to(20), any::<u64>(), seq(), seq());
     let entry = entry.prop_filter_map("a key", |(key, value, version, created, modified)| {
-        (!key.is_empty()).then_some(Entry { key, value, version, created, modified })
+        (!key.is_empty()).then_some(Entry {
+            key,
+            value,
+            version,
+            created,
+            modified,
+            lease: Default::default(),
+        })
     });
     let op = prop_oneof![
         Just(OpResult::Put),
         any::<u64>().prop_map(|count| OpResult::Deleted { count }),
         (prop::collection::vec(entry, 0..3), any::<bool>())
-            .prop_map(|(entries, more)| OpResult::Read { entries, more }),
+            .prop_map(|(entries, more)| OpResult::Read { entries, more, count: None }),
     ];
     let result = |op: BoxedStrategy<OpResult>| {
         (seq(), any::<bool>(), prop::collection::vec(op, 0..4))
@@ -402,7 +409,12 @@ fn changes() -> impl Strategy<Value = Response> {
                 0 => ChangeKind::Delete,
                 1 => ChangeKind::DeleteRange { end: Bytes::new() },
                 2 => ChangeKind::DeleteRange { end },
-                _ => ChangeKind::Put { value, version: version.max(1), created },
+                _ => ChangeKind::Put {
+                    value,
+                    version: version.max(1),
+                    created,
+                    lease: Default::default(),
+                },
             };
             Change { seq: SequenceNumber(seq), key, kind }
         });

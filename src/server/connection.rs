@@ -285,6 +285,8 @@ impl Connection {
                     .then_some(Response::Error(error));
             }
             Response::Txn(result) => result.entry_bytes() > 0,
+            // A grant has one lease and no keys. All other requests with this reply may be repeated.
+            Response::Leases(reply) => reply.leases.len() > 1 || !reply.keys.is_empty(),
             // The client asks again from the same sequence number.
             Response::Changes { changes, .. } => !changes.changes.is_empty(),
             _ => false,

@@ -144,7 +144,10 @@ impl TableBuilder {
     /// When a tombstone has a value, or the header of a [`KeyVersion`] is not valid.
     pub fn add(&mut self, user_key: &[u8], trailer: u64, value: &[u8]) -> Result<(), TableError> {
         let kind = self.check(user_key, trailer, value)?;
-        assert!(kind != ValueKind::Delete || value.is_empty(), "a tombstone has no value");
+        assert!(
+            kind != ValueKind::Delete || beachdb_base::key_version::is_position(value),
+            "a tombstone has no value"
+        );
         let worst = BlockWriter::entry_bytes_max(user_key, value);
         if !self.data.is_empty()
             && self.data.payload_bytes(&self.out) + worst > self.options.block_bytes

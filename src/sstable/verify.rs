@@ -158,7 +158,7 @@ fn verify_block(
             return Err(fault("a key that the filter contains"));
         }
         let (seq, kind) = check_entry(cursor.block(), &cursor.value_range(), trailer)?;
-        if kind == ValueKind::Delete && !cursor.value().is_empty() {
+        if kind == ValueKind::Delete && !beachdb_base::key_version::is_position(cursor.value()) {
             return Err(fault("a tombstone without a value"));
         }
         seen.count(key, trailer, seq.0, kind, cursor.value().len());

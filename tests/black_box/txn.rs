@@ -128,7 +128,7 @@ fn balances(client: &mut Client) -> [i64; 2] {
 fn versions(client: &mut Client) -> [u64; 2] {
     let found = client.txn().get(b"a").get(b"b").commit().expect("a read");
     let version = |op: &OpResult| match op {
-        OpResult::Read { entries, more: false } => entries[0].version,
+        OpResult::Read { entries, more: false, .. } => entries[0].version,
         other => panic!("{other:?}"),
     };
     [version(&found.ops[0]), version(&found.ops[1])]

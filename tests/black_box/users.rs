@@ -12,6 +12,8 @@ use beachdb::proto::{
     AdminRequest, AuthRequest, ErrorCode, HelloRequest, KeyList, MonitorRequest, Opcode, Request,
     Response, ScanRange, ScanRequest, TraceRequest,
 };
+use beachdb_base::LeaseId;
+use beachdb_proto::{LeaseIds, LeaseRequest};
 use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
@@ -104,6 +106,20 @@ fn each_request<'a>(
         Opcode::Members => (Needs::Login, Request::Members),
         // For those who may write anything.
         Opcode::Register => (Needs::Write, Request::Register),
+        Opcode::LeaseGrant => (
+            Needs::Write,
+            Request::Lease(LeaseRequest::Grant { id: LeaseId::ZERO, ttl_ms: 60_000 }),
+        ),
+        Opcode::LeaseRevoke => (Needs::Write, Request::Lease(LeaseRequest::Revoke(LeaseId(1)))),
+        Opcode::LeaseRenew => {
+            (Needs::Write, Request::Lease(LeaseRequest::Renew(LeaseIds::new(&[[1; 8]]))))
+        }
+        Opcode::LeaseGet => {
+            (Needs::Write, Request::Lease(LeaseRequest::Get { id: LeaseId(1), with_keys: true }))
+        }
+        Opcode::LeaseList => {
+            (Needs::Write, Request::Lease(LeaseRequest::List { after: LeaseId::ZERO }))
+        }
         Opcode::Trace => (Needs::Admin, Request::Trace(TraceRequest::Slow)),
         Opcode::Monitor => (Needs::Admin, Request::Monitor(MonitorRequest::ALL)),
         Opcode::Users => (Needs::Admin, Request::Users),
@@ -131,7 +147,7 @@ fn every_request_is_allowed_to_exactly_those_who_may() {
                 put.put(key, b"v").expect("it fits");
                 delete.delete(key).expect("it fits");
                 let keys = KeyList::of([key]).expect("it fits");
-                let op = TxnOp::Put { key: key.to_vec(), value: b"v".to_vec() };
+                let op = TxnOp::put(key.to_vec(), b"v".to_vec());
                 let txn = Txn { then_ops: vec![op], ..Txn::default() };
                 let txn = WriteBatch::txn(&txn).expect("it fits");
                 let (needs, request) = each_request(opcode, key, (&put, &delete, &txn, &keys));

@@ -90,7 +90,15 @@ pub fn batch(data: &[u8]) {
     assert_eq!(batch.ops().count(), batch.len());
     drop(batch_json(&batch));
     let internal = batch.ops().any(|op| {
-        matches!(op, Op::NoOp | Op::Register | Op::Membership(_) | Op::Access(_) | Op::Floor(_))
+        matches!(
+            op,
+            Op::NoOp
+                | Op::Register
+                | Op::Membership(_)
+                | Op::Access(_)
+                | Op::Floor(_)
+                | Op::Lease(_)
+        )
     });
     assert!(!internal || batch.check_user().is_err(), "internal kinds are refused from users");
     if let Some(Ok(membership)) = Membership::from_entry(data) {
@@ -116,7 +124,8 @@ pub fn batch(data: &[u8]) {
             | Op::Register
             | Op::Membership(_)
             | Op::Access(_)
-            | Op::Floor(_) => Ok(()),
+            | Op::Floor(_)
+            | Op::Lease(_) => Ok(()),
         }
         .expect("what was in a batch fits in one");
     }

@@ -329,7 +329,13 @@ fn change(state: &mut State, seq: SequenceNumber, op: Op<'_>) {
             let end = Some(end).filter(|end| !end.is_empty());
             state.retain(|key, _| !is_in(key, start, end));
         }
-        Op::Txn(_) | Op::NoOp | Op::Register | Op::Membership(_) | Op::Access(_) | Op::Floor(_) => {
+        Op::Txn(_)
+        | Op::NoOp
+        | Op::Register
+        | Op::Membership(_)
+        | Op::Access(_)
+        | Op::Floor(_)
+        | Op::Lease(_) => {
             unreachable!("not written")
         }
     }

@@ -8,6 +8,7 @@ use super::{
 use crate::SequenceNumber;
 use crate::access::Secret;
 use crate::conditions::{self, Conditions};
+use crate::lease::LeaseChange;
 use crate::limits::{
     MAX_ACCESS_CHANGE_BYTES, MAX_BATCH_BYTES, MAX_BATCH_OPS, MAX_BATCH_RANGE_DELETES,
     MAX_MEMBERSHIP_BYTES,
@@ -53,6 +54,8 @@ pub enum Op<'a> {
     Access(Secret<'a>),
     /// Versions below this sequence number are no longer needed; see [`kind::FLOOR`].
     Floor(SequenceNumber),
+    /// A change of leases, as [`LeaseChange::encode`] writes it. [`BatchRef::lease`] decodes it.
+    Lease(&'a [u8]),
 }
 
 /// A validated batch, borrowed.
@@ -64,7 +67,7 @@ pub struct BatchRef<'a> {
 }
 
 impl<'a> BatchRef<'a> {
-    /// Validates all of `bytes` as one batch. Allocates nothing.
+    /// Validates all of `bytes` as one batch. Allocates nothing, except for a change of leases.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, BatchError> {
         if bytes.len() > MAX_BATCH_BYTES {
             return Err(BatchError::TooLarge { ops: 0, bytes: bytes.len() as u64 });
@@ -94,9 +97,12 @@ impl<'a> BatchRef<'a> {
         let is_plain = batch.client_id() == 0 && !batch.has_conditions();
         let mut range_deletes = 0;
         for _ in 0..ops {
-            let (_, next) = decode_op(bytes, offset)?;
+            let (op, next) = decode_op(bytes, offset)?;
             if bytes[offset] >= kind::INTERNAL && (ops > 1 || !is_plain) {
                 return Err(BatchError::NotAlone { kind: bytes[offset] });
+            }
+            if let Op::Lease(encoded) = op {
+                LeaseChange::decode(encoded)?;
             }
             if bytes[offset] == kind::TXN && (ops > 1 || batch.has_conditions()) {
                 return Err(BatchError::TxnNotAlone);
@@ -156,6 +162,7 @@ impl<'a> BatchRef<'a> {
                 }
                 Op::Access(_) => return Err(BatchError::InternalKind { kind: kind::ACCESS }),
                 Op::Floor(_) => return Err(BatchError::InternalKind { kind: kind::FLOOR }),
+                Op::Lease(_) => return Err(BatchError::InternalKind { kind: kind::LEASE }),
             }
         }
         Ok(())
@@ -169,6 +176,21 @@ impl<'a> BatchRef<'a> {
             Some(Op::Txn(encoded)) => Some(Txn::decode(encoded).expect("batch was validated")),
             _ => None,
         }
+    }
+
+    /// The change of leases that this batch contains; `None`: it contains something else.
+    #[must_use]
+    pub fn lease(&self) -> Option<LeaseChange> {
+        match self.internal()? {
+            Op::Lease(encoded) => Some(LeaseChange::decode(encoded).expect("batch was validated")),
+            _ => None,
+        }
+    }
+
+    /// Whether it contains a change of leases.
+    #[must_use]
+    pub fn is_lease(&self) -> bool {
+        self.bytes.get(self.ops_at) == Some(&kind::LEASE)
     }
 
     /// Whether it contains a transaction.
@@ -207,6 +229,7 @@ impl<'a> BatchRef<'a> {
             | Op::Access(_)
             | Op::Floor(_) => true,
             Op::Txn(_) => self.txn().is_some_and(|txn| !txn.has_puts()),
+            Op::Lease(_) => self.lease().is_some_and(|change| change.needs_no_space()),
             Op::Put { .. } | Op::NoOp | Op::Membership(_) => false,
         };
         !self.is_empty() && self.ops().all(helps)
@@ -372,6 +395,10 @@ fn decode_op(bytes: &[u8], at: usize) -> Result<(Op<'_>, usize), BatchError> {
             Some(floor) => Ok((Op::Floor(SequenceNumber(BigEndian::read_u64(floor))), at + 9)),
             None => Err(BatchError::Truncated { offset: bytes.len() }),
         },
+        kind::LEASE => {
+            let (encoded, next) = decode_slice(bytes, at + 1, |_| Ok(()))?;
+            Ok((Op::Lease(encoded), next))
+        }
         other => Err(BatchError::UnknownKind { kind: other, offset: at }),
     }
 }

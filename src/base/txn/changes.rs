@@ -32,7 +32,7 @@ impl<'a> Changes<'a> {
         for op in ops {
             let mut changes = Self::default();
             match op {
-                TxnOp::Put { key, .. } => _ = changes.puts.insert(key),
+                TxnOp::Put { key, .. } | TxnOp::Update { key, .. } => _ = changes.puts.insert(key),
                 TxnOp::Delete { key } => _ = changes.deletes.insert(key),
                 TxnOp::DeleteEach { start, end } => _ = changes.ranges.insert(start, end),
                 TxnOp::Read { .. } => {}

@@ -26,6 +26,10 @@ pub struct ExecutedRead {
     pub limit: u32,
     /// Leave the values out.
     pub keys_only: bool,
+    /// Count all keys, whatever the limit is.
+    pub count: bool,
+    /// All parts show the state at this sequence number; 0 = each shows the one that it names.
+    pub snapshot: SequenceNumber,
 }
 
 /// A part of the range of a read.
@@ -76,7 +80,7 @@ impl Txn {
                     summary.deleted.next()?;
                     ops.push(op);
                 }
-                TxnOp::Put { .. } | TxnOp::Read { .. } => ops.push(op),
+                TxnOp::Put { .. } | TxnOp::Update { .. } | TxnOp::Read { .. } => ops.push(op),
             }
         }
         Some(())
@@ -90,7 +94,7 @@ impl Txn {
     ) -> TxnResult {
         let succeeded = summary.succeeded.next().expect("the summary fits");
         let ops = self.branch(succeeded).iter().map(|op| match op {
-            TxnOp::Put { .. } => OpResult::Put,
+            TxnOp::Put { .. } | TxnOp::Update { .. } => OpResult::Put,
             TxnOp::Delete { .. } | TxnOp::DeleteEach { .. } => {
                 OpResult::Deleted { count: summary.deleted.next().expect("the summary fits") }
             }
@@ -111,10 +115,27 @@ impl ExecutedOps<'_> {
     pub fn read(&self, n: usize) -> Option<ExecutedRead> {
         let is_read = |(_, op): &(usize, &&TxnOp)| matches!(op, TxnOp::Read { .. });
         let (at, op) = self.0.iter().enumerate().filter(is_read).nth(n)?;
-        let TxnOp::Read { start, end, limit, keys_only } = op else { return None };
+        let TxnOp::Read { start, end, limit, keys_only, count, snapshot } = op else { return None };
         let end = end.clone().map_or_else(|| Some(after(start)), not_empty);
-        let parts = parts(&self.0, at, start, end.as_deref());
-        Some(ExecutedRead { parts, limit: *limit, keys_only: *keys_only })
+        let changes = if *snapshot == SequenceNumber::ZERO { &self.0[..] } else { &[] };
+        let parts = parts(changes, at, start, end.as_deref());
+        Some(ExecutedRead {
+            parts,
+            limit: *limit,
+            keys_only: *keys_only,
+            count: *count,
+            snapshot: *snapshot,
+        })
+    }
+
+    /// The oldest snapshot that a read names.
+    #[must_use]
+    pub fn oldest_snapshot(&self) -> Option<SequenceNumber> {
+        let snapshots = self.0.iter().filter_map(|op| match op {
+            TxnOp::Read { snapshot, .. } if *snapshot != SequenceNumber::ZERO => Some(*snapshot),
+            _ => None,
+        });
+        snapshots.min()
     }
 
     /// Whether there are reads.
@@ -193,10 +214,12 @@ fn parts(ops: &[&TxnOp], at: usize, start: &[u8], end: Option<&[u8]>) -> VecDequ
         let later = isize::from(n > at);
         let cover = Cover { later, deleted: 1 - later, reserved: 0 };
         match op {
-            TxnOp::Put { key, .. } if n > at => add(key, Some(after(key)), cover),
+            TxnOp::Put { key, .. } | TxnOp::Update { key, .. } if n > at => {
+                add(key, Some(after(key)), cover)
+            }
             TxnOp::Delete { key } => add(key, Some(after(key)), cover),
             TxnOp::DeleteEach { start, end } => add(start, not_empty(end.clone()), cover),
-            TxnOp::Put { .. } | TxnOp::Read { .. } | TxnOp::Txn(_) => {}
+            TxnOp::Put { .. } | TxnOp::Update { .. } | TxnOp::Read { .. } | TxnOp::Txn(_) => {}
         }
     }
     let reserved = Cover { reserved: 1, ..Cover::default() };

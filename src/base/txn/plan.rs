@@ -1,9 +1,10 @@
 //! Judges a transaction: which branches are executed, and what they change.
 
-use super::{Compare, CompareIs, CompareTarget, Txn, TxnOp};
-use crate::{KeyVersion, SequenceNumber, varint};
+use super::{Compare, CompareIs, CompareTarget, Txn, TxnOp, TxnRefusal};
+use crate::{KeyVersion, LeaseId, SequenceNumber, varint};
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 /// The state before a transaction.
 pub trait State {
@@ -14,8 +15,14 @@ pub trait State {
     fn holds(&mut self, compare: &Compare) -> Result<bool, Self::Missing>;
     /// The version of a key; `None` if it has no value.
     fn version(&mut self, key: &[u8]) -> Result<Option<KeyVersion>, Self::Missing>;
-    /// The keys of a range that have a value, except reserved keys.
-    fn keys(&mut self, start: &[u8], end: &[u8]) -> Result<Vec<Vec<u8>>, Self::Missing>;
+    /// The value of a key that has one.
+    fn value(&mut self, key: &[u8]) -> Result<Vec<u8>, Self::Missing>;
+    /// Whether a lease exists.
+    fn has_lease(&self, lease: LeaseId) -> bool;
+    /// The sequence numbers of the snapshots that may be read.
+    fn snapshots(&self) -> RangeInclusive<SequenceNumber>;
+    /// The keys of a range that have a value, except reserved keys, each with its lease.
+    fn keys(&mut self, start: &[u8], end: &[u8]) -> Result<Vec<(Vec<u8>, LeaseId)>, Self::Missing>;
 }
 
 /// What a transaction does to a key.
@@ -27,6 +34,8 @@ pub enum Change {
         value: Vec<u8>,
         /// The version before the transaction.
         before: Option<KeyVersion>,
+        /// Its lease from now on; 0 = none.
+        lease: LeaseId,
     },
     /// Deletes it. It had a value.
     Delete,
@@ -37,8 +46,14 @@ pub enum Change {
 pub struct Plan {
     /// What the reply needs.
     pub summary: TxnSummary,
-    /// The changes by key.
-    pub changes: BTreeMap<Vec<u8>, Change>,
+    /// The changes in the order of the operations, at most one for each key.
+    pub changes: Vec<(Vec<u8>, Change)>,
+    /// The keys that lose their lease, with this lease: they are deleted, or put with another one or with none.
+    pub detached: Vec<(Vec<u8>, LeaseId)>,
+    /// The keys among `changes` that are deleted.
+    deleted: BTreeSet<Vec<u8>>,
+    /// The first error of an executed operation.
+    refusal: Option<TxnRefusal>,
 }
 
 /// What was decided when a transaction was applied: all of the result that the transaction itself does not tell, except for reads.
@@ -77,21 +92,20 @@ impl TxnSummary {
 }
 
 impl Plan {
-    /// Judges `txn`. An error is one of those that `state` returned.
-    pub fn new<S: State>(txn: &Txn, state: &mut S) -> Result<Self, S::Missing> {
+    /// Judges `txn`. The outer error is one of those that `state` returned.
+    pub fn new<S: State>(txn: &Txn, state: &mut S) -> Result<Result<Self, TxnRefusal>, S::Missing> {
         let mut plan = Self::default();
         plan.execute(txn, state)?;
-        Ok(plan)
+        Ok(plan.refusal.map_or(Ok(plan), Err))
     }
 
     fn execute<S: State>(&mut self, txn: &Txn, state: &mut S) -> Result<(), S::Missing> {
         let mut succeeded = Ok(true);
         for compare in &txn.compares {
-            let holds = match self.changes.get(&compare.start) {
-                Some(change) if crate::planted!(CompareSeesOwnChanges) => {
-                    Ok(compare.holds_after(change))
-                }
-                _ => state.holds(compare),
+            let own = || self.changes.iter().find(|(key, _)| *key == compare.start);
+            let holds = match crate::planted!(CompareSeesOwnChanges).then(own).flatten() {
+                Some((_, change)) => Ok(compare.holds_after(change)),
+                None => state.holds(compare),
             };
             match (holds, &mut succeeded) {
                 (Ok(holds), Ok(all)) => *all &= holds,
@@ -110,29 +124,87 @@ impl Plan {
 
     fn execute_op<S: State>(&mut self, op: &TxnOp, state: &mut S) -> Result<(), S::Missing> {
         match op {
-            TxnOp::Put { key, value } => {
+            TxnOp::Put { key, value, lease } => {
                 let before = state.version(key)?;
-                self.changes.insert(key.clone(), Change::Put { value: value.clone(), before });
+                self.put(key, before, value.clone(), *lease, state);
             }
+            TxnOp::Update { key, value, lease } => match state.version(key)? {
+                None => self.refuse(TxnRefusal::NoKey),
+                Some(before) => {
+                    let value = value.clone().map_or_else(|| state.value(key), Ok)?;
+                    self.put(key, Some(before), value, lease.unwrap_or(before.lease), state);
+                }
+            },
             TxnOp::Delete { key } => {
-                let existing = state.version(key)?.map(|_| key.clone());
+                let existing = state.version(key)?.map(|before| (key.clone(), before.lease));
                 self.delete(existing);
             }
             TxnOp::DeleteEach { start, end } => {
                 let existing = state.keys(start, end)?;
                 self.delete(existing);
             }
-            TxnOp::Read { .. } => {}
+            TxnOp::Read { snapshot: SequenceNumber::ZERO, .. } => {}
+            TxnOp::Read { snapshot, .. } => {
+                let (oldest, last) = state.snapshots().into_inner();
+                if *snapshot < oldest {
+                    self.refuse(TxnRefusal::SnapshotTooOld(oldest));
+                } else if *snapshot > last {
+                    self.refuse(TxnRefusal::SnapshotTooNew(last));
+                }
+            }
             TxnOp::Txn(txn) => self.execute(txn, state)?,
         }
         Ok(())
     }
 
+    fn refuse(&mut self, refusal: TxnRefusal) {
+        self.refusal.get_or_insert(refusal);
+    }
+
+    fn put(
+        &mut self,
+        key: &[u8],
+        before: Option<KeyVersion>,
+        value: Vec<u8>,
+        lease: LeaseId,
+        state: &impl State,
+    ) {
+        if lease != LeaseId::ZERO && !state.has_lease(lease) {
+            return self.refuse(TxnRefusal::NoLease(lease));
+        }
+        if let Some(before) = before.filter(|before| before.lease != lease) {
+            self.detach(key, before.lease);
+        }
+        self.changes.push((key.to_vec(), Change::Put { value, before, lease }));
+    }
+
     /// Deletes keys that had a value before the transaction. An earlier operation may have deleted some of them already.
-    fn delete(&mut self, keys: impl IntoIterator<Item = Vec<u8>>) {
-        let keys = keys.into_iter().map(|key| self.changes.insert(key, Change::Delete));
-        let deleted = keys.filter(|earlier| *earlier != Some(Change::Delete)).count();
-        self.summary.deleted.push(deleted as u64);
+    fn delete(&mut self, keys: impl IntoIterator<Item = (Vec<u8>, LeaseId)>) {
+        let mut deleted = 0;
+        for (key, lease) in keys {
+            if self.deleted.insert(key.clone()) {
+                self.detach(&key, lease);
+                self.changes.push((key, Change::Delete));
+                deleted += 1;
+            }
+        }
+        self.summary.deleted.push(deleted);
+    }
+
+    fn detach(&mut self, key: &[u8], lease: LeaseId) {
+        if lease != LeaseId::ZERO {
+            self.detached.push((key.to_vec(), lease));
+        }
+    }
+
+    /// The keys that get a lease that they did not have, with this lease.
+    pub fn attached(&self) -> impl Iterator<Item = (&[u8], LeaseId)> {
+        self.changes.iter().filter_map(|(key, change)| match change {
+            Change::Put { before, lease, .. } if *lease != LeaseId::ZERO => {
+                before.is_none_or(|before| before.lease != *lease).then_some((&key[..], *lease))
+            }
+            _ => None,
+        })
     }
 }
 
@@ -140,8 +212,8 @@ impl Compare {
     /// Whether it would hold after a change of the same transaction: what a planted bug asks.
     fn holds_after(&self, change: &Change) -> bool {
         match change {
-            Change::Put { value, before } => {
-                let version = KeyVersion::next(*before, SequenceNumber::MAX);
+            Change::Put { value, before, lease } => {
+                let version = KeyVersion::next(*before, SequenceNumber::MAX, *lease);
                 self.holds(Some((version, value)))
             }
             Change::Delete => self.holds(None),
@@ -161,6 +233,9 @@ impl Compare {
             CompareTarget::Version(operand) => version.map_or(0, |v| v.version).cmp(operand),
             CompareTarget::Created(operand) => seq(version.map(|v| v.created)).cmp(operand),
             CompareTarget::Modified(operand) => seq(version.map(|v| v.modified)).cmp(operand),
+            CompareTarget::Lease(operand) => {
+                version.map_or(LeaseId::ZERO, |v| v.lease).cmp(operand)
+            }
         };
         match self.is {
             CompareIs::Equal => ordering == Ordering::Equal,

@@ -3,14 +3,14 @@
 //! ```text
 //! result   sequence number (varint) | 01 = then_ops were executed, 00 = else_ops | number of operations (varint), their results
 //! of one   kind (1) | PUT: nothing | DELETE: number of deleted keys (varint)
-//!                   | READ: more (1), number of entries (varint), entries | TXN: result
-//! entry    key bytes, value bytes, version, created, modified (varints)
+//!                   | READ: flags (1: 01 more, 02 count), count if flagged, number of entries (varint), entries | TXN: result
+//! entry    key bytes, value bytes, version, created, modified, lease (varints)
 //! ```
 
-use crate::SequenceNumber;
 use crate::batch::{BatchError, bad_length, check_key_len, check_value_len, decode_slice, kind};
 use crate::limits::{MAX_BATCH_OPS, MAX_TXN_DEPTH};
 use crate::varint;
+use crate::{KeyVersion, LeaseId, SequenceNumber};
 use bytes::Bytes;
 
 /// The result of a transaction.
@@ -40,6 +40,8 @@ pub enum OpResult {
         entries: Vec<Entry>,
         /// Whether the range has further entries.
         more: bool,
+        /// The number of all keys in the range, if it was requested.
+        count: Option<u64>,
     },
     /// The result of a nested transaction.
     Txn(TxnResult),
@@ -58,13 +60,29 @@ pub struct Entry {
     pub created: SequenceNumber,
     /// The sequence number of the last of these puts.
     pub modified: SequenceNumber,
+    /// The lease of the last of these puts; 0 = none.
+    pub lease: LeaseId,
 }
 
 impl Entry {
-    /// The most bytes that it takes in a reply: the key, the value, and up to 40 for their lengths and the numbers.
+    /// A key that has this version and value.
+    #[must_use]
+    pub const fn new(key: Bytes, version: KeyVersion, value: Bytes) -> Self {
+        let KeyVersion { version, created, modified, lease } = version;
+        Self { key, value, version, created, modified, lease }
+    }
+
+    /// The version of the key.
+    #[must_use]
+    pub const fn key_version(&self) -> KeyVersion {
+        let Self { version, created, modified, lease, .. } = *self;
+        KeyVersion { version, created, modified, lease }
+    }
+
+    /// The most bytes that it takes in a reply: the key, the value, and up to 48 for their lengths and the numbers.
     #[must_use]
     pub fn reply_bytes(&self) -> usize {
-        self.key.len() + self.value.len() + 40
+        self.key.len() + self.value.len() + 48
     }
 }
 
@@ -121,9 +139,10 @@ impl OpResult {
                 out.push(kind::DELETE);
                 varint::put_u64(out, *count);
             }
-            Self::Read { entries, more } => {
+            Self::Read { entries, more, count } => {
                 out.push(kind::READ);
-                out.push((*more).into());
+                out.push(u8::from(*more) | u8::from(count.is_some()) << 1);
+                count.iter().for_each(|count| varint::put_u64(out, *count));
                 varint::put_u64(out, entries.len() as u64);
                 for entry in entries {
                     varint::put_slice(out, &entry.key);
@@ -131,6 +150,7 @@ impl OpResult {
                     varint::put_u64(out, entry.version);
                     varint::put_u64(out, entry.created.0);
                     varint::put_u64(out, entry.modified.0);
+                    varint::put_u64(out, entry.lease.0);
                 }
             }
             Self::Txn(result) => {
@@ -154,7 +174,7 @@ impl Reader<'_> {
             return Err(BatchError::TxnTooDeep);
         }
         let seq = SequenceNumber(self.number()?);
-        let succeeded = self.flag("succeeded")?;
+        let succeeded = self.flags("succeeded", 1)? == 1;
         let mut ops = Vec::new();
         for _ in 0..self.number()? {
             self.ops += 1;
@@ -172,12 +192,13 @@ impl Reader<'_> {
             kind::PUT => OpResult::Put,
             kind::DELETE => OpResult::Deleted { count: self.number()? },
             kind::READ => {
-                let more = self.flag("more")?;
+                let flags = self.flags("read flags", 2)?;
+                let count = (flags & 2 != 0).then(|| self.number()).transpose()?;
                 let mut entries = Vec::new();
                 for _ in 0..self.number()? {
                     entries.push(self.entry()?);
                 }
-                OpResult::Read { entries, more }
+                OpResult::Read { entries, more: flags & 1 != 0, count }
             }
             kind::TXN => OpResult::Txn(self.result(depth + 1)?),
             kind => return Err(BatchError::UnknownKind { kind, offset }),
@@ -191,6 +212,7 @@ impl Reader<'_> {
             version: self.number()?,
             created: SequenceNumber(self.number()?),
             modified: SequenceNumber(self.number()?),
+            lease: LeaseId(self.number()?),
         })
     }
 
@@ -214,10 +236,11 @@ impl Reader<'_> {
         Ok(*byte)
     }
 
-    fn flag(&mut self, field: &'static str) -> Result<bool, BatchError> {
+    /// A byte of which only the lowest `bits` may be set.
+    fn flags(&mut self, field: &'static str, bits: u8) -> Result<u8, BatchError> {
         let offset = self.at;
         match self.byte()? {
-            byte @ (0 | 1) => Ok(byte == 1),
+            byte if byte >> bits == 0 => Ok(byte),
             found => Err(BatchError::TxnField { field, found, offset }),
         }
     }

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 
 fn put(key: &str) -> TxnOp {
-    TxnOp::Put { key: key.into(), value: b"v".to_vec() }
+    TxnOp::put(key, b"v".to_vec())
 }
 
 fn delete(key: &str) -> TxnOp {
@@ -30,8 +30,22 @@ fn sample() -> Txn {
         target,
         is,
     };
-    let read = TxnOp::Read { start: b"c".to_vec(), end: None, limit: 1, keys_only: true };
-    let all = TxnOp::Read { start: Vec::new(), end: Some(Vec::new()), limit: 0, keys_only: false };
+    let read = TxnOp::Read {
+        start: b"c".to_vec(),
+        end: None,
+        limit: 1,
+        keys_only: true,
+        count: false,
+        snapshot: Default::default(),
+    };
+    let all = TxnOp::Read {
+        start: Vec::new(),
+        end: Some(Vec::new()),
+        limit: 0,
+        keys_only: false,
+        count: false,
+        snapshot: Default::default(),
+    };
     Txn {
         compares: vec![
             compare(None, CompareTarget::Value(b"x".to_vec()), CompareIs::NotEqual),
@@ -117,7 +131,14 @@ fn total_of_all_lists_is_limited() {
 #[test]
 fn reserved_keys_are_refused_everywhere() {
     let reserved = || RESERVED_KEY_PREFIX.to_vec();
-    let read = |start, end| TxnOp::Read { start, end, limit: 0, keys_only: false };
+    let read = |start, end| TxnOp::Read {
+        start,
+        end,
+        limit: 0,
+        keys_only: false,
+        count: false,
+        snapshot: Default::default(),
+    };
     let compare = Compare {
         start: reserved(),
         end: None,
@@ -126,7 +147,7 @@ fn reserved_keys_are_refused_everywhere() {
     };
     let with_compare = Txn { compares: vec![compare], ..Txn::default() };
     let ops = [
-        TxnOp::Put { key: reserved(), value: Vec::new() },
+        TxnOp::put(reserved(), Vec::new()),
         TxnOp::Delete { key: reserved() },
         TxnOp::DeleteEach { start: Vec::new(), end: reserved() },
         read(reserved(), None),
@@ -175,12 +196,13 @@ fn result_round_trip_and_truncation() {
         version: 2,
         created: SequenceNumber(3),
         modified: SequenceNumber(300),
+        lease: Default::default(),
     };
     let seq = SequenceNumber(301);
     let nested = TxnResult { seq, succeeded: false, ops: vec![OpResult::Put] };
     let ops = vec![
         OpResult::Deleted { count: 2 },
-        OpResult::Read { entries: vec![entry], more: true },
+        OpResult::Read { entries: vec![entry], more: true, count: None },
         OpResult::Txn(nested),
     ];
     let result = TxnResult { seq, succeeded: true, ops };
@@ -218,7 +240,7 @@ fn batch_with_a_transaction() {
 
     let empty_key = txn(vec![put("")], Vec::new());
     assert_eq!(WriteBatch::txn(&empty_key), Err(BatchError::EmptyKey));
-    let large = TxnOp::Put { key: b"k".to_vec(), value: vec![0; MAX_VALUE_BYTES] };
+    let large = TxnOp::put(b"k".to_vec(), vec![0; MAX_VALUE_BYTES]);
     let too_large = WriteBatch::txn(&txn(vec![large.clone()], vec![large]));
     assert!(matches!(too_large, Err(BatchError::TooLarge { .. })), "{too_large:?}");
 }
@@ -248,11 +270,22 @@ fn any_txn() -> impl Strategy<Value = Txn> {
     });
     let compares = proptest::collection::vec(compare, 0..3);
     let op = prop_oneof![
-        (key(), key()).prop_map(|(key, value)| TxnOp::Put { key, value }),
+        (key(), key()).prop_map(|(key, value)| TxnOp::Put {
+            key,
+            value,
+            lease: Default::default()
+        }),
         key().prop_map(|key| TxnOp::Delete { key }),
         key().prop_map(|start| TxnOp::DeleteEach { start, end: Vec::new() }),
         (key(), any::<u32>(), any::<bool>()).prop_map(|(start, limit, keys_only)| {
-            TxnOp::Read { start, end: keys_only.then(Vec::new), limit, keys_only }
+            TxnOp::Read {
+                start,
+                end: keys_only.then(Vec::new),
+                limit,
+                keys_only,
+                count: false,
+                snapshot: Default::default(),
+            }
         }),
     ];
     let ops = op.prop_recursive(4, 32, 4, move |op| {
@@ -294,12 +327,12 @@ impl Model {
         self.0.iter().filter(|(key, _)| inside(key)).collect()
     }
 
-    fn apply(&mut self, changes: &BTreeMap<Vec<u8>, Change>, seq: SequenceNumber) {
+    fn apply(&mut self, changes: &[(Vec<u8>, Change)], seq: SequenceNumber) {
         for (key, change) in changes {
             match change {
-                Change::Put { value, before } => {
+                Change::Put { value, before, lease } => {
                     assert_eq!(*before, self.0.get(key).map(|(version, _)| *version));
-                    let version = KeyVersion::next(*before, seq);
+                    let version = KeyVersion::next(*before, seq, *lease);
                     self.0.insert(key.clone(), (version, value.clone()));
                 }
                 Change::Delete => assert!(self.0.remove(key).is_some(), "it had a value"),
@@ -332,8 +365,21 @@ impl State for Model {
         Ok(self.0.get(key).map(|(version, _)| *version))
     }
 
-    fn keys(&mut self, start: &[u8], end: &[u8]) -> Result<Vec<Vec<u8>>, Self::Missing> {
-        Ok(self.range(start, end_of(end)).into_iter().map(|(key, _)| key.clone()).collect())
+    fn value(&mut self, key: &[u8]) -> Result<Vec<u8>, Self::Missing> {
+        Ok(self.0[key].1.clone())
+    }
+
+    fn has_lease(&self, lease: LeaseId) -> bool {
+        lease.0 < 10
+    }
+
+    fn snapshots(&self) -> std::ops::RangeInclusive<SequenceNumber> {
+        SequenceNumber(5)..=SequenceNumber(7)
+    }
+
+    fn keys(&mut self, start: &[u8], end: &[u8]) -> Result<Vec<(Vec<u8>, LeaseId)>, Self::Missing> {
+        let found = self.range(start, end_of(end)).into_iter();
+        Ok(found.map(|(key, (version, _))| (key.clone(), version.lease)).collect())
     }
 }
 
@@ -343,9 +389,10 @@ fn execute(txn: &Txn, before: &Model, now: &mut Model, seq: SequenceNumber) -> T
     let mut ops = Vec::new();
     for op in if succeeded { &txn.then_ops } else { &txn.else_ops } {
         ops.push(match op {
-            TxnOp::Put { key, value } => {
+            TxnOp::Update { .. } => unreachable!("random transactions have no updates"),
+            TxnOp::Put { key, value, lease } => {
                 let version = before.0.get(key).map(|(version, _)| *version);
-                now.0.insert(key.clone(), (KeyVersion::next(version, seq), value.clone()));
+                now.0.insert(key.clone(), (KeyVersion::next(version, seq, *lease), value.clone()));
                 OpResult::Put
             }
             TxnOp::Delete { key } => {
@@ -353,10 +400,10 @@ fn execute(txn: &Txn, before: &Model, now: &mut Model, seq: SequenceNumber) -> T
             }
             TxnOp::DeleteEach { start, end } => {
                 let keys = now.keys(start, end).unwrap();
-                keys.iter().for_each(|key| drop(now.0.remove(key)));
+                keys.iter().for_each(|(key, _)| drop(now.0.remove(key)));
                 OpResult::Deleted { count: keys.len() as u64 }
             }
-            TxnOp::Read { start, end, limit, keys_only } => {
+            TxnOp::Read { start, end, limit, keys_only, .. } => {
                 let end = end.clone().unwrap_or_else(|| [start, &b"\0"[..]].concat());
                 read(&now.range(start, end_of(&end)), *limit, *keys_only)
             }
@@ -374,8 +421,9 @@ fn read(found: &[(&Vec<u8>, &Stored)], limit: u32, keys_only: bool) -> OpResult 
         version: version.version,
         created: version.created,
         modified: version.modified,
+        lease: Default::default(),
     });
-    OpResult::Read { entries: entries.collect(), more: found.len() > limit }
+    OpResult::Read { entries: entries.collect(), more: found.len() > limit, count: None }
 }
 
 /// Over few keys and numbers, so that compares hold often and ranges overlap.
@@ -397,11 +445,11 @@ fn small_txn() -> impl Strategy<Value = Txn> {
     );
     let compares = proptest::collection::vec(compare, 0..3);
     let op = prop_oneof![
-        3 => (key(), 0..6u8).prop_map(|(key, value)| TxnOp::Put { key, value: vec![value] }),
+        3 => (key(), 0..6u8).prop_map(|(key, value)| TxnOp::Put { key, value: vec![value], lease: Default::default() }),
         1 => key().prop_map(|key| TxnOp::Delete { key }),
         1 => range().prop_map(|(start, end)| TxnOp::DeleteEach { start, end }),
         3 => (range(), 0..3u32, any::<bool>()).prop_map(|((start, end), limit, keys_only)| {
-            TxnOp::Read { start, end: (limit != 1).then_some(end), limit, keys_only }
+            TxnOp::Read { start, end: (limit != 1).then_some(end), limit, keys_only, count: false, snapshot: Default::default() }
         }),
     ];
     let nested = compares.clone();
@@ -430,6 +478,7 @@ proptest! {
         for txn in txns.iter().filter(|txn| txn.check_user(99).is_ok()) {
             let before = state.clone();
             let Ok(plan) = Plan::new(&txn.clone().without_reads(), &mut state);
+ let plan = plan.unwrap();
             seq = if plan.changes.is_empty() { seq } else { seq.next() };
             state.apply(&plan.changes, seq);
 
@@ -454,7 +503,14 @@ proptest! {
 
 #[test]
 fn reads_never_show_reserved_keys_and_wrong_summaries_are_refused() {
-    let all = TxnOp::Read { start: Vec::new(), end: Some(Vec::new()), limit: 0, keys_only: false };
+    let all = TxnOp::Read {
+        start: Vec::new(),
+        end: Some(Vec::new()),
+        limit: 0,
+        keys_only: false,
+        count: false,
+        snapshot: Default::default(),
+    };
     let txn = txn(vec![all, delete("k")], Vec::new());
     let summary = |succeeded: &[bool], deleted: &[u64]| TxnSummary {
         succeeded: succeeded.to_vec(),
@@ -490,6 +546,7 @@ fn compares_see_the_state_before_the_outermost_transaction() {
         Txn { compares: vec![is_absent("k")], then_ops: vec![put("then")], else_ops: vec![] };
     let txn = txn(vec![put("k"), TxnOp::Txn(nested)], Vec::new());
     let Ok(plan) = Plan::new(&txn, &mut Model::default());
+    let plan = plan.unwrap();
     assert_eq!(plan.summary.succeeded, [true, true]);
     assert_eq!(plan.changes.len(), 2);
 }
@@ -507,8 +564,19 @@ fn a_planted_compare_of_own_changes_is_caught() {
 
 #[test]
 fn reads_times_operations_are_bounded() {
-    let reads =
-        |n| vec![TxnOp::Read { start: b"a".to_vec(), end: None, limit: 0, keys_only: false }; n];
+    let reads = |n| {
+        vec![
+            TxnOp::Read {
+                start: b"a".to_vec(),
+                end: None,
+                limit: 0,
+                keys_only: false,
+                count: false,
+                snapshot: Default::default()
+            };
+            n
+        ]
+    };
     let with_deletes =
         |n: usize| txn([reads(100), vec![delete("k"); n - 100]].concat(), Vec::new());
     assert_eq!(with_deletes(1_000).check_user(2_000), Ok(()));
@@ -520,8 +588,14 @@ fn reads_times_operations_are_bounded() {
 
 #[test]
 fn parts_are_computed_for_one_read_at_a_time() {
-    let all =
-        TxnOp::Read { start: b"a".to_vec(), end: Some(Vec::new()), limit: 0, keys_only: false };
+    let all = TxnOp::Read {
+        start: b"a".to_vec(),
+        end: Some(Vec::new()),
+        limit: 0,
+        keys_only: false,
+        count: false,
+        snapshot: Default::default(),
+    };
     let txn = txn(vec![put("k"), all.clone(), put("l"), all], Vec::new());
     let ops = txn.executed_ops(&TxnSummary { succeeded: vec![true], deleted: Vec::new() }).unwrap();
     assert!(ops.has_reads() && ops.has_reads_before_changes());
@@ -534,7 +608,14 @@ fn reversed_range_is_refused_and_does_not_panic() {
     let check = |op| txn(vec![put("k"), op], Vec::new()).check_user(9);
     assert_eq!(check(delete_each("z", "a")), Err(BatchError::EmptyRange));
     let (start, end) = (b"z".to_vec(), Some(b"a".to_vec()));
-    let read = TxnOp::Read { start, end, limit: 0, keys_only: false };
+    let read = TxnOp::Read {
+        start,
+        end,
+        limit: 0,
+        keys_only: false,
+        count: false,
+        snapshot: Default::default(),
+    };
     assert_eq!(check(read), Err(BatchError::EmptyRange));
 }
 
@@ -548,15 +629,26 @@ fn all_changes_of_a_transaction_fit_into_one_reply() {
     /// The headers of a frame and of the reply have less.
     const HEADER_BYTES: usize = 1024;
     let seq = SequenceNumber(SequenceNumber::MAX.0);
-    let longest = KeyVersion { version: seq.0, created: SequenceNumber(1), modified: seq };
+    let longest = KeyVersion {
+        version: seq.0,
+        created: SequenceNumber(1),
+        modified: seq,
+        lease: Default::default(),
+    };
     let puts = |count: usize, value_len: usize| -> Vec<TxnOp> {
         let value = || vec![0; value_len];
-        (0..count).map(|i| TxnOp::Put { key: format!("{i:06}").into(), value: value() }).collect()
+        (0..count)
+            .map(|i| TxnOp::Put {
+                key: format!("{i:06}").into(),
+                value: value(),
+                lease: Default::default(),
+            })
+            .collect()
     };
     let encoded_changes = |ops: &[TxnOp], range_keys: usize, key_len: usize| {
         let mut changes = Vec::new();
         for op in ops {
-            let TxnOp::Put { key, value } = op else { continue };
+            let TxnOp::Put { key, value, .. } = op else { continue };
             changes.push(Change::put(key.clone().into(), longest, value.clone().into()));
         }
         let key = Bytes::from(vec![b'k'; key_len]);
@@ -592,5 +684,42 @@ fn all_changes_of_a_transaction_fit_into_one_reply() {
         let refused = too_large.check_user(MAX_BATCH_OPS).unwrap_err();
         assert!(matches!(refused, BatchError::TooLarge { .. }), "{refused}");
         assert!(refused.to_string().contains("deletes ranges"), "{refused}");
+    }
+}
+
+#[test]
+fn errors_of_the_state_count_in_the_chosen_branch_only() {
+    let past = |seq| TxnOp::Read {
+        start: b"k".to_vec(),
+        end: None,
+        limit: 0,
+        keys_only: false,
+        count: true,
+        snapshot: SequenceNumber(seq),
+    };
+    let leased =
+        |lease| TxnOp::Put { key: b"k".to_vec(), value: Vec::new(), lease: LeaseId(lease) };
+    for (op, expected) in [
+        (leased(9), None),
+        (leased(10), Some(TxnRefusal::NoLease(LeaseId(10)))),
+        (TxnOp::Update { key: b"k".to_vec(), value: None, lease: None }, Some(TxnRefusal::NoKey)),
+        (past(4), Some(TxnRefusal::SnapshotTooOld(SequenceNumber(5)))),
+        (past(5), None),
+        (past(7), None),
+        (past(8), Some(TxnRefusal::SnapshotTooNew(SequenceNumber(7)))),
+    ] {
+        let judge = |txn: Txn| {
+            let logged = WriteBatch::txn(&txn.without_reads()).unwrap();
+            let logged = BatchRef::parse(logged.as_bytes()).unwrap().txn().unwrap();
+            let Ok(plan) = Plan::new(&logged, &mut Model::default());
+            plan.err()
+        };
+        assert_eq!(judge(txn(vec![put("first"), op.clone()], Vec::new())), expected, "{op:?}");
+        assert_eq!(judge(txn(vec![put("first")], vec![op])), None);
+        if let Some(refusal) = expected {
+            let mut bytes = Vec::new();
+            refusal.encode(&mut bytes);
+            assert_eq!(TxnRefusal::decode(&bytes), Some(refusal));
+        }
     }
 }

@@ -10,9 +10,15 @@ use std::sync::{Arc, Mutex};
 
 fn result(seq: u64) -> TxnResult {
     let (seq, value) = (SequenceNumber(seq), Bytes::from_static(b"high"));
-    let entry =
-        Entry { key: Bytes::from_static(b"tide"), value, version: 1, created: seq, modified: seq };
-    let ops = vec![OpResult::Read { entries: vec![entry], more: false }];
+    let entry = Entry {
+        key: Bytes::from_static(b"tide"),
+        value,
+        version: 1,
+        created: seq,
+        modified: seq,
+        lease: Default::default(),
+    };
+    let ops = vec![OpResult::Read { entries: vec![entry], more: false, count: None }];
     TxnResult { seq, succeeded: false, ops }
 }
 

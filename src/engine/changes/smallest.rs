@@ -13,7 +13,7 @@ use crate::memtable::{EntryRef, MemIter, Memtable};
 use crate::range_delete::RangeDelete;
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::change::{Change, ChangeKind, Changes, ChangesOf};
-use beachdb_base::{KeyVersion, SequenceNumber};
+use beachdb_base::{KeyVersion, SequenceNumber, key_version};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -31,8 +31,8 @@ pub struct Smallest {
     until: u64,
     max_bytes: usize,
     bytes: usize,
-    /// By sequence number and key.
-    kept: BTreeMap<(SequenceNumber, Bytes), ChangeKind>,
+    /// By sequence number, [position](key_version::position), and key.
+    kept: BTreeMap<(SequenceNumber, u32, Bytes), ChangeKind>,
 }
 
 impl Smallest {
@@ -89,10 +89,11 @@ impl Smallest {
             return;
         }
         let key = Bytes::copy_from_slice(key);
-        self.keep(match KeyVersion::decode(trailer, stored) {
+        let change = match KeyVersion::decode(trailer, stored) {
             Some((version, value)) => Change::put(key, version, Bytes::copy_from_slice(value)),
             None => Change { seq: SequenceNumber(seq), key, kind: ChangeKind::Delete },
-        });
+        };
+        self.keep(change, key_version::position(trailer, stored));
     }
 
     /// Shows a range delete. Its part in the range counts.
@@ -106,7 +107,7 @@ impl Smallest {
             kind: ChangeKind::DeleteRange { end: Bytes::copy_from_slice(&delete.end) },
         };
         if let Some(change) = change.within(&self.start, self.end.as_deref()) {
-            self.keep(change);
+            self.keep(change, 0);
         }
     }
 
@@ -145,13 +146,13 @@ impl Smallest {
         Some(few)
     }
 
-    fn keep(&mut self, change: Change) {
+    fn keep(&mut self, change: Change, position: u32) {
         self.bytes += change.size();
         let Change { seq, key, kind } = change;
-        self.kept.insert((seq, key), kind);
+        self.kept.insert((seq, position, key), kind);
         while self.bytes > self.max_bytes
             && let Some(largest) = self.largest()
-            && self.kept.first_key_value().is_some_and(|((smallest, _), _)| *smallest < largest)
+            && self.kept.first_key_value().is_some_and(|((smallest, ..), _)| *smallest < largest)
         {
             if beachdb_base::planted!(SequenceNumberSplit) {
                 self.drop_last();
@@ -164,18 +165,18 @@ impl Smallest {
 
     /// The largest number that is kept.
     fn largest(&self) -> Option<SequenceNumber> {
-        self.kept.last_key_value().map(|((seq, _), _)| *seq)
+        self.kept.last_key_value().map(|((seq, ..), _)| *seq)
     }
 
     fn drop_last(&mut self) {
-        if let Some(((seq, key), kind)) = self.kept.pop_last() {
+        if let Some(((seq, _, key), kind)) = self.kept.pop_last() {
             self.bytes -= Change { seq, key, kind }.size();
         }
     }
 
     /// What is kept, in order, and up to which number it is everything.
     pub fn finish(self) -> Changes {
-        let changes = self.kept.into_iter().map(|((seq, key), kind)| Change { seq, key, kind });
+        let changes = self.kept.into_iter().map(|((seq, _, key), kind)| Change { seq, key, kind });
         Changes { changes: changes.collect(), through: SequenceNumber(self.until - 1) }
     }
 }

@@ -373,8 +373,9 @@ impl Iterator for DbIter {
         let cursor = &self.cursor;
         cursor.valid().then(|| {
             let value = if self.keys_only { Bytes::new() } else { cursor.value_bytes() };
-            let KeyVersion { version, created, modified: seq } = cursor.walk.visible().version();
-            Ok(ScanEntry { key: cursor.key().to_vec(), seq, value, version, created })
+            let KeyVersion { version, created, modified: seq, lease } =
+                cursor.walk.visible().version();
+            Ok(ScanEntry { key: cursor.key().to_vec(), seq, value, version, created, lease })
         })
     }
 }

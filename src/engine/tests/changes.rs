@@ -73,14 +73,19 @@ impl Model {
             }
             _ => change.key == key.as_bytes(),
         })?;
-        let ChangeKind::Put { value, version, created } = &newest.kind else { return None };
-        let version = KeyVersion { version: *version, created: *created, modified: newest.seq };
+        let ChangeKind::Put { value, version, created, .. } = &newest.kind else { return None };
+        let version = KeyVersion {
+            version: *version,
+            created: *created,
+            modified: newest.seq,
+            lease: Default::default(),
+        };
         Some((version, value.clone()))
     }
 
     fn put(&mut self, seq: SequenceNumber, key: &str, value: &str, is_txn: bool) {
         let before = self.get(key, seq.0 - 1).map(|(version, _)| version);
-        let version = KeyVersion::next(before.filter(|_| is_txn), seq);
+        let version = KeyVersion::next(before.filter(|_| is_txn), seq, Default::default());
         self.0.push(Change::put(key.to_owned().into(), version, value.to_owned().into()));
     }
 

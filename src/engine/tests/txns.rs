@@ -5,16 +5,20 @@ use super::*;
 impl Rig {
     /// Puts and deletes these keys in one transaction, as the next log entry.
     pub(super) fn txn(&mut self, ops: &[(&str, Option<&str>)]) -> Applied {
-        let mut changes = BTreeMap::new();
+        let mut changes = Vec::new();
         for (key, value) in ops {
             let change = match value {
                 Some(value) => {
                     let value = value.as_bytes().to_vec();
-                    TxnChange::Put { value, before: self.version(key, None) }
+                    TxnChange::Put {
+                        value,
+                        before: self.version(key, None),
+                        lease: Default::default(),
+                    }
                 }
                 None => TxnChange::Delete,
             };
-            changes.insert(key.as_bytes().to_vec(), change);
+            changes.push((key.as_bytes().to_vec(), change));
         }
         let index = LogIndex(self.next_index);
         self.next_index += 1;
@@ -33,7 +37,7 @@ impl Rig {
 
 fn version(version: u64, created: u64, modified: u64) -> Option<KeyVersion> {
     let (created, modified) = (SequenceNumber(created), SequenceNumber(modified));
-    Some(KeyVersion { version, created, modified })
+    Some(KeyVersion { version, created, modified, lease: Default::default() })
 }
 
 /// Guarantee: A1
@@ -46,7 +50,7 @@ fn txn_has_one_number_for_all_changes_and_rows() {
     assert_eq!(rig.engine.last_seq().0, 3);
 
     let row = [InternalOp::put(b"row", b"x".to_vec())];
-    let (index, none) = (LogIndex(rig.next_index), BTreeMap::new());
+    let (index, none) = (LogIndex(rig.next_index), []);
     let applied = rig.engine.apply_txn(index, Term(1), &none, &row);
     assert_eq!((applied.first_seq.0, applied.last_seq.0), (4, 3), "no change of a user");
     assert_eq!(rig.engine.last_seq().0, 4, "the row needs a number");

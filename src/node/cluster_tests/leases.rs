@@ -1,61 +1,427 @@
-//! Reads by lease: the leader asks nobody.
+//! Leases among several nodes: when they end, which keys end with them, and who may use them.
 
 use super::*;
-use beachdb_base::SequenceNumber;
-use beachdb_base::limits::LEASE_DRIFT_PPM;
-use beachdb_proto::Request;
-use beachdb_proto::Response;
-use beachdb_proto::peer::LEASE_SHIFT;
-use beachdb_raft::Role;
+use crate::replica::lease_clock::ENTRY_EVERY_NS;
+use crate::{FEATURE_LEASES, LOG_FEATURES};
+use beachdb_base::LeaseId;
+use beachdb_base::access::AccessChange;
+use beachdb_base::batch::{BatchRef, WriteBatch};
+use beachdb_base::change::ChangeKind;
+use beachdb_base::limits::{MAX_KEY_BYTES, MAX_LEASE_KEY_BYTES};
+use beachdb_base::txn::{OpResult, Txn, TxnOp};
+use beachdb_env::Lane;
+use beachdb_proto::{LeaseIds, LeaseReply, LeaseRequest};
 
-fn with_leases() -> (Cluster, u64) {
-    let (mut cluster, leader) = Cluster::with_leader(3, |config| {
-        config.raft.lease_drift_ppm = Some(LEASE_DRIFT_PPM);
-    });
-    cluster.put(leader, "a", "old");
-    cluster.pass(300);
-    (cluster, leader)
+fn leased(key: &str, lease: LeaseId) -> TxnOp {
+    TxnOp::Put { key: key.into(), value: b"v".to_vec(), lease }
 }
 
-/// What a node answers in the very turn in which a read arrives. `None`: it asks others first.
-fn answer_at_once(cluster: &mut Cluster, node: u64) -> Option<Response> {
-    let origin = Origin { conn: 1, request_id: cluster.next_request() };
-    let get = Request::Get { key: b"a", snapshot: SequenceNumber::ZERO };
-    cluster.driver(node).request(origin, get, 10_000);
-    cluster.driver(node).event(Event::EndOfTurn);
-    cluster.reply(node, origin)
+fn then(then_ops: Vec<TxnOp>) -> Txn {
+    Txn { then_ops, ..Txn::default() }
 }
 
-/// Guarantee: R3
-#[test]
-fn a_leader_reads_by_its_lease_only_while_every_member_is_linked_and_keeps_to_it() {
-    let (mut cluster, leader) = with_leases();
-    let follower = cluster.another(leader);
-    let said = cluster.node(follower).config().features();
-    let a_millisecond_less = said - (1 << LEASE_SHIFT);
-    for (says, by_lease) in [(said, true), (FEATURES, false), (a_millisecond_less, false)] {
-        cluster.link(leader, follower, says);
-        assert_eq!(answer_at_once(&mut cluster, leader).is_some(), by_lease, "{says:016x}");
-        cluster.settle();
+fn leases(response: Response) -> Result<LeaseReply, ErrorCode> {
+    match response {
+        Response::Leases(reply) => Ok(reply),
+        Response::Error(error) => Err(error.code),
+        other => panic!("{other:?}"),
     }
-    cluster.link(leader, follower, said);
-    assert!(answer_at_once(&mut cluster, leader).is_some());
-    let gone = cluster.replica(follower);
-    cluster.driver(leader).event(Event::PeerUnreachable(gone));
-    assert_eq!(answer_at_once(&mut cluster, leader), None, "it may come back without the setting");
 }
 
-/// A leader that was paused does not answer from its old lease, even if it has not noticed the new leader.
-/// Guarantee: R3
+impl Cluster {
+    pub(super) fn grant(&mut self, node: u64, ttl_ms: u64) -> LeaseId {
+        let request = Request::Lease(LeaseRequest::Grant { id: LeaseId::ZERO, ttl_ms });
+        leases(self.ask(node, request)).unwrap().leases[0].id
+    }
+
+    pub(super) fn send_renewal(&mut self, node: u64, id: LeaseId) -> Origin {
+        self.send(node, Request::Lease(LeaseRequest::Renew(LeaseIds::new(&[id.0.to_be_bytes()]))))
+    }
+
+    /// The TTL that a renewal reports; 0: the lease is gone.
+    pub(super) fn renew(&mut self, node: u64, id: LeaseId) -> u64 {
+        let origin = self.send_renewal(node, id);
+        leases(self.answer(node, origin)).unwrap().leases[0].ttl_ms
+    }
+
+    pub(super) fn has_lease(&self, node: u64, id: LeaseId) -> bool {
+        self.node(node).replica.replicated.leases().get(id).is_some()
+    }
+
+    fn lease_keys(&mut self, node: u64, id: LeaseId) -> Result<Vec<String>, ErrorCode> {
+        let reply =
+            leases(self.ask(node, Request::Lease(LeaseRequest::Get { id, with_keys: true })))?;
+        Ok(reply.keys.iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect())
+    }
+
+    /// The changes of the keys that begin with `k`, as `+key` and `-key`, each with its sequence number.
+    fn changes_from(&mut self, node: u64, mut from: SequenceNumber) -> Vec<(u64, String)> {
+        let mut all = Vec::new();
+        while from <= self.node(node).last_seq() {
+            let watch = Request::Watch { from, wait_ms: 0, max_bytes: 0, start: b"k", end: b"l" };
+            let response = self.ask(node, watch);
+            let Response::Changes { changes, .. } = response else { panic!("{response:?}") };
+            all.extend(changes.changes.iter().map(|change| {
+                let sign = if change.kind == ChangeKind::Delete { '-' } else { '+' };
+                (change.seq.0, format!("{sign}{}", String::from_utf8_lossy(&change.key)))
+            }));
+            from = changes.through.next();
+        }
+        all
+    }
+
+    /// Flushes everything that is applied, and restarts every node.
+    fn flush_and_restart(&mut self) -> u64 {
+        let leader = self.elect();
+        for n in 0..200 {
+            self.put(leader, &format!("filler-{n}"), &"x".repeat(200));
+        }
+        self.pass(300);
+        (1..=3).for_each(|node| self.crash(node, CrashKind::PowerLoss));
+        (1..=3).for_each(|node| self.restart(node));
+        self.elect()
+    }
+}
+
+fn uncached(config: &mut NodeConfig) {
+    tiny(config);
+    config.cache_bytes = 0;
+}
+
+/// Guarantee: L1, L2
 #[test]
-fn a_leader_that_was_paused_does_not_answer_by_its_old_lease() {
-    let (mut cluster, old) = with_leases();
-    cluster.pause(old, true);
-    let new = cluster.elect();
-    cluster.put(new, "a", "new");
-    cluster.pause(old, false);
-    assert_eq!(answer_at_once(&mut cluster, old), None);
-    assert_eq!(cluster.node(old).role(), Role::Leader);
-    cluster.pass(2_000);
-    assert_eq!(cluster.get(old, "a").as_deref(), Some("new"));
+fn lease_ends_after_its_ttl_and_not_before() {
+    let (mut cluster, leader) = Cluster::with_leader(3, tiny);
+    let id = cluster.grant(leader, 5_000);
+    cluster.txn(leader, &then(vec![leased("k", id)])).unwrap();
+    for _ in 0..4 {
+        cluster.pass(4_000);
+        assert_eq!(cluster.renew(leader, id), 5_000);
+    }
+    cluster.pass(4_800);
+    assert_eq!(cluster.get(leader, "k").as_deref(), Some("v"));
+    cluster.pass(500);
+    for node in 1..=3 {
+        assert_eq!(cluster.get(node, "k"), None);
+    }
+    assert_eq!(cluster.renew(leader, id), 0);
+    let late = cluster.txn(leader, &then(vec![TxnOp::put("other", "v"), leased("k", id)]));
+    assert_eq!(late.unwrap_err().code, ErrorCode::LeaseNotFound);
+    assert_eq!(cluster.get(leader, "other"), None, "nothing of the transaction is applied");
+    cluster.same_state();
+}
+
+/// Guarantee: L1, L2
+#[test]
+fn lease_outlives_its_leader_and_then_ends() {
+    for (seed, after_ms) in [(0, 0), (1, 1_500), (2, 4_500)] {
+        let mut cluster = Cluster::seeded(seed, 3, tiny);
+        let old = cluster.elect();
+        let id = cluster.grant(old, 5_000);
+        cluster.pass(3_000);
+        let sent_at = cluster.now();
+        assert_eq!(cluster.renew(old, id), 5_000);
+        cluster.pass(after_ms);
+        cluster.crash(old, CrashKind::PowerLoss);
+        let new = cluster.elect_without(old);
+        let elected_at = cluster.now();
+        cluster.run_until(20_000, |cluster| !cluster.has_lease(new, id));
+        assert!(cluster.now().since(sent_at) > 5_000_000_000);
+        assert!(cluster.now().since(elected_at) < 5_300_000_000);
+    }
+}
+
+/// Guarantee: L1
+#[test]
+fn lease_renewal_is_not_acknowledged_before_its_commit() {
+    let (mut cluster, leader) = Cluster::with_leader(3, tiny);
+    let id = cluster.grant(leader, 60_000);
+    cluster.pass(300);
+    cluster.others(leader).into_iter().for_each(|node| cluster.hold(node, Lane::Log, true));
+    let origin = cluster.send_renewal(leader, id);
+    cluster.pass(300);
+    assert_eq!(cluster.reply(leader, origin), None);
+    cluster.others(leader).into_iter().for_each(|node| cluster.hold(node, Lane::Log, false));
+    assert_eq!(leases(cluster.answer(leader, origin)).unwrap().leases[0].ttl_ms, 60_000);
+}
+
+/// Guarantee: L3
+#[test]
+fn lease_end_deletes_only_the_keys_that_still_have_it() {
+    for on_disk in [false, true] {
+        let (mut cluster, mut leader) = Cluster::with_leader(3, uncached);
+        let [id, other] = [600_000; 2].map(|ttl_ms| cluster.grant(leader, ttl_ms));
+        let long = format!("k{}", "x".repeat(MAX_KEY_BYTES - 1));
+        let keys = ["kz", "k-moved", "k-plain", "k-detached", "k-deleted", "k-back", &long, "ka"];
+        cluster.txn(leader, &then(keys.map(|key| leased(key, id)).into())).unwrap();
+        cluster
+            .txn(leader, &then(vec![leased("k-moved", other), TxnOp::put("k-detached", "v")]))
+            .unwrap();
+        for key in ["k-plain", "k-back"] {
+            cluster.put(leader, key, "v");
+        }
+        let deleted = cluster.send_delete(leader, "k-deleted");
+        cluster.answer(leader, deleted);
+        cluster.txn(leader, &then(vec![leased("k-back", id)])).unwrap();
+        if on_disk {
+            leader = cluster.flush_and_restart();
+        }
+        let follower = cluster.another(leader);
+        assert_eq!(cluster.lease_keys(follower, id).unwrap(), ["k-back", "ka", &long, "kz"]);
+
+        let revoked = cluster.ask(leader, Request::Lease(LeaseRequest::Revoke(id)));
+        let Response::Written { last_seq, .. } = revoked else { panic!("{revoked:?}") };
+        cluster.pass(300);
+        let deletes = ["k-back", "ka", &long, "kz"].map(|key| (last_seq.0, format!("-{key}")));
+        assert_eq!(cluster.changes_from(follower, last_seq), deletes);
+        assert_eq!(cluster.lease_keys(leader, id), Err(ErrorCode::LeaseNotFound));
+        assert_eq!(cluster.lease_keys(leader, other).unwrap(), ["k-moved"]);
+        cluster.same_state();
+    }
+}
+
+/// Guarantee: L3
+#[test]
+fn leases_that_end_together_have_a_sequence_number_each() {
+    let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
+    let grant = Request::Lease(LeaseRequest::Grant { id: LeaseId::ZERO, ttl_ms: 3_000 });
+    let origins: Vec<_> = (0..1_100).map(|_| cluster.send(leader, grant)).collect();
+    let ids = origins
+        .into_iter()
+        .map(|origin| leases(cluster.answer(leader, origin)).unwrap().leases[0].id);
+    let ids: Vec<_> = ids.collect();
+    for (n, id) in ids.iter().enumerate().step_by(100) {
+        cluster
+            .txn(
+                leader,
+                &then(vec![leased(&format!("k{n}b"), *id), leased(&format!("k{n}a"), *id)]),
+            )
+            .unwrap();
+    }
+    let from = cluster.node(leader).last_seq().next();
+    cluster.pass(3_500);
+    assert_eq!(cluster.node(leader).stats(cluster.now()).leases.live, 0);
+    let changes = cluster.changes_from(leader, from);
+    let by_seq: Vec<_> = changes.chunk_by(|a, b| a.0 == b.0).collect();
+    assert_eq!(by_seq.len(), 11);
+    for pair in by_seq {
+        assert_eq!((pair.len(), pair[0].1.replace('a', "b")), (2, pair[1].1.clone()));
+    }
+    cluster.same_state();
+}
+
+#[test]
+fn lease_renewals_share_entries_and_no_lease_means_no_entry() {
+    let (mut cluster, leader) = Cluster::with_leader(3, tiny);
+    let ids: Vec<_> = (0..20).map(|_| cluster.grant(leader, 3_000)).collect();
+    let (first, began) = (cluster.node(leader).applied(), cluster.now());
+    let mut origins = Vec::new();
+    for id in ids.iter().cycle().take(200) {
+        origins.push(cluster.send_renewal(leader, *id));
+        cluster.pass(10);
+    }
+    for origin in origins {
+        assert_eq!(leases(cluster.answer(leader, origin)).unwrap().leases[0].ttl_ms, 3_000);
+    }
+    let entries = cluster.node(leader).applied().0 - first.0;
+    assert!(entries <= cluster.now().since(began) / ENTRY_EVERY_NS + 1, "{entries}");
+    cluster.pass(4_000);
+    let last = cluster.node(leader).applied();
+    cluster.pass(400_000);
+    assert_eq!(cluster.node(leader).applied(), last);
+}
+
+#[test]
+fn lease_comes_with_a_snapshot_and_ends_there() {
+    let (mut cluster, leader) = Cluster::with_leader(3, uncached);
+    let follower = cluster.another(leader);
+    cluster.crash(follower, CrashKind::PowerLoss);
+    let id = cluster.grant(leader, 60_000);
+    cluster.txn(leader, &then(vec![leased("k", id)])).unwrap();
+    cluster.restart(follower);
+    crash_and_outgrow(&mut cluster, leader, follower);
+    cluster.restart(follower);
+    cluster.run_until(20_000, |c| c.node(follower).replica.receiver.counters.installed == 1);
+    assert_eq!(cluster.lease_keys(follower, id).unwrap(), ["k"]);
+    cluster.run_until(70_000, |c| !c.has_lease(follower, id));
+    assert_eq!(cluster.get(follower, "k"), None);
+    cluster.same_state();
+}
+
+#[test]
+fn lease_limit_counts_only_keys_that_have_the_lease() {
+    let (mut cluster, leader) = Cluster::with_leader(1, |_| {});
+    let id = cluster.grant(leader, 600_000);
+    let key = |n: usize| format!("k{n:0>width$}", width = MAX_KEY_BYTES - 1);
+    let most = MAX_LEASE_KEY_BYTES / MAX_KEY_BYTES;
+    for first in (0..most).step_by(128) {
+        cluster
+            .txn(leader, &then((first..first + 128).map(|n| leased(&key(n), id)).collect()))
+            .unwrap();
+    }
+    let one_more = then(vec![leased(&key(most), id)]);
+    assert_eq!(cluster.txn(leader, &one_more).unwrap_err().code, ErrorCode::LeaseLimit);
+    cluster.txn(leader, &then(vec![leased(&key(0), id)])).expect("it has the lease already");
+    cluster.put(leader, &key(7), "without a lease");
+    cluster.txn(leader, &one_more).expect("the stale link makes room");
+    assert_eq!(cluster.lease_keys(leader, id).unwrap().len(), most);
+}
+
+#[test]
+fn lease_id_and_ttl_rules() {
+    let (mut cluster, leader) = Cluster::with_leader(1, |_| {});
+    let next = cluster.node(leader).last_seq().0 + 3;
+    let mut grant = |id| {
+        let request = LeaseRequest::Grant { id: LeaseId(id), ttl_ms: 1 };
+        let granted = leases(cluster.ask(leader, Request::Lease(request)));
+        cluster.pass(200);
+        granted.map(|reply| (reply.leases[0].id.0, reply.leases[0].ttl_ms))
+    };
+    assert_eq!(grant(next), Ok((next, 2_000)), "a lease outlasts an election");
+    assert_eq!(grant(0), Ok((1 << 56 | next, 2_000)), "its sequence number is taken");
+    assert_eq!(grant(next), Err(ErrorCode::LeaseExists));
+}
+
+#[test]
+fn lease_waits_for_its_feature() {
+    let (mut cluster, leader) = Cluster::with_leader(3, tiny);
+    let follower = cluster.another(leader);
+    cluster.link(leader, follower, LOG_FEATURES & !FEATURE_LEASES);
+    let applied = cluster.node(leader).applied();
+    let ids = [[1; 8]];
+    for request in [
+        LeaseRequest::Grant { id: LeaseId::ZERO, ttl_ms: 5_000 },
+        LeaseRequest::Revoke(LeaseId(1)),
+        LeaseRequest::Renew(LeaseIds::new(&ids)),
+    ] {
+        assert_eq!(
+            leases(cluster.ask(leader, Request::Lease(request))),
+            Err(ErrorCode::BadRequest)
+        );
+    }
+    let refused = cluster.txn(leader, &then(vec![leased("k", LeaseId(1))])).unwrap_err();
+    assert!(refused.message.contains("does not support leases"), "{refused:?}");
+    assert_eq!(cluster.node(leader).applied(), applied);
+}
+
+#[test]
+fn lease_ends_on_a_full_disk() {
+    let (mut cluster, leader) = Cluster::with_leader(1, tiny);
+    let id = cluster.grant(leader, 20_000);
+    cluster.txn(leader, &then(vec![leased("k", id)])).unwrap();
+    cluster.fill_disk(leader, true);
+    cluster.run_until(10_000, |cluster| cluster.node(leader).is_read_only());
+    let origin = cluster.send_renewal(leader, id);
+    assert_eq!(leases(cluster.answer(leader, origin)), Err(ErrorCode::NoSpace));
+    cluster.run_until(30_000, |cluster| !cluster.has_lease(leader, id));
+    assert_eq!(cluster.get(leader, "k"), None);
+}
+
+/// Guarantee: L4
+#[test]
+fn lease_belongs_to_its_user() {
+    use users::{add, ask, change, code, log_in, token};
+    let (mut cluster, leader) = Cluster::with_leader(3, tiny);
+    let [root, ann, bob] = [101, 102, 103];
+    for (conn, name) in [(root, "root"), (ann, "ann"), (bob, "bob")] {
+        change(&mut cluster, leader, root, &add(name, conn == root, "k"));
+        assert_eq!(code(&log_in(&mut cluster, leader, conn, name, &token(name))), None);
+    }
+    assert_eq!(code(&change(&mut cluster, leader, root, &AccessChange::Require(true))), None);
+    let mut lease = |conn, request| ask(&mut cluster, leader, conn, Request::Lease(request));
+    let id = leases(lease(ann, LeaseRequest::Grant { id: LeaseId::ZERO, ttl_ms: 60_000 }))
+        .unwrap()
+        .leases[0]
+        .id;
+    let list = LeaseRequest::List { after: LeaseId::ZERO };
+    assert_eq!(
+        [root, ann, bob].map(|conn| leases(lease(conn, list)).unwrap().leases.len()),
+        [1, 1, 0]
+    );
+    let ids = [id.0.to_be_bytes()];
+    let get = LeaseRequest::Get { id, with_keys: true };
+    for request in [get, LeaseRequest::Renew(LeaseIds::new(&ids)), LeaseRequest::Revoke(id)] {
+        assert_eq!(code(&lease(bob, request)), Some(ErrorCode::PermissionDenied), "{request:?}");
+    }
+    for (conn, key, expected) in
+        [(bob, "k1", Some(ErrorCode::PermissionDenied)), (ann, "k2", None), (root, "secret", None)]
+    {
+        let batch = WriteBatch::txn(&then(vec![leased(key, id)])).unwrap();
+        let request = Request::Txn(BatchRef::parse(batch.as_bytes()).unwrap());
+        assert_eq!(code(&ask(&mut cluster, leader, conn, request)), expected, "{key}");
+    }
+    let mut lease = |conn, request| ask(&mut cluster, leader, conn, Request::Lease(request));
+    assert_eq!(leases(lease(ann, get)).unwrap().keys, ["k2"], "only the keys that she may read");
+    assert_eq!(code(&lease(root, LeaseRequest::Revoke(id))), None);
+}
+
+#[test]
+fn txn_refusal_is_kept_for_a_retry() {
+    let (mut cluster, leader) = Cluster::with_leader(3, tiny);
+    let mut batch = WriteBatch::txn(&then(vec![leased("k", LeaseId(77))])).unwrap();
+    batch.set_client(cluster.register(leader), 1, 1);
+    let request = Request::Txn(BatchRef::parse(batch.as_bytes()).unwrap());
+    assert_eq!(error(Some(cluster.ask(leader, request))).code, ErrorCode::LeaseNotFound);
+    let grant = LeaseRequest::Grant { id: LeaseId(77), ttl_ms: 600_000 };
+    leases(cluster.ask(leader, Request::Lease(grant))).unwrap();
+    let leader = cluster.flush_and_restart();
+    assert_eq!(error(Some(cluster.ask(leader, request))).code, ErrorCode::LeaseNotFound);
+    assert_eq!(cluster.get(leader, "k"), None);
+}
+
+#[test]
+fn txn_changes_reach_watches_in_the_order_of_the_operations() {
+    let (mut cluster, leader) = Cluster::with_leader(3, uncached);
+    let first = cluster.txn(leader, &then(vec![TxnOp::put("kb", "v")])).unwrap().seq;
+    let ops =
+        vec![TxnOp::put("kz", "v"), TxnOp::Delete { key: "kb".into() }, TxnOp::put("ka", "v")];
+    let seq = cluster.txn(leader, &then(ops)).unwrap().seq;
+    assert_eq!((first.0, seq.0), (2, 3), "the history takes no number of its own");
+    let expected =
+        [(2, "+kb"), (3, "+kz"), (3, "-kb"), (3, "+ka")].map(|(seq, key)| (seq, key.to_owned()));
+    assert_eq!(cluster.changes_from(leader, first), expected, "from memory");
+    let leader = cluster.flush_and_restart();
+    assert_eq!(cluster.changes_from(leader, first), expected, "from the tables");
+}
+
+#[test]
+fn txn_updates_keep_value_or_lease_and_reads_count_the_past() {
+    let (mut cluster, leader) = Cluster::with_leader(3, uncached);
+    let id = cluster.grant(leader, 600_000);
+    let ops = vec![leased("k1", id), TxnOp::put("k2", "kept"), TxnOp::put("k3", "v")];
+    let before = cluster.txn(leader, &then(ops)).unwrap().seq;
+    let leader = cluster.flush_and_restart();
+    let read = |limit, snapshot| TxnOp::Read {
+        start: b"k".to_vec(),
+        end: Some(b"l".to_vec()),
+        limit,
+        keys_only: false,
+        count: true,
+        snapshot,
+    };
+    let ops = vec![
+        TxnOp::Update { key: "k1".into(), value: Some("new".into()), lease: None },
+        TxnOp::Update { key: "k2".into(), value: None, lease: Some(id) },
+        TxnOp::Delete { key: "k3".into() },
+        read(0, SequenceNumber::ZERO),
+        read(1, before),
+    ];
+    let result = cluster.txn(leader, &then(ops)).unwrap();
+    let found = |op: &OpResult| {
+        let OpResult::Read { entries, more, count } = op else { panic!("{op:?}") };
+        let entries = entries.iter().map(|e| (e.value.clone(), e.version, e.lease));
+        (entries.collect::<Vec<_>>(), *more, *count)
+    };
+    assert_eq!(
+        found(&result.ops[3]),
+        (vec![("new".into(), 2, id), ("kept".into(), 2, id)], false, Some(2))
+    );
+    assert_eq!(found(&result.ops[4]), (vec![("v".into(), 1, id)], true, Some(3)));
+    assert_eq!(cluster.lease_keys(leader, id).unwrap(), ["k1", "k2"]);
+    let future = read(0, SequenceNumber(1 << 30));
+    for ops in [vec![future.clone()], vec![TxnOp::put("k4", "v"), future]] {
+        assert_eq!(cluster.txn(leader, &then(ops)).unwrap_err().code, ErrorCode::SnapshotTooNew);
+    }
+    assert_eq!(cluster.get(leader, "k4"), None);
+    cluster.same_state();
 }

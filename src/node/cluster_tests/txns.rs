@@ -3,12 +3,11 @@
 use super::*;
 use crate::testing::txn_model::{Keys, TxnModel, TxnSource};
 use crate::{FEATURE_TXNS, LOG_FEATURES, Lookup, SliceRange, StateMachine};
-use beachdb_base::KeyVersion;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::txn::{Txn, TxnOp, TxnResult};
 
 impl Cluster {
-    fn txn(&mut self, node: u64, txn: &Txn) -> Result<TxnResult, ErrorReply> {
+    pub(super) fn txn(&mut self, node: u64, txn: &Txn) -> Result<TxnResult, ErrorReply> {
         let batch = WriteBatch::txn(txn).unwrap();
         match self.ask(node, Request::Txn(BatchRef::parse(batch.as_bytes()).unwrap())) {
             Response::Txn(result) => Ok(result),
@@ -35,9 +34,7 @@ impl Cluster {
             Lookup::Disk(job) => job().unwrap(),
         };
         let entry = |entry: beachdb_base::txn::Entry| {
-            let (version, created, modified) = (entry.version, entry.created, entry.modified);
-            let version = KeyVersion { version, created, modified };
-            (entry.key.to_vec(), (version, entry.value.to_vec()))
+            (entry.key.to_vec(), (entry.key_version(), entry.value.to_vec()))
         };
         slice.entries.into_iter().map(entry).collect()
     }
@@ -129,7 +126,7 @@ fn txns_wait_until_every_member_supports_them() {
     let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
     let follower = cluster.another(leader);
     cluster.link(leader, follower, LOG_FEATURES & !FEATURE_TXNS);
-    let put = TxnOp::Put { key: b"k".to_vec(), value: b"v".to_vec() };
+    let put = TxnOp::put(b"k".to_vec(), b"v".to_vec());
     let txn = Txn { then_ops: vec![put], ..Txn::default() };
     let refused = cluster.txn(leader, &txn).unwrap_err();
     assert_eq!((refused.code, refused.effect), (ErrorCode::BadRequest, Outcome::NotApplied));
@@ -147,7 +144,7 @@ fn txn_that_cannot_be_judged_stops_apply_until_the_disk_works() {
     cluster.settle();
     cluster.break_tables(alone, true);
     let batch = WriteBatch::txn(&Txn {
-        then_ops: vec![TxnOp::Put { key: b"txn-a".to_vec(), value: b"2".to_vec() }],
+        then_ops: vec![TxnOp::put(b"txn-a".to_vec(), b"2".to_vec())],
         ..Txn::default()
     });
     let batch = batch.unwrap();

@@ -16,11 +16,11 @@ use beachdb_proto::Request;
 use beachdb_proto::Response;
 use beachdb_raft::Role;
 
-fn token(of: &str) -> Token {
+pub fn token(of: &str) -> Token {
     Token::parse(&format!("token-of-{of}")).unwrap()
 }
 
-fn add(name: &str, admin: bool, prefix: &str) -> AccessChange {
+pub fn add(name: &str, admin: bool, prefix: &str) -> AccessChange {
     let grants = [(prefix.as_bytes().to_vec(), Rights { read: true, write: true })];
     AccessChange::Add(User {
         name: name.to_owned(),
@@ -32,7 +32,7 @@ fn add(name: &str, admin: bool, prefix: &str) -> AccessChange {
 }
 
 /// A request on a connection of its own.
-fn ask(cluster: &mut Cluster, node: u64, conn: u64, request: Request<'_>) -> Response {
+pub fn ask(cluster: &mut Cluster, node: u64, conn: u64, request: Request<'_>) -> Response {
     let request_id = cluster.next_request();
     let origin = Origin { conn, request_id };
     cluster.driver(node).request(origin, request, 10_000);
@@ -47,7 +47,7 @@ pub fn code(response: &Response) -> Option<ErrorCode> {
     }
 }
 
-fn log_in(cluster: &mut Cluster, node: u64, conn: u64, user: &str, token: &Token) -> Response {
+pub fn log_in(cluster: &mut Cluster, node: u64, conn: u64, user: &str, token: &Token) -> Response {
     let token = Secret(token.reveal().as_bytes());
     ask(cluster, node, conn, Request::Auth(beachdb_proto::AuthRequest { user, token }))
 }

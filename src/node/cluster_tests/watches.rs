@@ -459,7 +459,7 @@ fn history_waits_until_every_member_supports_it() {
     assert_eq!(refused.code, ErrorCode::BadRequest);
     assert!(refused.message.contains("does not support watches"), "{}", refused.message);
     // A transaction does not need it.
-    let put = TxnOp::Put { key: b"k".to_vec(), value: b"v".to_vec() };
+    let put = TxnOp::put(b"k".to_vec(), b"v".to_vec());
     let txn = WriteBatch::txn(&Txn { then_ops: vec![put], ..Txn::default() }).unwrap();
     let txn = Request::Txn(BatchRef::parse(txn.as_bytes()).unwrap());
     assert!(matches!(cluster.ask(leader, txn), Response::Txn(_)));

@@ -16,13 +16,16 @@ use crate::replica::jobs::JobOwner;
 use crate::replica::replicated::{Judged, Outcome};
 use crate::replica::sessions::{KeptTxn, SessionOutcome};
 use crate::replica::state_machine::{Compacted, StateMachine};
+use crate::replica::txn_facts::Decision;
 use crate::replica::{Phase, Replica};
 use crate::{Action, FatalError};
 use beachdb_base::access::changes_users;
 use beachdb_base::batch::BatchRef;
+use beachdb_base::lease::LeaseChange;
 use beachdb_base::limits::MAX_APPLIED_RANGE_DELETES;
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::trace::{Stage, StageStats};
+use beachdb_base::txn::Change;
 use beachdb_base::{LogIndex, Nanos, SequenceNumber, Term};
 use beachdb_engine::{FrozenSize, WriteRoom};
 use beachdb_env::{Completion, JobId, Lane};
@@ -191,12 +194,20 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
                 FatalError::new("apply", what)
             })?;
             let at = (entry.index, entry.term);
-            let depends_on_state = batch.has_conditions() || batch.is_txn();
+            let depends_on_state = batch.has_conditions() || batch.is_txn() || batch.is_lease();
             let judged = if !depends_on_state || !self.replicated.takes(entry.index, &batch) {
                 Judged::Apply
             } else if batch.is_txn() {
                 match self.judge_txn(&batch) {
                     Ok(verdict) => Judged::Txn(verdict),
+                    Err(read) => {
+                        self.wait_for_txn(read, entries[n..].to_vec());
+                        break;
+                    }
+                }
+            } else if let Some(change) = batch.lease() {
+                match self.judge_leases(now, &change) {
+                    Ok(endings) => Judged::Leases(change, endings),
                     Err(read) => {
                         self.wait_for_txn(read, entries[n..].to_vec());
                         break;
@@ -209,11 +220,16 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
                 };
                 failed.map_or(Judged::Apply, Judged::Failed)
             };
+            let before = self.machine.last_seq();
             let outcome = self
                 .replicated
                 .apply(&mut self.machine, at, batch, &judged)
                 .map_err(|e| FatalError::new("apply", e))?;
-            let txn = self.txn_applied(&batch, judged, outcome);
+            if self.keeps_changes() && self.recent_changes.from() == SequenceNumber::ZERO {
+                // The entry has begun the history.
+                self.recent_changes.reset(before);
+            }
+            let txn = self.judged_applied(&batch, judged, outcome);
             if batch.internal().is_none() && outcome.has_operations() {
                 self.apply.has_client_data = true;
                 self.history.changed(self.machine.last_seq());
@@ -229,16 +245,13 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             let (index, term) = at;
             self.applied_entries.push(Applied { index, term, outcome, txn, payload });
         }
+        self.follow_lease_clock(now);
         Ok(())
     }
 
-    /// An entry was applied while watches need recent changes. Those of a transaction are in the buffer by now.
+    /// An entry was applied while watches need recent changes. Those of a transaction or of leases are in the buffer by now.
     fn buffer_changes(&mut self, batch: &BatchRef<'_>, outcome: Outcome) {
         let last = self.machine.last_seq();
-        if self.recent_changes.from() == SequenceNumber::ZERO {
-            // The entry has begun the history.
-            return self.recent_changes.reset(last);
-        }
         if let Outcome::Written(SessionOutcome { first_seq, .. }) = outcome
             && outcome.has_operations()
             && batch.internal().is_none()
@@ -250,22 +263,42 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
     }
 
     /// An entry was applied. Returns what the reply needs if it is a transaction.
-    fn txn_applied(
+    fn judged_applied(
         &mut self,
         batch: &BatchRef<'_>,
         judged: Judged,
         outcome: Outcome,
     ) -> Option<KeptTxn> {
         match (outcome, judged) {
-            (Outcome::Written(SessionOutcome { last_seq, .. }), Judged::Txn(Ok(plan))) => {
-                self.conditions.txn_applied(&plan.changes, last_seq);
-                if self.keeps_changes() && !plan.changes.is_empty() {
-                    self.recent_changes.add_txn(last_seq, plan.changes);
-                }
+            (
+                Outcome::Written(SessionOutcome { last_seq, .. }),
+                Judged::Txn(Ok(Decision { plan, .. })),
+            ) => {
+                self.keys_changed(last_seq, plan.changes);
                 Some(KeptTxn::Summary(Arc::new(plan.summary)))
+            }
+            (_, Judged::Leases(change, endings)) => {
+                // The ends of leases have the last sequence numbers of the entry.
+                let last = self.machine.last_seq();
+                for (ending, back) in endings.iter().zip((0..endings.len() as u64).rev()) {
+                    self.keys_changed(SequenceNumber(last.0 - back), ending.changes());
+                }
+                // Their rows have old versions, too.
+                self.history.changed(last);
+                if let LeaseChange::Clock { renewals, .. } = change {
+                    self.applied_rounds.extend(renewals.rounds);
+                }
+                None
             }
             (Outcome::Duplicate(_), _) => self.replicated.kept_txn(batch).cloned(),
             _ => None,
+        }
+    }
+
+    fn keys_changed(&mut self, seq: SequenceNumber, changes: Vec<(Vec<u8>, Change)>) {
+        self.conditions.txn_applied(&changes, seq);
+        if self.keeps_changes() && !changes.is_empty() {
+            self.recent_changes.add_txn(seq, changes);
         }
     }
 

@@ -18,7 +18,7 @@ use beachdb_base::batch::{BatchRef, Op, WriteBatch};
 use beachdb_base::change::{Change, ChangeKind, Changes, ChangesOf};
 use beachdb_base::{KeyVersion, SequenceNumber, txn};
 use bytes::Bytes;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
 /// Most bytes of changes here.
@@ -41,7 +41,7 @@ struct Entry {
 enum Source {
     /// The i-th operation has the i-th sequence number.
     Batch(Bytes),
-    /// All have the same sequence number, and are sorted by key.
+    /// All have the same sequence number.
     Txn(Vec<Change>),
 }
 
@@ -99,11 +99,11 @@ impl ChangeBuffer {
         self.add(Entry { first, last, bytes: batch.len(), source });
     }
 
-    /// A transaction was applied.
-    pub fn add_txn(&mut self, seq: SequenceNumber, changes: BTreeMap<Vec<u8>, txn::Change>) {
+    /// A transaction was applied, or a lease has ended.
+    pub fn add_txn(&mut self, seq: SequenceNumber, changes: Vec<(Vec<u8>, txn::Change)>) {
         let changes = changes.into_iter().map(|(key, change)| match change {
-            txn::Change::Put { value, before } => {
-                Change::put(key.into(), KeyVersion::next(before, seq), value.into())
+            txn::Change::Put { value, before, lease } => {
+                Change::put(key.into(), KeyVersion::next(before, seq, lease), value.into())
             }
             txn::Change::Delete => Change { seq, key: key.into(), kind: ChangeKind::Delete },
         });
@@ -274,7 +274,11 @@ mod tests {
         batch.delete_range(b"a", b"c").unwrap();
         add(&mut buffer, 5, &batch);
         buffer.advance(SequenceNumber(8));
-        let put = |value: &[u8]| txn::Change::Put { value: value.to_vec(), before: None };
+        let put = |value: &[u8]| txn::Change::Put {
+            value: value.to_vec(),
+            before: None,
+            lease: Default::default(),
+        };
         let changes = [(b"a".to_vec(), put(b"2")), (b"c".to_vec(), put(b"3"))];
         buffer.add_txn(SequenceNumber(9), changes.into());
         buffer.advance(SequenceNumber(10));

@@ -119,7 +119,12 @@ impl ConditionKeys {
                 }
                 // See `changed`.
                 Op::Txn(_) => continue,
-                Op::NoOp | Op::Register | Op::Membership(_) | Op::Access(_) | Op::Floor(_) => {
+                Op::NoOp
+                | Op::Register
+                | Op::Membership(_)
+                | Op::Access(_)
+                | Op::Floor(_)
+                | Op::Lease(_) => {
                     continue;
                 }
             };
@@ -130,7 +135,7 @@ impl ConditionKeys {
     }
 
     /// A transaction has changed these keys under `seq`.
-    pub fn changed(&mut self, changes: &BTreeMap<Vec<u8>, Change>, seq: SequenceNumber) {
+    pub fn changed(&mut self, changes: &[(Vec<u8>, Change)], seq: SequenceNumber) {
         if self.keys.is_empty() {
             return;
         }
@@ -206,8 +211,8 @@ mod tests {
     #[test]
     fn transaction_applied_during_a_read_is_newer_than_its_result() {
         let mut keys = reading();
-        let put = Change::Put { value: Vec::new(), before: None };
-        let changes = BTreeMap::from([(b"a".to_vec(), put), (b"b".to_vec(), Change::Delete)]);
+        let put = Change::Put { value: Vec::new(), before: None, lease: Default::default() };
+        let changes = [(b"a".to_vec(), put), (b"b".to_vec(), Change::Delete)];
         keys.changed(&changes, SequenceNumber(20));
         assert_eq!(KEYS.map(|key| keys.read(1, key, Some(seq(7)))), [false, false, true]);
         let versions = KEYS.map(|key| keys.get(key).unwrap());

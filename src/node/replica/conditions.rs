@@ -39,7 +39,6 @@ use beachdb_base::txn::Change;
 use beachdb_base::{LogIndex, Nanos, SequenceNumber};
 use beachdb_env::{Completion, JobOutput, Lane};
 use beachdb_raft::{Entry, LogStore, Persist};
-use std::collections::BTreeMap;
 
 /// Most keys that are read at the same time for entries at which apply does not wait yet. The keys of the entry at which it waits are
 /// always read.
@@ -134,7 +133,7 @@ impl Conditions {
     }
 
     /// A transaction was applied, and has changed these keys.
-    pub fn txn_applied(&mut self, changes: &BTreeMap<Vec<u8>, Change>, seq: SequenceNumber) {
+    pub fn txn_applied(&mut self, changes: &[(Vec<u8>, Change)], seq: SequenceNumber) {
         self.keys.changed(changes, seq);
     }
 

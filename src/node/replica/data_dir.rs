@@ -371,6 +371,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             Request::Write { .. }
             | Request::Register
             | Request::Admin(_)
+            | Request::Lease(_)
             | Request::Watch { .. } => false,
             Request::Get { .. } | Request::MultiGet(_) | Request::Scan(_) => {
                 self.confirms_reads_alone()

@@ -21,7 +21,7 @@ use beachdb_raft::message::SnapshotMeta;
 use beachdb_wal::LogKind;
 use bytes::Bytes;
 use std::any::Any;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -141,12 +141,20 @@ impl StateMachine for EngineMachine {
         &mut self,
         index: LogIndex,
         term: Term,
-        changes: &BTreeMap<Vec<u8>, txn::Change>,
+        changes: &[(Vec<u8>, txn::Change)],
         internal: &[InternalOp],
     ) -> Applied {
         let applied = self.engine.apply_txn(index, term, changes, internal);
         self.note_freeze();
         applied
+    }
+
+    fn continue_entry(
+        &mut self,
+        changes: &[(Vec<u8>, txn::Change)],
+        internal: &[InternalOp],
+    ) -> Applied {
+        self.engine.continue_entry(changes, internal)
     }
 
     fn skip_seqs(&mut self, last: SequenceNumber) {
@@ -446,6 +454,7 @@ impl From<ScanSlice> for VersionedSlice {
             version: entry.version,
             created: entry.created,
             modified: entry.seq,
+            lease: entry.lease,
         });
         Self { entries: entries.collect(), resume: slice.resume }
     }

@@ -4,12 +4,13 @@
 //! key the newest version before it. So a read at the floor or above it works on every node, and a read below it fails on every node.
 //!
 //! ```text
-//!  first WATCH or TXN ──▶ the leader proposes FLOOR ──▶ apply: floor = number of this entry
+//!  first transaction or lease ───────────────────────▶ apply: floor = number of this entry
+//!  first WATCH ──▶ the leader proposes FLOOR ────────▶ the same
 //!  writes ──▶ marks (time, sequence number) ──▶ a mark is older than `--history` ──▶ the leader proposes FLOOR ──▶ apply: floor = its number
 //! ```
 //!
 //! Invariants:
-//! - Without a WATCH or a TXN there is no floor, and the log has no FLOOR. Flushes and compactions then drop versions as if this file did not
+//! - Without a WATCH, a TXN, or a lease there is no floor, and the log has no FLOOR. Flushes and compactions then drop versions as if this file did not
 //!   exist. A read of a snapshot that is gone does not begin the history, because it may be the next page of a slow SCAN.
 //! - The floor never decreases, and is never above the last applied entry.
 //! - Apply alone sets the floor. The clock only decides when the leader proposes it.
@@ -45,7 +46,7 @@ const SHORTEST: u64 = 1_024;
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    /// A client has asked for something that needs history.
+    /// A watch waits for the history to begin.
     is_wanted: bool,
     /// The last sequence number that a client's write got.
     changed: SequenceNumber,
@@ -62,11 +63,6 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// A client has asked for something that needs history.
-    pub const fn want(&mut self) {
-        self.is_wanted = true;
-    }
-
     /// A client's write was applied; `last` is its last sequence number.
     pub const fn changed(&mut self, last: SequenceNumber) {
         self.changed = last;
@@ -116,7 +112,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
 
     /// A watch waits for the first FLOOR. It needs the changes from now on.
     pub(crate) fn await_history(&mut self) {
-        self.history.want();
+        self.history.is_wanted = true;
         if !self.keeps_changes() {
             self.recent_changes.reset(self.machine.last_seq());
         }

@@ -25,6 +25,8 @@ pub(crate) enum JobOwner {
     Reads,
     /// Finds what the reply to a transaction needs.
     TxnReplies,
+    /// Finds the keys of a lease for a client.
+    LeaseKeys,
     /// Finds old changes for a watch.
     Watches,
     /// Makes a checkpoint, or checks all files.

@@ -21,6 +21,7 @@ use conditions::Conditions;
 use fetch::{Durable, Fetches};
 use history::History;
 use jobs::OwnedJobs;
+use lease_clock::LeaseClock;
 use log_retention::LogRetention;
 use outbox::Outbox;
 use peers::Peers;
@@ -47,6 +48,8 @@ pub mod engine_machine;
 pub mod fetch;
 pub mod history;
 pub mod jobs;
+pub mod lease_clock;
+pub mod leases;
 pub mod log_retention;
 pub mod outbox;
 pub mod pace;
@@ -118,6 +121,9 @@ pub(crate) struct Replica<L, S> {
     pub conditions: Conditions,
     pub txns: Txns,
     pub history: History,
+    pub lease_clock: LeaseClock,
+    /// The rounds of renewals in the entries that were just applied. Empty between two events of the node.
+    pub applied_rounds: Vec<u64>,
     pub recent_changes: ChangeBuffer,
     pub outbox: Outbox,
     pub durable: Durable,
@@ -192,6 +198,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             conditions: Conditions::default(),
             txns: Txns::default(),
             history: History::default(),
+            lease_clock: LeaseClock::default(),
+            applied_rounds: Vec::new(),
             recent_changes: ChangeBuffer::default(),
             outbox: Outbox::default(),
             durable: Durable::new(log.last().0),
@@ -264,6 +272,15 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
     pub(crate) fn oldest_readable_seq(&self) -> SequenceNumber {
         let floor = self.replicated.local_floor().unwrap_or_default();
         self.machine.oldest_readable_seq().max(self.replicated.history_from()).max(floor)
+    }
+
+    /// The state at `at`, for a transaction that may read snapshots from `oldest` on.
+    pub(crate) const fn state_at(
+        &self,
+        at: SequenceNumber,
+        oldest: SequenceNumber,
+    ) -> txn_facts::Before<'_, S> {
+        txn_facts::Before { machine: &self.machine, leases: self.replicated.leases(), at, oldest }
     }
 
     /// The first sequence number whose changes a client may ask for.

@@ -1,4 +1,4 @@
-//! [`Replicated`]: what the cluster knows about itself, kept in the replicated data: sessions, members, and users.
+//! [`Replicated`]: what the cluster knows about itself, kept in the replicated data: sessions, members, users, and leases.
 //!
 //! It lives in rows under [`RESERVED_KEY_PREFIX`], written by the same apply as user data, so that a flush, a replay, a
 //! snapshot, and a checkpoint carry it with the data it belongs to (pitfalls 21, 26). In memory there is a mirror of the
@@ -11,6 +11,7 @@
 //! | where this history began | `\x00beach\x00h` | sequence number (8) |
 //! | the history floor | `\x00beach\x00c` | sequence number (8) |
 //! | sessions and outcomes | `\x00beach\x00s…` | [`sessions`](crate::replica::sessions) |
+//! | leases, their keys, and their clock | `\x00beach\x00l…`, `\x00beach\x00k…`, `\x00beach\x00t` | [`leases`](crate::replica::leases) |
 //! | users, and whether authentication is required | `\x00beach\x00u…`, `\x00beach\x00a` | [`users`](crate::replica::users) |
 //!
 //! ```text
@@ -23,35 +24,39 @@
 //!        ─► MEMBERSHIP ───────────────────────────────────────────► machine.apply(members row)
 //!           └─ of `beachd recover`, `restore`: another history ───► machine.skip_seqs()
 //!        ─► FLOOR ─► higher than before ──────────────────────────► machine.apply(floor row), machine.keep_history()
+//!        ─► LEASE ────────────────────────────────────────────────► machine.apply_txn(rows), continue_entry(keys) for each that ends
 //!        ─► ACCESS ─► change of users ────────────────────────────► machine.apply(rows, or nothing when it cannot be)
 //! ```
 //!
 //! Invariant: what an entry comes to depends on the entries before it alone. Nothing here looks at a clock, at who
 //! leads, or at who waits for an answer.
 
+use crate::replica::leases::{CLOCK_ROW, Ending, LEASE_ROWS, LeaseRefusal, Leases};
 use crate::replica::sessions::{
     KeptTxn, Refusal, RowError, SessionOutcome, SessionStats, SessionWrite, Sessions, Verdict,
 };
 use crate::replica::state_machine::StateMachine;
-use crate::replica::txn_facts::{TooManyKeys, TxnVerdict};
+use crate::replica::txn_facts::{Decision, TxnVerdict};
 use crate::replica::users::{REQUIRED_ROW, UserRefusal, Users};
 use crate::types::{
-    EntryOutcome, FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_RANGE_DELETES, FEATURE_SEQ_STEP,
-    FEATURE_TXNS, FEATURE_USERS, LOG_FEATURES, error_reply,
+    EntryOutcome, FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_RANGE_DELETES,
+    FEATURE_SEQ_STEP, FEATURE_TXNS, FEATURE_USERS, LOG_FEATURES, error_reply,
 };
 use beachdb_base::access::{AccessChange, Secret, USER_ROWS};
 use beachdb_base::batch::{BatchRef, Op, RESERVED_KEY_PREFIX};
 use beachdb_base::conditions::FailedCondition;
-use beachdb_base::limits::{
-    MAX_BATCH_BYTES, MAX_SESSION_WINDOW, MAX_TXN_RANGE_KEYS, RECOVERED_SEQ_STEP,
-    RECOVERED_TERM_STEP,
+use beachdb_base::lease::LeaseChange;
+use beachdb_base::limits::{MAX_SESSION_WINDOW, RECOVERED_SEQ_STEP, RECOVERED_TERM_STEP};
+use beachdb_base::txn::TxnRefusal;
+use beachdb_base::{
+    InternalOp, LeaseId, LogIndex, Membership, MembershipHistory, SequenceNumber, Term,
 };
-use beachdb_base::{InternalOp, LogIndex, Membership, MembershipHistory, SequenceNumber, Term};
 use beachdb_engine::Applied;
 use beachdb_proto as proto;
-use beachdb_proto::{ConditionFailed, ErrorCode, ErrorReply, Registered, Response};
+use beachdb_proto::{
+    ConditionFailed, ErrorCode, ErrorReply, LeaseInfo, LeaseReply, Registered, Response,
+};
 use bytes::Bytes;
-use std::collections::BTreeMap;
 
 /// The byte behind [`RESERVED_KEY_PREFIX`] in the key of the members.
 const MEMBERS_ROW: u8 = b'm';
@@ -70,13 +75,15 @@ pub(crate) enum Judged {
     /// This condition does not hold.
     Failed(FailedCondition),
     Txn(TxnVerdict),
+    /// The change, and the leases that it ends.
+    Leases(LeaseChange, Vec<Ending>),
 }
 
 impl Judged {
     const fn failed(&self) -> Option<FailedCondition> {
         match self {
             Self::Failed(failed) => Some(*failed),
-            Self::Apply | Self::Txn(_) => None,
+            Self::Apply | Self::Txn(_) | Self::Leases(..) => None,
         }
     }
 }
@@ -92,14 +99,18 @@ pub(crate) enum Outcome {
     Refused(SessionWrite, Refusal),
     /// A session began.
     Registered { client_id: u64, evicted: Option<u64>, applied: SequenceNumber },
-    /// The members changed, or the users.
+    /// The members changed, or the users, or leases were renewed or ended.
     Changed { index: LogIndex, seq: SequenceNumber },
     /// This history floor is in force. It may be higher than the entry asked for.
     Floor { index: LogIndex, seq: SequenceNumber, floor: SequenceNumber },
     /// The users did not.
     UsersRefused(UserRefusal),
-    /// The ranges of the transaction contain too many keys or bytes, so it changed nothing.
-    TxnRefused,
+    /// The transaction changed nothing.
+    TxnRefused(TxnRefusal),
+    /// A lease began.
+    Granted { id: LeaseId, ttl_ms: u64, seq: SequenceNumber },
+    /// No lease began or ended.
+    LeaseRefused(LeaseRefusal),
 }
 
 impl Outcome {
@@ -131,12 +142,17 @@ impl Outcome {
                 let not_applied = proto::Effect::NotApplied;
                 error_reply(ErrorCode::BadRequest, not_applied, refusal.to_string())
             }
-            Self::TxnRefused => {
-                let message = format!(
-                    "the ranges that the transaction compares or deletes contain more than {MAX_TXN_RANGE_KEYS} keys, or more than \
-                     {MAX_BATCH_BYTES} bytes of keys and compared values; nothing was changed. Use smaller ranges, or delete the range with a plain write (DELETE_RANGE)"
-                );
-                error_reply(ErrorCode::BatchTooLarge, proto::Effect::NotApplied, message)
+            Self::TxnRefused(refusal) => error_reply(
+                ErrorCode::of_txn(refusal),
+                proto::Effect::NotApplied,
+                refusal.to_string(),
+            ),
+            Self::Granted { id, ttl_ms, seq } => {
+                let leases = vec![LeaseInfo { id, ttl_ms, remaining_ms: ttl_ms }];
+                Response::Leases(LeaseReply { seq, leases, ..LeaseReply::default() })
+            }
+            Self::LeaseRefused(refusal) => {
+                error_reply(refusal.code(), proto::Effect::NotApplied, refusal.to_string())
             }
         }
     }
@@ -161,8 +177,9 @@ impl Outcome {
                 EntryOutcome::Registered { client_id, evicted }
             }
             Self::UsersRefused(_) => EntryOutcome::Refused(ErrorCode::BadRequest),
-            Self::TxnRefused => EntryOutcome::Refused(ErrorCode::BatchTooLarge),
-            Self::Changed { seq, .. } | Self::Floor { seq, .. } => {
+            Self::TxnRefused(refusal) => EntryOutcome::Refused(ErrorCode::of_txn(refusal)),
+            Self::LeaseRefused(refusal) => EntryOutcome::Refused(refusal.code()),
+            Self::Changed { seq, .. } | Self::Granted { seq, .. } | Self::Floor { seq, .. } => {
                 EntryOutcome::Written { first_seq: seq, last_seq: seq }
             }
         }
@@ -210,6 +227,7 @@ pub struct Replicated {
     /// In force from some applied entry on.
     members: MembershipHistory,
     users: Users,
+    leases: Leases,
     /// What entries of the log have used that not every software knows.
     features: u64,
     /// The last sequence number that `beachd recover` or `restore` had left out; 0: neither made this cluster.
@@ -227,6 +245,7 @@ impl Replicated {
     pub fn from_rows(max_sessions: usize, rows: &[(Vec<u8>, Bytes)]) -> Result<Self, RowError> {
         let mut members = MembershipHistory::default();
         let mut users = Users::default();
+        let mut leases = Leases::default();
         let mut features = 0;
         let mut history_from = SequenceNumber::ZERO;
         let mut floor = None;
@@ -237,6 +256,7 @@ impl Replicated {
                 Some(name @ ([USER_ROWS, ..] | [REQUIRED_ROW])) => {
                     users.take_row(key, name, value)?;
                 }
+                Some([LEASE_ROWS, ..] | [CLOCK_ROW]) => leases.take_row(key, value)?,
                 Some([FEATURES_ROW]) => features = decode_features(key, value)?,
                 Some([HISTORY_ROW]) => history_from = SequenceNumber(decode_number(key, value)?),
                 Some([FLOOR_ROW]) => floor = Some(SequenceNumber(decode_number(key, value)?)),
@@ -245,7 +265,17 @@ impl Replicated {
         }
         let sessions = Sessions::from_rows(max_sessions, rows)?;
         let (shortened_to, rows) = (SequenceNumber::ZERO, Vec::new());
-        Ok(Self { sessions, members, users, features, history_from, floor, shortened_to, rows })
+        Ok(Self {
+            sessions,
+            members,
+            users,
+            leases,
+            features,
+            history_from,
+            floor,
+            shortened_to,
+            rows,
+        })
     }
 
     /// Whether the entry's operations are applied if its conditions hold: it repeats nothing and is not refused.
@@ -257,6 +287,11 @@ impl Replicated {
     /// The users and their permissions.
     pub(crate) const fn users(&self) -> &Users {
         &self.users
+    }
+
+    /// The leases and their clock.
+    pub(crate) const fn leases(&self) -> &Leases {
+        &self.leases
     }
 
     /// The user whose session this is.
@@ -295,8 +330,10 @@ impl Replicated {
     fn uses(&mut self, feature: u64) {
         if self.features & feature != feature {
             self.features |= feature;
-            let bits = self.features.to_be_bytes();
-            self.rows.push(InternalOp::put(&[FEATURES_ROW], bits.to_vec()));
+            let row = InternalOp::put(&[FEATURES_ROW], self.features.to_be_bytes().to_vec());
+            // The rows of a transaction have one sequence number, under which a row can change only once.
+            self.rows.retain(|other| other.key() != row.key());
+            self.rows.push(row);
         }
     }
 
@@ -316,6 +353,9 @@ impl Replicated {
     ) -> Result<Outcome, RowError> {
         if let Some(write) = SessionWrite::of(&batch) {
             return Ok(self.apply_session_write(machine, (index, term), batch, write, judged));
+        }
+        if let Judged::Leases(change, endings) = judged {
+            return Ok(self.apply_leases(machine, (index, term), change, endings));
         }
         match batch.internal() {
             Some(Op::Register) => Ok(self.begin_session(machine, (index, term), None)),
@@ -354,14 +394,9 @@ impl Replicated {
                 // Versions up to `last` may be gone on some nodes before there is a floor, but none is newer than this entry.
                 let floor =
                     self.floor.map_or_else(|| last.next(), |floor| floor.max(asked.min(last)));
-                if self.floor != Some(floor) {
-                    self.uses(FEATURE_HISTORY);
-                    self.floor = Some(floor);
-                    self.rows.push(InternalOp::put(&[FLOOR_ROW], floor.0.to_be_bytes().to_vec()));
-                }
-                machine.keep_history(self.local_floor());
+                self.set_floor(machine, floor);
                 // Its rows have one sequence number, that of the first floor.
-                machine.apply_txn(index, term, &BTreeMap::new(), &self.rows);
+                machine.apply_txn(index, term, &[], &self.rows);
                 self.rows.clear();
                 Ok(Outcome::Floor { index, seq: machine.last_seq(), floor })
             }
@@ -369,13 +404,65 @@ impl Replicated {
                 self.note_features(&batch);
                 let Applied { first_seq, last_seq } =
                     self.apply_user(machine, (index, term), batch, judged);
-                if let Judged::Txn(Err(_)) = judged {
-                    return Ok(Outcome::TxnRefused);
+                if let Judged::Txn(Err(refusal)) = judged {
+                    return Ok(Outcome::TxnRefused(*refusal));
                 }
                 let failed = judged.failed();
                 Ok(Outcome::Written(SessionOutcome { index, first_seq, last_seq, failed }))
             }
         }
+    }
+
+    fn set_floor(&mut self, machine: &mut impl StateMachine, floor: SequenceNumber) {
+        if self.floor != Some(floor) {
+            self.uses(FEATURE_HISTORY);
+            self.floor = Some(floor);
+            self.rows.push(InternalOp::put(&[FLOOR_ROW], floor.0.to_be_bytes().to_vec()));
+        }
+        machine.keep_history(self.local_floor());
+    }
+
+    /// The first transaction or lease begins the history under its own sequence number.
+    fn need_history(&mut self, machine: &mut impl StateMachine) {
+        if self.floor.is_none() {
+            self.set_floor(machine, machine.last_seq().next());
+        }
+    }
+
+    /// Applies an entry about leases. Each lease that ends gets a sequence number, after the one for the other rows.
+    fn apply_leases(
+        &mut self,
+        machine: &mut impl StateMachine,
+        (index, term): (LogIndex, Term),
+        change: &LeaseChange,
+        endings: &[Ending],
+    ) -> Outcome {
+        self.uses(FEATURE_LEASES);
+        self.need_history(machine);
+        let seq = machine.last_seq().next();
+        let outcome = match change {
+            LeaseChange::Grant { id, ttl_ms, owner } => {
+                let granted =
+                    self.leases.grant((*id, *ttl_ms, owner.as_deref()), seq, &mut self.rows);
+                granted.map(|id| Some(Outcome::Granted { id, ttl_ms: *ttl_ms, seq }))
+            }
+            LeaseChange::Revoke { id, user } => {
+                self.leases.owned(*id, user.as_deref()).map(|_| None)
+            }
+            LeaseChange::Clock { now_ms, renewals } => {
+                self.leases.advance(*now_ms, &renewals.ids, &mut self.rows);
+                Ok(None)
+            }
+        };
+        machine.apply_txn(index, term, &[], &self.rows);
+        for ending in endings {
+            self.rows.clear();
+            self.leases.end(ending, &mut self.rows);
+            machine.continue_entry(&ending.changes(), &self.rows);
+        }
+        self.rows.clear();
+        let changed = Outcome::Changed { index, seq: machine.last_seq() };
+        outcome.map_or_else(Outcome::LeaseRefused, |granted| granted.unwrap_or(changed))
     }
 
     /// Applies a user's batch as it was judged, with the rows that changed.
@@ -389,10 +476,15 @@ impl Replicated {
         let applied = match judged {
             Judged::Apply => machine.apply(index, term, Some(batch), &self.rows),
             Judged::Failed(_) => machine.apply(index, term, None, &self.rows),
-            Judged::Txn(Ok(plan)) => machine.apply_txn(index, term, &plan.changes, &self.rows),
-            Judged::Txn(Err(TooManyKeys)) => {
-                machine.apply_txn(index, term, &BTreeMap::new(), &self.rows)
+            Judged::Txn(verdict) => {
+                self.need_history(machine);
+                let decision = verdict.as_ref().ok();
+                let (changes, links) =
+                    decision.map_or((&[][..], &[][..]), |d| (&d.plan.changes, &d.links));
+                self.leases.link(links, &mut self.rows);
+                machine.apply_txn(index, term, changes, &self.rows)
             }
+            Judged::Leases(..) => unreachable!("an entry about leases is no user's batch"),
         };
         self.rows.clear();
         applied
@@ -427,6 +519,11 @@ impl Replicated {
         }
         if batch.is_txn() {
             self.uses(FEATURE_TXNS);
+            if self.features & FEATURE_LEASES == 0
+                && batch.txn().is_some_and(|txn| txn.uses_leases())
+            {
+                self.uses(FEATURE_LEASES);
+            }
         }
     }
 
@@ -440,17 +537,16 @@ impl Replicated {
     ) -> Outcome {
         let failed = judged.failed();
         let outcome = match self.sessions.judge(index, write) {
-            // A retry is judged again: nothing was changed.
-            Verdict::Apply if matches!(judged, Judged::Txn(Err(_))) => Outcome::TxnRefused,
             Verdict::Apply => {
                 // The row says what the machine is about to answer.
                 let last = machine.last_seq().0;
                 let (ops, txn) = match judged {
                     Judged::Apply => (batch.len() as u64, None),
-                    Judged::Txn(Ok(plan)) => {
-                        (u64::from(!plan.changes.is_empty()), Some(&plan.summary))
+                    Judged::Txn(Ok(Decision { plan, .. })) => {
+                        (u64::from(!plan.changes.is_empty()), Some(Ok(&plan.summary)))
                     }
-                    Judged::Failed(_) | Judged::Txn(Err(_)) => (0, None),
+                    Judged::Txn(Err(refusal)) => (0, Some(Err(*refusal))),
+                    Judged::Failed(_) | Judged::Leases(..) => (0, None),
                 };
                 let outcome = SessionOutcome {
                     index,
@@ -468,7 +564,9 @@ impl Replicated {
                     (outcome.first_seq, outcome.last_seq),
                     "the sequence numbers of entry {index}"
                 );
-                return Outcome::Written(outcome);
+                return txn
+                    .and_then(Result::err)
+                    .map_or(Outcome::Written(outcome), Outcome::TxnRefused);
             }
             Verdict::Duplicate(outcome) => Outcome::Duplicate(outcome),
             Verdict::Refused(_) if beachdb_base::planted!(EvictedApplied) => {

@@ -34,7 +34,7 @@
 use beachdb_base::batch::{BatchRef, RESERVED_KEY_PREFIX};
 use beachdb_base::conditions::FailedCondition;
 use beachdb_base::limits::{MAX_BATCH_CONDITIONS, MAX_SESSION_WINDOW, MAX_SESSIONS};
-use beachdb_base::txn::TxnSummary;
+use beachdb_base::txn::{TxnRefusal, TxnSummary};
 use beachdb_base::{InternalOp, LogIndex, SequenceNumber};
 use byteorder::BigEndian;
 use byteorder::ByteOrder;
@@ -50,6 +50,7 @@ const OWNED: u8 = 2;
 const KIND_WRITTEN: u8 = 1;
 const KIND_CONDITION_FAILED: u8 = 2;
 const KIND_TXN: u8 = 3;
+const KIND_TXN_REFUSED: u8 = 4;
 /// The largest result of a transaction that a session keeps for retries, without its reads. It has a byte for each executed transaction
 /// and one to three for each delete.
 const MAX_SUMMARY_BYTES: usize = 256;
@@ -159,6 +160,8 @@ pub(crate) enum KeptTxn {
     Encoded(Box<[u8]>),
     /// It was too large to be kept. The transaction has nevertheless been applied.
     TooLarge,
+    /// It has changed nothing. A retry is refused as well, whatever the state is by then.
+    Refused(TxnRefusal),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -253,12 +256,20 @@ impl Sessions {
         &mut self,
         write: SessionWrite,
         outcome: SessionOutcome,
-        txn: Option<&TxnSummary>,
+        txn: Option<Result<&TxnSummary, TxnRefusal>>,
         rows: &mut Vec<InternalOp>,
     ) {
         let SessionWrite { client_id: id, sequence, acked_below } = write;
         let mut value = encode_outcome(sequence, outcome, acked_below);
-        let txn = txn.map(|summary| {
+        let txn = txn.map(|result| {
+            let summary = match result {
+                Ok(summary) => summary,
+                Err(refusal) => {
+                    value[1] = KIND_TXN_REFUSED;
+                    refusal.encode(&mut value);
+                    return KeptTxn::Refused(refusal);
+                }
+            };
             value[1] = KIND_TXN;
             summary.encode(&mut value);
             if value.len() <= OUTCOME_BYTES + MAX_SUMMARY_BYTES {
@@ -424,6 +435,11 @@ fn decode_txn<'a>(key: &[u8], value: &'a [u8]) -> Result<(Option<KeptTxn>, &'a [
     let Some((outcome, summary)) = value.split_at_checked(OUTCOME_BYTES) else {
         return Ok((None, value));
     };
+    if outcome[..2] == [ROW_VERSION, KIND_TXN_REFUSED] {
+        let refusal = TxnRefusal::decode(summary)
+            .ok_or_else(|| RowError::new(key, "not the refusal of a transaction"))?;
+        return Ok((Some(KeptTxn::Refused(refusal)), outcome));
+    }
     if outcome[..2] != [ROW_VERSION, KIND_TXN] {
         return Ok((None, value));
     }
@@ -441,7 +457,8 @@ fn decode_outcome(
     sequence: u64,
     value: &[u8],
 ) -> Result<(SessionOutcome, u64), RowError> {
-    let kinds = [KIND_WRITTEN, KIND_CONDITION_FAILED, KIND_TXN].map(|kind| [ROW_VERSION, kind]);
+    let kinds = [KIND_WRITTEN, KIND_CONDITION_FAILED, KIND_TXN, KIND_TXN_REFUSED]
+        .map(|kind| [ROW_VERSION, kind]);
     if value.len() != OUTCOME_BYTES || !kinds.iter().any(|kind| value[..2] == *kind) {
         return Err(RowError::new(key, "not version 1 of an outcome"));
     }
@@ -488,7 +505,7 @@ mod tests {
             let seq = SequenceNumber(sequence);
             let index = LogIndex(1 + sequence);
             let outcome = SessionOutcome { index, first_seq: seq, last_seq: seq, failed: None };
-            sessions.written(write, outcome, Some(&summary), &mut rows);
+            sessions.written(write, outcome, Some(Ok(&summary)), &mut rows);
             match sessions.txn(write) {
                 Some(KeptTxn::Encoded(bytes)) if sequence == 1 => {
                     assert_eq!(bytes.len(), MAX_SUMMARY_BYTES);

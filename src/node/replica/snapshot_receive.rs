@@ -158,6 +158,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         self.conditions.installed();
         self.txns.installed();
         self.begin_history();
+        self.follow_lease_clock(now);
         self.user_changes.applied(now);
         Ok(())
     }

@@ -25,7 +25,6 @@ use beachdb_proto::ScanEntry;
 use beachdb_raft::message::SnapshotMeta;
 use bytes::Bytes;
 use std::any::Any;
-use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -62,12 +61,18 @@ pub trait StateMachine {
         &mut self,
         index: LogIndex,
         term: Term,
-        changes: &BTreeMap<Vec<u8>, txn::Change>,
+        changes: &[(Vec<u8>, txn::Change)],
+        internal: &[InternalOp],
+    ) -> Applied;
+    /// Makes further changes under the next sequence number, as a part of applying the last entry: nothing comes between the calls.
+    fn continue_entry(
+        &mut self,
+        changes: &[(Vec<u8>, txn::Change)],
         internal: &[InternalOp],
     ) -> Applied;
     /// Leaves out the sequence numbers up to `last`, as a part of applying the last entry: nothing comes between the two calls.
     fn skip_seqs(&mut self, last: SequenceNumber);
-    /// The rows under the reserved prefix, by ascending key, as they are now. Blocks on the disk: at open only.
+    /// The rows under the reserved prefix without the links of leases, by ascending key, as they are now. Blocks on the disk: at open only.
     fn internal_rows(&self) -> Result<Vec<(Vec<u8>, Bytes)>, ReadFault>;
 
     /// What the live range deletes count of [`MAX_RANGE_DELETES`](beachdb_base::limits::MAX_RANGE_DELETES).

@@ -8,35 +8,58 @@
 //!
 //! The caller keeps the state as it is while a job runs: apply waits, and a transaction that changes nothing reads a snapshot.
 //!
+//! [`links`] asks in the same way which keys a lease has.
+//!
 //! Invariants:
 //! - The result depends on the transaction and on the state before it, not on what is in memory. So all nodes decide alike.
 //! - The ranges of a transaction may contain [`MAX_TXN_RANGE_KEYS`] keys in total, and [`MAX_BATCH_BYTES`] bytes of keys and compared
 //!   values. With more it is refused, on every node, because apply waits until all of them are read. Nothing is read after the limit is
 //!   exceeded.
 
+use crate::replica::leases::Leases;
 use crate::replica::state_machine::{Lookup, ReadFault, SliceRange, StateMachine, VersionedSlice};
 use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use beachdb_base::limits::{MAX_BATCH_BYTES, MAX_SCAN_BYTES, MAX_SCAN_ENTRIES, MAX_TXN_RANGE_KEYS};
-use beachdb_base::txn::{Compare, CompareTarget, Entry, Plan, State, Txn, TxnOp};
-use beachdb_base::{KeyVersion, SequenceNumber};
+use beachdb_base::txn::{Compare, CompareTarget, Plan, State, Txn, TxnOp, TxnRefusal};
+use beachdb_base::{KeyVersion, LeaseId, SequenceNumber};
 use beachdb_engine::VersionedValue;
+use links::LinkChange;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+pub mod links;
 
 /// Keys of a range that are read without a job, if the tables with them are cached.
 const CACHED_KEYS: usize = 256;
 
-/// The ranges of a transaction contain too many keys, or too many bytes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct TooManyKeys;
+/// What a transaction does to keys, and to the links between leases and keys.
+#[derive(Debug)]
+pub(crate) struct Decision {
+    pub plan: Plan,
+    pub links: Vec<LinkChange>,
+}
 
 /// The result of a transaction, or why it is not executed.
-pub(crate) type TxnVerdict = Result<Plan, TooManyKeys>;
+pub(crate) type TxnVerdict = Result<Decision, TxnRefusal>;
+
+/// The state by which a transaction is judged.
+pub(crate) struct Before<'a, S> {
+    pub machine: &'a S,
+    pub leases: &'a Leases,
+    /// Its sequence number.
+    pub at: SequenceNumber,
+    /// The oldest snapshot that the transaction may read.
+    pub oldest: SequenceNumber,
+}
 
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct TxnFacts {
     versions: BTreeMap<Vec<u8>, Option<KeyVersion>>,
+    /// The values that updates keep.
+    values: BTreeMap<Vec<u8>, Vec<u8>>,
     ranges: BTreeMap<RangeId, Seen>,
+    links: BTreeMap<LeaseId, links::Listed>,
 }
 
 /// A question about all keys of a range, or about the value of a key: a compare in its encoding, or the bounds of a delete.
@@ -54,8 +77,8 @@ struct Seen {
     size: RangeSize,
     /// Whether the compare holds for all of them.
     holds: bool,
-    /// Of a delete: these keys.
-    keys: Vec<Vec<u8>>,
+    /// Of a delete: these keys, with their leases.
+    keys: Vec<(Vec<u8>, LeaseId)>,
 }
 
 /// What ranges contain.
@@ -79,11 +102,14 @@ impl RangeSize {
 }
 
 /// Answers that a job has read.
+#[derive(Default)]
 pub(crate) struct Answers(Vec<Answer>);
 
 enum Answer {
     Version(Vec<u8>, Option<KeyVersion>),
+    Value(Vec<u8>, Vec<u8>),
     Range(RangeId, Seen),
+    Links(LeaseId, links::Listed),
 }
 
 /// Reads the answer to one question. Blocks on the disk.
@@ -92,22 +118,24 @@ type ReadAnswer = Box<dyn FnOnce() -> Result<Answer, ReadFault> + Send>;
 /// Reads all answers that are missing. Blocks on the disk.
 pub(crate) type ReadAnswers = Box<dyn FnOnce() -> Result<Answers, ReadFault> + Send>;
 
-/// What [`TxnFacts::plan`] came to.
-pub(crate) enum Step {
-    Decided(TxnVerdict),
+/// What an attempt to judge came to.
+pub(crate) enum Step<T> {
+    Decided(T),
     /// Call [`TxnFacts::add`] with what this reads, and try again.
     Read(ReadAnswers),
 }
 
 impl TxnFacts {
-    /// Judges `txn` by the state at `at`.
-    pub fn plan<S: StateMachine>(&self, txn: &Txn, machine: &S, at: SequenceNumber) -> Step {
-        let (reads, size) = (Vec::new(), RangeSize::default());
-        let mut state = Asked { facts: self, machine, at, reads, size };
-        let plan = Plan::new(txn, &mut state);
-        match plan {
-            _ if state.size.is_too_large() => Step::Decided(Err(TooManyKeys)),
-            Ok(plan) => Step::Decided(Ok(plan)),
+    /// Judges `txn`.
+    pub fn plan<S: StateMachine>(&self, txn: &Txn, before: &Before<'_, S>) -> Step<TxnVerdict> {
+        let mut state = self.ask(before);
+        let verdict = Plan::new(txn, &mut state).and_then(|plan| match plan {
+            Ok(plan) => Ok(state.link_changes(&plan)?.map(|links| Decision { plan, links })),
+            Err(refusal) => Ok(Err(refusal)),
+        });
+        match verdict {
+            _ if state.size.is_too_large() => Step::Decided(Err(TxnRefusal::TooManyKeys)),
+            Ok(verdict) => Step::Decided(verdict),
             Err(Missing) => {
                 let needed = state.reads.len();
                 // The job also reads the versions that may be needed after the compares.
@@ -118,11 +146,26 @@ impl TxnFacts {
         }
     }
 
+    fn ask<'a, S>(&'a self, before: &Before<'a, S>) -> Asked<'a, S> {
+        let Before { machine, leases, at, oldest } = *before;
+        Asked {
+            facts: self,
+            machine,
+            leases,
+            at,
+            oldest,
+            reads: Vec::new(),
+            size: RangeSize::default(),
+        }
+    }
+
     pub fn add(&mut self, answers: Answers) {
         for answer in answers.0 {
             match answer {
                 Answer::Version(key, version) => drop(self.versions.insert(key, version)),
                 Answer::Range(id, seen) => drop(self.ranges.insert(id, seen)),
+                Answer::Value(key, value) => drop(self.values.insert(key, value)),
+                Answer::Links(id, listed) => drop(self.links.insert(id, listed)),
             }
         }
     }
@@ -138,8 +181,10 @@ fn read_all(reads: Vec<ReadAnswer>, needed: usize) -> Result<Answers, ReadFault>
             Err(fault) if i < needed => return Err(fault),
             Err(_) => continue,
         };
-        if let Answer::Range(_, seen) = &answer {
-            size.add(seen.size);
+        match &answer {
+            Answer::Range(_, seen) => size.add(seen.size),
+            Answer::Value(_, value) => size.bytes += value.len(),
+            Answer::Version(..) | Answer::Links(..) => {}
         }
         answers.push(answer);
         if size.is_too_large() {
@@ -157,7 +202,9 @@ struct Missing;
 struct Asked<'a, S> {
     facts: &'a TxnFacts,
     machine: &'a S,
+    leases: &'a Leases,
     at: SequenceNumber,
+    oldest: SequenceNumber,
     /// For the answers that are missing.
     reads: Vec<ReadAnswer>,
     /// Of all ranges so far.
@@ -169,7 +216,9 @@ impl<S: StateMachine> Asked<'_, S> {
     fn ask_versions(&mut self, txn: &Txn) {
         for op in txn.then_ops.iter().chain(&txn.else_ops) {
             match op {
-                TxnOp::Put { key, .. } | TxnOp::Delete { key } => drop(self.version(key)),
+                TxnOp::Put { key, .. } | TxnOp::Update { key, .. } | TxnOp::Delete { key } => {
+                    drop(self.version(key))
+                }
                 TxnOp::Txn(txn) => self.ask_versions(txn),
                 TxnOp::DeleteEach { .. } | TxnOp::Read { .. } => {}
             }
@@ -284,7 +333,42 @@ impl<S: StateMachine> State for Asked<'_, S> {
         Err(Missing)
     }
 
-    fn keys(&mut self, start: &[u8], end: &[u8]) -> Result<Vec<Vec<u8>>, Missing> {
+    /// A value that is kept counts towards the bytes of the ranges.
+    fn value(&mut self, key: &[u8]) -> Result<Vec<u8>, Missing> {
+        if self.size.is_too_large() {
+            return Err(Missing);
+        }
+        let value = |found: Option<VersionedValue>| {
+            found.map(|(_, value)| value.to_vec()).unwrap_or_default()
+        };
+        let known = match self.facts.values.get(key) {
+            Some(known) => known.clone(),
+            None => match self.machine.get_versioned(key, Some(self.at), true) {
+                Ok(Lookup::Ready(found)) => value(found),
+                Ok(Lookup::Disk(read)) => {
+                    let key = key.to_vec();
+                    self.reads.push(Box::new(move || Ok(Answer::Value(key, value(read()?)))));
+                    return Err(Missing);
+                }
+                Err(fault) => {
+                    self.reads.push(Box::new(|| Err(fault)));
+                    return Err(Missing);
+                }
+            },
+        };
+        self.size.bytes += known.len();
+        Ok(known)
+    }
+
+    fn has_lease(&self, lease: LeaseId) -> bool {
+        self.leases.get(lease).is_some()
+    }
+
+    fn snapshots(&self) -> RangeInclusive<SequenceNumber> {
+        self.oldest..=self.at
+    }
+
+    fn keys(&mut self, start: &[u8], end: &[u8]) -> Result<Vec<(Vec<u8>, LeaseId)>, Missing> {
         let id = RangeId::Delete(start.to_vec(), end.to_vec());
         self.range(id, (start, end), None).map(|seen| seen.keys)
     }
@@ -322,13 +406,14 @@ impl Seen {
     ) -> RangeSize {
         self.next = slice.resume.or(behind);
         let mut size = RangeSize { keys: slice.entries.len(), bytes: 0 };
-        for Entry { key, value, version, created, modified } in slice.entries {
-            let compared = if compare.is_some_and(needs_value) { value.len() } else { 0 };
-            size.bytes += key.len() + compared;
-            let version = KeyVersion { version, created, modified };
+        for entry in slice.entries {
+            let compared = if compare.is_some_and(needs_value) { entry.value.len() } else { 0 };
+            size.bytes += entry.key.len() + compared;
             match compare {
-                Some(compare) => self.holds &= compare.holds(Some((version, &value))),
-                None => self.keys.push(key.to_vec()),
+                Some(compare) => {
+                    self.holds &= compare.holds(Some((entry.key_version(), &entry.value)))
+                }
+                None => self.keys.push((entry.key.to_vec(), entry.lease)),
             }
         }
         self.size.add(size);
@@ -365,7 +450,8 @@ mod tests {
     fn verdict(txn: &Txn, machine: &EngineMachine) -> Result<TxnVerdict, ReadFault> {
         let mut facts = TxnFacts::default();
         loop {
-            match facts.plan(txn, machine, machine.last_seq()) {
+            let (leases, at) = (&Leases::default(), machine.last_seq());
+            match facts.plan(txn, &Before { machine, leases, at, oldest: at }) {
                 Step::Decided(verdict) => return Ok(verdict),
                 Step::Read(read) => facts.add(read()?),
             }
@@ -396,7 +482,7 @@ mod tests {
         let on = FailOn::Matching { op: Some(OpKind::Read), path, nth: 0 };
         sim.disk.fail(FailPoint { on, error: FailKind::Eio, forever: true });
 
-        let put = |key: &[u8]| vec![TxnOp::Put { key: key.to_vec(), value: b"2".to_vec() }];
+        let put = |key: &[u8]| vec![TxnOp::put(key.to_vec(), b"2".to_vec())];
         let txn = |version| Txn {
             compares: vec![Compare {
                 start: b"healthy".to_vec(),
@@ -407,7 +493,7 @@ mod tests {
             then_ops: put(b"healthy"),
             else_ops: put(b"damaged"),
         };
-        let plan = verdict(&txn(1), &machine).unwrap().unwrap();
+        let plan = verdict(&txn(1), &machine).unwrap().unwrap().plan;
         assert_eq!(plan.summary.succeeded, [true]);
         verdict(&txn(2), &machine).expect_err("it needs the damaged table");
     }

@@ -1,4 +1,4 @@
-//! Transactions at apply: the branches and changes of an entry, without ever waiting for the disk on the loop.
+//! Transactions and ends of leases at apply: the changes of an entry, without ever waiting for the disk on the loop.
 //!
 //! ```text
 //!  append   41 txn ─▶ its keys are read in the background, so that their blocks are cached
@@ -17,11 +17,15 @@
 
 use crate::ReadFault;
 use crate::replica::jobs::JobOwner;
+use crate::replica::leases::Ending;
 use crate::replica::state_machine::{DiskRead, Lookup, StateMachine};
-use crate::replica::txn_facts::{Answers, ReadAnswers, Step, TxnFacts, TxnVerdict};
+use crate::replica::txn_facts::{
+    Answers, Before, Decision, ReadAnswers, Step, TxnFacts, TxnVerdict,
+};
 use crate::replica::{Phase, Replica};
 use beachdb_base::Nanos;
 use beachdb_base::batch::{BATCH_HEADER_BYTES, BatchRef, kind};
+use beachdb_base::lease::LeaseChange;
 use beachdb_base::txn::{Compare, CompareIs, CompareTarget, Txn, TxnOp};
 use beachdb_engine::VersionedValue;
 use beachdb_env::{Completion, JobId, JobOutput, Lane};
@@ -66,6 +70,16 @@ impl Txns {
         self.stuck.as_ref().map(|(_, retry_at)| *retry_at)
     }
 
+    fn decided<T>(&mut self, step: Step<T>) -> Result<T, ReadAnswers> {
+        match step {
+            Step::Decided(result) => {
+                (self.facts, self.fault) = (TxnFacts::default(), None);
+                Ok(result)
+            }
+            Step::Read(read) => Err(read),
+        }
+    }
+
     /// A snapshot replaced the state.
     pub fn installed(&mut self) {
         *self = Self { ahead: self.ahead, ..Self::default() };
@@ -76,19 +90,32 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
     /// What the transaction of the entry that is applied next comes to; or the read without which memory cannot tell.
     pub(crate) fn judge_txn(&mut self, batch: &BatchRef<'_>) -> Result<TxnVerdict, ReadAnswers> {
         let txn = batch.txn().expect("the caller has looked");
-        match self.txns.facts.plan(&txn, &self.machine, self.machine.last_seq()) {
-            Step::Decided(verdict) => {
-                (self.txns.facts, self.txns.fault) = (TxnFacts::default(), None);
-                Ok(verdict)
-            }
-            Step::Read(read) => Err(read),
-        }
+        let step = self.txns.facts.plan(&txn, &self.state_before_entry());
+        self.txns.decided(step)
+    }
+
+    /// The same for an entry about leases: those that it ends, with their keys.
+    pub(crate) fn judge_leases(
+        &mut self,
+        now: Nanos,
+        change: &LeaseChange,
+    ) -> Result<Vec<Ending>, ReadAnswers> {
+        let ids = self.replicated.leases().ended_by(change, self.lease_clock.now_ms(now));
+        let step = self.txns.facts.keys_of(&ids, &self.state_before_entry());
+        self.txns.decided(step)
+    }
+
+    /// All nodes must judge alike, so only the replicated floor counts, and not what this node can still read.
+    fn state_before_entry(&self) -> Before<'_, S> {
+        let last = self.machine.last_seq();
+        let floor = self.replicated.floor().unwrap_or(last);
+        self.state_at(last, floor.max(self.replicated.history_from()))
     }
 
     /// The transaction with the branch that the leader would choose now; the planted bug that logs it like this.
     pub(crate) fn choose_too_early(&self, txn: Txn) -> Txn {
-        let judged = TxnFacts::default().plan(&txn, &self.machine, self.machine.last_seq());
-        let Step::Decided(Ok(plan)) = judged else { return txn };
+        let judged = TxnFacts::default().plan(&txn, &self.state_before_entry());
+        let Step::Decided(Ok(Decision { plan, .. })) = judged else { return txn };
         let never = Compare {
             start: b"never".to_vec(),
             end: None,
@@ -99,7 +126,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         Txn { compares, ..txn }
     }
 
-    /// Apply waits at the first of `entries`, a transaction, until `read` is done.
+    /// Apply waits at the first of `entries` until `read` is done.
     pub(crate) fn wait_for_txn(&mut self, read: ReadAnswers, entries: Vec<Entry>) {
         let job = Box::new(move || Box::new(read()) as JobOutput);
         let job = self.jobs.submit(JobOwner::Txns, Lane::Replica, job);
@@ -120,7 +147,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             Err(fault) => {
                 self.read_faults.met(now, &fault.to_string());
                 let reason = format!(
-                    "this node has stopped applying log entries, because it cannot read the keys in the transaction of entry {} ({fault}). \
+                    "this node has stopped applying log entries, because it cannot read the keys for entry {} ({fault}). \
                      The entry is committed and cannot be skipped. Other replicas continue. Repair the disk, or replace this member",
                     entries[0].index
                 );
@@ -184,7 +211,9 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         txn.compares.iter().filter(|c| c.end.is_none()).for_each(|c| gather(&c.start));
         for op in txn.then_ops.iter().chain(&txn.else_ops) {
             match op {
-                TxnOp::Put { key, .. } | TxnOp::Delete { key } => gather(key),
+                TxnOp::Put { key, .. } | TxnOp::Update { key, .. } | TxnOp::Delete { key } => {
+                    gather(key)
+                }
                 TxnOp::DeleteEach { .. } | TxnOp::Read { .. } | TxnOp::Txn(_) => {}
             }
         }

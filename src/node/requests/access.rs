@@ -153,6 +153,8 @@ fn judge<'a>(user: Option<&User>, request: &Request<'a>) -> Result<(), Denied<'a
         Request::Write { batch, .. } | Request::Txn(batch) => may_write(user, batch),
         // A new session may evict the session of another user.
         Request::Register => may_register(user),
+        // Leases are for users who can attach keys to them. `leases` checks whose they are.
+        Request::Lease(_) => may_register(user),
         Request::Trace(TraceRequest::Events | TraceRequest::Slow)
         | Request::Monitor(_)
         | Request::Users
@@ -181,9 +183,12 @@ fn may_write<'a>(user: &User, batch: &BatchRef<'a>) -> Result<(), Denied<'a>> {
             may_txn(user, &txn).map_err(Denied::into_owned)
         }
         // A client cannot send these.
-        Op::NoOp | Op::Register | Op::Membership(_) | Op::Access(_) | Op::Floor(_) => {
-            Err(Denied::NotAdmin)
-        }
+        Op::NoOp
+        | Op::Register
+        | Op::Membership(_)
+        | Op::Access(_)
+        | Op::Floor(_)
+        | Op::Lease(_) => Err(Denied::NotAdmin),
     })
 }
 
@@ -197,7 +202,9 @@ fn may_txn<'a>(user: &User, txn: &'a Txn) -> Result<(), Denied<'a>> {
         may_keys(READ, start, end.as_deref())?;
     }
     txn.then_ops.iter().chain(&txn.else_ops).try_for_each(|op| match op {
-        TxnOp::Put { key, .. } | TxnOp::Delete { key } => may(user, WRITE, key),
+        TxnOp::Put { key, .. } | TxnOp::Update { key, .. } | TxnOp::Delete { key } => {
+            may(user, WRITE, key)
+        }
         TxnOp::DeleteEach { start, end } => may_range(user, WRITE, start, end),
         TxnOp::Read { start, end, .. } => may_keys(READ, start, end.as_deref()),
         TxnOp::Txn(txn) => may_txn(user, txn),
@@ -349,6 +356,7 @@ impl Requests {
             ReadWork::Get { key, .. } => may(user, READ, key),
             ReadWork::MultiGet { keys, .. } => keys.iter().try_for_each(|key| may(user, READ, key)),
             ReadWork::Txn(txn) => may_txn(user, txn),
+            ReadWork::Leases(_) => may_register(user),
             ReadWork::Scan(plan) => {
                 let (start, end) = plan.range();
                 may_range(user, READ, start, end.unwrap_or_default())
@@ -381,7 +389,7 @@ impl Requests {
         let batch = BatchRef::parse(batch).expect("it was validated at admission");
         self.check_again(replica, ticket, |user| match ticket.opcode {
             Opcode::Admin => Err(Denied::NotAdmin),
-            Opcode::Register => may_register(user),
+            Opcode::Register | Opcode::LeaseGrant | Opcode::LeaseRevoke => may_register(user),
             // The batch has no reads.
             _ if ticket.txn.is_some() => ticket
                 .txn
@@ -396,6 +404,41 @@ impl Requests {
             return Err(self.users_unknown(ticket.opcode));
         }
         self.check_session(replica, now, ticket.origin.conn, &batch)
+    }
+
+    /// The user of a connection, if there is a login.
+    pub(crate) fn user_of<'a, L, S>(
+        &self,
+        replica: &'a Replica<L, S>,
+        conn: u64,
+    ) -> Option<&'a User> {
+        self.auth.who(conn, replica.replicated.users())
+    }
+
+    /// The name of the user of a connection, if it may use only its own leases. `None`: it may use all of them. A client that has lost its
+    /// login gets a name that owns nothing.
+    pub(crate) fn lease_user<'a, L: LogStore, S: StateMachine>(
+        &self,
+        replica: &'a Replica<L, S>,
+        conn: u64,
+    ) -> Option<&'a str> {
+        match bounded(self.user_of(replica, conn)) {
+            _ if !replica.requires_login() => None,
+            Ok(user) => user.map(|user| &user.name[..]),
+            Err(_) => Some(""),
+        }
+    }
+
+    /// Whether the client of a connection may read a key.
+    pub(crate) fn may_read<L: LogStore, S: StateMachine>(
+        &self,
+        replica: &Replica<L, S>,
+        conn: u64,
+        key: &[u8],
+    ) -> bool {
+        let user = bounded(self.user_of(replica, conn));
+        !replica.requires_login()
+            || user.is_ok_and(|user| user.is_none_or(|user| may(user, READ, key).is_ok()))
     }
 
     /// Judges an operator again whose wish waited for another node, likewise.

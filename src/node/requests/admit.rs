@@ -43,6 +43,7 @@ impl Requests {
                 self.writes.add(ticket, batch);
             }
             Request::Txn(batch) => self.admit_txn(replica, now, arrival, &batch)?,
+            Request::Lease(request) => self.admit_lease(replica, now, arrival, request)?,
             Request::Get { key, snapshot } => {
                 let ticket = self.admission.admit(now, arrival)?;
                 self.reads.add(ticket, ReadWork::Get { key: key.into(), snapshot });

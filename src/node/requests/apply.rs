@@ -71,6 +71,7 @@ impl Requests {
             self.writes.applied(now, entry, waiting, (&mut self.admission, &mut self.txns), out);
         }
         self.answer_txns(replica, now, out);
+        self.answer_renewals(replica, now, out);
     }
 
     /// A snapshot replaced the state of the replica: everything else follows it.

@@ -14,6 +14,8 @@ use beachdb_raft as raft;
 use beachdb_raft::LogStore;
 use drain::Moving;
 use freshness::Freshness;
+use leases::keys::KeyLists;
+use leases::renewals::Rounds;
 use reads::Reads;
 use std::collections::BTreeMap;
 use txns::Txns;
@@ -26,6 +28,7 @@ pub mod admit;
 pub mod apply;
 pub mod drain;
 pub mod freshness;
+pub mod leases;
 pub mod reads;
 pub mod trim;
 pub mod txns;
@@ -41,6 +44,8 @@ pub(crate) struct Requests {
     pub reads: Reads,
     pub txns: Txns,
     pub watches: Watches,
+    pub rounds: Rounds,
+    pub key_lists: KeyLists,
     pub freshness: Freshness,
     pub moving: Moving,
     /// When unanswered requests were last checked for passed deadlines.
@@ -59,6 +64,8 @@ impl Requests {
             reads: Reads::new(config.request_memory),
             txns: Txns::default(),
             watches: Watches::default(),
+            rounds: Rounds::default(),
+            key_lists: KeyLists::default(),
             freshness: Freshness::default(),
             moving: Moving::default(),
             last_expiry_scan: Nanos::ZERO,
@@ -92,6 +99,7 @@ impl Requests {
                     self.admission.throttle.forget_followers();
                     if !leads {
                         self.writes.leadership_lost();
+                        replica.lease_clock.forget_renewals();
                     }
                 }
             }

@@ -21,6 +21,7 @@ use crate::replica::state_machine::{DiskRead, Lookup, ReadFault, Slice, StateMac
 use crate::requests::Requests;
 use crate::requests::admission::{BusyReason, Ticket};
 use crate::requests::freshness::Seen;
+use crate::requests::leases::LeaseQuery;
 use crate::requests::wire_snapshots::WireSnapshots;
 use crate::types::error_reply;
 use beachdb_base::breakdown::Breakdown;
@@ -63,6 +64,7 @@ pub(crate) enum ReadWork {
     Scan(Box<ScanPlan>),
     /// It changes nothing.
     Txn(Arc<Txn>),
+    Leases(LeaseQuery),
 }
 
 impl ReadWork {
@@ -290,6 +292,7 @@ pub(super) fn value_bytes(action: &Action) -> usize {
     match answer {
         Response::Value { value, .. } => value.len(),
         Response::Txn(result) => result.entry_bytes(),
+        Response::Leases(reply) => reply.bytes(),
         _ => 0,
     }
 }
@@ -492,6 +495,7 @@ impl Requests {
             }
             ReadWork::Scan(plan) => self.begin_scan(replica, now, ticket, plan, stale, out),
             ReadWork::Txn(txn) => self.read_txn(replica, now, ticket, txn, out),
+            ReadWork::Leases(query) => self.read_leases(replica, now, ticket, query, out),
         }
     }
 

@@ -21,12 +21,12 @@ use crate::replica::sessions::{KeptTxn, SessionOutcome};
 use crate::replica::state_machine::{
     DiskRead, Lookup, ReadFault, SliceRange, StateMachine, VersionedSlice,
 };
-use crate::replica::txn_facts::{Answers, Step, TooManyKeys, TxnFacts};
+use crate::replica::txn_facts::{Answers, Decision, Step, TxnFacts};
 use crate::requests::Requests;
 use crate::requests::admission::{Arrival, Ticket};
 use crate::requests::reads::{ReadWork, fault_code, value_bytes};
 use crate::types::error_reply;
-use crate::{Action, FEATURE_TXNS};
+use crate::{Action, FEATURE_LEASES, FEATURE_TXNS};
 use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
 use beachdb_base::limits::{
     MAX_MULTI_GET_BYTES, MAX_SCAN_BYTES, MAX_SCAN_ENTRIES, MAX_TXN_READS, READ_TURN_BYTES,
@@ -89,6 +89,8 @@ struct Reading {
     read: Option<ExecutedRead>,
     /// What `read` has found.
     entries: Vec<Entry>,
+    /// The keys of its range after `entries`, as far as they were seen.
+    further: u64,
     /// Of all entries so far.
     bytes: usize,
 }
@@ -138,6 +140,7 @@ impl TxnReply {
                 let message = "its result is too large to be kept for a retry";
                 return Err(failure(ErrorCode::ReplyTooLarge, changed, message));
             }
+            Some(KeptTxn::Refused(refusal)) => return Err(Outcome::TxnRefused(refusal).response()),
             None => return Err(other_write()),
         };
         let Some(ops) = txn.executed_ops(&summary) else {
@@ -148,12 +151,14 @@ impl TxnReply {
         }
         let shows_before = ops.has_reads_before_changes();
         let mut pins = Vec::new();
-        for seq in [Some(after), Some(before).filter(|_| shows_before && changed)] {
+        for seq in
+            [Some(after), Some(before).filter(|_| shows_before && changed), ops.oldest_snapshot()]
+        {
             let Some(seq) = seq else { continue };
             if !machine.snapshot_at(seq) {
                 pins.into_iter().for_each(|seq| machine.release_snapshot(seq));
                 let message = format!(
-                    "sequence number {seq} can no longer be read; this is a retry, and the transaction was applied earlier"
+                    "sequence number {seq} can no longer be read on this node; if this is a retry, the transaction was applied earlier"
                 );
                 return Err(failure(ErrorCode::SnapshotTooOld, changed, message));
             }
@@ -164,15 +169,20 @@ impl TxnReply {
     }
 
     /// Goes on by one slice.
-    fn step(&mut self, machine: &impl StateMachine) -> Next {
+    fn step<L: LogStore, S: StateMachine>(&mut self, replica: &mut Replica<L, S>) -> Next {
         let reading = match &mut self.stage {
-            ReplyStage::Judge(facts) => match facts.plan(&self.txn, machine, self.after) {
-                Step::Decided(Ok(plan)) => {
+            ReplyStage::Judge(facts) => match facts
+                .plan(&self.txn, &replica.state_at(self.after, replica.oldest_readable_seq()))
+            {
+                Step::Decided(Ok(Decision { plan, .. })) => {
+                    let ops = self.txn.executed_ops(&plan.summary).expect("its own summary");
+                    let snapshot = ops.oldest_snapshot();
+                    self.pins.extend(snapshot.filter(|seq| replica.machine.snapshot_at(*seq)));
                     self.stage = ReplyStage::Read(Reading::new(Arc::new(plan.summary)));
                     return Next::Continue;
                 }
-                Step::Decided(Err(TooManyKeys)) => {
-                    return Next::Done(Outcome::TxnRefused.response());
+                Step::Decided(Err(refusal)) => {
+                    return Next::Done(Outcome::TxnRefused(refusal).response());
                 }
                 Step::Read(read) => {
                     return Next::Read(Box::new(move || read().map(Found::Answers)));
@@ -180,7 +190,7 @@ impl TxnReply {
             },
             ReplyStage::Read(reading) => reading,
         };
-        let Some(part) = reading.next_part(&self.txn) else {
+        let Some(read) = reading.next_read(&self.txn) else {
             let results = std::mem::take(&mut reading.results);
             return Next::Done(Response::Txn(self.txn.result(
                 self.after,
@@ -188,8 +198,12 @@ impl TxnReply {
                 results,
             )));
         };
-        let at = if part.after { self.after } else { self.before };
-        let slice = match reading.read_slice(machine, at) {
+        let at = match read.snapshot {
+            SequenceNumber::ZERO if read.parts[0].after => self.after,
+            SequenceNumber::ZERO => self.before,
+            snapshot => snapshot,
+        };
+        let slice = match reading.read_slice(&replica.machine, at) {
             Ok(Lookup::Ready(slice)) => slice,
             Ok(Lookup::Disk(read)) => {
                 return Next::Read(Box::new(move || read().map(Found::Slice)));
@@ -213,25 +227,25 @@ impl TxnReply {
 
 impl Reading {
     const fn new(summary: Arc<TxnSummary>) -> Self {
-        Self { summary, results: Vec::new(), read: None, entries: Vec::new(), bytes: 0 }
+        Self { summary, results: Vec::new(), read: None, entries: Vec::new(), further: 0, bytes: 0 }
     }
 
-    /// Ends the reads that are complete, and returns the part that is read next.
-    fn next_part(&mut self, txn: &Txn) -> Option<&ReadPart> {
+    /// Ends the reads that are complete, and returns the one whose first part is read next.
+    fn next_read(&mut self, txn: &Txn) -> Option<&ExecutedRead> {
         while self.read.as_ref().is_none_or(|read| read.parts.is_empty()) {
-            if self.read.is_some() {
-                self.end_read(false);
-            }
+            self.end_read();
             let ops = txn.executed_ops(&self.summary).expect("its own summary");
             self.read = Some(ops.read(self.results.len())?);
         }
-        self.read.as_ref()?.parts.front()
+        self.read.as_ref()
     }
 
-    fn end_read(&mut self, more: bool) {
-        let entries = std::mem::take(&mut self.entries);
-        self.results.push(OpResult::Read { entries, more });
-        self.read = None;
+    fn end_read(&mut self) {
+        let Some(read) = self.read.take() else { return };
+        let (entries, further) =
+            (std::mem::take(&mut self.entries), std::mem::take(&mut self.further));
+        let count = read.count.then_some(entries.len() as u64 + further);
+        self.results.push(OpResult::Read { entries, more: further > 0, count });
     }
 
     /// The next slice of the part that is read. One entry more than wanted shows whether there are more.
@@ -246,13 +260,7 @@ impl Reading {
             let found = machine.get_versioned(start, Some(at), !read.keys_only)?;
             let key = start.clone();
             let slice = move |found: Option<VersionedValue>| {
-                let entry = found.map(|(version, value)| Entry {
-                    key: key.into(),
-                    value,
-                    version: version.version,
-                    created: version.created,
-                    modified: version.modified,
-                });
+                let entry = found.map(|(version, value)| Entry::new(key.into(), version, value));
                 VersionedSlice { entries: entry.into_iter().collect(), resume: None }
             };
             return Ok(match found {
@@ -260,12 +268,21 @@ impl Reading {
                 Lookup::Disk(read) => Lookup::Disk(Box::new(move || read().map(slice))),
             });
         }
+        let only_counts = self.further > 0;
         machine.scan_versioned(&SliceRange {
             start,
             end: end.as_deref(),
-            limit: wanted(read) + 1 - self.entries.len(),
-            max_bytes: MAX_SCAN_BYTES.min(MAX_MULTI_GET_BYTES - self.bytes).max(1),
-            keys_only: read.keys_only,
+            limit: if only_counts {
+                MAX_SCAN_ENTRIES
+            } else {
+                wanted(read) + 1 - self.entries.len()
+            },
+            max_bytes: if only_counts {
+                MAX_SCAN_BYTES
+            } else {
+                MAX_SCAN_BYTES.min(MAX_MULTI_GET_BYTES - self.bytes).max(1)
+            },
+            keys_only: read.keys_only || only_counts,
             reverse: false,
             at,
             cached: CACHED_KEYS,
@@ -284,8 +301,12 @@ impl Reading {
             if is_full && self.entries.is_empty() {
                 return false;
             }
-            if is_full || self.entries.len() == wanted(read) {
-                self.end_read(true);
+            if is_full || self.further > 0 || self.entries.len() == wanted(read) {
+                self.further += 1;
+                if read.count {
+                    continue;
+                }
+                self.end_read();
                 return true;
             }
             self.bytes += bytes;
@@ -366,8 +387,11 @@ impl Requests {
         self.check_writable(replica, now, arrival, &entry)?;
         self.check_session(replica, now, arrival.origin.conn, &entry)?;
         self.check_feature(replica, "transactions", FEATURE_TXNS)?;
+        if txn.uses_leases() {
+            self.check_feature(replica, "leases", FEATURE_LEASES)?;
+            self.check_lease_owners(replica, arrival, &txn.leases())?;
+        }
         let mut ticket = self.admission.admit(now, arrival)?;
-        replica.history.want();
         ticket.txn = Some(Arc::new(txn.without_values()));
         self.writes.add(ticket, entry);
         Ok(())
@@ -448,7 +472,7 @@ impl Requests {
     ) {
         for _ in 0..SLICES_PER_TURN {
             if matches!(next, Next::Continue) && self.admission.is_open(&reply.ticket) {
-                next = reply.step(&replica.machine);
+                next = reply.step(replica);
             }
         }
         let read: ReadJob = match next {

@@ -11,10 +11,11 @@ use crate::replica::state_machine::{
 use crate::testing::map_snapshot::{Content, MapSink, MapSource, Stored, Versions};
 use beachdb_base::batch::{BatchRef, Op, RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use beachdb_base::change::{self, Change, ChangeKind, Changes, ChangesOf};
+use beachdb_base::lease::LINKS_START;
 use beachdb_base::limits::SCAN_SLICE_STEPS;
 use beachdb_base::txn;
 use beachdb_base::{
-    InternalOp, KeyVersion, LogIndex, Membership, Nanos, SequenceNumber, Term, checksum,
+    InternalOp, KeyVersion, LogIndex, Membership, Nanos, SequenceNumber, Term, checksum, varint,
 };
 use beachdb_engine::checkpoint::{CheckpointWork, Origin};
 use beachdb_engine::{
@@ -53,6 +54,9 @@ pub struct MapMachine {
 
 /// No row has this key. Each of its versions is a range delete, encoded as a list of one change.
 const RANGE_DELETES: &[u8] = RESERVED_KEY_PREFIX;
+
+/// No row has this key either. Each of its versions lists the keys of a transaction that did not change them in ascending order.
+const ORDER: &[u8] = b"\x00beach\x00\x00";
 
 /// Where its jobs run.
 #[derive(Clone)]
@@ -135,14 +139,17 @@ impl MapMachine {
     /// A new version of `key`, under the next sequence number.
     fn add(&mut self, key: &[u8], value: Option<Bytes>) {
         self.content.last_seq = self.content.last_seq.next();
-        self.set(key, value.map(|value| (None, value)));
+        self.set(key, value);
     }
 
-    /// The same, under the last sequence number. With a value comes the version that a transaction found before.
-    fn set(&mut self, key: &[u8], value: Option<(Option<KeyVersion>, Bytes)>) {
+    /// The same, under the last sequence number.
+    fn set(&mut self, key: &[u8], value: Option<Bytes>) {
+        let version = KeyVersion::first(self.content.last_seq);
+        self.store(key, value.map(|value| Stored { version, value }));
+    }
+
+    fn store(&mut self, key: &[u8], stored: Option<Stored>) {
         let seq = self.content.last_seq;
-        let stored =
-            value.map(|(before, value)| Stored { version: KeyVersion::next(before, seq), value });
         let versions = self.content.versions.entry(Bytes::copy_from_slice(key)).or_default();
         versions.push((seq, stored));
     }
@@ -161,6 +168,21 @@ impl MapMachine {
                 versions.push((self.content.last_seq, None));
             }
         }
+    }
+
+    /// Where the key of a change is in the list of its transaction; 0 if there is no such list.
+    fn position(&self, change: &Change) -> usize {
+        let orders = self.content.versions.get(ORDER).into_iter().flatten();
+        let order =
+            orders.filter(|(seq, _)| *seq == change.seq).find_map(|(_, order)| order.as_ref());
+        let mut rest = order.map_or(&[][..], |order| &order.value);
+        let mut keys = std::iter::from_fn(|| {
+            let (len, n) = varint::get_u64(rest)?;
+            let key;
+            (key, rest) = rest[n..].split_at(len as usize);
+            Some(key)
+        });
+        keys.position(|key| key == change.key).unwrap_or(0)
     }
 
     fn check(&self, at: SequenceNumber) -> Result<(), ReadFault> {
@@ -208,8 +230,7 @@ impl MapMachine {
             };
             let value = if range.keys_only { Bytes::new() } else { value.clone() };
             bytes += key.len() + value.len();
-            let KeyVersion { version, created, modified } = *version;
-            slice.entries.push(txn::Entry { key: key.clone(), value, version, created, modified });
+            slice.entries.push(txn::Entry::new(key.clone(), *version, value));
         }
         (slice, looked)
     }
@@ -325,9 +346,12 @@ impl StateMachine for MapMachine {
                 Op::DeleteRange { start, end } => self.delete_range(start, end),
                 Op::Txn(_) => panic!("the owner applies the changes of a transaction"),
                 // What these change comes as `internal`.
-                Op::NoOp | Op::Register | Op::Membership(_) | Op::Access(_) | Op::Floor(_) => {
-                    self.content.last_seq = self.content.last_seq.next()
-                }
+                Op::NoOp
+                | Op::Register
+                | Op::Membership(_)
+                | Op::Access(_)
+                | Op::Floor(_)
+                | Op::Lease(_) => self.content.last_seq = self.content.last_seq.next(),
             }
         }
         let applied = Applied { first_seq, last_seq: self.content.last_seq };
@@ -342,7 +366,7 @@ impl StateMachine for MapMachine {
         &mut self,
         index: LogIndex,
         term: Term,
-        changes: &BTreeMap<Vec<u8>, txn::Change>,
+        changes: &[(Vec<u8>, txn::Change)],
         internal: &[InternalOp],
     ) -> Applied {
         assert_eq!(index, self.content.applied.0.next(), "entries are applied in order");
@@ -350,26 +374,38 @@ impl StateMachine for MapMachine {
             self.installing.is_none(),
             "entry {index} is applied while a snapshot is installed"
         );
+        self.content.applied = (index, term);
+        self.continue_entry(changes, internal)
+    }
+
+    fn continue_entry(
+        &mut self,
+        changes: &[(Vec<u8>, txn::Change)],
+        internal: &[InternalOp],
+    ) -> Applied {
         let first_seq = self.content.last_seq.next();
         let last_seq = if changes.is_empty() { self.content.last_seq } else { first_seq };
         if !changes.is_empty() || !internal.is_empty() {
             self.content.last_seq = first_seq;
         }
         for (key, change) in changes {
-            self.set(
-                key,
-                match change {
-                    txn::Change::Put { value, before } => {
-                        Some((*before, Bytes::copy_from_slice(value)))
-                    }
-                    txn::Change::Delete => None,
-                },
-            );
+            let stored = match change {
+                txn::Change::Put { value, before, lease } => {
+                    let version = KeyVersion::next(*before, first_seq, *lease);
+                    Some(Stored { version, value: Bytes::copy_from_slice(value) })
+                }
+                txn::Change::Delete => None,
+            };
+            self.store(key, stored);
+        }
+        if !changes.is_sorted_by_key(|(key, _)| key) {
+            let mut order = Vec::new();
+            changes.iter().for_each(|(key, _)| varint::put_slice(&mut order, key));
+            self.set(ORDER, Some(order.into()));
         }
         for op in internal {
-            self.set(op.key(), op.value().map(|value| (None, value.clone())));
+            self.set(op.key(), op.value().cloned());
         }
-        self.content.applied = (index, term);
         Applied { first_seq, last_seq }
     }
 
@@ -382,7 +418,8 @@ impl StateMachine for MapMachine {
         let range = self
             .content
             .versions
-            .range::<[u8], _>((Bound::Excluded(RANGE_DELETES), Bound::Excluded(RESERVED_KEY_END)));
+            .range::<[u8], _>((Bound::Excluded(ORDER), Bound::Excluded(RESERVED_KEY_END)))
+            .filter(|(key, _)| !key.starts_with(LINKS_START));
         let newest = range.filter_map(|(key, versions)| {
             Some((key.to_vec(), versions.last()?.1.as_ref()?.value.clone()))
         });
@@ -471,6 +508,7 @@ impl StateMachine for MapMachine {
         let wanted =
             self.all_changes().into_iter().filter(|c| (of.from..=through).contains(&c.seq));
         let mut changes: Vec<_> = wanted.filter_map(|c| c.within(of.start, of.end)).collect();
+        changes.sort_by_cached_key(|change| (change.seq, self.position(change)));
         let mut bytes = 0;
         let too_much = changes.iter().find(|change| {
             bytes += change.size();

@@ -3,14 +3,14 @@
 //!
 //! ```text
 //! description  "BMAP" | applied index (8) | term (8) | last seq (8) | oldest readable seq (8) | CRC32C of the stream (4)
-//! stream       for each key: varint length, key | varint versions | for each: seq (8) | 0 = tombstone, or 1, varint version,
+//! stream       for each key: varint length, key | varint versions | for each: seq (8) | 0 = tombstone, or 1, varint version and lease,
 //!              varint created, varint length, value
 //! ```
 
 use crate::replica::state_machine::{
     SinkFault, SinkJob, SnapshotRead, SnapshotSink, SnapshotSource,
 };
-use beachdb_base::{KeyVersion, LogIndex, SequenceNumber, Term, checksum, varint};
+use beachdb_base::{KeyVersion, LeaseId, LogIndex, SequenceNumber, Term, checksum, varint};
 use beachdb_raft::message::SnapshotMeta;
 use bytes::Bytes;
 use std::any::Any;
@@ -51,6 +51,7 @@ impl Content {
                 if let Some(Stored { version, value }) = value {
                     varint::put_u64(&mut stream, version.version);
                     varint::put_u64(&mut stream, version.created.0);
+                    varint::put_u64(&mut stream, version.lease.0);
                     varint::put_slice(&mut stream, value);
                 }
             }
@@ -90,7 +91,8 @@ impl Content {
                     [1] => {
                         let version = take_varint(&mut input)?;
                         let created = SequenceNumber(take_varint(&mut input)?);
-                        let version = KeyVersion { version, created, modified: seq };
+                        let lease = LeaseId(take_varint(&mut input)?);
+                        let version = KeyVersion { version, created, modified: seq, lease };
                         Some(Stored { version, value: take_slice(&mut input)? })
                     }
                     _ => return None,

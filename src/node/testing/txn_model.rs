@@ -4,10 +4,11 @@ use beachdb_base::txn::{
     Change, Compare, CompareIs, CompareTarget, Entry, ExecutedRead, OpResult, Plan, State, Txn,
     TxnOp, TxnResult,
 };
-use beachdb_base::{KeyVersion, SequenceNumber};
+use beachdb_base::{KeyVersion, LeaseId, SequenceNumber};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::ops::RangeInclusive;
 
 /// Each key with its version and value.
 pub type Keys = BTreeMap<Vec<u8>, (KeyVersion, Vec<u8>)>;
@@ -35,10 +36,11 @@ impl TxnModel {
     pub fn txn(&mut self, txn: &Txn, seq: SequenceNumber) -> TxnResult {
         let before = self.clone();
         let Ok(plan) = Plan::new(txn, self);
+        let plan = plan.expect("the transaction needs no lease, snapshot, or missing key");
         for (key, change) in &plan.changes {
             match change {
-                Change::Put { value, before } => {
-                    let stored = (KeyVersion::next(*before, seq), value.clone());
+                Change::Put { value, before, lease } => {
+                    let stored = (KeyVersion::next(*before, seq, *lease), value.clone());
                     self.keys.insert(key.clone(), stored);
                 }
                 Change::Delete => drop(self.keys.remove(key)),
@@ -75,13 +77,15 @@ fn execute(read: &ExecutedRead, before: &Keys, after: &Keys) -> OpResult {
             version: version.version,
             created: version.created,
             modified: version.modified,
+            lease: version.lease,
         })
         .collect();
+    let count = read.count.then_some(entries.len() as u64);
     let more = read.limit > 0 && entries.len() > read.limit as usize;
     if more {
         entries.truncate(read.limit as usize);
     }
-    OpResult::Read { entries, more }
+    OpResult::Read { entries, more, count }
 }
 
 impl State for TxnModel {
@@ -102,9 +106,24 @@ impl State for TxnModel {
         Ok(self.keys.get(key).map(|(version, _)| *version))
     }
 
-    fn keys(&mut self, start: &[u8], end: &[u8]) -> Result<Vec<Vec<u8>>, Infallible> {
+    fn value(&mut self, key: &[u8]) -> Result<Vec<u8>, Infallible> {
+        Ok(self.keys[key].1.clone())
+    }
+
+    fn has_lease(&self, _: LeaseId) -> bool {
+        false
+    }
+
+    /// It has no history.
+    fn snapshots(&self) -> RangeInclusive<SequenceNumber> {
+        SequenceNumber::ZERO..=SequenceNumber::ZERO
+    }
+
+    fn keys(&mut self, start: &[u8], end: &[u8]) -> Result<Vec<(Vec<u8>, LeaseId)>, Infallible> {
         let end = Some(end).filter(|end| !end.is_empty());
-        Ok(in_range(&self.keys, start, end).map(|(key, _)| key.clone()).collect())
+        Ok(in_range(&self.keys, start, end)
+            .map(|(key, (version, _))| (key.clone(), version.lease))
+            .collect())
     }
 }
 
@@ -180,7 +199,7 @@ impl TxnSource {
     fn op(&mut self, seq: SequenceNumber, depth: u64) -> TxnOp {
         let (start, end) = self.range();
         match self.below(12) {
-            0..5 => TxnOp::Put { key: start, value: self.value() },
+            0..5 => TxnOp::put(start, self.value()),
             5 => TxnOp::Delete { key: start },
             6 => TxnOp::DeleteEach { start, end },
             7..10 => TxnOp::Read {
@@ -188,9 +207,11 @@ impl TxnSource {
                 end: (self.below(2) == 0).then_some(end),
                 limit: self.below(4) as u32,
                 keys_only: self.below(3) == 0,
+                count: false,
+                snapshot: Default::default(),
             },
             _ if depth > 0 => TxnOp::Txn(self.any_txn(seq, depth - 1)),
-            _ => TxnOp::Put { key: start, value: self.value() },
+            _ => TxnOp::put(start, self.value()),
         }
     }
 }

@@ -19,11 +19,18 @@ fn request(batch: &WriteBatch) -> Request<'_> {
 }
 
 fn put(key: &str, value: &str) -> TxnOp {
-    TxnOp::Put { key: key.into(), value: value.into() }
+    TxnOp::put(key, value)
 }
 
 fn get(key: &str) -> TxnOp {
-    TxnOp::Read { start: key.into(), end: None, limit: 0, keys_only: false }
+    TxnOp::Read {
+        start: key.into(),
+        end: None,
+        limit: 0,
+        keys_only: false,
+        count: false,
+        snapshot: Default::default(),
+    }
 }
 
 fn version_is(key: &str, version: u64) -> Compare {

@@ -91,7 +91,7 @@ fn watch_waits_for_the_next_change_of_its_key() {
 }
 
 fn put_op(key: &str, value: &str) -> TxnOp {
-    TxnOp::Put { key: key.into(), value: value.into() }
+    TxnOp::put(key, value)
 }
 
 /// The deadline is counted from the end of the wait, and the wait does not count as time that the node took.

@@ -13,6 +13,7 @@ use crate::{REPLY_BIT, text};
 use beachdb_base::access::{AccessChange, Secret};
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::conditions::{Condition, Expect};
+use beachdb_base::lease::LeaseChange;
 use beachdb_base::txn::Txn;
 use beachdb_base::{Member, Membership};
 use bytes::Bytes;
@@ -64,6 +65,7 @@ pub fn batch_json(batch: &BatchRef<'_>) -> Value {
             },
             Op::Access(change) => json!({"op": "access", "change": access_text(change)}),
             Op::Floor(floor) => json!({"op": "floor", "seq": floor.0}),
+            Op::Lease(encoded) => json!({"op": "lease", "change": lease_text(encoded)}),
         })
         .collect();
     let mut out = json!({
@@ -82,6 +84,15 @@ pub fn access_text(Secret(change): Secret<'_>) -> String {
     match AccessChange::decode(change) {
         Ok(change) => change.to_string(),
         Err(error) => format!("not a change of users: {error}"),
+    }
+}
+
+/// A change of leases in words.
+#[must_use]
+pub fn lease_text(encoded: &[u8]) -> String {
+    match LeaseChange::decode(encoded) {
+        Ok(change) => change.to_string(),
+        Err(error) => format!("not a change of leases: {error}"),
     }
 }
 

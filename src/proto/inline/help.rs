@@ -20,14 +20,15 @@ pub struct Topic {
 }
 
 /// Every command, the ones that people begin with first.
-pub const TOPICS: [Topic; 16] = [
+pub const TOPICS: [Topic; 17] = [
     Topic {
         word: "PUT",
         alias: "SET",
         usage: "PUT key value [IFABSENT | IFEXISTS | IFSEQ n]",
         brief: "set a key",
         more: "OK means that the write is durable: a majority of the cluster has it on disk. A condition limits the write: IFABSENT \
-            writes only if the key has no value, IFEXISTS only if it has one, IFSEQ only if the value still has this seq, which GET shows.",
+            writes only if the key has no value, IFEXISTS only if it has one, IFSEQ only if the value still has this seq, which GET shows. \
+            With LEASE id after the value, the key is deleted when this lease ends, and the reply is that of a TXN.",
         example: ("PUT beach \"fine sand\"", "OK seq=2 index=2"),
     },
     Topic {
@@ -95,6 +96,16 @@ pub const TOPICS: [Topic; 16] = [
             "WATCH tide FROM 8",
             "PUT tide low seq=8 version=2 created=4\nEND count=1 next=9",
         ),
+    },
+    Topic {
+        word: "LEASE",
+        alias: "",
+        usage: "LEASE GRANT 30s | RENEW id | REVOKE id",
+        brief: "let keys expire unless they are renewed",
+        more: "GRANT returns the id of a new lease. PUT key value LEASE id attaches a key to it. The lease ends and its keys are deleted \
+            after its time, unless RENEW starts the time again. REVOKE ends it now. LEASE GET id shows the time that is left and the keys. \
+            LEASE LIST shows all leases; after more=true, continue with LEASE LIST AFTER id.",
+        example: ("LEASE GRANT 30s", "LEASE 9 ttl_ms=30000 remaining_ms=30000\nEND count=1 seq=9"),
     },
     Topic {
         word: "STATUS",

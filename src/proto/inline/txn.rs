@@ -4,7 +4,7 @@
 //! TXN if tide = high; put tide low; scan surf/*; else; get tide
 //!
 //! PUT                                       a line for each executed operation
-//! READ count=1                              more=true: the range has further entries
+//! READ count=1                              more=true: the range has further entries; total=N: all its keys, if counted
 //!   ENTRY surf/1 up seq=4 version=1 created=4
 //! END then seq=12                           then or else: what was executed; seq: of all changes
 //! ```
@@ -55,17 +55,20 @@ fn render_ops(out: &mut Vec<u8>, result: &TxnResult, txn: Option<&Txn>, depth: u
         match op {
             OpResult::Put => line(out, depth, "PUT"),
             OpResult::Deleted { count } => line(out, depth, &format!("DEL count={count}")),
-            OpResult::Read { entries, more } => {
+            OpResult::Read { entries, more, count } => {
                 let more = if *more { " more=true" } else { "" };
-                line(out, depth, &format!("READ count={}{more}", entries.len()));
+                let total = count.map(|count| format!(" total={count}")).unwrap_or_default();
+                line(out, depth, &format!("READ count={}{total}{more}", entries.len()));
                 let keys_only = matches!(asked, Some(TxnOp::Read { keys_only: true, .. }));
                 for entry in entries {
                     let key = text::quote(&entry.key);
                     let value =
                         if keys_only { String::new() } else { text::quote(&entry.value) + " " };
                     let (seq, version, created) = (entry.modified, entry.version, entry.created);
-                    let text =
-                        format!("ENTRY {key} {value}seq={seq} version={version} created={created}");
+                    let lease = super::lease::field(entry.lease);
+                    let text = format!(
+                        "ENTRY {key} {value}seq={seq} version={version} created={created}{lease}"
+                    );
                     line(out, depth + 1, &text);
                 }
             }
@@ -135,9 +138,10 @@ mod tests {
             version: 2,
             created: SequenceNumber(4),
             modified: SequenceNumber(9),
+            lease: Default::default(),
         };
         let seq = SequenceNumber(12);
-        let read = OpResult::Read { entries: vec![entry], more: true };
+        let read = OpResult::Read { entries: vec![entry], more: true, count: None };
         let inner = TxnResult { seq, succeeded: false, ops: vec![OpResult::Put, read.clone()] };
         let ops = vec![OpResult::Deleted { count: 3 }, read, OpResult::Txn(inner)];
         let result = TxnResult { seq, succeeded: true, ops };

@@ -82,8 +82,11 @@ pub(super) fn render(out: &mut Vec<u8>, found: &Changes) {
             text::quote_into(out, second);
         }
         out.extend_from_slice(format!(" seq={}", change.seq).as_bytes());
-        if let ChangeKind::Put { version, created, .. } = &change.kind {
-            out.extend_from_slice(format!(" version={version} created={created}").as_bytes());
+        if let ChangeKind::Put { version, created, lease, .. } = &change.kind {
+            let lease = super::lease::field(*lease);
+            out.extend_from_slice(
+                format!(" version={version} created={created}{lease}").as_bytes(),
+            );
         }
         out.push(b'\n');
     }
@@ -140,7 +143,12 @@ mod tests {
             kind,
         };
         let value = Bytes::from_static(b"very low");
-        let put = ChangeKind::Put { value, version: 3, created: SequenceNumber(4) };
+        let put = ChangeKind::Put {
+            value,
+            version: 3,
+            created: SequenceNumber(4),
+            lease: Default::default(),
+        };
         let range = ChangeKind::DeleteRange { end: Bytes::new() };
         let changes = vec![
             change(12, b"tide", put),

@@ -23,6 +23,7 @@ pub(crate) const BATCH: &[Field] = &[
             (0x82, "operation {i}: membership|membership"),
             (0x83, "operation {i}: change of users|users"),
             (0x84, "operation {i}: history floor|history floor"),
+            (0x85, "operation {i}: leases|leases"),
         ]).filter("op.kind", "Operation"),
         field("op", "", Kind::Case(&[
             (0x01, &[KEY_LEN, KEY, varint("value", "value of {} bytes"), bytes(Value, "value").filter("value", "Value")]),
@@ -39,12 +40,29 @@ pub(crate) const BATCH: &[Field] = &[
             (0x82, &[varint("part", " of {} bytes"), field("part", "", Kind::Part(MEMBERS))]),
             (0x83, &[varint("change", " of {} bytes"), bytes(Access, "change").called("unexplained")]),
             (0x84, &[u64("seq", "the history starts at sequence {}").filter("watch.floor", "Start of the history")]),
+            (0x85, &[varint("part", " of {} bytes"), field("part", "", Kind::Part(LEASE_CHANGE))]),
         ])),
     ])).filter("{op} {key}|{op} {start}..{end}|{op}", ""),
 ];
 
 const KEY_LEN: Field = varint("key", ", key of {} bytes");
 const KEY: Field = bytes(Key, "key").filter("key", "Key");
+
+const LEASE_CHANGE: &[Field] = &[
+    u8("change", "{x}").words(&[(1, "grant|grant"), (2, "revoke|revoke"), (3, "clock|clock")]).filter("lease.change", "Change of leases"),
+    field("change", "", Kind::Case(&[
+        (1, &[varint("id", " lease {}").words(&[(0, " a lease")]), varint("ttl_ms", " of {} ms"), USER_LEN, USER]),
+        (2, &[varint("id", " lease {}"), USER_LEN, USER]),
+        (3, &[
+            varint("now_ms", " at {} ms"), varint("rounds", ", {} rounds"),
+            field("rounds", "", Kind::List(&[varint("round", "round {}")])),
+            varint("ids", "{} leases are renewed"),
+            field("ids", "", Kind::List(&[varint("step", "lease +{}")])),
+        ]),
+    ])),
+];
+const USER_LEN: Field = varint("user", ", user of {} bytes").words(&[(0, ", no user")]);
+const USER: Field = bytes(Text, "user").filter("user", "User");
 
 const CONDITIONS: &[Field] = &[
     len(2, "conditions", "{} conditions").filter("batch.conditions", "Conditions"),

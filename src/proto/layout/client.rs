@@ -12,6 +12,7 @@ const WRITE: &str = "proto-spec/client.md, \"PUT, DELETE, WRITE\"";
 const TXN: &str = "proto-spec/client.md, \"TXN\"";
 const SCAN: &str = "proto-spec/client.md, \"SCAN\"";
 const WATCH: &str = "proto-spec/client.md, \"WATCH\"";
+const LEASES: &str = "proto-spec/leases.md, \"Requests\"";
 const MULTI_GET: &str = "proto-spec/client.md, \"MULTI_GET\"";
 const REGISTER: &str = "proto-spec/sessions.md, \"Sessions\"";
 const STATUS: &str = "proto-spec/status.md, \"STATUS and STATS\"";
@@ -227,12 +228,41 @@ pub(super) const CLIENT: &[Layout] = &[
                     bytes(Value, "value").filter("value", "Value"),
                     varint("version", "version {}").json(Json::Number),
                         varint("age", ", created {} sequence numbers before").json(Json::Number),
+                        super::txn::KEY_LEASE,
                 ]),
                 (2, &[]),
                 (3, &[varint("end", "end of {} bytes").words(&[(0, "no end")]), bytes(Key, "end").filter("scan.end", "End")]),
             ])),
         ])).filter("{kind} {key}|{kind}", ""),
     ]),
+    request(Opcode::LeaseGrant, LEASES, &[LEASE.words(&[(0, "lease 0: the server chooses the id")]), TTL]),
+    reply(Opcode::LeaseGrant, "LEASES", LEASES, LEASE_REPLY),
+    request(Opcode::LeaseRevoke, LEASES, &[LEASE]),
+    reply(Opcode::LeaseRevoke, "WRITTEN", LEASES, WRITTEN),
+    request(Opcode::LeaseRenew, LEASES, &[LEASE_COUNT, zero(4), field("leases", "", Kind::List(&[LEASE]))]),
+    reply(Opcode::LeaseRenew, "LEASES", LEASES, LEASE_REPLY),
+    request(Opcode::LeaseGet, LEASES, &[LEASE, zero(7), field("", "flags {}", Kind::Flags(1, &["with_keys"])).filter("lease.flags", "Lease flags")]),
+    reply(Opcode::LeaseGet, "LEASES", LEASES, LEASE_REPLY),
+    request(Opcode::LeaseList, LEASES, &[u64("after", "leases after {}").filter("lease.id", "Lease")]),
+    reply(Opcode::LeaseList, "LEASES", LEASES, LEASE_REPLY),
+];
+
+const LEASE: Field = u64("id", "lease {}").filter("lease.id", "Lease");
+const TTL: Field = u64("ttl_ms", "time to live {} ms").filter("lease.ttl_ms", "Time to live (ms)");
+const LEASE_COUNT: Field = len(4, "leases", "{} leases").filter("lease.count", "Leases");
+const LEASE_REPLY: &[Field] = &[
+    APPLIED,
+    LEASE_COUNT, len(4, "keys", ", {} keys").filter("multi_get.keys", "Keys"),
+    zero(7), field("", "flags {}", Kind::Flags(1, &["more"])).filter("lease.flags", "Lease flags"),
+    field("leases", "", Kind::List(&[
+        LEASE,
+        TTL.words(&[(0, "time to live 0: the lease does not exist")]),
+        u64("remaining_ms", "about {} ms remain").filter("lease.remaining_ms", "Remaining (ms)"),
+    ])).filter("Lease {id}", ""),
+    field("keys", "", Kind::List(&[
+        len(2, "length", "key {i}: {} bytes"),
+        bytes(Key, "length").named("").called("key").filter("key", "Key"),
+    ])),
 ];
 
 const COMMANDS: Words = &[

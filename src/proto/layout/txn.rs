@@ -13,6 +13,7 @@ pub(super) const TXN: &[Field] = &[
             (2, "compare {i}: version|version"),
             (3, "compare {i}: created|created"),
             (4, "compare {i}: sequence|sequence"),
+            (5, "compare {i}: lease|lease"),
         ]).filter("txn.target", "Compared property"),
             u8("is", " {x}").words(&[(1, " =|="), (2, " !=|!="), (3, " <|<"), (4, " >|>")]).filter("txn.is", "Operator"),
             KEY_LEN,
@@ -38,7 +39,16 @@ const OPS: &[Field] = &[
             KEY,
             END,
             varint("limit", "limit {}").words(&[(0, "no limit")]),
-                u8("keys_only", ", keys only").words(&[(0, ", with values")]).filter("txn.keys_only", "Keys only"),
+                field("", ", flags {}", Kind::Flags(1, &["keys_only", "count", "has_snapshot"])).filter("txn.read_flags", "Read flags"),
+            field("has_snapshot", "", Kind::Case(&[(0, &[]), (1, &[varint("snapshot", "snapshot {}")])])),
+        ]),
+        (7, &[KEY_LEN, KEY, VALUE_LEN, VALUE, LEASE]),
+        (8, &[
+            KEY_LEN,
+            KEY,
+            field("", "flags {}", Kind::Flags(1, &["has_value", "has_lease"])).filter("txn.update_flags", "Update flags"),
+            field("has_value", "", Kind::Case(&[(0, &[]), (1, &[VALUE_LEN, VALUE])])),
+            field("has_lease", "", Kind::Case(&[(0, &[]), (1, &[LEASE])])),
         ]),
     ])),
 ];
@@ -48,7 +58,13 @@ const OP_KINDS: Words = &[
     (4, "operation {i}: transaction, |transaction"),
     (5, "operation {i}: DELETE_EACH|DELETE_EACH"),
     (6, "operation {i}: READ|READ"),
+    (7, "operation {i}: PUT_LEASED|PUT_LEASED"),
+    (8, "operation {i}: UPDATE|UPDATE"),
 ];
+
+const LEASE: Field = varint("lease", "lease {}").words(&[(0, "no lease")]);
+/// The lease of a key, at the end of the row with its version.
+pub(super) const KEY_LEASE: Field = varint("lease", ", lease {}").words(&[(0, ", no lease")]).json(Json::Number);
 
 const KEY_LEN: Field = varint("key", ", key of {} bytes").words(&[(0, ", no first key")]);
 const KEY: Field = bytes(Key, "key").filter("key", "Key");
@@ -79,7 +95,8 @@ pub(super) const RESULT: &[Field] = &[
             (2, &[varint("count", ", {} keys deleted").json(Json::Number)]),
             (4, &[field("", "", Kind::Nested(Nested::Result))]),
             (6, &[
-                u8("more", ", there is more").words(&[(0, "")]).json(Json::Flag).filter("txn.more", "More entries"),
+                field("", ", flags {}", Kind::Flags(1, &["more", "has_count"])).filter("txn.result_flags", "Result flags"),
+                field("has_count", "", Kind::Case(&[(0, &[]), (1, &[varint("count", ", {} keys in all").json(Json::Number)])])),
                     varint("entries", ", {} entries"),
                 field("entries", "", Kind::List(&[
                     varint("key", "entry {i}: key of {} bytes"),
@@ -89,6 +106,7 @@ pub(super) const RESULT: &[Field] = &[
                     varint("version", "version {}").json(Json::Number),
                         varint("created", ", created at sequence {}").json(Json::Number),
                         varint("modified", ", modified at {}").json(Json::Number),
+                        KEY_LEASE,
                 ])).filter("Entry {key}", ""),
             ]),
         ])),

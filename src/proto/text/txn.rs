@@ -10,10 +10,11 @@
 //!
 //! if KEY = VALUE              also != < >
 //! if KEY exists | absent
-//! if KEY version = N          also created, seq
+//! if KEY version = N          also created, seq, lease
 //! if-each RANGE …             as if, for each key in a range
-//! put KEY VALUE | del KEY | del-each RANGE
-//! get KEY | scan RANGE        both with [limit N] [keys-only]
+//! put KEY VALUE [lease ID] | del KEY | del-each RANGE
+//! get KEY | scan RANGE        both with [limit N] [keys-only] [count] [snapshot N]
+//! update KEY [value VALUE] [lease ID]        a put of an existing key that keeps what is left out
 //! begin … end                 a transaction as an operation
 //! RANGE: PREFIX* | START END
 //! ```
@@ -27,7 +28,7 @@ use super::{TextError, Token, tokens, word_end};
 use beachdb_base::batch::{BatchError, prefix_end};
 use beachdb_base::limits::MAX_TXN_DEPTH;
 use beachdb_base::txn::{Compare, CompareIs, CompareTarget, Txn, TxnOp};
-use beachdb_base::{SequenceNumber, nearest};
+use beachdb_base::{LeaseId, SequenceNumber, nearest};
 use std::iter::Peekable;
 
 /// A word of a transaction, or the end of a statement, and where it is.
@@ -65,12 +66,25 @@ pub enum Fault {
 }
 
 /// The statements that the errors suggest.
-const STATEMENTS: [&str; 11] =
-    ["if", "if-each", "then", "else", "put", "del", "del-each", "get", "scan", "begin", "end"];
+const STATEMENTS: [&str; 12] = [
+    "if", "if-each", "then", "else", "put", "update", "del", "del-each", "get", "scan", "begin",
+    "end",
+];
 /// The words that are not data where they may occur.
-const KEYWORDS: [&str; 9] =
-    ["then", "else", "end", "limit", "keys-only", "exists", "absent", "missing", "version"];
-const IF: &str = "if KEY = VALUE (also != < >), if KEY exists, if KEY absent, or if KEY version = N (also created, seq)";
+const KEYWORDS: [&str; 11] = [
+    "then",
+    "else",
+    "end",
+    "count",
+    "snapshot",
+    "limit",
+    "keys-only",
+    "exists",
+    "absent",
+    "missing",
+    "version",
+];
+const IF: &str = "if KEY = VALUE (also != < >), if KEY exists, if KEY absent, or if KEY version = N (also created, seq, lease)";
 const RANGE: &str = "a prefix such as user/*, or START END, where \"\" is no bound";
 
 /// The words and statement ends of a line, with the quotes of the text protocol. `number`: of the line, from 1; `start`: where the
@@ -182,7 +196,19 @@ impl<I: Iterator<Item = Piece>> Parser<I> {
             "put" | "set" => {
                 let key = self.key("put KEY VALUE")?;
                 let value = self.word("put KEY VALUE")?.bytes;
-                Ok(TxnOp::Put { key, value })
+                let lease = if self.takes("lease") { self.number("lease ID")? } else { 0 };
+                Ok(TxnOp::Put { key, value, lease: LeaseId(lease) })
+            }
+            "update" => {
+                const USAGE: &str = "update KEY [value VALUE] [lease ID]";
+                let key = self.key(USAGE)?;
+                let value = self.takes("value").then(|| self.word(USAGE)).transpose()?;
+                let lease = self.takes("lease").then(|| self.number(USAGE)).transpose()?;
+                Ok(TxnOp::Update {
+                    key,
+                    value: value.map(|word| word.bytes),
+                    lease: lease.map(LeaseId),
+                })
             }
             "del" | "delete" | "rm" => Ok(TxnOp::Delete { key: self.key("del KEY")? }),
             "del-each" => {
@@ -218,16 +244,21 @@ impl<I: Iterator<Item = Piece>> Parser<I> {
 
     /// The options of a read.
     fn read(&mut self, start: Vec<u8>, end: Option<Vec<u8>>) -> Result<TxnOp, TxnError> {
-        let (mut limit, mut keys_only) = (0, false);
+        let (mut limit, mut keys_only, mut count) = (0, false, false);
+        let mut snapshot = SequenceNumber::ZERO;
         loop {
             if self.takes("keys-only") {
                 keys_only = true;
+            } else if self.takes("count") {
+                count = true;
+            } else if self.takes("snapshot") {
+                snapshot = SequenceNumber(self.number("snapshot N")?);
             } else if self.takes("limit") {
                 let number = self.number("limit N")?;
                 limit = u32::try_from(number)
                     .map_err(|_| self.words(format!("limit is at most {}", u32::MAX)))?;
             } else {
-                return Ok(TxnOp::Read { start, end, limit, keys_only });
+                return Ok(TxnOp::Read { start, end, limit, keys_only, count, snapshot });
             }
         }
     }
@@ -251,6 +282,7 @@ impl<I: Iterator<Item = Piece>> Parser<I> {
             "version" => CompareTarget::Version,
             "created" => |n| CompareTarget::Created(SequenceNumber(n)),
             "seq" | "modified" => |n| CompareTarget::Modified(SequenceNumber(n)),
+            "lease" => |n| CompareTarget::Lease(LeaseId(n)),
             _ => {
                 let Some(is) = operator(&word) else {
                     return Err(self.words(format!("expected {IF}")));
@@ -401,15 +433,21 @@ fn compare_text(compare: &Compare) -> String {
         (CompareTarget::Version(n), _) => format!("{keys} version {is} {n}"),
         (CompareTarget::Created(seq), _) => format!("{keys} created {is} {seq}"),
         (CompareTarget::Modified(seq), _) => format!("{keys} seq {is} {seq}"),
+        (CompareTarget::Lease(lease), _) => format!("{keys} lease {is} {lease}"),
     }
 }
 
 fn op_text(op: &TxnOp) -> String {
     match op {
-        TxnOp::Put { key, value } => format!("put {} {}", data(key), data(value)),
+        TxnOp::Put { key, value, lease: LeaseId::ZERO } => {
+            format!("put {} {}", data(key), data(value))
+        }
+        TxnOp::Put { key, value, lease } => {
+            format!("put {} {} lease {lease}", data(key), data(value))
+        }
         TxnOp::Delete { key } => format!("del {}", data(key)),
         TxnOp::DeleteEach { start, end } => format!("del-each {}", range_text(start, end)),
-        TxnOp::Read { start, end, limit, keys_only } => {
+        TxnOp::Read { start, end, limit, keys_only, count, snapshot } => {
             let mut text = match end {
                 None => format!("get {}", data(start)),
                 Some(end) => format!("scan {}", range_text(start, end)),
@@ -417,7 +455,21 @@ fn op_text(op: &TxnOp) -> String {
             if *limit > 0 {
                 text += &format!(" limit {limit}");
             }
+            if *snapshot != SequenceNumber::ZERO {
+                text += &format!(" snapshot {snapshot}");
+            }
+            text += if *count { " count" } else { "" };
             text + if *keys_only { " keys-only" } else { "" }
+        }
+        TxnOp::Update { key, value, lease } => {
+            let value = value.as_ref().map(|value| format!(" value {}", data(value)));
+            let lease = lease.map(|lease| format!(" lease {lease}"));
+            format!(
+                "update {}{}{}",
+                data(key),
+                value.unwrap_or_default(),
+                lease.unwrap_or_default()
+            )
         }
         TxnOp::Txn(txn) => {
             let inner = to_text(txn);

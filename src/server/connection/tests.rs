@@ -726,8 +726,15 @@ fn txn_result_without_room_is_replaced_by_its_effect() {
     let seq = SequenceNumber(1);
     let refusal = |changes: &[OpResult], value_bytes| {
         let (key, value) = (Bytes::from_static(b"k"), Bytes::from(vec![0; value_bytes]));
-        let entry = Entry { key, value, version: 1, created: seq, modified: seq };
-        let read = OpResult::Read { entries: vec![entry], more: false };
+        let entry = Entry {
+            key,
+            value,
+            version: 1,
+            created: seq,
+            modified: seq,
+            lease: Default::default(),
+        };
+        let read = OpResult::Read { entries: vec![entry], more: false, count: None };
         // The changes are in a nested transaction.
         let nested = OpResult::Txn(TxnResult { seq, succeeded: true, ops: changes.to_vec() });
         let result = TxnResult { seq, succeeded: true, ops: vec![read, nested] };

@@ -114,6 +114,7 @@ fn found_bytes(response: &Response) -> usize {
             page.entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum()
         }
         Response::Changes { changes, .. } => changes.changes.iter().map(Change::size).sum(),
+        Response::Leases(reply) => reply.bytes(),
         Response::Stale { answer, .. } => found_bytes(answer),
         _ => 0,
     }

@@ -57,7 +57,12 @@ fn read(client: &mut Client, key: &[u8], most: usize) -> Result<VecDeque<Change>
     let before = client.get_at(key, floor.min(last))?.filter(|found| found.seq < floor);
     if let Some(found) = before {
         let (seq, value) = (found.seq, found.value);
-        let kind = ChangeKind::Put { value, version: 0, created: SequenceNumber::ZERO };
+        let kind = ChangeKind::Put {
+            value,
+            version: 0,
+            created: SequenceNumber::ZERO,
+            lease: Default::default(),
+        };
         versions.push_back(Change { seq, key: key.to_vec().into(), kind });
     }
     let mut from = floor;

@@ -67,7 +67,7 @@ fn document(result: &TxnResult, txn: &Txn) -> Value {
     let ops = result.ops.iter().zip(asked).map(|(result, asked)| match (result, asked) {
         (OpResult::Put, _) => json!({"op": "put"}),
         (OpResult::Deleted { count }, _) => json!({"op": "del", "count": count}),
-        (OpResult::Read { entries, more }, asked) => {
+        (OpResult::Read { entries, more, .. }, asked) => {
             let entries = entries.iter().map(|entry| {
                 let mut document = json!({
                     "seq": entry.modified.0, "version": entry.version, "created": entry.created.0,

@@ -111,7 +111,7 @@ pub(super) fn line(change: &Change, as_json: bool, hex: bool) -> Vec<u8> {
     let mut document = json!({"seq": seq.0, "op": "del"});
     add_key(&mut document, key, hex);
     match kind {
-        ChangeKind::Put { value, version, created } => {
+        ChangeKind::Put { value, version, created, .. } => {
             document["op"] = "put".into();
             // They are unknown for what a key had when the history started.
             if *version > 0 {

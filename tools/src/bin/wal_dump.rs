@@ -8,7 +8,7 @@ use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::{Member, Membership, ReplicaId};
 use beachdb_env::os::OsDisk;
 use beachdb_env::{Disk, OpenMode};
-use beachdb_proto::explain::{access_text, conditions_json, membership_json};
+use beachdb_proto::explain::{access_text, conditions_json, lease_text, membership_json};
 use beachdb_raft_log::{
     CommitRecord, SLOT_BASELINE, SLOT_CLUSTER, SLOT_COMMIT, SLOT_HARD_STATE, SLOT_MEMBERSHIP,
     decode_baseline, decode_cluster, decode_commit, decode_hard_state, decode_membership,
@@ -532,6 +532,7 @@ fn batch_lines(batch: &BatchRef<'_>) -> Vec<String> {
         },
         Op::Access(change) => format!("users: {}", access_text(change)),
         Op::Floor(floor) => format!("history floor: {floor}"),
+        Op::Lease(encoded) => format!("leases: {}", lease_text(encoded)),
     }));
     lines
 }
@@ -635,6 +636,7 @@ fn op_json(op: Op<'_>) -> Value {
         },
         Op::Access(change) => json!({ "op": "access", "change": access_text(change) }),
         Op::Floor(floor) => json!({ "op": "floor", "seq": floor.0 }),
+        Op::Lease(encoded) => json!({ "op": "lease", "change": lease_text(encoded) }),
     }
 }
 

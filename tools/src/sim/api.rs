@@ -124,6 +124,11 @@ pub fn digest_response(response: &Response) -> u64 {
             result.encode(&mut bytes);
             mix(9, key_hash(&bytes))
         }
+        Response::Leases(_) => {
+            let mut bytes = Vec::new();
+            response.encode(&mut bytes, 0, 0);
+            mix(11, key_hash(&bytes))
+        }
         Response::Changes { floor, changes } => {
             let mut bytes = Vec::new();
             change::encode(&changes.changes, &mut bytes);

@@ -171,11 +171,18 @@ fn txn_needs_the_permissions_of_every_branch() {
         for end in [None, Some(all(key))] {
             let txn = Txn { compares: vec![compare(end.clone())], ..Txn::default() };
             assert_eq!(is_allowed(txn), read);
-            let get = TxnOp::Read { start: start.clone(), end, limit: 0, keys_only: true };
+            let get = TxnOp::Read {
+                start: start.clone(),
+                end,
+                limit: 0,
+                keys_only: true,
+                count: false,
+                snapshot: Default::default(),
+            };
             assert_eq!(is_allowed(Txn { else_ops: vec![get], ..Txn::default() }), read);
         }
         for op in [
-            TxnOp::Put { key: start.clone(), value: Vec::new() },
+            TxnOp::put(start.clone(), Vec::new()),
             TxnOp::Delete { key: start.clone() },
             TxnOp::DeleteEach { start: start.clone(), end: all(key) },
         ] {

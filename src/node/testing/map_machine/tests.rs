@@ -8,7 +8,6 @@ use beachdb_base::change::{Change, ChangeKind, ChangesOf};
 use beachdb_base::{
     InternalOp, LogIndex, Membership, NodeId, ReplicaId, SequenceNumber, Term, txn,
 };
-use std::collections::BTreeMap;
 
 /// What a machine answers from `from` on, in pieces.
 fn changes<M: Kind>(
@@ -54,9 +53,12 @@ fn write<M: Kind>(place: &mut Place<M>, round: u8) {
         Lookup::Ready(before) => before,
         Lookup::Disk(job) => job().unwrap(),
     };
-    let put =
-        txn::Change::Put { value: vec![round; 3], before: before.map(|(version, _)| version) };
-    let changes = BTreeMap::from([(b"x".to_vec(), put), (b"n".to_vec(), txn::Change::Delete)]);
+    let put = txn::Change::Put {
+        value: vec![round; 3],
+        before: before.map(|(version, _)| version),
+        lease: Default::default(),
+    };
+    let changes = [(b"x".to_vec(), put), (b"n".to_vec(), txn::Change::Delete)];
     machine.apply_txn(next(machine.applied()), Term(1), &changes, &row);
 }
 

@@ -13,11 +13,18 @@ fn read(text: &str) -> Result<Txn, TxnError> {
 }
 
 fn put(key: &str, value: &str) -> TxnOp {
-    TxnOp::Put { key: key.into(), value: value.into() }
+    TxnOp::put(key, value)
 }
 
 fn get(key: &str) -> TxnOp {
-    TxnOp::Read { start: key.into(), end: None, limit: 0, keys_only: false }
+    TxnOp::Read {
+        start: key.into(),
+        end: None,
+        limit: 0,
+        keys_only: false,
+        count: false,
+        snapshot: Default::default(),
+    }
 }
 
 fn compare(key: &str, target: CompareTarget, is: CompareIs) -> Compare {
@@ -70,7 +77,14 @@ fn each_statement_has_its_meaning() {
     ] {
         let expected = TxnOp::DeleteEach { start: start.clone(), end: end.clone() };
         assert_eq!(read(&format!("del-each {text}")).unwrap().then_ops, [expected]);
-        let scan = TxnOp::Read { start, end: Some(end), limit: 5, keys_only: true };
+        let scan = TxnOp::Read {
+            start,
+            end: Some(end),
+            limit: 5,
+            keys_only: true,
+            count: false,
+            snapshot: Default::default(),
+        };
         assert_eq!(read(&format!("scan {text} keys-only limit 5")).unwrap().then_ops, [scan]);
     }
     let each = read("if-each user/* version < 3").unwrap().compares;
@@ -166,14 +180,32 @@ fn any_compare() -> impl Strategy<Value = Compare> {
 pub(crate) fn any_txn() -> impl Strategy<Value = Txn> {
     let value = prop::collection::vec(any::<u8>(), 0..6);
     let op = prop_oneof![
-        (key(), value).prop_map(|(key, value)| TxnOp::Put { key, value }),
+        (key(), value).prop_map(|(key, value)| TxnOp::Put {
+            key,
+            value,
+            lease: Default::default()
+        }),
         key().prop_map(|key| TxnOp::Delete { key }),
         range().prop_map(|(start, end)| TxnOp::DeleteEach { start, end }),
         (key(), 0..3u32, any::<bool>()).prop_map(|(start, limit, keys_only)| {
-            TxnOp::Read { start, end: None, limit, keys_only }
+            TxnOp::Read {
+                start,
+                end: None,
+                limit,
+                keys_only,
+                count: false,
+                snapshot: Default::default(),
+            }
         }),
         (range(), 0..3u32, any::<bool>()).prop_map(|((start, end), limit, keys_only)| {
-            TxnOp::Read { start, end: Some(end), limit, keys_only }
+            TxnOp::Read {
+                start,
+                end: Some(end),
+                limit,
+                keys_only,
+                count: false,
+                snapshot: Default::default(),
+            }
         }),
     ];
     let txn = |op: BoxedStrategy<TxnOp>| {

@@ -170,7 +170,7 @@ fn an_acknowledgement_names_the_entry_that_was_applied() {
 
 /// If a exists, it becomes 5, and b is deleted; else a becomes 6.
 fn txn() -> (Txn, Bytes) {
-    let put = |value: &str| TxnOp::Put { key: b"a".to_vec(), value: value.into() };
+    let put = |value: &str| TxnOp::put(b"a".to_vec(), value);
     let (target, is) = (CompareTarget::Version(0), CompareIs::Greater);
     let txn = Txn {
         compares: vec![Compare { start: b"a".to_vec(), end: None, target, is }],

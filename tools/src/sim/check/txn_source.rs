@@ -104,7 +104,7 @@ impl<'a> TxnSource<'a> {
             0..5 => {
                 self.changed.push(number);
                 self.number += 1;
-                TxnOp::Put { key: start, value: value(self.random, self.number - 1).to_vec() }
+                TxnOp::put(start, value(self.random, self.number - 1).to_vec())
             }
             5 => {
                 self.changed.push(number);
@@ -116,6 +116,8 @@ impl<'a> TxnSource<'a> {
                 end: self.random.chance(1, 2).then(|| self.end_after(number).to_vec()),
                 limit: self.random.below(4) as u32,
                 keys_only: self.random.chance(1, 4),
+                count: false,
+                snapshot: Default::default(),
             },
             _ if depth > 0 => TxnOp::Txn(self.txn(depth)),
             _ => TxnOp::Delete { key: start },
@@ -153,7 +155,7 @@ fn number(value: &[u8]) -> u64 {
 
 fn changes_of(op: &TxnOp) -> Vec<KeyValue> {
     match op {
-        TxnOp::Put { key, value } => {
+        TxnOp::Put { key, value, .. } => {
             vec![(Bytes::copy_from_slice(key), Some(number(value)))]
         }
         TxnOp::Delete { key } => vec![(Bytes::copy_from_slice(key), None)],
@@ -162,7 +164,7 @@ fn changes_of(op: &TxnOp) -> Vec<KeyValue> {
             .filter(|k| k[..] >= start[..] && k[..] < end[..])
             .map(|k| (k, None))
             .collect(),
-        TxnOp::Read { .. } | TxnOp::Txn(_) => Vec::new(),
+        TxnOp::Update { .. } | TxnOp::Read { .. } | TxnOp::Txn(_) => Vec::new(),
     }
 }
 

@@ -45,7 +45,7 @@ impl<'a> Execution<'a> {
 
     fn run_op(&mut self, op: &TxnOp) -> OpResult {
         match op {
-            TxnOp::Put { key, value } => {
+            TxnOp::Put { key, value, .. } => {
                 let key = Bytes::copy_from_slice(key);
                 let mut new = Value::first(Bytes::copy_from_slice(value), self.seq);
                 if let Some((_, old)) = self.before.at(&key, self.at) {
@@ -54,9 +54,10 @@ impl<'a> Execution<'a> {
                 self.changes.insert(key, Some(new));
                 OpResult::Put
             }
+            TxnOp::Update { .. } => unreachable!("simulated clients send no updates"),
             TxnOp::Delete { key } => self.delete(key, &[key, &b"\0"[..]].concat()),
             TxnOp::DeleteEach { start, end } => self.delete(start, end),
-            TxnOp::Read { start, end, limit, keys_only } => {
+            TxnOp::Read { start, end, limit, keys_only, .. } => {
                 let after = [start, &b"\0"[..]].concat();
                 let mut entries = self.entries(start, end.as_ref().unwrap_or(&after));
                 let more = *limit > 0 && entries.len() > *limit as usize;
@@ -66,7 +67,7 @@ impl<'a> Execution<'a> {
                 if *keys_only {
                     entries.iter_mut().for_each(|entry| entry.value = Bytes::new());
                 }
-                OpResult::Read { entries, more }
+                OpResult::Read { entries, more, count: None }
             }
             TxnOp::Txn(txn) => OpResult::Txn(self.run(txn)),
         }
@@ -87,6 +88,7 @@ impl<'a> Execution<'a> {
             version: value.version,
             created: value.created,
             modified,
+            lease: Default::default(),
         };
         let before = self.before.range(start, Some(end).filter(|end| !end.is_empty()), self.at);
         let mut found: BTreeMap<Bytes, Entry> =
@@ -127,6 +129,7 @@ fn holds(compare: &Compare, found: Option<(SequenceNumber, &Value)>) -> bool {
         CompareTarget::Version(operand) => number(|_, value| value.version).cmp(operand),
         CompareTarget::Created(operand) => number(|_, value| value.created.0).cmp(&operand.0),
         CompareTarget::Modified(operand) => number(|modified, _| modified.0).cmp(&operand.0),
+        CompareTarget::Lease(_) => unreachable!("simulated clients compare no leases"),
     };
     match compare.is {
         CompareIs::Equal => order.is_eq(),
@@ -141,7 +144,7 @@ fn holds(compare: &Compare, found: Option<(SequenceNumber, &Value)>) -> bool {
 pub fn change_of(key: &Bytes, value: Option<&Value>, seq: SequenceNumber) -> Change {
     let kind = value.map_or(ChangeKind::Delete, |value| {
         let Value { bytes, version, created } = value.clone();
-        ChangeKind::Put { value: bytes, version, created }
+        ChangeKind::Put { value: bytes, version, created, lease: Default::default() }
     });
     Change { seq, key: key.clone(), kind }
 }
@@ -151,11 +154,18 @@ mod tests {
     use super::*;
 
     fn put(key: &str, value: &str) -> TxnOp {
-        TxnOp::Put { key: key.into(), value: value.into() }
+        TxnOp::put(key, value)
     }
 
     fn read(start: &str, end: &str) -> TxnOp {
-        TxnOp::Read { start: start.into(), end: Some(end.into()), limit: 0, keys_only: false }
+        TxnOp::Read {
+            start: start.into(),
+            end: Some(end.into()),
+            limit: 0,
+            keys_only: false,
+            count: false,
+            snapshot: Default::default(),
+        }
     }
 
     fn version_is(key: &str, version: u64) -> Vec<Compare> {
@@ -166,7 +176,14 @@ mod tests {
     fn entry(key: &'static str, value: &'static str, version: [u64; 3]) -> Entry {
         let [version, created, modified] = version;
         let (created, modified) = (SequenceNumber(created), SequenceNumber(modified));
-        Entry { key: key.into(), value: value.into(), version, created, modified }
+        Entry {
+            key: key.into(),
+            value: value.into(),
+            version,
+            created,
+            modified,
+            lease: Default::default(),
+        }
     }
 
     #[test]
@@ -187,7 +204,8 @@ mod tests {
         let seq = SequenceNumber(9);
         let mut execution = Execution::new(&before, SequenceNumber(8), seq);
         let result = execution.run(&txn);
-        let found = |entry: Entry| OpResult::Read { entries: vec![entry], more: false };
+        let found =
+            |entry: Entry| OpResult::Read { entries: vec![entry], more: false, count: None };
         let nested = vec![found(entry("a", "new", [2, 1, 9]))];
         let nested = OpResult::Txn(TxnResult { seq, succeeded: true, ops: nested });
         let deleted = OpResult::Deleted { count: 1 };

@@ -17,9 +17,19 @@ fn set_both([first, second]: [&[u8]; 2], seen: Seen, written: u64) -> Txn {
     let modified = seen.value.map_or(SequenceNumber::ZERO, |(_, seq)| seq);
     let target = CompareTarget::Modified(modified);
     let unchanged = Compare { start: first.to_vec(), end: None, target, is: CompareIs::Equal };
-    let put = |key: &[u8]| TxnOp::Put { key: key.to_vec(), value: written.to_string().into() };
-    let read =
-        |key: &[u8]| TxnOp::Read { start: key.to_vec(), end: None, limit: 0, keys_only: false };
+    let put = |key: &[u8]| TxnOp::Put {
+        key: key.to_vec(),
+        value: written.to_string().into(),
+        lease: Default::default(),
+    };
+    let read = |key: &[u8]| TxnOp::Read {
+        start: key.to_vec(),
+        end: None,
+        limit: 0,
+        keys_only: false,
+        count: false,
+        snapshot: Default::default(),
+    };
     let nested = Txn {
         compares: vec![unchanged.clone()],
         then_ops: vec![read(first)],

@@ -1,0 +1,219 @@
+//! The bodies of LEASE_GRANT, LEASE_REVOKE, LEASE_RENEW, LEASE_GET, and LEASE_LIST.
+//!
+//! Their fields: `layout/client.rs`. What a lease is: [`beachdb_base::lease`].
+
+use super::Opcode;
+use super::body::{BodyError, Fault, Reader, put_u64s};
+use beachdb_base::limits::{MAX_KEY_BYTES, MAX_LEASE_TTL_MS, MAX_REQUEST_LEASES};
+use beachdb_base::{LeaseId, SequenceNumber};
+use byteorder::{BigEndian, ByteOrder};
+use bytes::Bytes;
+
+const REPLY_FIXED_BYTES: usize = 24;
+const LEASE_BYTES: usize = 24;
+
+/// A request about leases.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LeaseRequest<'a> {
+    /// Begin a lease.
+    Grant {
+        /// Its id; 0 = the server chooses one that no lease had before.
+        id: LeaseId,
+        /// Its time to live, at most [`MAX_LEASE_TTL_MS`]. The server raises one that would not outlast an election.
+        ttl_ms: u64,
+    },
+    /// End a lease, and delete its keys.
+    Revoke(LeaseId),
+    /// Give these leases their whole time to live again.
+    Renew(LeaseIds<'a>),
+    /// Read one lease.
+    Get {
+        /// The lease.
+        id: LeaseId,
+        /// Also read its keys.
+        with_keys: bool,
+    },
+    /// Read a page of all leases, by ascending id.
+    List {
+        /// Only leases with a greater id than this.
+        after: LeaseId,
+    },
+}
+
+/// From 1 to [`MAX_REQUEST_LEASES`] ids, borrowed from a frame.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LeaseIds<'a>(&'a [[u8; 8]]);
+
+impl<'a> LeaseIds<'a> {
+    /// Ids as [`u64::to_be_bytes`] writes them. The server refuses a list that is empty or too long.
+    #[must_use]
+    pub const fn new(ids: &'a [[u8; 8]]) -> Self {
+        Self(ids)
+    }
+
+    /// The ids, in the order of the request.
+    pub fn iter(self) -> impl ExactSizeIterator<Item = LeaseId> + 'a {
+        self.0.iter().map(|id| LeaseId(u64::from_be_bytes(*id)))
+    }
+}
+
+/// The state of one lease.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct LeaseInfo {
+    /// The lease.
+    pub id: LeaseId,
+    /// Its time to live. 0 = it does not exist; only the reply to a renewal lists such leases.
+    pub ttl_ms: u64,
+    /// An estimate of the time until it ends without a renewal.
+    pub remaining_ms: u64,
+}
+
+/// The reply to a request about leases.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct LeaseReply {
+    /// The sequence number of the state that the reply describes.
+    pub seq: SequenceNumber,
+    /// The leases. After a renewal there is one for each id of the request, in its order.
+    pub leases: Vec<LeaseInfo>,
+    /// Of a list: there are further leases after these.
+    pub more: bool,
+    /// The keys of the one lease, in ascending order, if they were requested.
+    pub keys: Vec<Bytes>,
+}
+
+impl<'a> LeaseRequest<'a> {
+    /// Its opcode.
+    #[must_use]
+    pub const fn opcode(&self) -> Opcode {
+        match self {
+            Self::Grant { .. } => Opcode::LeaseGrant,
+            Self::Revoke(_) => Opcode::LeaseRevoke,
+            Self::Renew(_) => Opcode::LeaseRenew,
+            Self::Get { .. } => Opcode::LeaseGet,
+            Self::List { .. } => Opcode::LeaseList,
+        }
+    }
+
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        match *self {
+            Self::Grant { id, ttl_ms } => put_u64s(out, [id.0, ttl_ms]),
+            Self::Revoke(id) | Self::List { after: id } => put_u64s(out, [id.0]),
+            Self::Renew(ids) => {
+                out.extend_from_slice(&(ids.0.len() as u32).to_be_bytes());
+                out.extend_from_slice(&[0; 4]);
+                out.extend_from_slice(ids.0.as_flattened());
+            }
+            Self::Get { id, with_keys } => put_u64s(out, [id.0, with_keys.into()]),
+        }
+    }
+
+    pub(super) fn decode(opcode: Opcode, body: &'a [u8]) -> Result<Self, Fault> {
+        let number = |word: &[u8; 8]| u64::from_be_bytes(*word);
+        let bad_length = |expected| Err(("body length", 0, expected, body.len()));
+        let (words, rest) = body.as_chunks::<8>();
+        match (opcode, words) {
+            _ if !rest.is_empty() => bad_length("a multiple of 8"),
+            (Opcode::LeaseGrant, [id, ttl]) => match number(ttl) {
+                ttl_ms @ ..=MAX_LEASE_TTL_MS => Ok(Self::Grant { id: LeaseId(number(id)), ttl_ms }),
+                ttl_ms => Err(("TTL", 8, "at most 9000000000000 ms", ttl_ms as usize)),
+            },
+            (Opcode::LeaseGet, [id, flags]) => match number(flags) {
+                flags @ ..=1 => Ok(Self::Get { id: LeaseId(number(id)), with_keys: flags == 1 }),
+                flags => Err(("flags", 8, "bit 0 (with keys)", flags as usize)),
+            },
+            (Opcode::LeaseGrant | Opcode::LeaseGet, _) => bad_length("16"),
+            (Opcode::LeaseRevoke, [id]) => Ok(Self::Revoke(LeaseId(number(id)))),
+            (Opcode::LeaseList, [after]) => Ok(Self::List { after: LeaseId(number(after)) }),
+            (Opcode::LeaseRenew, [head, ids @ ..]) => {
+                let [count, reserved] = [0, 4].map(|at| BigEndian::read_u32(&head[at..]) as usize);
+                if !(1..=MAX_REQUEST_LEASES).contains(&count) {
+                    Err(("count", 0, "1 to 16384", count))
+                } else if reserved != 0 {
+                    Err(("reserved", 4, "0", reserved))
+                } else if count != ids.len() {
+                    bad_length("8, and 8 for each lease")
+                } else {
+                    Ok(Self::Renew(LeaseIds(ids)))
+                }
+            }
+            (Opcode::LeaseRenew, []) => bad_length("at least 16"),
+            _ => bad_length("8"),
+        }
+    }
+}
+
+impl LeaseReply {
+    /// The bytes of its leases and keys in a frame.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        LEASE_BYTES * self.leases.len() + self.keys.iter().map(|key| 2 + key.len()).sum::<usize>()
+    }
+
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        put_u64s(out, [self.seq.0]);
+        for count in [self.leases.len(), self.keys.len()] {
+            out.extend_from_slice(&(count as u32).to_be_bytes());
+        }
+        put_u64s(out, [self.more.into()]);
+        for LeaseInfo { id, ttl_ms, remaining_ms } in &self.leases {
+            put_u64s(out, [id.0, *ttl_ms, *remaining_ms]);
+        }
+        for key in &self.keys {
+            out.extend_from_slice(&(key.len() as u16).to_be_bytes());
+            out.extend_from_slice(key);
+        }
+    }
+
+    pub(super) fn decode(r: &Reader<'_>) -> Result<Self, BodyError> {
+        r.len_at_least(REPLY_FIXED_BYTES, "at least 24")?;
+        let (seq, flags) = (r.seq(0, "sequence")?, r.u64(16));
+        if flags > 1 {
+            return Err(r.bad("flags", 16, "bit 0 (more)", flags));
+        }
+        let mut reply = Self { seq, more: flags == 1, ..Self::default() };
+        let mut at = REPLY_FIXED_BYTES;
+        for _ in 0..r.u32(8) {
+            r.len_at_least(at + LEASE_BYTES, "room for each lease")?;
+            let [id, ttl_ms, remaining_ms] = [0, 8, 16].map(|field| r.u64(at + field));
+            reply.leases.push(LeaseInfo { id: LeaseId(id), ttl_ms, remaining_ms });
+            at += LEASE_BYTES;
+        }
+        for _ in 0..r.u32(12) {
+            r.len_at_least(at + 2, "room for each key")?;
+            let len = usize::from(r.u16(at));
+            if !(1..=MAX_KEY_BYTES).contains(&len) {
+                return Err(r.bad("key length", at, "1 to 8192", len as u64));
+            }
+            at += 2 + len;
+            r.len_at_least(at, "room for each key")?;
+            reply.keys.push(r.body.slice(at - len..at));
+        }
+        r.len_is(at, "the leases and keys, and nothing after them")?;
+        Ok(reply)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{ErrorCode, Opcode, Request};
+
+    #[test]
+    fn bad_lease_request_names_the_field() {
+        let words = |words: &[u64]| words.iter().flat_map(|w| w.to_be_bytes()).collect::<Vec<_>>();
+        for (opcode, body, field) in [
+            (Opcode::LeaseGrant, words(&[0, 9_000_000_000_001]), "TTL"),
+            (Opcode::LeaseGrant, words(&[0]), "body length"),
+            (Opcode::LeaseRevoke, vec![0; 9], "body length"),
+            (Opcode::LeaseGet, words(&[1, 2]), "flags"),
+            (Opcode::LeaseList, Vec::new(), "body length"),
+            (Opcode::LeaseRenew, words(&[0]), "count"),
+            (Opcode::LeaseRenew, words(&[1 << 32 | 1, 7]), "reserved"),
+            (Opcode::LeaseRenew, words(&[2 << 32, 7]), "body length"),
+        ] {
+            let error = Request::decode(opcode.byte(), &body).unwrap_err();
+            assert_eq!(error.code(), ErrorCode::BadRequest);
+            let expected = format!("{}: {field} at ", opcode.name());
+            assert!(error.to_string().starts_with(&expected), "{error}");
+        }
+    }
+}
