@@ -14,7 +14,7 @@ use bytes::Bytes;
 /// See the module.
 #[derive(Debug, Default)]
 pub struct ChangeLog {
-    /// Sorted by sequence number, and then by key.
+    /// Sorted by sequence number. Those of a transaction are in the order of its operations.
     changes: Vec<Change>,
     /// Changes before this number are forgotten.
     oldest: SequenceNumber,
@@ -40,6 +40,11 @@ impl ChangeLog {
     #[must_use]
     pub const fn floor(&self) -> Option<SequenceNumber> {
         self.floor
+    }
+
+    /// A transaction or an entry about leases was applied under this number. The first one begins the history.
+    pub fn need_history(&mut self, seq: SequenceNumber) {
+        self.floor.get_or_insert(seq);
     }
 
     /// An entry was applied that asks for the floor `asked`. The last sequence number after it is `last`.

@@ -20,6 +20,7 @@ pub mod fresh;
 pub mod history;
 pub mod hung_disk;
 pub mod judge;
+pub mod leases;
 pub mod marks;
 pub mod model;
 pub mod replies;

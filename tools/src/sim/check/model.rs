@@ -9,20 +9,22 @@
 //! It does not judge real time: [`super::history`] does, with floors.
 
 use super::changes::{ChangeLog, KeyRange};
+use super::leases::{LeaseEvent, Leases};
 use super::sessions::Sessions;
-use super::txns::{Execution, change_of};
+use super::txns::{Before, Execution, change_of};
 use super::versions::{Value, Versions};
 use crate::sim::hooks::{Verdict, Violation};
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::change::{Change, ChangeKind, Changes};
 use beachdb_base::conditions::first_failed;
 use beachdb_base::hash::key_hash;
+use beachdb_base::lease::LeaseChange;
 use beachdb_base::txn::{Txn, TxnResult};
-use beachdb_base::{LogIndex, ReplicaId, SequenceNumber, Term};
+use beachdb_base::{LeaseId, LogIndex, ReplicaId, SequenceNumber, Term};
 use beachdb_node::EntryOutcome;
-use beachdb_proto::{ConditionFailed, ScanEntry};
+use beachdb_proto::{ConditionFailed, ErrorCode, ScanEntry};
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
 /// Sequence numbers of history kept behind the newest; a reply about older ones is not compared.
@@ -52,6 +54,10 @@ pub struct Model {
     keys: Versions,
     /// What watches must get.
     pub changes: ChangeLog,
+    /// What replies about leases must say.
+    pub leases: Leases,
+    /// What happened to leases since [`Model::take_lease_events`].
+    lease_events: Vec<LeaseEvent>,
     /// The last index applied here; all before it are applied too.
     applied: LogIndex,
     last_seq: SequenceNumber,
@@ -61,7 +67,7 @@ pub struct Model {
     oldest: SequenceNumber,
     /// Where each session's write was applied.
     sessions: BTreeMap<(u64, u64), LogIndex>,
-    /// Where each transaction was applied. Those without a session can have the same name.
+    /// Where each transaction was applied or refused. Those without a session can have the same name.
     txns: BTreeMap<WriteId, Vec<LogIndex>>,
     /// What every entry must come to.
     rules: Sessions,
@@ -216,17 +222,27 @@ impl Model {
         let by_the_rules = self.rules.check(index, batch, outcome);
         self.check_conditions(index, &batch, outcome)?;
         let write = match outcome {
-            EntryOutcome::Written { first_seq, last_seq } if batch.is_txn() => {
+            EntryOutcome::Refused(ErrorCode::UnknownSession | ErrorCode::SessionStale) => None,
+            EntryOutcome::Written { .. } | EntryOutcome::Refused(_)
+                if let Some(txn) = batch.txn() =>
+            {
                 self.exactly_once(index, id)?;
-                let txn = batch.txn().expect("it is one");
-                self.apply_txn(&txn, first_seq, last_seq).map_err(|what| {
-                    let what = format!("entry {index}, applied by {by}: {what}");
-                    Violation::new("one-number-for-a-transaction", what)
+                let has_changes = self.apply_txn(&txn, outcome).map_err(|broken| {
+                    let what = format!("entry {index}, applied by {by}: {}", broken.what);
+                    Violation::new(broken.rule, what)
                 })?;
                 self.txns.entry(id).or_default().push(index);
                 self.prune(index);
                 // Its client may receive "not applied" if nothing was changed.
-                Some(id).filter(|_| first_seq <= last_seq)
+                has_changes.then_some(id)
+            }
+            _ if let Some(change) = batch.lease() => {
+                self.apply_leases(&change, outcome).map_err(|what| {
+                    let what = format!("entry {index} ({change}), applied by {by}: {what}");
+                    Violation::new("lease-rules", what)
+                })?;
+                let is_request = !matches!(change, LeaseChange::Clock { .. });
+                (is_request && matches!(outcome, EntryOutcome::Written { .. })).then_some(id)
             }
             EntryOutcome::Written { last_seq, .. }
                 if let Some(Op::Floor(asked)) = batch.ops().next() =>
@@ -341,30 +357,80 @@ impl Model {
         self.changes.push(Change { seq, key: copy(key), kind });
     }
 
-    /// All changes of a transaction have one sequence number, and one without changes has none.
-    fn apply_txn(
-        &mut self,
-        txn: &Txn,
-        first_seq: SequenceNumber,
-        last_seq: SequenceNumber,
-    ) -> Result<(), String> {
-        let mut execution = Execution::new(&self.keys, SequenceNumber::MAX, last_seq);
+    /// The numbers up to this one are in use. Rows that users do not see may have taken further ones.
+    fn used(&self) -> SequenceNumber {
+        self.last_seq.max(self.shown)
+    }
+
+    /// The state as of `at`, for a transaction that may read the snapshots from `floor` on.
+    const fn before(&self, floor: SequenceNumber, at: SequenceNumber) -> Before<'_> {
+        Before { keys: &self.keys, leases: &self.leases, floor, at }
+    }
+
+    /// All changes of a transaction have one sequence number, and one without changes has none. Returns whether it has changes.
+    fn apply_txn(&mut self, txn: &Txn, outcome: EntryOutcome) -> Result<bool, Violation> {
+        let at = match outcome {
+            EntryOutcome::Written { first_seq, .. } => first_seq.prev(),
+            _ => self.used(),
+        };
+        let before = self.before(self.changes.floor().unwrap_or(at), at);
+        let mut execution = Execution::new(before, at.next());
         let result = execution.run(txn);
         let changes = execution.into_changes();
-        let numbers = u64::from(!changes.is_empty());
-        if last_seq.0 + 1 != first_seq.0 + numbers || first_seq <= self.last_seq {
-            return Err(format!(
-                "it has {} changes, numbers {first_seq} to {last_seq}, and the last number before was {}; expected {result:?}",
+        let last_seq = match (outcome, &result) {
+            (EntryOutcome::Written { last_seq, .. }, Ok(_)) => last_seq,
+            (EntryOutcome::Refused(code), Err(expected)) if code == *expected => return Ok(false),
+            _ => {
+                let what = format!("{txn:?} came to {outcome:?}, expected {result:?}");
+                return Err(Violation::new("transactions-fail-as-a-whole", what));
+            }
+        };
+        let has_changes = !changes.is_empty();
+        if last_seq.0 != at.0 + u64::from(has_changes) || at < self.last_seq {
+            let what = format!(
+                "it has {} changes and came to {outcome:?}, and the last number before was {}; expected {result:?}",
                 changes.len(),
                 self.last_seq
-            ));
+            );
+            return Err(Violation::new("one-number-for-a-transaction", what));
         }
-        for (key, value) in changes {
-            self.changes.push(change_of(&key, value.as_ref(), last_seq));
-            self.keys.set(key, last_seq, value);
+        if changes.iter().map(|(key, _)| key).collect::<BTreeSet<_>>().len() < changes.len() {
+            let what = format!("{txn:?} changes a key twice under the number {last_seq}");
+            return Err(Violation::new("key-and-number-identify-a-change", what));
         }
-        self.last_seq = last_seq;
+        self.changes.need_history(at.next());
+        self.change(last_seq, changes);
+        Ok(has_changes)
+    }
+
+    fn apply_leases(&mut self, change: &LeaseChange, outcome: EntryOutcome) -> Result<(), String> {
+        let events = self.leases.apply(change, outcome, self.used(), &self.keys)?;
+        for event in &events {
+            if let LeaseEvent::Ended { seq, keys, .. } = event {
+                self.change(*seq, keys.iter().map(|key| (key.clone(), None)).collect());
+            }
+        }
+        if let EntryOutcome::Written { last_seq, .. } = outcome {
+            // The first entry ends no lease, so it has only this number.
+            self.changes.need_history(last_seq);
+            self.last_seq = last_seq;
+        }
+        self.lease_events.extend(events);
         Ok(())
+    }
+
+    /// What the entries since the last call did to leases.
+    pub fn take_lease_events(&mut self) -> Vec<LeaseEvent> {
+        std::mem::take(&mut self.lease_events)
+    }
+
+    /// Changes these keys under one sequence number.
+    fn change(&mut self, seq: SequenceNumber, changes: Vec<(Bytes, Option<Value>)>) {
+        for (key, value) in changes {
+            self.changes.push(change_of(&key, value.as_ref(), seq));
+            self.keys.set(key, seq, value);
+        }
+        self.last_seq = seq;
     }
 
     fn prune(&mut self, index: LogIndex) {
@@ -474,10 +540,12 @@ impl Model {
                 (EntryOutcome::Written { first_seq, last_seq }, _) => Some((first_seq, last_seq)),
                 _ => None,
             };
-            let entries = self.txns.get(&id).into_iter().flatten();
+            let entries = self.txns.get(&id).into_iter().flatten().rev();
             let mut entries = entries.filter_map(|index| Some((*index, numbers(index)?)));
-            let Some((entry, (first, last))) = entries.find(|(_, (_, last))| *last == found.seq)
-            else {
+            let fits = |(_, (first, last)): &(LogIndex, (SequenceNumber, SequenceNumber))| {
+                *last == found.seq && (first <= last) == found.has_changes()
+            };
+            let Some((entry, (first, last))) = entries.find(fits) else {
                 let what = format!("{id:?} returned {found:?}, but no such entry was applied");
                 return broken("acknowledged-is-applied", what);
             };
@@ -488,8 +556,8 @@ impl Model {
         if !self.known(found.seq, "a transaction")? || at < self.oldest {
             return Ok(index);
         }
-        let expected = Execution::new(&self.keys, at, found.seq).run(txn);
-        if *found == expected {
+        let expected = Execution::new(self.before(SequenceNumber::ZERO, at), found.seq).run(txn);
+        if expected.as_ref() == Ok(found) {
             return Ok(index);
         }
         broken(
@@ -498,8 +566,27 @@ impl Model {
         )
     }
 
+    /// Checks the reply that apply has refused transaction `id`, which began after entry `after` was acknowledged.
+    pub fn check_txn_refused(&self, id: WriteId, after: LogIndex, code: ErrorCode) -> Verdict {
+        let entries = self.txns.get(&id).into_iter().flatten().filter(|index| **index > after);
+        let outcomes: Vec<_> =
+            entries.filter_map(|index| Some(self.log.get(index)?.applied?.0)).collect();
+        if outcomes.contains(&EntryOutcome::Refused(code)) {
+            return Ok(());
+        }
+        let what =
+            format!("the reply to {id:?} was {code:?}, but its entries came to {outcomes:?}");
+        broken("acknowledged-is-applied", what)
+    }
+
+    /// The keys that have this lease as of `seq`, in ascending order.
+    #[must_use]
+    pub fn keys_of(&self, lease: LeaseId, seq: SequenceNumber) -> Vec<Bytes> {
+        self.keys.of_lease(lease, seq)
+    }
+
     /// A place in the order that replies may name: not from the future. `false`: so old that nothing is known.
-    fn known(&self, seq: SequenceNumber, what: &str) -> Result<bool, Violation> {
+    pub fn known(&self, seq: SequenceNumber, what: &str) -> Result<bool, Violation> {
         if seq > self.shown {
             let what = format!(
                 "{what} returned the state as of {seq}, but the last sequence number on any node is {}",

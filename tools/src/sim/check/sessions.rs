@@ -7,7 +7,7 @@
 //! | a write of a session that is not there | refused: unknown |
 //! | … below what its client has acknowledged | refused: stale |
 //! | … with a sequence that was applied | a duplicate of that entry |
-//! | any other | written |
+//! | any other | written, or refused by the state. The session remembers both |
 
 use crate::sim::hooks::{Verdict, Violation};
 use beachdb_base::LogIndex;
@@ -61,10 +61,12 @@ impl Sessions {
     ) -> Verdict {
         let expected = self.apply(index, batch);
         let fits = match expected {
-            // Which of the two is for the conditions to say; a failed one is remembered like a written one.
-            Expected::Written => {
-                matches!(outcome, EntryOutcome::Written { .. } | EntryOutcome::ConditionFailed(_))
-            }
+            // The model judges what depends on the state: conditions, transactions, and leases.
+            Expected::Written => match outcome {
+                EntryOutcome::Written { .. } | EntryOutcome::ConditionFailed(_) => true,
+                EntryOutcome::Refused(_) => batch.is_txn() || batch.is_lease(),
+                EntryOutcome::Duplicate { .. } | EntryOutcome::Registered { .. } => false,
+            },
             Expected::Is(expected) => outcome == expected,
         };
         if fits {

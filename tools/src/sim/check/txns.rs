@@ -2,64 +2,74 @@
 //!
 //! The product decides all branches first, and reads later, in parts. So the two have nothing in common but the rules.
 
+use super::leases::Leases;
 use super::versions::{Value, Versions};
-use beachdb_base::SequenceNumber;
 use beachdb_base::change::{Change, ChangeKind};
 use beachdb_base::txn::{
     Compare, CompareIs, CompareTarget, Entry, OpResult, Txn, TxnOp, TxnResult,
 };
+use beachdb_base::{LeaseId, SequenceNumber};
+use beachdb_proto::ErrorCode;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
+/// The state before a transaction.
+#[derive(Clone, Copy)]
+pub struct Before<'a> {
+    /// All keys.
+    pub keys: &'a Versions,
+    /// All leases.
+    pub leases: &'a Leases,
+    /// The oldest snapshot that may be read.
+    pub floor: SequenceNumber,
+    /// The last sequence number before the transaction.
+    pub at: SequenceNumber,
+}
+
 /// A transaction that is executed.
 pub struct Execution<'a> {
-    before: &'a Versions,
-    /// The last sequence number before the transaction.
-    at: SequenceNumber,
-    /// That of its changes.
+    before: Before<'a>,
+    /// The sequence number of its changes.
     seq: SequenceNumber,
-    /// The changed keys; `None`: deleted.
-    changes: BTreeMap<Bytes, Option<Value>>,
+    /// The changed keys, in the order of the operations; `None`: deleted.
+    changes: Vec<(Bytes, Option<Value>)>,
 }
 
 impl<'a> Execution<'a> {
-    /// After all operations up to `at`, the changes get the number `seq`.
+    /// The changes get the number `seq`.
     #[must_use]
-    pub const fn new(before: &'a Versions, at: SequenceNumber, seq: SequenceNumber) -> Self {
-        Self { before, at, seq, changes: BTreeMap::new() }
+    pub const fn new(before: Before<'a>, seq: SequenceNumber) -> Self {
+        Self { before, seq, changes: Vec::new() }
     }
 
-    /// Executes the transaction, or one that is nested in it.
-    pub fn run(&mut self, txn: &Txn) -> TxnResult {
+    /// Executes the transaction, or one that is nested in it. After an error, none of its changes count.
+    pub fn run(&mut self, txn: &Txn) -> Result<TxnResult, ErrorCode> {
         let succeeded = txn.compares.iter().all(|compare| self.holds(compare));
         let ops = if succeeded { &txn.then_ops } else { &txn.else_ops };
-        let ops = ops.iter().map(|op| self.run_op(op)).collect();
-        TxnResult { seq: self.seq, succeeded, ops }
+        let ops = ops.iter().map(|op| self.run_op(op)).collect::<Result<_, _>>()?;
+        Ok(TxnResult { seq: self.seq, succeeded, ops })
     }
 
-    /// What was changed, by key.
+    /// What was changed, in the order in which watches get it.
     #[must_use]
-    pub fn into_changes(self) -> BTreeMap<Bytes, Option<Value>> {
+    pub fn into_changes(self) -> Vec<(Bytes, Option<Value>)> {
         self.changes
     }
 
-    fn run_op(&mut self, op: &TxnOp) -> OpResult {
+    fn run_op(&mut self, op: &TxnOp) -> Result<OpResult, ErrorCode> {
         match op {
-            TxnOp::Put { key, value, .. } => {
-                let key = Bytes::copy_from_slice(key);
-                let mut new = Value::first(Bytes::copy_from_slice(value), self.seq);
-                if let Some((_, old)) = self.before.at(&key, self.at) {
-                    (new.version, new.created) = (old.version + 1, old.created);
-                }
-                self.changes.insert(key, Some(new));
-                OpResult::Put
+            TxnOp::Put { key, value, lease } => self.put(key, value, *lease),
+            TxnOp::Update { key, value, lease } => {
+                let Before { keys, at, .. } = self.before;
+                let (_, old) = keys.at(key, at).ok_or(ErrorCode::KeyNotFound)?;
+                self.put(key, value.as_deref().unwrap_or(&old.bytes), lease.unwrap_or(old.lease))
             }
-            TxnOp::Update { .. } => unreachable!("simulated clients send no updates"),
-            TxnOp::Delete { key } => self.delete(key, &[key, &b"\0"[..]].concat()),
-            TxnOp::DeleteEach { start, end } => self.delete(start, end),
-            TxnOp::Read { start, end, limit, keys_only, .. } => {
+            TxnOp::Delete { key } => Ok(self.delete(key, &[key, &b"\0"[..]].concat())),
+            TxnOp::DeleteEach { start, end } => Ok(self.delete(start, end)),
+            TxnOp::Read { start, end, limit, keys_only, count, snapshot } => {
                 let after = [start, &b"\0"[..]].concat();
-                let mut entries = self.entries(start, end.as_ref().unwrap_or(&after));
+                let mut entries = self.read(start, end.as_ref().unwrap_or(&after), *snapshot)?;
+                let count = count.then_some(entries.len() as u64);
                 let more = *limit > 0 && entries.len() > *limit as usize;
                 if more {
                     entries.truncate(*limit as usize);
@@ -67,10 +77,23 @@ impl<'a> Execution<'a> {
                 if *keys_only {
                     entries.iter_mut().for_each(|entry| entry.value = Bytes::new());
                 }
-                OpResult::Read { entries, more, count: None }
+                Ok(OpResult::Read { entries, more, count })
             }
-            TxnOp::Txn(txn) => OpResult::Txn(self.run(txn)),
+            TxnOp::Txn(txn) => self.run(txn).map(OpResult::Txn),
         }
+    }
+
+    fn put(&mut self, key: &[u8], value: &[u8], lease: LeaseId) -> Result<OpResult, ErrorCode> {
+        let Before { keys, leases, at, .. } = self.before;
+        if lease != LeaseId::ZERO && leases.at(lease, at).is_none() {
+            return Err(ErrorCode::LeaseNotFound);
+        }
+        let mut new = Value { lease, ..Value::first(Bytes::copy_from_slice(value), self.seq) };
+        if let Some((_, old)) = keys.at(key, at) {
+            (new.version, new.created) = (old.version + 1, old.created);
+        }
+        self.changes.push((Bytes::copy_from_slice(key), Some(new)));
+        Ok(OpResult::Put)
     }
 
     fn delete(&mut self, start: &[u8], end: &[u8]) -> OpResult {
@@ -80,19 +103,29 @@ impl<'a> Execution<'a> {
         OpResult::Deleted { count }
     }
 
-    /// The present state of a range, with the changes so far. An empty `end` is past the last key.
+    fn read(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        snapshot: SequenceNumber,
+    ) -> Result<Vec<Entry>, ErrorCode> {
+        match snapshot {
+            SequenceNumber::ZERO => Ok(self.entries(start, end)),
+            _ if snapshot < self.before.floor => Err(ErrorCode::SnapshotTooOld),
+            _ if snapshot > self.before.at => Err(ErrorCode::SnapshotTooNew),
+            _ => Ok(self.entries_at(start, end, snapshot).into_values().collect()),
+        }
+    }
+
+    /// A range as of `at`. An empty `end` is past the last key.
+    fn entries_at(&self, start: &[u8], end: &[u8], at: SequenceNumber) -> BTreeMap<Bytes, Entry> {
+        let found = self.before.keys.range(start, Some(end).filter(|end| !end.is_empty()), at);
+        found.map(|(key, seq, value)| (key.clone(), entry(key, seq, value))).collect()
+    }
+
+    /// The present state of a range, with the changes so far.
     fn entries(&self, start: &[u8], end: &[u8]) -> Vec<Entry> {
-        let entry = |key: &Bytes, modified, value: &Value| Entry {
-            key: key.clone(),
-            value: value.bytes.clone(),
-            version: value.version,
-            created: value.created,
-            modified,
-            lease: Default::default(),
-        };
-        let before = self.before.range(start, Some(end).filter(|end| !end.is_empty()), self.at);
-        let mut found: BTreeMap<Bytes, Entry> =
-            before.map(|(key, seq, value)| (key.clone(), entry(key, seq, value))).collect();
+        let mut found = self.entries_at(start, end, self.before.at);
         for (key, value) in &self.changes {
             if &key[..] < start || !end.is_empty() && &key[..] >= end {
                 continue;
@@ -107,16 +140,22 @@ impl<'a> Execution<'a> {
 
     /// Compares see the state before the outermost transaction.
     fn holds(&self, compare: &Compare) -> bool {
+        let Before { keys, at, .. } = self.before;
         let Some(end) = &compare.end else {
-            return holds(compare, self.before.at(&compare.start, self.at));
+            return holds(compare, keys.at(&compare.start, at));
         };
         let end = Some(&end[..]).filter(|end| !end.is_empty());
-        let mut found = self.before.range(&compare.start, end, self.at).peekable();
+        let mut found = keys.range(&compare.start, end, at).peekable();
         if found.peek().is_none() {
             return holds(compare, None);
         }
         found.all(|(_, modified, value)| holds(compare, Some((modified, value))))
     }
+}
+
+fn entry(key: &Bytes, modified: SequenceNumber, value: &Value) -> Entry {
+    let Value { bytes, version, created, lease } = value.clone();
+    Entry { key: key.clone(), value: bytes, version, created, modified, lease }
 }
 
 fn holds(compare: &Compare, found: Option<(SequenceNumber, &Value)>) -> bool {
@@ -129,7 +168,7 @@ fn holds(compare: &Compare, found: Option<(SequenceNumber, &Value)>) -> bool {
         CompareTarget::Version(operand) => number(|_, value| value.version).cmp(operand),
         CompareTarget::Created(operand) => number(|_, value| value.created.0).cmp(&operand.0),
         CompareTarget::Modified(operand) => number(|modified, _| modified.0).cmp(&operand.0),
-        CompareTarget::Lease(_) => unreachable!("simulated clients compare no leases"),
+        CompareTarget::Lease(operand) => number(|_, value| value.lease.0).cmp(&operand.0),
     };
     match compare.is {
         CompareIs::Equal => order.is_eq(),
@@ -143,8 +182,8 @@ fn holds(compare: &Compare, found: Option<(SequenceNumber, &Value)>) -> bool {
 #[must_use]
 pub fn change_of(key: &Bytes, value: Option<&Value>, seq: SequenceNumber) -> Change {
     let kind = value.map_or(ChangeKind::Delete, |value| {
-        let Value { bytes, version, created } = value.clone();
-        ChangeKind::Put { value: bytes, version, created, lease: Default::default() }
+        let Value { bytes, version, created, lease } = value.clone();
+        ChangeKind::Put { value: bytes, version, created, lease }
     });
     Change { seq, key: key.clone(), kind }
 }
@@ -158,14 +197,7 @@ mod tests {
     }
 
     fn read(start: &str, end: &str) -> TxnOp {
-        TxnOp::Read {
-            start: start.into(),
-            end: Some(end.into()),
-            limit: 0,
-            keys_only: false,
-            count: false,
-            snapshot: Default::default(),
-        }
+        TxnOp::read(start, Some(end.into()), 0)
     }
 
     fn version_is(key: &str, version: u64) -> Vec<Compare> {
@@ -186,33 +218,62 @@ mod tests {
         }
     }
 
-    #[test]
-    fn reads_see_earlier_changes_and_compares_do_not() {
-        let mut before = Versions::default();
+    /// `a` and `b` were put under the numbers 1 and 2. The floor is 1, and the transaction gets the number 9.
+    fn execute(txn: &Txn) -> (Result<TxnResult, ErrorCode>, Vec<(Bytes, Option<Value>)>) {
+        let (mut keys, leases) = (Versions::default(), Leases::default());
         for (key, seq) in [("a", 1), ("b", 2)] {
             let seq = SequenceNumber(seq);
-            before.set(key.into(), seq, Some(Value::first("old".into(), seq)));
+            keys.set(key.into(), seq, Some(Value::first("old".into(), seq)));
         }
+        let [floor, at, seq] = [1, 8, 9].map(SequenceNumber);
+        let mut execution = Execution::new(Before { keys: &keys, leases: &leases, floor, at }, seq);
+        (execution.run(txn), execution.into_changes())
+    }
+
+    #[test]
+    fn txn_fails_by_its_first_error() {
+        let run = |then_ops| execute(&Txn { then_ops, ..Txn::default() }).0.map(|found| found.ops);
+        let update = |key: &str| TxnOp::Update { key: key.into(), value: None, lease: None };
+        let leased = TxnOp::Put { key: "c".into(), value: Vec::new(), lease: LeaseId(7) };
+        let count = |snapshot| TxnOp::Read {
+            start: "a".into(),
+            end: Some(Vec::new()),
+            limit: 1,
+            keys_only: false,
+            count: true,
+            snapshot: SequenceNumber(snapshot),
+        };
+        assert_eq!(run(vec![update("a"), leased.clone()]), Err(ErrorCode::LeaseNotFound));
+        assert_eq!(run(vec![update("d"), leased]), Err(ErrorCode::KeyNotFound));
+        assert_eq!(run(vec![count(9)]), Err(ErrorCode::SnapshotTooNew));
+        let found = |version, count| {
+            let entries = vec![entry("a", "old", version)];
+            OpResult::Read { entries, more: count > 1, count: Some(count) }
+        };
+        let ops = vec![OpResult::Put, found([1, 1, 1], 1), found([2, 1, 9], 2)];
+        assert_eq!(run(vec![update("a"), count(1), count(0)]), Ok(ops));
+    }
+
+    #[test]
+    fn reads_see_earlier_changes_and_compares_do_not() {
         let nested = Txn {
             compares: version_is("a", 1),
             then_ops: vec![read("a", "")],
             else_ops: vec![put("wrong", "")],
         };
         let delete = TxnOp::DeleteEach { start: "b".into(), end: "d".into() };
-        let then_ops = vec![read("a", "b"), put("a", "new"), delete, TxnOp::Txn(nested)];
+        let then_ops = vec![read("a", "b"), delete, put("a", "new"), TxnOp::Txn(nested)];
         let txn = Txn { compares: version_is("c", 0), then_ops, else_ops: Vec::new() };
         let seq = SequenceNumber(9);
-        let mut execution = Execution::new(&before, SequenceNumber(8), seq);
-        let result = execution.run(&txn);
+        let (result, changes) = execute(&txn);
         let found =
             |entry: Entry| OpResult::Read { entries: vec![entry], more: false, count: None };
         let nested = vec![found(entry("a", "new", [2, 1, 9]))];
         let nested = OpResult::Txn(TxnResult { seq, succeeded: true, ops: nested });
         let deleted = OpResult::Deleted { count: 1 };
-        let ops = vec![found(entry("a", "old", [1, 1, 1])), OpResult::Put, deleted, nested];
-        assert_eq!(result, TxnResult { seq, succeeded: true, ops });
-        let changes = execution.into_changes();
-        assert_eq!(changes.keys().collect::<Vec<_>>(), ["a", "b"]);
-        assert_eq!(changes[&b"b"[..]], None);
+        let ops = vec![found(entry("a", "old", [1, 1, 1])), deleted, OpResult::Put, nested];
+        assert_eq!(result, Ok(TxnResult { seq, succeeded: true, ops }));
+        let changes: Vec<_> = changes.iter().map(|(key, new)| (&key[..], new.is_some())).collect();
+        assert_eq!(changes, [(&b"b"[..], false), (b"a", true)]);
     }
 }

@@ -1,6 +1,6 @@
 //! [`Versions`]: every key's values by sequence number, as the log made them. The engine has no part in it.
 
-use beachdb_base::SequenceNumber;
+use beachdb_base::{LeaseId, SequenceNumber};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
@@ -13,6 +13,8 @@ pub struct Value {
     pub version: u64,
     /// The sequence number of the first of these puts.
     pub created: SequenceNumber,
+    /// The lease of the last put; 0 = none.
+    pub lease: LeaseId,
 }
 
 /// See the module.
@@ -26,7 +28,7 @@ impl Value {
     /// What a plain put sets.
     #[must_use]
     pub const fn first(bytes: Bytes, seq: SequenceNumber) -> Self {
-        Self { bytes, version: 1, created: seq }
+        Self { bytes, version: 1, created: seq, lease: LeaseId::ZERO }
     }
 }
 
@@ -50,6 +52,13 @@ impl Versions {
             .filter_map(move |(key, versions)| {
                 newest(versions, seq).map(|(written, value)| (key, written, value))
             })
+    }
+
+    /// The keys that have this lease as of `seq`, in ascending order.
+    #[must_use]
+    pub fn of_lease(&self, lease: LeaseId, seq: SequenceNumber) -> Vec<Bytes> {
+        let keys = self.range(b"", None, seq).filter(|(_, _, value)| value.lease == lease);
+        keys.map(|(key, ..)| key.clone()).collect()
     }
 
     /// A change of `key` under `seq`, the highest number so far.
