@@ -24,7 +24,8 @@ end
 -- Generated from src/proto/layout:
 local OPCODES = {[0] = "connection", [1] = "HELLO", [2] = "PING", [3] = "GET", [4] = "PUT", [5] = "DELETE",
   [6] = "WRITE", [7] = "SCAN", [8] = "STATUS", [9] = "STATS", [10] = "REGISTER", [11] = "MEMBERS", [12] = "ADMIN",
-  [13] = "MULTI_GET", [14] = "AUTH", [15] = "TRACE", [16] = "MONITOR", [17] = "USERS", [18] = "TXN", [19] = "WATCH"}
+  [13] = "MULTI_GET", [14] = "AUTH", [15] = "TRACE", [16] = "MONITOR", [17] = "USERS", [18] = "TXN", [19] = "WATCH",
+  [20] = "LEASE_GRANT", [21] = "LEASE_REVOKE", [22] = "LEASE_RENEW", [23] = "LEASE_GET", [24] = "LEASE_LIST"}
 local PEER_OPCODES = {[0x40] = "HELLO", [0x41] = "PRE_VOTE", [0x42] = "PRE_VOTE_REPLY", [0x43] = "VOTE",
   [0x44] = "VOTE_REPLY", [0x45] = "APPEND", [0x46] = "APPEND_REPLY", [0x47] = "READ_INDEX", [0x48] = "READ_INDEX_REPLY",
   [0x49] = "SNAPSHOT", [0x4a] = "SNAPSHOT_REPLY", [0x4b] = "TRANSFER_NOW", [0x4c] = "BEGIN", [0x4d] = "PING",
@@ -37,7 +38,8 @@ local STATUS = {[0] = "OK", [1] = "BAD_FRAME", [2] = "BAD_VERSION", [3] = "BAD_C
   [25] = "SESSION_STALE", [26] = "SESSION_WINDOW_FULL", [27] = "DUPLICATE_NODE", [28] = "WRONG_NODE",
   [29] = "CONDITION_FAILED", [30] = "UNAUTHENTICATED", [31] = "PERMISSION_DENIED", [32] = "BUSY",
   [33] = "DEADLINE_EXCEEDED", [34] = "NOT_LEADER", [35] = "SHUTTING_DOWN", [36] = "NO_SPACE", [37] = "SNAPSHOT_TOO_OLD",
-  [38] = "READ_ERROR", [39] = "INTERNAL", [40] = "REPLY_TOO_LARGE"}
+  [38] = "READ_ERROR", [39] = "INTERNAL", [40] = "REPLY_TOO_LARGE", [41] = "LEASE_NOT_FOUND", [42] = "LEASE_EXISTS",
+  [43] = "LEASE_LIMIT", [44] = "KEY_NOT_FOUND", [45] = "SNAPSHOT_TOO_NEW"}
 fields({{"string", "admin.address", "Peer address"}, {"uint8", "admin.kind", "Command", base.DEC, {[1] = "add",
   [2] = "promote", [3] = "remove", [4] = "transfer", [5] = "checkpoint", [6] = "verify", [7] = "compact", [8] = "users",
   [9] = "trim history"}}, {"string", "admin.path", "Path"}, {"uint64", "admin.rate", "Bytes a second"},
@@ -60,37 +62,41 @@ fields({{"string", "admin.address", "Peer address"}, {"uint8", "admin.kind", "Co
   {"uint8", "hello.max_version", "Highest version"}, {"uint8", "hello.min_version", "Lowest version"},
   {"string", "hello.name", "Name"}, {"uint64", "hello.node", "Node"}, {"uint64", "index", "Log index"},
   {"string", "json", "Document"}, {"string", "key", "Key"}, {"uint64", "last_seq", "Last sequence"},
-  {"uint8", "member.role", "Role", base.DEC, {[1] = "voter", [2] = "learner"}}, {"bool", "monitor.keys", "With keys"},
-  {"uint32", "monitor.one_in", "One in"},
+  {"uint8", "lease.change", "Change of leases", base.HEX, {[1] = "grant", [2] = "revoke", [3] = "clock"}},
+  {"uint32", "lease.count", "Leases"}, {"uint8", "lease.flags", "Lease flags", base.HEX},
+  {"uint64", "lease.id", "Lease"}, {"uint64", "lease.remaining_ms", "Remaining (ms)"},
+  {"uint64", "lease.ttl_ms", "Time to live (ms)"}, {"uint8", "member.role", "Role", base.DEC, {[1] = "voter",
+  [2] = "learner"}}, {"bool", "monitor.keys", "With keys"}, {"uint32", "monitor.one_in", "One in"},
   {"uint64", "monitor.opcodes", "Opcodes (bit n = opcode n, 0 = all)", base.HEX},
   {"uint32", "monitor.outcome", "Outcome", base.HEX}, {"uint32", "monitor.us_min", "Least time (µs)"},
   {"uint32", "multi_get.keys", "Keys"}, {"uint8", "op.kind", "Operation", base.HEX, {[1] = "PUT", [2] = "DELETE",
   [3] = "DELETE_RANGE", [4] = "transaction", [128] = "no-op", [129] = "REGISTER", [130] = "membership", [131] = "users",
-  [132] = "history floor"}}, {"uint8", "peer.blank", "Blank"}, {"string", "peer.client_address", "Client address"},
-  {"uint64", "peer.cluster_uid", "Cluster uid", base.HEX}, {"uint64", "peer.features", "Features", base.HEX},
-  {"uint64", "peer.incarnation", "Incarnation", base.HEX}, {"uint64", "peer.known", "Known as incarnation", base.HEX},
-  {"uint8", "peer.lane", "Lane", base.DEC, {[1] = "raft", [2] = "bulk"}},
-  {"uint32", "peer.list", "Check of the initial list", base.HEX}, {"string", "peer.peer_address", "Peer address"},
-  {"uint64", "peer.wanted", "Wanted node"}, {"uint64", "read", "Read"}, {"uint8", "read.answered", "Answered"},
-  {"uint32", "scan.count", "Entries"}, {"string", "scan.end", "End"}, {"uint16", "scan.flags", "Scan flags", base.HEX},
-  {"uint32", "scan.limit", "Limit"}, {"uint32", "scan.max_bytes", "Byte limit"},
-  {"string", "scan.resume", "Resume key"}, {"string", "scan.start", "Start or prefix"}, {"uint64", "seq", "Sequence"},
-  {"uint32", "session.window", "Window"}, {"uint64", "snapshot", "Snapshot"},
-  {"uint8", "snapshot.answer", "Answer", base.DEC, {[1] = "go on", [2] = "installed", [3] = "refused"}},
-  {"bytes", "snapshot.data", "Data"}, {"uint32", "snapshot.data_crc", "CRC32C of the data", base.HEX},
-  {"bytes", "snapshot.description", "Description"}, {"uint64", "snapshot.membership_index", "Membership of index"},
-  {"uint64", "snapshot.offset", "Offset"}, {"string", "snapshot.reason", "Reason"},
-  {"uint64", "snapshot.stream_bytes", "Bytes of the stream"}, {"uint64", "snapshot.transfer", "Transfer"},
-  {"uint64", "stale.age_ms", "Age (ms)"}, {"uint8", "trace.kind", "What", base.DEC, {[1] = "events", [2] = "slow log",
-  [3] = "one request"}}, {"uint64", "trace.request_id", "Of request id"}, {"uint8", "txn.is", "Operator", base.HEX,
-  {[1] = "=", [2] = "!=", [3] = "<", [4] = ">"}}, {"uint8", "txn.is_range", "Range"},
-  {"uint8", "txn.keys_only", "Keys only"}, {"uint8", "txn.more", "More entries"},
-  {"uint8", "txn.op", "Operation", base.HEX, {[1] = "PUT", [2] = "DELETE", [4] = "transaction", [5] = "DELETE_EACH",
-  [6] = "READ"}}, {"uint8", "txn.result", "Result of", base.HEX, {[1] = "put", [2] = "DELETE", [4] = "transaction",
-  [6] = "READ"}}, {"uint8", "txn.succeeded", "All compares hold"},
-  {"uint8", "txn.target", "Compared property", base.HEX, {[1] = "value", [2] = "version", [3] = "created",
-  [4] = "sequence"}}, {"string", "user", "User"}, {"bytes", "value", "Value"}, {"uint8", "version", "Version"},
-  {"uint8", "vote.granted", "Granted"}, {"uint64", "vote.last_index", "Last index"},
+  [132] = "history floor", [133] = "leases"}}, {"uint8", "peer.blank", "Blank"},
+  {"string", "peer.client_address", "Client address"}, {"uint64", "peer.cluster_uid", "Cluster uid", base.HEX},
+  {"uint64", "peer.features", "Features", base.HEX}, {"uint64", "peer.incarnation", "Incarnation", base.HEX},
+  {"uint64", "peer.known", "Known as incarnation", base.HEX}, {"uint8", "peer.lane", "Lane", base.DEC, {[1] = "raft",
+  [2] = "bulk"}}, {"uint32", "peer.list", "Check of the initial list", base.HEX},
+  {"string", "peer.peer_address", "Peer address"}, {"uint64", "peer.wanted", "Wanted node"}, {"uint64", "read", "Read"},
+  {"uint8", "read.answered", "Answered"}, {"uint32", "scan.count", "Entries"}, {"string", "scan.end", "End"},
+  {"uint16", "scan.flags", "Scan flags", base.HEX}, {"uint32", "scan.limit", "Limit"},
+  {"uint32", "scan.max_bytes", "Byte limit"}, {"string", "scan.resume", "Resume key"},
+  {"string", "scan.start", "Start or prefix"}, {"uint64", "seq", "Sequence"}, {"uint32", "session.window", "Window"},
+  {"uint64", "snapshot", "Snapshot"}, {"uint8", "snapshot.answer", "Answer", base.DEC, {[1] = "go on",
+  [2] = "installed", [3] = "refused"}}, {"bytes", "snapshot.data", "Data"},
+  {"uint32", "snapshot.data_crc", "CRC32C of the data", base.HEX}, {"bytes", "snapshot.description", "Description"},
+  {"uint64", "snapshot.membership_index", "Membership of index"}, {"uint64", "snapshot.offset", "Offset"},
+  {"string", "snapshot.reason", "Reason"}, {"uint64", "snapshot.stream_bytes", "Bytes of the stream"},
+  {"uint64", "snapshot.transfer", "Transfer"}, {"uint64", "stale.age_ms", "Age (ms)"},
+  {"uint8", "trace.kind", "What", base.DEC, {[1] = "events", [2] = "slow log", [3] = "one request"}},
+  {"uint64", "trace.request_id", "Of request id"}, {"uint8", "txn.is", "Operator", base.HEX, {[1] = "=", [2] = "!=",
+  [3] = "<", [4] = ">"}}, {"uint8", "txn.is_range", "Range"}, {"uint8", "txn.op", "Operation", base.HEX, {[1] = "PUT",
+  [2] = "DELETE", [4] = "transaction", [5] = "DELETE_EACH", [6] = "READ", [7] = "PUT_LEASED", [8] = "UPDATE"}},
+  {"uint8", "txn.read_flags", "Read flags", base.HEX}, {"uint8", "txn.result", "Result of", base.HEX, {[1] = "put",
+  [2] = "DELETE", [4] = "transaction", [6] = "READ"}}, {"uint8", "txn.result_flags", "Result flags", base.HEX},
+  {"uint8", "txn.succeeded", "All compares hold"}, {"uint8", "txn.target", "Compared property", base.HEX,
+  {[1] = "value", [2] = "version", [3] = "created", [4] = "sequence", [5] = "lease"}},
+  {"uint8", "txn.update_flags", "Update flags", base.HEX}, {"string", "user", "User"}, {"bytes", "value", "Value"},
+  {"uint8", "version", "Version"}, {"uint8", "vote.granted", "Granted"}, {"uint64", "vote.last_index", "Last index"},
   {"uint64", "vote.last_term", "Last term"}, {"uint8", "vote.transfer", "Asked for by the leader"},
   {"uint32", "watch.changes", "Changes"}, {"uint64", "watch.floor", "Start of the history"},
   {"uint64", "watch.from", "From sequence"}, {"uint8", "watch.kind", "Change", base.HEX, {[1] = "PUT", [2] = "DELETE",
@@ -115,7 +121,11 @@ LAYOUTS.batch = {{1, "version"}, {1, "flags"}, {2, "window", "batch.window"}, {4
   {8, "incarnation", "peer.incarnation"}, {1, "role", "member.role"}, {2, "peer_address"}, {2, "client_address"},
   {"text", "peer_address", "peer.peer_address", "peer_address"},
   {"text", "client_address", "peer.client_address", "client_address"}}}}}}, [131] = {{0, "change"},
-  {"access", "change", "", "change"}}, [132] = {{8, "seq", "watch.floor"}}}}}}}
+  {"access", "change", "", "change"}}, [132] = {{8, "seq", "watch.floor"}}, [133] = {{0, "part"},
+  {"part", "part", "", {{1, "change", "lease.change"}, {"case", "change", "", {[1] = {{0, "id"}, {0, "ttl_ms"},
+  {0, "user"}, {"text", "user", "user", "user"}}, [2] = {{0, "id"}, {0, "user"}, {"text", "user", "user", "user"}},
+  [3] = {{0, "now_ms"}, {0, "rounds"}, {"list", "rounds", {""}, {{0, "round"}}}, {0, "ids"},
+  {"list", "ids", {""}, {{0, "step"}}}}}}}}}}}}}}
 LAYOUTS.stale = {{8, "applied_index", "index"}, {8, "age_ms", "stale.age_ms"}}
 LAYOUTS.error = {{4, "retry_after_ms", "error.retry_after_ms"}, {1, "effect", "error.effect"}, {1}, {2, "leader"},
   {"text", "leader", "error.leader", "leader"}, {"case", "status", "", {[29] = {{8, "index", "index"},
@@ -130,18 +140,27 @@ LAYOUTS.txn = {{0, "compares"}, {"list", "compares", {"If {target} {is}: {key}"}
   {"value", "value", "value", "value"}}, [2] = {{0, "key"}, {"key", "key", "key", "key"}}, [4] = {{"nested", "txn"}},
   [5] = {{0, "key"}, {"key", "key", "key", "key"}, {0, "end"}, {"key", "end", "scan.end", "end"}}, [6] = {{0, "key"},
   {"key", "key", "key", "key"}, {1, "is_range", "txn.is_range"}, {"case", "is_range", "", {[0] = {}, [1] = {{0, "end"},
-  {"key", "end", "scan.end", "end"}}}}, {0, "limit"}, {1, "keys_only", "txn.keys_only"}}}}}}, {0, "else_ops"},
-  {"list", "else_ops", {"Else {op} {key}", "Else {op}"}, {{1, "op", "txn.op"}, {"case", "op", "", {[1] = {{0, "key"},
-  {"key", "key", "key", "key"}, {0, "value"}, {"value", "value", "value", "value"}}, [2] = {{0, "key"},
-  {"key", "key", "key", "key"}}, [4] = {{"nested", "txn"}}, [5] = {{0, "key"}, {"key", "key", "key", "key"}, {0, "end"},
-  {"key", "end", "scan.end", "end"}}, [6] = {{0, "key"}, {"key", "key", "key", "key"}, {1, "is_range", "txn.is_range"},
-  {"case", "is_range", "", {[0] = {}, [1] = {{0, "end"}, {"key", "end", "scan.end", "end"}}}}, {0, "limit"},
-  {1, "keys_only", "txn.keys_only"}}}}}}}
+  {"key", "end", "scan.end", "end"}}}}, {0, "limit"}, {1, "", "txn.read_flags", {"keys_only", "count", "has_snapshot"}},
+  {"case", "has_snapshot", "", {[0] = {}, [1] = {{0, "snapshot"}}}}}, [7] = {{0, "key"}, {"key", "key", "key", "key"},
+  {0, "value"}, {"value", "value", "value", "value"}, {0, "lease"}}, [8] = {{0, "key"}, {"key", "key", "key", "key"},
+  {1, "", "txn.update_flags", {"has_value", "has_lease"}}, {"case", "has_value", "", {[0] = {}, [1] = {{0, "value"},
+  {"value", "value", "value", "value"}}}}, {"case", "has_lease", "", {[0] = {}, [1] = {{0, "lease"}}}}}}}}},
+  {0, "else_ops"}, {"list", "else_ops", {"Else {op} {key}", "Else {op}"}, {{1, "op", "txn.op"},
+  {"case", "op", "", {[1] = {{0, "key"}, {"key", "key", "key", "key"}, {0, "value"},
+  {"value", "value", "value", "value"}}, [2] = {{0, "key"}, {"key", "key", "key", "key"}}, [4] = {{"nested", "txn"}},
+  [5] = {{0, "key"}, {"key", "key", "key", "key"}, {0, "end"}, {"key", "end", "scan.end", "end"}}, [6] = {{0, "key"},
+  {"key", "key", "key", "key"}, {1, "is_range", "txn.is_range"}, {"case", "is_range", "", {[0] = {}, [1] = {{0, "end"},
+  {"key", "end", "scan.end", "end"}}}}, {0, "limit"}, {1, "", "txn.read_flags", {"keys_only", "count", "has_snapshot"}},
+  {"case", "has_snapshot", "", {[0] = {}, [1] = {{0, "snapshot"}}}}}, [7] = {{0, "key"}, {"key", "key", "key", "key"},
+  {0, "value"}, {"value", "value", "value", "value"}, {0, "lease"}}, [8] = {{0, "key"}, {"key", "key", "key", "key"},
+  {1, "", "txn.update_flags", {"has_value", "has_lease"}}, {"case", "has_value", "", {[0] = {}, [1] = {{0, "value"},
+  {"value", "value", "value", "value"}}}}, {"case", "has_lease", "", {[0] = {}, [1] = {{0, "lease"}}}}}}}}}}
 LAYOUTS.txn_result = {{0, "seq"}, {1, "succeeded", "txn.succeeded"}, {0, "ops"},
   {"list", "ops", {"{kind}"}, {{1, "kind", "txn.result"}, {"case", "kind", "", {[1] = {}, [2] = {{0, "count"}},
-  [4] = {{"nested", "txn_result"}}, [6] = {{1, "more", "txn.more"}, {0, "entries"},
+  [4] = {{"nested", "txn_result"}}, [6] = {{1, "", "txn.result_flags", {"more", "has_count"}},
+  {"case", "has_count", "", {[0] = {{0, "entries"}}, [1] = {{0, "count"}, {0, "entries"}}}},
   {"list", "entries", {"Entry {key}"}, {{0, "key"}, {"key", "key", "key", "key"}, {0, "value"},
-  {"value", "value", "value", "value"}, {0, "version"}, {0, "created"}, {0, "modified"}}}}}}}}}
+  {"value", "value", "value", "value"}, {0, "version"}, {0, "created"}, {0, "modified"}, {0, "lease"}}}}}}}}}
 LAYOUTS[0x01] = {{1, "min_version", "hello.min_version"}, {1, "max_version", "hello.max_version"}, {2, "name"},
   {2, "cluster"}, {2}, {"text", "name", "hello.name", "name"}, {"text", "cluster", "hello.cluster", "cluster"}}
 LAYOUTS[0x81] = {{1, "version", "version"}, {3}, {4, "max_frame_bytes"}, {4, "max_key_bytes"}, {4, "max_value_bytes"},
@@ -193,15 +212,38 @@ LAYOUTS[0x91] = {{"document", "document", "json"}}
 LAYOUTS[0x12] = {{"batch", "batch"}}
 LAYOUTS[0x92] = {{0, "seq"}, {1, "succeeded", "txn.succeeded"}, {0, "ops"},
   {"list", "ops", {"{kind}"}, {{1, "kind", "txn.result"}, {"case", "kind", "", {[1] = {}, [2] = {{0, "count"}},
-  [4] = {{"nested", "txn_result"}}, [6] = {{1, "more", "txn.more"}, {0, "entries"},
+  [4] = {{"nested", "txn_result"}}, [6] = {{1, "", "txn.result_flags", {"more", "has_count"}},
+  {"case", "has_count", "", {[0] = {{0, "entries"}}, [1] = {{0, "count"}, {0, "entries"}}}},
   {"list", "entries", {"Entry {key}"}, {{0, "key"}, {"key", "key", "key", "key"}, {0, "value"},
-  {"value", "value", "value", "value"}, {0, "version"}, {0, "created"}, {0, "modified"}}}}}}}}}
+  {"value", "value", "value", "value"}, {0, "version"}, {0, "created"}, {0, "modified"}, {0, "lease"}}}}}}}}}
 LAYOUTS[0x13] = {{8, "from", "watch.from"}, {4, "wait_ms", "watch.wait_ms"}, {4, "max_bytes", "scan.max_bytes"}, {2},
   {2, "start"}, {2, "end"}, {2}, {"key", "start", "scan.start", "start"}, {"key", "end", "scan.end", "end"}}
 LAYOUTS[0x93] = {{8, "through", "watch.through"}, {8, "floor", "watch.floor"}, {4, "changes", "watch.changes"}, {4},
   {"list", "changes", {"{kind} {key}", "{kind}"}, {{0, "seq_step"}, {1, "kind", "watch.kind"}, {0, "key"},
   {"key", "key", "key", "key"}, {"case", "kind", "", {[1] = {{0, "value"}, {"value", "value", "value", "value"},
-  {0, "version"}, {0, "age"}}, [2] = {}, [3] = {{0, "end"}, {"key", "end", "scan.end", "end"}}}}}}}
+  {0, "version"}, {0, "age"}, {0, "lease"}}, [2] = {}, [3] = {{0, "end"}, {"key", "end", "scan.end", "end"}}}}}}}
+LAYOUTS[0x14] = {{8, "id", "lease.id"}, {8, "ttl_ms", "lease.ttl_ms"}}
+LAYOUTS[0x94] = {{8, "applied", "applied"}, {4, "leases", "lease.count"}, {4, "keys", "multi_get.keys"}, {7},
+  {1, "", "lease.flags", {"more"}}, {"list", "leases", {"Lease {id}"}, {{8, "id", "lease.id"},
+  {8, "ttl_ms", "lease.ttl_ms"}, {8, "remaining_ms", "lease.remaining_ms"}}}, {"list", "keys", {""}, {{2, "length"},
+  {"key", "", "key", "length"}}}}
+LAYOUTS[0x15] = {{8, "id", "lease.id"}}
+LAYOUTS[0x95] = {{8, "index", "index"}, {8, "first_seq", "first_seq"}, {8, "last_seq", "last_seq"}}
+LAYOUTS[0x16] = {{4, "leases", "lease.count"}, {4}, {"list", "leases", {""}, {{8, "id", "lease.id"}}}}
+LAYOUTS[0x96] = {{8, "applied", "applied"}, {4, "leases", "lease.count"}, {4, "keys", "multi_get.keys"}, {7},
+  {1, "", "lease.flags", {"more"}}, {"list", "leases", {"Lease {id}"}, {{8, "id", "lease.id"},
+  {8, "ttl_ms", "lease.ttl_ms"}, {8, "remaining_ms", "lease.remaining_ms"}}}, {"list", "keys", {""}, {{2, "length"},
+  {"key", "", "key", "length"}}}}
+LAYOUTS[0x17] = {{8, "id", "lease.id"}, {7}, {1, "", "lease.flags", {"with_keys"}}}
+LAYOUTS[0x97] = {{8, "applied", "applied"}, {4, "leases", "lease.count"}, {4, "keys", "multi_get.keys"}, {7},
+  {1, "", "lease.flags", {"more"}}, {"list", "leases", {"Lease {id}"}, {{8, "id", "lease.id"},
+  {8, "ttl_ms", "lease.ttl_ms"}, {8, "remaining_ms", "lease.remaining_ms"}}}, {"list", "keys", {""}, {{2, "length"},
+  {"key", "", "key", "length"}}}}
+LAYOUTS[0x18] = {{8, "after", "lease.id"}}
+LAYOUTS[0x98] = {{8, "applied", "applied"}, {4, "leases", "lease.count"}, {4, "keys", "multi_get.keys"}, {7},
+  {1, "", "lease.flags", {"more"}}, {"list", "leases", {"Lease {id}"}, {{8, "id", "lease.id"},
+  {8, "ttl_ms", "lease.ttl_ms"}, {8, "remaining_ms", "lease.remaining_ms"}}}, {"list", "keys", {""}, {{2, "length"},
+  {"key", "", "key", "length"}}}}
 LAYOUTS[0x40] = {{1, "min_version", "hello.min_version"}, {1, "max_version", "hello.max_version"},
   {1, "lane", "peer.lane"}, {1, "blank", "peer.blank"}, {4, "list", "peer.list"},
   {"features", "features", "peer.features"}, {8, "node", "hello.node"}, {8, "incarnation", "peer.incarnation"},
@@ -438,6 +480,7 @@ end
 
 -- What the column Info shows by opcode: the first text whose fields are all there. {field:text} shows the text.
 local WRITTEN = { "sequence {last_seq}" }
+local LEASES = { "{leases} leases, {keys} keys" }
 local GRANTED = { "{granted=1:granted}", "refused" }
 local LAST = { "last {last_index} of term {last_term}" }
 local INFO = {
@@ -458,6 +501,11 @@ local INFO = {
   [0x0e] = { "{user}" },
   [0x10] = { "one in {one_in}" },
   [0x12] = { "{batch}" }, [0x92] = { "{succeeded=1:then}, {ops} results", "else, {ops} results" },
+  [0x14] = { "{ttl_ms} ms" }, [0x94] = LEASES,
+  [0x15] = { "lease {id}" }, [0x95] = WRITTEN,
+  [0x16] = { "{leases} leases" }, [0x96] = LEASES,
+  [0x17] = { "lease {id}" }, [0x97] = LEASES,
+  [0x18] = { "after {after}" }, [0x98] = LEASES,
   [0x40] = { "node {node}" }, [0xc0] = { "node {node}" },
   [0x41] = LAST, [0x42] = GRANTED, [0x43] = LAST, [0x44] = GRANTED,
   [0x45] = { "{entries} entries after {prev_index}, commit {commit}" },

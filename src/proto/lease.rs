@@ -8,6 +8,7 @@ use beachdb_base::limits::{MAX_KEY_BYTES, MAX_LEASE_TTL_MS, MAX_REQUEST_LEASES};
 use beachdb_base::{LeaseId, SequenceNumber};
 use byteorder::{BigEndian, ByteOrder};
 use bytes::Bytes;
+use std::fmt;
 
 const REPLY_FIXED_BYTES: usize = 24;
 const LEASE_BYTES: usize = 24;
@@ -41,7 +42,7 @@ pub enum LeaseRequest<'a> {
 }
 
 /// From 1 to [`MAX_REQUEST_LEASES`] ids, borrowed from a frame.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub struct LeaseIds<'a>(&'a [[u8; 8]]);
 
 impl<'a> LeaseIds<'a> {
@@ -54,6 +55,12 @@ impl<'a> LeaseIds<'a> {
     /// The ids, in the order of the request.
     pub fn iter(self) -> impl ExactSizeIterator<Item = LeaseId> + 'a {
         self.0.iter().map(|id| LeaseId(u64::from_be_bytes(*id)))
+    }
+}
+
+impl fmt::Debug for LeaseIds<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.iter()).finish()
     }
 }
 

@@ -31,7 +31,7 @@ use beachdb_base::limits::{
     MAX_ADDRESS_BYTES, MAX_FRAME_BYTES, MAX_KEY_BYTES, MAX_SCAN_ENTRIES, MAX_VALUE_BYTES,
 };
 use beachdb_base::txn::{Entry, OpResult, TxnResult};
-use beachdb_base::{LogIndex, NodeId, SequenceNumber};
+use beachdb_base::{LeaseId, LogIndex, NodeId, SequenceNumber};
 use bytes::Bytes;
 use frame::{CrcPolicy, FLAG_NO_CRC, HEADER_BYTES, decode};
 use proptest::prelude::*;
@@ -371,23 +371,36 @@ fn seq() -> impl Strategy<Value = SequenceNumber> {
     (1..=SequenceNumber::MAX.0).prop_map(SequenceNumber)
 }
 
-fn txn_result() -> impl Strategy<Value = TxnResult> {
-    let entry = (bytes_up_to(20), bytes_up_to(20), any::<u64>(), seq(), seq());
-    let entry = entry.prop_filter_map("a key", |(key, value, version, created, modified)| {
-        (!key.is_empty()).then_some(Entry {
-            key,
-            value,
-            version,
-            created,
-            modified,
-            lease: Default::default(),
-        })
+fn lease() -> impl Strategy<Value = LeaseId> {
+    prop_oneof![Just(0), any::<u64>()].prop_map(LeaseId)
+}
+
+fn lease_reply() -> impl Strategy<Value = (Opcode, Response)> {
+    let opcodes = [Opcode::LeaseGrant, Opcode::LeaseRenew, Opcode::LeaseGet, Opcode::LeaseList];
+    let info = (lease(), any::<(u64, u64)>()).prop_map(|(id, (ttl_ms, remaining_ms))| LeaseInfo {
+        id,
+        ttl_ms,
+        remaining_ms,
     });
+    let key = prop::collection::vec(any::<u8>(), 1..20).prop_map(Bytes::from);
+    let (leases, keys) = (prop::collection::vec(info, 0..4), prop::collection::vec(key, 0..4));
+    let reply = (seq(), leases, any::<bool>(), keys).prop_map(|(seq, leases, more, keys)| {
+        Response::Leases(LeaseReply { seq, leases, more, keys })
+    });
+    (prop::sample::select(opcodes.to_vec()), reply)
+}
+
+fn txn_result() -> impl Strategy<Value = TxnResult> {
+    let entry = (bytes_up_to(20), bytes_up_to(20), any::<u64>(), seq(), seq(), lease());
+    let entry =
+        entry.prop_filter_map("a key", |(key, value, version, created, modified, lease)| {
+            (!key.is_empty()).then_some(Entry { key, value, version, created, modified, lease })
+        });
     let op = prop_oneof![
         Just(OpResult::Put),
         any::<u64>().prop_map(|count| OpResult::Deleted { count }),
-        (prop::collection::vec(entry, 0..3), any::<bool>())
-            .prop_map(|(entries, more)| OpResult::Read { entries, more, count: None }),
+        (prop::collection::vec(entry, 0..3), any::<(bool, Option<u64>)>())
+            .prop_map(|(entries, (more, count))| OpResult::Read { entries, more, count }),
     ];
     let result = |op: BoxedStrategy<OpResult>| {
         (seq(), any::<bool>(), prop::collection::vec(op, 0..4))
@@ -398,10 +411,10 @@ fn txn_result() -> impl Strategy<Value = TxnResult> {
 
 fn changes() -> impl Strategy<Value = Response> {
     let key = prop::collection::vec(any::<u8>(), 1..20).prop_map(Bytes::from);
-    let change = (key, 1..=9_u64, any::<u64>(), 0..4_u8, bytes_up_to(20));
+    let change = (key, 1..=9_u64, any::<u64>(), 0..4_u8, bytes_up_to(20), lease());
     prop::collection::vec(change, 0..5).prop_map(|parts| {
         let mut seq = 0;
-        let changes = parts.into_iter().map(|(key, step, version, kind, value)| {
+        let changes = parts.into_iter().map(|(key, step, version, kind, value, lease)| {
             seq += step;
             let end = Bytes::from([&key[..], &value, b"\0"].concat());
             let created = SequenceNumber(version % seq + 1);
@@ -409,12 +422,7 @@ fn changes() -> impl Strategy<Value = Response> {
                 0 => ChangeKind::Delete,
                 1 => ChangeKind::DeleteRange { end: Bytes::new() },
                 2 => ChangeKind::DeleteRange { end },
-                _ => ChangeKind::Put {
-                    value,
-                    version: version.max(1),
-                    created,
-                    lease: Default::default(),
-                },
+                _ => ChangeKind::Put { value, version: version.max(1), created, lease },
             };
             Change { seq: SequenceNumber(seq), key, kind }
         });
@@ -465,7 +473,7 @@ fn any_response() -> impl Strategy<Value = (Opcode, Response)> {
             )
         ),
         (any::<u64>(), 1u64..1 << 40, 0u64..1 << 20).prop_map(|(index, first, more)| (
-            Opcode::Write,
+            if index % 2 == 0 { Opcode::Write } else { Opcode::LeaseRevoke },
             Response::Written {
                 index: LogIndex(index),
                 first_seq: SequenceNumber(first),
@@ -504,6 +512,7 @@ fn any_response() -> impl Strategy<Value = (Opcode, Response)> {
         error.prop_map(|e| (Opcode::Put, Response::Error(e))),
         txn_result().prop_map(|result| (Opcode::Txn, Response::Txn(result))),
         changes().prop_map(|changes| (Opcode::Watch, changes)),
+        lease_reply(),
     ]
 }
 
@@ -535,6 +544,7 @@ proptest! {
             keys: keys_only, prefix: &key,
         };
         let txn = WriteBatch::txn(&txn).unwrap();
+        let (lease, leases) = (LeaseId(id), [id, 0, 7].map(u64::to_be_bytes));
         let requests = [
             Request::Ping,
             Request::Txn(BatchRef::parse(txn.as_bytes()).unwrap()),
@@ -569,6 +579,11 @@ proptest! {
             Request::Admin(AdminRequest::TrimHistory(SequenceNumber(snapshot.0.max(1)))),
             Request::Watch { from: snapshot, wait_ms: limit, max_bytes, start: &key, end: b"" },
             Request::Watch { from: snapshot, wait_ms: limit, max_bytes, start: b"", end: &key },
+            Request::Lease(LeaseRequest::Grant { id: lease, ttl_ms: limit.into() }),
+            Request::Lease(LeaseRequest::Revoke(lease)),
+            Request::Lease(LeaseRequest::Renew(LeaseIds::new(&leases))),
+            Request::Lease(LeaseRequest::Get { id: lease, with_keys: keys_only }),
+            Request::Lease(LeaseRequest::List { after: lease }),
             Request::Get { key: &key, snapshot },
             Request::Write { opcode: Opcode::Put, batch: BatchRef::parse(batch.as_bytes()).unwrap() },
             Request::Scan(scan),

@@ -41,6 +41,7 @@ mod tests {
             ("sessions.md", include_str!("../../../proto-spec/sessions.md")),
             ("status.md", include_str!("../../../proto-spec/status.md")),
             ("admin-and-users.md", include_str!("../../../proto-spec/admin-and-users.md")),
+            ("leases.md", include_str!("../../../proto-spec/leases.md")),
             ("peer.md", include_str!("../../../proto-spec/peer.md")),
             ("batch.md", include_str!("../../../proto-spec/batch.md")),
         ];

@@ -81,8 +81,9 @@ pub const TOPICS: [Topic; 17] = [
         usage: "TXN if k = v; put k v; else; get k",
         brief: "compare keys, then read and write atomically",
         more: "The operations are executed if every \"if\" holds, and those after \"else\" if not. Conditions: if KEY = VALUE (also != < >), \
-            if KEY exists, if KEY absent, if KEY seq = N, if KEY version = N. Operations: put KEY VALUE, del KEY, del-each PREFIX*, \
-            get KEY, scan PREFIX*. The reply has a line for each executed operation. The last line is END then or END else.",
+            if KEY exists, if KEY absent, if KEY seq = N, if KEY version = N, if KEY lease = ID. Operations: put KEY VALUE [lease ID], \
+            update KEY [value VALUE] [lease ID], del KEY, del-each PREFIX*, get KEY, scan PREFIX*. Reads take limit N, keys-only, count, \
+            and snapshot N. The reply has a line for each executed operation. The last line is END then or END else.",
         example: ("TXN if tide = high; put tide low; else; get tide", "PUT\nEND then seq=8"),
     },
     Topic {

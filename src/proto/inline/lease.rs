@@ -113,3 +113,90 @@ pub(super) fn render(out: &mut Vec<u8>, reply: &LeaseReply) {
     let end = format!("END count={} seq={}{more}", reply.leases.len(), reply.seq);
     out.extend_from_slice(end.as_bytes());
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::{InlineCommand, parse, render};
+    use super::*;
+    use crate::{LeaseIds, Request, Response};
+    use beachdb_base::SequenceNumber;
+    use bytes::Bytes;
+
+    fn request(line: &str) -> InlineRequest {
+        match parse(line.as_bytes()) {
+            Ok(InlineCommand::Request(request)) => request,
+            other => panic!("{line}: {other:?}"),
+        }
+    }
+
+    #[test]
+    fn lease_commands_are_requests() {
+        let grant = |ttl_ms| LeaseRequest::Grant { id: LeaseId::ZERO, ttl_ms };
+        let ids = [7_u64, 3].map(u64::to_be_bytes);
+        for (line, expected) in [
+            ("LEASE GRANT 30s\r\n", grant(30_000)),
+            ("lease grant 30", grant(30_000)),
+            ("LEASE GRANT 2500ms", grant(2_500)),
+            ("LEASE GRANT 9000000000", grant(MAX_LEASE_TTL_MS)),
+            ("LEASE RENEW 7 3", LeaseRequest::Renew(LeaseIds::new(&ids))),
+            ("LEASE REVOKE 7", LeaseRequest::Revoke(LeaseId(7))),
+            ("LEASE GET 7", LeaseRequest::Get { id: LeaseId(7), with_keys: true }),
+            ("LEASE LIST", LeaseRequest::List { after: LeaseId::ZERO }),
+            ("LEASE LIST after 7", LeaseRequest::List { after: LeaseId(7) }),
+        ] {
+            assert_eq!(request(line).as_request(), Request::Lease(expected), "{line}");
+        }
+    }
+
+    #[test]
+    fn put_with_a_lease_is_a_transaction() {
+        for (line, same) in [
+            ("PUT k v LEASE 7", "TXN put k v lease 7"),
+            ("PUT k v lease 7 IFABSENT", "TXN if k absent; put k v lease 7"),
+            ("PUT k v IFEXISTS LEASE 7", "TXN if k exists; put k v lease 7"),
+            ("PUT k v IFSEQ 4 LEASE 7", "TXN if k seq = 4; put k v lease 7"),
+            ("PUT lease lease LEASE 7", "TXN put lease lease lease 7"),
+        ] {
+            assert_eq!(request(line), request(same), "{line}");
+        }
+        assert_eq!(request("PUT k LEASE").as_request().opcode(), Opcode::Put);
+    }
+
+    #[test]
+    fn bad_lease_command_shows_what_to_write() {
+        for (line, why) in [
+            ("LEASE", USAGE),
+            ("LEASE GRANT", USAGE),
+            ("LEASE RENEW", USAGE),
+            ("LEASE RENEW 7 x", USAGE),
+            ("LEASE REVOKE -1", USAGE),
+            ("LEASE LIST 7", USAGE),
+            ("LEASE GRANT soon", "soon"),
+            ("LEASE GRANT 9000000001", "a lease lives at most 9000000000s"),
+            ("PUT k v LEASE", PUT_USAGE),
+            ("PUT k v LEASE 30s", PUT_USAGE),
+            ("PUT k v LEASE 7 LEASE 8", PUT_USAGE),
+            ("PUT \\x00beach\\x00k v LEASE 7", "reserved"),
+        ] {
+            let error = parse(line.as_bytes()).unwrap_err().to_string();
+            assert!(error.contains(why), "{line}: {error}");
+        }
+    }
+
+    #[test]
+    fn reply_has_a_line_for_each_lease_and_key() {
+        let text = |reply| String::from_utf8(render(&Response::Leases(reply))).unwrap();
+        let seq = SequenceNumber(9);
+        let alive = LeaseInfo { id: LeaseId(7), ttl_ms: 30_000, remaining_ms: 21_500 };
+        let ended = LeaseInfo { id: LeaseId(8), ..LeaseInfo::default() };
+        let keys = vec![Bytes::from_static(b"END"), Bytes::from_static(b"a b")];
+        assert_eq!(
+            text(LeaseReply { seq, leases: vec![alive], more: false, keys }),
+            "LEASE 7 ttl_ms=30000 remaining_ms=21500\n  KEY END\n  KEY \"a b\"\nEND count=1 seq=9\n"
+        );
+        assert_eq!(
+            text(LeaseReply { seq, leases: vec![ended, alive], more: true, keys: Vec::new() }),
+            "NOT_FOUND 8\nLEASE 7 ttl_ms=30000 remaining_ms=21500\nEND count=2 seq=9 more=true\n"
+        );
+    }
+}

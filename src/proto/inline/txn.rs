@@ -95,8 +95,8 @@ mod tests {
     use super::super::{InlineCommand, parse, render};
     use super::*;
     use crate::{Request, Response};
-    use beachdb_base::SequenceNumber;
     use beachdb_base::txn::Entry;
+    use beachdb_base::{LeaseId, SequenceNumber};
     use bytes::Bytes;
 
     fn txn(line: &str) -> Txn {
@@ -138,11 +138,13 @@ mod tests {
             version: 2,
             created: SequenceNumber(4),
             modified: SequenceNumber(9),
-            lease: Default::default(),
+            lease: LeaseId::ZERO,
         };
         let seq = SequenceNumber(12);
+        let entries = vec![Entry { lease: LeaseId(7), ..entry.clone() }];
+        let counted = OpResult::Read { entries, more: true, count: Some(5) };
         let read = OpResult::Read { entries: vec![entry], more: true, count: None };
-        let inner = TxnResult { seq, succeeded: false, ops: vec![OpResult::Put, read.clone()] };
+        let inner = TxnResult { seq, succeeded: false, ops: vec![OpResult::Put, counted] };
         let ops = vec![OpResult::Deleted { count: 3 }, read, OpResult::Txn(inner)];
         let result = TxnResult { seq, succeeded: true, ops };
         let expected = "DEL count=3
@@ -150,8 +152,8 @@ READ count=1 more=true
   ENTRY END \"a b\" seq=9 version=2 created=4
 TXN else
   PUT
-  READ count=1 more=true
-    ENTRY END \"a b\" seq=9 version=2 created=4
+  READ count=1 total=5 more=true
+    ENTRY END \"a b\" seq=9 version=2 created=4 lease=7
 END then seq=12
 ";
         let text = String::from_utf8(render(&Response::Txn(result.clone()))).unwrap();

@@ -98,8 +98,8 @@ pub(super) fn render(out: &mut Vec<u8>, found: &Changes) {
 mod tests {
     use super::super::{InlineCommand, parse, render};
     use crate::{Request, Response};
-    use beachdb_base::SequenceNumber;
     use beachdb_base::change::{Change, ChangeKind, Changes};
+    use beachdb_base::{LeaseId, SequenceNumber};
     use bytes::Bytes;
 
     fn asked(line: &str) -> (u64, Vec<u8>, Vec<u8>) {
@@ -143,12 +143,8 @@ mod tests {
             kind,
         };
         let value = Bytes::from_static(b"very low");
-        let put = ChangeKind::Put {
-            value,
-            version: 3,
-            created: SequenceNumber(4),
-            lease: Default::default(),
-        };
+        let put =
+            ChangeKind::Put { value, version: 3, created: SequenceNumber(4), lease: LeaseId(7) };
         let range = ChangeKind::DeleteRange { end: Bytes::new() };
         let changes = vec![
             change(12, b"tide", put),
@@ -158,7 +154,7 @@ mod tests {
         ];
         let changes = Changes { changes, through: SequenceNumber(20) };
         let text = render(&Response::Changes { floor: SequenceNumber(1), changes });
-        let expected = "PUT tide \"very low\" seq=12 version=3 created=4\nDEL tide seq=13\nDELRANGE job/ \"\" seq=14\n\
+        let expected = "PUT tide \"very low\" seq=12 version=3 created=4 lease=7\nDEL tide seq=13\nDELRANGE job/ \"\" seq=14\n\
                         DEL tide seq=15\nEND count=4 next=21\n";
         assert_eq!(String::from_utf8(text).unwrap(), expected);
     }

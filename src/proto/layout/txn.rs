@@ -78,6 +78,8 @@ const END: Field = field("", "", Kind::Object(&[
     field("is_range", "", Kind::Case(&[(0, &[]), (1, &[END_LEN, END_KEY])])),
 ]));
 
+const ENTRY_COUNT: Field = varint("entries", ", {} entries");
+
 /// The result of a transaction.
 pub(super) const RESULT: &[Field] = &[
     varint("seq", "sequence {}").json(Json::Number),
@@ -96,8 +98,10 @@ pub(super) const RESULT: &[Field] = &[
             (4, &[field("", "", Kind::Nested(Nested::Result))]),
             (6, &[
                 field("", ", flags {}", Kind::Flags(1, &["more", "has_count"])).filter("txn.result_flags", "Result flags"),
-                field("has_count", "", Kind::Case(&[(0, &[]), (1, &[varint("count", ", {} keys in all").json(Json::Number)])])),
-                    varint("entries", ", {} entries"),
+                field("has_count", "", Kind::Case(&[
+                    (0, &[ENTRY_COUNT]),
+                    (1, &[varint("count", ", {} keys in all").json(Json::Number), ENTRY_COUNT]),
+                ])),
                 field("entries", "", Kind::List(&[
                     varint("key", "entry {i}: key of {} bytes"),
                     KEY,

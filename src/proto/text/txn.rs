@@ -232,7 +232,7 @@ impl<I: Iterator<Item = Piece>> Parser<I> {
                 let shown = super::quote(&word.bytes[..word.bytes.len().min(32)]);
                 let advice = meant.map_or_else(
                     || {
-                        "expected if, then, put, del, del-each, get, scan, else, or begin; a word with ; needs quotes"
+                        "expected if, then, put, update, del, del-each, get, scan, else, or begin; a word with ; needs quotes"
                             .to_owned()
                     },
                     |meant| format!("did you mean {meant}?"),

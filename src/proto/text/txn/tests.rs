@@ -23,7 +23,7 @@ fn get(key: &str) -> TxnOp {
         limit: 0,
         keys_only: false,
         count: false,
-        snapshot: Default::default(),
+        snapshot: SequenceNumber::ZERO,
     }
 }
 
@@ -61,6 +61,7 @@ fn each_statement_has_its_meaning() {
         ("version > 3", CompareTarget::Version(3), CompareIs::Greater),
         ("created < 9", CompareTarget::Created(seq(9)), CompareIs::Less),
         ("modified = 812", CompareTarget::Modified(seq(812)), CompareIs::Equal),
+        ("lease != 0", CompareTarget::Lease(LeaseId::ZERO), CompareIs::NotEqual),
         // As in the files of `beachctl batch`.
         ("seq 812", CompareTarget::Modified(seq(812)), CompareIs::Equal),
     ] {
@@ -83,12 +84,40 @@ fn each_statement_has_its_meaning() {
             limit: 5,
             keys_only: true,
             count: false,
-            snapshot: Default::default(),
+            snapshot: SequenceNumber::ZERO,
         };
         assert_eq!(read(&format!("scan {text} keys-only limit 5")).unwrap().then_ops, [scan]);
     }
     let each = read("if-each user/* version < 3").unwrap().compares;
     assert_eq!(each[0].end.as_deref(), Some(&b"user0"[..]));
+}
+
+#[test]
+fn operations_take_leases_counts_and_snapshots() {
+    let update = |value: Option<&str>, lease: Option<u64>| TxnOp::Update {
+        key: b"k".to_vec(),
+        value: value.map(Vec::from),
+        lease: lease.map(LeaseId),
+    };
+    let counted = TxnOp::Read {
+        start: b"k".to_vec(),
+        end: Some(b"l".to_vec()),
+        limit: 1,
+        keys_only: false,
+        count: true,
+        snapshot: SequenceNumber(9),
+    };
+    for (text, expected) in [
+        ("put k v lease 7", TxnOp::Put { key: "k".into(), value: "v".into(), lease: LeaseId(7) }),
+        ("put k lease", put("k", "lease")),
+        ("update k", update(None, None)),
+        ("update k value lease", update(Some("lease"), None)),
+        ("update k lease 0", update(None, Some(0))),
+        ("UPDATE k VALUE v LEASE 7", update(Some("v"), Some(7))),
+        ("scan k* count snapshot 9 limit 1", counted),
+    ] {
+        assert_eq!(read(text).unwrap().then_ops, [expected], "{text}");
+    }
 }
 
 #[test]
@@ -116,6 +145,9 @@ fn errors_name_the_place_and_what_to_write() {
         ("fly away", (1, 1), "expected if, then, put"),
         ("put k two words", (1, 11), "unexpected words: a statement ends with ; or with its line,"),
         ("put k", (1, 5), "expected put KEY VALUE"),
+        ("put k v lease 30s", (1, 15), "expected a number: lease ID"),
+        ("update k value", (1, 10), "expected update KEY [value VALUE] [lease ID]"),
+        ("get k snapshot", (1, 7), "expected snapshot N"),
         ("if a=1; put b 2", (1, 4), "expected if KEY = VALUE"),
         ("if a 1", (1, 6), "expected if KEY = VALUE"),
         ("if a = 1 and b = 2", (1, 10), "write each condition as an if of its own"),
@@ -138,7 +170,8 @@ fn errors_name_the_place_and_what_to_write() {
 }
 
 fn key() -> impl Strategy<Value = Vec<u8>> {
-    let word = prop::sample::select([&KEYWORDS[..], &["=", "*", "a*", "a;b", "#", "'x'"]].concat());
+    let others = ["=", "*", "a*", "a;b", "#", "'x'", "lease", "value"];
+    let word = prop::sample::select([&KEYWORDS[..], &others].concat());
     prop_oneof![
         "[a-z/]{1,6}".prop_map(String::into_bytes),
         word.prop_map(|word| word.as_bytes().to_vec()),
@@ -157,19 +190,23 @@ fn range() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {
     ]
 }
 
-fn any_compare() -> impl Strategy<Value = Compare> {
-    let keys = prop_oneof![
+fn keys() -> impl Strategy<Value = (Vec<u8>, Option<Vec<u8>>)> {
+    prop_oneof![
         key().prop_map(|key| (key, None)),
         range().prop_map(|(start, end)| (start, Some(end)))
-    ];
+    ]
+}
+
+fn any_compare() -> impl Strategy<Value = Compare> {
     let is = [CompareIs::Equal, CompareIs::NotEqual, CompareIs::Less, CompareIs::Greater];
-    (keys, 0..4u8, key(), 0..3u64, prop::sample::select(is.to_vec())).prop_map(
+    (keys(), 0..5u8, key(), 0..3u64, prop::sample::select(is.to_vec())).prop_map(
         |((start, end), target, value, n, is)| {
             let target = match target {
                 0 => CompareTarget::Value(value),
                 1 => CompareTarget::Version(n),
                 2 => CompareTarget::Created(SequenceNumber(n)),
-                _ => CompareTarget::Modified(SequenceNumber(n)),
+                3 => CompareTarget::Modified(SequenceNumber(n)),
+                _ => CompareTarget::Lease(LeaseId(n)),
             };
             Compare { start, end, target, is }
         },
@@ -178,34 +215,17 @@ fn any_compare() -> impl Strategy<Value = Compare> {
 
 /// Of any form; it may change a key twice.
 pub(crate) fn any_txn() -> impl Strategy<Value = Txn> {
-    let value = prop::collection::vec(any::<u8>(), 0..6);
+    let value = || prop::collection::vec(any::<u8>(), 0..6);
+    let lease = || prop_oneof![0..3u64, any::<u64>()].prop_map(LeaseId);
+    let read = (keys(), 0..3u32, any::<(bool, bool)>(), 0..3u64);
     let op = prop_oneof![
-        (key(), value).prop_map(|(key, value)| TxnOp::Put {
-            key,
-            value,
-            lease: Default::default()
-        }),
+        (key(), value(), lease()).prop_map(|(key, value, lease)| TxnOp::Put { key, value, lease }),
+        (key(), prop::option::of(prop_oneof![key(), value()]), prop::option::of(lease()))
+            .prop_map(|(key, value, lease)| TxnOp::Update { key, value, lease }),
         key().prop_map(|key| TxnOp::Delete { key }),
         range().prop_map(|(start, end)| TxnOp::DeleteEach { start, end }),
-        (key(), 0..3u32, any::<bool>()).prop_map(|(start, limit, keys_only)| {
-            TxnOp::Read {
-                start,
-                end: None,
-                limit,
-                keys_only,
-                count: false,
-                snapshot: Default::default(),
-            }
-        }),
-        (range(), 0..3u32, any::<bool>()).prop_map(|((start, end), limit, keys_only)| {
-            TxnOp::Read {
-                start,
-                end: Some(end),
-                limit,
-                keys_only,
-                count: false,
-                snapshot: Default::default(),
-            }
+        read.prop_map(|((start, end), limit, (keys_only, count), at)| {
+            TxnOp::Read { start, end, limit, keys_only, count, snapshot: SequenceNumber(at) }
         }),
     ];
     let txn = |op: BoxedStrategy<TxnOp>| {
@@ -226,7 +246,7 @@ proptest! {
 
     #[test]
     fn any_words_are_harmless(
-        words in prop::collection::vec(prop::sample::select([&STATEMENTS[..], &KEYWORDS, &["=", ";", "a*", "k", "7"]].concat()), 0..20),
+        words in prop::collection::vec(prop::sample::select([&STATEMENTS[..], &KEYWORDS, &["=", ";", "a*", "k", "7", "lease", "value"]].concat()), 0..20),
     ) {
         if let Ok(txn) = read(&words.join(" ")) {
             prop_assert_eq!(read(&to_text(&txn)), Ok(txn));
