@@ -126,13 +126,15 @@ fn the_dissector_reads_every_valid_frame_as_the_codec_does() {
         "beachdb.deadline_ms",
         "beachdb.error.leader",
         "beachdb.stale.age_ms",
+        "beachdb.lease.remaining_ms",
     ];
     let Some(lines) = dissect(&capture, &fields) else {
         return;
     };
     assert_eq!(lines.len(), vectors.len());
     for (line, vector) in lines.iter().zip(&vectors) {
-        let [opcode, id, crc_good, malformed, key, status, deadline, leader, age] = line.as_slice()
+        let [opcode, id, crc_good, malformed, key, status, deadline, leader, age, remaining] =
+            line.as_slice()
         else {
             panic!("{line:?}");
         };
@@ -154,6 +156,9 @@ fn the_dissector_reads_every_valid_frame_as_the_codec_does() {
         };
         assert_eq!(*age, expected_age, "{name}");
         assert_eq!(leader, decoded["reply"]["leader"].as_str().unwrap_or_default(), "{name}");
+        let leases = decoded["reply"]["leases"].as_array().into_iter().flatten();
+        let times: Vec<String> = leases.map(|lease| lease["remaining_ms"].to_string()).collect();
+        assert_eq!(*remaining, times.join(","), "{name}");
         if let Some(expected) = decoded["request"]["key"].as_str() {
             assert_eq!(key, &expected.replace("\\\"", "\""), "{name}");
         }

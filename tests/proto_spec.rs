@@ -6,6 +6,8 @@
 
 #![allow(clippy::disallowed_methods, reason = "a test that reads the repository's own files")]
 
+#[path = "proto_spec/leases.rs"]
+mod leases;
 #[path = "proto_spec/peer.rs"]
 mod peer;
 
@@ -14,7 +16,9 @@ use beachdb::base::batch::{BatchRef, WriteBatch};
 use beachdb::base::change::{Change, ChangeKind, Changes};
 use beachdb::base::conditions::{Expect, FailedCondition};
 use beachdb::base::txn::{Entry, OpResult, TxnResult};
-use beachdb::base::{LogIndex, Member, MemberRole, Membership, NodeId, ReplicaId, SequenceNumber};
+use beachdb::base::{
+    LeaseId, LogIndex, Member, MemberRole, Membership, NodeId, ReplicaId, SequenceNumber,
+};
 use beachdb::proto::explain::{batch_json, explain, explain_batch, frame_json};
 use beachdb::proto::frame::{CrcPolicy, Decoded, FLAG_EXPLAIN, FLAG_NO_CRC, decode};
 use beachdb::proto::text::{from_hex, to_hex, txn};
@@ -238,7 +242,7 @@ fn examples() -> Vec<(&'static str, Vec<u8>)> {
         version: 2,
         created: seq(5),
         modified: seq(8),
-        lease: Default::default(),
+        lease: LeaseId::ZERO,
     };
     let read = OpResult::Read { entries: vec![tide], more: false, count: None };
     let txn_result = TxnResult { seq: seq(9), succeeded: false, ops: vec![read] };
@@ -254,7 +258,7 @@ fn examples() -> Vec<(&'static str, Vec<u8>)> {
         value: Bytes::from_static(b"low"),
         version: 3,
         created: seq(5),
-        lease: Default::default(),
+        lease: LeaseId::ZERO,
     };
     let changes = vec![change(9, low), change(11, ChangeKind::Delete)];
     let changes =
@@ -262,7 +266,7 @@ fn examples() -> Vec<(&'static str, Vec<u8>)> {
     let stale = Request::StaleGet { key: b"beach", snapshot: seq(0) };
     let staleness = Staleness { applied_index: LogIndex(12), age_ms: Some(40) };
     let aged = Response::Stale { staleness, answer: Box::new(value.clone()) };
-    vec![
+    let examples = [
         ("hello-request", request(&Request::Hello(hello_request), 1)),
         ("hello-reply", reply(Opcode::Hello, &Response::Hello(hello), 1)),
         ("ping-request", request(&Request::Ping, 2)),
@@ -338,7 +342,8 @@ fn examples() -> Vec<(&'static str, Vec<u8>)> {
         ("error-not-leader", reply(Opcode::Put, &follower, 17)),
         ("error-connection", closing),
         ("get-by-hand", by_hand),
-    ]
+    ];
+    examples.into_iter().chain(leases::examples()).collect()
 }
 
 /// The blocks after `<!-- {marker}: NAME -->`: (name, start of the text, end of the text).
@@ -398,7 +403,14 @@ fn check_frames_of_pages(files: &[&str], expected: &[(&str, Vec<u8>)]) {
 
 #[test]
 fn every_worked_frame_in_the_page_is_what_the_codec_says() {
-    let pages = ["client.md", "sessions.md", "status.md", "admin-and-users.md", "text-protocol.md"];
+    let pages = [
+        "client.md",
+        "leases.md",
+        "sessions.md",
+        "status.md",
+        "admin-and-users.md",
+        "text-protocol.md",
+    ];
     check_frames_of_pages(&pages, &examples());
 }
 
@@ -445,6 +457,7 @@ fn every_worked_batch_in_the_page_is_what_the_codec_says() {
         ("conditions", conditional_batch().into_bytes()),
         ("register", WriteBatch::register().into_bytes()),
         ("membership", membership().to_entry().to_vec()),
+        ("lease-clock", leases::clock().into_bytes()),
         ("users", WriteBatch::access(Secret(&new_user().encode())).into_bytes()),
     ];
     let found = blocks(&page, "batch");
