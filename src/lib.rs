@@ -1,7 +1,8 @@
 //! **BeachDB** is a Raft-replicated key-value database. Programs use it in two ways:
 //!
 //! - [`engine::Db`] is an embedded database: a directory on this machine, opened by this process.
-//! - [`client::Client`] speaks to a `beachd`, or to a cluster of them, and follows its leader.
+//! - [`client::Client`] speaks to a `beachd`, or to a cluster of them, and follows its leader. It has transactions, watches,
+//!   [leases](client::Lease), [locks](client::Lock), and [elections](client::Election).
 //!
 //! ```no_run
 //! use beachdb::engine::{Db, DbOptions};

@@ -6,7 +6,8 @@
 //!
 //! - `mio` and `signal-hook-mio` are used only in `server`; `std::net` in `server`, `client`, and `base::address`, which parses
 //!   addresses;
-//! - the file system, clocks, threads, and random sources are used only in `env::os`, seeded generators also in `env::sim`;
+//! - the file system, clocks, threads, and random sources are used only in `env::os`, seeded generators also in `env::sim`. The client,
+//!   which is never simulated, starts the thread that renews leases;
 //! - a lint is silenced only where [`LINT_EXCEPTIONS`] lists it;
 //! - inside of `node`, an owner uses only those below it ([`NODE_OWNERS`]);
 //! - log lines have the shape that [`log_line`] describes, and their words are constant: what differs is in the fields.
@@ -38,7 +39,7 @@ const WORLD: [(&str, &[&str], &str, bool); 13] = [
     ),
     ("std::fs", &["env::os"], "use env::Disk", false),
     ("std::os::unix::fs", &["env::os"], "use env::Disk", false),
-    ("std::thread", &["env::os"], "use env::Jobs", false),
+    ("std::thread", &["env::os", "client::lease::keeper"], "use env::Jobs", false),
     ("std::time::Instant", &["env::os"], "use env::Clock", false),
     ("std::time::SystemTime", &["env::os"], "use env::Clock", false),
     ("std::time::UNIX_EPOCH", &["env::os"], "use env::Clock", false),

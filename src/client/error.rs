@@ -64,9 +64,28 @@ pub enum ClientError {
         /// What this means for the data.
         effect: Effect,
     },
+    /// The key of a lock or of a candidate no longer exists. Nothing was written.
+    #[error(
+        "the key {key} is lost, because its lease has ended or another client has changed it; nothing was written. Request the lock again"
+    )]
+    Lost {
+        /// The key, as text with escapes.
+        key: String,
+    },
 }
 
 impl ClientError {
+    /// Explains the error that a server returns whose version does not have `feature`.
+    pub(crate) fn if_unsupported(mut self, feature: &str) -> Self {
+        if let Self::Refused { reply, .. } = &mut self
+            && reply.code == ErrorCode::UnknownOpcode
+        {
+            reply.message =
+                format!("this node runs a version that does not support {feature}: upgrade it");
+        }
+        self
+    }
+
     /// When nothing was written because of a condition: which, and what its key has.
     #[must_use]
     pub fn failed_condition(&self) -> Option<FailedCondition> {
@@ -80,9 +99,10 @@ impl ClientError {
     #[must_use]
     pub const fn effect(&self) -> Effect {
         match self {
-            Self::Invalid(_) | Self::BadEndpoint { .. } | Self::NotSent { .. } => {
-                Effect::NotApplied
-            }
+            Self::Invalid(_)
+            | Self::BadEndpoint { .. }
+            | Self::NotSent { .. }
+            | Self::Lost { .. } => Effect::NotApplied,
             Self::Refused { reply, .. } => reply.effect,
             Self::Unknown { .. } => Effect::Unknown,
             Self::NoAnswer { .. } => Effect::None,
@@ -118,6 +138,7 @@ impl ClientError {
             Self::Invalid(_)
             | Self::BadEndpoint { .. }
             | Self::Unknown { .. }
+            | Self::Lost { .. }
             | Self::Protocol { .. } => false,
         }
     }

@@ -12,7 +12,7 @@
 //!
 //! A [`Client`] is one connection with one request in flight, for one thread; make one per thread. Many writes at once:
 //! [`Client::pipeline`]. Pages of a range at one moment: [`Client::scan`]. Writes that depend on several keys: [`Client::txn`].
-//! Changes as they happen: [`Client::watch`].
+//! Changes as they happen: [`Client::watch`]. Keys that expire: [`Client::lease`]. One process at a time: [`Client::lock`], [`Election`].
 //!
 //! ```text
 //!   call ──► connect (each endpoint in turn) ──► HELLO ──► send ──► receive ──► answer
@@ -42,11 +42,15 @@
 //! endpoints in another order).
 
 mod connection;
+pub mod election;
 mod endpoints;
 mod error;
+pub mod lease;
+pub mod lock;
 mod login;
 mod names;
 mod pipeline;
+mod repeat;
 mod route;
 mod scan;
 pub mod session;
@@ -61,10 +65,14 @@ pub mod watch;
 /// Ids, batches, and conditions, which calls of this crate take.
 pub use beachdb_base as base;
 pub use beachdb_proto::{
-    AdminRequest, Effect, ErrorCode, ErrorReply, HelloReply, ScanEntry, ScanReply, Staleness,
+    AdminRequest, Effect, ErrorCode, ErrorReply, HelloReply, LeaseInfo, ScanEntry, ScanReply,
+    Staleness,
 };
+pub use election::{Election, Leader, Observer};
 pub use endpoints::Endpoints;
 pub use error::ClientError;
+pub use lease::{Lease, LeaseState};
+pub use lock::{Contender, Lock};
 pub use login::{Login, LoginArgs, LoginError};
 pub use pipeline::{Pipeline, Ticket};
 pub use scan::{Scan, ScanOptions};
@@ -88,6 +96,7 @@ use beachdb_proto::{
 use bytes::Bytes;
 use connection::{Broken, Connection, decode_reply, left};
 use route::Route;
+use std::sync::Weak;
 use std::time::Duration;
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(10);
@@ -165,6 +174,8 @@ pub struct Client {
     explains: bool,
     /// The last request that was answered on this connection and may be explained.
     explained: Option<u64>,
+    /// Renews the leases of this client, while there are any.
+    keeper: Weak<lease::Keeper>,
 }
 
 /// How one attempt ended without an answer.
@@ -192,8 +203,17 @@ impl Client {
             let tls = ClientTls::load(&OsDisk::new(), None, None, None);
             options.tls = Some(tls.map_err(|e| ClientError::NotSent { cause: e.to_string() })?);
         }
-        let mut client = Self {
-            route: Route::new(endpoints.addresses),
+        let mut client = Self::unconnected(options, endpoints.addresses);
+        let deadline = client.deadline();
+        match client.ensure_connected(deadline) {
+            Ok(()) => Ok(client),
+            Err(attempt) => Err(client.failure(attempt, Effect::NotApplied)),
+        }
+    }
+
+    fn unconnected(options: ClientOptions, addresses: Vec<String>) -> Self {
+        Self {
+            route: Route::new(addresses),
             options,
             clock: OsClock::new(),
             random: OsRandom::new(),
@@ -201,12 +221,19 @@ impl Client {
             retries: 0,
             explains: false,
             explained: None,
-        };
-        let deadline = client.deadline();
-        match client.ensure_connected(deadline) {
-            Ok(()) => Ok(client),
-            Err(attempt) => Err(client.failure(attempt, Effect::NotApplied)),
+            keeper: Weak::new(),
         }
+    }
+
+    /// Another client with the same options, for another thread. It connects at its first call, to this client's node if possible.
+    #[must_use]
+    pub fn sibling(&self) -> Self {
+        let mut addresses = Endpoints::read(&self.options.endpoints).unwrap_or_default().addresses;
+        match addresses.iter().position(|address| address == self.endpoint()) {
+            Some(at) => addresses.rotate_left(at),
+            None => addresses.insert(0, self.endpoint().to_owned()),
+        }
+        Self { keeper: self.keeper.clone(), ..Self::unconnected(self.options.clone(), addresses) }
     }
 
     /// What the server said about itself when the connection was made; `None` after it broke.
@@ -614,6 +641,11 @@ impl Client {
             pause(pause_for);
             self.route.paused();
         }
+    }
+
+    /// Waits before a call is made again that has failed with `error`.
+    fn pause_after(&mut self, error: &ClientError) {
+        self.pause(error.retry_after().max(LAST_BACKOFF));
     }
 
     /// When a try that begins now should be given up for another one.

@@ -26,11 +26,11 @@
 //! A transaction that only reads is retried like a read.
 
 use super::{Client, ClientError, Session};
-use beachdb_base::SequenceNumber;
 use beachdb_base::batch::{BatchRef, WriteBatch, prefix_end};
 use beachdb_base::limits::MAX_BATCH_OPS;
 use beachdb_base::txn::{Compare, CompareIs, CompareTarget, Txn, TxnOp, TxnResult};
-use beachdb_proto::{ErrorCode, Opcode, Request, Response};
+use beachdb_base::{LeaseId, SequenceNumber};
+use beachdb_proto::{Opcode, Request, Response};
 
 /// A transaction that is being built. `C` commits it: a [`Client`], or a [`Session`].
 #[derive(Debug)]
@@ -51,7 +51,23 @@ impl Client {
     pub fn commit(&mut self, txn: &Txn) -> Result<TxnResult, ClientError> {
         let batch = encode(txn)?;
         let request = Request::Txn(BatchRef::parse(batch.as_bytes())?);
-        match self.call(&request).map_err(explain)? {
+        let response = self.call(&request);
+        self.as_txn_result(response)
+    }
+
+    /// Like [`Client::commit`], for a transaction that does no harm if it is executed twice.
+    pub(super) fn commit_repeatedly(&mut self, txn: &Txn) -> Result<TxnResult, ClientError> {
+        let batch = encode(txn)?;
+        let request = Request::Txn(BatchRef::parse(batch.as_bytes())?);
+        let response = self.call_repeatedly(&request, |_| None);
+        self.as_txn_result(response)
+    }
+
+    fn as_txn_result(
+        &mut self,
+        response: Result<Response, ClientError>,
+    ) -> Result<TxnResult, ClientError> {
+        match response.map_err(explain)? {
             Response::Txn(result) => Ok(result),
             other => Err(self.unexpected(Opcode::Txn, &other)),
         }
@@ -75,15 +91,8 @@ fn encode(txn: &Txn) -> Result<WriteBatch, ClientError> {
     Ok(WriteBatch::txn(txn)?)
 }
 
-/// What an error means that a server before transactions returns.
-fn explain(mut error: ClientError) -> ClientError {
-    if let ClientError::Refused { reply, .. } = &mut error
-        && reply.code == ErrorCode::UnknownOpcode
-    {
-        reply.message =
-            "this node runs a version that does not support transactions: upgrade it".into();
-    }
-    error
+fn explain(error: ClientError) -> ClientError {
+    error.if_unsupported("transactions")
 }
 
 impl TxnBuilder<&mut Client> {
@@ -125,6 +134,11 @@ impl<C> TxnBuilder<C> {
         self.if_key(key, CompareTarget::Modified(seq), CompareIs::Equal)
     }
 
+    /// Requires that `key` has this lease. [`LeaseId::ZERO`] holds for a key without a lease, and for a missing key.
+    pub fn if_lease(self, key: &[u8], lease: LeaseId) -> Self {
+        self.if_key(key, CompareTarget::Lease(lease), CompareIs::Equal)
+    }
+
     fn if_key(self, key: &[u8], target: CompareTarget, is: CompareIs) -> Self {
         self.compare(Compare { start: key.to_vec(), end: None, target, is })
     }
@@ -146,6 +160,21 @@ impl<C> TxnBuilder<C> {
         self.op(TxnOp::put(key.to_vec(), value.to_vec()))
     }
 
+    /// Sets a key that is deleted when `lease` ends. The transaction fails with `LEASE_NOT_FOUND` if the lease has ended.
+    pub fn put_with_lease(self, key: &[u8], value: &[u8], lease: LeaseId) -> Self {
+        self.op(TxnOp::Put { key: key.to_vec(), value: value.to_vec(), lease })
+    }
+
+    /// Sets the value of a key and keeps its lease. The transaction fails with `KEY_NOT_FOUND` if the key does not exist.
+    pub fn update(self, key: &[u8], value: &[u8]) -> Self {
+        self.op(TxnOp::Update { key: key.to_vec(), value: Some(value.to_vec()), lease: None })
+    }
+
+    /// Sets the lease of a key and keeps its value; [`LeaseId::ZERO`] detaches the key. It fails like [`TxnBuilder::update`].
+    pub fn update_lease(self, key: &[u8], lease: LeaseId) -> Self {
+        self.op(TxnOp::Update { key: key.to_vec(), value: None, lease: Some(lease) })
+    }
+
     /// Deletes a key.
     pub fn delete(self, key: &[u8]) -> Self {
         self.op(TxnOp::Delete { key: key.to_vec() })
@@ -159,27 +188,37 @@ impl<C> TxnBuilder<C> {
 
     /// Reads a key.
     pub fn get(self, key: &[u8]) -> Self {
-        self.op(TxnOp::Read {
-            start: key.to_vec(),
-            end: None,
-            limit: 0,
-            keys_only: false,
-            count: false,
-            snapshot: Default::default(),
-        })
+        self.get_at(key, SequenceNumber::ZERO)
+    }
+
+    /// Reads a key as of a snapshot (0 = now). The transaction fails if the history does not have the snapshot.
+    pub fn get_at(self, key: &[u8], snapshot: SequenceNumber) -> Self {
+        let (start, end) = (key.to_vec(), None);
+        self.op(TxnOp::Read { start, end, limit: 0, keys_only: false, count: false, snapshot })
     }
 
     /// Reads the keys that begin with `prefix`.
     pub fn scan_prefix(self, prefix: &[u8]) -> Self {
-        let end = Some(prefix_end(prefix).unwrap_or_default());
-        self.op(TxnOp::Read {
-            start: prefix.to_vec(),
-            end,
-            limit: 0,
-            keys_only: false,
-            count: false,
-            snapshot: Default::default(),
-        })
+        self.scan_prefix_at(prefix, SequenceNumber::ZERO)
+    }
+
+    /// Reads the keys that begin with `prefix` as of a snapshot; see [`TxnBuilder::get_at`].
+    pub fn scan_prefix_at(self, prefix: &[u8], snapshot: SequenceNumber) -> Self {
+        let (start, end) = (prefix.to_vec(), Some(prefix_end(prefix).unwrap_or_default()));
+        self.op(TxnOp::Read { start, end, limit: 0, keys_only: false, count: false, snapshot })
+    }
+
+    /// Counts the keys that begin with `prefix`. The result has the count, and the first key without its value.
+    pub fn count_prefix(self, prefix: &[u8]) -> Self {
+        let (start, end) = (prefix.to_vec(), Some(prefix_end(prefix).unwrap_or_default()));
+        let snapshot = SequenceNumber::ZERO;
+        self.op(TxnOp::Read { start, end, limit: 1, keys_only: true, count: true, snapshot })
+    }
+
+    /// Returns the transaction without sending it, for [`Client::commit`] or as an operation of another one.
+    #[must_use]
+    pub fn build(self) -> Txn {
+        self.txn
     }
 
     /// Adds any operation, such as another transaction.

@@ -164,10 +164,17 @@ impl Watch<'_> {
     /// Waits a few seconds for changes, and returns those that there are, perhaps none. It never separates the changes of a transaction.
     /// After an error that is [safe to retry](ClientError::safe_to_retry), call it again: nothing is lost.
     pub fn wait(&mut self) -> Result<Vec<Change>, ClientError> {
+        self.wait_at_most(Duration::MAX)
+    }
+
+    /// Like [`Watch::wait`], but the node waits no longer than `time` for a change.
+    pub fn wait_at_most(&mut self, time: Duration) -> Result<Vec<Change>, ClientError> {
         if !self.received.is_empty() {
             return Ok(std::mem::take(&mut self.received).into());
         }
-        let reply = self.ask().inspect_err(|e| self.pause = e.retry_after().max(LAST_BACKOFF))?;
+        let wait_ms = time.as_nanos().div_ceil(1_000_000).min(WAIT_MS.into()) as u32;
+        let reply =
+            self.ask(wait_ms).inspect_err(|e| self.pause = e.retry_after().max(LAST_BACKOFF))?;
         (self.has_begun, self.is_calm) = (true, true);
         let is_quiet = reply.changes.changes.is_empty();
         self.quiet_replies = if is_quiet { self.quiet_replies + 1 } else { 0 };
@@ -188,7 +195,18 @@ impl Watch<'_> {
         self.has_begun
     }
 
-    fn ask(&mut self) -> Result<ChangesReply, ClientError> {
+    /// The client, for a read between two waits.
+    pub(super) const fn client(&mut self) -> &mut Client {
+        self.client
+    }
+
+    /// Continues with the changes of this sequence number.
+    pub(super) fn continue_from(&mut self, from: SequenceNumber) {
+        self.received.clear();
+        self.options.from = from;
+    }
+
+    fn ask(&mut self, wait_ms: u32) -> Result<ChangesReply, ClientError> {
         let client = &mut *self.client;
         client.pause(std::mem::take(&mut self.pause));
         if std::mem::take(&mut self.is_calm) {
@@ -196,8 +214,8 @@ impl Watch<'_> {
                 self.quiet_replies = 0;
                 self.options.first_key().map(|key| client.get(key)).transpose()?;
             }
-            let until = client.deadline().plus(u64::from(WAIT_MS) * 1_000_000);
-            let request = self.options.request(WAIT_MS);
+            let until = client.deadline().plus(u64::from(wait_ms) * 1_000_000);
+            let request = self.options.request(wait_ms);
             let error = match client.try_once(&request, until) {
                 Ok(response) => return client.as_changes(response),
                 Err(error) => error,
@@ -241,14 +259,8 @@ impl Iterator for Watch<'_> {
     }
 }
 
-/// What an error means that a server before watches returns.
-fn explain(mut error: ClientError) -> ClientError {
-    if let ClientError::Refused { reply, .. } = &mut error
-        && reply.code == ErrorCode::UnknownOpcode
-    {
-        reply.message = "this node runs a version that does not support watches: upgrade it".into();
-    }
-    error
+fn explain(error: ClientError) -> ClientError {
+    error.if_unsupported("watches")
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use super::super::tests::{client_of, serve};
 use super::*;
 use beachdb_base::txn::{Entry, OpResult};
 use beachdb_proto::text::txn::to_text;
-use beachdb_proto::{Effect, ErrorReply, RequestError, response::Registered};
+use beachdb_proto::{Effect, ErrorCode, ErrorReply, RequestError, response::Registered};
 use bytes::Bytes;
 use std::sync::{Arc, Mutex};
 

@@ -1,0 +1,128 @@
+//! [`Queue`]: the contenders for one name, in the order in which their keys were created.
+
+use crate::{Client, ClientError};
+use beachdb_base::batch::prefix_end;
+use beachdb_base::change::{Change, ChangeKind};
+use beachdb_base::txn::{Entry, OpResult, TxnOp};
+use beachdb_base::{LeaseId, SequenceNumber};
+use beachdb_proto::{Opcode, Response};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Queue {
+    /// `NAME/`.
+    prefix: Vec<u8>,
+    /// The sequence number of the state that was read.
+    pub seq: SequenceNumber,
+    by_key: BTreeMap<Bytes, Entry>,
+}
+
+/// What the keys of all contenders for `name` begin with.
+pub(crate) fn prefix(name: &[u8]) -> Vec<u8> {
+    [name, b"/"].concat()
+}
+
+/// The key of the contender with this lease.
+pub(crate) fn key(prefix: &[u8], lease: LeaseId) -> Vec<u8> {
+    [prefix, format!("{:x}", lease.0).as_bytes()].concat()
+}
+
+impl Queue {
+    /// Reads all contenders at one moment. The read is linearizable.
+    pub fn read(client: &mut Client, prefix: &[u8], keys_only: bool) -> Result<Self, ClientError> {
+        let mut queue =
+            Self { prefix: prefix.to_vec(), seq: SequenceNumber::ZERO, by_key: BTreeMap::new() };
+        let mut start = prefix.to_vec();
+        loop {
+            let (end, snapshot) = (Some(prefix_end(prefix).unwrap_or_default()), queue.seq);
+            let read = TxnOp::Read { start, end, limit: 0, keys_only, count: false, snapshot };
+            let result = client.txn().op(read).commit()?;
+            let [OpResult::Read { entries, more, .. }] = &result.ops[..] else {
+                return Err(client.unexpected(Opcode::Txn, &Response::Txn(result)));
+            };
+            if snapshot == SequenceNumber::ZERO {
+                queue.seq = result.seq;
+            }
+            entries.iter().for_each(|entry| queue.put(entry.clone()));
+            match entries.last() {
+                Some(last) if *more => start = [&last.key[..], b"\0"].concat(),
+                _ => return Ok(queue),
+            }
+        }
+    }
+
+    /// Other keys with the prefix are not contenders: data, or the keys of a longer name.
+    fn put(&mut self, entry: Entry) {
+        if entry.lease != LeaseId::ZERO && entry.key == key(&self.prefix, entry.lease) {
+            self.by_key.insert(entry.key.clone(), entry);
+        } else {
+            self.by_key.remove(&entry.key);
+        }
+    }
+
+    /// Follows a change of a key with the prefix.
+    pub fn apply(&mut self, Change { seq, key, kind }: Change) {
+        match kind {
+            ChangeKind::Put { value, version, created, lease } => {
+                self.put(Entry { key, value, version, created, modified: seq, lease });
+            }
+            ChangeKind::Delete => drop(self.by_key.remove(&key)),
+            ChangeKind::DeleteRange { end } => {
+                self.by_key.retain(|own, _| *own < key || !end.is_empty() && *own >= end);
+            }
+        }
+    }
+
+    /// The holder. Of two keys that one transaction has created, the smaller one is first.
+    pub fn first(&self) -> Option<&Entry> {
+        self.by_key.values().min_by_key(|entry| place(entry))
+    }
+
+    /// The contender with this key, if the key was created at `created`.
+    pub fn find(&self, key: &[u8], created: SequenceNumber) -> Option<&Entry> {
+        self.by_key.get(key).filter(|entry| entry.created == created)
+    }
+
+    /// The contender directly before `own`.
+    pub fn predecessor(&self, own: &Entry) -> Option<&Entry> {
+        let before = self.by_key.values().filter(|entry| place(entry) < place(own));
+        before.max_by_key(|entry| place(entry))
+    }
+}
+
+fn place(entry: &Entry) -> (SequenceNumber, &[u8]) {
+    (entry.created, &entry.key)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn put(key: &'static str, seq: u64, lease: u64) -> Change {
+        let (seq, lease) = (SequenceNumber(seq), LeaseId(lease));
+        let kind = ChangeKind::Put { value: Bytes::new(), version: 1, created: seq, lease };
+        Change { seq, key: key.into(), kind }
+    }
+
+    #[test]
+    fn queue_orders_contenders_by_creation_and_ignores_other_keys() {
+        let mut queue =
+            Queue { prefix: prefix(b"job"), seq: SequenceNumber::ZERO, by_key: BTreeMap::new() };
+        let others = [put("job/0", 1, 0), put("job/part/2", 2, 2), put("job/3", 3, 4)];
+        let contenders = [put("job/ff", 5, 255), put("job/a", 6, 10), put("job/1", 7, 1)];
+        others.into_iter().chain(contenders).for_each(|change| queue.apply(change));
+        assert_eq!(queue.first().unwrap().key, "job/ff");
+        let last = queue.find(b"job/1", SequenceNumber(7)).unwrap();
+        assert_eq!(queue.predecessor(last).unwrap().key, "job/a");
+        assert_eq!(queue.find(b"job/1", SequenceNumber(6)), None);
+
+        // A put without the lease ends the place of a key.
+        queue.apply(put("job/ff", 8, 0));
+        assert_eq!(queue.first().unwrap().key, "job/a");
+        let kind = ChangeKind::DeleteRange { end: "job/b".into() };
+        queue.apply(Change { seq: SequenceNumber(9), key: "job/a".into(), kind });
+        assert_eq!(queue.first().unwrap().key, "job/1");
+    }
+}
