@@ -12,7 +12,7 @@
 //!    the conditions of 1 must hold for the other nodes.
 //! 3. **Convergence.** All nodes start, damaged nodes are rebuilt, the operator makes every node a voter, and clients stop.
 //!    Within [`CONVERGENCE_TIMEOUTS`] longest election timeouts all nodes have applied the same entry.
-//! 4. **Rest.** The leader releases the log that it kept for lagging followers, even without further writes.
+//! 4. **Rest.** All leases end in time, because no client renews them. The leader releases the log that it kept for lagging followers, even without further writes.
 //! 5. **Equality.** All user rows and all internal rows of all nodes are equal.
 
 use super::check::content::rows_from;
@@ -82,6 +82,16 @@ impl World {
         self.core.note(format_args!("=== everything heals"));
         self.clients.stop();
         self.heal()?;
+        self.converge()?;
+        self.let_leases_end()?;
+        self.give_up_log()?;
+        self.converge()?;
+        self.compare()?;
+        self.observer.finish(&self.core)
+    }
+
+    /// See the module: 3.
+    fn converge(&mut self) -> Verdict {
         if !self.wait_for(CONVERGENCE_TIMEOUTS, |world| world.converged())? {
             let what = format!(
                 "all faults are repaired, but the nodes still differ after {CONVERGENCE_TIMEOUTS} maximum election timeouts: {}",
@@ -89,9 +99,21 @@ impl World {
             );
             return Err(Violation::new("convergence", what));
         }
-        self.give_up_log()?;
-        self.compare()?;
-        self.observer.finish(&self.core)
+        Ok(())
+    }
+
+    /// See the module: 4. The observer reports a lease that is late.
+    fn let_leases_end(&mut self) -> Verdict {
+        let (calm_since, pause) = (self.core.now, self.core.shape.heartbeat_ns);
+        let limit = calm_since.plus(CONVERGENCE_TIMEOUTS * 2 * self.core.shape.election_timeout_ns);
+        while !self.observer.leases_have_ended(&self.core, calm_since)? {
+            if self.core.now > limit {
+                let what = format!("leases are still renewed without clients: {}", self.describe());
+                return Err(Violation::new("leases-end", what));
+            }
+            self.run_until(self.core.now.plus(pause))?;
+        }
+        Ok(())
     }
 
     /// See the module: 2. Only if another voter is up that could become the leader.

@@ -10,6 +10,9 @@
 use beachdb_env::Lane;
 use beachdb_env::sim::SimRandom;
 
+/// The largest error of a clock's rate, in millionths.
+pub const MAX_CLOCK_ERROR_PPM: u64 = 100_000;
+
 /// One kind of trouble. Slots count from 0; times are virtual milliseconds; sets of slots are bit masks.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
@@ -180,7 +183,7 @@ const CLASSES: [(&str, u64, Draw); 29] = [
     ("pause", 5_000, |d| Fault::Pause { slot: d.slot(), ms: d.span() }),
     ("clock-rate", 10_000, |d| Fault::ClockRate {
         slot: d.slot(),
-        ppm: d.below(200_001) as i64 - 100_000,
+        ppm: d.below(2 * MAX_CLOCK_ERROR_PPM + 1) as i64 - MAX_CLOCK_ERROR_PPM as i64,
     }),
     ("clock-jump", 10_000, |d| Fault::ClockJump { slot: d.slot(), ms: 1 + d.skewed(20_000) }),
     ("slow-disk", 5_000, |d| Fault::SlowDisk {

@@ -82,6 +82,8 @@ pub struct SlotView<'a> {
 pub trait WorldView {
     /// Virtual time.
     fn now(&self) -> Nanos;
+    /// A clock that runs as fast as the fastest clock of any node, and jumps whenever the clock of a leader does.
+    fn fastest_clock(&self) -> Nanos;
     /// How many places for nodes there are.
     fn slots(&self) -> usize;
     /// One of them.
@@ -184,6 +186,14 @@ pub trait Observer {
     fn restored(&mut self, _view: &SlotView<'_>) -> Verdict {
         Ok(())
     }
+    /// Whether all leases have ended. The clients have stopped, and all nodes have been healthy since `calm_since`.
+    fn leases_have_ended(
+        &self,
+        _world: &dyn WorldView,
+        _calm_since: Nanos,
+    ) -> Result<bool, Violation> {
+        Ok(true)
+    }
     /// Every fault healed, the clients stopped, and all nodes converged. The last call of a run without a violation.
     fn finish(&mut self, _world: &dyn WorldView) -> Verdict {
         Ok(())
@@ -196,6 +206,8 @@ pub trait Observer {
 pub trait ClientPort {
     /// Virtual time.
     fn now(&self) -> Nanos;
+    /// As [`WorldView::fastest_clock`].
+    fn fastest_clock(&self) -> Nanos;
     /// How many nodes there are to talk to.
     fn nodes(&self) -> usize;
     /// A new connection to the node of this slot; its number is never used again. When the node is down, or goes
@@ -311,9 +323,11 @@ pub struct Setup {
     pub nodes: usize,
     /// Sessions at once, on every node.
     pub max_sessions: usize,
+    /// The shortest election timeout.
+    pub election_timeout_ns: u64,
     /// How the cluster begins.
     pub begin: Begin,
-    /// Whether clients use what needs a history: transactions, watches, and reads of the past.
+    /// Whether clients use what needs a history: transactions, watches, leases, and reads of the past.
     pub history: bool,
 }
 
@@ -332,7 +346,7 @@ pub const fn first_incarnation(slot: usize) -> u64 {
     1000 * (slot as u64 + 1)
 }
 
-/// Both, for one run. Helper `check` provides `super::check::harness(&Setup) -> Harness`.
+/// Both, for one run. [`super::check::harness`] makes the real ones.
 pub struct Harness {
     /// The judge.
     pub observer: Box<dyn Observer>,

@@ -76,6 +76,12 @@ impl LocalClock {
         self.since.plus(u64::try_from(passed).unwrap_or(u64::MAX))
     }
 
+    /// How fast it runs, in millionths.
+    #[must_use]
+    pub const fn rate_ppm(&self) -> u64 {
+        self.rate_ppm
+    }
+
     /// Another rate from `now` on.
     pub fn set_rate(&mut self, now: Nanos, rate_ppm: u64) {
         *self = Self { since: now, origin: self.local(now), rate_ppm };

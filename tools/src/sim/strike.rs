@@ -16,6 +16,7 @@ use beachdb_base::Nanos;
 use beachdb_env::Lane;
 use beachdb_env::sim::{CrashKind, FailKind, FailOn, FailPoint, OpKind};
 use beachdb_node::Admin;
+use beachdb_raft::Role;
 
 /// The end of a fault.
 #[derive(Debug)]
@@ -100,12 +101,17 @@ impl Core {
         let rate = u64::try_from(1_000_000 + ppm).unwrap_or(1_000_000);
         let now = self.now;
         self.slots[slot].clock.set_rate(now, rate);
+        self.follow_fastest_clock();
         self.replan_wake(slot);
     }
 
     fn clock_jump(&mut self, slot: usize, ms: u64) {
         if !self.shape.lease {
-            self.slots[slot].clock.jump(Nanos::from_millis(ms).0);
+            let (s, ns) = (&mut self.slots[slot], Nanos::from_millis(ms).0);
+            s.clock.jump(ns);
+            if s.node.as_ref().is_some_and(|node| node.raft().role() == Role::Leader) {
+                self.fastest.jump(ns);
+            }
             self.replan_wake(slot);
         }
     }

@@ -26,7 +26,7 @@ use super::logins::LOGIN_CONN;
 use super::net::Net;
 use super::operator::Operator;
 use super::shape::{Begin, RunOptions, Shape, between};
-use super::slot::{CrashPlan, Health, Item, Slot};
+use super::slot::{CrashPlan, Health, Item, LocalClock, Slot};
 use super::trace::Tracer;
 use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos};
 use beachdb_env::sim::{CrashKind, SimRandom};
@@ -106,6 +106,8 @@ pub(super) struct Conn {
 pub struct Core {
     pub(super) shape: Shape,
     pub(super) now: Nanos,
+    /// See [`WorldView::fastest_clock`].
+    pub(super) fastest: LocalClock,
     seq: u64,
     heap: BinaryHeap<Reverse<Scheduled>>,
     pub(super) slots: Vec<Slot>,
@@ -142,6 +144,9 @@ impl WorldView for Core {
     fn now(&self) -> Nanos {
         self.now
     }
+    fn fastest_clock(&self) -> Nanos {
+        self.fastest.local(self.now)
+    }
     fn slots(&self) -> usize {
         self.slots.len()
     }
@@ -168,6 +173,13 @@ impl Core {
 
     pub(super) fn note(&self, text: std::fmt::Arguments<'_>) {
         self.tracer.line(self.now, text);
+    }
+
+    /// The rate of a node's clock has changed.
+    pub(super) fn follow_fastest_clock(&mut self) {
+        if let Some(rate_ppm) = self.slots.iter().map(|s| s.clock.rate_ppm()).max() {
+            self.fastest.set_rate(self.now, rate_ppm);
+        }
     }
 
     /// Puts something into a slot's inbox; it is taken in the next turn.
@@ -288,6 +300,10 @@ impl ClientPort for Core {
         self.now
     }
 
+    fn fastest_clock(&self) -> Nanos {
+        WorldView::fastest_clock(self)
+    }
+
     fn nodes(&self) -> usize {
         self.slots.len()
     }
@@ -349,6 +365,7 @@ impl World {
             seed: users.below(u64::MAX),
             nodes,
             max_sessions: shape.max_sessions,
+            election_timeout_ns: shape.election_timeout_ns,
             begin: options.begin,
             history: shape.history_ns.is_some(),
         };
@@ -359,6 +376,7 @@ impl World {
             first_members: Membership::of_voters(slots.iter().map(|s| s.replica)),
             shape,
             now: Nanos::ZERO,
+            fastest: LocalClock::new(Nanos::ZERO, Nanos::ZERO, 1_000_000),
             seq: 0,
             heap: BinaryHeap::new(),
             slots,
@@ -798,6 +816,7 @@ impl World {
                 s.node = Some(node);
                 s.state = SlotState::Up;
                 self.core.note(format_args!("n{} is up", slot + 1));
+                self.core.follow_fastest_clock();
                 self.core.plan_turn(slot);
                 self.core.links_started(slot);
                 self.core.meet(slot);

@@ -2,13 +2,15 @@
 //! a restart, at the end of a run, and regularly in between.
 //!
 //! User rows are compared with the model, one by one. Rows under the reserved prefix (sessions, membership) have no
-//! model; their hash at an applied index must be the same on every replica.
+//! model; their hash at an applied index must be the same on every replica. Each key with a lease must have its link, and no link may outlive
+//! its lease.
 
 use super::model::Model;
 use crate::sim::hooks::{SimNode, SlotView, Verdict, Violation};
 use beachdb_base::batch::RESERVED_KEY_END;
 use beachdb_base::hash::key_hash;
-use beachdb_base::{LogIndex, ReplicaId};
+use beachdb_base::lease::{LINKS_END, LINKS_START, links_of};
+use beachdb_base::{LogIndex, ReplicaId, SequenceNumber};
 use beachdb_env::sim::SimRandom;
 use beachdb_node::{Lookup, ReadFault, Slice, SliceRange, StateMachine};
 use beachdb_proto::ScanEntry;
@@ -62,6 +64,9 @@ impl Sampler {
             let verdict = model.check_scan(RESERVED_KEY_END, None, node.last_seq(), &entries);
             verdict.map_err(|v| Violation::new(v.rule, format!("{}: {}", view.replica, v.what)))?;
         }
+        if let Ok(links) = rows(node, LINKS_START, Some(LINKS_END)) {
+            check_links(model, view.replica, node.last_seq(), &links)?;
+        }
         let Ok(rows) = node.machine().internal_rows() else { return Ok(()) };
         let mut bytes = Vec::new();
         for (key, value) in &rows {
@@ -93,13 +98,43 @@ impl Sampler {
     }
 }
 
+/// A replica has these links as of `seq`. A live lease may have further ones, of keys that were overwritten.
+fn check_links(
+    model: &Model,
+    replica: ReplicaId,
+    seq: SequenceNumber,
+    links: &[ScanEntry],
+) -> Verdict {
+    let broken = |what| Err(Violation::new("links-follow-their-lease", what));
+    let mut of_live_leases = 0;
+    for id in model.leases.all_at(seq).into_keys() {
+        let (start, end) = links_of(id);
+        let own = links.iter().filter(|link| link.key >= start && link.key < end);
+        let linked: Vec<_> = own.map(|link| &link.value).collect();
+        if let Some(key) = model.keys_of(id, seq).iter().find(|key| !linked.contains(key)) {
+            return broken(format!(
+                "as of {seq}, {replica} has no link from lease {id} to {key:?}"
+            ));
+        }
+        of_live_leases += linked.len();
+    }
+    if of_live_leases < links.len() {
+        return broken(format!("as of {seq}, {replica} has links of ended leases: {links:?}"));
+    }
+    Ok(())
+}
+
 /// All rows from `start` on, as of the node's last sequence number.
 pub fn rows_from(node: &SimNode, start: &[u8]) -> Result<Vec<ScanEntry>, ReadFault> {
+    rows(node, start, None)
+}
+
+fn rows(node: &SimNode, start: &[u8], end: Option<&[u8]>) -> Result<Vec<ScanEntry>, ReadFault> {
     let (mut entries, mut start) = (Vec::new(), start.to_vec());
     loop {
         let range = SliceRange {
             start: &start,
-            end: None,
+            end,
             limit: usize::MAX,
             max_bytes: usize::MAX,
             keys_only: false,

@@ -9,12 +9,16 @@
 //! *Attempts.* An attempt that was answered "not applied" never takes effect: of `sent` attempts with `refused` refusals at
 //! most `sent - refused` are ever applied (and with a session at most one, see [`super::model`]).
 
+use super::leases::LeaseEvent;
+use super::lifetimes::Lifetimes;
 use super::marks;
 use super::model::{Model, WriteId};
+use super::users::KEY_PREFIX;
 use crate::sim::hooks::{Marks, Verdict, Violation};
 use beach_register::{Action, Answer, Operation};
 use beachdb_base::txn::{Txn, TxnResult};
-use beachdb_base::{LogIndex, SequenceNumber};
+use beachdb_base::{LogIndex, Nanos, SequenceNumber};
+use beachdb_proto::ErrorCode;
 use std::collections::BTreeMap;
 
 /// A place in the total order.
@@ -59,6 +63,8 @@ struct Attempts {
 pub struct History {
     /// The cluster as it must be.
     pub model: Model,
+    /// When leases may end.
+    pub lifetimes: Lifetimes,
     /// What was covered.
     pub marks: Marks,
     /// Operations answered with success.
@@ -122,6 +128,22 @@ impl History {
         self.check_attempts(id);
     }
 
+    /// An entry was applied at the virtual time `now`, when the fastest clock showed `fastest`. The end of a lease deletes its keys at the
+    /// moment at which the first replica applies it.
+    pub fn leases_applied(&mut self, now: Nanos, fastest: Nanos) -> Verdict {
+        for event in self.model.take_lease_events() {
+            self.lifetimes.applied(&event, now, fastest)?;
+            let LeaseEvent::Ended { expired, keys, .. } = event else { continue };
+            self.marks.add(if expired { marks::LEASE_EXPIRED } else { marks::LEASE_REVOKED }, 1);
+            self.marks.add(marks::LEASE_DELETED_KEYS, (keys.len() > 1).into());
+            for key in keys.iter().filter(|key| key.starts_with(KEY_PREFIX.as_bytes())) {
+                let (call, ret) = (self.moment(), self.moment());
+                self.record(key, call, Some(ret), Action::Write(None));
+            }
+        }
+        Ok(())
+    }
+
     fn check_attempts(&mut self, id: WriteId) {
         let a = self.attempts.get(&id).copied().unwrap_or_default();
         if a.applied + a.refused > a.sent {
@@ -129,7 +151,9 @@ impl History {
                 "{id:?}: sent {} times, reported as not applied {} times, applied {} times",
                 a.sent, a.refused, a.applied
             );
-            self.judge(Err(Violation::new("not-applied-is-never-applied", what)));
+            let rule =
+                if a.applied > a.sent { "at-most-once" } else { "not-applied-is-never-applied" };
+            self.judge(Err(Violation::new(rule, what)));
         }
     }
 
@@ -175,6 +199,13 @@ impl History {
         }
         self.last_written = self.last_written.max(index);
         self.floor.index = self.floor.index.max(index);
+    }
+
+    /// The client of a transaction that began above `floor` was told that apply has refused it.
+    pub fn txn_refused(&mut self, id: WriteId, floor: Floor, code: ErrorCode) {
+        self.refused(id);
+        self.judge(self.model.check_txn_refused(id, floor.index, code));
+        self.marks.add(marks::TXN_REFUSED, 1);
     }
 
     /// A session that was asked for above `floor` began with this entry.

@@ -48,6 +48,16 @@ fn what_was_refused_is_never_applied() {
 }
 
 #[test]
+fn write_is_applied_at_most_once() {
+    let (id, mut history) = (WriteId::Payload(1), History::default());
+    history.sent(id);
+    history.applied(id);
+    assert_eq!(history.verdict(), Ok(()));
+    history.applied(id);
+    assert_eq!(history.verdict().expect_err("twice").rule, "at-most-once");
+}
+
+#[test]
 fn writes_without_an_outcome_are_open_to_the_end() {
     let mut history = History::default();
     let call = history.moment();

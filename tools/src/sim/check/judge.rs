@@ -11,8 +11,10 @@
 //! | a follower's commit | in a step with an append: at most the smaller of the leader's and the last entry that this append verified (Figure 2) |
 //! | state-machine safety | [`super::model`]: same entry, same outcome, same sequence number per applied index |
 //! | exactly once | [`super::model`]: a session's write is applied once; [`super::sessions`]: refused, repeated, and evicted by the rules only |
+//! | writes through any node | [`super::history`]: each is applied at most once; [`super::pipelines`]: in order, and visible on the node that acknowledged it |
 //! | transactions | [`super::txns`]: the branches, changes, and reads are those of the place in the log, and all changes have one number |
 //! | watches | [`super::changes`]: each change of the range once, in order; only what is below the history floor is too old |
+//! | leases | [`super::leases`]: the log decides which leases end, each under one number with its keys; [`super::lifetimes`]: none ends early, and all end |
 //! | membership | one per entry; a leader begins a change when the one before and an entry of its own term are committed; the one in force is that of an entry in the log |
 //! | pre-vote | a candidate had pre-votes of a majority, as sent, except in a leadership transfer |
 //! | hung disk | [`super::hung_disk`]: a leader whose disk hangs steps down if another node can lead |
@@ -40,7 +42,7 @@ use crate::sim::hooks::{
     WorldView,
 };
 use beachdb_base::hash::key_hash;
-use beachdb_base::{LogIndex, Membership, ReplicaId, Term};
+use beachdb_base::{LogIndex, Membership, Nanos, ReplicaId, Term};
 use beachdb_env::sim::CrashKind;
 use beachdb_node::{Action, Observed};
 use beachdb_proto::Response;
@@ -107,6 +109,7 @@ pub struct Judge {
     rest: Rest,
     hung_disk: HungDisk,
     fresh: Fresh,
+    election_timeout_ns: u64,
 }
 
 fn broken(rule: &str, what: String) -> Verdict {
@@ -135,6 +138,7 @@ impl Judge {
             rest: Rest::new(setup.nodes),
             hung_disk: HungDisk::new(setup.nodes),
             fresh: Fresh::new(setup.nodes),
+            election_timeout_ns: setup.election_timeout_ns,
         }
     }
 
@@ -525,7 +529,7 @@ impl Judge {
                 if let Some(id) = id {
                     history.applied(id);
                 }
-                Ok(())
+                history.leases_applied(step.at, world.fastest_clock())
             }
             Observed::Installed { index, term } => {
                 let history = self.history.borrow();
@@ -659,10 +663,10 @@ impl Judge {
                 self.reads.check(step, *origin, node, &self.leaders, known)
             }
             Action::Reply { response: Response::Written { index, .. }, .. } => {
-                let history = self.history.borrow();
-                if *index > history.model.applied() {
+                let applied = world.slot(step.slot).node.map(SimNode::applied);
+                if Some(*index) > applied {
                     let what = format!(
-                        "{} acknowledged entry {index}, which no node has applied",
+                        "{} acknowledged entry {index}, but has only applied {applied:?}",
                         step.replica
                     );
                     return broken("acknowledged-is-applied", what);
@@ -760,6 +764,15 @@ impl Observer for Judge {
         content::Sampler::readable(view)?;
         let history = self.history.borrow();
         self.content.compare(&history.model, view)
+    }
+
+    fn leases_have_ended(
+        &self,
+        world: &dyn WorldView,
+        calm_since: Nanos,
+    ) -> Result<bool, Violation> {
+        let lifetimes = &self.history.borrow().lifetimes;
+        lifetimes.have_ended(world.now(), calm_since, self.election_timeout_ns)
     }
 
     fn finish(&mut self, world: &dyn WorldView) -> Verdict {

@@ -159,6 +159,13 @@ impl Leases {
         ids.filter_map(|id| Some((*id, self.at(*id, seq)?))).collect()
     }
 
+    /// Whether a lease has had this id at `since` or later.
+    #[must_use]
+    pub fn has_existed(&self, id: LeaseId, since: SequenceNumber) -> bool {
+        let last_end = self.ended.get(&id).and_then(|ended| ended.last());
+        self.live.contains_key(&id) || last_end.is_some_and(|(_, end)| *end > since)
+    }
+
     /// A reply as of `seq` described the leases `ids` like this. A lease that does not exist has a TTL of 0.
     pub fn check(&self, ids: &[LeaseId], seq: SequenceNumber, found: &[LeaseInfo]) -> Verdict {
         let ttl_of = |id: &LeaseId| (*id, self.at(*id, seq).map_or(0, |lease| lease.ttl_ms));

@@ -87,6 +87,8 @@ marks! {
     NOT_LEADER = "not leader told to a client";
     /// A read was answered by a follower.
     FOLLOWER_READ = "read answered by a follower";
+    /// A stale read saw a write that its node had just acknowledged.
+    OWN_WRITE_READ = "stale read after a write on the same node";
     /// A write was sent again under its session.
     WRITE_RETRIED = "write retried under its session";
     /// A write whose condition held was applied.
@@ -97,6 +99,24 @@ marks! {
     TXN_HELD = "transaction whose compares held";
     /// A compare of a transaction did not hold.
     TXN_FAILED = "transaction whose compares failed";
+    /// Apply refused a transaction as a whole.
+    TXN_REFUSED = "transaction refused at apply";
+    /// A transaction that changes a key twice was refused.
+    TXN_INVALID = "transaction with two puts of a key refused";
+    /// The renewal of a live lease was acknowledged.
+    LEASE_RENEWED = "lease renewed";
+    /// A renewal came too late.
+    RENEWED_TOO_LATE = "renewal of an ended lease answered";
+    /// The time of a lease was over.
+    LEASE_EXPIRED = "lease expired";
+    /// A client ended a lease.
+    LEASE_REVOKED = "lease revoked";
+    /// The end of a lease deleted more than one key.
+    LEASE_DELETED_KEYS = "several keys deleted with their lease";
+    /// A client read the keys of a lease, and there were some.
+    LEASE_KEYS_READ = "keys of a lease read";
+    /// A client listed the leases.
+    LEASES_LISTED = "leases listed";
     /// A watch got changes.
     CHANGES_WATCHED = "changes returned to a watch";
     /// The reply to a watch had no changes.

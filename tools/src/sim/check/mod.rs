@@ -1,7 +1,7 @@
 //! What judges a simulated run, and what gives it something to do.
 //!
 //! ```text
-//!   Users, Watchers ── requests ──► world ──► nodes ── effects ──► Judge ── every step: elections, log, commit, promises
+//!   all clients ────── requests ──► world ──► nodes ── effects ──► Judge ── every step: elections, log, commit, promises
 //!     │                                                              │
 //!     └── what was asked and answered ──► History ◄── what was committed and applied
 //!                                           │ Model: the one log, every key's versions: each reply at its place
@@ -12,17 +12,21 @@
 //! order ([`model`], [`history`]) believes the numbers in the replies and compares everything at its place. What
 //! one of them is blind to, the other sees.
 
+pub mod caller;
 pub mod changes;
 pub mod confirmed;
 pub mod content;
 pub mod formation;
 pub mod fresh;
 pub mod history;
+pub mod holders;
 pub mod hung_disk;
 pub mod judge;
 pub mod leases;
+pub mod lifetimes;
 pub mod marks;
 pub mod model;
+pub mod pipelines;
 pub mod replies;
 pub mod rest;
 pub mod sessions;
@@ -49,6 +53,8 @@ pub fn harness(setup: &Setup) -> Harness {
         observer: Box::new(judge::Judge::new(setup, Rc::clone(&history))),
         clients: Box::new(vec![
             Box::new(users::Users::new(setup, Rc::clone(&history))) as Box<dyn Clients>,
+            Box::new(holders::Holders::new(setup, Rc::clone(&history))),
+            Box::new(pipelines::Pipelines::new(setup, Rc::clone(&history))),
             Box::new(watchers::Watchers::new(setup, history)),
         ]),
     }

@@ -3,7 +3,7 @@
 use super::changes::ChangeLog;
 use super::history::{Floor, History};
 use super::model::WriteId;
-use super::txn_source::{KeyValue, events};
+use super::txn_source::{KeyValue, events, snapshots};
 use super::users::{What, key, number_of};
 use crate::sim::hooks::{Verdict, Violation};
 use beach_register::Action;
@@ -13,8 +13,19 @@ use beachdb_proto::{ErrorCode, ErrorReply, MultiGetReply, ScanReply};
 use bytes::Bytes;
 use std::ops::Range;
 
-/// What some operations are never told.
-pub fn check_refusal(what: &What, error: &ErrorReply, changes: &ChangeLog) -> Verdict {
+/// What some operations are never told. The operation began after `floor` was acknowledged.
+pub fn check_refusal(
+    what: &What,
+    floor: Floor,
+    error: &ErrorReply,
+    changes: &ChangeLog,
+) -> Verdict {
+    if error.code == ErrorCode::SnapshotTooOld
+        && let What::ReadTxn(txn) = what
+    {
+        let oldest = snapshots(txn).into_iter().min().unwrap_or(SequenceNumber::MAX);
+        return changes.check_too_old(oldest, &error.message);
+    }
     if error.code == ErrorCode::SnapshotTooOld
         && let What::Get { at: Some(at), .. }
         | What::StaleGet { at: Some(at), .. }
@@ -25,6 +36,11 @@ pub fn check_refusal(what: &What, error: &ErrorReply, changes: &ChangeLog) -> Ve
     let fits = match (error.code, what) {
         // Somebody has reached that place: this node will, too, or another one has.
         (ErrorCode::BadRequest, What::StaleGet { .. }) => false,
+        (ErrorCode::SnapshotTooNew, What::ReadTxn(txn)) => {
+            snapshots(txn).iter().any(|snapshot| *snapshot > floor.seq)
+        }
+        (code, What::InvalidTxn(_)) => code == ErrorCode::BadRequest || code.retryable(),
+        (ErrorCode::NoSpace, What::Write { txn: Some(txn), .. }) => txn.has_puts(),
         // Reads and deletes go on without space, and so does what may have to come before a delete.
         (ErrorCode::NoSpace, What::Write { changes, .. }) => {
             changes.iter().any(|(_, value)| value.is_some())
@@ -36,6 +52,12 @@ pub fn check_refusal(what: &What, error: &ErrorReply, changes: &ChangeLog) -> Ve
         return Ok(());
     }
     Err(Violation::new("refused-for-a-reason", format!("{:?}: {}", error.code, error.message)))
+}
+
+/// Whether the error says that apply has refused a transaction. `SNAPSHOT_TOO_OLD` may also mean that its result can no longer be read.
+#[must_use]
+pub const fn is_refusal_of_apply(code: ErrorCode) -> bool {
+    matches!(code, ErrorCode::LeaseNotFound | ErrorCode::KeyNotFound | ErrorCode::SnapshotTooNew)
 }
 
 /// A key was read.

@@ -9,6 +9,7 @@ use crate::sim::hooks::{Step, StepKind, Verdict, Violation, WorldView};
 use crate::sim::logins::LOGIN_CONN;
 use beachdb_base::LogIndex;
 use beachdb_base::batch::{BatchRef, Op};
+use beachdb_base::lease::LeaseChange;
 use beachdb_node::{Action, Observed, Origin};
 use beachdb_proto::Response;
 use std::collections::BTreeSet;
@@ -100,6 +101,7 @@ fn only_deletes(step: &Step<'_>, index: LogIndex) -> Verdict {
         batch.ops().all(|op| match op {
             Op::Delete { .. } | Op::DeleteRange { .. } | Op::Floor(_) => true,
             Op::Txn(_) => batch.txn().is_some_and(|txn| !txn.has_puts()),
+            Op::Lease(_) => matches!(batch.lease(), Some(LeaseChange::Revoke { .. })),
             _ => false,
         })
     };

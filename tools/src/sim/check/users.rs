@@ -11,7 +11,9 @@
 
 use super::history::{Fate, Floor, GOODBYE, History};
 use super::model::WriteId;
-use super::replies::{check_refusal, multi_got, read, read_txn, scanned, wrote_txn};
+use super::replies::{
+    check_refusal, is_refusal_of_apply, multi_got, read, read_txn, scanned, wrote_txn,
+};
 use super::txn_source::{TxnSource, possible_changes};
 use crate::sim::hooks::{ClientPort, Clients, Setup, Violation};
 use beachdb_base::batch::{BatchRef, WriteBatch};
@@ -36,6 +38,8 @@ pub const CLIENTS: usize = 8;
 pub const PIPELINE: usize = 3;
 /// Keys; all clients use all of them.
 pub const KEYS: u64 = 12;
+/// What these keys begin with. Other clients write other keys.
+pub const KEY_PREFIX: &str = "key-";
 /// Mean time between two operations of a client that begins when the one before is done.
 const THINK_MS: u64 = 80;
 /// How long a client tries one operation.
@@ -115,6 +119,8 @@ pub enum What {
     },
     /// A transaction without changes.
     ReadTxn(Txn),
+    /// A transaction that changes a key twice.
+    InvalidTxn(Txn),
     /// Keys of these numbers, all at one moment.
     MultiGet(Vec<Bytes>),
     /// One key.
@@ -143,7 +149,7 @@ pub enum What {
 /// The key with this number.
 #[must_use]
 pub fn key(number: u64) -> Bytes {
-    Bytes::from(format!("key-{number:02}"))
+    Bytes::from(format!("{KEY_PREFIX}{number:02}"))
 }
 
 /// What a value says about the write that it came from.
@@ -214,7 +220,7 @@ impl Users {
         let client = &mut self.clients[at];
         if !self.stopped && client.has_room() && client.next_operation <= now {
             self.operations += 1;
-            client.begin(self.operations, now, self.history.borrow().floor().seq);
+            client.begin(self.operations, now, &self.history.borrow());
         }
         let ids: Vec<u64> = self.clients[at].operations.keys().copied().collect();
         for id in ids {
@@ -338,9 +344,9 @@ impl Client {
         self.operations.len() < most
     }
 
-    fn begin(&mut self, id: u64, now: Nanos, newest: SequenceNumber) {
+    fn begin(&mut self, id: u64, now: Nanos, history: &History) {
         self.next_operation = now.plus(millis(self.random.below(2 * THINK_MS)));
-        let what = self.choose_operation(id, newest);
+        let what = self.choose_operation(id, history);
         let operation = Operation {
             what,
             began: None,
@@ -352,8 +358,8 @@ impl Client {
         self.operations.insert(id, operation);
     }
 
-    /// `newest`: the highest place acknowledged so far.
-    fn choose_operation(&mut self, id: u64, newest: SequenceNumber) -> What {
+    fn choose_operation(&mut self, id: u64, history: &History) -> What {
+        let newest = history.floor().seq;
         let dice = self.random.below(100);
         if (22..25).contains(&dice) {
             // Some nodes have not applied the newest sequence number that a client has seen.
@@ -382,7 +388,7 @@ impl Client {
             return What::Get { key: key(self.random.below(KEYS)), at: None };
         }
         if self.history && dice >= 88 {
-            return self.choose_txn(id, newest);
+            return self.choose_txn(id, history);
         }
         let changes = match dice {
             37..50 => 2 + self.random.below(3),
@@ -417,8 +423,13 @@ impl Client {
         What::Write { changes, range, txn: None, condition, session: self.next_sequence() }
     }
 
-    fn choose_txn(&mut self, id: u64, newest: SequenceNumber) -> What {
-        let txn = TxnSource::new(&mut self.random, &self.seen, newest, id << 8).draw();
+    fn choose_txn(&mut self, id: u64, history: &History) -> What {
+        let is_invalid = self.random.chance(1, 50);
+        let mut source = TxnSource::new(&mut self.random, &self.seen, history, id << 8);
+        if is_invalid {
+            return What::InvalidTxn(source.draw_invalid());
+        }
+        let txn = source.draw();
         if !txn.has_changes() {
             return What::ReadTxn(txn);
         }
@@ -508,7 +519,7 @@ impl Client {
                 list = KeyList::of(keys.iter().map(|key| &key[..])).expect("within the limits");
                 Request::MultiGet(list.as_request(SequenceNumber::ZERO))
             }
-            What::ReadTxn(_) => {
+            What::ReadTxn(_) | What::InvalidTxn(_) => {
                 Request::Txn(BatchRef::parse(batch.as_bytes()).expect("built just now"))
             }
             What::Write { changes, range, session, txn, .. } => {
@@ -517,10 +528,10 @@ impl Client {
                 if session.is_some() && operation.unknown {
                     history.marks.add(super::marks::WRITE_RETRIED, 1);
                 }
-                let opcode = match (changes.len(), &changes[0].1) {
+                let opcode = match changes[..] {
                     _ if range.is_some() => Opcode::Write,
-                    (1, Some(_)) => Opcode::Put,
-                    (1, None) => Opcode::Delete,
+                    [(_, Some(_))] => Opcode::Put,
+                    [(_, None)] => Opcode::Delete,
                     _ => Opcode::Write,
                 };
                 match txn {
@@ -540,7 +551,7 @@ impl Client {
                 what: What::Write { changes, range, txn, condition, session },
                 ..
             }) => (changes, range, txn, condition, session),
-            Some(Operation { what: What::ReadTxn(txn), .. }) => {
+            Some(Operation { what: What::ReadTxn(txn) | What::InvalidTxn(txn), .. }) => {
                 return WriteBatch::txn(txn).expect("within the limits");
             }
             _ => return batch,
@@ -708,17 +719,26 @@ impl Client {
         }
         let Some(operation) = self.operations.get_mut(&id) else { return Next::Done };
         operation.retry_at = now.plus(millis(backoff));
-        let verdict = check_refusal(&operation.what, error, &history.model.changes);
+        let floor = operation.began.map(|(_, floor)| floor).unwrap_or_default();
+        let verdict = check_refusal(&operation.what, floor, error, &history.model.changes);
         history.judge(verdict);
+        if let (What::InvalidTxn(_), ErrorCode::BadRequest) = (&operation.what, error.code) {
+            history.marks.add(super::marks::TXN_INVALID, 1);
+        }
+        if matches!(operation.what, What::Write { .. }) && is_refusal_of_apply(error.code) {
+            let write = WriteId::of(BatchRef::parse(batch.as_bytes()).expect("built just now"));
+            history.txn_refused(write, floor, error.code);
+            // As below, this holds for the attempts without an answer, too.
+            history.end(id, Fate::Never);
+            return Next::Done;
+        }
         if let Some(at) = &error.condition {
             let batch = BatchRef::parse(batch.as_bytes()).expect("built just now");
             let id_of = WriteId::of(batch);
             history.refused(id_of);
             let verdict = history.model.check_failed(id_of, **at);
             history.judge(verdict);
-            if let Some((_, floor)) = operation.began {
-                history.read_at(floor, at.applied);
-            }
+            history.read_at(floor, at.applied);
             if let What::Write { condition: Some((key, _)), .. } = &operation.what {
                 // The refusal says what the key has: the next try expects that, as a careful client's would.
                 let expect = at.failed.present.map_or(Expect::Absent, Expect::Seq);
@@ -731,7 +751,10 @@ impl Client {
         }
         let What::Write { session, .. } = &operation.what else {
             // The snapshot is gone, or this node has not reached it yet.
-            let gone = matches!(error.code, ErrorCode::SnapshotTooOld | ErrorCode::BadRequest);
+            let gone = matches!(
+                error.code,
+                ErrorCode::SnapshotTooOld | ErrorCode::SnapshotTooNew | ErrorCode::BadRequest
+            );
             return if gone { Next::GiveUp } else { Next::Wait };
         };
         match error.effect {

@@ -10,8 +10,8 @@
 
 use super::changes::{ChangeLog, KeyRange};
 use super::history::History;
-use super::marks;
 use super::users::{KEYS, key, millis};
+use super::{holders, marks};
 use crate::sim::hooks::{ClientPort, Clients, Setup, Violation};
 use beachdb_base::change::ChangeKind;
 use beachdb_base::{LogIndex, Nanos, SequenceNumber};
@@ -82,10 +82,11 @@ impl Watcher {
     fn begin(&mut self, changes: &ChangeLog) {
         let random = &mut self.random;
         let (a, b) = (random.below(KEYS), random.below(KEYS));
-        let (start, end) = match random.below(4) {
+        let (start, end) = match random.below(5) {
             0 => (Bytes::new(), Bytes::new()),
             1 => (key(a), Bytes::from([&key(a)[..], b"\0"].concat())),
             2 => (Bytes::from_static(b"key-0"), Bytes::from_static(b"key-1")),
+            3 => (holders::key(a), Bytes::new()),
             _ => (key(a.min(b)), key(a.max(b) + 1)),
         };
         self.range = KeyRange { start, end };
