@@ -151,6 +151,8 @@ fn mutated_dumps_of_the_flight_recorder_are_harmless() {
 
 #[test]
 fn mutated_internal_rows_are_harmless() {
+    let all = drivers::rows_in(&seeds::of("rows")[0]);
+    beachdb_node::Replicated::from_rows(2, &all).expect("the first seed is valid");
     smoke("rows", 20_000);
 }
 

@@ -16,6 +16,7 @@ pub mod structured;
 
 use beachdb_base::batch::{BatchRef, Op, WriteBatch};
 use beachdb_base::dump;
+use beachdb_base::key_version::{self, KeyVersion};
 use beachdb_base::limits::{
     MAX_FRAME_BYTES, MAX_HTTP_REQUEST_BYTES, MAX_INLINE_BYTES, MAX_SESSIONS,
 };
@@ -104,6 +105,9 @@ pub fn batch(data: &[u8]) {
     if let Some(Ok(membership)) = Membership::from_entry(data) {
         assert_eq!(membership.to_entry(), data, "one spelling");
     }
+    if let Some(change) = batch.lease() {
+        assert_eq!(WriteBatch::lease(&change).as_bytes(), data, "one spelling of {change}");
+    }
     if internal {
         return;
     }
@@ -135,6 +139,16 @@ pub fn batch(data: &[u8]) {
 /// `node::Replicated`: rows under the reserved prefix, as key length (1), key, value length (1), value; in any order, as
 /// no state machine gives them.
 pub fn internal_rows(data: &[u8]) {
+    let rows = rows_in(data);
+    for max_sessions in [1, MAX_SESSIONS] {
+        if let Err(error) = Replicated::from_rows(max_sessions, &rows) {
+            assert!(error.to_string().contains("internal row"), "{error}");
+        }
+    }
+}
+
+/// The rows of an input of [`internal_rows`], sorted by key.
+pub fn rows_in(data: &[u8]) -> Vec<(Vec<u8>, Bytes)> {
     let (mut rows, mut rest) = (Vec::new(), data);
     while let Some((key, after)) = short_slice(rest)
         && let Some((value, after)) = short_slice(after)
@@ -144,11 +158,7 @@ pub fn internal_rows(data: &[u8]) {
     }
     rows.sort();
     rows.dedup_by(|a, b| a.0 == b.0);
-    for max_sessions in [1, MAX_SESSIONS] {
-        if let Err(error) = Replicated::from_rows(max_sessions, &rows) {
-            assert!(error.to_string().contains("internal row"), "{error}");
-        }
-    }
+    rows
 }
 
 fn short_slice(data: &[u8]) -> Option<(&[u8], &[u8])> {
@@ -598,6 +608,16 @@ fn one_table(data: &[u8]) {
         let seq = SequenceNumber(trailer >> 8);
         if newest.is_none_or(|(k, t, _)| k != key || t >> 8 != seq.0) {
             newest = Some(entry);
+        }
+        let (version, position) =
+            (KeyVersion::decode(*trailer, value), key_version::position(*trailer, value));
+        if verified && version.is_none() {
+            let mut again = Vec::new();
+            key_version::encode_position(position, &mut again);
+            assert_eq!(
+                again, *value,
+                "an entry without a version is a tombstone with its position"
+            );
         }
         let got = table.get(key, seq, &mut Probe::of(key), Fetch::Point);
         let sought = iter.seek(key, *trailer);

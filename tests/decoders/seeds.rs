@@ -3,7 +3,9 @@
 use beachdb_base::access::{AccessChange, Rights, User, Verifier};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::internal_key::{ValueKind, pack_trailer};
-use beachdb_base::{LogIndex, Membership, NodeId, ReplicaId, SequenceNumber, Term};
+use beachdb_base::key_version::{KeyVersion, encode_position};
+use beachdb_base::txn::TxnRefusal;
+use beachdb_base::{LeaseId, LogIndex, Membership, NodeId, ReplicaId, SequenceNumber, Term};
 use beachdb_engine::edit::{RangeDelete, TableMeta, VersionEdit};
 use beachdb_engine::manifest;
 use beachdb_env::sim::{SimDisk, SimRandom};
@@ -176,7 +178,7 @@ fn bodies() -> Vec<Vec<u8>> {
     out
 }
 
-/// That everybody must log in, the members, a session, its outcome, that of a user, and the user, as the driver takes them.
+/// One row of each kind, as the driver takes them: all together, and then each alone.
 fn internal_rows() -> Vec<Vec<u8>> {
     let replica = |node| beachdb_base::ReplicaId { node: NodeId(node), incarnation: 7 };
     let members = beachdb_base::Membership::of_voters([replica(1), replica(2)]).to_entry();
@@ -189,15 +191,29 @@ fn internal_rows() -> Vec<Vec<u8>> {
         certificate: Some("bob.example".into()),
         grants: [(b"b/".to_vec(), Rights { read: true, write: false })].into(),
     });
+    let txn_outcome = |sequence, kind, more: &[u8]| {
+        let outcome =
+            [&[1, kind, 0, 5, 0, 0, 0, 0], &word(sequence + 5)[..], &word(23), &word(22), more];
+        ([&b"s"[..], &word(3), &word(sequence)].concat(), outcome.concat())
+    };
+    let mut refusal = Vec::new();
+    TxnRefusal::NoLease(LeaseId(300)).encode(&mut refusal);
+    let lease = [&[1][..], &word(30_000), &word(90_000), &word(1 << 32 | 5), b"bob"].concat();
     let rows = [
         (b"a".to_vec(), vec![1]),
+        (b"c".to_vec(), word(4).to_vec()),
+        (b"f".to_vec(), word(beachdb_node::FEATURE_LEASES).to_vec()),
+        ([&b"l"[..], &word(7)].concat(), lease),
         ([&b"m"[..]].concat(), [&word(9), encoded].concat()),
         ([&b"s"[..], &word(3)].concat(), vec![1]),
         (
             [&b"s"[..], &word(3), &word(5)].concat(),
             [&[1, 1, 0, 3, 0, 0, 0, 0], &word(8)[..], &word(20), &word(22)].concat(),
         ),
+        txn_outcome(6, 3, &[1, 1, 0]),
+        txn_outcome(7, 4, &refusal),
         ([&b"s"[..], &word(10)].concat(), b"\x02bob".to_vec()),
+        (b"t".to_vec(), word(60_000).to_vec()),
         (b"ubob".to_vec(), [&word(9), &bob.encode()[..]].concat()),
     ];
     let prefix = beachdb_base::batch::RESERVED_KEY_PREFIX;
@@ -205,12 +221,11 @@ fn internal_rows() -> Vec<Vec<u8>> {
         let lens = [(prefix.len() + name.len()) as u8, value.len() as u8];
         [&lens[..1], prefix, name, &lens[1..], value].concat()
     };
-    let each = rows.iter().map(one);
-    each.chain([rows.iter().flat_map(one).collect()]).collect()
+    std::iter::once(rows.iter().flat_map(one).collect()).chain(rows.iter().map(one)).collect()
 }
 
 fn lines() -> Vec<Vec<u8>> {
-    let lines: [&[u8]; 16] = [
+    let lines: [&[u8]; 23] = [
         b"PING\r\n",
         b"GET key\n",
         b"PUT \"a key\" \"\\x00\\xff\\n\\t\\\\\\\"\"\n",
@@ -227,6 +242,13 @@ fn lines() -> Vec<Vec<u8>> {
         b"TXN if a = \"b;\"; if-each u* version > 3; put k v; scan x* limit 2; else; begin del-each a b; end\n",
         b"txn if k absent then put k \\x00 else get k keys-only",
         b"WATCH job/* FROM 42\n",
+        b"LEASE GRANT 2500ms\n",
+        b"LEASE RENEW 7 300",
+        b"lease get 7",
+        b"LEASE LIST AFTER 7",
+        b"LEASE REVOKE 7\n",
+        b"PUT k v IFSEQ 4 LEASE 7\n",
+        b"TXN if k lease = 0; put k v lease 7; update a value b lease 0; else; scan j* count snapshot 9\n",
     ];
     lines.into_iter().map(<[u8]>::to_vec).collect()
 }
@@ -423,7 +445,31 @@ fn tables() -> Vec<Vec<u8>> {
         table(20, 64, Arc::clone(&bloom)),
         table(60, 200, bloom),
         lz4_table(),
+        table_of_a_transaction(),
     ]
+}
+
+/// Puts and tombstones with positions, with and without leases.
+fn table_of_a_transaction() -> Vec<u8> {
+    let disk = SimDisk::new(1);
+    let file = disk.open(Path::new("/1.sst"), OpenMode::CreateNew).unwrap();
+    let mut builder = TableBuilder::new(file, BuildOptions::default());
+    let (seq, before) = (SequenceNumber(300), KeyVersion::first(SequenceNumber(9)));
+    for i in 0..12 {
+        let (mut stored, position) = (Vec::new(), (11 - i) * 20);
+        let kind = if i % 3 == 0 {
+            encode_position(position, &mut stored);
+            ValueKind::Delete
+        } else {
+            let version = KeyVersion::next(Some(before), seq, LeaseId(u64::from(i % 2) * 200));
+            let kind = version.encode(position, &mut stored);
+            stored.extend_from_slice(b"value");
+            kind
+        };
+        builder.add(format!("key{i:02}").as_bytes(), pack_trailer(seq, kind), &stored).unwrap();
+    }
+    builder.finish().unwrap();
+    disk.read_file(Path::new("/1.sst")).unwrap()
 }
 
 fn lz4_table() -> Vec<u8> {
