@@ -3,6 +3,11 @@
 //! `BEACH_BLESS=1 cargo test -p beach-tools --test sst_dump` rewrites the golden outputs.
 #![expect(clippy::disallowed_methods, reason = "tests read and write files directly")]
 
+use beachdb_base::internal_key::{ValueKind, pack_trailer};
+use beachdb_base::{KeyVersion, LeaseId, SequenceNumber};
+use beachdb_env::sim::SimDisk;
+use beachdb_env::{Disk, OpenMode};
+use beachdb_sstable::{BuildOptions, TableBuilder};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -153,4 +158,33 @@ fn files_that_are_not_tables_are_refused() {
     assert!(err(&missing).contains("/nowhere/1.sst"), "{}", err(&missing));
     let usage = Command::new(env!("CARGO_BIN_EXE_sst_dump")).output().unwrap();
     assert_eq!(usage.status.code(), Some(2));
+}
+
+#[test]
+fn versions_leases_and_positions_are_shown() {
+    let (disk, seq) = (SimDisk::new(1), SequenceNumber(9));
+    let file = disk.open(Path::new("/1.sst"), OpenMode::CreateNew).unwrap();
+    let mut builder = TableBuilder::new(file, BuildOptions::default());
+    let version = KeyVersion::next(Some(KeyVersion::first(SequenceNumber(4))), seq, LeaseId(7));
+    let mut stored = Vec::new();
+    let kind = version.encode(2, &mut stored);
+    stored.extend_from_slice(b"me");
+    builder.add(b"a", pack_trailer(seq, kind), &stored).unwrap();
+    builder.add(b"b", pack_trailer(seq, ValueKind::Delete), &[1]).unwrap();
+    builder.finish().unwrap();
+    let table = disk.read_file(Path::new("/1.sst")).unwrap();
+
+    let text = transcript(&dump(&table, &["--entries"]));
+    let put = r#""a" @ 9 versioned put version=2 created=4 lease=7 position=2 "me""#;
+    assert!(text.contains(put) && text.contains("\"b\" @ 9 delete position=1\n"), "{text}");
+    let output = dump(&table, &["--json", "--entries"]);
+    let fields = |line| {
+        let entry: Value = serde_json::from_str(line).unwrap();
+        ["value", "version", "created", "lease", "position"]
+            .map(|name| &entry[name])
+            .map(Value::to_string)
+            .join(" ")
+    };
+    let entries: Vec<_> = out(&output).lines().skip(1).map(fields).collect();
+    assert_eq!(entries, [r#""me" 2 4 7 2"#, r#""" null null null 1"#]);
 }

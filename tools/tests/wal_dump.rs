@@ -4,7 +4,11 @@
 #![expect(clippy::disallowed_methods, reason = "tests read and write files directly")]
 
 use beachdb_base::batch::WriteBatch;
-use beachdb_base::{ClusterUid, LogIndex, Member, MemberRole, Membership, NodeId, ReplicaId, Term};
+use beachdb_base::lease::{LeaseChange, Renewals};
+use beachdb_base::txn::{Txn, TxnOp};
+use beachdb_base::{
+    ClusterUid, LeaseId, LogIndex, Member, MemberRole, Membership, NodeId, ReplicaId, Term,
+};
 use beachdb_env::Disk;
 use beachdb_env::os::OsDisk;
 use beachdb_raft::HardState;
@@ -257,6 +261,33 @@ fn commit_record_is_shown() {
     assert!(text.contains("committed up to index 0; the log ends at index 1, term 3"), "{text}");
     let json = transcript(&dump(&dir, &["--json", "--decode", "log"]));
     assert!(json.contains(r#""commit":{"index":0,"last_index":1,"last_term":3}"#), "{json}");
+}
+
+#[test]
+fn leases_and_their_keys_are_shown() {
+    let id = LeaseId(7);
+    let put = TxnOp::Put { key: b"job/1".to_vec(), value: vec![b'x'; 65], lease: id };
+    let renewals = Renewals { rounds: vec![1], ids: vec![id] };
+    let batches = [
+        WriteBatch::lease(&LeaseChange::Grant { id, ttl_ms: 30_000, owner: Some("ann".into()) }),
+        WriteBatch::txn(&Txn { then_ops: vec![put], ..Txn::default() }).unwrap(),
+        WriteBatch::lease(&LeaseChange::Clock { now_ms: 500, renewals }),
+    ];
+    let dir = tempfile::tempdir().unwrap();
+    let mut writer = open_log(&dir, LogKind::RaftLog);
+    for (index, batch) in (1..).zip(&batches) {
+        writer.append(RecordKind::Data, index, 1, batch.as_bytes());
+    }
+    writer.close_blocking().unwrap();
+    let shown = "x".repeat(64);
+    for (args, end) in [(&["--decode", "log"][..], "..."), (&["--json", "--decode", "log"], "x")] {
+        let text = transcript(&dump(&dir, args));
+        let put = format!("put job/1 {shown}{end} lease 7");
+        for expected in ["grant lease 7 of 30000 ms to ann", &put, "clock at 500 ms, 1 renewed: 7"]
+        {
+            assert!(text.contains(expected), "{expected}: {text}");
+        }
+    }
 }
 
 #[test]

@@ -5,6 +5,7 @@
 
 use beachdb_base::access;
 use beachdb_base::internal_key::{ValueKind, unpack_trailer};
+use beachdb_base::key_version::{self, KeyVersion};
 use beachdb_env::os::OsDisk;
 use beachdb_env::{Disk, File, OpenMode};
 use beachdb_sstable::format::{BlockType, SEPARATOR_TRAILER};
@@ -37,6 +38,7 @@ JSON (--json):
     \"properties\",\"index\"}
   With --entries, then for each entry:
   {\"type\":\"entry\",\"file\",\"block\",\"key\",\"seq\",\"kind\",\"value\"}
+  An entry of a transaction may also have \"version\", \"created\", \"lease\", and \"position\".
   With --properties, \"derived\" replaces \"index\". If the footer or the index is damaged,
   \"intact_blocks\" replaces everything after \"faults\".
   Keys and values are text with the same escapes as in beachctl.
@@ -311,10 +313,14 @@ impl<'a> Dump<'a> {
             let mut written = Ok(());
             let shown = table.for_each_in_block(i, &mut |key, trailer, value| {
                 let (seq, kind) = seq_and_kind(trailer);
-                let entry = json!({
+                let (fields, value) = split_stored(trailer, value);
+                let mut entry = json!({
                     "type": "entry", "file": file, "block": i, "key": text(key), "seq": seq,
                     "kind": kind, "value": access::row_text(key, value).unwrap_or_else(|| text(value)),
                 });
+                for (name, number) in fields {
+                    entry[name] = number.into();
+                }
                 if written.is_ok() {
                     written = writeln!(out, "{entry}");
                 }
@@ -344,6 +350,25 @@ fn seq_and_kind(trailer: u64) -> (u64, String) {
     }
 }
 
+/// The fields that an entry stores before its value, by name, and the value. A lease or position of 0 is left out.
+fn split_stored(trailer: u64, stored: &[u8]) -> (Vec<(&'static str, u64)>, &[u8]) {
+    let position = ("position", key_version::position(trailer, stored).into());
+    let optional = |fields: &[(&'static str, u64)]| {
+        fields.iter().copied().filter(|(_, number)| *number != 0).collect::<Vec<_>>()
+    };
+    match (unpack_trailer(trailer), KeyVersion::decode(trailer, stored)) {
+        (Some((_, ValueKind::Versioned)), Some((version, value))) => {
+            let mut fields = vec![("version", version.version), ("created", version.created.0)];
+            fields.extend(optional(&[("lease", version.lease.0), position]));
+            (fields, value)
+        }
+        (Some((_, ValueKind::Delete)), _) if key_version::is_position(stored) => {
+            (optional(&[position]), &[])
+        }
+        _ => (Vec::new(), stored),
+    }
+}
+
 fn text_key(key: &[u8], trailer: u64) -> String {
     let (seq, kind) = seq_and_kind(trailer);
     format!("\"{}\" @ {seq} {kind}", text(key))
@@ -360,6 +385,10 @@ fn separator(key: &[u8], trailer: u64) -> String {
 
 fn text_entry(out: &mut dyn Write, key: &[u8], trailer: u64, value: &[u8]) -> io::Result<()> {
     write!(out, "            {}", text_key(key, trailer))?;
+    let (fields, value) = split_stored(trailer, value);
+    for (name, number) in fields {
+        write!(out, " {name}={number}")?;
+    }
     if trailer as u8 == ValueKind::Delete as u8 && value.is_empty() {
         return writeln!(out);
     }

@@ -5,10 +5,12 @@
 //! next valid group.
 
 use beachdb_base::batch::{BatchRef, Op};
+use beachdb_base::txn::{CompareTarget, Txn, TxnOp};
 use beachdb_base::{Member, Membership, ReplicaId};
 use beachdb_env::os::OsDisk;
 use beachdb_env::{Disk, OpenMode};
 use beachdb_proto::explain::{access_text, conditions_json, lease_text, membership_json};
+use beachdb_proto::text::txn::to_text;
 use beachdb_raft_log::{
     CommitRecord, SLOT_BASELINE, SLOT_CLUSTER, SLOT_COMMIT, SLOT_HARD_STATE, SLOT_MEMBERSHIP,
     decode_baseline, decode_cluster, decode_commit, decode_hard_state, decode_membership,
@@ -523,7 +525,13 @@ fn batch_lines(batch: &BatchRef<'_>) -> Vec<String> {
         Op::DeleteRange { start, end } => {
             format!("delete range \"{}\" to \"{}\"", text(start), text(end))
         }
-        Op::Txn(encoded) => format!("transaction of {} bytes", encoded.len()),
+        Op::Txn(encoded) => {
+            format!(
+                "transaction of {} bytes: {}",
+                encoded.len(),
+                txn_text(encoded, VALUE_SHOWN_BYTES)
+            )
+        }
         Op::NoOp => "no-op".to_owned(),
         Op::Register => "register a session".to_owned(),
         Op::Membership(encoded) => match Membership::decode(encoded) {
@@ -535,6 +543,38 @@ fn batch_lines(batch: &BatchRef<'_>) -> Vec<String> {
         Op::Lease(encoded) => format!("leases: {}", lease_text(encoded)),
     }));
     lines
+}
+
+/// A transaction as `beachctl txn` reads it. A value of more than `shown` bytes is cut, and ends with `...`.
+fn txn_text(encoded: &[u8], shown: usize) -> String {
+    match Txn::decode(encoded) {
+        Ok(mut txn) => {
+            cut_values(&mut txn, shown);
+            to_text(&txn)
+        }
+        Err(error) => format!("not a transaction: {error}"),
+    }
+}
+
+fn cut_values(txn: &mut Txn, shown: usize) {
+    let cut = |value: &mut Vec<u8>| {
+        if value.len() > shown {
+            value.truncate(shown);
+            value.extend_from_slice(b"...");
+        }
+    };
+    for compare in &mut txn.compares {
+        if let CompareTarget::Value(value) = &mut compare.target {
+            cut(value);
+        }
+    }
+    for op in txn.then_ops.iter_mut().chain(&mut txn.else_ops) {
+        match op {
+            TxnOp::Put { value, .. } | TxnOp::Update { value: Some(value), .. } => cut(value),
+            TxnOp::Txn(txn) => cut_values(txn, shown),
+            _ => {}
+        }
+    }
 }
 
 fn state_line(record: &Record<'_>) -> String {
@@ -625,7 +665,7 @@ fn op_json(op: Op<'_>) -> Value {
         Op::DeleteRange { start, end } => {
             json!({ "op": "delete_range", "start": text(start), "end": text(end) })
         }
-        Op::Txn(encoded) => json!({ "op": "txn", "txn": text(encoded) }),
+        Op::Txn(encoded) => json!({ "op": "txn", "txn": txn_text(encoded, usize::MAX) }),
         Op::NoOp => json!({ "op": "no_op" }),
         Op::Register => json!({ "op": "register" }),
         Op::Membership(encoded) => match Membership::decode(encoded) {
