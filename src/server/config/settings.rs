@@ -187,8 +187,8 @@ settings! {
         help: "Memory for table blocks, and for the indexes and filters of open tables; 0 to 1TiB", ..SIZE }
     HISTORY: Duration = { name: "history", range: (0, 365 * 86_400_000, "0s to a year"), default: Fixed("10m"), is_live: true,
         help: "How long the cluster keeps overwritten and deleted values for watches and for reads of the past; 0s for as short as possible. \
-               It begins to keep them with the first watch or transaction. The leader's value counts",
-        manual: "How long the cluster keeps overwritten and deleted values, after the first watch or transaction. The leader's value counts",
+               It begins to keep them with the first watch, transaction, or lease. The leader's value counts",
+        manual: "How long the cluster keeps overwritten and deleted values, after the first watch, transaction, or lease. The leader's value counts",
         ..TIME }
     REQUEST_MEMORY: u64 = { name: "request-memory", default: Computed("half the memory of the machine or cgroup"),
         range: (limits::MIN_REQUEST_MEMORY_BYTES, limits::MAX_REQUEST_MEMORY_BYTES, "160MiB (enough for the largest requests) to 2GiB"),
