@@ -2,11 +2,14 @@
 
 use super::help;
 use super::members::{NodeAt, parse_address, parse_node_at};
+use beachdb_base::LeaseId;
+use beachdb_base::limits::MAX_LEASE_TTL_MS;
 use beachdb_base::units::{parse_bytes, parse_duration};
 use beachdb_client::{LoginArgs, TlsArgs};
 use beachdb_proto::monitor::Outcome;
 use beachdb_proto::{ErrorCode, Opcode};
 use clap::{Args as ClapArgs, Parser, Subcommand};
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -88,6 +91,13 @@ pub enum Command {
     History(History),
     /// Write the lines of a file in batches, with progress
     Load(Load),
+    /// Grant, renew, and revoke leases, which delete their keys when they end
+    #[command(subcommand)]
+    Lease(Lease),
+    /// Wait for a lock, and hold it while a command runs
+    Lock(Lock),
+    /// Campaign in an election, or show its leader
+    Elect(Elect),
     /// Show which node replies, and how fast
     Ping,
     /// Show the state of each node
@@ -162,6 +172,9 @@ impl Command {
             Self::Watch(_) => "watch",
             Self::History(_) => "history",
             Self::Load(_) => "load",
+            Self::Lease(_) => "lease",
+            Self::Lock(_) => "lock",
+            Self::Elect(_) => "elect",
             Self::Ping => "ping",
             Self::Status => "status",
             Self::Stats => "stats",
@@ -236,6 +249,12 @@ pub struct Put {
     /// Do not decode escapes in KEY and VALUE; useful for JSON and Windows paths
     #[arg(long, conflicts_with = "hex")]
     pub raw: bool,
+    /// Delete the key when this lease ends
+    #[arg(long, value_name = "ID", value_parser = parse_lease)]
+    pub lease: Option<LeaseId>,
+    /// Delete the key after this time; grants a new lease, and prints its id
+    #[arg(long, value_name = "TIME", value_parser = parse_ttl, conflicts_with = "lease")]
+    pub ttl: Option<Duration>,
     /// What must be true of the key.
     #[command(flatten)]
     pub conditions: Conditions,
@@ -498,6 +517,111 @@ pub enum HistoryAction {
         #[arg(value_parser = clap::value_parser!(u64).range(1..))]
         seq: u64,
     },
+}
+
+/// `lease`.
+#[derive(Subcommand, Debug)]
+pub enum Lease {
+    /// Begin a lease, and print its id
+    Grant {
+        /// The time to live, such as 30s; a number without a unit is seconds
+        #[arg(value_parser = parse_ttl)]
+        ttl: Duration,
+    },
+    /// Give a lease its whole time to live again
+    Renew {
+        /// The id of the lease
+        #[arg(value_parser = parse_lease)]
+        id: LeaseId,
+        /// Continue to renew it until Ctrl-C
+        #[arg(long)]
+        keep_alive: bool,
+    },
+    /// End a lease, and delete its keys
+    Revoke {
+        /// The id of the lease
+        #[arg(value_parser = parse_lease)]
+        id: LeaseId,
+    },
+    /// List the leases, with their remaining time
+    List,
+    /// Print the remaining time and the keys of a lease
+    #[command(visible_aliases = ["get", "timetolive"])]
+    Show {
+        /// The id of the lease
+        #[arg(value_parser = parse_lease)]
+        id: LeaseId,
+        /// Print the keys as hexadecimal
+        #[arg(long)]
+        hex: bool,
+    },
+}
+
+/// `lock`.
+#[derive(ClapArgs, Debug)]
+pub struct Lock {
+    /// The name of the lock: text with escapes
+    pub name: String,
+    /// Do not decode escapes in NAME
+    #[arg(long)]
+    pub raw: bool,
+    /// How to hold it.
+    #[command(flatten)]
+    pub holding: Holding,
+}
+
+/// `elect`.
+#[derive(ClapArgs, Debug)]
+pub struct Elect {
+    /// The name of the election: text with escapes
+    pub name: String,
+    /// What this candidate publishes while it leads, such as its address: text with escapes
+    #[arg(required_unless_present_any = ["leader", "listen"], allow_negative_numbers = true)]
+    pub value: Option<String>,
+    /// Print the present leader instead of campaigning
+    #[arg(long, conflicts_with_all = ["value", "listen", "ttl", "wait", "command"])]
+    pub leader: bool,
+    /// Print the present leader and each later one, until Ctrl-C
+    #[arg(long, visible_alias = "observe", conflicts_with_all = ["value", "ttl", "wait", "command"])]
+    pub listen: bool,
+    /// Do not decode escapes in NAME and VALUE
+    #[arg(long)]
+    pub raw: bool,
+    /// How to lead.
+    #[command(flatten)]
+    pub holding: Holding,
+}
+
+/// What `lock` and `elect` have in common.
+#[derive(ClapArgs, Debug)]
+pub struct Holding {
+    /// If beachctl fails, the next contender waits this long
+    #[arg(long, value_name = "TIME", default_value = "15s", value_parser = parse_ttl)]
+    pub ttl: Duration,
+    /// Give up after this time in the queue; 0s does not wait [default: no limit]
+    #[arg(long, value_name = "TIME", value_parser = parse_seconds)]
+    pub wait: Option<Duration>,
+    /// The command to run, with its arguments [default: none; wait for Ctrl-C]
+    #[arg(last = true)]
+    pub command: Vec<OsString>,
+}
+
+fn parse_lease(text: &str) -> Result<LeaseId, &'static str> {
+    let id = text.parse().ok().filter(|id| *id != 0);
+    id.map(LeaseId).ok_or("expected the decimal number that beachctl lease grant has printed")
+}
+
+/// A number without a unit is seconds, as in the text protocol.
+fn parse_seconds(text: &str) -> Result<Duration, String> {
+    text.parse()
+        .map(Duration::from_secs)
+        .or_else(|_| parse_duration(text).map_err(|e| e.to_string()))
+}
+
+fn parse_ttl(text: &str) -> Result<Duration, String> {
+    let is_allowed = |ttl: &Duration| ttl.as_millis() <= MAX_LEASE_TTL_MS.into();
+    let too_long = || format!("a lease lives at most {}s", MAX_LEASE_TTL_MS / 1_000);
+    Some(parse_seconds(text)?).filter(is_allowed).ok_or_else(too_long)
 }
 
 /// `load`.

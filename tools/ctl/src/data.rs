@@ -6,7 +6,7 @@ use super::args::{Conditions, Del, DeleteRange, Get, Mget, Put, Target};
 use super::bytes::{is_printable, read_all, show, typed};
 use super::document::{Line, add_key, add_value};
 use super::output::Failure;
-use super::scan;
+use super::{lease, scan};
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::{WriteBatch, prefix_end};
 use beachdb_base::conditions::Expect;
@@ -31,13 +31,17 @@ pub(super) fn explain_condition(error: Failure, keys: &[&[u8]]) -> Failure {
     let Failure::Client(client_error) = &error else { return error };
     let Some(failed) = client_error.failed_condition() else { return error };
     let Some(key) = keys.get(failed.condition as usize) else { return error };
-    let key = text::quote(key);
-    let has = match failed.present {
-        Some(seq) => format!("key {key} has sequence number {seq}"),
-        None => format!("key {key} is absent"),
-    };
-    eprintln!("beachctl: {has}: nothing was written");
+    eprintln!("beachctl: {}", unmet_condition(key, failed.present));
     error
+}
+
+/// Why a write with a condition on `key` was not applied. `present`: the sequence number of its value.
+pub(super) fn unmet_condition(key: &[u8], present: Option<SequenceNumber>) -> String {
+    let key = text::quote(key);
+    match present {
+        Some(seq) => format!("key {key} has sequence number {seq}: nothing was written"),
+        None => format!("key {key} is absent: nothing was written"),
+    }
 }
 
 /// Prints where a write is in the log.
@@ -72,7 +76,11 @@ pub fn put(session: &mut Session, put: &Put) -> Result<(), Failure> {
         (None, Some(value)) => typed("VALUE", value, put.hex, put.raw)?,
         (None, None) => return Err(Failure::Usage("put needs a VALUE or --file".into())),
     };
-    let written = match expected(&put.conditions) {
+    let expect = expected(&put.conditions);
+    if put.lease.is_some() || put.ttl.is_some() {
+        return lease::put(session, put, (key, value), expect);
+    }
+    let written = match expect {
         None => session.write_once(|s| s.put(&key, &value), |c| c.put(&key, &value))?,
         Some(expect) => session
             .write_once(|s| s.put_if(&key, &value, expect), |c| c.put_if(&key, &value, expect))

@@ -53,7 +53,7 @@ impl Exit {
             return Self::Unknown;
         }
         match error {
-            ClientError::Invalid(_) => Self::Refused,
+            ClientError::Invalid(_) | ClientError::Lost { .. } => Self::Refused,
             ClientError::Refused { reply, .. } if is_answer(reply.code) => Self::Refused,
             _ => Self::NotServed,
         }
@@ -83,6 +83,11 @@ const fn is_answer(code: ErrorCode) -> bool {
             | E::Unauthenticated
             | E::PermissionDenied
             | E::SnapshotTooOld
+            | E::SnapshotTooNew
+            | E::LeaseNotFound
+            | E::LeaseExists
+            | E::LeaseLimit
+            | E::KeyNotFound
     )
 }
 

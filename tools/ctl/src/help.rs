@@ -11,7 +11,7 @@ use clap::Subcommand;
 use clap::builder::styling::Styles;
 
 /// The commands by task, in the order of `beachctl --help`.
-const GROUPS: [(&str, &[&str]); 6] = [
+const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Data",
         &[
@@ -29,6 +29,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
             "load",
         ],
     ),
+    ("Coordination", &["lease", "lock", "elect"]),
     ("Cluster", &["status", "member", "transfer-leader"]),
     ("Diagnosis", &["doctor", "top", "ping", "stats", "slowlog", "monitor", "trace"]),
     ("Maintenance", &["compact", "checkpoint", "verify"]),
@@ -66,8 +67,23 @@ Keys and values are text with \\xNN \\n \\r \\t \\\\ \\\" escapes. With --raw, e
 const SNAPSHOT: &str = "\
 --snapshot reads the data as it was after the write with this sequence number, as far back as the history reaches.";
 
+const HOLDING: [&str; 2] = [
+    "COMMAND runs in a process group of its own, with the variables BEACH_FENCE (the fencing number), BEACH_LEASE, and BEACH_LOCK_KEY. \
+     beachctl forwards signals to the group, and exits with the code of COMMAND. Processes that remain in the group are then killed.",
+    "If no renewal is acknowledged for two thirds of the TTL, the group receives SIGTERM. SIGKILL follows before the lease can have \
+     expired, and the exit code is 4. The group is also killed if beachctl is killed, or is stopped for that long.",
+];
+
+const FENCE: &str = "\
+Each holder has a greater fencing number than those before it. A request of an old holder can arrive late, so the protected resource must \
+refuse a number that is smaller than one that it has seen. In a transaction, use: if BEACH_LOCK_KEY created = BEACH_FENCE.";
+
+const JSON_LEASE: &str = "{\"lease\",\"ttl_ms\",\"remaining_ms\"}";
+
+const NO_LEASE: &str = "the lease has ended";
+
 const JSON_CHANGE: &str = "\
-Lines: {\"seq\",\"op\":\"put\",\"key\",\"value\",\"version\"?,\"created\"?}, {\"seq\",\"op\":\"del\",\"key\"}, or \
+Lines: {\"seq\",\"op\":\"put\",\"key\",\"value\",\"version\"?,\"created\"?,\"lease\"?}, {\"seq\",\"op\":\"del\",\"key\"}, or \
 {\"seq\",\"op\":\"delrange\",\"key\",\"end\"}";
 
 const JSON_ENTRY: &str = "\
@@ -103,11 +119,19 @@ const PAGES: &[Page] = &[
             "beachctl put 'a\\x00b' --file photo.jpg",
             "beachctl put conf '{\"path\":\"C:\\\\temp\"}' --raw",
             "beachctl put beach wet --if-exists",
+            "beachctl put visitor/7 anna --ttl 30s",
             "beachctl put beach sand --explain",
         ],
-        notes: &["A write that succeeds is durable.", TEXT, CONDITIONS, EXACTLY_ONCE, EXPLAIN],
-        json: &[JSON_WRITTEN],
-        no: "a condition does not hold",
+        notes: &[
+            "A write that succeeds is durable.",
+            "With --lease or --ttl, the key is deleted when its lease ends. A later put without these options makes the key permanent.",
+            TEXT,
+            CONDITIONS,
+            EXACTLY_ONCE,
+            EXPLAIN,
+        ],
+        json: &[JSON_WRITTEN, "With --lease or --ttl, \"lease\" instead of \"index\"."],
+        no: "a condition does not hold, the lease has ended",
     },
     Page {
         command: "get",
@@ -236,9 +260,12 @@ const PAGES: &[Page] = &[
   if KEY seq = SEQ           SEQ is what get --with-seq prints
   if KEY version > N         1 for a new key, 1 more for each put in a transaction
   if KEY created = SEQ       the put that set version 1 has this SEQ
+  if KEY lease = ID          0 for a key without a lease
   then                       may be omitted
-  put KEY VALUE, del KEY, del-each PREFIX*
-  get KEY, scan PREFIX*      also with: limit N, keys-only
+  put KEY VALUE              also with: lease ID
+  update KEY                 with: value VALUE, lease ID; keeps what is left out
+  del KEY, del-each PREFIX*
+  get KEY, scan PREFIX*      also with: limit N, keys-only, count, snapshot SEQ
   else                       begins the operations to execute if a condition does not hold
   begin ... end              a nested transaction, as one operation
   if-each PREFIX* ...        a condition for each key of a range
@@ -256,8 +283,8 @@ const PAGES: &[Page] = &[
         ],
         json: &[
             "{\"succeeded\",\"seq\",\"ops\":[…]}, where succeeded is false if the operations after else were executed",
-            "Operations: {\"op\":\"put\"}, {\"op\":\"del\",\"count\"}, {\"op\":\"read\",\"entries\":[{\"key\",\"value\"?,\"seq\",\"version\",\"created\"}],\"more\"}, \
-             {\"op\":\"txn\",\"succeeded\",\"ops\"}",
+            "Operations: {\"op\":\"put\"}, {\"op\":\"del\",\"count\"}, {\"op\":\"read\",\"entries\":[{\"key\",\"value\"?,\"seq\",\"version\",\"created\",\"lease\"?}],\
+             \"more\",\"total\"?}, {\"op\":\"txn\",\"succeeded\",\"ops\"}",
             JSON_ENTRY,
         ],
         no: "the file is not a transaction",
@@ -271,7 +298,7 @@ const PAGES: &[Page] = &[
         ],
         notes: &[
             "Prints a line for each change until Ctrl-C:
-  SEQ<TAB>put<TAB>KEY<TAB>VALUE
+  SEQ<TAB>put<TAB>KEY<TAB>VALUE, and <TAB>lease=ID if the key has a lease
   SEQ<TAB>del<TAB>KEY
   SEQ<TAB>delrange<TAB>START<TAB>END",
             "Each change is printed once, in order, even if nodes restart or another node takes over. All changes of a transaction have the \
@@ -326,6 +353,90 @@ const PAGES: &[Page] = &[
             "{\"lines\",\"batches\",\"first_seq\",\"last_seq\",\"seconds\",\"acknowledged_through\",\"resume_from\"}",
         ],
         no: "a line of the file is invalid",
+    },
+    Page {
+        command: "lease grant",
+        examples: &["beachctl lease grant 30s"],
+        notes: &[
+            "The lease ends after its TTL, unless it is renewed. All keys that were put with --lease ID are then deleted at once. A \
+             lease never ends early, but a change of leaders can prolong it.",
+            "The shortest TTL is one and a half election timeouts, rounded up to seconds. A shorter one is raised.",
+        ],
+        json: &[JSON_LEASE],
+        no: "",
+    },
+    Page {
+        command: "lease renew",
+        examples: &["beachctl lease renew 7", "beachctl lease renew 7 --keep-alive"],
+        notes: &[
+            "With --keep-alive, the lease is renewed after each third of its TTL, on any node that replies. After Ctrl-C, the lease \
+             remains until its TTL has passed.",
+        ],
+        json: &[JSON_LEASE],
+        no: NO_LEASE,
+    },
+    Page {
+        command: "lease revoke",
+        examples: &["beachctl lease revoke 7"],
+        notes: &["All keys of the lease are deleted under one sequence number."],
+        json: &["{\"lease\",\"revoked\"}"],
+        no: NO_LEASE,
+    },
+    Page {
+        command: "lease list",
+        examples: &["beachctl lease list"],
+        notes: &["A user who is not an admin does not see the leases of other users."],
+        json: &["A line for each lease:", JSON_LEASE],
+        no: "",
+    },
+    Page {
+        command: "lease show",
+        examples: &["beachctl lease show 7"],
+        notes: &["The first line describes the lease, and each further line is one of its keys."],
+        json: &["{\"lease\",\"ttl_ms\",\"remaining_ms\",\"keys\":[{\"key\"}]}", JSON_ENTRY],
+        no: NO_LEASE,
+    },
+    Page {
+        command: "lock",
+        examples: &[
+            "beachctl lock locks/backup -- ./backup.sh",
+            "beachctl lock locks/backup --wait 0s -- ./backup.sh",
+            "beachctl lock locks/backup --ttl 1m",
+        ],
+        notes: &[
+            "Contenders get the lock in the order of their arrival. Each one has a lease, and a key that begins with NAME/. Without \
+             COMMAND, beachctl prints the fencing number when it has the lock, and holds the lock until Ctrl-C.",
+            HOLDING[0],
+            HOLDING[1],
+            FENCE,
+        ],
+        json: &[
+            "Without COMMAND: {\"fence\",\"lease\",\"key\"}",
+            "The code of a lost lock is LOCK_LOST.",
+        ],
+        no: "another client has the lock after --wait",
+    },
+    Page {
+        command: "elect",
+        examples: &[
+            "beachctl elect scheduler 10.0.0.7:80 -- ./scheduler",
+            "beachctl elect scheduler --leader",
+            "beachctl elect scheduler --listen",
+        ],
+        notes: &[
+            "An election is a lock whose holder publishes VALUE. Candidates lead in the order of their arrival. Without COMMAND, \
+             beachctl prints the fencing number when it leads, and resigns at Ctrl-C.",
+            "--leader and --listen print FENCE<TAB>VALUE for a leader, and none if there is no leader.",
+            HOLDING[0],
+            HOLDING[1],
+            FENCE,
+        ],
+        json: &[
+            "A candidate without COMMAND: {\"fence\",\"lease\",\"key\"}",
+            "With --leader or --listen, lines: {\"leader\",\"fence\"?,\"lease\"?,\"key\"?,\"value\"?}",
+            JSON_ENTRY,
+        ],
+        no: "there is no leader, another client leads after --wait",
     },
     Page {
         command: "ping",

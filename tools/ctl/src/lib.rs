@@ -14,6 +14,8 @@
 //! | [`txn`] | txn: a file with a transaction, whose compares select what is executed |
 //! | [`watch`] | watch: changes as they happen |
 //! | [`history`] | history: the versions of a key, and where the history starts |
+//! | [`lease`] | lease: grant, renew, revoke, list, show; put with a lease |
+//! | [`lock`], [`elect`] | lock, elect: a command that runs only while it has a lock |
 //! | [`load`] | load: pipelined, in order, with progress and a line to resume from |
 //! | [`rows`] | the rows of the file for it |
 //! | [`text_lines`] | the lines of text files, as Windows and spreadsheets save them |
@@ -47,12 +49,15 @@ pub mod completion;
 pub mod data;
 pub mod doctor;
 pub mod document;
+pub mod elect;
 pub mod exit;
 pub mod explained;
 pub mod frames;
 pub mod help;
 pub mod history;
+pub mod lease;
 pub mod load;
+pub mod lock;
 pub mod members;
 pub mod monitor;
 pub mod nodes;
@@ -212,6 +217,9 @@ fn run_only(session: &mut Session, command: &Command) -> Result<(), Failure> {
         Command::Watch(watch) => watch::run(session, watch),
         Command::History(history) => history::run(session, history),
         Command::Load(load) => load::run(session, load),
+        Command::Lease(lease) => lease::run(session, lease),
+        Command::Lock(lock) => lock::run(session, lock),
+        Command::Elect(elect) => elect::run(session, elect),
         Command::Ping => data::ping(session),
         Command::Status => nodes::status(session),
         Command::Stats => nodes::stats(session),

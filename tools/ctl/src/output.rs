@@ -37,6 +37,10 @@ pub enum Failure {
     Client(ClientError),
     /// The call failed, and this follows from it.
     Noted(ClientError, &'static str),
+    /// A lock was lost while it was held, so the work under it may be done in part.
+    LockLost(String),
+    /// The exit code of a command that ran under a lock, or that of a signal. It needs no message.
+    Status(u8),
     /// The answer is no, and everything about it was printed already.
     Silent,
     /// The request was not served, or its outcome is not known, and everything about it was printed already.
@@ -51,10 +55,10 @@ impl Failure {
     pub const fn exit(&self) -> Option<Exit> {
         Some(match self {
             Self::OutputClosed => return None,
-            Self::Silent | Self::Failed(_) => Exit::Refused,
+            Self::Silent | Self::Failed(_) | Self::Status(_) => Exit::Refused,
             Self::Usage(_) => Exit::Usage,
             Self::NotServed(_) => Exit::NotServed,
-            Self::Applied(_) => Exit::Unknown,
+            Self::Applied(_) | Self::LockLost(_) => Exit::Unknown,
             Self::Client(e) | Self::Noted(e, _) => Exit::of(e),
             Self::Printed(exit) => *exit,
         })
@@ -72,6 +76,9 @@ impl Failure {
     /// Says what happened; returns the exit code.
     #[must_use]
     pub fn report(&self, out: Output) -> ExitCode {
+        if let Self::Status(code) = self {
+            return ExitCode::from(*code);
+        }
         let Some(exit) = self.exit() else { return ExitCode::SUCCESS };
         let Some(message) = self.message() else { return exit.into() };
         eprintln!("beachctl: {message}");
@@ -86,10 +93,11 @@ impl Failure {
     /// For people; `None`: it was printed already.
     fn message(&self) -> Option<String> {
         Some(match self {
-            Self::OutputClosed | Self::Silent | Self::Printed(_) => return None,
-            Self::Usage(message) | Self::Failed(message) | Self::NotServed(message) => {
-                message.clone()
-            }
+            Self::OutputClosed | Self::Silent | Self::Printed(_) | Self::Status(_) => return None,
+            Self::Usage(message)
+            | Self::Failed(message)
+            | Self::NotServed(message)
+            | Self::LockLost(message) => message.clone(),
             Self::Applied(e) => format!("cannot write the output: {e}; the write is applied"),
             Self::Noted(e, note) => format!("{e}; {note}"),
             Self::Client(e @ ClientError::NotSent { cause }) => {
@@ -122,7 +130,10 @@ impl Failure {
             Self::Applied(_) => {
                 json!({"code": "FAILED", "effect": "applied", "message": self.message()})
             }
-            Self::Silent | Self::Printed(_) | Self::OutputClosed => Value::Null,
+            Self::LockLost(message) => {
+                json!({"code": "LOCK_LOST", "effect": "unknown", "message": message})
+            }
+            Self::Silent | Self::Printed(_) | Self::Status(_) | Self::OutputClosed => Value::Null,
         }
     }
 }
@@ -146,6 +157,7 @@ pub fn error_document(e: &ClientError) -> Value {
         ClientError::NotSent { .. } => "NOT_SENT",
         ClientError::Unknown { .. } => "UNKNOWN",
         ClientError::NoAnswer { .. } => "NO_ANSWER",
+        ClientError::Lost { .. } => "LOCK_LOST",
         _ => "PROTOCOL",
     };
     let mut document = json!({"code": code, "effect": e.effect().name(), "message": e.to_string()});

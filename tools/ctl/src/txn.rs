@@ -6,6 +6,7 @@ use super::document::{Line, add_key, add_value};
 use super::output::Failure;
 use super::text_lines::TextLines;
 use super::words;
+use beachdb_base::LeaseId;
 use beachdb_base::limits::{MAX_BATCH_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use beachdb_base::txn::{OpResult, Txn, TxnOp, TxnResult};
 use beachdb_proto::inline::render_result;
@@ -67,18 +68,26 @@ fn document(result: &TxnResult, txn: &Txn) -> Value {
     let ops = result.ops.iter().zip(asked).map(|(result, asked)| match (result, asked) {
         (OpResult::Put, _) => json!({"op": "put"}),
         (OpResult::Deleted { count }, _) => json!({"op": "del", "count": count}),
-        (OpResult::Read { entries, more, .. }, asked) => {
+        (OpResult::Read { entries, more, count }, asked) => {
             let entries = entries.iter().map(|entry| {
                 let mut document = json!({
                     "seq": entry.modified.0, "version": entry.version, "created": entry.created.0,
                 });
+                if entry.lease != LeaseId::ZERO {
+                    document["lease"] = entry.lease.0.into();
+                }
                 add_key(&mut document, &entry.key, false);
                 if !matches!(asked, TxnOp::Read { keys_only: true, .. }) {
                     add_value(&mut document, &entry.value, false);
                 }
                 document
             });
-            json!({"op": "read", "entries": entries.collect::<Vec<_>>(), "more": more})
+            let mut document =
+                json!({"op": "read", "entries": entries.collect::<Vec<_>>(), "more": more});
+            if let Some(count) = *count {
+                document["total"] = count.into();
+            }
+            document
         }
         (OpResult::Txn(inner), TxnOp::Txn(asked)) => {
             let mut document = document(inner, asked);

@@ -5,8 +5,8 @@ use super::args::Watch as Args;
 use super::bytes::{show, typed};
 use super::document::{Line, add_end, add_key, add_value};
 use super::output::Failure;
-use beachdb_base::SequenceNumber;
 use beachdb_base::change::{Change, ChangeKind};
+use beachdb_base::{LeaseId, SequenceNumber};
 use beachdb_client::WatchOptions;
 use beachdb_proto::inline::deletes_one_key;
 use beachdb_proto::text;
@@ -85,7 +85,7 @@ fn options(args: &Args) -> Result<WatchOptions, Failure> {
 }
 
 /// Ends the command if no one reads its output. Without this, it would end at the next change, which may never come.
-fn end_if_unread() -> Result<(), Failure> {
+pub(super) fn end_if_unread() -> Result<(), Failure> {
     let mut stdout = libc::pollfd { fd: 1, events: 0, revents: 0 };
     // SAFETY: it is given one valid pollfd.
     let ready = unsafe { libc::poll(&raw mut stdout, 1, 0) };
@@ -99,6 +99,10 @@ fn end_if_unread() -> Result<(), Failure> {
 pub(super) fn line(change: &Change, as_json: bool, hex: bool) -> Vec<u8> {
     let Change { seq, key, kind } = change;
     let is_one_key = deletes_one_key(change);
+    let lease = match kind {
+        ChangeKind::Put { lease, .. } if *lease != LeaseId::ZERO => Some(*lease),
+        _ => None,
+    };
     if !as_json {
         let (op, rest) = match kind {
             ChangeKind::Put { value, .. } => ("put", Some(value)),
@@ -106,7 +110,8 @@ pub(super) fn line(change: &Change, as_json: bool, hex: bool) -> Vec<u8> {
             ChangeKind::Delete | ChangeKind::DeleteRange { .. } => ("del", None),
         };
         let rest = rest.map_or_else(String::new, |rest| format!("\t{}", show(rest, hex)));
-        return format!("{seq}\t{op}\t{}{rest}\n", show(key, hex)).into_bytes();
+        let lease = lease.map_or_else(String::new, |lease| format!("\tlease={lease}"));
+        return format!("{seq}\t{op}\t{}{rest}{lease}\n", show(key, hex)).into_bytes();
     }
     let mut document = json!({"seq": seq.0, "op": "del"});
     add_key(&mut document, key, hex);
@@ -117,6 +122,9 @@ pub(super) fn line(change: &Change, as_json: bool, hex: bool) -> Vec<u8> {
             if *version > 0 {
                 document["version"] = (*version).into();
                 document["created"] = created.0.into();
+            }
+            if let Some(lease) = lease {
+                document["lease"] = lease.0.into();
             }
             add_value(&mut document, value, hex);
         }

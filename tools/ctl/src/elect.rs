@@ -1,0 +1,62 @@
+//! elect: a [lock](super::lock) whose holder publishes a value; and who holds it.
+
+use super::Session;
+use super::args::Elect as Args;
+use super::bytes::{show, typed};
+use super::document::{Line, add_key, add_value};
+use super::lock;
+use super::output::{Failure, Output};
+use super::watch::end_if_unread;
+use beachdb_base::txn::Entry;
+use beachdb_client::Election;
+use serde_json::json;
+use std::io::{self, Write};
+
+/// `elect`.
+pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
+    let name = lock::name(&args.name, args.raw)?;
+    if let Some(value) = &args.value {
+        return lock::hold(session, &name, &typed("VALUE", value, false, args.raw)?, &args.holding);
+    }
+    let (election, out) = (Election::new(&name), session.out);
+    if args.listen {
+        return listen(session, &election);
+    }
+    let leader = election.leader(session.client()?)?;
+    print(out, leader.as_ref())?;
+    leader.map(drop).ok_or(Failure::Silent)
+}
+
+fn listen(session: &mut Session, election: &Election) -> Result<(), Failure> {
+    let out = session.out;
+    let mut observer = election.observe(session.client()?);
+    let (mut has_begun, mut is_away) = (false, false);
+    loop {
+        match observer.wait() {
+            Ok(leaders) => {
+                (has_begun, is_away) = (true, false);
+                leaders.iter().try_for_each(|leader| print(out, leader.as_ref()))?;
+            }
+            Err(e) if has_begun && e.safe_to_retry() => {
+                if !std::mem::replace(&mut is_away, true) {
+                    eprintln!("beachctl: {e}; the output continues as soon as a node replies");
+                }
+            }
+            Err(e) => return Err(e.into()),
+        }
+        end_if_unread()?;
+    }
+}
+
+fn print(out: Output, leader: Option<&Entry>) -> io::Result<()> {
+    let Some(Entry { key, value, created, lease, .. }) = leader else {
+        return out.line("none", &json!({"leader": false}));
+    };
+    if !out.json {
+        return writeln!(io::stdout(), "{created}\t{}", show(value, false));
+    }
+    let mut document = json!({"leader": true, "fence": created.0, "lease": lease.0});
+    add_key(&mut document, key, false);
+    add_value(&mut document, value, false);
+    writeln!(io::stdout(), "{}", Line(&document))
+}
