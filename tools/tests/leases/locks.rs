@@ -3,6 +3,8 @@
 use crate::common::Beachd;
 use crate::proxy::Proxy;
 use crate::{LONG, SHORT, client, client_of, cluster};
+use beachdb_base::batch::WriteBatch;
+use beachdb_base::limits::MAX_SCAN_ENTRIES;
 use beachdb_client::{ClientError, Election, ScanOptions};
 use beachdb_proto::Opcode;
 use std::sync::Mutex;
@@ -80,6 +82,18 @@ fn lock_of_a_holder_that_is_cut_off_passes_on_and_fences_it() {
         let written = direct.txn().compare(lock.guard()).put(b"result", b"").commit().unwrap();
         assert_eq!(written.succeeded, is_written);
     }
+}
+
+/// Guarantee: L5
+#[test]
+fn lock_finds_its_holder_after_a_page_of_other_keys() {
+    let daemon = Beachd::start();
+    let mut client = client(&daemon.listen);
+    let mut batch = WriteBatch::new();
+    (0..=MAX_SCAN_ENTRIES).for_each(|n| batch.put(format!("job/#{n}").as_bytes(), b"").unwrap());
+    client.write(&batch).unwrap();
+    let _holder = client.try_lock(b"job", LONG, Duration::ZERO).unwrap().unwrap();
+    assert!(client.try_lock(b"job", LONG, Duration::ZERO).unwrap().is_none());
 }
 
 #[test]
