@@ -18,24 +18,27 @@
 use crate::ReadFault;
 use crate::replica::jobs::JobOwner;
 use crate::replica::leases::Ending;
-use crate::replica::state_machine::{DiskRead, Lookup, StateMachine};
+use crate::replica::state_machine::{SeqLookup, StateMachine};
 use crate::replica::txn_facts::{
     Answers, Before, Decision, ReadAnswers, Step, TxnFacts, TxnVerdict,
 };
 use crate::replica::{Phase, Replica};
-use beachdb_base::Nanos;
 use beachdb_base::batch::{BATCH_HEADER_BYTES, BatchRef, kind};
 use beachdb_base::lease::LeaseChange;
 use beachdb_base::txn::{Compare, CompareIs, CompareTarget, Txn, TxnOp};
-use beachdb_engine::VersionedValue;
+use beachdb_base::{LogIndex, Nanos};
 use beachdb_env::{Completion, JobId, JobOutput, Lane};
 use beachdb_raft::{Entry, LogStore};
+use std::collections::VecDeque;
 
 /// After a failed read, how long until the next try.
 const RETRY_NS: u64 = 1_000_000_000;
 
-/// Most keys that are read ahead at the same time. Apply reads the others when it gets there.
-const READ_AHEAD_KEYS: usize = 64;
+/// Most keys of one job that reads ahead. The disk gets all of their reads at once.
+const JOB_KEYS: usize = 64;
+/// Most keys that wait for such a job, and their bytes. Apply reads the others when it gets there.
+const WAITING_KEYS: usize = 16_384;
+const WAITING_BYTES: usize = 1 << 20;
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -50,6 +53,9 @@ pub(crate) struct Txns {
     fault: Option<String>,
     /// The job that reads ahead. There is only one, so that a thread of the lane is free for the read for which apply waits.
     ahead: Option<JobId>,
+    /// The keys for the next such jobs, each with the entry that names it.
+    unread: VecDeque<(LogIndex, Vec<u8>)>,
+    unread_bytes: usize,
 }
 
 type Found = Result<Answers, ReadFault>;
@@ -68,6 +74,34 @@ impl Txns {
     /// When a failed read is to be tried again.
     pub fn retry_at(&self) -> Option<Nanos> {
         self.stuck.as_ref().map(|(_, retry_at)| *retry_at)
+    }
+
+    fn has_room(&self) -> bool {
+        self.unread.len() < WAITING_KEYS && self.unread_bytes < WAITING_BYTES
+    }
+
+    /// Notes the single keys of all branches, to be read ahead.
+    fn note_keys(&mut self, index: LogIndex, txn: Txn) {
+        for compare in txn.compares.into_iter().filter(|compare| compare.end.is_none()) {
+            self.note_key(index, compare.start);
+        }
+        for op in txn.then_ops.into_iter().chain(txn.else_ops) {
+            match op {
+                TxnOp::Put { key, .. } | TxnOp::Update { key, .. } | TxnOp::Delete { key } => {
+                    self.note_key(index, key)
+                }
+                TxnOp::Txn(txn) => self.note_keys(index, txn),
+                TxnOp::DeleteEach { .. } | TxnOp::Read { .. } => {}
+            }
+        }
+    }
+
+    fn note_key(&mut self, index: LogIndex, key: Vec<u8>) {
+        // Most transactions compare the key that they change.
+        if self.has_room() && self.unread.back().is_none_or(|(_, last)| *last != key) {
+            self.unread_bytes += key.len();
+            self.unread.push_back((index, key));
+        }
     }
 
     fn decided<T>(&mut self, step: Step<T>) -> Result<T, ReadAnswers> {
@@ -136,6 +170,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
     /// Takes the completion of a read, and returns the entries from the one where apply waited.
     pub(crate) fn txn_read_done(&mut self, now: Nanos, done: Completion) -> Option<Vec<Entry>> {
         if self.txns.ahead.take_if(|job| *job == done.id).is_some() {
+            self.read_next_keys();
             return None;
         }
         let (_, entries) = self.txns.waiting.take_if(|(job, _)| *job == done.id)?;
@@ -175,53 +210,41 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
     /// The log gets new entries. The keys of their transactions are read while the entries are synced and replicated, so that apply finds
     /// them in the block cache.
     pub(crate) fn read_ahead_txns(&mut self, entries: &[Entry]) {
-        if self.txns.ahead.is_some() {
-            return;
-        }
-        let mut reads = Vec::new();
         for entry in entries.iter().filter(|entry| may_be_txn(&entry.payload)) {
-            let batch = BatchRef::parse(&entry.payload).ok().filter(BatchRef::is_txn);
-            if let Some(txn) = batch.and_then(|batch| batch.txn()) {
-                self.gather_reads(&txn, &mut reads);
-            }
-            if reads.len() == READ_AHEAD_KEYS {
+            if !self.txns.has_room() {
                 break;
+            }
+            if let Some(txn) = BatchRef::parse(&entry.payload).ok().and_then(|batch| batch.txn()) {
+                self.txns.note_keys(entry.index, txn);
+            }
+        }
+        self.read_next_keys();
+    }
+
+    /// Starts the job for the next keys that memory cannot answer, unless one runs.
+    fn read_next_keys(&mut self) {
+        let mut reads = Vec::new();
+        while self.txns.ahead.is_none()
+            && reads.len() < JOB_KEYS
+            && let Some((index, key)) = self.txns.unread.pop_front()
+        {
+            self.txns.unread_bytes -= key.len();
+            if index > self.machine.applied().0
+                && let Ok(SeqLookup::Disk(read)) = self.machine.get_seq(&key)
+            {
+                reads.push(read);
             }
         }
         if reads.is_empty() {
             return;
         }
         let job = Box::new(move || {
+            reads.iter().for_each(|read| read.prefetch());
             // Apply meets an error again, and reports it.
-            reads.into_iter().for_each(|read| drop(read()));
+            reads.into_iter().for_each(|read| drop(read.run()));
             Box::new(()) as JobOutput
         });
         self.txns.ahead = Some(self.jobs.submit(JobOwner::Txns, Lane::Replica, job));
-    }
-
-    /// The reads of single keys that memory cannot answer, up to [`READ_AHEAD_KEYS`].
-    fn gather_reads(&self, txn: &Txn, reads: &mut Vec<DiskRead<Option<VersionedValue>>>) {
-        let mut gather = |key: &[u8]| {
-            if reads.len() < READ_AHEAD_KEYS
-                && let Ok(Lookup::Disk(read)) = self.machine.get_versioned(key, None, false)
-            {
-                reads.push(read);
-            }
-        };
-        txn.compares.iter().filter(|c| c.end.is_none()).for_each(|c| gather(&c.start));
-        for op in txn.then_ops.iter().chain(&txn.else_ops) {
-            match op {
-                TxnOp::Put { key, .. } | TxnOp::Update { key, .. } | TxnOp::Delete { key } => {
-                    gather(key)
-                }
-                TxnOp::DeleteEach { .. } | TxnOp::Read { .. } | TxnOp::Txn(_) => {}
-            }
-        }
-        for op in txn.then_ops.iter().chain(&txn.else_ops) {
-            if let TxnOp::Txn(txn) = op {
-                self.gather_reads(txn, reads);
-            }
-        }
     }
 }
 
