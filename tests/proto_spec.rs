@@ -202,8 +202,13 @@ fn examples() -> Vec<(&'static str, Vec<u8>)> {
         "nothing was sent for too long",
     );
     beachdb::proto::response::encode_connection_error(&mut closing, 0, &idle);
-    let hello_request =
-        HelloRequest { min_version: 1, max_version: 1, name: "beachctl", cluster: "" };
+    let hello_request = HelloRequest {
+        min_version: 1,
+        max_version: 1,
+        name: "beachctl",
+        cluster: "",
+        redirect: false,
+    };
     let value =
         Response::Value { seq: seq(1), applied: seq(4), value: Bytes::from_static(b"sand") };
     let registered =

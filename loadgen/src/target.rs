@@ -11,8 +11,8 @@ use beachdb_base::conditions::Expect;
 use beachdb_client::Login;
 use beachdb_proto::frame::{self, CrcPolicy, FrameHeader};
 use beachdb_proto::{
-    AuthRequest, CONNECTION_OPCODE, Effect, ErrorCode, ErrorReply, Opcode, REPLY_BIT, Request,
-    Response,
+    AuthRequest, CONNECTION_OPCODE, Effect, ErrorCode, ErrorReply, HelloRequest, Opcode,
+    PROTOCOL_VERSION, REPLY_BIT, Request, Response,
 };
 use beachdb_proto::{ScanRange, ScanRequest};
 use bytes::Bytes;
@@ -44,7 +44,7 @@ pub enum Outcome {
 pub enum Decoded {
     /// More bytes are needed.
     Incomplete,
-    /// The reply to [`Protocol::greet`].
+    /// A reply to [`Protocol::greet`].
     Greeted {
         /// Its length.
         consumed: usize,
@@ -71,7 +71,7 @@ pub trait Protocol {
     const IN_ORDER: bool;
     /// Whether the server supports this kind of operation.
     fn supports(kind: OpKind) -> bool;
-    /// Appends the first request of every connection, if there is one.
+    /// Appends the first requests of every connection, if there are any.
     fn greet(&self, _out: &mut Vec<u8>) {}
     /// Appends the request for `op` to `out`; for a read-modify-write, its read.
     fn encode(&mut self, op: &Op, id: u64, workload: &mut Workload, out: &mut Vec<u8>);
@@ -97,7 +97,7 @@ pub trait Protocol {
     }
 }
 
-/// The id of the login request. The ids of operations are above 65,535.
+/// The id of HELLO and of the login request. The ids of operations are above 65,535.
 const GREETING_ID: u64 = 1;
 
 /// BeachDB's binary frames (`proto-spec/client.md`).
@@ -144,6 +144,16 @@ impl Protocol for Beachd {
     }
 
     fn greet(&self, out: &mut Vec<u8>) {
+        let (min_version, max_version) = (PROTOCOL_VERSION, PROTOCOL_VERSION);
+        Request::Hello(HelloRequest {
+            min_version,
+            max_version,
+            name: "beach-loadgen",
+            cluster: "",
+            redirect: true,
+        })
+        .encode(out, GREETING_ID, self.deadline_ms)
+        .expect("a name fits in a frame");
         let Some(login) = &self.login else { return };
         let token = Secret(login.token.reveal().as_bytes());
         Request::Auth(AuthRequest { user: &login.user, token })
@@ -219,6 +229,10 @@ impl Protocol for Beachd {
             frame::Decoded::Incomplete { .. } => Ok(Decoded::Incomplete),
             frame::Decoded::Frame { header, body, consumed } => {
                 let id = header.request_id;
+                // A server that refuses the flag always redirects. After any other refusal, the next request fails as well.
+                if header.opcode == Opcode::Hello.byte() | REPLY_BIT {
+                    return Ok(Decoded::Greeted { consumed });
+                }
                 if header.opcode == Opcode::Auth.byte() | REPLY_BIT {
                     return match beachd_outcome(&header, body)? {
                         Outcome::Done { .. } => Ok(Decoded::Greeted { consumed }),

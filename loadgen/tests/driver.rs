@@ -64,7 +64,12 @@ fn serve(mut stream: TcpStream, behaviour: &Behaviour, count: &AtomicU64) -> Opt
             frame::decode(&input, CrcPolicy::Required).unwrap()
         {
             input.drain(..consumed);
-            let response = match behaviour(count.fetch_add(1, Ordering::Relaxed)) {
+            // As a server that does not know the flag of HELLO.
+            let act = match header.opcode == beachdb_proto::Opcode::Hello.byte() {
+                true => Act::Refuse(ErrorCode::BadRequest),
+                false => behaviour(count.fetch_add(1, Ordering::Relaxed)),
+            };
+            let response = match act {
                 Act::Answer => written(),
                 Act::Pause(time) => {
                     thread::sleep(time);

@@ -13,8 +13,8 @@ use beachdb_env::Clock;
 use beachdb_env::os::OsClock;
 use beachdb_proto::frame::{self, CrcPolicy, Decoded, FrameHeader};
 use beachdb_proto::{
-    AuthRequest, CONNECTION_OPCODE, ErrorReply, HelloReply, HelloRequest, PROTOCOL_VERSION,
-    REPLY_BIT, Request, Response,
+    AuthRequest, CONNECTION_OPCODE, ErrorCode, ErrorReply, HelloReply, HelloRequest,
+    PROTOCOL_VERSION, REPLY_BIT, Request, Response,
 };
 use bytes::{Buf, Bytes, BytesMut};
 use std::io::ErrorKind;
@@ -98,20 +98,38 @@ impl Connection {
             max_version: PROTOCOL_VERSION,
             name: &options.name,
             cluster: &options.cluster,
+            redirect: options.follow_leader,
         };
-        let mut out = Vec::new();
-        let id = connection.encode(&mut out, &Request::Hello(hello), clock, deadline)?;
-        connection.send(&out, clock, deadline)?;
-        let (header, body) = connection.receive(clock, deadline)?;
-        match decode_reply(&header, &body)? {
-            Response::Hello(reply) if header.request_id == id => connection.hello = reply,
-            Response::Error(reply) => return Err(Broken::Closed(reply, id)),
-            other => return Err(Broken::Protocol(format!("unexpected reply to HELLO: {other:?}"))),
-        }
+        connection.hello = match connection.ask_hello(hello, clock, deadline) {
+            // A server that does not know the flag always redirects.
+            Err(Broken::Closed(reply, _))
+                if hello.redirect && reply.code == ErrorCode::BadRequest =>
+            {
+                connection.ask_hello(HelloRequest { redirect: false, ..hello }, clock, deadline)?
+            }
+            greeted => greeted?,
+        };
         if let Some(login) = &options.login {
             connection.log_in(login, clock, deadline)?;
         }
         Ok(connection)
+    }
+
+    fn ask_hello(
+        &mut self,
+        hello: HelloRequest<'_>,
+        clock: &OsClock,
+        deadline: Nanos,
+    ) -> Result<HelloReply, Broken> {
+        let mut out = Vec::new();
+        let id = self.encode(&mut out, &Request::Hello(hello), clock, deadline)?;
+        self.send(&out, clock, deadline)?;
+        let (header, body) = self.receive(clock, deadline)?;
+        match decode_reply(&header, &body)? {
+            Response::Hello(reply) if header.request_id == id => Ok(reply),
+            Response::Error(reply) => Err(Broken::Closed(reply, id)),
+            other => Err(Broken::Protocol(format!("unexpected reply to HELLO: {other:?}"))),
+        }
     }
 
     fn log_in(&mut self, login: &Login, clock: &OsClock, deadline: Nanos) -> Result<(), Broken> {

@@ -122,6 +122,9 @@ pub struct ClientOptions {
     pub tls: Option<ClientTls>,
     /// Log in as this user on every connection. None: do not log in; the client is the user that its certificate names, if any.
     pub login: Option<Login>,
+    /// Move to the leader in order to write, which is the default and has the lowest latency. Otherwise the client stays with its node,
+    /// which forwards the writes. A write without a session then survives the failure of the leader.
+    pub follow_leader: bool,
 }
 
 impl ClientOptions {
@@ -136,6 +139,7 @@ impl ClientOptions {
             cluster: String::new(),
             tls: None,
             login: None,
+            follow_leader: true,
         }
     }
 }

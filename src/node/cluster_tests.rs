@@ -13,6 +13,7 @@ use beachdb_raft::Role;
 mod breakdown;
 mod conditions;
 mod drain;
+mod forwarding;
 mod harness;
 mod lease_reads;
 mod leases;
@@ -61,6 +62,7 @@ fn one_leader_is_elected_and_what_it_acknowledges_is_on_every_node() {
 #[test]
 fn a_follower_refuses_writes_and_says_who_leads() {
     let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
+    cluster.redirect();
     let follower = cluster.another(leader);
     let put = cluster.send_put(follower, "a", "1");
     let refused = error(cluster.reply(follower, put));
@@ -107,6 +109,7 @@ fn a_cluster_goes_on_without_its_leader_and_loses_nothing_acknowledged() {
 #[test]
 fn a_write_of_a_deposed_leader_is_answered_by_what_is_applied_at_its_index() {
     let (mut cluster, old) = Cluster::with_leader(3, |_| {});
+    cluster.redirect();
     let lost = {
         cluster.cut_off(old);
         cluster.send_put(old, "lost", "1")
@@ -361,6 +364,7 @@ fn a_node_is_added_by_its_address_after_it_has_said_who_it_is() {
     cluster.pass(500);
     done(cluster.reply(leader, transferred));
     // The new member said where clients reach it; whoever asks the old leader is told.
+    cluster.redirect();
     let put = cluster.send_put(leader, "a", "1");
     assert_eq!(error(cluster.reply(leader, put)).leader, "node-2:7400");
     let elsewhere = wire(&mut cluster, leader, AdminRequest::Remove(NodeId(1)));

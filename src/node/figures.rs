@@ -46,6 +46,8 @@ pub struct Figures<'a> {
     pub snapshots: SnapshotStatus,
     /// Snapshots held for the next page of a scan.
     pub wire_snapshots: usize,
+    /// Leases that have not ended.
+    pub leases: u64,
     /// Where the time goes.
     pub stages: &'a StageStats,
     /// The engine; `None` when the state machine has none.

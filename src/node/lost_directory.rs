@@ -81,6 +81,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             Event::Certificate { conn, names } => self.requests.auth.certificate(conn, names),
             Event::ConnectionClosed { conn } => {
                 self.requests.auth.closed(conn);
+                self.requests.forwarding.redirect(conn, false);
                 self.requests.admission.connection_closed(conn);
                 self.requests.drop_watches(conn);
             }

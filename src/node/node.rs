@@ -344,6 +344,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             log: self.replica.log.stats(),
             snapshots: self.replica.snapshot_status(now),
             wire_snapshots: self.requests.reads.wire.len(),
+            leases: self.replica.replicated.leases().stats().live,
             stages: &self.requests.admission.stages,
             engine: engine.map(|engine| EngineStats { write_pressure, ..engine }),
         }
@@ -369,6 +370,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             Event::Certificate { conn, names } => self.requests.auth.certificate(conn, names),
             Event::ConnectionClosed { conn } => {
                 self.requests.auth.closed(conn);
+                self.requests.forwarding.redirect(conn, false);
                 self.requests.admission.connection_closed(conn);
                 self.requests.drop_watches(conn);
             }
@@ -450,6 +452,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         let times = [
             self.requests.has_runnable_work(&self.replica).then_some(Nanos::ZERO),
             self.requests.turn_due_at(&self.replica),
+            self.requests.forwarding_due_at(&self.replica),
             // While the log is being closed, raft receives no events.
             (self.replica.phase != Phase::Closing).then(|| self.replica.raft.next_deadline()),
             Some(self.requests.next_expiry_scan()),
@@ -571,7 +574,10 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
                 Some(self.requests.log_in(&mut self.replica, now, arrival.origin.conn, &auth))
             }
             Request::Users => Some(Response::Users(status::json(&self.replica.users()))),
-            Request::Hello(hello) => Some(self.replica.hello(&hello)),
+            Request::Hello(hello) => {
+                self.requests.forwarding.redirect(arrival.origin.conn, hello.redirect);
+                Some(self.replica.hello(&hello))
+            }
             Request::Ping => Some(Response::Pong),
             Request::Status => Some(Response::Status(status::json(&self.status(now)))),
             Request::Stats => Some(Response::Stats(status::json(&self.stats(now)))),
@@ -667,6 +673,9 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             return;
         }
         self.replica.outbox.counters.received += 1;
+        if matches!(message.body, Body::Propose(_) | Body::ProposeReply(_)) {
+            return self.requests.forwarded_message(&mut self.replica, now, message, out);
+        }
         let mut said = None;
         if let Body::Append(append) = &message.body {
             if !append.entries.is_empty() && self.replica.takes_no_entries() {
@@ -848,6 +857,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         // Writes of a turn that is still open are looked at when it ends.
         let turn = self.requests.writes.turn.iter().map(|(ticket, _)| ticket.deadline);
         earliest = turn.fold(earliest, Nanos::min);
+        earliest = earliest.min(self.requests.expire_forwarded(&mut self.replica, now, out));
         earliest = earliest.min(self.requests.expire_reads(&mut self.replica, now, out));
         earliest = earliest.min(self.requests.expire_txns(now, out));
         earliest = earliest.min(self.requests.expire_renewals(now, out));

@@ -843,7 +843,13 @@ fn a_node_that_waits_for_its_log_to_close_sleeps() {
 #[test]
 fn hello_names_the_node_and_refuses_other_clusters_and_versions() {
     let mut world = World::ready();
-    let hello = HelloRequest { min_version: 1, max_version: 3, name: "test", cluster: "beach" };
+    let hello = HelloRequest {
+        min_version: 1,
+        max_version: 3,
+        name: "test",
+        cluster: "beach",
+        redirect: false,
+    };
     let origin = world.send(Request::Hello(hello), 1_000);
     let Some(Response::Hello(reply)) = world.reply(origin) else { panic!() };
     assert_eq!((reply.node_id, reply.cluster.as_str(), reply.version), (NodeId(1), "beach", 1));

@@ -130,6 +130,8 @@ pub const FEATURE_TXNS: u64 = 64;
 pub const FEATURE_HISTORY: u64 = 128;
 /// The feature of nodes that apply entries about leases, and transactions that use leases.
 pub const FEATURE_LEASES: u64 = 256;
+/// The feature of nodes that accept the writes of other nodes while they lead.
+pub const FEATURE_PROPOSE: u64 = 512;
 /// The features that entries of the log may need: who lacks one cannot be a member.
 pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
     | FEATURE_CONDITIONS
@@ -140,7 +142,7 @@ pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
     | FEATURE_HISTORY
     | FEATURE_LEASES;
 /// All that this software can do; what HELLO says between nodes.
-pub const FEATURES: u64 = LOG_FEATURES | FEATURE_PRESSURE;
+pub const FEATURES: u64 = LOG_FEATURES | FEATURE_PRESSURE | FEATURE_PROPOSE;
 const _: () = assert!(FEATURES >> LEASE_SHIFT == 0, "a feature's bit is a part of that number");
 
 /// What a peer said of itself when a connection to it came up.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  byte  0        4         5         6         8
-//! row 0  length   version   opcode    flags            as a client's frame; 1; 40 to 4e; 0
+//! row 0  length   version   opcode    flags            as a client's frame; 1; 40 to 50; 0
 //! row 1  term                                          of raft's message; 0 in the others
 //! row 2  0                  CRC32C                     never left out
 //! body   …
@@ -42,6 +42,10 @@ use bytes::Bytes;
 pub const PEER_PROTOCOL_VERSION: u8 = 1;
 /// Longest name of a cluster, and of a program with its version, in a handshake.
 pub const MAX_PEER_TEXT_BYTES: usize = 255;
+/// Most batches in one PROPOSE.
+pub const MAX_PROPOSED_BATCHES: usize = 4_096;
+/// Most refusals in one reply to PROPOSE.
+pub const MAX_REFUSALS: usize = 256;
 /// The first opcode of peers; those below are clients'.
 pub const FIRST_PEER_OPCODE: u8 = 0x40;
 
@@ -59,6 +63,9 @@ const APPEND_BYTES: usize = 48;
 const ENTRY_BYTES: usize = 24;
 const SNAPSHOT_BYTES: usize = 32;
 const META_BYTES: usize = 40;
+const PROPOSE_BYTES: usize = 32;
+const PROPOSE_REPLY_BYTES: usize = 48;
+const REFUSAL_BYTES: usize = 16;
 pub(super) const FLAG_BLANK: u8 = 1;
 
 opcodes! {
@@ -94,6 +101,10 @@ opcodes! {
         Ping = 0x4d "PING";
         /// See [`PeerFrame::Cluster`].
         Cluster = 0x4e "CLUSTER";
+        /// See [`PeerMessage::Propose`].
+        Propose = 0x4f "PROPOSE";
+        /// See [`PeerMessage::ProposeReply`].
+        ProposeReply = 0x50 "PROPOSE_REPLY";
     }
 }
 
@@ -344,6 +355,19 @@ pub enum SnapshotAnswer {
     },
 }
 
+/// A batch of a PROPOSE that the leader has refused.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct WireRefusal {
+    /// Which batch, counted from 0.
+    pub batch: u32,
+    /// The status of the error for the client; not 0.
+    pub status: u32,
+    /// When the client may retry.
+    pub retry_after_ms: u32,
+    /// At most [`MAX_ERROR_MESSAGE_BYTES`](super::error::MAX_ERROR_MESSAGE_BYTES) go on the wire.
+    pub message: String,
+}
+
 /// A message of raft. What each means is `raft::message`'s to say.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PeerMessage {
@@ -431,6 +455,36 @@ pub enum PeerMessage {
     },
     /// Campaign at once.
     TransferNow,
+    /// Writes of the sender's clients, for the leader's log.
+    Propose {
+        /// The sender's name for the time since its start.
+        run: u64,
+        /// Ascends within a run; 0: no reply is wanted.
+        number: u64,
+        /// The last entry that the sender has applied.
+        applied: LogIndex,
+        /// Whether the sender requires its clients to log in.
+        requires_login: bool,
+        /// At most [`MAX_PROPOSED_BATCHES`]; none asks for the outcome of the number.
+        batches: Vec<Bytes>,
+    },
+    /// What became of them.
+    ProposeReply {
+        /// The proposal's.
+        run: u64,
+        /// The proposal's.
+        number: u64,
+        /// The index of the first appended batch; 0: none.
+        first: LogIndex,
+        /// To be applied before the next proposal.
+        wait_for: LogIndex,
+        /// To pass before the next proposal.
+        pause_ms: u32,
+        /// So many batches were appended or refused.
+        decided: u32,
+        /// At most [`MAX_REFUSALS`], in ascending order of their batches.
+        refusals: Vec<WireRefusal>,
+    },
 }
 
 impl PeerMessage {
@@ -449,6 +503,8 @@ impl PeerMessage {
             Self::Snapshot { .. } => PeerOpcode::Snapshot,
             Self::SnapshotReply { .. } => PeerOpcode::SnapshotReply,
             Self::TransferNow => PeerOpcode::TransferNow,
+            Self::Propose { .. } => PeerOpcode::Propose,
+            Self::ProposeReply { .. } => PeerOpcode::ProposeReply,
         }
     }
 
@@ -486,7 +542,7 @@ pub enum PeerError {
     },
     /// An opcode this version does not know.
     #[error(
-        "unknown peer opcode {opcode:#04x}, known are 0x40 (HELLO) to 0x4e (CLUSTER), 0xc0, 0xcd, and 0x80 with a status"
+        "unknown peer opcode {opcode:#04x}, known are 0x40 (HELLO) to 0x50 (PROPOSE_REPLY), 0xc0, 0xcd, and 0x80 with a status"
     )]
     UnknownOpcode {
         /// The opcode's byte.

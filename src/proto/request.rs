@@ -168,6 +168,8 @@ pub struct HelloRequest<'a> {
     pub name: &'a str,
     /// The cluster the client expects; empty = any. Another one is refused with `WRONG_CLUSTER`.
     pub cluster: &'a str,
+    /// A node that does not lead is to refuse the writes of this connection with `NOT_LEADER`, and not to forward them.
+    pub redirect: bool,
 }
 
 impl HelloRequest<'_> {
@@ -587,9 +589,9 @@ fn decode_hello(body: &[u8]) -> Result<HelloRequest<'_>, RequestError> {
     if cluster_len > MAX_NAME_BYTES {
         return Err(bad("cluster length", 4, "at most 255", cluster_len));
     }
-    let reserved = BigEndian::read_u16(&fixed[6..8]);
-    if reserved != 0 {
-        return Err(bad("reserved", 6, "0", reserved.into()));
+    let flags = BigEndian::read_u16(&fixed[6..8]);
+    if flags > 1 {
+        return Err(bad("flags", 6, "0 or 1", flags.into()));
     }
     if rest.len() != name_len + cluster_len {
         return Err(bad("text bytes", 8, "the two lengths added", rest.len()));
@@ -603,6 +605,7 @@ fn decode_hello(body: &[u8]) -> Result<HelloRequest<'_>, RequestError> {
         max_version: fixed[1],
         name: text(name, "name", 8)?,
         cluster: text(cluster, "cluster", 8 + name_len)?,
+        redirect: flags == 1,
     })
 }
 
@@ -610,7 +613,7 @@ fn encode_hello(out: &mut Vec<u8>, hello: &HelloRequest<'_>) {
     out.extend_from_slice(&[hello.min_version, hello.max_version]);
     out.extend_from_slice(&(hello.name.len() as u16).to_be_bytes());
     out.extend_from_slice(&(hello.cluster.len() as u16).to_be_bytes());
-    out.extend_from_slice(&[0, 0]);
+    out.extend_from_slice(&u16::from(hello.redirect).to_be_bytes());
     out.extend_from_slice(hello.name.as_bytes());
     out.extend_from_slice(hello.cluster.as_bytes());
 }

@@ -588,7 +588,7 @@ proptest! {
             Request::Write { opcode: Opcode::Put, batch: BatchRef::parse(batch.as_bytes()).unwrap() },
             Request::Scan(scan),
             Request::Scan(ScanRequest { range: ScanRange::Prefix(&other), ..scan }),
-            Request::Hello(HelloRequest { min_version: 1, max_version: 3, name: &name, cluster: &cluster }),
+            Request::Hello(HelloRequest { min_version: 1, max_version: 3, name: &name, cluster: &cluster, redirect: name.len() % 2 == 0 }),
         ];
         for opcode in Opcode::ALL {
             prop_assert!(requests.iter().any(|request| request.opcode() == opcode), "no sample of {opcode:?}");

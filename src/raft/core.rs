@@ -297,7 +297,10 @@ impl Raft {
             return;
         }
         match body {
-            Body::PreVote { .. } | Body::PreVoteReply { .. } => {}
+            Body::PreVote { .. }
+            | Body::PreVoteReply { .. }
+            | Body::Propose(_)
+            | Body::ProposeReply(_) => {}
             Body::Vote { last, transfer: _ } => self.vote(from, last, ctx),
             Body::VoteReply { granted } => self.vote_reply(from, granted, ctx),
             Body::Append(append) => self.append_from(from, append, ctx),
@@ -316,6 +319,9 @@ impl Raft {
         }
         if message.from == self.id() {
             return Err("it claims to come from this replica");
+        }
+        if matches!(message.body, Body::Propose(_) | Body::ProposeReply(_)) {
+            return Err("it is for the owner of this replica");
         }
         message.check()
     }

@@ -8,6 +8,9 @@
 //! | [`Body::ReadIndex`] | follower → leader | [`Body::ReadIndexReply`] | 8; 6.4 of the thesis |
 //! | [`Body::Snapshot`] | leader → follower, chunk by chunk | [`Body::SnapshotReply`] | 7 |
 //! | [`Body::TransferNow`] | leader → its successor | a [`Body::Vote`] to all | 3.10 of the thesis |
+//! | [`Body::Propose`] | follower → leader | [`Body::ProposeReply`] | – |
+//!
+//! The last pair is between the owners of two replicas, who decide what is proposed. Raft drops it.
 //!
 //! Every message carries the sender's term, except the pre-vote pair: a [`Body::PreVote`] carries the term the sender
 //! *would* campaign in, and a granted [`Body::PreVoteReply`] echoes it; a refused one carries the refuser's own
@@ -81,6 +84,10 @@ pub enum Body {
     SnapshotReply(SnapshotReply),
     /// Campaign at once: you have all I have.
     TransferNow,
+    /// Append these writes of my clients.
+    Propose(Proposal),
+    /// Which of them were appended, and where.
+    ProposeReply(ProposalReply),
 }
 
 impl Body {
@@ -106,6 +113,8 @@ impl Message {
                 }
             },
             Body::ReadIndexReply { index, .. } => (index.unwrap_or_default(), Term::ZERO),
+            Body::Propose(proposal) => (proposal.applied, Term::ZERO),
+            Body::ProposeReply(reply) => (reply.first.max(reply.wait_for), Term::ZERO),
             Body::Snapshot(SnapshotChunk { meta: Some(meta), .. }) => {
                 if meta.index == LogIndex::ZERO || meta.membership.0 > meta.index {
                     return Err("a snapshot of nothing, or with a membership of later");
@@ -205,6 +214,53 @@ pub enum AppendOutcome {
         /// that term in its log; without one, the index after its last entry.
         conflict: (Option<Term>, LogIndex),
     },
+}
+
+/// See [`Body::Propose`]. Only the leader of the message's term accepts it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Proposal {
+    /// A random number that the sender keeps until it restarts.
+    pub run: u64,
+    /// Ascends within a run, from 1. With 0 the batches may be lost or repeated, and there is no reply.
+    pub number: u64,
+    /// The last entry that the sender had applied when it checked the rights of the writers.
+    pub applied: LogIndex,
+    /// Whether the sender requires its clients to log in.
+    pub requires_login: bool,
+    /// The payloads, in order. Without any, the sender asks for the outcome of an earlier message with this number.
+    pub batches: Vec<Bytes>,
+}
+
+/// See [`Body::ProposeReply`].
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ProposalReply {
+    /// The proposal's.
+    pub run: u64,
+    /// The proposal's.
+    pub number: u64,
+    /// The index of the first appended batch; the other appended ones follow it. 0: none was appended.
+    pub first: LogIndex,
+    /// The sender of the proposal applies this entry before it sends the next one.
+    pub wait_for: LogIndex,
+    /// It also waits for this long.
+    pub pause_ms: u32,
+    /// So many batches, from the first on, were appended or refused. The others were not appended, and may be proposed again.
+    pub decided: u32,
+    /// The refused ones among them, in ascending order.
+    pub refusals: Vec<Refusal>,
+}
+
+/// A batch of a proposal that the leader has refused, with the error for its client.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Refusal {
+    /// Which batch, counted from 0.
+    pub batch: u32,
+    /// The code of the error.
+    pub status: u32,
+    /// When the client may retry.
+    pub retry_after_ms: u32,
+    /// For people.
+    pub message: String,
 }
 
 /// What a snapshot is. Raft reads index, term, and membership; the rest is the state machine's.

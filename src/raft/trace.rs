@@ -250,6 +250,13 @@ impl Body {
                 ("snapshot-reply", text)
             }
             Self::TransferNow => ("transfer-now", String::new()),
+            Self::Propose(proposal) => (
+                "propose",
+                format!("number={} batches={}", proposal.number, proposal.batches.len()),
+            ),
+            Self::ProposeReply(reply) => {
+                ("propose-reply", format!("number={} first={}", reply.number, reply.first))
+            }
         }
     }
 }

@@ -703,6 +703,15 @@ fn class_of(message: &Message) -> (Class, usize) {
             let meta = chunk.meta.as_ref().map_or(0, |meta| meta.body.len());
             (Class::Normal, 1_024 + meta + chunk.data.len())
         }
+        // Also without batches: the question about a proposal must not overtake it.
+        Body::Propose(proposal) => {
+            let bytes: usize = proposal.batches.iter().map(|batch| batch.len() + 16).sum();
+            (Class::Normal, 128 + bytes)
+        }
+        Body::ProposeReply(reply) => {
+            let bytes: usize = reply.refusals.iter().map(|r| r.message.len() + 24).sum();
+            (Class::Urgent, 128 + bytes)
+        }
         _ => (Class::Urgent, 128),
     }
 }

@@ -6,7 +6,7 @@ use beachdb::base::{ClusterUid, LogIndex, NodeId, ReplicaId, Term};
 use beachdb::proto::frame::{self, CrcPolicy, Decoded};
 use beachdb::proto::peer::{self, Lane, PEER_PROTOCOL_VERSION, PeerFrame, PeerHello, PeerMessage};
 use beachdb::proto::request::AdminRequest;
-use beachdb::proto::{Effect, ErrorCode, Request, Response};
+use beachdb::proto::{Effect, ErrorCode, HelloRequest, Request, Response};
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -27,10 +27,15 @@ fn three_nodes_form_elect_and_replicate() {
         let log = cluster.node(node).log();
         assert!(!log.contains("panicked"), "{log}");
     }
-    // A follower takes no write, and says who does.
-    let follower = cluster.follower();
-    let refused = cluster.node(follower).connect().put(b"k", b"w");
-    assert_eq!(refused.error(), ErrorCode::NotLeader);
+    // A follower forwards a write, unless the client wants to be sent to the leader.
+    let mut wire = cluster.node(cluster.follower()).connect();
+    let forwarded = wire.put(b"k", b"w").response;
+    assert!(matches!(forwarded, Response::Written { .. }), "{forwarded:?}");
+    let hello =
+        HelloRequest { min_version: 1, max_version: 1, name: "", cluster: "", redirect: true };
+    wire.ask(&Request::Hello(hello));
+    assert_eq!(wire.put(b"k", b"x").error(), ErrorCode::NotLeader);
+    assert_eq!(cluster.get(leader, b"k").as_deref(), Some(&b"w"[..]));
     let up_and_quick = |link: &serde_json::Value| link["state"] == "up" && link["slow"] == false;
     let mut status = serde_json::Value::Null;
     wait_until("links to both", || {

@@ -81,7 +81,13 @@ fn each_request<'a>(
 ) -> (Needs, Request<'a>) {
     let snapshot = SequenceNumber::ZERO;
     let batch = |batch: &'a WriteBatch| BatchRef::parse(batch.as_bytes()).expect("a batch");
-    let hello = HelloRequest { min_version: 1, max_version: 1, name: "matrix", cluster: "" };
+    let hello = HelloRequest {
+        min_version: 1,
+        max_version: 1,
+        name: "matrix",
+        cluster: "",
+        redirect: false,
+    };
     match opcode {
         Opcode::Hello => (Needs::Nothing, Request::Hello(hello)),
         Opcode::Ping => (Needs::Nothing, Request::Ping),

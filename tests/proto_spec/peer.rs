@@ -8,7 +8,7 @@ use beachdb::proto::explain::{explain, peer_frame_json};
 use beachdb::proto::frame::{CrcPolicy, Decoded, decode};
 use beachdb::proto::peer::{
     self, AppendAnswer, Lane, PeerFrame, PeerHello, PeerMessage, PeerOpcode, PeerPong, PeerWelcome,
-    SnapshotAnswer, WireEntry, WireSnapshotMeta,
+    SnapshotAnswer, WireEntry, WireRefusal, WireSnapshotMeta,
 };
 use beachdb::proto::text::to_hex;
 use beachdb::proto::{Effect, ErrorCode, ErrorReply, REPLY_BIT};
@@ -93,6 +93,35 @@ fn frames() -> Vec<(&'static str, PeerFrame)> {
         |answer| raft(PeerMessage::SnapshotReply { session: 6, transfer: 2, answer });
     let no_room = SnapshotAnswer::Refused { reason: "12 MiB needed, 3 MiB free".into() };
     let answered = PeerMessage::ReadIndexReply { read: 9, index: Some(LogIndex(43)) };
+    let (run, number) = (0x7c15_9e37_79b9_7f4a, 12);
+    let propose = |batches| {
+        raft(PeerMessage::Propose {
+            run,
+            number,
+            applied: LogIndex(42),
+            requires_login: false,
+            batches,
+        })
+    };
+    let message = "the disk is full".to_owned();
+    let refusal = WireRefusal {
+        batch: 1,
+        status: ErrorCode::NoSpace.status(),
+        retry_after_ms: 1_000,
+        message,
+    };
+    let propose_reply = |decided, refusals| {
+        let (first, wait_for) = (LogIndex(43), LogIndex::ZERO);
+        raft(PeerMessage::ProposeReply {
+            run,
+            number,
+            first,
+            wait_for,
+            pause_ms: 0,
+            decided,
+            refusals,
+        })
+    };
     vec![
         ("peer-hello", PeerFrame::Hello(hello)),
         ("peer-hello-reply", PeerFrame::Welcome(welcome)),
@@ -118,6 +147,10 @@ fn frames() -> Vec<(&'static str, PeerFrame)> {
         ),
         ("peer-snapshot-reply-refused", snapshot_reply(no_room)),
         ("peer-transfer-now", raft(PeerMessage::TransferNow)),
+        ("peer-propose", propose(vec![put_batch().into_bytes().into()])),
+        ("peer-propose-question", propose(vec![])),
+        ("peer-propose-reply", propose_reply(1, vec![])),
+        ("peer-propose-reply-refused", propose_reply(2, vec![refusal])),
         ("peer-begin", PeerFrame::Begin(uid, membership())),
         ("peer-cluster", PeerFrame::Cluster(uid)),
     ]

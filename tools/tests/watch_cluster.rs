@@ -54,7 +54,6 @@ fn watch_leaves_a_node_that_was_removed() {
     let cluster = cluster();
     let endpoints = cluster.endpoints();
     let mut writer = client(&endpoints, 0);
-    // The first watch starts the history, which only the leader can do.
     writer.changes(&WatchOptions::key(b"tide")).expect("a leader");
     let follower = cluster.follower();
     let mut watcher = client(&endpoints, follower as usize - 1);

@@ -36,6 +36,7 @@ impl<'a> Changes<'a> {
                 TxnOp::Delete { key } => _ = changes.deletes.insert(key),
                 TxnOp::DeleteEach { start, end } => _ = changes.ranges.insert(start, end),
                 TxnOp::Read { .. } => {}
+                TxnOp::Txn(_) if crate::planted!(NestedPutTwice) => {}
                 TxnOp::Txn(txn) => changes = Self::of_txn(txn)?,
             }
             if all.collides(&changes) {

@@ -96,7 +96,9 @@ impl Plan {
     pub fn new<S: State>(txn: &Txn, state: &mut S) -> Result<Result<Self, TxnRefusal>, S::Missing> {
         let mut plan = Self::default();
         plan.execute(txn, state)?;
-        Ok(plan.refusal.map_or(Ok(plan), Err))
+        let refusal =
+            plan.refusal.filter(|_| !crate::planted!(HalfATxn) || plan.changes.is_empty());
+        Ok(refusal.map_or(Ok(plan), Err))
     }
 
     fn execute<S: State>(&mut self, txn: &Txn, state: &mut S) -> Result<(), S::Missing> {

@@ -15,11 +15,11 @@
 
 use beachdb_base::{ReplicaId, Term};
 use beachdb_proto::peer::{
-    AppendAnswer, PeerFrame, PeerMessage, SnapshotAnswer, WireEntry, WireSnapshotMeta,
+    AppendAnswer, PeerFrame, PeerMessage, SnapshotAnswer, WireEntry, WireRefusal, WireSnapshotMeta,
 };
 use beachdb_raft::message::{
-    Append, AppendOutcome, AppendReply, Body, Message, SnapshotChunk, SnapshotMeta,
-    SnapshotOutcome, SnapshotReply,
+    Append, AppendOutcome, AppendReply, Body, Message, Proposal, ProposalReply, Refusal,
+    SnapshotChunk, SnapshotMeta, SnapshotOutcome, SnapshotReply,
 };
 use beachdb_raft::{Entry, ReadId};
 use std::sync::Arc;
@@ -82,8 +82,25 @@ pub fn to_wire(message: &Message) -> PeerFrame {
             }
         }
         Body::TransferNow => PeerMessage::TransferNow,
+        Body::Propose(proposal) => {
+            let Proposal { run, number, applied, requires_login, batches } = proposal.clone();
+            PeerMessage::Propose { run, number, applied, requires_login, batches }
+        }
+        Body::ProposeReply(reply) => reply_to_wire(reply.clone()),
     };
     PeerFrame::Raft(message.term, body)
+}
+
+fn reply_to_wire(reply: ProposalReply) -> PeerMessage {
+    let ProposalReply { run, number, first, wait_for, pause_ms, decided, refusals } = reply;
+    let refusal = |Refusal { batch, status, retry_after_ms, message }| WireRefusal {
+        batch,
+        status,
+        retry_after_ms,
+        message,
+    };
+    let refusals = refusals.into_iter().map(refusal).collect();
+    PeerMessage::ProposeReply { run, number, first, wait_for, pause_ms, decided, refusals }
 }
 
 fn entry_to_wire(entry: &Entry) -> WireEntry {
@@ -134,6 +151,21 @@ pub fn from_wire(from: ReplicaId, to: ReplicaId, term: Term, message: PeerMessag
             Body::SnapshotReply(SnapshotReply { session, transfer, outcome })
         }
         PeerMessage::TransferNow => Body::TransferNow,
+        PeerMessage::Propose { run, number, applied, requires_login, batches } => {
+            Body::Propose(Proposal { run, number, applied, requires_login, batches })
+        }
+        PeerMessage::ProposeReply { run, number, first, wait_for, pause_ms, decided, refusals } => {
+            let refusals = refusals.into_iter().map(refusal_from_wire).collect();
+            Body::ProposeReply(ProposalReply {
+                run,
+                number,
+                first,
+                wait_for,
+                pause_ms,
+                decided,
+                refusals,
+            })
+        }
     };
     Message { from, to, term, body }
 }
@@ -141,6 +173,11 @@ pub fn from_wire(from: ReplicaId, to: ReplicaId, term: Term, message: PeerMessag
 fn entry_from_wire(entry: WireEntry) -> Entry {
     let WireEntry { index, term, payload } = entry;
     Entry { index, term, payload }
+}
+
+fn refusal_from_wire(refusal: WireRefusal) -> Refusal {
+    let WireRefusal { batch, status, retry_after_ms, message } = refusal;
+    Refusal { batch, status, retry_after_ms, message }
 }
 
 fn meta_from_wire(meta: WireSnapshotMeta) -> SnapshotMeta {

@@ -23,6 +23,7 @@ fn hold_others(cluster: &mut Cluster, leader: u64, held: bool) {
 fn a_write_that_meets_a_hand_over_waits_and_is_sent_to_the_next_leader() {
     for drains in [false, true] {
         let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
+        cluster.redirect();
         hold_others(&mut cluster, leader, true);
         let admitted = cluster.send_put(leader, "admitted", "1");
         if drains {
@@ -155,6 +156,7 @@ fn reads_wait_out_an_election_at_every_node_and_are_then_answered() {
 #[test]
 fn nobody_waits_longer_than_an_election_timeout_for_a_leader_that_does_not_come() {
     let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
+    cluster.redirect();
     let alone = cluster.another(leader);
     cluster.cut_off(alone);
     cluster.run_until(5_000, |c| c.node(alone).raft().leader().is_none());

@@ -13,8 +13,8 @@ use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId, S
 use beachdb_env::Lane;
 use beachdb_env::sim::{self, CrashKind, FailKind, FailOn, FailPoint, OpKind, SimHandles};
 use beachdb_env::{Env, Jobs};
-use beachdb_proto::{ErrorReply, Opcode, Request, Response};
-use beachdb_raft::{LogView, Role};
+use beachdb_proto::{ErrorReply, HelloRequest, Opcode, Request, Response};
+use beachdb_raft::{LogView, Message, Role};
 use beachdb_raft_log::{COMMIT_RECORD_BYTES, LogImage, RaftLog, SLOT_COMMIT, STATE_FORMAT};
 use beachdb_wal::{self as wal, LogKind, RecordKind};
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,6 +49,9 @@ pub struct Cluster {
     now: Nanos,
     cuts: BTreeSet<(u64, u64)>,
     lose_one_of: u64,
+    /// The messages that the test takes in place of their receivers.
+    intercepts: fn(&Message) -> bool,
+    intercepted: Vec<Message>,
     messages: u64,
     next_request: u64,
     seed: u64,
@@ -72,6 +75,8 @@ impl Cluster {
             now: Nanos::ZERO,
             cuts: BTreeSet::new(),
             lose_one_of: 0,
+            intercepts: |_| false,
+            intercepted: Vec::new(),
             messages: 0,
             next_request: 1,
             seed,
@@ -198,17 +203,42 @@ impl Cluster {
                 if lost || self.cuts.contains(&(from, to)) {
                     continue;
                 }
-                let Some(slot) = self.slots.get_mut(&to).filter(|slot| !slot.down) else {
-                    continue;
-                };
-                if let Some(driver) = slot.driver.as_mut().filter(|driver| !driver.drained) {
-                    // As if of the same cluster: what is tested here must hold by incarnations alone.
-                    let (cluster, after) = (driver.node.cluster(), self.now);
-                    driver.event(Event::Peer { message, cluster, after });
+                if (self.intercepts)(&message) {
+                    self.intercepted.push(message);
+                } else {
+                    self.deliver(message);
                 }
             }
         }
         panic!("no rest");
+    }
+
+    /// A message arrives, if its receiver runs.
+    pub fn deliver(&mut self, message: Message) {
+        let Some(slot) = self.slots.get_mut(&message.to.node.0).filter(|slot| !slot.down) else {
+            return;
+        };
+        if let Some(driver) = slot.driver.as_mut().filter(|driver| !driver.drained) {
+            // As if of the same cluster: what is tested here must hold by incarnations alone.
+            let (cluster, after) = (driver.node.cluster(), self.now);
+            driver.event(Event::Peer { message, cluster, after });
+        }
+    }
+
+    /// These messages are kept back from now on. Returns those that were kept back until now.
+    pub fn intercept(&mut self, which: fn(&Message) -> bool) -> Vec<Message> {
+        self.intercepts = which;
+        std::mem::take(&mut self.intercepted)
+    }
+
+    /// The client of [`Cluster::send`] asks every running node for `NOT_LEADER` in place of forwarding.
+    pub fn redirect(&mut self) {
+        let hello =
+            HelloRequest { min_version: 1, max_version: 1, name: "", cluster: "", redirect: true };
+        for node in self.others(0) {
+            let greeted = self.ask(node, Request::Hello(hello));
+            assert!(matches!(greeted, Response::Hello(_)), "{greeted:?}");
+        }
     }
 
     /// Lets time pass.
@@ -283,7 +313,7 @@ impl Cluster {
         self.send_batch(node, &batch)
     }
 
-    fn send_batch(&mut self, node: u64, batch: &WriteBatch) -> Origin {
+    pub fn send_batch(&mut self, node: u64, batch: &WriteBatch) -> Origin {
         let batch = BatchRef::parse(batch.as_bytes()).unwrap();
         self.send(node, Request::Write { opcode: Opcode::Write, batch })
     }

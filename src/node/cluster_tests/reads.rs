@@ -86,6 +86,7 @@ fn read_that_waits_for_a_leader_is_refused_when_the_data_dir_is_lost() {
 #[test]
 fn write_to_a_member_without_its_data_dir_is_refused_as_by_any_follower() {
     let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
+    cluster.redirect();
     let follower = cluster.another(leader);
     let refuse = |cluster: &mut Cluster| {
         let put = cluster.send_put(follower, "a", "1");

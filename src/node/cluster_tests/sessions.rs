@@ -57,6 +57,7 @@ fn pitfall_36_a_new_leader_answers_the_retry_of_a_write_that_the_old_one_applied
 fn pitfall_36_a_try_that_is_still_in_the_log_of_a_deposed_leader_is_not_applied_again() {
     for seed in 0..5 {
         let (mut cluster, old, id) = with_session(seed);
+        cluster.redirect();
         let (mine, other) = (session_put(id, 1, "mine"), session_put(id, 2, "changed since"));
         // The first try reaches nobody but its leader.
         cluster.cut_off(old);

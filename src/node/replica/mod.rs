@@ -82,7 +82,7 @@ pub(crate) enum Phase {
 }
 
 /// What Raft decided about requests of clients.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(crate) enum ReplicaEvent {
     /// The offered writes are in the log, from `first` on.
     Proposed { first: LogIndex, term: Term },
@@ -90,6 +90,8 @@ pub(crate) enum ReplicaEvent {
     ReadIndex { read: ReadId, index: Option<LogIndex> },
     /// The leader has begun to transfer its leadership.
     TransferStarted,
+    /// This node no longer leads in `term`. Its log had these entries after the last applied one, as far as they were in memory.
+    Deposed { term: Term, entries: Vec<raft::Entry> },
     /// The role, the term, or the leader changed.
     RoleChanged { leads: bool },
 }

@@ -4,7 +4,7 @@
 use crate::replica::Replica;
 use crate::replica::state_machine::StateMachine;
 use crate::status::{MemberStatus, MembersStatus, ProgressStatus};
-use crate::types::{FEATURE_PRESSURE, FEATURE_SESSIONS, PeerFacts, error_reply};
+use crate::types::{FEATURE_PRESSURE, FEATURE_PROPOSE, FEATURE_SESSIONS, PeerFacts, error_reply};
 use crate::{Action, Bootstrap};
 use beachdb_base::{ClusterUid, LogIndex, Member, Membership, NodeId, ReplicaId, Term, checksum};
 use beachdb_proto as proto;
@@ -197,6 +197,12 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
     /// Whether a replica knows the pressure in the reply to APPEND.
     pub(crate) fn knows_pressure(&self, replica: ReplicaId) -> bool {
         self.peers.features.get(&replica).is_some_and(|bits| bits & FEATURE_PRESSURE != 0)
+    }
+
+    /// Whether a replica knows PROPOSE; `None`: it is not linked. The process that is linked next may run another version.
+    pub(crate) fn knows_proposals(&self, replica: ReplicaId) -> Option<bool> {
+        let facts = self.peers.linked.get(&replica.node).filter(|facts| facts.replica == replica);
+        facts.map(|facts| facts.features & FEATURE_PROPOSE != 0)
     }
 
     /// Whether every other member is linked, and keeps to this node for as long as its lease may last. With a link the process at its end may

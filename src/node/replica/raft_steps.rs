@@ -7,10 +7,10 @@ use beachdb_base::limits::SLOW_SYNC_NS;
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::trace::Stage;
 use beachdb_base::trace::StageStats;
-use beachdb_base::{Nanos, ReplicaId, Term};
+use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
 use beachdb_raft as raft;
 use beachdb_raft::message::Body;
-use beachdb_raft::{DurableGroup, LogStore, Role};
+use beachdb_raft::{DurableGroup, Entry, LogStore, Role};
 
 impl<L: LogStore, S: StateMachine> Replica<L, S> {
     /// One event for Raft, and its effects. The caller starts the log's job.
@@ -86,6 +86,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             }
             raft::Action::RoleChange { role, term, leader, reason } => {
                 log::info!("raft: role changed role={} term={term} reason={reason:?}", role.name());
+                self.report_unapplied();
                 self.log_leader(role, term, leader);
                 self.role_changed(now, role, term, leader);
             }
@@ -108,6 +109,23 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
                 self.broken.get_or_insert_with(|| FatalError::new(RAFT, what));
             }
         }
+    }
+
+    /// If this node has led until now, reports the entries that it has not applied. The next leader's entries may replace them in the
+    /// same step.
+    fn report_unapplied(&mut self) {
+        let Some((_, term)) = self.logged_leader.filter(|(leader, _)| *leader == self.id()) else {
+            return;
+        };
+        let (mut next, last) = (self.machine.applied().0.next(), self.log.last().0);
+        let mut entries: Vec<Entry> = Vec::new();
+        while next <= last
+            && let Some(more) = self.log.entries(next, last, usize::MAX)
+        {
+            next = LogIndex(next.0 + more.len() as u64);
+            entries.extend(more);
+        }
+        self.events.push_back(ReplicaEvent::Deposed { term, entries });
     }
 
     /// One line in the log for each change of the leader.

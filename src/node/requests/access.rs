@@ -18,7 +18,8 @@
 //! - A wrong name and a wrong token are refused with the same message after the same work, and the connection is closed. Only a
 //!   node that has caught up can know that they are wrong. Another one answers `BUSY`, and clients ask the next.
 //!
-//! Requests are not forwarded to other nodes, so the node that takes one judges it.
+//! The node that has the connection judges a request, even if it forwards the write. The leader then checks that this node has applied
+//! every change of users ([`proposals`](crate::requests::proposals)).
 
 use crate::FEATURE_USERS;
 use crate::replica::Replica;
@@ -383,6 +384,10 @@ impl Requests {
         ticket: &Ticket,
         batch: &[u8],
     ) -> Result<(), Response> {
+        if let Some(txn) = ticket.txn.as_ref().filter(|_| replica.requires_login()) {
+            // This node may have applied their grants in the meantime.
+            self.check_lease_owners(replica, &ticket.arrival(), &txn.leases())?;
+        }
         if ticket.admitted_at > replica.user_changes.applied_at {
             return Ok(());
         }

@@ -12,7 +12,7 @@
 //! - Every admitted request has one [`Ticket`], is answered at most once, and leaves the queue exactly once
 //!   ([`Admission::finish`], [`Admission::forget`]). A write whose deadline passes after it was proposed is answered before it leaves.
 //! - The queue never holds more than the configured requests and bytes. Above, requests get `BUSY` and a time to retry, which follows from the
-//!   measured service rate. Requests of an operator may use the same amount again.
+//!   measured service rate. Requests of an operator and renewals of leases may use the same amount again.
 //! - *No standing queue*: if a new request would wait for longer than half of its remaining time, it is refused immediately, because its
 //!   client would no longer wait for the answer. Gets, scans, and writes have separate queues. The expected wait is the longer one of two estimates:
 //!   - The length of the queue, divided by the rate at which a long queue was served recently (Little's law). Without this estimate,
@@ -21,7 +21,7 @@
 //!     of them do. A request whose deadline passed counts as a wait, too.
 //!
 //!   The measurements fade while nothing is answered, so requests are not refused permanently. Requests of an operator are always admitted, and
-//!   their time does not count for others, because a checkpoint may take minutes.
+//!   their time does not count for others, because a checkpoint may take minutes. The same holds for renewals, because overload must not end leases.
 //! - No two unanswered requests of a connection have the same id, and none of a closed connection is answered.
 //! - Watches are not in the queue, because they wait for changes and not for the node. They have limits of their own, and neither their number
 //!   nor their time affects other requests.
@@ -91,6 +91,12 @@ impl Ticket {
             _ => "the deadline passed while the request was queued",
         };
         error_reply(ErrorCode::DeadlineExceeded, effect, format!("{message} ({late_ms} ms late)"))
+    }
+
+    /// The request as it was admitted.
+    pub const fn arrival(&self) -> Arrival {
+        let Self { origin, opcode, deadline, admitted_at, bytes, .. } = *self;
+        Arrival { origin, opcode, deadline, received_at: admitted_at, bytes }
     }
 
     /// A refusal after admission: nothing was done.
@@ -345,8 +351,7 @@ impl Admission {
     fn check_queue(&mut self, now: Nanos, arrival: &Arrival) -> Result<usize, Response> {
         let Arrival { opcode, deadline, bytes, .. } = *arrival;
         let refused = proto::Effect::refused(opcode);
-        // An operator may need the queue to become shorter.
-        let share = if opcode == Opcode::Admin { 2 } else { 1 };
+        let share = if is_privileged(opcode) { 2 } else { 1 };
         // A request larger than the whole limit is let in when it is alone: it is bounded by the frame.
         if self.requests / share >= self.max_requests
             || ((self.bytes + bytes) / share > self.max_bytes && self.requests > 0)
@@ -361,7 +366,7 @@ impl Admission {
         let wait_ns = queued_ns.max(quickest_ns);
         let patience_ns = (deadline.since(now) / 2).min(MAX_QUEUE_WAIT_MS * 1_000_000);
         let queued = self.waits[queue].queued;
-        if self.waits[queue].stands() && opcode != Opcode::Admin && wait_ns > patience_ns {
+        if self.waits[queue].stands() && !is_privileged(opcode) && wait_ns > patience_ns {
             let wait_ms = wait_ns / 1_000_000;
             let message =
                 format!("{queued} requests are queued, and the expected wait is {wait_ms} ms");
@@ -435,7 +440,7 @@ impl Admission {
             Response::Error(error) => error.code == ErrorCode::DeadlineExceeded,
             _ => true,
         };
-        if waited && !matches!(ticket.opcode, Opcode::Admin | Opcode::Watch) {
+        if waited && !is_privileged(ticket.opcode) && ticket.opcode != Opcode::Watch {
             self.waits[queue_of(ticket.opcode)].answered(now, now.since(ticket.admitted_at));
         }
         let mut path = ticket.path;
@@ -559,6 +564,11 @@ impl Admission {
     }
 }
 
+/// An operator may need the queue to become shorter, and a lease ends if its renewal is refused.
+const fn is_privileged(opcode: Opcode) -> bool {
+    matches!(opcode, Opcode::Admin | Opcode::LeaseRenew)
+}
+
 /// In which queue a request waits: gets are served before scans, which take turns, and writes wait for the log.
 const fn queue_of(opcode: Opcode) -> usize {
     match opcode {
@@ -641,10 +651,13 @@ mod tests {
         assert_eq!(admission.counters.busy, 2);
     }
 
-    /// The queue keeps room for admin requests after clients have filled it, and that room is limited too.
+    /// The queue keeps room for admin requests and renewals after clients have filled it, and that room is limited too.
     #[test]
     fn an_operator_is_let_in_when_the_queue_is_full() {
-        for (max_requests, max_bytes) in [(2, 1_000), (1_000, 20)] {
+        let limits = [(2, 1_000), (1_000, 20)];
+        let cases =
+            [Opcode::Admin, Opcode::LeaseRenew].map(|opcode| limits.map(|limit| (opcode, limit)));
+        for (privileged, (max_requests, max_bytes)) in cases.into_iter().flatten() {
             let mut admission = Admission::new(max_requests, max_bytes);
             let mut fill = |opcode: Opcode| {
                 let ask = |id| Arrival { opcode, ..arrival(opcode as u64, id) };
@@ -653,7 +666,7 @@ mod tests {
                 (admitted, code(refused).0)
             };
             assert_eq!(fill(Opcode::Put), (true, ErrorCode::Busy));
-            assert_eq!(fill(Opcode::Admin), (true, ErrorCode::Busy), "there is an end to it");
+            assert_eq!(fill(privileged), (true, ErrorCode::Busy), "there is an end to it");
         }
     }
 

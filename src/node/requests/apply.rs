@@ -2,6 +2,7 @@
 
 use crate::replica::Replica;
 use crate::replica::apply::Applied;
+use crate::replica::replicated::Outcome;
 use crate::replica::state_machine::StateMachine;
 use crate::requests::Requests;
 use crate::requests::writes::Answer;
@@ -34,7 +35,9 @@ impl Requests {
         out: &mut Vec<Action>,
     ) -> Result<(), FatalError> {
         let first = out.len();
+        self.forwarding.will_apply(&entries);
         let applied = replica.apply_entries(now, entries);
+        self.proposals.applied(replica.machine.applied().0);
         self.answer_applied(replica, now, out);
         applied?;
         // No reply leaves before all of the slice is applied, so one look at the clock is enough.
@@ -68,6 +71,13 @@ impl Requests {
             let leader = peers.leader_address(raft);
             let waiting = (leader, &mut *quorum_path);
             let entry = Answer { at: (index, term), outcome, txn };
+            if let Outcome::Granted { id, .. } = outcome {
+                self.proposals.grants.add(index, id);
+            }
+            if self.forwarding.has_undecided() {
+                let answers = (&mut self.admission, &mut self.txns);
+                self.forwarding.applied(now, &entry, leader, answers, out);
+            }
             self.writes.applied(now, entry, waiting, (&mut self.admission, &mut self.txns), out);
         }
         self.answer_txns(replica, now, out);
@@ -87,6 +97,7 @@ impl Requests {
         replica.take_installed(now, at, &membership, rows)?;
         let leader = replica.peers.leader_address(&replica.raft);
         self.writes.installed(now, at.0, leader, &mut self.admission, out);
+        self.forwarding.installed(now, at, leader, &mut self.admission, out);
         replica.installed(now, at, membership, out);
         self.take_events(replica, now);
         replica.kick_log(now);

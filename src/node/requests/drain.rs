@@ -14,7 +14,7 @@
 //!  what arrives            RUNNING        moving                        DRAINING            CLOSING, STOPPED
 //!  ─────────────────────   ────────────   ───────────────────────────   ─────────────────   ─────────────────
 //!  write                   proposed, or   waits, then as in the state   NOT_LEADER with     the same, or
-//!                          NOT_LEADER     that follows                  the leader, or      not looked at
+//!                          forwarded      that follows                  the leader, or      not looked at
 //!                                                                       SHUTTING_DOWN
 //!  read                    served         waits if nobody leads;        SHUTTING_DOWN       the same
 //!                                         SHUTTING_DOWN when the
@@ -27,7 +27,7 @@
 //!   requested election, and not as a timeout.
 //! - Writes that were admitted before the drain are proposed before it, and the successor has them before it is asked to lead. They
 //!   are answered when their entries are applied here, even after this node has stepped down (`writes`, *orphans*).
-//! - While leadership moves a request is neither served nor refused: a write is then proposed here after all, or sent to the leader
+//! - While leadership moves a request is neither served nor refused: a write is then proposed here after all, or forwarded to the leader
 //!   that is known by then, and a read is served. So a client meets one pause, as long as the election is, and does not have to
 //!   guess when to come back.
 //! - A leader that is being removed proposes nothing after its removal: the next leader would commit the entry, and this node would
@@ -54,6 +54,9 @@ use beachdb_proto::{ErrorCode, Opcode};
 use beachdb_raft as raft;
 use beachdb_raft::{LogStore, Role};
 
+/// Election timeouts that requests wait for a leader that answers. An election takes two at most, unless votes are split.
+pub(crate) const PATIENCE_TIMEOUTS: u64 = 3;
+
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Moving {
@@ -61,6 +64,8 @@ pub(crate) struct Moving {
     until: Option<Nanos>,
     /// A leader was known after the last event.
     known: bool,
+    /// When this node last lost sight of a leader; `None`: never since it started.
+    lost_at: Option<Nanos>,
     /// The nodes that this node has asked to lead while it drains, and in which term.
     asked: (Term, Vec<NodeId>),
 }
@@ -69,6 +74,11 @@ impl Moving {
     /// Whether leadership moves.
     pub const fn is_on(&self) -> bool {
         self.until.is_some()
+    }
+
+    /// When this node last lost sight of a leader.
+    pub const fn lost_at(&self) -> Option<Nanos> {
+        self.lost_at
     }
 
     /// When it is given up at the latest.
@@ -85,14 +95,16 @@ impl Requests {
         now: Nanos,
         out: &mut Vec<Action>,
     ) {
-        for ticket in self.writes.take_turn() {
+        for ticket in self.forwarding.take_waiting().into_iter().chain(self.writes.take_turn()) {
             let refused = replica.refuse_in_doubt(ticket.opcode);
             self.admission.end(now, &ticket, refused, out);
         }
         if !matches!(replica.space.data_dir.state, State::Lost { hands_over: false, .. }) {
             return;
         }
-        for ticket in self.writes.take_undecided() {
+        for ticket in
+            self.writes.take_undecided().into_iter().chain(self.forwarding.take_undecided())
+        {
             let message = format!(
                 "this node has lost its data directory, and the write may or may not have been applied: {}",
                 replica.space.data_dir.lost().unwrap_or_default()
@@ -191,8 +203,11 @@ impl Requests {
         now: Nanos,
     ) {
         let known = replica.raft.leader().is_some();
-        if !known && self.moving.known && !self.moving.is_on() {
-            self.leadership_moves(replica, now);
+        if !known && self.moving.known {
+            self.moving.lost_at = Some(now);
+            if !self.moving.is_on() {
+                self.leadership_moves(replica, now);
+            }
         }
         self.moving.known = known;
         let Some(until) = self.moving.until else { return };

@@ -13,9 +13,11 @@ use beachdb_base::trace::Stage;
 use beachdb_raft as raft;
 use beachdb_raft::LogStore;
 use drain::Moving;
+use forwarding::Forwarding;
 use freshness::Freshness;
 use leases::keys::KeyLists;
 use leases::renewals::Rounds;
+use proposals::Proposals;
 use reads::Reads;
 use std::collections::BTreeMap;
 use txns::Txns;
@@ -27,8 +29,10 @@ pub mod admission;
 pub mod admit;
 pub mod apply;
 pub mod drain;
+pub mod forwarding;
 pub mod freshness;
 pub mod leases;
+pub mod proposals;
 pub mod reads;
 pub mod trim;
 pub mod txns;
@@ -41,6 +45,8 @@ pub(crate) struct Requests {
     pub admission: Admission,
     pub auth: ConnectionAuth,
     pub writes: Writes,
+    pub forwarding: Forwarding,
+    pub proposals: Proposals,
     pub reads: Reads,
     pub txns: Txns,
     pub watches: Watches,
@@ -61,6 +67,8 @@ impl Requests {
             ),
             auth: ConnectionAuth::default(),
             writes: Writes::default(),
+            forwarding: Forwarding::default(),
+            proposals: Proposals::default(),
             reads: Reads::new(config.request_memory),
             txns: Txns::default(),
             watches: Watches::default(),
@@ -95,9 +103,13 @@ impl Requests {
                 ReplicaEvent::Proposed { first, term } => self.writes.proposed(first, term),
                 ReplicaEvent::ReadIndex { read, index } => self.reads.ready(now, read, index),
                 ReplicaEvent::TransferStarted => self.leadership_moves(replica, now),
+                ReplicaEvent::Deposed { term, entries } => self.deposed(term, &entries),
                 ReplicaEvent::RoleChanged { leads } => {
+                    self.forwarding.leader_changed(now);
                     self.admission.throttle.forget_followers();
-                    if !leads {
+                    if leads {
+                        self.proposals.leads(replica.raft.term());
+                    } else {
                         self.writes.leadership_lost();
                         replica.lease_clock.forget_renewals();
                     }

@@ -38,6 +38,7 @@ use crate::requests::Requests;
 use crate::requests::admission::{Arrival, Ticket};
 use crate::requests::reads::fault_code;
 use crate::types::error_reply;
+use beachdb_base::batch::WriteBatch;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::change::{Change, Changes, ChangesOf};
 use beachdb_base::limits::{
@@ -104,6 +105,8 @@ pub(crate) struct Watches {
     waiting: Waiting,
     /// There is no history yet.
     early: Vec<Watch>,
+    /// When the leader is next asked to begin the history.
+    ask_at: Nanos,
     /// When users had last changed, as far as the waiting ones were judged by that.
     judged_at: Nanos,
     /// Those up to this one are judged; `None`: all, or none.
@@ -128,6 +131,42 @@ impl Watches {
 }
 
 impl Requests {
+    /// Only the leader can begin the history, but other nodes can ask it to.
+    fn may_begin_history<L: LogStore, S: StateMachine>(
+        &self,
+        replica: &Replica<L, S>,
+        now: Nanos,
+    ) -> bool {
+        replica.raft.role() == Role::Leader || self.may_reach_leader(replica, now)
+    }
+
+    fn ask_for_history<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        now: Nanos,
+        out: &mut Vec<Action>,
+    ) {
+        let is_due = replica.raft.role() != Role::Leader && self.watches.ask_at <= now;
+        if is_due && self.send_wish(replica, WriteBatch::floor(SequenceNumber::ZERO), out) {
+            self.watches.ask_at = now.plus(replica.config.raft.heartbeat_ns);
+        }
+    }
+
+    /// Watches wait for the history to begin. On a follower, each heartbeat leads here.
+    fn tend_early<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        now: Nanos,
+        out: &mut Vec<Action>,
+    ) {
+        let has_begun = replica.replicated.floor().is_some();
+        if has_begun || replica.is_stopping() || !self.may_begin_history(replica, now) {
+            self.watches.ready.extend(self.watches.early.drain(..));
+        } else {
+            self.ask_for_history(replica, now, out);
+        }
+    }
+
     pub(crate) fn admit_watch<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
@@ -140,8 +179,7 @@ impl Requests {
             return Err(self.refuse_stale(replica, arrival.opcode, lack));
         }
         if replica.replicated.floor().is_none() {
-            // Only the leader can begin one.
-            if replica.raft.role() != Role::Leader {
+            if !self.may_begin_history(replica, now) {
                 return Err(replica.no_leader(arrival.opcode));
             }
             self.check_feature(replica, "watches", FEATURE_HISTORY)?;
@@ -190,9 +228,8 @@ impl Requests {
             watches.ready.extend(watches.waiting.take_ended(now));
         }
         watches.found.forget_old(now);
-        let leads = replica.raft.role() == Role::Leader;
-        if is_stopping || !leads || replica.replicated.floor().is_some() {
-            watches.ready.extend(watches.early.drain(..));
+        if !watches.early.is_empty() {
+            self.tend_early(replica, now, out);
         }
         self.judge_waiting(replica, now, out);
         let (mut steps, mut bytes, mut counted) = (SCAN_TURN_STEPS, 0, out.len());
@@ -228,9 +265,9 @@ impl Requests {
         }
         let is_stopping = replica.is_stopping();
         if replica.replicated.floor().is_none() {
-            let leads = replica.raft.role() == Role::Leader;
             let refused = match replica.phase {
-                Phase::Running if leads && !is_stopping => {
+                Phase::Running if !is_stopping && self.may_begin_history(replica, now) => {
+                    self.ask_for_history(replica, now, out);
                     self.admission.expects_deadline(ticket.deadline);
                     return self.watches.early.push(watch);
                 }

@@ -5,6 +5,9 @@
 //! answered when its index is applied. If that is its own entry (same term), the reply is *Written*. If it is another one, the
 //! write will never be applied (`NOT_LEADER`, not applied: two different entries are never committed at one index). Before that the
 //! outcome is open: if the deadline passes, or a snapshot replaces the entries, the effect is unknown.
+//!
+//! Only the writes of operators, and of clients that asked to be redirected, become orphans. All others move to
+//! [`forwarding`](crate::requests::forwarding), which proposes them again through the next leader.
 
 use crate::replica::quorum_path::QuorumPath;
 use crate::replica::replicated::Outcome;
@@ -14,6 +17,7 @@ use crate::replica::{Phase, Replica};
 use crate::requests::Requests;
 use crate::requests::admission::throttle::STALL_RETRY_MS_MIN;
 use crate::requests::admission::{Admission, Arrival, BusyReason, Ticket};
+use crate::requests::forwarding::Pending;
 use crate::requests::txns::Txns;
 use crate::types::error_reply;
 use crate::{Action, FEATURE_RANGE_DELETES, NodeConfig};
@@ -24,7 +28,7 @@ use beachdb_base::{LogIndex, Nanos, Term};
 use beachdb_proto as proto;
 use beachdb_proto::{ErrorCode, ErrorReply, Opcode, Response};
 use beachdb_raft as raft;
-use beachdb_raft::{LogStore, ProposeError, Role};
+use beachdb_raft::{Entry, LogStore, ProposeError, Role};
 use bytes::{Bytes, BytesMut};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -54,6 +58,7 @@ pub(crate) struct Writes {
 }
 
 /// What became of an entry, for who waits for it.
+#[derive(Clone)]
 pub(crate) struct Answer {
     pub at: (LogIndex, Term),
     pub outcome: Outcome,
@@ -61,7 +66,8 @@ pub(crate) struct Answer {
 }
 
 impl Answer {
-    fn send(
+    /// Answers the write whose entry this is. The caller then calls [`Requests::answer_txns`].
+    pub fn send(
         &self,
         now: Nanos,
         ticket: Ticket,
@@ -96,6 +102,44 @@ impl Writes {
     pub fn take_turn(&mut self) -> Vec<Ticket> {
         self.turn_bytes.clear();
         self.turn.drain(..).map(|(ticket, _)| ticket).collect()
+    }
+
+    /// Takes out all writes of this turn, with their batches.
+    pub fn take_pending(&mut self) -> impl Iterator<Item = Pending> {
+        let start = self.turn_start;
+        let bytes = self.split_turn_bytes(self.turn.len());
+        self.turn.drain(..).map(move |(ticket, place)| Pending {
+            ticket,
+            batch: bytes.slice(place.start - start..place.end - start),
+        })
+    }
+
+    /// Puts writes before those of this turn.
+    pub fn put_first(&mut self, earlier: impl IntoIterator<Item = Pending>) {
+        let later: Vec<Pending> = self.take_pending().collect();
+        for Pending { ticket, batch } in earlier.into_iter().chain(later) {
+            self.add(ticket, BatchRef::of_valid(&batch));
+        }
+    }
+
+    /// Takes out the proposed writes that are `wanted`, with their batches from `entries`, which are consecutive.
+    pub fn take_proposed(
+        &mut self,
+        entries: &[Entry],
+        wanted: impl Fn(&Ticket) -> bool,
+    ) -> Vec<(LogIndex, Pending)> {
+        let batch_at = |index: LogIndex| {
+            let place = index.0.checked_sub(entries.first()?.index.0)?;
+            entries.get(place as usize).map(|entry| entry.payload.clone())
+        };
+        let mut taken = Vec::new();
+        for (index, ticket) in std::mem::take(&mut self.proposed) {
+            match batch_at(index).filter(|_| wanted(&ticket)) {
+                Some(batch) => taken.push((index, Pending { ticket, batch })),
+                None => self.proposed.push_back((index, ticket)),
+            }
+        }
+        taken
     }
 
     /// Takes out the writes of this turn whose deadline has passed.
@@ -250,7 +294,11 @@ fn superseded(ticket: &Ticket, leader: &str) -> Response {
     not_leader(proto::Effect::refused(ticket.opcode), leader, message)
 }
 
-fn not_leader(effect: proto::Effect, leader: &str, message: impl Into<String>) -> Response {
+pub(super) fn not_leader(
+    effect: proto::Effect,
+    leader: &str,
+    message: impl Into<String>,
+) -> Response {
     Response::Error(ErrorReply {
         leader: leader.to_owned(),
         ..ErrorReply::new(ErrorCode::NotLeader, effect, message)
@@ -296,10 +344,13 @@ impl Requests {
         batch: &BatchRef<'_>,
     ) -> Result<(), Response> {
         let opcode = arrival.opcode;
-        if replica.raft.role() != Role::Leader && !self.waits_for_leader(replica, opcode) {
+        if replica.raft.role() != Role::Leader
+            && !self.waits_for_leader(replica, opcode)
+            && !self.forwards(replica, now, arrival)
+        {
             return Err(replica.no_leader(opcode));
         }
-        self.check_uncommitted(replica, batch)?;
+        self.check_uncommitted(replica, batch, 0)?;
         self.check_space_for(replica, batch)?;
         self.check_pace(replica, now, arrival, batch.as_bytes().len())
     }
@@ -314,7 +365,9 @@ impl Requests {
             return Ok(());
         }
         self.check_feature(replica, "range deletes", FEATURE_RANGE_DELETES)?;
-        let live = replica.machine.range_deletes() + self.admission.range_deletes();
+        let live = replica.machine.range_deletes()
+            + self.admission.range_deletes()
+            + self.proposals.range_deletes();
         if live + batch.range_deletes() <= MAX_RANGE_DELETES {
             return Ok(());
         }
@@ -329,13 +382,15 @@ impl Requests {
         ))
     }
 
-    /// What waits for its commit is bounded (raft would refuse the whole turn).
-    fn check_uncommitted<L: LogStore, S: StateMachine>(
+    /// What waits for its commit is bounded (raft would refuse the whole turn). `ahead`: bytes that are proposed together with the batch, and
+    /// are not in this turn.
+    pub(super) fn check_uncommitted<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
         batch: &BatchRef<'_>,
+        ahead: usize,
     ) -> Result<(), Response> {
-        let waiting = replica.raft.uncommitted_bytes() + self.writes.turn_bytes.len();
+        let waiting = replica.raft.uncommitted_bytes() + self.writes.turn_bytes.len() + ahead;
         let NodeConfig { raft, request_memory, .. } = &replica.config;
         let max = raft.max_uncommitted_bytes.min(request_memory.uncommitted_bytes);
         if waiting == 0 || waiting + batch.as_bytes().len() <= max {
@@ -345,7 +400,7 @@ impl Requests {
         Err(self.admission.busy(proto::Effect::NotApplied, BusyReason::Commit, 0, message))
     }
 
-    fn check_space_for<L: LogStore, S: StateMachine>(
+    pub(super) fn check_space_for<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
         batch: &BatchRef<'_>,
@@ -368,6 +423,9 @@ impl Requests {
         out: &mut Vec<Action>,
     ) {
         self.release_held(replica, now);
+        if replica.raft.role() != Role::Leader || !self.forwarding.is_idle() {
+            self.forward_turn(replica, now, out);
+        }
         if self.writes.turn.is_empty() {
             return;
         }
@@ -494,13 +552,15 @@ impl Requests {
         }
     }
 
-    /// Whether writes wait until it is known who leads, or who may write.
+    /// Whether writes wait until it is known who leads, who may write, or what became of earlier writes.
     pub(crate) fn holds_writes<L: LogStore, S: StateMachine>(
         &self,
         replica: &Replica<L, S>,
     ) -> bool {
         let leads = replica.raft.role() == Role::Leader;
-        self.moving.is_on() || leads && !(replica.knows_users() && replica.is_member())
+        let is_sure = || replica.knows_users() && replica.is_member();
+        // A write of an earlier term may have to be proposed again, before the later ones of its connection.
+        self.moving.is_on() || leads && (!is_sure() || self.forwarding.has_undecided())
     }
 
     /// Proposes all writes that wait, also those that are held: the node is about to stop.
@@ -511,6 +571,7 @@ impl Requests {
         out: &mut Vec<Action>,
     ) {
         self.release_held(replica, now);
+        self.forward_turn(replica, now, out);
         if !self.holds_writes(replica) {
             self.propose_first(replica, now, self.writes.turn.len(), out);
         }

@@ -71,7 +71,9 @@ pub(super) const CLIENT: &[Layout] = &[
     request(Opcode::Hello, HELLO, &[
         u8("min_version", "versions {}").filter("hello.min_version", "Lowest version"),
             u8("max_version", " to {}").filter("hello.max_version", "Highest version"),
-            len(2, "name", ", name of {} bytes"), len(2, "cluster", ", cluster of {}"), zero(2),
+            len(2, "name", ", name of {} bytes"), len(2, "cluster", ", cluster of {}"), zero(1),
+            u8("redirect", ", BAD: neither 0 nor 1").words(&[(0, ""), (1, ", redirect writes")]).json(Json::Flag)
+                .filter("hello.redirect", "Redirect writes"),
         bytes(Text, "name").filter("hello.name", "Name"),
         bytes(Text, "cluster").filter("hello.cluster", "Cluster"),
     ]),

@@ -12,6 +12,7 @@ const VOTES: &str = "proto-spec/peer.md, \"Votes\"";
 const APPEND: &str = "proto-spec/peer.md, \"APPEND\"";
 const READ_INDEX: &str = "proto-spec/peer.md, \"READ_INDEX\"";
 const SNAPSHOT: &str = "proto-spec/peer.md, \"SNAPSHOT\"";
+const PROPOSE: &str = "proto-spec/peer.md, \"PROPOSE\"";
 const PING: &str = "proto-spec/peer.md, \"PING\"";
 
 const NEITHER: &str = "BAD: neither 0 nor 1";
@@ -44,6 +45,8 @@ const READ: Field = u64("read", "read {}").filter("read", "Read");
 const INDEX: Field = u64("index", "index {}").filter("index", "Log index");
 const TRANSFER: Field = u64("transfer", "transfer {}").filter("snapshot.transfer", "Transfer");
 const OFFSET: Field = u64("offset", "offset {}").filter("snapshot.offset", "Offset");
+const RUN: Field = u64("run", "run {x}").json(Json::Hex).filter("propose.run", "Run");
+const NUMBER: Field = u64("number", "proposal {}").words(&[(0, "no reply is wanted")]).filter("propose.number", "Proposal");
 const LANES: Words = &[(1, ", lane raft|raft"), (2, ", lane bulk|bulk")];
 
 /// The first rows of the description in a snapshot's first chunk, which has the members and the files after them.
@@ -157,4 +160,32 @@ pub(super) const PEER: &[Layout] = &[
         CLUSTER,
     ] },
     peer(PeerOpcode::Cluster, "proto-spec/peer.md, \"Which cluster\"", &[CLUSTER]),
+    peer(PeerOpcode::Propose, PROPOSE, &[
+        RUN,
+        NUMBER,
+        u64("applied_index", "applied index {}").filter("propose.applied", "Applied index"),
+        len(4, "batches", "{} batches").filter("propose.batches", "Batches"),
+            u8("requires_login", ", BAD: neither 0 nor 1").words(&[(0, ", no login required"), (1, ", login required")])
+                .json(Json::Flag).filter("propose.requires_login", "Login required"), zero(3),
+        field("batches", "", Kind::List(&[
+            len(4, "payload", "batch {i}: payload of {} bytes"), zero(4),
+            bytes(Payload, "payload").filter("entry.payload", "Payload"), PADDING,
+        ])).filter("Proposed batch", ""),
+    ]),
+    peer(PeerOpcode::ProposeReply, PROPOSE, &[
+        RUN,
+        NUMBER,
+        u64("first_index", "appended from index {}").words(&[(0, "nothing was appended")]).filter("propose.first", "First index"),
+        u64("wait_for", "apply index {} before the next proposal").words(&[(0, "no entry to wait for")])
+            .filter("propose.wait_for", "Entry to wait for"),
+        u32("pause_ms", "pause of {} ms").filter("propose.pause_ms", "Pause in ms"),
+            u32("decided", ", {} batches decided").filter("propose.decided", "Decided batches"),
+        len(4, "refusals", "{} of them refused").filter("propose.refusals", "Refusals"), zero(4),
+        field("refusals", "", Kind::List(&[
+            u32("batch", "refusal {i}: batch {}").filter("propose.batch", "Refused batch"),
+                u32("status", ", status {}").filter("propose.status", "Status of the refusal"),
+            u32("retry_after_ms", "retry after {} ms"), len(4, "message", ", message of {} bytes"),
+            bytes(Text, "message").filter("propose.message", "Message of the refusal"), PADDING,
+        ])).filter("Refusal of batch {batch}", ""),
+    ]),
 ];

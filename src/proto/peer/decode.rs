@@ -2,8 +2,9 @@
 
 use super::{
     APPEND_BYTES, AppendAnswer, ENTRY_BYTES, FLAG_BLANK, HELLO_BYTES, Lane, MAX_PEER_TEXT_BYTES,
-    META_BYTES, PONG_BYTES, PeerError, PeerFrame, PeerHello, PeerMessage, PeerOpcode, PeerPong,
-    PeerWelcome, SNAPSHOT_BYTES, SnapshotAnswer, WireEntry, WireSnapshotMeta,
+    MAX_PROPOSED_BATCHES, MAX_REFUSALS, META_BYTES, PONG_BYTES, PROPOSE_BYTES, PROPOSE_REPLY_BYTES,
+    PeerError, PeerFrame, PeerHello, PeerMessage, PeerOpcode, PeerPong, PeerWelcome, REFUSAL_BYTES,
+    SNAPSHOT_BYTES, SnapshotAnswer, WireEntry, WireRefusal, WireSnapshotMeta,
 };
 use crate::body::{BodyError, Reader, padding};
 use crate::error::MAX_ERROR_MESSAGE_BYTES;
@@ -278,6 +279,8 @@ fn decode_body(
             r.len_is(0, "0")?;
             PeerMessage::TransferNow
         }
+        PeerOpcode::Propose => decode_propose(r)?,
+        PeerOpcode::ProposeReply => decode_propose_reply(r)?,
     };
     Ok(PeerFrame::Raft(term, message))
 }
@@ -317,6 +320,70 @@ fn decode_append(r: &Reader<'_>) -> Result<PeerMessage, BodyError> {
         prev: (LogIndex(r.u64(16)), Term(r.u64(24))),
         commit: LogIndex(r.u64(32)),
         entries,
+    })
+}
+
+fn decode_propose(r: &Reader<'_>) -> Result<PeerMessage, BodyError> {
+    r.len_at_least(PROPOSE_BYTES, "at least 32")?;
+    let count = r.u32(24) as usize;
+    let requires_login = flag(r, 28, r.body[28], "flags")?;
+    r.zero(29, 3, "reserved")?;
+    if count > MAX_PROPOSED_BATCHES || count > (r.body.len() - PROPOSE_BYTES) / 8 {
+        return Err(r.bad("count", 24, "as many as the body holds, at most 4096", count as u64));
+    }
+    let mut batches = Vec::with_capacity(count);
+    let mut at = PROPOSE_BYTES;
+    for _ in 0..count {
+        r.len_at_least(at + 8, "room for each batch")?;
+        let len = r.u32(at) as usize;
+        r.zero(at + 4, 4, "reserved")?;
+        if len > MAX_BATCH_BYTES {
+            return Err(r.bad("payload length", at, "at most 12582912", len as u64));
+        }
+        let (batch, next) = padded(r, at + 8, len, "room for each payload")?;
+        batches.push(batch);
+        at = next;
+    }
+    r.len_is(at, "the batches and nothing after them")?;
+    let (run, number, applied) = (r.u64(0), r.u64(8), LogIndex(r.u64(16)));
+    Ok(PeerMessage::Propose { run, number, applied, requires_login, batches })
+}
+
+fn decode_propose_reply(r: &Reader<'_>) -> Result<PeerMessage, BodyError> {
+    r.len_at_least(PROPOSE_REPLY_BYTES, "at least 48")?;
+    let (decided, count) = (r.u32(36), r.u32(40) as usize);
+    r.zero(44, 4, "reserved")?;
+    if count > MAX_REFUSALS || count > (r.body.len() - PROPOSE_REPLY_BYTES) / REFUSAL_BYTES {
+        return Err(r.bad("count", 40, "as many as the body holds, at most 256", count as u64));
+    }
+    let mut refusals: Vec<WireRefusal> = Vec::with_capacity(count);
+    let mut at = PROPOSE_REPLY_BYTES;
+    for _ in 0..count {
+        r.len_at_least(at + REFUSAL_BYTES, "room for each refusal")?;
+        let [batch, status, retry_after_ms, len] = [0, 4, 8, 12].map(|field| r.u32(at + field));
+        if batch >= decided || refusals.last().is_some_and(|last| last.batch >= batch) {
+            return Err(r.bad("batch", at, "ascending, and one of the decided", batch.into()));
+        }
+        if status == 0 {
+            return Err(r.bad("status", at + 4, "not 0", 0));
+        }
+        if len as usize > MAX_ERROR_MESSAGE_BYTES {
+            return Err(r.bad("message length", at + 12, "at most 1024", len.into()));
+        }
+        let (_, next) = padded(r, at + REFUSAL_BYTES, len as usize, "room for each message")?;
+        let message = r.text(at + REFUSAL_BYTES, len as usize, "message")?;
+        refusals.push(WireRefusal { batch, status, retry_after_ms, message });
+        at = next;
+    }
+    r.len_is(at, "the refusals and nothing after them")?;
+    Ok(PeerMessage::ProposeReply {
+        run: r.u64(0),
+        number: r.u64(8),
+        first: LogIndex(r.u64(16)),
+        wait_for: LogIndex(r.u64(24)),
+        pause_ms: r.u32(32),
+        decided,
+        refusals,
     })
 }
 

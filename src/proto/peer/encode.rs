@@ -2,7 +2,7 @@
 
 use super::{
     AppendAnswer, FLAG_BLANK, PEER_PROTOCOL_VERSION, PeerFrame, PeerHello, PeerMessage, PeerPong,
-    PeerWelcome, SnapshotAnswer, WireEntry, WireSnapshotMeta,
+    PeerWelcome, SnapshotAnswer, WireEntry, WireRefusal, WireSnapshotMeta,
 };
 use crate::body::{put_padded, put_u64s};
 use crate::error::cut_message;
@@ -136,6 +136,30 @@ fn put_message(out: &mut Vec<u8>, message: &PeerMessage) {
             }
         }
         PeerMessage::TransferNow => {}
+        PeerMessage::Propose { run, number, applied, requires_login, batches } => {
+            put_u64s(out, [*run, *number, applied.0]);
+            out.extend_from_slice(&(batches.len() as u32).to_be_bytes());
+            out.extend_from_slice(&[(*requires_login).into(), 0, 0, 0]);
+            for batch in batches {
+                put_u32s(out, [batch.len() as u32, 0]);
+                put_padded(out, batch, batch.len());
+            }
+        }
+        PeerMessage::ProposeReply { run, number, first, wait_for, pause_ms, decided, refusals } => {
+            put_u64s(out, [*run, *number, first.0, wait_for.0]);
+            put_u32s(out, [*pause_ms, *decided, refusals.len() as u32, 0]);
+            for WireRefusal { batch, status, retry_after_ms, message } in refusals {
+                let message = cut_message(message).as_bytes();
+                put_u32s(out, [*batch, *status, *retry_after_ms, message.len() as u32]);
+                put_padded(out, message, message.len());
+            }
+        }
+    }
+}
+
+fn put_u32s<const N: usize>(out: &mut Vec<u8>, words: [u32; N]) {
+    for word in words {
+        out.extend_from_slice(&word.to_be_bytes());
     }
 }
 

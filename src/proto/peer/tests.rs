@@ -135,7 +135,7 @@ fn refusal() -> impl Strategy<Value = PeerFrame> {
 fn raft() -> impl Strategy<Value = PeerFrame> {
     let data = proptest::collection::vec(any::<u8>(), 0..40);
     let parts = (any::<[u64; 6]>(), any::<bool>(), data, text(40, b' '), membership());
-    (0..14, parts).prop_map(|(kind, (numbers, yes, data, reason, members))| {
+    (0..16, parts).prop_map(|(kind, (numbers, yes, data, reason, members))| {
         let [term, session, other, index, prev_term, more] = numbers;
         let (last, data) = ((LogIndex(index), Term(prev_term)), Bytes::from(data));
         let append_reply = |answer| PeerMessage::AppendReply {
@@ -173,6 +173,30 @@ fn raft() -> impl Strategy<Value = PeerFrame> {
             10 => snapshot_reply(SnapshotAnswer::Next { offset: more }),
             11 => snapshot_reply(SnapshotAnswer::Installed { index: last.0 }),
             12 => snapshot_reply(SnapshotAnswer::Refused { reason }),
+            13 => PeerMessage::Propose {
+                run: session,
+                number: other,
+                applied: last.0,
+                requires_login: yes,
+                batches: vec![data; (more % 3) as usize],
+            },
+            14 => {
+                let refusal = |batch| WireRefusal {
+                    batch,
+                    status: 32,
+                    retry_after_ms: more as u32,
+                    message: reason.clone(),
+                };
+                PeerMessage::ProposeReply {
+                    run: session,
+                    number: other,
+                    first: last.0,
+                    wait_for: LogIndex(more),
+                    pause_ms: prev_term as u32,
+                    decided: 3,
+                    refusals: (0..(more % 3) as u32).map(refusal).collect(),
+                }
+            }
             _ => PeerMessage::TransferNow,
         };
         PeerFrame::Raft(Term(term), message)
@@ -193,7 +217,7 @@ proptest! {
     /// Any body under any opcode: no panic, and what is taken has one spelling.
     #[test]
     fn arbitrary_bodies_never_panic_and_have_one_spelling(
-        opcode in FIRST_PEER_OPCODE..=0x4e, reply in any::<bool>(), term in any::<u64>(),
+        opcode in FIRST_PEER_OPCODE..=0x50, reply in any::<bool>(), term in any::<u64>(),
         body in proptest::collection::vec(prop_oneof![3 => Just(0u8), 1 => Just(1), 1 => any::<u8>()], 0..160)) {
         let mut out = Vec::new();
         let term = if PeerOpcode::from_u8(opcode).unwrap().has_term() { term } else { 0 };

@@ -60,6 +60,8 @@ pub fn body_name(body: &Body) -> &'static str {
         Body::Snapshot(_) => "snapshot",
         Body::SnapshotReply(_) => "snapshot-reply",
         Body::TransferNow => "transfer-now",
+        Body::Propose(_) => "propose",
+        Body::ProposeReply(_) => "propose-reply",
     }
 }
 
@@ -121,7 +123,7 @@ pub fn message(message: &Message) -> String {
         Body::SnapshotReply(r) => {
             format!("{} ({})", snapshot_outcome(&r.outcome), session(r.session))
         }
-        Body::TransferNow => String::new(),
+        Body::TransferNow | Body::Propose(_) | Body::ProposeReply(_) => String::new(),
     };
     let colon = if what.is_empty() { "" } else { ": " };
     format!("{from} → {to} {} term {term}{colon}{what}", body_name(body))

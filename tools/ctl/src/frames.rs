@@ -39,6 +39,7 @@ fn encode_frame(session: &Session, args: &FrameEncode) -> Result<(), Failure> {
     if args.words.len() == 1 && args.words[0].eq_ignore_ascii_case("hello") {
         let cluster = session.global.cluster.as_deref().unwrap_or_default();
         put(&Request::Hello(HelloRequest {
+            redirect: false,
             min_version: PROTOCOL_VERSION,
             max_version: PROTOCOL_VERSION,
             name: "beachctl",

@@ -179,6 +179,12 @@ pub fn digest_message(message: &Message) -> u64 {
             mix(mix(hash, outcome), 10)
         }
         Body::TransferNow => mix(hash, 11),
+        Body::Propose(proposal) => {
+            mix(mix(mix(hash, proposal.number), proposal.batches.len() as u64), 12)
+        }
+        Body::ProposeReply(reply) => {
+            mix(mix(mix(mix(hash, reply.number), reply.first.0), reply.decided.into()), 13)
+        }
     }
 }
 

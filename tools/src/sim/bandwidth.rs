@@ -50,6 +50,9 @@ fn bytes_of(message: &Message) -> u64 {
     };
     match &message.body {
         Body::Append(append) => 128 + append.entries.iter().map(entry_bytes).sum::<u64>(),
+        Body::Propose(proposal) => {
+            128 + proposal.batches.iter().map(|batch| 16 + batch.len() as u64).sum::<u64>()
+        }
         Body::Snapshot(_) => 0,
         _ => 128,
     }

@@ -147,12 +147,12 @@ impl Drop for KeepAtPanic<'_> {
     }
 }
 
-/// Ends the load even if the test fails. Otherwise the test would wait for its threads forever.
-struct StopAtEnd<'a>(&'a Load);
+/// Sets the flag that ends some threads, even if the test fails. Otherwise the test would wait for them forever.
+pub struct Stop<'a>(pub &'a AtomicBool);
 
-impl Drop for StopAtEnd<'_> {
+impl Drop for Stop<'_> {
     fn drop(&mut self) {
-        self.0.stop.store(true, Ordering::Relaxed);
+        self.0.store(true, Ordering::Relaxed);
     }
 }
 
@@ -193,8 +193,15 @@ pub fn client(endpoints: &[String]) -> Client {
 
 /// One that gives up after this time.
 pub fn client_for(endpoints: &[String], timeout: Duration) -> Client {
-    let mut options = ClientOptions::new(endpoints);
-    options.timeout = timeout;
+    connect(ClientOptions { timeout, ..ClientOptions::new(endpoints) })
+}
+
+/// One that stays with its node as long as this node accepts its writes.
+pub fn staying_client(endpoints: &[String], timeout: Duration) -> Client {
+    connect(ClientOptions { timeout, follow_leader: false, ..ClientOptions::new(endpoints) })
+}
+
+fn connect(options: ClientOptions) -> Client {
     let mut client = None;
     // The machine may stand still for longer than that.
     wait_until("a connection", || {
@@ -208,7 +215,7 @@ pub fn key(n: u64) -> Vec<u8> {
     format!("key-{n}").into_bytes()
 }
 
-fn receipt(number: u64) -> Vec<u8> {
+pub fn receipt(number: u64) -> Vec<u8> {
     format!("receipt-{number}").into_bytes()
 }
 
@@ -246,11 +253,12 @@ impl Load {
     }
 
     /// Reads and writes until the load is stopped.
-    fn user(&self, endpoints: &[String], in_session: bool, mut random: SimRandom) {
-        // A client that writes goes to the leader; one that only reads stays with its node.
-        let (mut reader, mut in_sessions) = (client(endpoints), client(endpoints));
-        let mut plain = client_for(endpoints, self.habits.timeout);
-        let mut writer = match in_session {
+    fn user(&self, endpoints: &[String], user: usize, mut random: SimRandom) {
+        // A client that only reads stays with its node. So does half of those that write; the others move to the leader.
+        let writing = if user >= USERS / 2 { staying_client } else { client_for };
+        let (mut reader, mut in_sessions) = (client(endpoints), writing(endpoints, TIMEOUT));
+        let mut plain = writing(endpoints, self.habits.timeout);
+        let mut writer = match user.is_multiple_of(2) {
             true => Writer::Session(in_sessions.session().expect("a session")),
             false => Writer::Plain(&mut plain),
         };
@@ -370,8 +378,14 @@ impl Load {
         self.write_if(writer, key, put, None);
     }
 
-    /// The same, but only if there still is what was seen.
-    fn write_if(&self, writer: &mut Writer<'_>, key: &[u8], put: bool, seen: Option<Seen>) {
+    /// The same, but only if there still is what was seen. Returns the number of the write.
+    pub fn write_if(
+        &self,
+        writer: &mut Writer<'_>,
+        key: &[u8],
+        put: bool,
+        seen: Option<Seen>,
+    ) -> u64 {
         let number = self.number.fetch_add(1, Ordering::Relaxed) + 1;
         let mut batch = WriteBatch::new();
         match put {
@@ -387,6 +401,7 @@ impl Load {
             Some(Seen { value }) => Action::Swap { found: value.map(|(write, _)| write), written },
         };
         self.send(writer, number, batch, &[key], action);
+        number
     }
 
     /// Deletes all keys from the first one on, up to and without the last one.
@@ -602,12 +617,12 @@ pub fn run_seeded(
     let endpoints = cluster.endpoints();
     let nodes = endpoints.len();
     thread::scope(|scope| {
-        let stop = StopAtEnd(&load);
+        let stop = Stop(&load.stop);
         for user in 0..USERS {
             let (mut endpoints, load) = (endpoints.clone(), &load);
             endpoints.rotate_left(user % nodes);
             let random = SimRandom::new(seed.wrapping_add(user as u64));
-            scope.spawn(move || load.user(&endpoints, user % 2 == 0, random));
+            scope.spawn(move || load.user(&endpoints, user, random));
         }
         load.goes_on();
         faults(cluster, &load);

@@ -29,7 +29,9 @@ mod common;
 
 mod disks;
 mod faults;
+mod forwarding;
 mod kills;
+mod leases;
 mod load;
 mod members;
 mod network;

@@ -23,7 +23,7 @@ pub const PATIENT: [&str; 2] = ["--election-timeout", "4s"];
 const SHORT: Duration = Duration::from_secs(1);
 
 /// Runs the faults on a network of this many nodes, if there can be one.
-fn run_apart(
+pub fn run_apart(
     name: &str,
     nodes: u64,
     faults: impl FnOnce(&mut Cluster, &Load, &Network) + Send,
@@ -56,7 +56,7 @@ impl Pinned {
 }
 
 /// The other nodes of a cluster of three.
-fn others(node: u64) -> Vec<u64> {
+pub fn others(node: u64) -> Vec<u64> {
     (1..=3).filter(|other| *other != node).collect()
 }
 

@@ -147,7 +147,7 @@ fn provoke(bug: Bug) -> (u64, Vec<Fault>) {
             (3, vec![Fault::LeadsOnAlone(1), Fault::Network(leader_apart())])
         }
         Bug::AckBeforeSync | Bug::OutboxIgnoresGates => (3, vec![Fault::KilledInSync(all())]),
-        Bug::DuplicateApplied => (3, vec![unheard]),
+        Bug::DuplicateApplied | Bug::ProposesAgainEarly => (3, vec![unheard]),
         Bug::SessionsNotInstalled => {
             (3, vec![Fault::FellBehind(Who::Node(1)), Fault::LeadMoved(1), unheard])
         }
@@ -181,6 +181,15 @@ const fn unseen(bug: Bug) -> Option<&'static str> {
         | Bug::FloorNotInstalled
         | Bug::ChangesLostAfterJob
         | Bug::ProgressOvertakesChange => "these clients neither watch nor read the past",
+        Bug::RenewalAckedEarly | Bug::LeaseEndsByOwnClock | Bug::LeaseEndDeletesMovedKey => {
+            "the clients of these rounds hold no leases"
+        }
+        Bug::HalfATxn | Bug::NestedPutTwice => {
+            "these clients send no transaction that must be refused"
+        }
+        Bug::ProposalOfOldTerm => {
+            "no fault delays a message until its receiver has won another election"
+        }
         Bug::KeepsLogForNobody => "it costs space, and changes no answer",
         Bug::SlowDisksDepose => "it costs writes their time, and changes no answer",
         _ => return None,

@@ -91,6 +91,37 @@ fn snapshot_reply() -> impl Strategy<Value = Body> {
     })
 }
 
+fn proposal() -> impl Strategy<Value = Body> {
+    let batch = proptest::collection::vec(any::<u8>(), 0..40).prop_map(bytes::Bytes::from);
+    let parts = (any::<(u64, u64, bool)>(), index(), proptest::collection::vec(batch, 0..4));
+    parts.prop_map(|((run, number, requires_login), applied, batches)| {
+        Body::Propose(Proposal { run, number, applied, requires_login, batches })
+    })
+}
+
+fn proposal_reply() -> impl Strategy<Value = Body> {
+    let refused = proptest::collection::vec((1..50_u32, any::<u32>(), ".{0,80}"), 0..4);
+    let parts = (any::<(u64, u64, u32)>(), index(), index(), 4..9_u32, refused);
+    parts.prop_map(|((run, number, pause_ms), first, wait_for, decided, refused)| {
+        let refusal = |(batch, (status, retry_after_ms, message))| Refusal {
+            batch,
+            status,
+            retry_after_ms,
+            message,
+        };
+        let refusals = (0..).zip(refused).map(refusal).collect();
+        Body::ProposeReply(ProposalReply {
+            run,
+            number,
+            first,
+            wait_for,
+            pause_ms,
+            decided,
+            refusals,
+        })
+    })
+}
+
 fn body() -> impl Strategy<Value = Body> {
     let last = || (index(), term());
     prop_oneof![
@@ -106,6 +137,8 @@ fn body() -> impl Strategy<Value = Body> {
         chunk(),
         snapshot_reply(),
         Just(Body::TransferNow),
+        proposal(),
+        proposal_reply(),
     ]
 }
 

@@ -107,7 +107,8 @@ fn a_range_must_lie_within_one_granted_prefix() {
 /// Guarantee: U1
 #[test]
 fn a_stranger_may_say_who_he_is_a_user_may_ask_how_it_goes_and_the_rest_is_for_admins() {
-    let hello = HelloRequest { min_version: 1, max_version: 1, name: "", cluster: "" };
+    let hello =
+        HelloRequest { min_version: 1, max_version: 1, name: "", cluster: "", redirect: false };
     let auth = AuthRequest { user: "bob", token: Secret(b"t") };
     let (open, login, writer, admin) = (
         [Request::Hello(hello), Request::Ping, Request::Auth(auth)],

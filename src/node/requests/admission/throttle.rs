@@ -23,7 +23,8 @@
 //!   passes meanwhile is answered: nothing was done for it.
 //! - Reads, heartbeats, replication, and changes of members do not pass here. Changes of users do, in their order; for how long they may
 //!   wait only their deadline says.
-//! - Only a leader holds writes: any other node refuses them at once, and a node that stops proposes all it has.
+//! - Only a leader holds writes for the pace, and a node that stops proposes all it has. The writes of other nodes are not held here:
+//!   they are charged to the pace at once, and their node pauses until the writes that wait here have had their turn.
 
 use crate::replica::Replica;
 use crate::replica::pace::Pace;
@@ -137,7 +138,11 @@ impl Requests {
     }
 
     /// How long a write that comes now would be held.
-    fn held_ns<L: LogStore, S: StateMachine>(&self, replica: &Replica<L, S>, now: Nanos) -> u64 {
+    pub(crate) fn held_ns<L: LogStore, S: StateMachine>(
+        &self,
+        replica: &Replica<L, S>,
+        now: Nanos,
+    ) -> u64 {
         let pressure = self.write_pressure(replica);
         if pressure.bytes_per_s().is_none() {
             return 0;
@@ -178,6 +183,18 @@ impl Requests {
             open += 1;
         }
         open
+    }
+
+    /// Charges a write that another node has proposed to the pace.
+    pub(crate) fn charge_pace<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &Replica<L, S>,
+        now: Nanos,
+        bytes: usize,
+    ) {
+        let rate = self.write_pressure(replica).bytes_per_s();
+        self.admission.throttle.pace.set(now, rate);
+        self.admission.throttle.pace.take(now, bytes as u64);
     }
 
     /// No write is held any more, by the throttle.

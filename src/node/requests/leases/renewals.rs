@@ -18,8 +18,9 @@ use crate::replica::state_machine::StateMachine;
 use crate::requests::Requests;
 use crate::requests::admission::{Arrival, Ticket};
 use crate::{Action, FEATURE_LEASES};
+use beachdb_base::batch::WriteBatch;
 use beachdb_base::hash::key_hash;
-use beachdb_base::lease::Renewals;
+use beachdb_base::lease::{LeaseChange, Renewals};
 use beachdb_base::limits::MAX_REQUEST_LEASES;
 use beachdb_base::{LeaseId, Nanos, Term};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, LeaseInfo, LeaseReply, Response};
@@ -28,8 +29,11 @@ use std::collections::VecDeque;
 
 /// Most leases in a round. An entry has room for the rounds of several nodes.
 const ROUND_LEASES: usize = 3 * MAX_REQUEST_LEASES;
-/// A renewal gets `NOT_LEADER` after this many election timeouts without a leader, so that its client can try another node in time.
+/// A renewal gets `NOT_LEADER` after this many election timeouts without a leader, or without a leader that renews, so that its client can try another node in time.
 const LEADERLESS_TIMEOUTS: u64 = 2;
+
+/// A node that cannot send its round yet, as just after an election, tries this often in each heartbeat's time.
+const TRIES_PER_HEARTBEAT: u64 = 4;
 
 /// One request.
 #[derive(Debug)]
@@ -45,6 +49,8 @@ struct Round {
     requests: Vec<Renewal>,
     /// It is passed on again at this time, or when another term than this one has a leader.
     repeat: (Nanos, Term),
+    /// When it was first passed on in that term.
+    passed_at: Nanos,
 }
 
 /// See the module.
@@ -83,7 +89,12 @@ impl Rounds {
         ids.sort_unstable();
         ids.dedup();
         let renewals = Renewals { rounds: vec![number], ids };
-        self.round = Some(Round { renewals, requests, repeat: (Nanos::ZERO, Term::ZERO) });
+        self.round = Some(Round {
+            renewals,
+            requests,
+            repeat: (Nanos::ZERO, Term::ZERO),
+            passed_at: Nanos::ZERO,
+        });
     }
 }
 
@@ -178,15 +189,49 @@ impl Requests {
             self.rounds.begin([replica.config.seed, replica.id().incarnation, now.0]);
         }
         let round = self.rounds.round.as_mut().expect("it has begun");
+        if round.repeat.1 != replica.raft.term() {
+            round.passed_at = now;
+        }
         round.repeat = (now.plus(replica.config.raft.election_timeout_ns / 2), replica.raft.term());
         if replica.raft.role() != Role::Leader {
-            // The round has to reach the leader, which passes it to `Replica::take_renewals`.
-            return self.refuse_renewals(replica, now, out);
+            return self.send_round(replica, now, out);
         }
         replica.take_renewals(&round.renewals);
         if beachdb_base::planted!(RenewalAckedEarly) {
             replica.applied_rounds.extend(&round.renewals.rounds);
             self.answer_renewals(replica, now, out);
+        }
+    }
+
+    /// Sends the round to the leader, which passes it to [`Replica::take_renewals`].
+    fn send_round<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        now: Nanos,
+        out: &mut Vec<Action>,
+    ) {
+        let round = self.rounds.round.as_ref().expect("it has begun");
+        let patience_ns = LEADERLESS_TIMEOUTS * replica.config.raft.election_timeout_ns;
+        if !self.may_reach_leader(replica, now) || now.since(round.passed_at) >= patience_ns {
+            return self.refuse_renewals(replica, now, out);
+        }
+        // This node may have applied grants, or changes of users, since it admitted the requests.
+        let mut ids = Vec::new();
+        for Renewal { ticket, ids: wanted } in &round.requests {
+            let user = self.lease_user(replica, ticket.origin.conn);
+            let leases = replica.replicated.leases();
+            let is_open =
+                |id: &&LeaseId| leases.get(**id).is_none_or(|lease| lease.is_open_to(user));
+            ids.extend(wanted.iter().filter(|id| **id != LeaseId::ZERO).filter(is_open));
+        }
+        ids.sort_unstable();
+        ids.dedup();
+        let renewals = Renewals { rounds: round.renewals.rounds.clone(), ids };
+        let wish = WriteBatch::lease(&LeaseChange::Clock { now_ms: 0, renewals });
+        if !self.send_wish(replica, wish, out)
+            && let Some(round) = &mut self.rounds.round
+        {
+            round.repeat.0 = now.plus(replica.config.raft.heartbeat_ns / TRIES_PER_HEARTBEAT);
         }
     }
 

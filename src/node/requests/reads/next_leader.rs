@@ -12,13 +12,12 @@ use crate::replica::peers::NO_LEADER_RETRY_MS;
 use crate::replica::state_machine::StateMachine;
 use crate::replica::{Phase, Replica};
 use crate::requests::Requests;
+use crate::requests::drain::PATIENCE_TIMEOUTS;
 use beachdb_base::{Nanos, ReplicaId};
 use beachdb_proto as proto;
 use beachdb_proto::{ErrorCode, ErrorReply, Opcode, Response};
 use beachdb_raft::LogStore;
 
-/// Election timeouts that reads wait after the first leader did not answer. An election takes two at most, unless votes are split.
-const PATIENCE_TIMEOUTS: u64 = 3;
 /// How long after a refusal the node asks again.
 const ASK_AGAIN_MS: u64 = 50;
 
@@ -82,8 +81,8 @@ impl Requests {
         self.reads.next_leader.is_some()
     }
 
-    /// The answer to a read for which `asked` had no answer.
-    pub(super) fn refuse_unanswered<L: LogStore, S: StateMachine>(
+    /// The answer to a request for which `asked` had no answer.
+    pub(crate) fn refuse_unanswered<L: LogStore, S: StateMachine>(
         &self,
         replica: &Replica<L, S>,
         opcode: Opcode,
