@@ -300,8 +300,8 @@ mod tests {
             (b"\x01\x02\x81\x40", 4, "over its limit"),
             (b"\x01\x02\x05a", 3, "end early"),
             (b"\x01\x01\x01a\xff\xff\xff\x07", 8, "over its limit"),
-            (b"\x05\x01\x01a\x00\x00\x00", 0, "version"),
-            (b"\x05\x01\x01a\x00\x01\x06", 0, "version"),
+            (b"\x05\x01\x01a\x00\x00\x00\x00", 0, "version"),
+            (b"\x05\x01\x01a\x00\x01\x06\x00", 0, "version"),
             (b"\x05\x03\x01b\x01b", 0, "empty range"),
         ];
         for (bytes, offset, problem) in damaged {

@@ -85,8 +85,8 @@ fn decoding_accepts_the_encoding_and_no_part_of_it() {
     let more = [&good[..], &[0]].concat();
     assert_eq!(Txn::decode(&more), Err(BatchError::TrailingBytes { extra: 1 }));
     assert_eq!(
-        Txn::decode(&[1, 5]),
-        Err(BatchError::TxnField { field: "target", found: 5, offset: 1 })
+        Txn::decode(&[1, 6]),
+        Err(BatchError::TxnField { field: "target", found: 6, offset: 1 })
     );
     assert_eq!(Txn::decode(&[0, 1, 3]), Err(BatchError::UnknownKind { kind: 3, offset: 2 }));
 }

@@ -88,7 +88,7 @@ fn uncached(config: &mut NodeConfig) {
     config.cache_bytes = 0;
 }
 
-/// Guarantee: L1, L2
+/// Guarantee: L1, L2, A1
 #[test]
 fn lease_ends_after_its_ttl_and_not_before() {
     let (mut cluster, leader) = Cluster::with_leader(3, tiny);
@@ -304,9 +304,10 @@ fn lease_waits_for_its_feature() {
     assert_eq!(cluster.node(leader).applied(), applied);
 }
 
+/// Guarantee: F1
 #[test]
 fn lease_ends_on_a_full_disk() {
-    let (mut cluster, leader) = Cluster::with_leader(1, tiny);
+    let (mut cluster, leader) = Cluster::with_leader(1, space::with_reserve);
     let id = cluster.grant(leader, 20_000);
     cluster.txn(leader, &then(vec![leased("k", id)])).unwrap();
     cluster.fill_disk(leader, true);
@@ -355,6 +356,7 @@ fn lease_belongs_to_its_user() {
     assert_eq!(code(&lease(root, LeaseRequest::Revoke(id))), None);
 }
 
+/// Guarantee: A4
 #[test]
 fn txn_refusal_is_kept_for_a_retry() {
     let (mut cluster, leader) = Cluster::with_leader(3, tiny);
@@ -369,6 +371,7 @@ fn txn_refusal_is_kept_for_a_retry() {
     assert_eq!(cluster.get(leader, "k"), None);
 }
 
+/// Guarantee: H1
 #[test]
 fn txn_changes_reach_watches_in_the_order_of_the_operations() {
     let (mut cluster, leader) = Cluster::with_leader(3, uncached);

@@ -13,7 +13,7 @@ use beachdb_proto::Response;
 use beachdb_raft::LogStore;
 
 /// Anything less than this is low.
-fn with_reserve(config: &mut NodeConfig) {
+pub fn with_reserve(config: &mut NodeConfig) {
     config.reserve_bytes = 64 << 10;
 }
 

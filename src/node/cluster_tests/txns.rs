@@ -151,7 +151,7 @@ fn txn_that_cannot_be_judged_stops_apply_until_the_disk_works() {
     let txn = cluster.send(alone, Request::Txn(BatchRef::parse(batch.as_bytes()).unwrap()));
     cluster.run_until(1_000, |c| !c.node(alone).is_ready());
     let reason = cluster.node(alone).status(Nanos(0)).not_ready_reason.unwrap();
-    assert!(reason.contains("cannot read the keys in the transaction"), "{reason}");
+    assert!(reason.contains("cannot read the keys for entry"), "{reason}");
     cluster.break_tables(alone, false);
     cluster.run_until(3_000, |c| c.node(alone).is_ready());
     let Response::Txn(result) = cluster.answer(alone, txn) else { panic!() };

@@ -8,7 +8,7 @@ use beachdb_base::access::{AccessChange, Rights};
 use beachdb_base::batch::{BatchRef, Op, WriteBatch};
 use beachdb_base::change::{Change, ChangeKind};
 use beachdb_base::limits::MAX_RANGE_DELETES;
-use beachdb_base::txn::{Txn, TxnOp};
+use beachdb_base::txn::{OpResult, Txn, TxnOp, TxnResult};
 use beachdb_base::{KeyVersion, change};
 use beachdb_env::Lane;
 use bytes::Bytes;
@@ -42,8 +42,10 @@ impl Entries {
             }
             if let Some(txn) = batch.txn() {
                 let before = model.keys.clone();
-                model.txn(&txn, last_seq);
-                changes.extend(difference(&before, &model, last_seq));
+                let ops = executed(&txn, &model.txn(&txn, last_seq));
+                let mut made = difference(&before, &model, last_seq);
+                made.sort_by_key(|change| ops.iter().position(|op| names(op, &change.key)));
+                changes.extend(made);
                 continue;
             }
             for (seq, op) in (first_seq.0..).map(SequenceNumber).zip(batch.ops()) {
@@ -68,6 +70,27 @@ impl Entries {
             }
         }
         changes
+    }
+}
+
+/// The operations of the chosen branches, in order.
+fn executed(txn: &Txn, result: &TxnResult) -> Vec<TxnOp> {
+    let ops = if result.succeeded { &txn.then_ops } else { &txn.else_ops };
+    let flat = ops.iter().zip(&result.ops).flat_map(|pair| match pair {
+        (TxnOp::Txn(txn), OpResult::Txn(result)) => executed(txn, result),
+        (op, _) => vec![op.clone()],
+    });
+    flat.collect()
+}
+
+/// Whether an operation puts or deletes this key.
+fn names(op: &TxnOp, wanted: &[u8]) -> bool {
+    match op {
+        TxnOp::Put { key, .. } | TxnOp::Update { key, .. } | TxnOp::Delete { key } => key == wanted,
+        TxnOp::DeleteEach { start, end } => {
+            &start[..] <= wanted && (end.is_empty() || wanted < end)
+        }
+        TxnOp::Read { .. } | TxnOp::Txn(_) => false,
     }
 }
 
@@ -460,15 +483,15 @@ fn history_waits_until_every_member_supports_it() {
     let refused = error(Some(cluster.ask(leader, all(SequenceNumber::ZERO, 0))));
     assert_eq!(refused.code, ErrorCode::BadRequest);
     assert!(refused.message.contains("does not support watches"), "{}", refused.message);
-    // A transaction does not need it.
+    // A transaction would begin the history, too.
     let put = TxnOp::put(b"k".to_vec(), b"v".to_vec());
     let txn = WriteBatch::txn(&Txn { then_ops: vec![put], ..Txn::default() }).unwrap();
     let txn = Request::Txn(BatchRef::parse(txn.as_bytes()).unwrap());
-    assert!(matches!(cluster.ask(leader, txn), Response::Txn(_)));
+    assert_eq!(error(Some(cluster.ask(leader, txn))).code, ErrorCode::BadRequest);
     cluster.pass(2_000);
     assert_eq!(cluster.node(leader).status(Nanos(0)).history_floor, None);
     cluster.link(leader, follower, LOG_FEATURES);
-    cluster.pass(2_000);
+    assert!(matches!(cluster.ask(leader, txn), Response::Txn(_)));
     assert!(cluster.node(leader).status(Nanos(0)).history_floor.is_some());
 }
 

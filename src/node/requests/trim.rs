@@ -27,7 +27,7 @@ impl Requests {
         self.check_feature(replica, "histories", FEATURE_HISTORY)?;
         let last = replica.machine.last_seq();
         let problem = match replica.replicated.floor() {
-            None => "this cluster keeps no history yet: the first watch or transaction begins one"
+            None => "this cluster keeps no history yet: the first watch, transaction, or lease begins one"
                 .into(),
             Some(present) if floor <= present => {
                 format!("the history already begins at sequence number {present}")

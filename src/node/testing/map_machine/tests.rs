@@ -112,6 +112,6 @@ fn a_range_delete_is_one_change_of_the_map() {
     write(&mut place, 1);
     let found = changes(&place, 1, usize::MAX).unwrap();
     let kinds: Vec<_> = found.iter().map(|change| (change.seq.0, &change.key[..])).collect();
-    assert_eq!(kinds, [(2, &b"k"[..]), (3, b"m"), (4, b"b"), (5, b"x"), (7, b"n"), (7, b"x")]);
+    assert_eq!(kinds, [(2, &b"k"[..]), (3, b"m"), (4, b"b"), (5, b"x"), (7, b"x"), (7, b"n")]);
     assert_eq!(found[2].kind, ChangeKind::DeleteRange { end: "l".into() });
 }
