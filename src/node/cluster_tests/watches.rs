@@ -88,7 +88,7 @@ fn names(op: &TxnOp, wanted: &[u8]) -> bool {
     match op {
         TxnOp::Put { key, .. } | TxnOp::Update { key, .. } | TxnOp::Delete { key } => key == wanted,
         TxnOp::DeleteEach { start, end } => {
-            &start[..] <= wanted && (end.is_empty() || wanted < end)
+            &start[..] <= wanted && (end.is_empty() || wanted < &end[..])
         }
         TxnOp::Read { .. } | TxnOp::Txn(_) => false,
     }

@@ -369,6 +369,8 @@ impl Requests {
         if let Some(txn) = batch.txn() {
             txn.check_user(replica.config.max_txn_ops).map_err(|error| invalid(&error))?;
             self.check_feature(replica, "transactions", FEATURE_TXNS)?;
+            // The first transaction begins the history.
+            self.check_feature(replica, "transactions", FEATURE_HISTORY)?;
             if txn.uses_leases() {
                 self.check_feature(replica, "leases", FEATURE_LEASES)?;
             }

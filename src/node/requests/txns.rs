@@ -26,7 +26,7 @@ use crate::requests::Requests;
 use crate::requests::admission::{Arrival, Ticket};
 use crate::requests::reads::{ReadWork, fault_code, value_bytes};
 use crate::types::error_reply;
-use crate::{Action, FEATURE_LEASES, FEATURE_TXNS};
+use crate::{Action, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_TXNS};
 use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
 use beachdb_base::limits::{
     MAX_MULTI_GET_BYTES, MAX_SCAN_BYTES, MAX_SCAN_ENTRIES, MAX_TXN_READS, READ_TURN_BYTES,
@@ -387,6 +387,8 @@ impl Requests {
         self.check_writable(replica, now, arrival, &entry)?;
         self.check_session(replica, now, arrival.origin.conn, &entry)?;
         self.check_feature(replica, "transactions", FEATURE_TXNS)?;
+        // The first transaction begins the history.
+        self.check_feature(replica, "transactions", FEATURE_HISTORY)?;
         if txn.uses_leases() {
             self.check_feature(replica, "leases", FEATURE_LEASES)?;
             self.check_lease_owners(replica, arrival, &txn.leases())?;
