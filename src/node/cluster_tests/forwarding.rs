@@ -104,6 +104,7 @@ impl Cluster {
     }
 }
 
+/// Guarantee: W14
 #[test]
 fn forwarded_write_is_answered_from_the_followers_own_state() {
     let (mut cluster, leader, follower) = three(|_| {});
@@ -138,6 +139,7 @@ fn lost_proposal_is_sent_again_and_its_late_copy_is_ignored() {
     assert_eq!(cluster.applied_since(before), 1);
 }
 
+/// Guarantee: W14
 #[test]
 fn repeated_proposals_and_replies_change_nothing() {
     let (mut cluster, leader, follower) = three(|_| {});
@@ -192,6 +194,7 @@ fn transaction_with_a_late_reply_reads_its_own_state() {
     assert!(found.contains("before") && !found.contains("after"), "{found}");
 }
 
+/// Guarantee: W15
 #[test]
 fn writes_wait_through_an_election_in_their_order() {
     for seed in 0..8 {
@@ -228,6 +231,7 @@ fn write_that_the_next_leader_commits_is_not_proposed_again() {
     assert_eq!(cluster.applied_writes(), [next]);
 }
 
+/// Guarantee: W15
 #[test]
 fn deposed_leader_proposes_its_lost_writes_again() {
     let (mut cluster, old, _) = three(|_| {});
@@ -326,6 +330,7 @@ fn follower_that_needs_a_snapshot_writes_after_it() {
     assert_eq!(written(cluster.answer(follower, origin)), before + 1);
 }
 
+/// Guarantee: W16
 #[test]
 fn isolated_follower_refuses_what_it_has_not_sent() {
     let (mut cluster, leader, follower) = three(|_| {});
@@ -578,6 +583,7 @@ fn first_watch_on_a_follower_begins_the_history_and_misses_nothing() {
     assert!(cluster.node(leader).status(cluster.now()).history_floor.is_some());
 }
 
+/// Guarantee: W14
 #[test]
 fn pipelined_writes_are_applied_once_and_in_order_while_messages_are_lost() {
     for seed in 0..6 {
