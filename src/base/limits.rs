@@ -199,6 +199,8 @@ pub const SEGMENTS_AT_OPEN: usize = 64;
 /// Default for the most bytes of entries that a follower keeps in memory while it cannot apply any, because its memtables are
 /// full or the key of a condition cannot be read. Above it appends are dropped until apply continues, and the leader retries.
 pub const DEFAULT_MAX_UNAPPLIED_BYTES: u64 = 256 << 20;
+/// Default bytes of recent changes that a node keeps in memory for watches.
+pub const DEFAULT_CHANGE_BUFFER_BYTES: usize = 32 << 20;
 /// Default size of the chunks in which a snapshot is sent.
 pub const DEFAULT_SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 /// Payload bytes of the entries in one append between nodes; the last entry may exceed it. It is the default of Raft's

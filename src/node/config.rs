@@ -89,6 +89,8 @@ pub struct NodeConfig {
     pub snapshot_rate: Option<u64>,
     /// How long old versions stay readable, once a client has asked for history; 0: as short as possible.
     pub history_ns: u64,
+    /// Most bytes of recent changes in memory. Watches search the tables for older ones.
+    pub change_buffer_bytes: usize,
     /// Sessions at once; see [`limits::MAX_SESSIONS`]. The same on every node, or they would evict different ones: no
     /// setting of `beachd`, but tests make it small.
     pub max_sessions: usize,
@@ -147,6 +149,7 @@ impl NodeConfig {
             raft: raft::Parameters::default(),
             log_tail_entries: limits::LOG_TAIL_ENTRIES,
             max_held_log_bytes: DEFAULT_MAX_HELD_LOG_BYTES,
+            change_buffer_bytes: limits::DEFAULT_CHANGE_BUFFER_BYTES,
             snapshot_chunk_bytes: limits::DEFAULT_SNAPSHOT_CHUNK_BYTES,
             snapshot_rate: None,
             history_ns: limits::DEFAULT_HISTORY_NS,

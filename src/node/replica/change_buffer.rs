@@ -1,7 +1,7 @@
 //! [`ChangeBuffer`]: the last changes that were applied. Most watches need only these.
 //!
 //! ```text
-//!  apply ─▶ 41 put a │ 42 delete b │ 43 txn: put a, put c │ …          at most [`MAX_BUFFER_BYTES`], the oldest go first
+//!  apply ─▶ 41 put a │ 42 delete b │ 43 txn: put a, put c │ …          up to a limit in bytes, the oldest go first
 //!           └ from                                     through ┘
 //! ```
 //!
@@ -21,8 +21,6 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
-/// Most bytes of changes here.
-const MAX_BUFFER_BYTES: usize = 32 << 20;
 /// Most operations of a batch that are kept as one part.
 const PART_OPS: usize = 128;
 /// What an entry counts in addition to its bytes.
@@ -46,8 +44,9 @@ enum Source {
 }
 
 /// See the module.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct ChangeBuffer {
+    max_bytes: usize,
     entries: VecDeque<Entry>,
     bytes: usize,
     from: SequenceNumber,
@@ -55,6 +54,12 @@ pub(crate) struct ChangeBuffer {
 }
 
 impl ChangeBuffer {
+    /// An empty one for at most `max_bytes` of changes.
+    pub const fn new(max_bytes: usize) -> Self {
+        let (from, through) = (SequenceNumber::ZERO, SequenceNumber::ZERO);
+        Self { max_bytes, entries: VecDeque::new(), bytes: 0, from, through }
+    }
+
     /// The first sequence number whose changes are here.
     pub const fn from(&self) -> SequenceNumber {
         self.from
@@ -67,7 +72,7 @@ impl ChangeBuffer {
 
     /// Forgets everything up to `last`, the last sequence number that was given out.
     pub fn reset(&mut self, last: SequenceNumber) {
-        *self = Self { from: last.next(), through: last, ..Self::default() };
+        *self = Self { from: last.next(), through: last, ..Self::new(self.max_bytes) };
     }
 
     /// A batch was applied, whose operations have the sequence numbers from `first` on.
@@ -117,7 +122,7 @@ impl ChangeBuffer {
         self.through = entry.last;
         self.bytes += ENTRY_BYTES + entry.bytes;
         self.entries.push_back(entry);
-        while self.bytes > MAX_BUFFER_BYTES
+        while self.bytes > self.max_bytes
             && let Some(oldest) = self.entries.pop_front()
         {
             self.bytes -= ENTRY_BYTES + oldest.bytes;
@@ -248,6 +253,7 @@ fn change(batch: &Bytes, seq: SequenceNumber, op: Op<'_>, of: &ChangesOf<'_>) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+    use beachdb_base::limits::DEFAULT_CHANGE_BUFFER_BYTES;
 
     fn add(buffer: &mut ChangeBuffer, first: u64, batch: &WriteBatch) {
         let batch = BatchRef::parse(batch.as_bytes()).unwrap();
@@ -266,7 +272,7 @@ mod tests {
 
     /// 5: put a, 6: delete b, 7: delete range a to c, 9: a transaction puts a and c; 8 and 10 changed nothing.
     fn filled() -> ChangeBuffer {
-        let mut buffer = ChangeBuffer::default();
+        let mut buffer = ChangeBuffer::new(DEFAULT_CHANGE_BUFFER_BYTES);
         buffer.reset(SequenceNumber(4));
         let mut batch = WriteBatch::new();
         batch.put(b"a", b"1").unwrap();
@@ -313,14 +319,14 @@ mod tests {
 
     #[test]
     fn change_buffer_is_bounded_and_says_from_where_it_is_complete() {
-        let mut buffer = ChangeBuffer::default();
+        let mut buffer = ChangeBuffer::new(DEFAULT_CHANGE_BUFFER_BYTES);
         buffer.reset(SequenceNumber(0));
         let value = vec![0; 1 << 20];
         for n in 1..=40 {
             let mut batch = WriteBatch::new();
             batch.put(b"k", &value).unwrap();
             add(&mut buffer, n, &batch);
-            assert!(buffer.bytes <= MAX_BUFFER_BYTES);
+            assert!(buffer.bytes <= DEFAULT_CHANGE_BUFFER_BYTES);
         }
         let from = buffer.from().0;
         assert_eq!((from, buffer.through().0), (10, 40));
@@ -341,7 +347,7 @@ mod tests {
         batch.put(b"lock", b"mine").unwrap();
         let turn = Bytes::from([batch.as_bytes(), &[0; 1 << 20]].concat());
         let payload = turn.slice(..batch.as_bytes().len());
-        let mut buffer = ChangeBuffer::default();
+        let mut buffer = ChangeBuffer::new(DEFAULT_CHANGE_BUFFER_BYTES);
         buffer.reset(SequenceNumber(0));
         buffer.add_batch(SequenceNumber(1), &BatchRef::parse(&payload).unwrap());
         drop(payload);
@@ -352,7 +358,7 @@ mod tests {
     fn change_buffer_reads_a_large_batch_from_the_middle() {
         let mut batch = WriteBatch::new();
         (0..1_000).for_each(|n| batch.put(format!("k{n:04}").as_bytes(), b"v").unwrap());
-        let mut buffer = ChangeBuffer::default();
+        let mut buffer = ChangeBuffer::new(DEFAULT_CHANGE_BUFFER_BYTES);
         buffer.reset(SequenceNumber(0));
         add(&mut buffer, 1, &batch);
         let mut steps = 10_000;

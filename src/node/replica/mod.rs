@@ -202,7 +202,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             history: History::default(),
             lease_clock: LeaseClock::default(),
             applied_rounds: Vec::new(),
-            recent_changes: ChangeBuffer::default(),
+            recent_changes: ChangeBuffer::new(config.change_buffer_bytes),
             outbox: Outbox::default(),
             durable: Durable::new(log.last().0),
             fetches: Fetches::default(),
@@ -295,7 +295,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
     pub(crate) fn begin_history(&mut self) {
         let (floor, last) = (self.replicated.local_floor(), self.machine.last_seq());
         self.machine.keep_history(floor);
-        self.recent_changes = ChangeBuffer::default();
+        self.recent_changes = ChangeBuffer::new(self.config.change_buffer_bytes);
         if floor.is_some() {
             self.recent_changes.reset(last);
         }

@@ -14,8 +14,9 @@ use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_env::{Completion, JobOutput, Lane};
 use beachdb_raft::LogStore;
 
-/// Most bytes of changes that a search collects: enough for several replies, because it may read whole tables for them.
-const SEARCH_BYTES: usize = 8 << 20;
+/// A search collects at most this fraction of what the buffer of recent changes holds. That is enough for several replies, because it may
+/// read whole tables for them.
+const SEARCH_SHARE: usize = 4;
 /// Most keys in the range of a small search.
 const SMALL_KEYS: usize = SCAN_SLICE_STEPS / 4;
 
@@ -44,7 +45,7 @@ impl Requests {
                     end: range.end.as_deref(),
                     from,
                     through: replica.machine.last_seq(),
-                    max_bytes: SEARCH_BYTES,
+                    max_bytes: replica.config.change_buffer_bytes / SEARCH_SHARE,
                 };
                 let read = match replica.machine.changes(&of) {
                     Ok(Lookup::Disk(read)) => read,
