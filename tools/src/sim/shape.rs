@@ -3,7 +3,7 @@
 
 use super::bandwidth;
 use super::net::Quality;
-use beachdb_base::limits::{DEFAULT_CACHE_BYTES, DEFAULT_HISTORY_NS};
+use beachdb_base::limits::{DEFAULT_CACHE_BYTES, DEFAULT_CHANGE_BUFFER_BYTES, DEFAULT_HISTORY_NS};
 use beachdb_engine::CompactionOptions;
 use beachdb_env::sim::SimRandom;
 
@@ -123,6 +123,8 @@ pub struct Shape {
     pub cache_bytes: u64,
     /// How long the history is. `None`: no client asks for one, so nodes drop old versions at once.
     pub history_ns: Option<u64>,
+    /// As in `NodeConfig`. With few bytes, watches search the tables all the time, and the searches stop at their limit.
+    pub change_buffer_bytes: usize,
 }
 
 fn pick<T: Copy>(random: &mut SimRandom, from: &[T]) -> T {
@@ -180,6 +182,7 @@ impl Shape {
             },
             cache_bytes: pick(random, &[0, DEFAULT_CACHE_BYTES]),
             history_ns: None,
+            change_buffer_bytes: DEFAULT_CHANGE_BUFFER_BYTES,
         };
         // Drawn last, so that the other worlds stay as they were.
         if random.chance(1, 8) {
@@ -187,6 +190,7 @@ impl Shape {
         }
         if random.chance(2, 3) {
             shape.history_ns = Some(pick(random, &[0, 20_000 * MS, DEFAULT_HISTORY_NS]));
+            shape.change_buffer_bytes = pick(random, &[512, 8 << 10, DEFAULT_CHANGE_BUFFER_BYTES]);
         }
         shape
     }

@@ -298,6 +298,7 @@ impl Slot {
         config.raft.max_uncommitted_bytes = shape.max_uncommitted_bytes;
         config.max_sessions = shape.max_sessions;
         config.history_ns = shape.history_ns.unwrap_or(config.history_ns);
+        config.change_buffer_bytes = shape.change_buffer_bytes;
         // A node may assume twice what a clock is off: one is fast, the other slow.
         let drift = u32::try_from(2 * shape.clock_drift_ppm + 1_000).unwrap_or(u32::MAX);
         config.raft.lease_drift_ppm = shape.lease.then_some(drift);

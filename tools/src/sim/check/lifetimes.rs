@@ -2,10 +2,11 @@
 //!
 //! | rule | how it is checked |
 //! |---|---|
+//! | a renewal is committed | before it is acknowledged, an entry with its lease was applied after it was sent |
 //! | a lease lasts | it expires no earlier than its TTL after a grant or renewal was *sent* that was acknowledged |
 //! | a lease ends | without faults, it ends within its TTL and [`LATE_TIMEOUTS`] election timeouts after its last renewal was applied |
 //!
-//! Clocks drift and jump, so the first rule measures with [`WorldView::fastest_clock`](crate::sim::hooks::WorldView::fastest_clock).
+//! Clocks drift and jump, so the first two rules measure with [`WorldView::fastest_clock`](crate::sim::hooks::WorldView::fastest_clock).
 
 use super::leases::{Lease, LeaseEvent};
 use crate::sim::faults::MAX_CLOCK_ERROR_PPM;
@@ -21,6 +22,8 @@ pub const LATE_TIMEOUTS: u64 = 3;
 pub struct Lifetimes {
     /// When each live lease was last granted or renewed by an entry, in virtual time.
     live: BTreeMap<Lease, Nanos>,
+    /// The same for all leases, by the fastest clock.
+    renewed: BTreeMap<Lease, Nanos>,
     /// When the last acknowledged grant or renewal of each lease was sent, by the fastest clock.
     sent: BTreeMap<Lease, Nanos>,
     /// When each lease expired, by the fastest clock. An acknowledgement may arrive after that.
@@ -31,7 +34,10 @@ impl Lifetimes {
     /// The first node has applied an entry with this event, at the virtual time `now`, when the fastest clock showed `fastest`.
     pub fn applied(&mut self, event: &LeaseEvent, now: Nanos, fastest: Nanos) -> Verdict {
         match *event {
-            LeaseEvent::Renewed(lease) => drop(self.live.insert(lease, now)),
+            LeaseEvent::Renewed(lease) => {
+                self.live.insert(lease, now);
+                self.renewed.insert(lease, fastest);
+            }
             LeaseEvent::Ended { lease, expired, .. } => {
                 self.live.remove(&lease);
                 if expired {
@@ -45,6 +51,13 @@ impl Lifetimes {
 
     /// A grant or a renewal was acknowledged that was sent when the fastest clock showed `sent`.
     pub fn acknowledged(&mut self, lease: Lease, sent: Nanos) -> Verdict {
+        let renewed = self.renewed.get(&lease);
+        if renewed < Some(&sent) {
+            let what = format!(
+                "a renewal of {lease:?} was sent at {sent} and acknowledged, but its last entry was applied at {renewed:?}"
+            );
+            return Err(Violation::new("renewals-are-committed", what));
+        }
         let last = self.sent.entry(lease).or_default();
         *last = sent.max(*last);
         self.check_lasted(lease)
@@ -98,10 +111,23 @@ mod tests {
         lifetimes.applied(&event, Nanos::ZERO, Nanos::from_millis(ms))
     }
 
+    /// An entry with the lease was applied at 600 ms.
+    fn renewed() -> Lifetimes {
+        let (mut lifetimes, at) = (Lifetimes::default(), Nanos::from_millis(600));
+        assert_eq!(lifetimes.applied(&LeaseEvent::Renewed(LEASE), at, at), Ok(()));
+        lifetimes
+    }
+
+    #[test]
+    fn renewal_is_acknowledged_after_its_entry() {
+        let early = renewed().acknowledged(LEASE, Nanos::from_millis(601));
+        assert_eq!(early.expect_err("it has no entry").rule, "renewals-are-committed");
+    }
+
     #[test]
     fn lease_lasts_from_its_last_acknowledged_renewal() {
         let is_right = |expired, ms| {
-            let mut lifetimes = Lifetimes::default();
+            let mut lifetimes = renewed();
             for sent in [500, 100] {
                 assert_eq!(lifetimes.acknowledged(LEASE, Nanos::from_millis(sent)), Ok(()));
             }
@@ -110,7 +136,7 @@ mod tests {
         assert!(is_right(true, 1_400));
         assert!(!is_right(true, 1_399));
         assert!(is_right(false, 600), "it was revoked");
-        let mut lifetimes = Lifetimes::default();
+        let mut lifetimes = renewed();
         assert_eq!(end(&mut lifetimes, true, 1_000), Ok(()));
         let late = lifetimes.acknowledged(LEASE, Nanos::from_millis(500));
         assert_eq!(late.expect_err("it has expired").rule, "leases-last-their-ttl");

@@ -43,6 +43,8 @@ struct Watcher {
     range: KeyRange,
     /// The first number whose changes it does not know; 0: it begins with the next change.
     next: SequenceNumber,
+    /// It asks again at once, at the same node, and waits briefly. Only then do a change and the end of a wait often meet in one turn.
+    is_eager: bool,
     conn: Option<u64>,
     last_request: u64,
     asked: Option<Asked>,
@@ -68,6 +70,7 @@ impl Watchers {
             random: random.fork(),
             range: KeyRange { start: Bytes::new(), end: Bytes::new() },
             next: SequenceNumber::ZERO,
+            is_eager: false,
             conn: None,
             last_request: 0,
             asked: None,
@@ -90,6 +93,7 @@ impl Watcher {
             _ => (key(a.min(b)), key(a.max(b) + 1)),
         };
         self.range = KeyRange { start, end };
+        self.is_eager = random.chance(1, 3);
         let Some(floor) = changes.floor() else {
             self.next = SequenceNumber::ZERO;
             return;
@@ -109,10 +113,13 @@ impl Watcher {
         self.last_request += 1;
         let deadline_ms = 100 + self.random.below(1_900) as u32;
         let trims = match changes.floor() {
-            Some(floor) if self.random.chance(1, TRIMS_ONE_IN) => self.choose_floor(changes, floor),
+            Some(floor) if !self.is_eager && self.random.chance(1, TRIMS_ONE_IN) => {
+                self.choose_floor(changes, floor)
+            }
             _ => None,
         };
-        let wait_ms = [0, 5, 50, 3_000][self.random.below(4) as usize];
+        let waits = if self.is_eager { [2, 5, 10, 20] } else { [0, 5, 50, 3_000] };
+        let wait_ms = waits[self.random.below(4) as usize];
         let request = match trims {
             Some(seq) => Request::Admin(AdminRequest::TrimHistory(seq)),
             None => Request::Watch {
@@ -231,14 +238,14 @@ impl Clients for Watchers {
         for watcher in &mut self.watchers {
             let Some(asked) = watcher.asked.take_if(is_asked) else { continue };
             let mut history = self.history.borrow_mut();
-            // Only one that asks again at once is there when a change and the end of its wait meet.
-            let pause = [0, watcher.random.below(THINK_MS)][watcher.random.below(2) as usize];
+            let pauses = !watcher.is_eager && watcher.random.chance(1, 2);
+            let pause = if pauses { watcher.random.below(THINK_MS) } else { 0 };
             watcher.at = port.now().plus(millis(pause));
             let stays = watcher.answered(&asked, response, &mut history);
-            if !stays || watcher.random.chance(1, 5) {
+            if !stays || !watcher.is_eager && watcher.random.chance(1, 5) {
                 watcher.leave(port);
             }
-            if watcher.random.chance(1, 12) {
+            if watcher.random.chance(1, if watcher.is_eager { 100 } else { 12 }) {
                 watcher.begin(&history.model.changes);
             }
         }
