@@ -5,6 +5,7 @@
 //! | [`shape`], [`faults`] | what follows from the seed before the run begins: timings, limits, the schedule of faults |
 //! | [`world`], [`slot`], [`net`] | the world: events in virtual time, machines with nodes on them, the links between them |
 //! | [`bandwidth`] | links on which bytes take their time |
+//! | [`late_copies`] | proposals that arrive again in a later term |
 //! | [`links`], [`recover`] | connections, where a cluster forms itself; a node that becomes a cluster of its own |
 //! | [`strike`], [`rot`], [`operator`] | faults carried out within what the cluster can survive; flipped bits and rebuilt nodes; membership changes |
 //! | [`copies`] | checkpoints, each restored and compared |
@@ -33,6 +34,7 @@ pub mod excuses;
 pub mod faults;
 mod goodbyes;
 pub mod hooks;
+pub mod late_copies;
 pub mod links;
 pub mod logins;
 pub mod net;

@@ -60,6 +60,7 @@ impl World {
             super::ending::UNREADABLE,
             super::bandwidth::PART_ARRIVED,
             super::slow_disks::SLOW_DISKS,
+            super::late_copies::LATE_COPY,
         ];
         for what in super::rot::ROTTEN.into_iter().chain(others) {
             marks.add(what, core.struck.get(what).copied().unwrap_or(0));

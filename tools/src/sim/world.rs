@@ -21,6 +21,7 @@ use super::hooks::{
     Appended, ClientPort, Clients, Harness, Observer, Setup, SimNode, SlotState, SlotView, Step,
     StepKind, StopKind, Verdict, Violation, WorldView, first_incarnation,
 };
+use super::late_copies::LateCopies;
 use super::links::{LinkEvent, Links};
 use super::logins::LOGIN_CONN;
 use super::net::Net;
@@ -112,6 +113,7 @@ pub struct Core {
     heap: BinaryHeap<Reverse<Scheduled>>,
     pub(super) slots: Vec<Slot>,
     pub(super) net: Net,
+    pub(super) late_copies: LateCopies,
     /// Where the cluster forms itself.
     pub(super) links: Option<Links>,
     pub(super) random: SimRandom,
@@ -254,6 +256,7 @@ impl Core {
         if self.links.is_some() {
             return self.send_linked(slot, to, message);
         }
+        self.late_copies.sent(&message);
         let [first, second] = self.route(slot, to, &message);
         if let Some(at) = second {
             self.at(at, What::Deliver(Box::new(message.clone())));
@@ -372,6 +375,7 @@ impl World {
         let Harness { observer, clients } = harness(&setup);
         let mut core = Core {
             net: Net::new(nodes, shape.quality, network),
+            late_copies: LateCopies::default(),
             links: (options.begin != Begin::Given).then(|| Links::new(nodes, connections)),
             first_members: Membership::of_voters(slots.iter().map(|s| s.replica)),
             shape,
@@ -577,6 +581,7 @@ impl World {
         let cost = self.core.slots[slot].turn_cost(&self.core.shape);
         self.core.slots[slot].busy_until = now.plus(cost);
         self.core.plan_jobs(slot);
+        self.core.deliver_late_copies(slot);
         if !self.core.slots[slot].inbox.is_empty() {
             self.core.plan_turn(slot);
         }

@@ -87,6 +87,10 @@ marks! {
     NOT_LEADER = "not leader told to a client";
     /// A read was answered by a follower.
     FOLLOWER_READ = "read answered by a follower";
+    /// A node that does not lead acknowledged a write.
+    FOLLOWER_WRITE = "write acknowledged by a follower";
+    /// A node that does not lead acknowledged a grant or a renewal, or read a lease.
+    FOLLOWER_LEASE = "request about leases answered by a follower";
     /// A stale read saw a write that its node had just acknowledged.
     OWN_WRITE_READ = "stale read after a write on the same node";
     /// A write was sent again under its session.
@@ -420,8 +424,12 @@ impl Watch {
     }
 
     fn reply(&mut self, leads: bool, response: &Response) {
-        if matches!(response, Response::Value { .. } | Response::NotFound { .. }) && !leads {
-            self.hit(FOLLOWER_READ);
+        match response {
+            _ if leads => {}
+            Response::Value { .. } | Response::NotFound { .. } => self.hit(FOLLOWER_READ),
+            Response::Written { .. } => self.hit(FOLLOWER_WRITE),
+            Response::Leases(_) => self.hit(FOLLOWER_LEASE),
+            _ => {}
         }
         let Response::Error(error) = response else { return };
         match error.code {

@@ -6,6 +6,8 @@
 //! | even | under a session (`Session`) | up to `PIPELINE` | sends the same write again, elsewhere, until it is answered |
 //! | odd | without one | one | forgets it: it may take effect at any time, or never |
 //!
+//! Most clients write through any node. The last [`REDIRECTED`] ask for `NOT_LEADER` instead, and search for the leader.
+//!
 //! Few keys, so that clients meet; unique values, so that a read names the write it saw. Now and then a client with a
 //! session sends a write twice at once, to two nodes (a hedge), which must come to the same.
 
@@ -23,8 +25,8 @@ use beachdb_base::{LogIndex, Nanos, SequenceNumber};
 use beachdb_env::sim::SimRandom;
 use beachdb_node::Origin;
 use beachdb_proto::{
-    Effect, ErrorCode, ErrorReply, KeyList, Opcode, Registered, Request, Response, ScanRange,
-    ScanRequest,
+    Effect, ErrorCode, ErrorReply, HelloRequest, KeyList, Opcode, Registered, Request, Response,
+    ScanRange, ScanRequest,
 };
 use bytes::Bytes;
 use std::cell::RefCell;
@@ -34,6 +36,8 @@ use std::rc::Rc;
 
 /// Logical clients.
 pub const CLIENTS: usize = 8;
+/// Those of them that write only at the leader.
+pub const REDIRECTED: usize = 2;
 /// Writes that a client with a session has in flight.
 pub const PIPELINE: usize = 3;
 /// Keys; all clients use all of them.
@@ -467,7 +471,7 @@ impl Client {
         lowest.min(sequence).max((sequence + 1).saturating_sub(window))
     }
 
-    /// Reads go anywhere, the rest where the leader was last.
+    /// Reads go anywhere, the rest to the node that answered last.
     fn choose(&mut self, id: u64, nodes: u64) -> usize {
         let read = match &self.operations[&id].what {
             What::Get { .. } | What::StaleGet { .. } | What::MultiGet(_) | What::ReadTxn(_) => true,
@@ -480,6 +484,16 @@ impl Client {
         self.target
     }
 
+    fn connection(&mut self, slot: usize, port: &mut dyn ClientPort) -> u64 {
+        *self.connections.entry(slot).or_insert_with(|| {
+            let (conn, redirect) = (port.connect(slot), self.number >= CLIENTS - REDIRECTED);
+            let hello =
+                HelloRequest { min_version: 1, max_version: 1, name: "", cluster: "", redirect };
+            port.send(conn, 0, &Request::Hello(hello), 1_000);
+            conn
+        })
+    }
+
     fn send(
         &mut self,
         id: u64,
@@ -487,7 +501,7 @@ impl Client {
         port: &mut dyn ClientPort,
         history: &mut History,
     ) -> Origin {
-        let conn = *self.connections.entry(slot).or_insert_with(|| port.connect(slot));
+        let conn = self.connection(slot, port);
         self.last_request += 1;
         let origin = Origin { conn, request_id: self.last_request };
         let deadline_ms = 100 + self.random.below(1_900) as u32;
