@@ -52,6 +52,7 @@ fn raft(out: &mut Scrape, figures: &Figures<'_>) {
     out.set(Metric::AppliedIndex, figures.applied.0);
     out.set(Metric::LastIndex, raft.last.0.0);
     out.set(Metric::LastSequence, figures.last_seq.0);
+    out.set(Metric::Leases, figures.leases);
     out.set(Metric::Voters, figures.voters as u64);
     if raft.role == Role::Leader {
         let answering = 1 + raft.followers.iter().filter(|f| f.voter && f.recent).count();

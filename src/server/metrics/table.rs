@@ -101,6 +101,7 @@ table! {
         AppliedIndex = Gauge "beachd_applied_index" [] "The last applied log entry.";
         LastIndex = Gauge "beachd_last_index" [] "The last entry of this node's log.";
         LastSequence = Gauge "beachd_last_sequence" [] "The last sequence number given out.";
+        Leases = Gauge "beachd_leases" [] "Leases that have not ended, as far as this node has applied the log.";
         Voters = Gauge "beachd_voters" [] "Members that vote.";
         FailuresTolerated = Gauge "beachd_failures_tolerated" [] "On the leader: how many more voters may fail before writes stop.";
         FollowerLag = Gauge "beachd_follower_lag_entries" ["node"] "On the leader: log entries that a follower has not stored durably.";

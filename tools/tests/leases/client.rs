@@ -76,6 +76,8 @@ fn lease_is_renewed_across_a_killed_leader() {
     // Only a renewal by the new leader can explain this state.
     assert_eq!(lease.wait_known(LONG), LeaseState::Held);
     assert!(client.get(b"kept").unwrap().is_some());
+    let daemon = cluster.node(cluster.leader()).daemon.as_ref().unwrap();
+    assert_eq!(black_box::metric(daemon, "beachd_leases"), 1.0);
 }
 
 /// Guarantee: L6
