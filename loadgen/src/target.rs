@@ -97,8 +97,9 @@ pub trait Protocol {
     }
 }
 
-/// The id of HELLO and of the login request. The ids of operations are above 65,535.
-const GREETING_ID: u64 = 1;
+/// The ids of HELLO and of the login request. The ids of operations are above 65,535.
+const HELLO_ID: u64 = 1;
+const LOGIN_ID: u64 = 2;
 
 /// BeachDB's binary frames (`proto-spec/client.md`).
 #[derive(Debug)]
@@ -152,12 +153,12 @@ impl Protocol for Beachd {
             cluster: "",
             redirect: true,
         })
-        .encode(out, GREETING_ID, self.deadline_ms)
+        .encode(out, HELLO_ID, self.deadline_ms)
         .expect("a name fits in a frame");
         let Some(login) = &self.login else { return };
         let token = Secret(login.token.reveal().as_bytes());
         Request::Auth(AuthRequest { user: &login.user, token })
-            .encode(out, GREETING_ID, self.deadline_ms)
+            .encode(out, LOGIN_ID, self.deadline_ms)
             .expect("a name and a token fit in a frame");
     }
 
@@ -229,10 +230,6 @@ impl Protocol for Beachd {
             frame::Decoded::Incomplete { .. } => Ok(Decoded::Incomplete),
             frame::Decoded::Frame { header, body, consumed } => {
                 let id = header.request_id;
-                // A server that refuses the flag always redirects. After any other refusal, the next request fails as well.
-                if header.opcode == Opcode::Hello.byte() | REPLY_BIT {
-                    return Ok(Decoded::Greeted { consumed });
-                }
                 if header.opcode == Opcode::Auth.byte() | REPLY_BIT {
                     return match beachd_outcome(&header, body)? {
                         Outcome::Done { .. } => Ok(Decoded::Greeted { consumed }),
@@ -246,6 +243,11 @@ impl Protocol for Beachd {
                             Err("the server sent a reply without a request".into())
                         }
                     };
+                }
+                // The reply to HELLO does not matter. A server that refuses the flag always redirects, and the ideal server answers
+                // every frame as a PUT.
+                if id == HELLO_ID {
+                    return Ok(Decoded::Greeted { consumed });
                 }
                 // After a retryable error only this attempt has ended.
                 if !ErrorCode::from_u32(header.word).is_some_and(ErrorCode::retryable) {

@@ -6,7 +6,7 @@ use beachdb::base::{ClusterUid, LogIndex, NodeId, ReplicaId, Term};
 use beachdb::proto::frame::{self, CrcPolicy, Decoded};
 use beachdb::proto::peer::{self, Lane, PEER_PROTOCOL_VERSION, PeerFrame, PeerHello, PeerMessage};
 use beachdb::proto::request::AdminRequest;
-use beachdb::proto::{Effect, ErrorCode, HelloRequest, Request, Response};
+use beachdb::proto::{Effect, ErrorCode, Request, Response};
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -31,9 +31,7 @@ fn three_nodes_form_elect_and_replicate() {
     let mut wire = cluster.node(cluster.follower()).connect();
     let forwarded = wire.put(b"k", b"w").response;
     assert!(matches!(forwarded, Response::Written { .. }), "{forwarded:?}");
-    let hello =
-        HelloRequest { min_version: 1, max_version: 1, name: "", cluster: "", redirect: true };
-    wire.ask(&Request::Hello(hello));
+    let mut wire = cluster.node(cluster.follower()).connect_redirected();
     assert_eq!(wire.put(b"k", b"x").error(), ErrorCode::NotLeader);
     assert_eq!(cluster.get(leader, b"k").as_deref(), Some(&b"w"[..]));
     let up_and_quick = |link: &serde_json::Value| link["state"] == "up" && link["slow"] == false;
@@ -363,7 +361,7 @@ fn a_member_that_moved_is_found_when_it_comes_back() {
         if cluster.leader() != moved {
             admin(&cluster, AdminRequest::Transfer(Some(NodeId(moved))));
         }
-        let refused = cluster.node(cluster.follower()).connect().put(b"k", b"v");
+        let refused = cluster.node(cluster.follower()).connect_redirected().put(b"k", b"v");
         matches!(refused.response, Response::Error(error) if error.leader == address)
     });
 }

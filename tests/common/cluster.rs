@@ -11,7 +11,7 @@ use super::{
     Daemon, PATIENCE, Wire, beachd_program, command_of, http_get, try_http_get, wait_until,
 };
 use beachdb_client::{Client, ScanEntry, ScanOptions};
-use beachdb_proto::{ErrorCode, Response};
+use beachdb_proto::{ErrorCode, HelloRequest, Request, Response};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
@@ -150,6 +150,16 @@ impl Node {
     /// A connection to its client port.
     pub fn connect(&self) -> Wire {
         Wire::connect(self.listen).expect("it accepts clients")
+    }
+
+    /// A connection on which the node refuses writes with `NOT_LEADER` while it does not lead.
+    pub fn connect_redirected(&self) -> Wire {
+        let mut wire = self.connect();
+        let hello =
+            HelloRequest { min_version: 1, max_version: 1, name: "", cluster: "", redirect: true };
+        let greeted = wire.ask(&Request::Hello(hello)).response;
+        assert!(matches!(greeted, Response::Hello(_)), "{greeted:?}");
+        wire
     }
 
     /// What it logged.

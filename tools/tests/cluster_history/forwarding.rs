@@ -1,7 +1,7 @@
 //! Clients without sessions that write through followers while the leader fails.
 
 use crate::black_box::cluster::Cluster;
-use crate::load::{KEYS, Load, Notes, Stop, Writer, client_for, key, run, staying_client};
+use crate::load::{Load, Notes, Stop, client_for, run, staying_client};
 use crate::partitions::{others, run_apart};
 use beachdb_client::Client;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -24,8 +24,8 @@ struct Outcomes {
 impl Outcomes {
     /// Writes without a pause, so that every failure meets a write in flight.
     fn write_until(&self, stop: &AtomicBool, load: &Load, mut client: Client) {
-        for n in (0..KEYS).cycle().take_while(|_| !stop.load(Ordering::Relaxed)) {
-            let write = load.write_if(&mut Writer::Plain(&mut client), &key(n), true, None);
+        while !stop.load(Ordering::Relaxed) {
+            let write = load.write_receipt(&mut client);
             let notes: &Notes = &load.notes();
             let count = match (notes.acknowledged.contains(&write), notes.refused.contains(&write))
             {

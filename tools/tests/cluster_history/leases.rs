@@ -5,7 +5,7 @@
 
 use crate::black_box::cluster::Cluster;
 use crate::black_box::{Wire, batch_ref, wait_until};
-use crate::load::{Load, Stop, Writer, client, key, receipt, run, staying_client};
+use crate::load::{Load, Stop, client, receipt, run, staying_client};
 use crate::partitions::{others, run_apart};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::change::{Change, ChangeKind};
@@ -126,8 +126,7 @@ fn judged(cluster: &mut Cluster, load: &Load, faults: impl FnOnce(&mut Cluster))
     };
     let from = mark();
     // Every write with a higher number is sent after the mark.
-    let first_write =
-        load.write_if(&mut Writer::Plain(&mut client(&endpoints)), &key(0), true, None);
+    let first_write = load.write_receipt(&mut client(&endpoints));
     let seen: Vec<Seen> = nodes.iter().map(|_| Seen::default()).collect();
     let (stop_holders, stop_watchers) = (AtomicBool::new(false), AtomicBool::new(false));
     let (mut held, mut renewals) = (Held::new(), 0);

@@ -378,14 +378,8 @@ impl Load {
         self.write_if(writer, key, put, None);
     }
 
-    /// The same, but only if there still is what was seen. Returns the number of the write.
-    pub fn write_if(
-        &self,
-        writer: &mut Writer<'_>,
-        key: &[u8],
-        put: bool,
-        seen: Option<Seen>,
-    ) -> u64 {
+    /// The same, but only if there still is what was seen.
+    fn write_if(&self, writer: &mut Writer<'_>, key: &[u8], put: bool, seen: Option<Seen>) {
         let number = self.number.fetch_add(1, Ordering::Relaxed) + 1;
         let mut batch = WriteBatch::new();
         match put {
@@ -401,6 +395,12 @@ impl Load {
             Some(Seen { value }) => Action::Swap { found: value.map(|(write, _)| write), written },
         };
         self.send(writer, number, batch, &[key], action);
+    }
+
+    /// Writes a receipt alone, and returns the number of the write. Many unknown outcomes of such writes do not slow the checker down.
+    pub fn write_receipt(&self, client: &mut Client) -> u64 {
+        let number = self.number.fetch_add(1, Ordering::Relaxed) + 1;
+        self.send(&mut Writer::Plain(client), number, WriteBatch::new(), &[], Action::Write(None));
         number
     }
 

@@ -91,7 +91,7 @@ fn end_of_log(cluster: &Cluster, node: u64) -> u64 {
 /// A leader takes this into its log, whoever else has it. The answer may come later.
 fn log_at(cluster: &Cluster, leader: u64, request: &Request<'_>) -> Wire {
     let end = end_of_log(cluster, leader);
-    let (mut wire, mut frame) = (cluster.node(leader).connect(), Vec::new());
+    let (mut wire, mut frame) = (cluster.node(leader).connect_redirected(), Vec::new());
     request.encode(&mut frame, 1, DEADLINE_MS).expect("it fits");
     wire.send_raw(&frame);
     wait_until("it is in the log", || {
@@ -103,7 +103,7 @@ fn log_at(cluster: &Cluster, leader: u64, request: &Request<'_>) -> Wire {
 
 /// Whether this node acknowledges the write.
 fn acknowledges(cluster: &Cluster, node: u64) -> bool {
-    let answer = cluster.node(node).connect().put(KEY, VALUE).response;
+    let answer = cluster.node(node).connect_redirected().put(KEY, VALUE).response;
     matches!(answer, Response::Written { .. })
 }
 
