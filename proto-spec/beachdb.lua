@@ -29,7 +29,7 @@ local OPCODES = {[0] = "connection", [1] = "HELLO", [2] = "PING", [3] = "GET", [
 local PEER_OPCODES = {[0x40] = "HELLO", [0x41] = "PRE_VOTE", [0x42] = "PRE_VOTE_REPLY", [0x43] = "VOTE",
   [0x44] = "VOTE_REPLY", [0x45] = "APPEND", [0x46] = "APPEND_REPLY", [0x47] = "READ_INDEX", [0x48] = "READ_INDEX_REPLY",
   [0x49] = "SNAPSHOT", [0x4a] = "SNAPSHOT_REPLY", [0x4b] = "TRANSFER_NOW", [0x4c] = "BEGIN", [0x4d] = "PING",
-  [0x4e] = "CLUSTER", [0xc0] = "HELLO reply", [0xcd] = "PING reply"}
+  [0x4e] = "CLUSTER", [0x4f] = "PROPOSE", [0x50] = "PROPOSE_REPLY", [0xc0] = "HELLO reply", [0xcd] = "PING reply"}
 local STATUS = {[0] = "OK", [1] = "BAD_FRAME", [2] = "BAD_VERSION", [3] = "BAD_CRC", [4] = "FRAME_TOO_LARGE",
   [5] = "WRONG_PROTOCOL", [6] = "NO_CRC_NOT_ALLOWED", [7] = "SLOW_FRAME", [8] = "IDLE_TIMEOUT",
   [9] = "TOO_MANY_CONNECTIONS", [10] = "WRONG_PORT", [11] = "AUTH_FAILED", [16] = "UNKNOWN_OPCODE",
@@ -60,13 +60,14 @@ fields({{"string", "admin.address", "Peer address"}, {"uint8", "admin.kind", "Co
   {"uint64", "error.present", "Present sequence"}, {"uint32", "error.retry_after_ms", "Retry after (ms)"},
   {"uint64", "first_seq", "First sequence"}, {"string", "hello.cluster", "Cluster"},
   {"uint8", "hello.max_version", "Highest version"}, {"uint8", "hello.min_version", "Lowest version"},
-  {"string", "hello.name", "Name"}, {"uint64", "hello.node", "Node"}, {"uint64", "index", "Log index"},
-  {"string", "json", "Document"}, {"string", "key", "Key"}, {"uint64", "last_seq", "Last sequence"},
-  {"uint8", "lease.change", "Change of leases", base.HEX, {[1] = "grant", [2] = "revoke", [3] = "clock"}},
-  {"uint32", "lease.count", "Leases"}, {"uint8", "lease.flags", "Lease flags", base.HEX},
-  {"uint64", "lease.id", "Lease"}, {"uint64", "lease.remaining_ms", "Remaining (ms)"},
-  {"uint64", "lease.ttl_ms", "Time to live (ms)"}, {"uint8", "member.role", "Role", base.DEC, {[1] = "voter",
-  [2] = "learner"}}, {"bool", "monitor.keys", "With keys"}, {"uint32", "monitor.one_in", "One in"},
+  {"string", "hello.name", "Name"}, {"uint64", "hello.node", "Node"}, {"uint8", "hello.redirect", "Redirect writes"},
+  {"uint64", "index", "Log index"}, {"string", "json", "Document"}, {"string", "key", "Key"},
+  {"uint64", "last_seq", "Last sequence"}, {"uint8", "lease.change", "Change of leases", base.HEX, {[1] = "grant",
+  [2] = "revoke", [3] = "clock"}}, {"uint32", "lease.count", "Leases"},
+  {"uint8", "lease.flags", "Lease flags", base.HEX}, {"uint64", "lease.id", "Lease"},
+  {"uint64", "lease.remaining_ms", "Remaining (ms)"}, {"uint64", "lease.ttl_ms", "Time to live (ms)"},
+  {"uint8", "member.role", "Role", base.DEC, {[1] = "voter", [2] = "learner"}}, {"bool", "monitor.keys", "With keys"},
+  {"uint32", "monitor.one_in", "One in"},
   {"uint64", "monitor.opcodes", "Opcodes (bit n = opcode n, 0 = all)", base.HEX},
   {"uint32", "monitor.outcome", "Outcome", base.HEX}, {"uint32", "monitor.us_min", "Least time (µs)"},
   {"uint32", "multi_get.keys", "Keys"}, {"uint8", "op.kind", "Operation", base.HEX, {[1] = "PUT", [2] = "DELETE",
@@ -76,7 +77,14 @@ fields({{"string", "admin.address", "Peer address"}, {"uint8", "admin.kind", "Co
   {"uint64", "peer.features", "Features", base.HEX}, {"uint64", "peer.incarnation", "Incarnation", base.HEX},
   {"uint64", "peer.known", "Known as incarnation", base.HEX}, {"uint8", "peer.lane", "Lane", base.DEC, {[1] = "raft",
   [2] = "bulk"}}, {"uint32", "peer.list", "Check of the initial list", base.HEX},
-  {"string", "peer.peer_address", "Peer address"}, {"uint64", "peer.wanted", "Wanted node"}, {"uint64", "read", "Read"},
+  {"string", "peer.peer_address", "Peer address"}, {"uint64", "peer.wanted", "Wanted node"},
+  {"uint64", "propose.applied", "Applied index"}, {"uint32", "propose.batch", "Refused batch"},
+  {"uint32", "propose.batches", "Batches"}, {"uint32", "propose.decided", "Decided batches"},
+  {"uint64", "propose.first", "First index"}, {"string", "propose.message", "Message of the refusal"},
+  {"uint64", "propose.number", "Proposal"}, {"uint32", "propose.pause_ms", "Pause in ms"},
+  {"uint32", "propose.refusals", "Refusals"}, {"uint8", "propose.requires_login", "Login required"},
+  {"uint64", "propose.run", "Run", base.HEX}, {"uint32", "propose.status", "Status of the refusal"},
+  {"uint64", "propose.wait_for", "Entry to wait for"}, {"uint64", "read", "Read"},
   {"uint8", "read.answered", "Answered"}, {"uint32", "scan.count", "Entries"}, {"string", "scan.end", "End"},
   {"uint16", "scan.flags", "Scan flags", base.HEX}, {"uint32", "scan.limit", "Limit"},
   {"uint32", "scan.max_bytes", "Byte limit"}, {"string", "scan.resume", "Resume key"},
@@ -162,7 +170,8 @@ LAYOUTS.txn_result = {{0, "seq"}, {1, "succeeded", "txn.succeeded"}, {0, "ops"},
   {"list", "entries", {"Entry {key}"}, {{0, "key"}, {"key", "key", "key", "key"}, {0, "value"},
   {"value", "value", "value", "value"}, {0, "version"}, {0, "created"}, {0, "modified"}, {0, "lease"}}}}}}}}}
 LAYOUTS[0x01] = {{1, "min_version", "hello.min_version"}, {1, "max_version", "hello.max_version"}, {2, "name"},
-  {2, "cluster"}, {2}, {"text", "name", "hello.name", "name"}, {"text", "cluster", "hello.cluster", "cluster"}}
+  {2, "cluster"}, {1}, {1, "redirect", "hello.redirect"}, {"text", "name", "hello.name", "name"},
+  {"text", "cluster", "hello.cluster", "cluster"}}
 LAYOUTS[0x81] = {{1, "version", "version"}, {3}, {4, "max_frame_bytes"}, {4, "max_key_bytes"}, {4, "max_value_bytes"},
   {4, "max_batch_bytes"}, {4, "max_batch_ops"}, {4, "max_in_flight"}, {4, "max_scan_bytes"}, {4, "default_deadline_ms"},
   {4, "max_deadline_ms"}, {4, "idle_timeout_ms"}, {4, "snapshot_ttl_ms"}, {8, "node_id", "hello.node"}, {2, "cluster"},
@@ -292,6 +301,15 @@ LAYOUTS[0x4c] = {{8, "cluster_uid", "peer.cluster_uid"}, {1}, {1, "members"},
   {"text", "client_address", "peer.client_address", "client_address"}}}}
 LAYOUTS[0xcd] = {{1, "blank", "peer.blank"}, {7}, {8, "known", "peer.known"}, {8, "cluster_uid", "peer.cluster_uid"}}
 LAYOUTS[0x4e] = {{8, "cluster_uid", "peer.cluster_uid"}}
+LAYOUTS[0x4f] = {{8, "run", "propose.run"}, {8, "number", "propose.number"}, {8, "applied_index", "propose.applied"},
+  {4, "batches", "propose.batches"}, {1, "requires_login", "propose.requires_login"}, {3},
+  {"list", "batches", {"Proposed batch"}, {{4, "payload"}, {4}, {"payload", "payload", "entry.payload", "payload"},
+  {"padding"}}}}
+LAYOUTS[0x50] = {{8, "run", "propose.run"}, {8, "number", "propose.number"}, {8, "first_index", "propose.first"},
+  {8, "wait_for", "propose.wait_for"}, {4, "pause_ms", "propose.pause_ms"}, {4, "decided", "propose.decided"},
+  {4, "refusals", "propose.refusals"}, {4},
+  {"list", "refusals", {"Refusal of batch {batch}"}, {{4, "batch", "propose.batch"}, {4, "status", "propose.status"},
+  {4, "retry_after_ms"}, {4, "message"}, {"text", "message", "propose.message", "message"}, {"padding"}}}}
 -- End of the generated tables.
 
 local HEADER = 24
