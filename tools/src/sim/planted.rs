@@ -5,11 +5,6 @@
 //! (`beach-sim worker --planted NAME`); the seeds are those of [`nodes_of`], from 1 on, until one of them breaks a rule. The same seed must
 //! break none without the bug, or else it has found something else.
 
-#![expect(
-    clippy::disallowed_methods,
-    reason = "a program of this machine: threads that wait for child processes"
-)]
-
 use super::child::{Job, Worker, elapsed};
 use super::shape::RunOptions;
 use super::swarm::{begin_of, nodes_of};

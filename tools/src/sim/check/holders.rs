@@ -5,7 +5,7 @@
 //!              keys are attached, moved to other leases, overwritten without a lease, and deleted
 //! ```
 //!
-//! They have keys of their own, which change so rarely that many still have their lease when it ends. [`calls`] judges the replies.
+//! They have keys of their own, which change so rarely that many still have their lease when it ends. `calls` judges the replies.
 
 mod calls;
 

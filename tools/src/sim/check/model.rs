@@ -11,7 +11,7 @@
 use super::changes::{ChangeLog, KeyRange};
 use super::leases::{LeaseEvent, Leases};
 use super::sessions::Sessions;
-use super::txns::{Before, Execution, change_of};
+use super::txns::{Before, Execution, KeyChanges, change_of};
 use super::versions::{Value, Versions};
 use crate::sim::hooks::{Verdict, Violation};
 use beachdb_base::batch::{BatchRef, Op};
@@ -425,7 +425,7 @@ impl Model {
     }
 
     /// Changes these keys under one sequence number.
-    fn change(&mut self, seq: SequenceNumber, changes: Vec<(Bytes, Option<Value>)>) {
+    fn change(&mut self, seq: SequenceNumber, changes: KeyChanges) {
         for (key, value) in changes {
             self.changes.push(change_of(&key, value.as_ref(), seq));
             self.keys.set(key, seq, value);

@@ -13,6 +13,9 @@ use beachdb_proto::ErrorCode;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
+/// Keys with their new values; `None`: deleted.
+pub type KeyChanges = Vec<(Bytes, Option<Value>)>;
+
 /// The state before a transaction.
 #[derive(Clone, Copy)]
 pub struct Before<'a> {
@@ -31,8 +34,8 @@ pub struct Execution<'a> {
     before: Before<'a>,
     /// The sequence number of its changes.
     seq: SequenceNumber,
-    /// The changed keys, in the order of the operations; `None`: deleted.
-    changes: Vec<(Bytes, Option<Value>)>,
+    /// The changed keys, in the order of the operations.
+    changes: KeyChanges,
 }
 
 impl<'a> Execution<'a> {
@@ -52,7 +55,7 @@ impl<'a> Execution<'a> {
 
     /// What was changed, in the order in which watches get it.
     #[must_use]
-    pub fn into_changes(self) -> Vec<(Bytes, Option<Value>)> {
+    pub fn into_changes(self) -> KeyChanges {
         self.changes
     }
 
@@ -219,7 +222,7 @@ mod tests {
     }
 
     /// `a` and `b` were put under the numbers 1 and 2. The floor is 1, and the transaction gets the number 9.
-    fn execute(txn: &Txn) -> (Result<TxnResult, ErrorCode>, Vec<(Bytes, Option<Value>)>) {
+    fn execute(txn: &Txn) -> (Result<TxnResult, ErrorCode>, KeyChanges) {
         let (mut keys, leases) = (Versions::default(), Leases::default());
         for (key, seq) in [("a", 1), ("b", 2)] {
             let seq = SequenceNumber(seq);
