@@ -322,3 +322,58 @@ fn told(e: &std::io::Error, timeout: Duration) -> String {
         _ => e.to_string(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use beachdb_base::NodeId;
+    use beachdb_proto::Effect;
+    use std::io::{Read, Write};
+    use std::net::TcpListener;
+
+    /// The flag of each HELLO that a client sends until its connection is open.
+    fn greetings(follow_leader: bool, knows_flag: bool) -> Vec<bool> {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = listener.local_addr().unwrap().to_string();
+        let server = std::thread::spawn(move || {
+            let (mut stream, mut flags, mut length) =
+                (listener.accept().unwrap().0, Vec::new(), [0; 4]);
+            while stream.read_exact(&mut length).is_ok() {
+                let mut bytes = length.to_vec();
+                bytes.resize(u32::from_be_bytes(length) as usize, 0);
+                stream.read_exact(&mut bytes[4..]).unwrap();
+                let Ok(Decoded::Frame { header, body, .. }) =
+                    frame::decode(&bytes, CrcPolicy::Required)
+                else {
+                    panic!("not a frame")
+                };
+                let Ok(Request::Hello(hello)) = Request::decode_frame(&header, body) else {
+                    panic!("not HELLO")
+                };
+                flags.push(hello.redirect);
+                let response = match hello.redirect && !knows_flag {
+                    true => Response::Error(ErrorReply::new(
+                        ErrorCode::BadRequest,
+                        Effect::None,
+                        "reserved",
+                    )),
+                    false => Response::Hello(HelloReply::with_limits(NodeId(1), "test", 0)),
+                };
+                let mut out = Vec::new();
+                response.encode(&mut out, header.opcode, header.request_id);
+                stream.write_all(&out).unwrap();
+            }
+            flags
+        });
+        let options = ClientOptions { follow_leader, ..ClientOptions::new([endpoint]) };
+        drop(crate::Client::with_options(options).unwrap());
+        server.join().unwrap()
+    }
+
+    #[test]
+    fn hello_asks_for_redirects_unless_the_server_does_not_know_the_flag() {
+        assert_eq!(greetings(true, true), [true]);
+        assert_eq!(greetings(true, false), [true, false]);
+        assert_eq!(greetings(false, true), [false]);
+    }
+}

@@ -337,7 +337,7 @@ fn opcodes_follow_on_each_other_and_only_two_have_replies() {
         let reply = PeerOpcode::of_frame(opcode.byte() | REPLY_BIT);
         assert_eq!(reply.is_some(), matches!(opcode, PeerOpcode::Hello | PeerOpcode::Ping));
     }
-    assert_eq!(PeerOpcode::of_frame(0x4f), None);
+    assert_eq!(PeerOpcode::of_frame(0x51), None);
     assert_eq!(PeerOpcode::of_frame(FIRST_PEER_OPCODE - 1), None);
 }
 
