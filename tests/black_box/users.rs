@@ -19,7 +19,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-fn token(of: &str) -> Token {
+pub fn token(of: &str) -> Token {
     Token::parse(&format!("the-secret-token-of-{of}")).expect("a token")
 }
 
@@ -46,7 +46,7 @@ fn as_user(at: SocketAddr, name: &str) -> Client {
 }
 
 /// Where root, a reader, a writer, and one who may both are users, and everybody must log in.
-fn guarded(data: &Path) -> Daemon {
+pub fn guarded(data: &Path) -> Daemon {
     let daemon = Daemon::start(data, &[]);
     let mut anybody = client(daemon.listen, None).expect("nobody must log in yet");
     for (name, admin, read, write) in [
@@ -157,7 +157,8 @@ fn every_request_is_allowed_to_exactly_those_who_may() {
                 let txn = Txn { then_ops: vec![op], ..Txn::default() };
                 let txn = WriteBatch::txn(&txn).expect("it fits");
                 let (needs, request) = each_request(opcode, key, (&put, &delete, &txn, &keys));
-                let in_range = is_his || name == "root" || opcode == Opcode::Register;
+                let is_keyless = matches!(request, Request::Register | Request::Lease(_));
+                let in_range = is_his || name == "root" || is_keyless;
                 let expected = match needs {
                     Needs::Nothing => None,
                     _ if name.is_empty() => Some(ErrorCode::Unauthenticated),
@@ -172,6 +173,8 @@ fn every_request_is_allowed_to_exactly_those_who_may() {
                     _ => as_user(daemon.listen, name),
                 };
                 let found = client.call(&request).err().and_then(|e| e.code());
+                // Only a request that was allowed can learn this.
+                let found = found.filter(|code| *code != ErrorCode::LeaseNotFound);
                 assert_eq!(found, expected, "{name:?} {} {key:?}", opcode.name());
             }
         }
