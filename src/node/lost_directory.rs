@@ -63,6 +63,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     pub(crate) fn step_in_doubt(&mut self, now: Nanos, event: Event<'_>, out: &mut Vec<Action>) {
         let first = out.len();
         match event {
+            Event::EndWait(origin) => self.requests.watches.end_wait(now, origin),
             Event::Request { origin, request, deadline, received_at, bytes } => {
                 let opcode = request.opcode();
                 let arrival = Arrival { origin, opcode, deadline, received_at, bytes };

@@ -374,6 +374,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
                 self.requests.admission.connection_closed(conn);
                 self.requests.drop_watches(conn);
             }
+            Event::EndWait(origin) => self.requests.watches.end_wait(now, origin),
             Event::JobDone(done) => outcome = self.job_done(now, done, out),
             Event::Peer { message, cluster, after } => {
                 self.peer(now, message, cluster, after.min(now), out);
@@ -513,6 +514,24 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     #[must_use]
     pub fn last_seq(&self) -> SequenceNumber {
         self.replica.machine.last_seq()
+    }
+
+    /// Reads below this sequence number are refused.
+    #[must_use]
+    pub fn oldest_readable_seq(&self) -> SequenceNumber {
+        self.replica.oldest_readable_seq()
+    }
+
+    /// Where the history begins; `None` before the first watch, transaction, or lease.
+    #[must_use]
+    pub const fn history_floor(&self) -> Option<SequenceNumber> {
+        self.replica.replicated.floor()
+    }
+
+    /// Whether clients must log in.
+    #[must_use]
+    pub fn requires_login(&self) -> bool {
+        self.replica.requires_login()
     }
 
     /// How many batches with conditions were judged, and by what.

@@ -56,6 +56,8 @@ pub enum Event<'a> {
         /// The connection.
         conn: u64,
     },
+    /// A watch is answered now, as if its time to wait had ended. Ignored for any other request.
+    EndWait(Origin),
     /// A job of this node finished.
     JobDone(Completion),
     /// A message from another replica arrived. One that is not for this very replica is dropped and counted, and so is one from

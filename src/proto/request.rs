@@ -84,6 +84,8 @@ pub enum Request<'a> {
     MultiGet(MultiGetRequest<'a>),
     /// MULTI_GET with flag STALE.
     StaleMultiGet(MultiGetRequest<'a>),
+    /// TXN with flag STALE. The transaction must have no changes.
+    StaleTxn(BatchRef<'a>),
     /// Begin a session.
     Register,
     /// Who belongs to the cluster, as JSON.
@@ -320,8 +322,8 @@ pub enum RequestError {
     },
     /// A flag that this opcode cannot have.
     #[error(
-        "{}: flags {found:#06x}, but bit 1 (STALE) is for GET, MULTI_GET, and SCAN, and bit 2 (EXPLAIN) for these and PUT, \
-         DELETE, WRITE, and TXN",
+        "{}: flags {found:#06x}, but bit 1 (STALE) is for GET, MULTI_GET, SCAN, and TXN, and bit 2 (EXPLAIN) for these and PUT, \
+         DELETE, and WRITE",
         opcode.name()
     )]
     Flags {
@@ -383,7 +385,7 @@ impl<'a> Request<'a> {
             Self::Ping => Opcode::Ping,
             Self::Get { .. } | Self::StaleGet { .. } => Opcode::Get,
             Self::Write { opcode, .. } => *opcode,
-            Self::Txn(_) => Opcode::Txn,
+            Self::Txn(_) | Self::StaleTxn(_) => Opcode::Txn,
             Self::Scan(_) | Self::StaleScan(_) => Opcode::Scan,
             Self::MultiGet(_) | Self::StaleMultiGet(_) => Opcode::MultiGet,
             Self::Status => Opcode::Status,
@@ -426,6 +428,7 @@ impl<'a> Request<'a> {
             Self::Get { key, snapshot } => Ok(Self::StaleGet { key, snapshot }),
             Self::Scan(scan) => Ok(Self::StaleScan(scan)),
             Self::MultiGet(keys) => Ok(Self::StaleMultiGet(keys)),
+            Self::Txn(batch) => Ok(Self::StaleTxn(batch)),
             other => Err(RequestError::Flags { opcode: other.opcode(), found: header.flags }),
         }
     }
@@ -486,8 +489,10 @@ impl<'a> Request<'a> {
         deadline_ms: u32,
         flags: u16,
     ) -> Result<(), EncodeTooLarge> {
-        let stale =
-            matches!(self, Self::StaleGet { .. } | Self::StaleScan(_) | Self::StaleMultiGet(_));
+        let stale = matches!(
+            self,
+            Self::StaleGet { .. } | Self::StaleScan(_) | Self::StaleMultiGet(_) | Self::StaleTxn(_)
+        );
         let flags = if stale { flags | frame::FLAG_STALE } else { flags };
         let open = frame::begin(out, self.opcode().byte(), flags, request_id, deadline_ms);
         match self {
@@ -509,7 +514,9 @@ impl<'a> Request<'a> {
                 out.extend_from_slice(&snapshot.0.to_be_bytes());
                 out.extend_from_slice(key);
             }
-            Self::Write { batch, .. } | Self::Txn(batch) => out.extend_from_slice(batch.as_bytes()),
+            Self::Write { batch, .. } | Self::Txn(batch) | Self::StaleTxn(batch) => {
+                out.extend_from_slice(batch.as_bytes())
+            }
             Self::Hello(hello) => encode_hello(out, hello),
             Self::Scan(scan) | Self::StaleScan(scan) => encode_scan(out, scan),
             Self::MultiGet(keys) | Self::StaleMultiGet(keys) => keys.encode(out),

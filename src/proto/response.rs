@@ -61,11 +61,11 @@ pub enum Response {
     Scan(ScanReply),
     /// To MULTI_GET.
     Values(MultiGetReply),
-    /// To GET, MULTI_GET, and SCAN with flag STALE: the answer, and how old it is.
+    /// To GET, MULTI_GET, SCAN, and TXN with flag STALE: the answer, and how old it is.
     Stale {
         /// How old.
         staleness: Staleness,
-        /// A `Value`, `NotFound`, `Values`, or `Scan`.
+        /// A `Value`, `NotFound`, `Values`, `Scan`, or `Txn`.
         answer: Box<Response>,
     },
     /// To STATUS: a JSON document.
@@ -338,10 +338,10 @@ impl Response {
 }
 
 fn decode_stale(header: &FrameHeader, r: &Reader<'_>) -> Result<Response, BodyError> {
-    let reads =
-        [Opcode::Get, Opcode::MultiGet, Opcode::Scan].map(|opcode| opcode.byte() | REPLY_BIT);
+    let reads = [Opcode::Get, Opcode::MultiGet, Opcode::Scan, Opcode::Txn]
+        .map(|opcode| opcode.byte() | REPLY_BIT);
     if header.word != 0 || !reads.contains(&header.opcode) {
-        let expected = "flag STALE only on a reply to GET, MULTI_GET, or SCAN";
+        let expected = "flag STALE only on a reply to GET, MULTI_GET, SCAN, or TXN";
         return Err(r.bad("frame flags", 0, expected, header.flags.into()));
     }
     r.len_at_least(STALE_FIXED_BYTES, "at least 16 more with flag STALE")?;

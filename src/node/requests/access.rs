@@ -151,7 +151,7 @@ fn judge<'a>(user: Option<&User>, request: &Request<'a>) -> Result<(), Denied<'a
             }
         },
         Request::Watch { start, end, .. } => may_range(user, READ, start, end),
-        Request::Write { batch, .. } | Request::Txn(batch) => may_write(user, batch),
+        Request::Write { batch, .. } | Request::Txn(batch) | Request::StaleTxn(batch) => may_write(user, batch),
         // A new session may evict the session of another user.
         Request::Register => may_register(user),
         // Leases are for users who can attach keys to them. `leases` checks whose they are.

@@ -42,7 +42,8 @@ impl Requests {
                 let ticket = self.admission.admit_write(now, arrival, batch.range_deletes())?;
                 self.writes.add(ticket, batch);
             }
-            Request::Txn(batch) => self.admit_txn(replica, now, arrival, &batch)?,
+            Request::Txn(batch) => self.admit_txn(replica, now, arrival, &batch, false)?,
+            Request::StaleTxn(batch) => self.admit_txn(replica, now, arrival, &batch, true)?,
             Request::Lease(request) => self.admit_lease(replica, now, arrival, request)?,
             Request::Get { key, snapshot } => {
                 let ticket = self.admission.admit(now, arrival)?;

@@ -25,6 +25,7 @@ use crate::requests::admission::{Admission, Arrival, Ticket};
 use crate::requests::drain::PATIENCE_TIMEOUTS;
 use crate::requests::txns::Txns;
 use crate::requests::writes::{Answer, not_leader};
+use beachdb_base::batch::{BATCH_HEADER_BYTES, kind};
 use beachdb_base::trace::Stage;
 use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
 use beachdb_proto as proto;
@@ -347,7 +348,8 @@ impl Requests {
         }
         for write in self.writes.take_pending() {
             let Ticket { origin, opcode, .. } = write.ticket;
-            if self.forwarding.takes(origin.conn, opcode) {
+            let is_trim = write.batch.get(BATCH_HEADER_BYTES) == Some(&kind::FLOOR);
+            if self.forwarding.takes(origin.conn, if is_trim { Opcode::Write } else { opcode }) {
                 self.forwarding.waiting.push_back(write);
             } else {
                 self.admission.end(now, &write.ticket, replica.no_leader(opcode), out);

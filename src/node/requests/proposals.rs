@@ -364,6 +364,7 @@ impl Requests {
             Some(Op::Lease(_)) if !matches!(batch.lease(), Some(LeaseChange::Clock { .. })) => {
                 return self.check_feature(replica, "leases", FEATURE_LEASES);
             }
+            Some(Op::Floor(_)) => return self.check_feature(replica, "histories", FEATURE_HISTORY),
             _ => {}
         }
         if let Some(txn) = batch.txn() {

@@ -329,7 +329,7 @@ impl Gathered {
 }
 
 /// The answer to a read, with the age of what it saw if that was asked for.
-fn aged(now: Nanos, stale: Option<Seen>, answer: Response) -> Response {
+pub(super) fn aged(now: Nanos, stale: Option<Seen>, answer: Response) -> Response {
     match stale {
         Some(seen) => Response::Stale { staleness: seen.staleness(now), answer: Box::new(answer) },
         None => answer,
@@ -494,7 +494,7 @@ impl Requests {
                 self.multi_get(replica, now, ticket, &keys, snapshot, stale, out);
             }
             ReadWork::Scan(plan) => self.begin_scan(replica, now, ticket, plan, stale, out),
-            ReadWork::Txn(txn) => self.read_txn(replica, now, ticket, txn, out),
+            ReadWork::Txn(txn) => self.read_txn(replica, now, ticket, txn, stale, out),
             ReadWork::Leases(query) => self.read_leases(replica, now, ticket, query, out),
         }
     }

@@ -8,8 +8,8 @@ use crate::requests::admission::Arrival;
 use crate::types::error_reply;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::{Nanos, SequenceNumber};
-use beachdb_proto::{Effect, ErrorCode, Response};
-use beachdb_raft::LogStore;
+use beachdb_proto::{Effect, ErrorCode, Opcode, Response};
+use beachdb_raft::{LogStore, Role};
 
 impl Requests {
     /// The history is to begin at `floor`: a write like any other, which is answered when it is applied.
@@ -22,8 +22,10 @@ impl Requests {
     ) -> Result<(), Response> {
         let batch = WriteBatch::floor(floor);
         let batch = BatchRef::parse(batch.as_bytes()).expect("a WriteBatch is a valid batch");
-        // Only the leader knows the present floor for certain.
-        self.check_writable(replica, now, arrival, &batch)?;
+        // Unlike other commands, it can be forwarded. A follower may know an older floor, but apply never lowers the floor.
+        let as_write = Arrival { opcode: Opcode::Write, ..*arrival };
+        let leads = replica.raft.role() == Role::Leader;
+        self.check_writable(replica, now, if leads { arrival } else { &as_write }, &batch)?;
         self.check_feature(replica, "histories", FEATURE_HISTORY)?;
         let last = replica.machine.last_seq();
         let problem = match replica.replicated.floor() {

@@ -24,7 +24,8 @@ use crate::replica::state_machine::{
 use crate::replica::txn_facts::{Answers, Decision, Step, TxnFacts};
 use crate::requests::Requests;
 use crate::requests::admission::{Arrival, Ticket};
-use crate::requests::reads::{ReadWork, fault_code, value_bytes};
+use crate::requests::freshness::Seen;
+use crate::requests::reads::{ReadWork, Reads, aged, fault_code, value_bytes};
 use crate::types::error_reply;
 use crate::{Action, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_TXNS};
 use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
@@ -73,6 +74,8 @@ struct TxnReply {
     /// Those of them that are pinned.
     pins: Vec<SequenceNumber>,
     stage: ReplyStage,
+    /// How old the state is, if the client accepts an old one.
+    stale: Option<Seen>,
 }
 
 enum ReplyStage {
@@ -165,7 +168,7 @@ impl TxnReply {
             pins.push(seq);
         }
         let stage = ReplyStage::Read(Reading::new(summary));
-        Ok(Self { ticket: ticket.clone(), txn, changed, after, before, pins, stage })
+        Ok(Self { ticket: ticket.clone(), txn, changed, after, before, pins, stage, stale: None })
     }
 
     /// Goes on by one slice.
@@ -352,6 +355,7 @@ impl Requests {
         now: Nanos,
         arrival: &Arrival,
         batch: &BatchRef<'_>,
+        is_stale: bool,
     ) -> Result<(), Response> {
         let refused = |error: BatchError| {
             let not_applied = proto::Effect::NotApplied;
@@ -365,8 +369,13 @@ impl Requests {
         }
         if !txn.has_changes() {
             let ticket = self.admission.admit(now, arrival)?;
-            self.reads.add(ticket, ReadWork::Txn(Arc::new(txn)));
+            let add = if is_stale { Reads::add_stale } else { Reads::add };
+            add(&mut self.reads, ticket, ReadWork::Txn(Arc::new(txn)));
             return Ok(());
+        }
+        if is_stale {
+            let message = "a transaction with changes cannot have the flag STALE";
+            return Err(error_reply(ErrorCode::BadRequest, proto::Effect::NotApplied, message));
         }
         let too_early = beachdb_base::planted!(BranchAtPropose);
         let without_reads = (reads > 0 || too_early).then(|| {
@@ -425,12 +434,13 @@ impl Requests {
         now: Nanos,
         ticket: Ticket,
         txn: Arc<Txn>,
+        stale: Option<Seen>,
         out: &mut Vec<Action>,
     ) {
         let seq = replica.machine.snapshot();
         let stage = ReplyStage::Judge(TxnFacts::default());
         let (after, before, pins) = (seq, seq, vec![seq]);
-        let reply = TxnReply { ticket, txn, changed: false, after, before, pins, stage };
+        let reply = TxnReply { ticket, txn, changed: false, after, before, pins, stage, stale };
         self.txns.waiting.push_back(reply);
         self.run_txns(replica, now, out);
     }
@@ -487,7 +497,8 @@ impl Requests {
                     replica.machine.release_snapshot(seq);
                 }
                 if let Next::Done(response) = next {
-                    self.admission.reply(now, &reply.ticket, response, out);
+                    let stale = reply.stale.filter(|_| !matches!(response, Response::Error(_)));
+                    self.admission.reply(now, &reply.ticket, aged(now, stale, response), out);
                 }
                 return self.admission.finish(&reply.ticket);
             }

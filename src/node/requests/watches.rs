@@ -50,7 +50,7 @@ use beachdb_raft::{LogStore, Role};
 use found::Found;
 use ranges::KeyRange;
 use searches::Searches;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use waiting::Waiting;
 
 mod found;
@@ -103,6 +103,8 @@ pub(crate) struct Watches {
     searches: Searches,
     found: Found,
     waiting: Waiting,
+    /// Those in `ready` that shall not wait for a change.
+    impatient: BTreeSet<crate::Origin>,
     /// There is no history yet.
     early: Vec<Watch>,
     /// When the leader is next asked to begin the history.
@@ -122,6 +124,14 @@ impl Watches {
     /// Whether a turn would find something to do without any event.
     pub fn has_runnable(&self) -> bool {
         !self.ready.is_empty() || self.judged_to.is_some() || self.waiting.is_behind()
+    }
+
+    /// Ends the time for which a watch waits.
+    pub fn end_wait(&mut self, now: Nanos, origin: crate::Origin) {
+        match self.waiting.take_now(now, origin) {
+            Some(watch) => self.ready.push_back(Watch { until: watch.received_at, ..watch }),
+            None => drop(self.impatient.insert(origin)),
+        }
     }
 
     /// When the first one stops waiting.
@@ -239,6 +249,9 @@ impl Requests {
             bytes += out[counted..].iter().map(change_bytes).sum::<usize>();
             counted = out.len();
         }
+        if self.watches.ready.is_empty() {
+            self.watches.impatient.clear();
+        }
         self.start_searches(replica, now, out);
     }
 
@@ -252,6 +265,9 @@ impl Requests {
         out: &mut Vec<Action>,
     ) {
         *steps = steps.saturating_sub(1);
+        if self.watches.impatient.remove(&watch.ticket.origin) {
+            watch.until = watch.received_at;
+        }
         let ticket = &watch.ticket;
         if !self.admission.is_open(ticket) {
             return self.admission.finish(ticket);

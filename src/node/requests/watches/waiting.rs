@@ -150,6 +150,11 @@ impl Waiting {
         ended
     }
 
+    /// Takes out one, if it waits.
+    pub fn take_now(&mut self, now: Nanos, owner: Origin) -> Option<Watch> {
+        self.take_all(now, vec![owner], self.seen.next()).pop()
+    }
+
     /// Takes out all.
     pub fn take_rest(&mut self, now: Nanos) -> Vec<Watch> {
         let (all, next) = (self.watches.keys().copied().collect(), self.seen.next());
