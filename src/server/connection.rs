@@ -3,6 +3,7 @@
 //! ```text
 //!            ┌─ first byte 00 ──────▶ binary: frames, pipelined, answered by request id ─┐
 //!  undecided ┼─ a text line ────────▶ inline: one command at a time, answered in order ──┼─▶ closing ─▶ finished
+//!            ├─ HTTP/2, POST /v3/… ─▶ etcd's API: everything is passed to `etcd` ────────┤
 //!            └─ TLS, HTTP, noise ───▶ told what this port speaks ───────────────────────┘
 //! ```
 //!
@@ -26,6 +27,7 @@
 
 use super::config::Config;
 use super::config::settings::{FRAME_TIMEOUT, IDLE_TIMEOUT};
+use super::etcd::EtcdPort;
 use super::in_flight::{InFlight, Unanswered};
 use super::output::Output;
 use beachdb_base::Nanos;
@@ -33,6 +35,7 @@ use beachdb_base::limits::{
     CONNECTION_OUTPUT_SOFT_BYTES, DEFAULT_DEADLINE_MS, MAX_CONNECTION_IN_FLIGHT, MAX_DEADLINE_MS,
     MAX_INLINE_BYTES, REQUESTS_PER_ROUND, RequestMemory,
 };
+use beachdb_etcd::NodeView;
 use beachdb_proto::frame::{self, CrcPolicy, Decoded, FLAG_EXPLAIN, FrameHeader};
 use beachdb_proto::inline::{self, InlineCommand, InlineRequest};
 use beachdb_proto::response::encode_connection_error;
@@ -87,6 +90,16 @@ pub trait Sink {
     fn has_refused(&self, _request_id: u64) -> bool {
         false
     }
+    /// What the node knows without a request.
+    fn view(&self) -> NodeView {
+        NodeView::default()
+    }
+    /// Whether clients reach this node under this host name.
+    fn is_own_name(&self, _name: &str) -> bool {
+        false
+    }
+    /// This watch shall be answered now, even without a change.
+    fn end_wait(&mut self, _request_id: u64) {}
 }
 
 /// Times after which a silent connection is given up, in nanoseconds.
@@ -123,6 +136,8 @@ pub enum Patience {
 pub struct Connection {
     crc: CrcPolicy,
     wire: Wire,
+    /// Of a client of etcd's API, until the connection closes. Such a connection has no `pending` and no `in_flight`.
+    etcd: Option<Box<EtcdPort>>,
     pending: Vec<u8>,
     /// `pending` is not worth parsing before it has this many bytes.
     need: usize,
@@ -172,6 +187,7 @@ impl Connection {
         Self {
             crc: if loopback { CrcPolicy::OptionalOnLoopback } else { CrcPolicy::Required },
             wire: Wire::Empty,
+            etcd: None,
             pending: Vec::new(),
             need: 0,
             skip: 0,
@@ -209,6 +225,9 @@ impl Connection {
     /// Bytes came in. `now` is when the loop learned of them: under load they wait for their turn, and deadlines do not wait.
     pub fn receive(&mut self, now: Nanos, fresh: &[u8], sink: &mut impl Sink) {
         (self.active_at, self.received_at) = (now, now);
+        if self.etcd.is_some() {
+            return self.drive_etcd(now, fresh, sink);
+        }
         self.partial_bytes += fresh.len();
         if self.pending.is_empty() {
             let used = self.parse(now, fresh, sink);
@@ -240,6 +259,9 @@ impl Connection {
 
     /// Goes on with the bytes that are there already, after a pause.
     pub fn resume(&mut self, now: Nanos, sink: &mut impl Sink) {
+        if self.etcd.is_some() {
+            return self.drive_etcd(now, &[], sink);
+        }
         if self.pending.len() < self.need && !self.input_ended {
             self.starved = true;
             return;
@@ -259,6 +281,17 @@ impl Connection {
         self.watch_partial(now);
     }
 
+    fn drive_etcd(&mut self, now: Nanos, fresh: &[u8], sink: &mut impl Sink) {
+        let Some(etcd) = &mut self.etcd else { return };
+        if self.output.is_empty() {
+            self.taken_at = now;
+        }
+        etcd.drive(now, fresh, sink, &mut self.output);
+        if etcd.is_finished() || self.input_ended && !etcd.has_work() {
+            self.close_gently();
+        }
+    }
+
     /// The client has closed its sending side. Its requests are still answered.
     pub fn end_input(&mut self, now: Nanos, sink: &mut impl Sink) {
         self.input_ended = true;
@@ -270,7 +303,8 @@ impl Connection {
     /// there is no room beside those to all clients (`has_room`). A transaction that has changed something keeps a small result, and a
     /// large one is replaced by an error that says that it was applied.
     pub fn refusal(&self, response: &Response, has_room: bool) -> Option<Response> {
-        if has_room && self.output.len() <= self.most_output_bytes {
+        let waiting = self.etcd.as_ref().map_or(0, |etcd| etcd.unsent_bytes());
+        if has_room && self.output.len() + waiting <= self.most_output_bytes {
             return None;
         }
         let is_read = match response {
@@ -303,6 +337,11 @@ impl Connection {
         request_id: u64,
         response: &Response,
     ) -> bool {
+        if self.wire == Wire::Http {
+            self.active_at = now;
+            self.etcd.iter_mut().for_each(|etcd| etcd.reply(request_id, response));
+            return false;
+        }
         let Some(Unanswered { explain, .. }) = self.in_flight.remove(request_id) else {
             log::error!("clients: dropped a second reply to a request request={request_id}");
             return false;
@@ -383,17 +422,22 @@ impl Connection {
     /// Takes no further input. Finished when everything in flight is answered and sent.
     pub fn close_gently(&mut self) {
         self.closing = true;
+        self.etcd = None;
         self.pending = Vec::new();
         self.partial_since = None;
     }
 
-    /// Half-received bytes that are held.
+    /// Half-received bytes that are held. With etcd's API, also what its calls hold.
     pub fn held_bytes(&self) -> usize {
-        self.pending.len()
+        self.etcd.as_ref().map_or(self.pending.len(), |etcd| etcd.held_bytes())
     }
 
     /// What they cost the others: bytes, times the nanoseconds since the incomplete request began.
     pub fn input_cost(&self, now: Nanos) -> u64 {
+        if let Some(etcd) = &self.etcd {
+            // Its watches may rightly be old, so only its size counts, like that of a request that has waited for a second.
+            return cost(etcd.held_bytes(), 1_000_000_000);
+        }
         cost(self.pending.len(), now.since(self.partial_since.unwrap_or(now)))
     }
 
@@ -420,24 +464,26 @@ impl Connection {
 
     /// More bytes from the socket are welcome.
     pub fn wants_bytes(&self) -> bool {
-        self.starved && !self.closing && !self.input_ended && !self.paused()
+        let is_starved = self.etcd.as_ref().map_or(self.starved, |etcd| etcd.wants_bytes());
+        is_starved && !self.closing && !self.input_ended && !self.paused()
     }
 
     /// There may be a complete request in what was received, and it may be taken.
     pub fn can_resume(&self) -> bool {
-        !self.starved && !self.closing && !self.paused()
+        let has_work = self.etcd.as_ref().map_or(!self.starved, |etcd| etcd.is_runnable());
+        has_work && !self.closing && !self.paused()
     }
 
     /// Nothing more will come out of this connection.
     pub fn finished(&self) -> bool {
-        (self.closing || (self.input_ended && self.starved))
+        (self.closing || (self.input_ended && self.starved && self.etcd.is_none()))
             && self.in_flight.is_empty()
             && self.output.is_empty()
     }
 
     /// When the last byte came or the last request was answered, if none is in flight and the client has taken all replies.
     pub fn idle_since(&self) -> Option<Nanos> {
-        (self.in_flight.is_empty() && self.output.is_empty()).then_some(self.active_at)
+        (!self.is_busy() && self.output.is_empty()).then_some(self.active_at)
     }
 
     /// The client's end of the stream was seen.
@@ -457,6 +503,7 @@ impl Connection {
 
     /// Gives up on a client that is silent or deaf for too long, and gives back memory while it idles.
     pub fn check_time(&mut self, now: Nanos, timeouts: Timeouts) -> Patience {
+        self.etcd.iter_mut().for_each(|etcd| etcd.tick());
         if self.paused() {
             self.paused_at = now;
         }
@@ -467,7 +514,7 @@ impl Connection {
             Some(since) if self.is_slow(now, since.max(self.paused_at), timeouts) => {
                 (ErrorCode::SlowFrame, "the request was not completed in time")
             }
-            None if self.in_flight.is_empty() && now.since(self.active_at) > timeouts.idle => {
+            None if !self.is_busy() && now.since(self.active_at) > timeouts.idle => {
                 (ErrorCode::IdleTimeout, "the connection was idle for too long")
             }
             _ => {
@@ -508,12 +555,18 @@ impl Connection {
 
     /// Ends the connection if it holds half a request: the way out where that cannot be skipped, as a line of text.
     pub fn refuse_partial(&mut self, now: Nanos) -> bool {
-        let is_partial = self.starved && !self.closing && !self.pending.is_empty();
+        let is_partial =
+            (self.starved || self.etcd.is_some()) && !self.closing && self.held_bytes() > 0;
         if is_partial {
             let message = "input: the server holds too many incomplete requests";
             self.refuse(now, &ErrorReply::new(ErrorCode::SlowFrame, Effect::NotApplied, message));
         }
         is_partial
+    }
+
+    /// Whether a request or a call is unanswered.
+    fn is_busy(&self) -> bool {
+        !self.in_flight.is_empty() || self.etcd.as_ref().is_some_and(|etcd| etcd.is_busy())
     }
 
     fn paused(&self) -> bool {
@@ -703,6 +756,11 @@ impl Connection {
                     self.wire = Wire::Binary;
                     return Some(0);
                 }
+                Wire::Http if let Some(etcd) = EtcdPort::of_request(rest) => {
+                    (self.wire, self.etcd) = (wire, Some(Box::new(etcd)));
+                    self.drive_etcd(now, rest, sink);
+                    return Some(rest.len());
+                }
                 _ => {}
             }
             if let Some(refusal) = wire.refusal() {
@@ -791,6 +849,10 @@ impl Connection {
 
     /// Tells the client why the connection ends, in answer to the frame `request_id` (0 = to none).
     fn refuse_frame(&mut self, now: Nanos, request_id: u64, error: &ErrorReply) {
+        if let Some(etcd) = &mut self.etcd {
+            etcd.stop(&mut self.output);
+            return self.close_gently();
+        }
         let text = self.speaks_text();
         self.say(now, |out| match text {
             true => inline::render_into(out, &Response::Error(error.clone())),

@@ -60,6 +60,7 @@ use beachdb_base::limits::{CONNECTION_OUTPUT_HARD_BYTES, RequestMemory};
 use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, NodeId};
 use beachdb_env::{Clock, Completion, Jobs, os};
+use beachdb_etcd::NodeView;
 use beachdb_node::{Action, Event, Origin, ServiceRate};
 use beachdb_proto::{ErrorCode, Opcode, Request, Response};
 use mio::net::TcpListener;
@@ -188,6 +189,7 @@ struct Front<'a, S> {
     /// When the connection's turn began.
     at: Nanos,
     link: u64,
+    is_tls: bool,
 }
 
 impl<S: Service> Sink for Front<'_, S> {
@@ -216,6 +218,23 @@ impl<S: Service> Sink for Front<'_, S> {
 
     fn is_stranger(&self) -> bool {
         self.service.is_stranger(self.link)
+    }
+
+    fn view(&self) -> NodeView {
+        NodeView { is_tls: self.is_tls, ..self.service.view() }
+    }
+
+    fn is_own_name(&self, name: &str) -> bool {
+        let own = self.service.own_address().and_then(|address| address.rsplit_once(':'));
+        own.is_some_and(|(host, _)| host.eq_ignore_ascii_case(name))
+    }
+
+    fn end_wait(&mut self, request_id: u64) {
+        self.service.step(
+            self.at,
+            Event::EndWait(Origin { conn: self.link, request_id }),
+            self.effects,
+        );
     }
 
     fn has_refused(&self, request_id: u64) -> bool {
@@ -641,6 +660,7 @@ impl<S: Service> EventLoop<S> {
             now,
             at,
             link: key.number(),
+            is_tls: self.settings.tls.is_on_for_clients(),
         };
         if link.connection.can_resume() {
             link.connection.resume(now, &mut front);
@@ -793,7 +813,8 @@ impl<S: Service> EventLoop<S> {
             ..RequestRecord::new(origin.request_id, opcode, response, path)
         };
         self.records.answered(origin.conn, &record);
-        if !link.connection.output_mut().follow(&record) {
+        // The reply to a call of etcd's API is encoded in a later turn, if at all.
+        if reply_bytes == 0 || !link.connection.output_mut().follow(&record) {
             self.records.finished(origin.conn, link.client, &record);
         }
         self.unsent_bytes += total - unsent;
@@ -894,6 +915,7 @@ impl<S: Service> EventLoop<S> {
         }
         let (held, unsent) = (link.connection.held_bytes(), link.connection.output().len());
         match link.connection.check_time(now, timeouts) {
+            Patience::Fine if link.connection.can_resume() => self.requeue(now, key),
             Patience::Fine => {}
             Patience::Deaf => self.close(now, key, CloseReason::SlowReader),
             Patience::Told => {

@@ -30,6 +30,7 @@ mod accept;
 pub mod config;
 pub mod connection;
 mod counters;
+mod etcd;
 mod event_loop;
 pub mod health;
 mod http;

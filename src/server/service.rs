@@ -5,6 +5,7 @@ use super::peers::Standing;
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, NodeId};
+use beachdb_etcd::NodeView;
 use beachdb_node::{Action, CertificateExpiry, Event, LinkStatus, Node, StateMachine, Tuning};
 use beachdb_proto::{Opcode, Request, Response};
 use beachdb_raft::LogStore;
@@ -49,11 +50,41 @@ pub trait Service: Standing {
     fn stood_still(&mut self, now: Nanos);
     /// Adds its figures.
     fn metrics(&self, now: Nanos, out: &mut Scrape);
+
+    /// What etcd's API needs to know without a request.
+    fn view(&self) -> NodeView {
+        NodeView::default()
+    }
+
+    /// Where clients reach this node.
+    fn own_address(&self) -> Option<&str> {
+        None
+    }
 }
 
 impl<L: LogStore, S: StateMachine> Service for Node<L, S> {
     fn step(&mut self, now: Nanos, event: Event<'_>, effects: &mut Vec<Action>) {
         self.step(now, event, effects);
+    }
+
+    fn view(&self) -> NodeView {
+        NodeView {
+            cluster_id: self.cluster().0,
+            member_id: self.identity().node_id.0,
+            term: self.raft().term().0,
+            last_seq: self.last_seq(),
+            oldest_seq: self.oldest_readable_seq(),
+            floor: self.history_floor(),
+            has_leader: self.raft().leader().is_some(),
+            election_timeout_ns: self.config().raft.election_timeout_ns,
+            requires_login: self.requires_login(),
+            max_txn_ops: self.config().max_txn_ops,
+            is_tls: false,
+        }
+    }
+
+    fn own_address(&self) -> Option<&str> {
+        self.client_address(self.identity().node_id)
     }
 
     fn check_access(&mut self, conn: u64, request: &Request<'_>) -> Result<(), Response> {

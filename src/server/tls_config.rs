@@ -111,6 +111,7 @@ impl TlsFiles {
     pub fn load(&self, disk: &dyn Disk) -> Result<Certificates, TlsError> {
         let client = |port: &ClientPort| {
             ServerTls::load(disk, &port.identity, port.client_ca.as_deref(), None)
+                .map(|tls| tls.with_protocols(&["h2", "http/1.1"]))
         };
         let peer = |port: &PeerPort| -> Result<PeerTls, TlsError> {
             let (identity, ca, name) = (&port.identity, port.ca.as_path(), port.name.as_str());
@@ -145,6 +146,11 @@ pub struct TlsConfig {
 }
 
 impl TlsConfig {
+    /// Whether clients must use TLS.
+    pub const fn is_on_for_clients(&self) -> bool {
+        self.client.is_some()
+    }
+
     /// With the certificates of the client port that were read from `files`.
     pub fn new(files: TlsFiles, disk: Arc<dyn Disk>, client: Option<ServerTls>) -> Self {
         Self { files, disk, places: Arc::default(), client, reading: Vec::new() }

@@ -121,6 +121,14 @@ impl ServerTls {
         Ok(Self { config: Arc::new(config), not_after_s })
     }
 
+    /// Selects the first of these protocols that a client offers (ALPN). A client that offers none is accepted, too.
+    #[must_use]
+    pub fn with_protocols(mut self, protocols: &[&str]) -> Self {
+        Arc::make_mut(&mut self.config).alpn_protocols =
+            protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
+        self
+    }
+
     /// A connection that was accepted.
     pub fn accept(&self) -> Result<Session, rustls::Error> {
         Ok(Session::new(ServerConnection::new(Arc::clone(&self.config))?.into()))

@@ -25,6 +25,7 @@ mod counter;
 mod daemon;
 mod disk_limits;
 mod door;
+mod etcd;
 mod explained;
 mod failover;
 mod full_disk;

@@ -1,0 +1,424 @@
+//! [`Call`]: a task's handle on its call. It has everything that a task can wait for: a message, a reply, room to send, or a later time.
+//!
+//! A task that waits leaves its id where the awaited thing arrives, and [`Calls`](crate::Calls) polls it then. A task may be polled without
+//! a reason, so every wait checks its condition.
+
+use crate::codec::Input;
+use crate::login::Login;
+use crate::messages::{Message, ResponseHeader};
+use crate::range::CountCache;
+use crate::{CallId, Code, Codec, NodeView, Opening, Output, Status};
+use beachdb_base::access::Secret;
+use beachdb_base::batch::{BatchRef, WriteBatch};
+use beachdb_base::change::Change;
+use beachdb_base::limits::{DEFAULT_DEADLINE_MS, MAX_BATCH_OPS};
+use beachdb_base::txn::{Txn, TxnResult};
+use beachdb_base::{Nanos, SequenceNumber};
+use beachdb_proto::{AuthRequest, LeaseIds, LeaseRequest, Request, Response};
+use std::cell::{RefCell, RefMut};
+use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
+use std::ops::RangeInclusive;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::Poll;
+
+/// What a request counts besides its keys and values.
+const REQUEST_BYTES: usize = 48;
+
+/// The call of a task, and a number that is unique on the connection.
+pub(crate) type TaskId = (CallId, u64);
+pub(crate) type Task = Pin<Box<dyn Future<Output = ()>>>;
+
+/// A request that owns its bytes.
+#[derive(Debug)]
+pub(crate) enum Ask {
+    Txn { batch: WriteBatch, is_stale: bool },
+    Watch { from: SequenceNumber, wait_ms: u32, max_bytes: u32, range: Rc<(Vec<u8>, Vec<u8>)> },
+    Renew(Vec<[u8; 8]>),
+    Auth { user: String, token: String },
+    Other(Request<'static>),
+}
+
+impl Ask {
+    pub fn request(&self) -> Request<'_> {
+        match self {
+            Self::Txn { batch, is_stale: false } => {
+                Request::Txn(BatchRef::of_valid(batch.as_bytes()))
+            }
+            Self::Txn { batch, is_stale: true } => {
+                Request::StaleTxn(BatchRef::of_valid(batch.as_bytes()))
+            }
+            Self::Watch { from, wait_ms, max_bytes, range } => Request::Watch {
+                from: *from,
+                wait_ms: *wait_ms,
+                max_bytes: *max_bytes,
+                start: &range.0,
+                end: &range.1,
+            },
+            Self::Renew(ids) => Request::Lease(LeaseRequest::Renew(LeaseIds::new(ids))),
+            Self::Auth { user, token } => {
+                Request::Auth(AuthRequest { user, token: Secret(token.as_bytes()) })
+            }
+            Self::Other(request) => *request,
+        }
+    }
+
+    pub fn bytes(&self) -> usize {
+        REQUEST_BYTES
+            + match self {
+                Self::Txn { batch, .. } => batch.as_bytes().len(),
+                Self::Watch { range, .. } => range.0.len() + range.1.len(),
+                Self::Renew(ids) => ids.as_flattened().len(),
+                Self::Auth { .. } | Self::Other(_) => 0,
+            }
+    }
+}
+
+/// A request that is at the node.
+pub(crate) struct Sent {
+    pub task: TaskId,
+    pub is_watch: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct CallState {
+    /// For ending the call from outside of its tasks.
+    pub handle: Option<Call>,
+    pub input: Input,
+    pub has_input_ended: bool,
+    /// The task that waits for a message.
+    pub reader: Option<TaskId>,
+    /// The last message has not left yet.
+    pub is_full: bool,
+    /// The tasks that wait until it has.
+    pub writers: Vec<TaskId>,
+    has_sent: bool,
+    /// It has shown the login of the connection.
+    pub has_login: bool,
+}
+
+/// What the tasks of a connection share with [`Calls`](crate::Calls). No borrow of it lasts across a wait.
+#[derive(Default)]
+pub(crate) struct Shared {
+    pub now: Nanos,
+    pub view: NodeView,
+    pub calls: BTreeMap<CallId, CallState>,
+    /// The task that is being polled.
+    pub running: TaskId,
+    pub ready: VecDeque<TaskId>,
+    pub sleepers: Vec<TaskId>,
+    pub spawned: Vec<(TaskId, Task)>,
+    /// Tasks that are to be dropped.
+    pub ended: Vec<RangeInclusive<TaskId>>,
+    last_task: u64,
+    /// Requests that wait for a place at the node, with their deadlines.
+    pub unsent: VecDeque<(TaskId, Ask, Nanos)>,
+    pub sent: BTreeMap<u64, Sent>,
+    pub last_request: u64,
+    /// The watch that each task has at the node.
+    pub watching: BTreeMap<TaskId, u64>,
+    /// Tasks whose watches shall be answered now.
+    pub hurried: Vec<TaskId>,
+    replies: BTreeMap<TaskId, Response>,
+    pub outputs: VecDeque<(CallId, Output)>,
+    pub held_bytes: usize,
+    pub reply_bytes: usize,
+    pub login: Login,
+    pub counts: CountCache,
+}
+
+impl Shared {
+    pub fn keep_reply(&mut self, task: TaskId, response: Response) {
+        let bytes = found_bytes(&response);
+        (self.held_bytes, self.reply_bytes) = (self.held_bytes + bytes, self.reply_bytes + bytes);
+        self.watching.remove(&task);
+        self.replies.insert(task, response);
+        self.ready.push_back(task);
+    }
+
+    pub fn take_reply(&mut self, task: TaskId) -> Option<Response> {
+        let response = self.replies.remove(&task)?;
+        let bytes = found_bytes(&response);
+        (self.held_bytes, self.reply_bytes) = (self.held_bytes - bytes, self.reply_bytes - bytes);
+        Some(response)
+    }
+
+    /// Forgets a call, and has its tasks dropped. `false`: it had ended before.
+    pub fn end(&mut self, id: CallId) -> bool {
+        let Some(call) = self.calls.remove(&id) else { return false };
+        self.held_bytes -= call.input.len();
+        self.ended.push((id, 0)..=(id, u64::MAX));
+        true
+    }
+}
+
+fn found_bytes(response: &Response) -> usize {
+    match response {
+        Response::Txn(result) => result.entry_bytes(),
+        Response::Changes { changes, .. } => changes.changes.iter().map(Change::size).sum(),
+        Response::Leases(reply) => reply.bytes(),
+        Response::Stale { answer, .. } => found_bytes(answer),
+        _ => 0,
+    }
+}
+
+/// See the module.
+#[derive(Clone)]
+pub(crate) struct Call {
+    shared: Rc<RefCell<Shared>>,
+    id: CallId,
+    pub codec: Codec,
+    pub is_stream: bool,
+    /// Of a call that is no stream.
+    deadline: Nanos,
+}
+
+/// Memory that a task keeps across a wait. It is counted until this is dropped.
+pub(crate) struct Held {
+    shared: Rc<RefCell<Shared>>,
+    bytes: usize,
+}
+
+impl Held {
+    /// Counts more bytes, and returns the total.
+    pub fn add(&mut self, bytes: usize) -> usize {
+        self.shared.borrow_mut().held_bytes += bytes;
+        self.bytes += bytes;
+        self.bytes
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.shared.borrow_mut().held_bytes -= self.bytes;
+    }
+}
+
+impl Call {
+    pub fn new(shared: Rc<RefCell<Shared>>, id: CallId, opening: &Opening, now: Nanos) -> Self {
+        Self {
+            shared,
+            id,
+            codec: opening.codec,
+            is_stream: opening.method.is_stream(),
+            deadline: now.plus(opening.timeout_ns),
+        }
+    }
+
+    pub fn shared(&self) -> RefMut<'_, Shared> {
+        self.shared.borrow_mut()
+    }
+
+    pub fn view(&self) -> NodeView {
+        self.shared().view
+    }
+
+    pub fn now(&self) -> Nanos {
+        self.shared().now
+    }
+
+    pub fn hold(&self, bytes: usize) -> Held {
+        let mut held = Held { shared: Rc::clone(&self.shared), bytes: 0 };
+        held.add(bytes);
+        held
+    }
+
+    /// The header of a response about the state at `revision`.
+    pub fn header(&self, revision: SequenceNumber) -> Option<ResponseHeader> {
+        let NodeView { cluster_id, member_id, term, .. } = self.view();
+        Some(ResponseHeader { cluster_id, member_id, revision: revision.0 as i64, raft_term: term })
+    }
+
+    /// The same about the state that the node has now.
+    pub fn last_header(&self) -> Option<ResponseHeader> {
+        self.header(self.view().last_seq)
+    }
+
+    /// Starts a task of this call. If it fails, the call ends with its error.
+    pub fn spawn(self, work: impl Future<Output = Result<(), Status>> + 'static) -> TaskId {
+        let call = self.clone();
+        let shared = &mut *self.shared();
+        shared.last_task += 1;
+        let id = (self.id, shared.last_task);
+        if let Some(state) = shared.calls.get_mut(&self.id) {
+            state.handle.get_or_insert_with(|| call.clone());
+        }
+        let task = async move {
+            if let Err(status) = work.await {
+                crate::calls::end(&call, status);
+            }
+        };
+        shared.spawned.push((id, Box::pin(task)));
+        id
+    }
+
+    /// Stops a task before it runs again.
+    pub fn stop_task(&self, task: TaskId) {
+        self.shared().ended.push(task..=task);
+    }
+
+    /// Waits until `check` returns a value. It gets the state, and the id of this task to leave where it wants to be woken.
+    pub async fn wait<T>(&self, mut check: impl FnMut(&mut Shared, TaskId) -> Option<T>) -> T {
+        poll_fn(|_| {
+            let shared = &mut *self.shared();
+            let task = shared.running;
+            check(shared, task).map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+
+    /// Waits for the next [tick](crate::Calls::tick), which comes within a second.
+    pub async fn sleep(&self) {
+        let mut has_slept = false;
+        self.wait(|shared, task| {
+            if !has_slept {
+                shared.sleepers.push(task);
+            }
+            std::mem::replace(&mut has_slept, true).then_some(())
+        })
+        .await;
+    }
+
+    /// Waits for a leader, but only for three election timeouts. A client gives up a watch that ends for want of one.
+    pub async fn leader(&self) -> Result<(), Status> {
+        let until = self.now().plus(3 * self.view().election_timeout_ns);
+        loop {
+            self.sleep().await;
+            match self.view().has_leader {
+                true => return Ok(()),
+                false if self.now() >= until => return Err(Status::NO_LEADER),
+                false => {}
+            }
+        }
+    }
+
+    /// Waits until the client has taken what was sent before.
+    pub async fn room(&self) {
+        self.wait(|shared, task| {
+            let call = shared.calls.get_mut(&self.id)?;
+            call.writers.extend(call.is_full.then_some(task));
+            (!call.is_full).then_some(())
+        })
+        .await;
+    }
+
+    /// The next message if it has arrived.
+    pub fn try_message<M: Message>(&self) -> Result<Option<M>, Status> {
+        self.take_message(&mut self.shared())
+    }
+
+    fn take_message<M: Message>(&self, shared: &mut Shared) -> Result<Option<M>, Status> {
+        let Some(call) = shared.calls.get_mut(&self.id) else { return Ok(None) };
+        let before = call.input.len();
+        let message = call.input.next(self.codec);
+        shared.held_bytes -= before - call.input.len();
+        message
+    }
+
+    /// Waits for the next message; `None`: the client has sent its last one.
+    pub async fn message<M: Message>(&self) -> Result<Option<M>, Status> {
+        self.wait(|shared, task| {
+            let message = self.take_message(shared);
+            let call = shared.calls.get_mut(&self.id)?;
+            match message {
+                Ok(None) if !call.has_input_ended => {
+                    call.reader = Some(task);
+                    None
+                }
+                Ok(None) if call.input.has_rest() => Some(Err(Status::own(
+                    Code::InvalidArgument,
+                    "bad request: the body ends within a message",
+                ))),
+                message => Some(message),
+            }
+        })
+        .await
+    }
+
+    /// Serves a call with one request and one response.
+    pub async fn unary<Q: Message, R: Message>(
+        &self,
+        serve: impl AsyncFnOnce(&Self, Q) -> Result<R, Status>,
+    ) -> Result<(), Status> {
+        // JSON clients send no body for a request without fields.
+        let request: Q = self.message().await?.unwrap_or_default();
+        let _held = self.hold(request.encoded_len());
+        // On the heap, so that a task is not as large as the largest call.
+        self.send(&Box::pin(serve(self, request)).await?);
+        Ok(())
+    }
+
+    pub fn send(&self, message: &impl Message) {
+        let bytes = self.codec.encode(message, self.is_stream);
+        self.output(match self.codec {
+            Codec::Json if !self.is_stream => Output::Whole(Code::Ok.http(), bytes),
+            _ => Output::Message(bytes),
+        });
+    }
+
+    pub fn output(&self, output: Output) {
+        let shared = &mut *self.shared();
+        if let Some(call) = shared.calls.get_mut(&self.id) {
+            (call.is_full, call.has_sent) = (true, true);
+            shared.outputs.push_back((self.id, output));
+        }
+    }
+
+    /// The call carries the login of its connection.
+    pub fn note_login(&self) {
+        self.shared().calls.entry(self.id).and_modify(|call| call.has_login = true);
+    }
+
+    pub fn has_sent(&self) -> bool {
+        self.shared().calls.get(&self.id).is_some_and(|call| call.has_sent)
+    }
+
+    /// Ends the call with these outputs, unless it has ended already.
+    pub fn finish(&self, last: Vec<Output>) {
+        let shared = &mut *self.shared();
+        if shared.end(self.id) {
+            shared.outputs.extend(last.into_iter().map(|output| (self.id, output)));
+        }
+    }
+
+    /// Sends a request to the node, and waits for the reply.
+    pub async fn ask(&self, ask: Ask) -> Result<Response, Status> {
+        {
+            let shared = &mut *self.shared();
+            let has_login = shared.calls.get(&self.id).is_some_and(|call| call.has_login);
+            if shared.login.is_bound() && shared.view.requires_login && !has_login {
+                return Err(Status::NO_USER);
+            }
+            let deadline = if self.is_stream {
+                shared.now.plus(DEFAULT_DEADLINE_MS * 1_000_000)
+            } else {
+                self.deadline
+            };
+            shared.held_bytes += ask.bytes();
+            shared.unsent.push_back((shared.running, ask, deadline));
+        }
+        match self.wait(Shared::take_reply).await {
+            Response::Error(error) => Err(error.into()),
+            Response::Stale { answer, .. } => Ok(*answer),
+            response => Ok(response),
+        }
+    }
+
+    /// Executes a transaction. `is_stale`: one without changes may read what this node has, without asking the leader.
+    pub async fn commit(&self, txn: Txn, is_stale: bool) -> Result<TxnResult, Status> {
+        txn.check_user(self.view().max_txn_ops.min(MAX_BATCH_OPS))?;
+        let ask =
+            Ask::Txn { batch: WriteBatch::txn(&txn)?, is_stale: is_stale && !txn.has_changes() };
+        drop(txn);
+        match self.ask(ask).await? {
+            Response::Txn(result) => Ok(result),
+            _ => Err(unexpected()),
+        }
+    }
+}
+
+/// The node has answered with a reply that does not belong to the request.
+pub(crate) fn unexpected() -> Status {
+    Status::own(Code::Internal, "the node's reply does not fit the request")
+}

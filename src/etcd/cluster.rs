@@ -1,0 +1,179 @@
+//! The services Cluster, Maintenance, and Health, and the pages `/version` and `/health`. A member's id is its node number.
+
+use crate::call::{Ask, Call, unexpected};
+use crate::messages::{
+    AlarmMember, AlarmRequest, AlarmResponse, Empty, HashKvRequest, HashKvResponse, HeaderResponse,
+    HealthCheckResponse, Member, MemberListResponse, MoveLeaderRequest, StatusResponse,
+};
+use crate::range::{Read, after};
+use crate::{Code, ETCD_VERSION, Output, Status};
+use beachdb_base::txn::Txn;
+use beachdb_base::{NodeId, SequenceNumber, checksum};
+use beachdb_proto::{AdminRequest, Request, Response};
+use serde_json::Value;
+
+const ACTIVATE: i32 = 1;
+const DEACTIVATE: i32 = 2;
+/// The alarms, and the fields of STATUS that raise them.
+const ALARMS: [(i32, &str); 2] = [(1, "read_only"), (2, "read_fault")];
+const SERVING: i32 = 1;
+const NOT_SERVING: i32 = 2;
+
+async fn document(call: &Call, request: Request<'static>) -> Result<Value, Status> {
+    match call.ask(Ask::Other(request)).await? {
+        Response::Status(json) | Response::Stats(json) | Response::Members(json) => {
+            serde_json::from_str(&json).map_err(|_| unexpected())
+        }
+        _ => Err(unexpected()),
+    }
+}
+
+fn number(value: &Value) -> u64 {
+    value.as_u64().unwrap_or_default()
+}
+
+pub(crate) async fn member_list(call: &Call, _: Empty) -> Result<MemberListResponse, Status> {
+    let members = document(call, Request::Members).await?;
+    let scheme = if call.view().is_tls { "https" } else { "http" };
+    let urls = |address: &Value| {
+        address
+            .as_str()
+            .filter(|address| !address.is_empty())
+            .map(|address| format!("{scheme}://{address}"))
+    };
+    let member = |member: &Value| Member {
+        id: number(&member["node"]),
+        name: format!("node{}", member["node"]),
+        peer_urls: urls(&member["peer_address"]).into_iter().collect(),
+        client_urls: urls(&member["client_address"]).into_iter().collect(),
+        is_learner: member["role"] == "learner",
+    };
+    let members = members["members"].as_array().into_iter().flatten().map(member).collect();
+    Ok(MemberListResponse { header: call.header(SequenceNumber::ZERO), members })
+}
+
+pub(crate) async fn status(call: &Call, _: Empty) -> Result<StatusResponse, Status> {
+    let stats = document(call, Request::Stats).await?;
+    let status = document(call, Request::Status).await?;
+    let db_size = (number(&stats["engine"]["table_bytes"])
+        + number(&status["memory"]["memtable_bytes"])) as i64;
+    let mut errors: Vec<String> =
+        ALARMS.iter().filter_map(|(_, field)| status[field].as_str().map(str::to_owned)).collect();
+    errors.extend(status["leader"].is_null().then(|| Status::NO_LEADER.message.into_owned()));
+    Ok(StatusResponse {
+        header: call.last_header(),
+        version: ETCD_VERSION.to_owned(),
+        db_size,
+        leader: number(&status["leader"]),
+        raft_index: number(&status["commit"]),
+        raft_term: number(&status["term"]),
+        raft_applied_index: number(&status["applied"]),
+        errors,
+        db_size_in_use: db_size,
+        is_learner: status["role"] == "learner",
+    })
+}
+
+/// The alarms of this node. They end by themselves, so there is none to disarm.
+pub(crate) async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmResponse, Status> {
+    if request.action == ACTIVATE {
+        return Err(Status::own(Code::Unimplemented, "only a node raises its alarms"));
+    }
+    let status = document(call, Request::Status).await?;
+    let raised =
+        ALARMS.iter().filter(|(_, field)| request.action != DEACTIVATE && !status[field].is_null());
+    let alarms = raised
+        .map(|(alarm, _)| AlarmMember { member_id: call.view().member_id, alarm: *alarm })
+        .collect();
+    Ok(AlarmResponse { header: call.last_header(), alarms })
+}
+
+/// Starts a compaction of all tables.
+pub(crate) async fn defragment(call: &Call, _: Empty) -> Result<HeaderResponse, Status> {
+    call.ask(Ask::Other(Request::Admin(AdminRequest::Compact { start: b"", end: b"" }))).await?;
+    Ok(HeaderResponse { header: call.last_header() })
+}
+
+pub(crate) async fn move_leader(
+    call: &Call,
+    request: MoveLeaderRequest,
+) -> Result<HeaderResponse, Status> {
+    if request.target_id == 0 {
+        return Err(Status::own(Code::InvalidArgument, "the id of the new leader is missing"));
+    }
+    let transfer = AdminRequest::Transfer(Some(NodeId(request.target_id)));
+    match call.ask(Ask::Other(Request::Admin(transfer))).await {
+        Ok(_) => Ok(HeaderResponse { header: call.last_header() }),
+        // In etcd, the leader may name itself.
+        Err(status)
+            if status.code == Code::InvalidArgument
+                && request.target_id == call.view().member_id =>
+        {
+            Ok(HeaderResponse { header: call.last_header() })
+        }
+        Err(status) if status == Status::NO_LEADER && call.view().has_leader => {
+            Err(Status::NOT_LEADER)
+        }
+        Err(status) => Err(status),
+    }
+}
+
+/// A checksum of all keys, values, and versions at a revision. It is equal on all nodes, and differs from etcd's.
+pub(crate) async fn hash(call: &Call, request: HashKvRequest) -> Result<HashKvResponse, Status> {
+    let at = if request.revision > 0 {
+        SequenceNumber(request.revision as u64)
+    } else {
+        call.view().last_seq
+    };
+    let (mut read, mut hash) = (Read::all((Vec::new(), Some(Vec::new())), at), 0_u32);
+    loop {
+        let (page, _) = read.page(call, true).await?;
+        for entry in &page.entries {
+            let parts =
+                [hash, checksum::crc32c(&entry.key), checksum::crc32c(&entry.value)].map(u64::from);
+            let numbers = [entry.version, entry.created.0, entry.modified.0, entry.lease.0];
+            hash = checksum::crc32c(
+                &parts.into_iter().chain(numbers).flat_map(u64::to_be_bytes).collect::<Vec<u8>>(),
+            );
+        }
+        match page.entries.last().filter(|_| page.more) {
+            Some(last) => read.keys.0 = after(last),
+            None => break,
+        }
+    }
+    let compact_revision = call.view().floor.map_or(-1, |floor| floor.0 as i64);
+    Ok(HashKvResponse { header: call.last_header(), hash, compact_revision })
+}
+
+/// Why the node is not healthy; `None` if it has a leader that confirms a read. A refusal for want of a login shows that it works.
+async fn illness(call: &Call) -> Option<&'static str> {
+    if !call.view().has_leader {
+        return Some("RAFT NO LEADER");
+    }
+    let failed = call.commit(Txn::default(), false).await.err();
+    failed.filter(|status| *status != Status::NO_USER).map(|_| "RANGE ERROR")
+}
+
+pub(crate) async fn health(call: &Call, _: Empty) -> Result<HealthCheckResponse, Status> {
+    Ok(HealthCheckResponse {
+        status: if illness(call).await.is_none() { SERVING } else { NOT_SERVING },
+    })
+}
+
+pub(crate) async fn http_health(call: &Call) -> Result<(), Status> {
+    let illness = illness(call).await;
+    let body = format!(
+        "{{\"health\":\"{}\",\"reason\":\"{}\"}}",
+        illness.is_none(),
+        illness.unwrap_or_default()
+    );
+    call.output(Output::Whole(illness.map_or(Code::Ok, |_| Code::Unavailable).http(), body.into()));
+    Ok(())
+}
+
+pub(crate) fn version(call: &Call) -> Result<(), Status> {
+    let (cluster, _) = ETCD_VERSION.rsplit_once('.').ok_or_else(unexpected)?;
+    let body = format!("{{\"etcdserver\":\"{ETCD_VERSION}\",\"etcdcluster\":\"{cluster}.0\"}}");
+    call.output(Output::Whole(Code::Ok.http(), body.into()));
+    Ok(())
+}

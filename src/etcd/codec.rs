@@ -1,0 +1,186 @@
+//! [`Codec`]: the two forms of a body.
+//!
+//! ```text
+//! gRPC   for each message: 00 = not compressed (1) | length (4) | protobuf
+//! JSON   a request: one object after the other; a stream of responses: {"result":…} and a newline for each
+//! ```
+
+use crate::json::Json;
+use crate::messages::Message;
+use crate::{Code, Status};
+use beachdb_base::limits::MAX_BATCH_BYTES;
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+
+const PREFIX_BYTES: usize = 5;
+/// The longest message in JSON. Base64 makes a value a third longer.
+const MAX_JSON_BYTES: usize = MAX_BATCH_BYTES / 3 * 4;
+/// Most fields of a protobuf message with those nested in it, and most values of a JSON message. Decoded, each takes some hundred bytes,
+/// although two bytes encode it.
+const MAX_FIELDS: usize = 100_000;
+
+/// See the module.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Codec {
+    /// Protobuf messages with a length before each.
+    Grpc,
+    /// JSON objects.
+    Json,
+}
+
+/// The bytes of a request's body that have arrived and are not decoded yet.
+#[derive(Debug, Default)]
+pub(crate) struct Input {
+    bytes: BytesMut,
+    /// Of JSON: how far the first message has been searched for its end, so that no byte is looked at twice.
+    scan: JsonScan,
+}
+
+#[derive(Debug, Default)]
+struct JsonScan {
+    at: usize,
+    depth: usize,
+    values: usize,
+    in_string: bool,
+    is_escaped: bool,
+}
+
+impl Input {
+    pub fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub fn extend(&mut self, data: &[u8]) {
+        self.bytes.extend_from_slice(data);
+    }
+
+    /// Whether more than white space is left.
+    pub fn has_rest(&self) -> bool {
+        !self.bytes.trim_ascii().is_empty()
+    }
+
+    /// Takes the next message if all of it has arrived.
+    pub fn next<M: Message>(&mut self, codec: Codec) -> Result<Option<M>, Status> {
+        let message = match codec {
+            Codec::Grpc => {
+                self.next_grpc()?.map(|bytes| M::decode(bytes).map_err(|e| e.to_string()))
+            }
+            Codec::Json => self.next_json()?.map(|bytes| {
+                M::read(&serde_json::from_slice(&bytes).map_err(|e| e.to_string())?, &[])
+            }),
+        };
+        if self.bytes.is_empty() {
+            // A stream may live for long, and must not keep the memory of a large message.
+            self.bytes = BytesMut::new();
+        }
+        message
+            .transpose()
+            .map_err(|why| Status::own(Code::InvalidArgument, format!("bad request: {why}")))
+    }
+
+    fn next_grpc(&mut self) -> Result<Option<Bytes>, Status> {
+        let Some(&[compressed, a, b, c, d]) = self.bytes.first_chunk() else { return Ok(None) };
+        let len = u32::from_be_bytes([a, b, c, d]) as usize;
+        if compressed != 0 {
+            return Err(Status::own(Code::Unimplemented, "compressed messages are not supported"));
+        }
+        if len > MAX_BATCH_BYTES {
+            return Err(Status::TOO_LARGE);
+        }
+        if self.bytes.len() < PREFIX_BYTES + len {
+            return Ok(None);
+        }
+        self.bytes.advance(PREFIX_BYTES);
+        let message = self.bytes.split_to(len).freeze();
+        if len > 2 * MAX_FIELDS && txn_items(&message, 0) > MAX_FIELDS {
+            return Err(Status::TOO_MANY_OPS);
+        }
+        Ok(Some(message))
+    }
+
+    fn next_json(&mut self) -> Result<Option<Bytes>, Status> {
+        let scan = &mut self.scan;
+        while let Some(&byte) = self.bytes.get(scan.at) {
+            scan.at += 1;
+            match byte {
+                _ if std::mem::take(&mut scan.is_escaped) => {}
+                b'\\' if scan.in_string => scan.is_escaped = true,
+                b'"' => scan.in_string = !scan.in_string,
+                _ if scan.in_string => {}
+                b',' => scan.values += 1,
+                b'{' | b'[' => (scan.depth, scan.values) = (scan.depth + 1, scan.values + 1),
+                b'}' | b']' if scan.depth > 1 => scan.depth -= 1,
+                b'}' | b']' => {
+                    return Ok(Some(self.bytes.split_to(std::mem::take(scan).at).freeze()));
+                }
+                _ => {}
+            }
+            if scan.at > MAX_JSON_BYTES || scan.values > MAX_FIELDS {
+                return Err(Status::TOO_LARGE);
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// The number of fields of a message if it is read as a transaction, with those of nested transactions. Only transactions have lists of
+/// messages. For other messages, a few bytes at most are misread as fields.
+fn txn_items(mut bytes: &[u8], depth: usize) -> usize {
+    use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+    /// prost refuses deeper messages.
+    const MAX_DEPTH: usize = 100;
+    let mut items = 0;
+    while let Ok((tag, wire_type)) = decode_key(&mut bytes) {
+        let mut field = bytes;
+        if skip_field(wire_type, tag, &mut bytes, DecodeContext::default()).is_err() {
+            break;
+        }
+        // The levels alternate between a transaction, whose fields 2 and 3 are operations, and an operation, whose field 4 is a transaction.
+        let is_nested = if depth.is_multiple_of(2) { tag == 2 || tag == 3 } else { tag == 4 };
+        items += usize::from(depth.is_multiple_of(2) && wire_type == WireType::LengthDelimited);
+        if is_nested
+            && depth < MAX_DEPTH
+            && wire_type == WireType::LengthDelimited
+            && decode_varint(&mut field).is_ok()
+        {
+            items += txn_items(&field[..field.len() - bytes.len()], depth + 1);
+        }
+    }
+    items
+}
+
+impl Codec {
+    /// The bytes of one response. `in_stream`: the call may have several.
+    pub(crate) fn encode(self, message: &impl Message, in_stream: bool) -> Bytes {
+        match self {
+            Self::Grpc => {
+                let len = message.encoded_len();
+                let mut out = Vec::with_capacity(PREFIX_BYTES + len);
+                out.put_u8(0);
+                out.put_u32(len as u32);
+                message.encode(&mut out).expect("a vector grows");
+                out.into()
+            }
+            Self::Json => {
+                let (before, after) = if in_stream { ("{\"result\":", "}\n") } else { ("", "") };
+                let mut out = before.to_owned();
+                message.write(&[], &mut out);
+                (out + after).into()
+            }
+        }
+    }
+}
+
+/// The JSON form of an error. `in_stream`: it follows the head of a response that has status 200.
+pub(crate) fn error_json(status: &Status, in_stream: bool) -> Bytes {
+    let mut message = String::new();
+    status.message.to_string().write(&[], &mut message);
+    let (code, (http, text)) = (status.code as u8, status.code.http());
+    let json = if in_stream {
+        format!(
+            "{{\"error\":{{\"grpc_code\":{code},\"http_code\":{http},\"message\":{message},\"http_status\":\"{text}\"}}}}\n"
+        )
+    } else {
+        format!("{{\"error\":{message},\"code\":{code},\"message\":{message}}}")
+    };
+    json.into()
+}

@@ -1,0 +1,114 @@
+//! The service Lease. etcd counts in seconds, and its ids are signed.
+
+use crate::Status;
+use crate::call::{Ask, Call, unexpected};
+use crate::messages::{
+    self, Empty, HeaderResponse, LeaseGrantRequest, LeaseLeasesResponse, LeaseResponse,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+};
+use beachdb_base::LeaseId;
+use beachdb_base::limits::{MAX_LEASE_TTL_MS, MAX_REQUEST_LEASES};
+use beachdb_proto::{LeaseInfo, LeaseReply, LeaseRequest, Request, Response};
+
+async fn leases(call: &Call, ask: Ask) -> Result<LeaseReply, Status> {
+    match call.ask(ask).await? {
+        Response::Leases(reply) => Ok(reply),
+        _ => Err(unexpected()),
+    }
+}
+
+const fn ask(request: LeaseRequest<'static>) -> Ask {
+    Ask::Other(Request::Lease(request))
+}
+
+/// Rounded down, so that no client counts on more time than there is.
+const fn seconds(ms: u64) -> i64 {
+    (ms / 1_000) as i64
+}
+
+fn response(call: &Call, reply: &LeaseReply, lease: &LeaseInfo) -> LeaseResponse {
+    LeaseResponse {
+        header: call.header(reply.seq),
+        id: lease.id.0 as i64,
+        ttl: seconds(lease.ttl_ms),
+    }
+}
+
+pub(crate) async fn grant(
+    call: &Call,
+    request: LeaseGrantRequest,
+) -> Result<LeaseResponse, Status> {
+    if request.ttl > seconds(MAX_LEASE_TTL_MS) {
+        return Err(Status::TTL_TOO_LARGE);
+    }
+    let (id, ttl_ms) = (LeaseId(request.id as u64), request.ttl.max(0) as u64 * 1_000);
+    let reply = leases(call, ask(LeaseRequest::Grant { id, ttl_ms })).await?;
+    Ok(response(call, &reply, reply.leases.first().ok_or_else(unexpected)?))
+}
+
+pub(crate) async fn revoke(
+    call: &Call,
+    request: messages::LeaseId,
+) -> Result<HeaderResponse, Status> {
+    match call.ask(ask(LeaseRequest::Revoke(LeaseId(request.id as u64)))).await? {
+        Response::Written { last_seq, .. } => Ok(HeaderResponse { header: call.header(last_seq) }),
+        _ => Err(unexpected()),
+    }
+}
+
+/// The requests that have arrived together are renewed together, and answered in order.
+pub(crate) async fn keep_alive(call: &Call) -> Result<(), Status> {
+    while let Some(first) = call.message::<messages::LeaseId>().await? {
+        let mut ids = vec![first.id.to_be_bytes()];
+        while ids.len() < MAX_REQUEST_LEASES
+            && let Some(next) = call.try_message::<messages::LeaseId>()?
+        {
+            ids.push(next.id.to_be_bytes());
+        }
+        let reply = leases(call, Ask::Renew(ids)).await?;
+        reply.leases.iter().for_each(|lease| call.send(&response(call, &reply, lease)));
+        call.room().await;
+    }
+    Ok(())
+}
+
+pub(crate) async fn time_to_live(
+    call: &Call,
+    request: LeaseTimeToLiveRequest,
+) -> Result<LeaseTimeToLiveResponse, Status> {
+    let LeaseTimeToLiveRequest { id, keys: with_keys } = request;
+    match leases(call, ask(LeaseRequest::Get { id: LeaseId(id as u64), with_keys })).await {
+        Ok(LeaseReply { seq, leases, keys, .. }) => {
+            let lease = leases.first().ok_or_else(unexpected)?;
+            // Some time has always passed since the grant, and clients expect to see it.
+            let ttl = seconds(lease.remaining_ms.saturating_sub(1));
+            Ok(LeaseTimeToLiveResponse {
+                header: call.header(seq),
+                id,
+                ttl,
+                granted_ttl: seconds(lease.ttl_ms),
+                keys,
+            })
+        }
+        Err(status) if status == Status::LEASE_NOT_FOUND => Ok(LeaseTimeToLiveResponse {
+            header: call.last_header(),
+            id,
+            ttl: -1,
+            ..LeaseTimeToLiveResponse::default()
+        }),
+        Err(status) => Err(status),
+    }
+}
+
+pub(crate) async fn list(call: &Call, _: Empty) -> Result<LeaseLeasesResponse, Status> {
+    let (mut all, mut held) = (Vec::<messages::LeaseId>::new(), call.hold(0));
+    loop {
+        let after = LeaseId(all.last().map_or(0, |last| last.id as u64));
+        let page = leases(call, ask(LeaseRequest::List { after })).await?;
+        held.add(page.bytes());
+        all.extend(page.leases.iter().map(|lease| messages::LeaseId { id: lease.id.0 as i64 }));
+        if !page.more {
+            return Ok(LeaseLeasesResponse { header: call.header(page.seq), leases: all });
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! L3: version 3 of etcd's API as a client of the node. No I/O, no clock: the server brings bytes and the time.
+//!
+//! ```text
+//!  HTTP/2 or HTTP/1.1 ─▶ route ─▶ Calls ─▶ a task for each call ─▶ requests of BeachDB's protocol ─▶ node
+//!                                   ▲                                                                │
+//!  Output ◀─────────────────────────┴─────────────────────────── replies ◀───────────────────────────┘
+//! ```
+//!
+//! | module | what |
+//! |---|---|
+//! | [`messages`] | etcd's messages, as protobuf and as JSON |
+//! | `json` | the JSON form of a field |
+//! | `route` | which call an HTTP request is, and whether it may be made |
+//! | `codec` | where the messages of a body begin and end |
+//! | `status` | etcd's errors |
+//! | `calls` | [`Calls`]: the calls of one connection, and their tasks |
+//! | `call` | what a task can wait for |
+//! | `kv`, `range` | Put, DeleteRange, Txn, Compact; Range |
+//! | `watch`, `events` | streams of watches; changes as events |
+//! | `lease`, `login`, `cluster` | the other services |
+//!
+//! A *revision* is a sequence number, and every call of the service KV is one transaction. The node therefore applies its rights, limits,
+//! and deadlines to these calls as to all other requests.
+//!
+//! A task is an `async fn`, because one call may need several requests. [`Calls::run`] polls a task when its reply has arrived. There is
+//! no runtime and no thread, so the same inputs give the same outputs.
+
+mod call;
+mod calls;
+mod cluster;
+mod codec;
+mod events;
+mod json;
+mod kv;
+mod lease;
+mod login;
+pub mod messages;
+mod range;
+mod route;
+mod status;
+mod watch;
+
+pub use calls::{Backend, CallId, Calls, NodeView, Output};
+pub use codec::Codec;
+pub use route::{Head, Opening, Refusal, is_etcd_path, route};
+pub use status::{Code, Status};
+
+/// The version of etcd that BeachDB reports. Clients choose their features by it, and some accept only plain numbers.
+pub const ETCD_VERSION: &str = "3.5.33";

@@ -1,0 +1,309 @@
+//! The messages of etcd's API. Field numbers, types, and names are those of its `rpc.proto` and `kv.proto`.
+//!
+//! A `oneof` is written as several optional fields, which is the same in protobuf and in JSON. Messages with equal fields share a type.
+
+use crate::json::{Json, read_field, write_field};
+use bytes::Bytes;
+
+/// The names of each enum, by number.
+const EVENT_TYPES: &[&str] = &["PUT", "DELETE"];
+const SORT_ORDERS: &[&str] = &["NONE", "ASCEND", "DESCEND"];
+const SORT_TARGETS: &[&str] = &["KEY", "VERSION", "CREATE", "MOD", "VALUE"];
+const COMPARE_RESULTS: &[&str] = &["EQUAL", "GREATER", "LESS", "NOT_EQUAL"];
+const COMPARE_TARGETS: &[&str] = &["VERSION", "CREATE", "MOD", "VALUE", "LEASE"];
+const FILTERS: &[&str] = &["NOPUT", "NODELETE"];
+const ALARM_ACTIONS: &[&str] = &["GET", "ACTIVATE", "DEACTIVATE"];
+const ALARMS: &[&str] = &["NONE", "NOSPACE", "CORRUPT"];
+const SERVING_STATUSES: &[&str] = &["UNKNOWN", "SERVING", "NOT_SERVING"];
+
+/// A message: it has a form in protobuf and in JSON.
+pub trait Message: prost::Message + Json {}
+
+impl<T: prost::Message + Json> Message for T {}
+
+/// A field is `[its attributes for prost] name: Type`, then `= "name"` if its name in JSON differs, and `; NAMES` for an enum.
+macro_rules! messages {
+    ($(#[$doc:meta] $name:ident { $([$($prost:tt)*] $field:ident: $type:ty $(= $json:literal)? $(; $names:ident)?,)* })*) => {$(
+        #[$doc]
+        #[derive(Clone, PartialEq, prost::Message)]
+        pub struct $name {$(
+            #[doc = concat!("The field `", stringify!($field), "`.")]
+            #[prost($($prost)*)]
+            pub $field: $type,
+        )*}
+
+        impl Json for $name {
+            fn write(&self, _: &[&str], out: &mut String) {
+                out.push('{');
+                $(write_field(out, [$($json,)? stringify!($field)][0], &self.$field, [$($names,)? &[]][0]);)*
+                out.push('}');
+            }
+
+            fn read(value: &serde_json::Value, _: &[&str]) -> Result<Self, String> {
+                value.as_object().ok_or("expected an object")?;
+                Ok(Self { $($field: read_field(value, [$($json,)? stringify!($field)][0], [$($names,)? &[]][0])?,)* })
+            }
+        }
+    )*};
+}
+
+messages! {
+    /// What every response begins with.
+    ResponseHeader {
+        [uint64, tag = "1"] cluster_id: u64,
+        [uint64, tag = "2"] member_id: u64,
+        [int64, tag = "3"] revision: i64,
+        [uint64, tag = "4"] raft_term: u64,
+    }
+    /// A key with its value and history.
+    KeyValue {
+        [bytes = "bytes", tag = "1"] key: Bytes,
+        [int64, tag = "2"] create_revision: i64,
+        [int64, tag = "3"] mod_revision: i64,
+        [int64, tag = "4"] version: i64,
+        [bytes = "bytes", tag = "5"] value: Bytes,
+        [int64, tag = "6"] lease: i64,
+    }
+    /// One change of a key.
+    Event {
+        [int32, tag = "1"] kind: i32 = "type"; EVENT_TYPES,
+        [message, optional, tag = "2"] kv: Option<KeyValue>,
+        [message, optional, tag = "3"] prev_kv: Option<KeyValue>,
+    }
+    /// A request without fields.
+    Empty {}
+    /// A response that has only a header.
+    HeaderResponse {
+        [message, optional, tag = "1"] header: Option<ResponseHeader>,
+    }
+    /// KV.Range.
+    RangeRequest {
+        [bytes = "bytes", tag = "1"] key: Bytes,
+        [bytes = "bytes", tag = "2"] range_end: Bytes,
+        [int64, tag = "3"] limit: i64,
+        [int64, tag = "4"] revision: i64,
+        [int32, tag = "5"] sort_order: i32; SORT_ORDERS,
+        [int32, tag = "6"] sort_target: i32; SORT_TARGETS,
+        [bool, tag = "7"] serializable: bool,
+        [bool, tag = "8"] keys_only: bool,
+        [bool, tag = "9"] count_only: bool,
+        [int64, tag = "10"] min_mod_revision: i64,
+        [int64, tag = "11"] max_mod_revision: i64,
+        [int64, tag = "12"] min_create_revision: i64,
+        [int64, tag = "13"] max_create_revision: i64,
+    }
+    /// The result of KV.Range.
+    RangeResponse {
+        [message, optional, tag = "1"] header: Option<ResponseHeader>,
+        [message, repeated, tag = "2"] kvs: Vec<KeyValue>,
+        [bool, tag = "3"] more: bool,
+        [int64, tag = "4"] count: i64,
+    }
+    /// KV.Put.
+    PutRequest {
+        [bytes = "bytes", tag = "1"] key: Bytes,
+        [bytes = "bytes", tag = "2"] value: Bytes,
+        [int64, tag = "3"] lease: i64,
+        [bool, tag = "4"] prev_kv: bool,
+        [bool, tag = "5"] ignore_value: bool,
+        [bool, tag = "6"] ignore_lease: bool,
+    }
+    /// The result of KV.Put.
+    PutResponse {
+        [message, optional, tag = "1"] header: Option<ResponseHeader>,
+        [message, optional, tag = "2"] prev_kv: Option<KeyValue>,
+    }
+    /// KV.DeleteRange.
+    DeleteRangeRequest {
+        [bytes = "bytes", tag = "1"] key: Bytes,
+        [bytes = "bytes", tag = "2"] range_end: Bytes,
+        [bool, tag = "3"] prev_kv: bool,
+    }
+    /// The result of KV.DeleteRange.
+    DeleteRangeResponse {
+        [message, optional, tag = "1"] header: Option<ResponseHeader>,
+        [int64, tag = "2"] deleted: i64,
+        [message, repeated, tag = "3"] prev_kvs: Vec<KeyValue>,
+    }
+    /// One operation of a transaction: one of these.
+    RequestOp {
+        [message, optional, tag = "1"] request_range: Option<RangeRequest>,
+        [message, optional, tag = "2"] request_put: Option<PutRequest>,
+        [message, optional, tag = "3"] request_delete_range: Option<DeleteRangeRequest>,
+        [message, optional, tag = "4"] request_txn: Option<TxnRequest>,
+    }
+    /// The result of one operation: one of these.
+    ResponseOp {
+        [message, optional, tag = "1"] response_range: Option<RangeResponse>,
+        [message, optional, tag = "2"] response_put: Option<PutResponse>,
+        [message, optional, tag = "3"] response_delete_range: Option<DeleteRangeResponse>,
+        [message, optional, tag = "4"] response_txn: Option<TxnResponse>,
+    }
+    /// One compare. Only the operand that `target` names counts.
+    Compare {
+        [int32, tag = "1"] result: i32; COMPARE_RESULTS,
+        [int32, tag = "2"] target: i32; COMPARE_TARGETS,
+        [bytes = "bytes", tag = "3"] key: Bytes,
+        [int64, tag = "4"] version: i64,
+        [int64, tag = "5"] create_revision: i64,
+        [int64, tag = "6"] mod_revision: i64,
+        [bytes = "bytes", tag = "7"] value: Bytes,
+        [int64, tag = "8"] lease: i64,
+        [bytes = "bytes", tag = "64"] range_end: Bytes,
+    }
+    /// KV.Txn.
+    TxnRequest {
+        [message, repeated, tag = "1"] compare: Vec<Compare>,
+        [message, repeated, tag = "2"] success: Vec<RequestOp>,
+        [message, repeated, tag = "3"] failure: Vec<RequestOp>,
+    }
+    /// The result of KV.Txn.
+    TxnResponse {
+        [message, optional, tag = "1"] header: Option<ResponseHeader>,
+        [bool, tag = "2"] succeeded: bool,
+        [message, repeated, tag = "3"] responses: Vec<ResponseOp>,
+    }
+    /// KV.Compact.
+    CompactionRequest {
+        [int64, tag = "1"] revision: i64,
+        [bool, tag = "2"] physical: bool,
+    }
+    /// One request of a stream of watches: one of these.
+    WatchRequest {
+        [message, optional, tag = "1"] create_request: Option<WatchCreateRequest>,
+        [message, optional, tag = "2"] cancel_request: Option<WatchCancelRequest>,
+        [message, optional, tag = "3"] progress_request: Option<Empty>,
+    }
+    /// Begins a watch.
+    WatchCreateRequest {
+        [bytes = "bytes", tag = "1"] key: Bytes,
+        [bytes = "bytes", tag = "2"] range_end: Bytes,
+        [int64, tag = "3"] start_revision: i64,
+        [bool, tag = "4"] progress_notify: bool,
+        [int32, repeated, tag = "5"] filters: Vec<i32>; FILTERS,
+        [bool, tag = "6"] prev_kv: bool,
+        [int64, tag = "7"] watch_id: i64,
+    }
+    /// Ends a watch.
+    WatchCancelRequest {
+        [int64, tag = "1"] watch_id: i64,
+    }
+    /// Events, progress, or the beginning or end of a watch.
+    WatchResponse {
+        [message, optional, tag = "1"] header: Option<ResponseHeader>,
+        [int64, tag = "2"] watch_id: i64,
+        [bool, tag = "3"] created: bool,
+        [bool, tag = "4"] canceled: bool,
+        [int64, tag = "5"] compact_revision: i64,
+        [string, tag = "6"] cancel_reason: String,
+        [message, repeated, tag = "11"] events: Vec<Event>,
+    }
+    /// Lease.LeaseGrant.
+    LeaseGrantRequest {
+        [int64, tag = "1"] ttl: i64 = "TTL",
+        [int64, tag = "2"] id: i64 = "ID",
+    }
+    /// The result of Lease.LeaseGrant and Lease.LeaseKeepAlive.
+    LeaseResponse {
+        [message, optional, tag = "1"] header: Option<ResponseHeader>,
+        [int64, tag = "2"] id: i64 = "ID",
+        [int64, tag = "3"] ttl: i64 = "TTL",
+    }
+    /// Lease.LeaseRevoke, Lease.LeaseKeepAlive, and one lease of a list.
+    LeaseId {
+        [int64, tag = "1"] id: i64 = "ID",
+    }
+    /// Lease.LeaseTimeToLive.
+    LeaseTimeToLiveRequest {
+        [int64, tag = "1"] id: i64 = "ID",
+        [bool, tag = "2"] keys: bool,
+    }
+    /// The result of Lease.LeaseTimeToLive.
+    LeaseTimeToLiveResponse {
+        [message, optional, tag = "1"] header: Option<ResponseHeader>,
+        [int64, tag = "2"] id: i64 = "ID",
+        [int64, tag = "3"] ttl: i64 = "TTL",
+        [int64, tag = "4"] granted_ttl: i64 = "grantedTTL",
+        [bytes = "bytes", repeated, tag = "5"] keys: Vec<Bytes>,
+    }
+    /// The result of Lease.LeaseLeases.
+    LeaseLeasesResponse {
+        [message, optional, tag = "1"] header: Option<ResponseHeader>,
+        [message, repeated, tag = "2"] leases: Vec<LeaseId>,
+    }
+    /// A member of the cluster.
+    Member {
+        [uint64, tag = "1"] id: u64 = "ID",
+        [string, tag = "2"] name: String,
+        [string, repeated, tag = "3"] peer_urls: Vec<String> = "peerURLs",
+        [string, repeated, tag = "4"] client_urls: Vec<String> = "clientURLs",
+        [bool, tag = "5"] is_learner: bool = "isLearner",
+    }
+    /// The result of Cluster.MemberList.
+    MemberListResponse {
+        [message, optional, tag = "1"] header: Option<ResponseHeader>,
+        [message, repeated, tag = "2"] members: Vec<Member>,
+    }
+    /// The result of Maintenance.Status.
+    StatusResponse {
+        [message, optional, tag = "1"] header: Option<ResponseHeader>,
+        [string, tag = "2"] version: String,
+        [int64, tag = "3"] db_size: i64 = "dbSize",
+        [uint64, tag = "4"] leader: u64,
+        [uint64, tag = "5"] raft_index: u64 = "raftIndex",
+        [uint64, tag = "6"] raft_term: u64 = "raftTerm",
+        [uint64, tag = "7"] raft_applied_index: u64 = "raftAppliedIndex",
+        [string, repeated, tag = "8"] errors: Vec<String>,
+        [int64, tag = "9"] db_size_in_use: i64 = "dbSizeInUse",
+        [bool, tag = "10"] is_learner: bool = "isLearner",
+    }
+    /// Maintenance.Alarm.
+    AlarmRequest {
+        [int32, tag = "1"] action: i32; ALARM_ACTIONS,
+        [uint64, tag = "2"] member_id: u64 = "memberID",
+        [int32, tag = "3"] alarm: i32; ALARMS,
+    }
+    /// One alarm.
+    AlarmMember {
+        [uint64, tag = "1"] member_id: u64 = "memberID",
+        [int32, tag = "2"] alarm: i32; ALARMS,
+    }
+    /// The result of Maintenance.Alarm.
+    AlarmResponse {
+        [message, optional, tag = "1"] header: Option<ResponseHeader>,
+        [message, repeated, tag = "2"] alarms: Vec<AlarmMember>,
+    }
+    /// Maintenance.HashKV and Maintenance.Hash.
+    HashKvRequest {
+        [int64, tag = "1"] revision: i64,
+    }
+    /// Their result.
+    HashKvResponse {
+        [message, optional, tag = "1"] header: Option<ResponseHeader>,
+        [uint32, tag = "2"] hash: u32,
+        [int64, tag = "3"] compact_revision: i64,
+    }
+    /// Maintenance.MoveLeader.
+    MoveLeaderRequest {
+        [uint64, tag = "1"] target_id: u64 = "targetID",
+    }
+    /// Auth.Authenticate.
+    AuthenticateRequest {
+        [string, tag = "1"] name: String,
+        [string, tag = "2"] password: String,
+    }
+    /// The result of Auth.Authenticate.
+    AuthenticateResponse {
+        [message, optional, tag = "1"] header: Option<ResponseHeader>,
+        [string, tag = "2"] token: String,
+    }
+    /// The result of Auth.AuthStatus.
+    AuthStatusResponse {
+        [message, optional, tag = "1"] header: Option<ResponseHeader>,
+        [bool, tag = "2"] enabled: bool,
+    }
+    /// The result of grpc.health.v1.Health.Check.
+    HealthCheckResponse {
+        [int32, tag = "1"] status: i32; SERVING_STATUSES,
+    }
+}

@@ -1,0 +1,260 @@
+//! KV.Range, alone and within a transaction.
+//!
+//! One read of the node returns one page. A longer range is continued at the same revision. etcd sorts and filters the whole range before
+//! it applies the limit, and so does this module.
+
+use crate::call::{Call, unexpected};
+use crate::messages::{KeyValue, RangeRequest, RangeResponse};
+use crate::{Code, Status};
+use beachdb_base::SequenceNumber;
+use beachdb_base::txn::{Entry, OpResult, Txn, TxnOp};
+use std::collections::VecDeque;
+
+/// Most bytes that one range collects. gRPC sends the length of a response first, so all of it is in memory at once.
+const MAX_RANGE_BYTES: usize = 64 << 20;
+/// The memory of an entry in a response, besides its bytes in a reply.
+const ENTRY_BYTES: usize = 96;
+/// Paged lists whose counts are remembered.
+const CACHED_COUNTS: usize = 16;
+
+const NO_ORDER: i32 = 0;
+const DESCEND: i32 = 2;
+const BY_KEY: i32 = 0;
+const BY_VERSION: i32 = 1;
+const BY_CREATE: i32 = 2;
+const BY_MOD: i32 = 3;
+const BY_VALUE: i32 = 4;
+
+/// The keys of a request in the terms of a transaction: a key, or a range whose end is empty if it has none.
+pub(crate) type Keys = (Vec<u8>, Option<Vec<u8>>);
+
+/// The keys that etcd's `key` and `range_end` name; `None` if the range is empty.
+pub(crate) fn keys(key: &[u8], range_end: &[u8]) -> Result<Option<Keys>, Status> {
+    let end = match range_end {
+        _ if key.is_empty() => return Err(Status::EMPTY_KEY),
+        [] => None,
+        [0] => Some(Vec::new()),
+        end if end <= key => return Ok(None),
+        end => Some(end.to_vec()),
+    };
+    Ok(Some((key.to_vec(), end)))
+}
+
+pub(crate) fn key_value(entry: Entry) -> KeyValue {
+    KeyValue {
+        key: entry.key,
+        create_revision: entry.created.0 as i64,
+        mod_revision: entry.modified.0 as i64,
+        version: entry.version as i64,
+        value: entry.value,
+        lease: entry.lease.0 as i64,
+    }
+}
+
+/// A read of a range, as far as it is needed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Read {
+    pub keys: Keys,
+    /// Most entries; `usize::MAX`: all.
+    pub wanted: usize,
+    pub keys_only: bool,
+    pub count: bool,
+    pub snapshot: SequenceNumber,
+}
+
+/// What a read has found so far.
+#[derive(Default)]
+pub(crate) struct Found {
+    pub entries: Vec<Entry>,
+    pub more: bool,
+    pub count: Option<u64>,
+}
+
+impl Found {
+    pub fn of(result: Option<OpResult>) -> Result<Self, Status> {
+        match result {
+            Some(OpResult::Read { entries, more, count }) => Ok(Self { entries, more, count }),
+            _ => Err(unexpected()),
+        }
+    }
+}
+
+impl Read {
+    /// All entries of these keys, with their values.
+    pub const fn all(keys: Keys, snapshot: SequenceNumber) -> Self {
+        Self { keys, wanted: usize::MAX, keys_only: false, count: false, snapshot }
+    }
+
+    /// The read that a request needs; `None` if its range is empty.
+    pub fn of(request: &RangeRequest) -> Result<Option<Self>, Status> {
+        let keys = keys(&request.key, &request.range_end)?;
+        if !(NO_ORDER..=DESCEND).contains(&request.sort_order)
+            || !(BY_KEY..=BY_VALUE).contains(&request.sort_target)
+        {
+            return Err(Status::BAD_SORT);
+        }
+        let wanted = match request.limit {
+            _ if request.count_only => 1,
+            limit if limit > 0 && !is_filtered(request) && !is_sorted(request) => limit as usize,
+            _ => usize::MAX,
+        };
+        let keys_only = request.count_only || request.keys_only && request.sort_target != BY_VALUE;
+        let snapshot = SequenceNumber(request.revision.max(0) as u64);
+        // A read of all entries needs no count.
+        Ok(keys.map(|keys| Self { keys, wanted, keys_only, count: wanted != usize::MAX, snapshot }))
+    }
+
+    pub fn op(&self) -> TxnOp {
+        let Self { keys: (start, end), wanted, keys_only, count, snapshot } = self.clone();
+        TxnOp::Read {
+            start,
+            end,
+            limit: u32::try_from(wanted).unwrap_or(0),
+            keys_only,
+            count,
+            snapshot,
+        }
+    }
+
+    /// Reads one page, and returns it with the last sequence number.
+    pub async fn page(
+        &self,
+        call: &Call,
+        is_stale: bool,
+    ) -> Result<(Found, SequenceNumber), Status> {
+        let mut result =
+            call.commit(Txn { then_ops: vec![self.op()], ..Txn::default() }, is_stale).await?;
+        Ok((Found::of(result.ops.pop())?, result.seq))
+    }
+
+    /// Whether `found` is less than the read wants.
+    pub const fn lacks(&self, found: &Found) -> bool {
+        found.more && found.entries.len() < self.wanted
+    }
+
+    /// Adds the further pages to the first one, which showed the state at `seq` unless the read names a snapshot.
+    pub async fn complete(
+        mut self,
+        call: &Call,
+        mut found: Found,
+        seq: SequenceNumber,
+    ) -> Result<Found, Status> {
+        if self.snapshot == SequenceNumber::ZERO {
+            self.snapshot = seq;
+        }
+        let (mut held, mut counted) = (call.hold(0), 0);
+        while self.lacks(&found) {
+            let bytes = found.entries[counted..]
+                .iter()
+                .map(|entry| entry.reply_bytes() + ENTRY_BYTES)
+                .sum();
+            if held.add(bytes) > MAX_RANGE_BYTES {
+                let message = format!(
+                    "the range has more than {MAX_RANGE_BYTES} bytes: read it in pages, with a limit and without sorting"
+                );
+                return Err(Status::own(Code::ResourceExhausted, message));
+            }
+            counted = found.entries.len();
+            let start = after(found.entries.last().ok_or_else(unexpected)?);
+            let wanted = self.wanted - counted;
+            let next =
+                Self { keys: (start, self.keys.1.clone()), wanted, count: false, ..self.clone() };
+            // This node has applied the snapshot, so the leader has nothing to add.
+            let (page, _) = next.page(call, true).await?;
+            found.entries.extend(page.entries);
+            found.more = page.more;
+        }
+        Ok(found)
+    }
+}
+
+/// The first key after that of an entry.
+pub(crate) fn after(entry: &Entry) -> Vec<u8> {
+    [&entry.key[..], b"\0"].concat()
+}
+
+const fn is_filtered(request: &RangeRequest) -> bool {
+    request.min_mod_revision != 0
+        || request.max_mod_revision != 0
+        || request.min_create_revision != 0
+        || request.max_create_revision != 0
+}
+
+/// Whether the order is another than that of ascending keys.
+const fn is_sorted(request: &RangeRequest) -> bool {
+    request.sort_target != BY_KEY || request.sort_order == DESCEND
+}
+
+/// The response to a request whose read is complete, without a header.
+pub(crate) fn response(request: &RangeRequest, found: Found) -> RangeResponse {
+    let count = found.count.unwrap_or(found.entries.len() as u64) as i64;
+    if request.count_only {
+        return RangeResponse { count, ..RangeResponse::default() };
+    }
+    let mut kvs: Vec<KeyValue> = found.entries.into_iter().map(key_value).collect();
+    let is_within =
+        |revision: i64, min: i64, max: i64| revision >= min && (max == 0 || revision <= max);
+    kvs.retain(|kv| {
+        is_within(kv.mod_revision, request.min_mod_revision, request.max_mod_revision)
+            && is_within(
+                kv.create_revision,
+                request.min_create_revision,
+                request.max_create_revision,
+            )
+    });
+    if is_sorted(request) {
+        kvs.sort_by(|a, b| {
+            let order = match request.sort_target {
+                BY_VERSION => a.version.cmp(&b.version),
+                BY_CREATE => a.create_revision.cmp(&b.create_revision),
+                BY_MOD => a.mod_revision.cmp(&b.mod_revision),
+                BY_VALUE => a.value.cmp(&b.value),
+                _ => a.key.cmp(&b.key),
+            };
+            if request.sort_order == DESCEND { order.reverse() } else { order }
+        });
+    }
+    let limit = if request.limit > 0 { request.limit as usize } else { usize::MAX };
+    let more = found.more || kvs.len() > limit;
+    kvs.truncate(limit);
+    if request.keys_only {
+        kvs.iter_mut().for_each(|kv| kv.value.clear());
+    }
+    RangeResponse { header: None, kvs, more, count }
+}
+
+/// How many keys the rest of recent paged lists has. Each page reports this number, and counting again would make a list quadratic.
+#[derive(Default)]
+pub(crate) struct CountCache(VecDeque<((Keys, SequenceNumber), u64)>);
+
+impl CountCache {
+    fn take(&mut self, read: &Read) -> Option<u64> {
+        let at = self
+            .0
+            .iter()
+            .position(|((keys, snapshot), _)| *keys == read.keys && *snapshot == read.snapshot)?;
+        self.0.remove(at).map(|(_, count)| count)
+    }
+
+    fn add(&mut self, rest: (Keys, SequenceNumber), count: u64) {
+        self.0.truncate(CACHED_COUNTS - 1);
+        self.0.push_front((rest, count));
+    }
+}
+
+pub(crate) async fn range(call: &Call, request: RangeRequest) -> Result<RangeResponse, Status> {
+    let Some(mut read) = Read::of(&request)? else {
+        let seq = call.commit(Txn::default(), request.serializable).await?.seq;
+        return Ok(RangeResponse { header: call.header(seq), ..RangeResponse::default() });
+    };
+    let known = call.shared().counts.take(&read);
+    read.count &= known.is_none();
+    let (mut found, seq) = read.page(call, request.serializable).await?;
+    found.count = found.count.or(known);
+    let (end, at) = (read.keys.1.clone(), if request.revision > 0 { read.snapshot } else { seq });
+    let found = read.complete(call, found, seq).await?;
+    if let (true, Some(count), Some(last)) = (found.more, found.count, found.entries.last()) {
+        call.shared().counts.add(((after(last), end), at), count - found.entries.len() as u64);
+    }
+    Ok(RangeResponse { header: call.header(seq), ..response(&request, found) })
+}

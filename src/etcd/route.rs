@@ -1,0 +1,187 @@
+//! [`route`]: which call an HTTP request is, and whether it may be made.
+//!
+//! A web page must not reach a database on the machine of its reader. Browsers send `Origin` with every POST, so such requests are refused.
+//! A page can also make its own name resolve to this machine. Without TLS and logins, a JSON request must therefore name the server in a way
+//! that no page controls.
+
+use crate::{Code, Codec};
+use beachdb_base::limits::{DEFAULT_DEADLINE_MS, MAX_DEADLINE_MS};
+
+macro_rules! methods {
+    ($($name:ident $grpc:literal $($json:literal)|*;)*) => {
+        /// A call of the API.
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        pub(crate) enum Method {
+            $($name,)*
+            /// `GET /version`.
+            Version,
+            /// `GET /health`.
+            HttpHealth,
+            /// A change of the members, of users, or a snapshot: `beachctl` does these.
+            ForBeachctl(&'static str),
+            Unknown,
+        }
+
+        impl Method {
+            fn find(codec: Codec, path: &str) -> Self {
+                match (codec, path) {
+                    $((Codec::Grpc, $grpc) $(| (Codec::Json, $json))* => Self::$name,)*
+                    _ => {
+                        let found = FOR_BEACHCTL.iter().find(|(grpc, json, _)| path.starts_with(grpc) || path.starts_with(json));
+                        found.map_or(Self::Unknown, |(.., command)| Self::ForBeachctl(command))
+                    }
+                }
+            }
+        }
+    };
+}
+
+methods! {
+    Range "/etcdserverpb.KV/Range" "kv/range";
+    Put "/etcdserverpb.KV/Put" "kv/put";
+    DeleteRange "/etcdserverpb.KV/DeleteRange" "kv/deleterange";
+    Txn "/etcdserverpb.KV/Txn" "kv/txn";
+    Compact "/etcdserverpb.KV/Compact" "kv/compaction";
+    Watch "/etcdserverpb.Watch/Watch" "watch";
+    LeaseGrant "/etcdserverpb.Lease/LeaseGrant" "lease/grant";
+    LeaseRevoke "/etcdserverpb.Lease/LeaseRevoke" "lease/revoke" | "kv/lease/revoke";
+    LeaseKeepAlive "/etcdserverpb.Lease/LeaseKeepAlive" "lease/keepalive";
+    LeaseTimeToLive "/etcdserverpb.Lease/LeaseTimeToLive" "lease/timetolive" | "kv/lease/timetolive";
+    LeaseLeases "/etcdserverpb.Lease/LeaseLeases" "lease/leases" | "kv/lease/leases";
+    MemberList "/etcdserverpb.Cluster/MemberList" "cluster/member/list";
+    Status "/etcdserverpb.Maintenance/Status" "maintenance/status";
+    Alarm "/etcdserverpb.Maintenance/Alarm" "maintenance/alarm";
+    Defragment "/etcdserverpb.Maintenance/Defragment" "maintenance/defragment";
+    Hash "/etcdserverpb.Maintenance/Hash" "maintenance/hash";
+    HashKv "/etcdserverpb.Maintenance/HashKV" "maintenance/hashkv";
+    MoveLeader "/etcdserverpb.Maintenance/MoveLeader" "maintenance/transfer-leadership";
+    Authenticate "/etcdserverpb.Auth/Authenticate" "auth/authenticate";
+    AuthStatus "/etcdserverpb.Auth/AuthStatus" "auth/status";
+    Health "/grpc.health.v1.Health/Check";
+}
+
+/// The beginnings of paths in gRPC and JSON, and the command that does their job.
+const FOR_BEACHCTL: [(&str, &str, &str); 3] = [
+    ("/etcdserverpb.Cluster/", "cluster/", "beachctl member"),
+    ("/etcdserverpb.Auth/", "auth/", "beachctl user"),
+    ("/etcdserverpb.Maintenance/Snapshot", "maintenance/snapshot", "beachctl checkpoint"),
+];
+/// The beginnings of JSON paths.
+const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
+
+impl Method {
+    pub const fn is_stream(self) -> bool {
+        matches!(self, Self::Watch | Self::LeaseKeepAlive)
+    }
+}
+
+/// The head of an HTTP request.
+pub trait Head {
+    /// Its method, such as `POST`.
+    fn method(&self) -> &str;
+    /// Its path, without the query.
+    fn path(&self) -> &str;
+    /// The value of a header, whose name is given in lower case. `host` is also HTTP/2's authority.
+    fn header(&self, name: &str) -> Option<&str>;
+}
+
+/// A call that begins.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Opening {
+    pub(crate) method: Method,
+    /// The form of its bodies.
+    pub codec: Codec,
+    pub(crate) timeout_ns: u64,
+    pub(crate) token: Option<String>,
+    /// The client wants an error instead of a wait while there is no leader.
+    pub(crate) needs_leader: bool,
+}
+
+/// An HTTP request that is no call.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Refusal {
+    /// The status of the response, and its text.
+    pub status: (u16, &'static str),
+    /// Its body, as plain text.
+    pub body: &'static str,
+}
+
+/// Whether an HTTP request with this target belongs to the API.
+#[must_use]
+pub fn is_etcd_path(target: &str) -> bool {
+    let path = target.split('?').next().unwrap_or_default();
+    matches!(path, "/version" | "/health") || PREFIXES.iter().any(|prefix| path.starts_with(prefix))
+}
+
+/// The call that a request makes. `accepts_name`: whether a JSON request may call the server by this host name.
+pub fn route(
+    head: &impl Head,
+    accepts_name: impl FnOnce(&str) -> bool,
+) -> Result<Opening, Refusal> {
+    let refuse = |status, body| Err(Refusal { status, body });
+    if head.header("origin").is_some() {
+        return refuse(
+            Code::PermissionDenied.http(),
+            "Web pages may not use this database: the request has an Origin header.\n",
+        );
+    }
+    let is_grpc =
+        head.header("content-type").is_some_and(|kind| kind.starts_with("application/grpc"));
+    let codec = if is_grpc { Codec::Grpc } else { Codec::Json };
+    let (method, wanted) = match head.path() {
+        path if is_grpc => (Method::find(codec, path), "POST"),
+        "/version" => (Method::Version, "GET"),
+        "/health" => (Method::HttpHealth, "GET"),
+        path => match PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix)) {
+            Some(rest) => (Method::find(codec, rest), "POST"),
+            None => (Method::Unknown, "POST"),
+        },
+    };
+    if method == Method::Unknown && !is_grpc {
+        return refuse(Code::NotFound.http(), "Not Found\n");
+    }
+    if head.method() != wanted {
+        return refuse((405, "Method Not Allowed"), "Method Not Allowed\n");
+    }
+    let name = head.header("host").and_then(host_name);
+    if !is_grpc && wanted == "POST" && name.is_some_and(|name| !accepts_name(name)) {
+        return refuse(
+            (421, "Misdirected Request"),
+            "Without TLS or logins, the Host header must be an IP address, localhost, or the name in --advertise.\n",
+        );
+    }
+    let timeout_ns = head.header("grpc-timeout").and_then(parse_timeout);
+    let token = head.header("token").or_else(|| head.header("authorization"));
+    let needs_leader = head.header(if is_grpc { "hasleader" } else { "grpc-metadata-hasleader" });
+    Ok(Opening {
+        method,
+        codec,
+        timeout_ns: timeout_ns
+            .unwrap_or(DEFAULT_DEADLINE_MS * 1_000_000)
+            .min(MAX_DEADLINE_MS * 1_000_000),
+        token: token.filter(|token| !token.is_empty()).map(str::to_owned),
+        needs_leader: needs_leader == Some("true"),
+    })
+}
+
+/// The name in a Host header; `None` for an IP address and for `localhost`.
+fn host_name(host: &str) -> Option<&str> {
+    let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
+    let is_address =
+        host.starts_with('[') || name.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+    (!is_address && !name.eq_ignore_ascii_case("localhost")).then_some(name)
+}
+
+fn parse_timeout(text: &str) -> Option<u64> {
+    let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let unit_ns = match unit {
+        "H" => 3_600_000_000_000,
+        "M" => 60_000_000_000,
+        "S" => 1_000_000_000,
+        "m" => 1_000_000,
+        "u" => 1_000,
+        "n" => 1,
+        _ => return None,
+    };
+    Some(number.parse::<u64>().ok()?.saturating_mul(unit_ns))
+}

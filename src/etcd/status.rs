@@ -1,0 +1,163 @@
+//! [`Status`]: how a call ends. Clients compare the whole message of an error, so those of etcd are exact.
+
+use beachdb_base::batch::BatchError;
+use beachdb_proto::{Effect, ErrorCode, ErrorReply};
+use std::borrow::Cow;
+
+/// The status codes of gRPC that are used here.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Code {
+    /// Success.
+    Ok = 0,
+    /// The request is wrong, whatever the state is.
+    InvalidArgument = 3,
+    /// The lease does not exist.
+    NotFound = 5,
+    /// The user may not do this.
+    PermissionDenied = 7,
+    /// A limit is reached.
+    ResourceExhausted = 8,
+    /// The state does not allow this.
+    FailedPrecondition = 9,
+    /// The revision or the TTL is out of range.
+    OutOfRange = 11,
+    /// BeachDB does not have this call.
+    Unimplemented = 12,
+    /// A fault of the server.
+    Internal = 13,
+    /// Another node, or a later attempt, may succeed.
+    Unavailable = 14,
+    /// The client must log in again.
+    Unauthenticated = 16,
+}
+
+impl Code {
+    /// The status of an HTTP response with this error, and its text.
+    #[must_use]
+    pub const fn http(self) -> (u16, &'static str) {
+        match self {
+            Self::Ok => (200, "OK"),
+            Self::InvalidArgument | Self::FailedPrecondition | Self::OutOfRange => {
+                (400, "Bad Request")
+            }
+            Self::Unauthenticated => (401, "Unauthorized"),
+            Self::PermissionDenied => (403, "Forbidden"),
+            Self::NotFound => (404, "Not Found"),
+            Self::ResourceExhausted => (429, "Too Many Requests"),
+            Self::Internal => (500, "Internal Server Error"),
+            Self::Unimplemented => (501, "Not Implemented"),
+            Self::Unavailable => (503, "Service Unavailable"),
+        }
+    }
+}
+
+/// See the module.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Status {
+    /// Its code.
+    pub code: Code,
+    /// Its message; empty for success.
+    pub message: Cow<'static, str>,
+}
+
+macro_rules! errors {
+    ($($name:ident $code:ident $message:literal)*) => {
+        impl Status {$(
+            #[doc = concat!("etcd's error \"", $message, "\".")]
+            pub const $name: Self = Self { code: Code::$code, message: Cow::Borrowed(concat!("etcdserver: ", $message)) };
+        )*}
+    };
+}
+
+errors! {
+    EMPTY_KEY InvalidArgument "key is not provided"
+    KEY_NOT_FOUND InvalidArgument "key not found"
+    VALUE_PROVIDED InvalidArgument "value is provided"
+    LEASE_PROVIDED InvalidArgument "lease is provided"
+    DUPLICATE_KEY InvalidArgument "duplicate key given in txn request"
+    TOO_MANY_OPS InvalidArgument "too many operations in txn request"
+    TOO_LARGE InvalidArgument "request is too large"
+    BAD_SORT InvalidArgument "invalid sort option"
+    AUTH_FAILED InvalidArgument "authentication failed, invalid user ID or password"
+    NO_USER InvalidArgument "user name is empty"
+    LEASE_NOT_FOUND NotFound "requested lease not found"
+    PERMISSION_DENIED PermissionDenied "permission denied"
+    TOO_MANY_REQUESTS ResourceExhausted "too many requests"
+    NO_SPACE ResourceExhausted "mvcc: database space exceeded"
+    AUTH_NOT_ENABLED FailedPrecondition "authentication is not enabled"
+    LEASE_EXISTS FailedPrecondition "lease already exists"
+    NOT_LEADER FailedPrecondition "not leader"
+    COMPACTED OutOfRange "mvcc: required revision has been compacted"
+    FUTURE_REVISION OutOfRange "mvcc: required revision is a future revision"
+    TTL_TOO_LARGE OutOfRange "too large lease TTL"
+    NO_LEADER Unavailable "no leader"
+    STOPPED Unavailable "server stopped"
+    TIMED_OUT Unavailable "request timed out"
+    LEADER_FAILED Unavailable "request timed out, possibly due to previous leader failure"
+    BAD_TOKEN Unauthenticated "invalid auth token"
+}
+
+impl Status {
+    /// Success.
+    pub const OK: Self = Self { code: Code::Ok, message: Cow::Borrowed("") };
+
+    /// An error that etcd does not have.
+    pub(crate) fn own(code: Code, message: impl std::fmt::Display) -> Self {
+        Self { code, message: format!("beachdb: {message}").into() }
+    }
+
+    /// The message as the trailer `grpc-message` has it.
+    #[must_use]
+    pub fn percent_encoded(&self) -> String {
+        let encoded = |byte: u8| match byte {
+            b' '..=b'~' if byte != b'%' => char::from(byte).to_string(),
+            _ => format!("%{byte:02X}"),
+        };
+        self.message.bytes().map(encoded).collect()
+    }
+}
+
+impl From<BatchError> for Status {
+    fn from(error: BatchError) -> Self {
+        match error {
+            BatchError::EmptyKey => Self::EMPTY_KEY,
+            BatchError::DuplicateKey => Self::DUPLICATE_KEY,
+            BatchError::TooManyTxnOps { .. } | BatchError::TooManyTxnReads { .. } => {
+                Self::TOO_MANY_OPS
+            }
+            BatchError::ValueTooLarge { .. } | BatchError::TooLarge { .. } => Self::TOO_LARGE,
+            other => Self::own(Code::InvalidArgument, other),
+        }
+    }
+}
+
+impl From<ErrorReply> for Status {
+    fn from(error: ErrorReply) -> Self {
+        match error.code {
+            // A client may take every other error to mean that nothing was applied.
+            _ if error.effect == Effect::Applied => Self::own(Code::Internal, error.message),
+            ErrorCode::NotLeader if error.effect == Effect::Unknown => Self::LEADER_FAILED,
+            ErrorCode::NotLeader => Self::NO_LEADER,
+            ErrorCode::DeadlineExceeded => Self::TIMED_OUT,
+            ErrorCode::ShuttingDown => Self::STOPPED,
+            ErrorCode::Busy => Self::TOO_MANY_REQUESTS,
+            ErrorCode::NoSpace => Self::NO_SPACE,
+            ErrorCode::Unauthenticated => Self::NO_USER,
+            ErrorCode::AuthFailed => Self::AUTH_FAILED,
+            ErrorCode::PermissionDenied => Self::PERMISSION_DENIED,
+            ErrorCode::SnapshotTooOld => Self::COMPACTED,
+            ErrorCode::SnapshotTooNew => Self::FUTURE_REVISION,
+            ErrorCode::LeaseNotFound => Self::LEASE_NOT_FOUND,
+            ErrorCode::LeaseExists => Self::LEASE_EXISTS,
+            ErrorCode::KeyNotFound => Self::KEY_NOT_FOUND,
+            ErrorCode::BatchTooLarge | ErrorCode::LeaseLimit | ErrorCode::ReplyTooLarge => {
+                Self::own(Code::ResourceExhausted, error.message)
+            }
+            ErrorCode::BadRequest
+            | ErrorCode::ReservedKey
+            | ErrorCode::KeyTooLarge
+            | ErrorCode::ValueTooLarge => Self::own(Code::InvalidArgument, error.message),
+            _ => Self::own(Code::Internal, error.message),
+        }
+    }
+}

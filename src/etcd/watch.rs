@@ -1,0 +1,348 @@
+//! Watch.Watch: a stream with any number of watches.
+//!
+//! Each watch is a task with a cursor. It asks the node for the changes from the cursor on, but only when the client has taken what was sent
+//! before. A slow client therefore costs a cursor and one response for each watch.
+//!
+//! ```text
+//!  progress_request at revision R ─▶ every watch sends its events up to R, and stops ─▶ the response with R ─▶ all continue
+//! ```
+//!
+//! Invariants:
+//! - Every event before the cursor has been sent. A response never splits a revision.
+//! - A response without events never overtakes an event, and is never older than one. A client resumes after its revision.
+//! - `created` responses are in the order of their requests.
+
+use crate::call::{Ask, Call, TaskId, unexpected};
+use crate::events::{Wanted, events};
+use crate::messages::{WatchCreateRequest, WatchRequest, WatchResponse};
+use crate::range::keys;
+use crate::{Code, Status};
+use beachdb_base::batch::{BatchError, RESERVED_KEY_PREFIX};
+use beachdb_base::change::Changes;
+use beachdb_base::limits::MAX_KEY_BYTES;
+use beachdb_base::{Nanos, SequenceNumber};
+use beachdb_proto::Response;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+/// Bytes of changes that one response has, unless one revision has more.
+const RESPONSE_BYTES: u32 = 256 << 10;
+/// The time between two progress notifications of an idle watch. Kubernetes needs 5 s. A missing leader is noticed after this time, too.
+const PROGRESS_MS: u32 = 5_000;
+/// How long a watch that needs neither waits at the node.
+const WAIT_MS: u32 = 60_000;
+/// The watch id of a response that concerns no single watch.
+const NO_WATCH: i64 = -1;
+/// The first revision that can have an event: a new cluster has revision 1.
+const FIRST_CHANGE: SequenceNumber = SequenceNumber(2);
+
+/// What the watches of a stream share.
+#[derive(Default)]
+struct Stream {
+    /// Each watch with its task, and the revision at which it began.
+    watches: BTreeMap<i64, (TaskId, SequenceNumber)>,
+    next_id: i64,
+    progress: Option<Progress>,
+}
+
+/// A `progress_request` that is not answered yet.
+struct Progress {
+    revision: SequenceNumber,
+    /// The watches that may still have events up to this revision.
+    behind: BTreeSet<i64>,
+}
+
+struct Watch {
+    call: Call,
+    stream: Rc<RefCell<Stream>>,
+    id: i64,
+    range: Rc<(Vec<u8>, Vec<u8>)>,
+    /// The cursor.
+    next: SequenceNumber,
+    wanted: Wanted,
+    /// When it has last sent something, if it wants progress notifications.
+    sent_at: Option<Nanos>,
+    needs_leader: bool,
+}
+
+pub(crate) async fn stream(call: &Call, needs_leader: bool) -> Result<(), Status> {
+    let stream = Rc::new(RefCell::new(Stream::default()));
+    while let Some(request) = call.message::<WatchRequest>().await? {
+        if let Some(create) = request.create_request {
+            match create_watch(call, &stream, &create, needs_leader).await {
+                Err(status) if status.code == Code::Unavailable => return Err(status),
+                Err(status) => {
+                    call.send(&WatchResponse { created: true, ..canceled(call, NO_WATCH, &status) })
+                }
+                Ok(()) => {}
+            }
+        } else if let Some(cancel) = request.cancel_request {
+            let task = stream.borrow().watches.get(&cancel.watch_id).map(|(task, _)| *task);
+            if let Some(task) = task {
+                call.stop_task(task);
+                call.send(&canceled(call, cancel.watch_id, &Status::OK));
+                stream.borrow_mut().remove(call, cancel.watch_id);
+            }
+        } else if request.progress_request.is_some() {
+            stream.borrow_mut().request_progress(call);
+        }
+        call.room().await;
+    }
+    // The end of the requests does not end the watches.
+    std::future::pending().await
+}
+
+fn canceled(call: &Call, watch_id: i64, status: &Status) -> WatchResponse {
+    let cancel_reason = match status.code {
+        Code::Ok => String::new(),
+        code => format!("rpc error: code = {code:?} desc = {}", status.message),
+    };
+    WatchResponse {
+        header: call.last_header(),
+        watch_id,
+        canceled: true,
+        cancel_reason,
+        ..WatchResponse::default()
+    }
+}
+
+/// The first key of a watch, and the first key after it; empty if there is none.
+fn bounds(request: &WatchCreateRequest) -> Result<(Vec<u8>, Vec<u8>), Status> {
+    // The empty key means the first of all.
+    let key = if request.key.is_empty() { &b"\0"[..] } else { &request.key };
+    if let Some(long) =
+        [key, &request.range_end].into_iter().find(|bound| bound.len() > MAX_KEY_BYTES)
+    {
+        return Err(BatchError::KeyTooLarge { len: long.len() as u64 }.into());
+    }
+    match keys(key, &request.range_end)? {
+        Some((start, None)) if start.starts_with(RESERVED_KEY_PREFIX) => {
+            Err(BatchError::ReservedKey.into())
+        }
+        Some((start, end)) => Ok((start, end.unwrap_or_else(|| [key, b"\0"].concat()))),
+        None => Err(Status {
+            code: Code::InvalidArgument,
+            message: "mvcc: watcher range is empty".into(),
+        }),
+    }
+}
+
+async fn create_watch(
+    call: &Call,
+    stream: &Rc<RefCell<Stream>>,
+    request: &WatchCreateRequest,
+    needs_leader: bool,
+) -> Result<(), Status> {
+    let range = Rc::new(bounds(request)?);
+    let last = call.view().last_seq;
+    // The node judges the rights, and begins the history if this is the first watch.
+    let first = Ask::Watch {
+        from: SequenceNumber::ZERO,
+        wait_ms: 0,
+        max_bytes: 1,
+        range: Rc::clone(&range),
+    };
+    let floor = match call.ask(first).await {
+        Ok(Response::Changes { floor, .. }) => floor,
+        Ok(_) => return Err(unexpected()),
+        // A client gives up a watch that is refused, but opens a stream again that is unavailable.
+        Err(status) if status == Status::TOO_MANY_REQUESTS => {
+            return Err(Status { code: Code::Unavailable, ..status });
+        }
+        Err(status) if status == Status::NO_LEADER && call.leader().await.is_ok() => {
+            return Err(Status::own(Code::Unavailable, "the leader has changed; retry"));
+        }
+        Err(status) => return Err(status),
+    };
+    let next = match request.start_revision {
+        0 => last.next().max(floor),
+        revision => SequenceNumber(revision.max(0) as u64).clamp(FIRST_CHANGE, SequenceNumber::MAX),
+    };
+    let id = stream.borrow_mut().new_id(request.watch_id)?;
+    let revision = if request.start_revision == 0 { next.prev() } else { last };
+    call.send(&WatchResponse {
+        header: call.header(revision),
+        watch_id: id,
+        created: true,
+        ..WatchResponse::default()
+    });
+    let (wanted, sent_at) = (Wanted::of(request), request.progress_notify.then(|| call.now()));
+    let watch = Watch {
+        call: call.clone(),
+        stream: Rc::clone(stream),
+        id,
+        range,
+        next,
+        wanted,
+        sent_at,
+        needs_leader,
+    };
+    let task = call.clone().spawn(watch.run());
+    stream.borrow_mut().add(call, id, task, next);
+    Ok(())
+}
+
+impl Stream {
+    /// `wanted`: the id that the client has chosen, or 0.
+    fn new_id(&mut self, wanted: i64) -> Result<i64, Status> {
+        if wanted != 0 && (wanted == NO_WATCH || self.watches.contains_key(&wanted)) {
+            let message = "mvcc: duplicate watch ID provided on the WatchStream".into();
+            return Err(Status { code: Code::InvalidArgument, message });
+        }
+        if wanted != 0 {
+            return Ok(wanted);
+        }
+        while self.watches.contains_key(&self.next_id) {
+            self.next_id += 1;
+        }
+        self.next_id += 1;
+        Ok(self.next_id - 1)
+    }
+
+    fn add(&mut self, call: &Call, id: i64, task: TaskId, start: SequenceNumber) {
+        self.watches.insert(id, (task, start));
+        if self.progress.take().is_some() {
+            // The response concerns the new watch, too.
+            self.wake_all(call);
+            self.request_progress(call);
+        }
+    }
+
+    fn remove(&mut self, call: &Call, id: i64) {
+        self.watches.remove(&id);
+        self.caught_up(call, id);
+    }
+
+    fn request_progress(&mut self, call: &Call) {
+        let revision = call.view().last_seq;
+        // The client would resume a watch of a future revision too early.
+        if self.watches.values().any(|(_, start)| *start > revision.next()) {
+            return;
+        }
+        self.wake_all(call);
+        call.shared().hurried.extend(self.watches.values().map(|(task, _)| *task));
+        self.progress = Some(Progress { revision, behind: self.watches.keys().copied().collect() });
+        self.caught_up(call, NO_WATCH);
+    }
+
+    /// A watch has sent its events up to the revision of the `progress_request`.
+    fn caught_up(&mut self, call: &Call, id: i64) {
+        let is_last = |progress: &mut Progress| {
+            progress.behind.remove(&id);
+            progress.behind.is_empty()
+        };
+        if let Some(Progress { revision, .. }) = self.progress.take_if(is_last) {
+            call.send(&WatchResponse {
+                header: call.header(revision),
+                watch_id: NO_WATCH,
+                ..WatchResponse::default()
+            });
+            self.wake_all(call);
+        }
+    }
+
+    fn wake_all(&self, call: &Call) {
+        call.shared().ready.extend(self.watches.values().map(|(task, _)| *task));
+    }
+
+    /// The last revision whose events may be sent now.
+    fn limit(&self) -> Option<SequenceNumber> {
+        self.progress.as_ref().map(|progress| progress.revision)
+    }
+}
+
+impl Watch {
+    async fn run(mut self) -> Result<(), Status> {
+        let _held = self.call.hold(self.range.0.len() + self.range.1.len());
+        let last = loop {
+            match self.step().await {
+                Ok(()) => {}
+                Err(status) if status == Status::COMPACTED => {
+                    let compact_revision =
+                        self.call.view().oldest_seq.max(self.next.next()).0 as i64;
+                    let header = self.call.header(SequenceNumber::ZERO);
+                    break WatchResponse {
+                        header,
+                        compact_revision,
+                        ..canceled(&self.call, self.id, &Status::OK)
+                    };
+                }
+                Err(status) if status == Status::NO_LEADER && self.needs_leader => {
+                    self.call.leader().await?
+                }
+
+                Err(status)
+                    if [Status::NO_LEADER, Status::TIMED_OUT, Status::TOO_MANY_REQUESTS]
+                        .contains(&status) =>
+                {
+                    self.call.sleep().await;
+                }
+                Err(status) if status.code == Code::Unavailable => return Err(status),
+                Err(status) => break canceled(&self.call, self.id, &status),
+            }
+        };
+        self.call.send(&last);
+        self.stream.borrow_mut().remove(&self.call, self.id);
+        Ok(())
+    }
+
+    /// Asks the node once, and sends what it has found.
+    async fn step(&mut self) -> Result<(), Status> {
+        self.call.room().await;
+        let is_urgent = self.pause_for_progress().await;
+        let wait_ms = match () {
+            () if is_urgent => 0,
+            () if self.sent_at.is_some() || self.needs_leader => PROGRESS_MS,
+            () => WAIT_MS,
+        };
+        let ask = Ask::Watch {
+            from: self.next,
+            wait_ms,
+            max_bytes: RESPONSE_BYTES,
+            range: Rc::clone(&self.range),
+        };
+        let Response::Changes { changes: Changes { changes, mut through }, .. } =
+            self.call.ask(ask).await?
+        else {
+            return Err(unexpected());
+        };
+        let mut events = events(&self.call, changes, self.wanted).await?;
+        if let Some(limit) = self.stream.borrow().limit() {
+            // The later events are read again after the progress response.
+            through = through.min(limit);
+            events.retain(|event| {
+                event.kv.as_ref().is_some_and(|kv| kv.mod_revision as u64 <= limit.0)
+            });
+        }
+        let (now, has_begun) = (self.call.now(), through.next() >= self.next);
+        let is_due =
+            self.sent_at.is_some_and(|at| now.since(at) >= u64::from(PROGRESS_MS) * 1_000_000);
+        if !events.is_empty() || is_due && has_begun {
+            self.sent_at = self.sent_at.map(|_| now);
+            self.call.send(&WatchResponse {
+                header: self.call.header(through),
+                watch_id: self.id,
+                events,
+                ..WatchResponse::default()
+            });
+        }
+        self.next = self.next.max(through.next());
+        Ok(())
+    }
+
+    /// Waits while a `progress_request` waits only for other watches. Returns whether one waits for this watch.
+    async fn pause_for_progress(&self) -> bool {
+        std::future::poll_fn(|_| {
+            let mut stream = self.stream.borrow_mut();
+            if stream.limit().is_some_and(|limit| self.next > limit) {
+                stream.caught_up(&self.call, self.id);
+            }
+            match stream.limit() {
+                Some(limit) if self.next > limit => std::task::Poll::Pending,
+                limit => std::task::Poll::Ready(limit.is_some()),
+            }
+        })
+        .await
+    }
+}

@@ -1,0 +1,170 @@
+//! [`EtcdPort`]: a connection on the client port that speaks etcd's API. It has no socket.
+//!
+//! ```text
+//!  bytes ─▶ `http2` or `http1` ─▶ Calls ─▶ node
+//!  bytes ◀─ `http2` or `http1` ◀─ Calls ◀─ replies
+//! ```
+//!
+//! The transports know where requests and responses begin and end. [`beachdb_etcd`] knows what they mean.
+//!
+//! Invariants:
+//! - Work happens only in [`EtcdPort::drive`], so the loop's budgets apply. A reply only makes the connection runnable.
+//! - [`EtcdPort::held_bytes`] changes only there, and in [`EtcdPort::reply`].
+
+mod authority;
+mod http1;
+mod http2;
+
+use super::connection::{Incoming, Sink};
+use super::output::Output;
+use beachdb_base::Nanos;
+use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
+use beachdb_etcd::{Backend, Calls, NodeView, is_etcd_path};
+use beachdb_proto::{Request, Response};
+use http1::Http1;
+use http2::Http2;
+
+/// What `http1` and `http2` have in common.
+trait Transport: std::fmt::Debug {
+    /// Bytes of the client have arrived.
+    fn feed(&mut self, bytes: &[u8]);
+    /// Passes what has arrived to the calls.
+    fn receive(&mut self, now: Nanos, calls: &mut Calls, sink: &dyn Host);
+    /// Appends what the calls have for the client.
+    fn send(&mut self, calls: &mut Calls, output: &mut Output);
+    /// Takes no further calls, and ends when the open ones have ended.
+    fn close(&mut self);
+    /// Whether `receive` or `send` would do something without new bytes.
+    fn is_runnable(&self) -> bool;
+    /// Whether it would take more bytes.
+    fn wants_bytes(&self) -> bool;
+    /// Whether nothing more will be sent.
+    fn is_finished(&self) -> bool;
+    /// Bytes that it has received and not passed on.
+    fn input_bytes(&self) -> usize;
+    /// Bytes of responses that wait for the client's flow control.
+    fn blocked_bytes(&self) -> usize;
+}
+
+/// What a transport asks of the server about a request.
+trait Host {
+    /// Whether a JSON request may call the server by this name.
+    fn accepts_name(&self, name: &str) -> bool;
+}
+
+impl<S: Sink> Host for S {
+    fn accepts_name(&self, name: &str) -> bool {
+        let view = self.view();
+        view.is_tls || view.requires_login || self.is_own_name(name)
+    }
+}
+
+/// The node behind a sink.
+struct Node<'a, S> {
+    sink: &'a mut S,
+    now: Nanos,
+}
+
+impl<S: Sink> Backend for Node<'_, S> {
+    fn view(&self) -> NodeView {
+        self.sink.view()
+    }
+
+    fn request(&mut self, request_id: u64, request: Request<'_>, deadline: Nanos, bytes: usize) {
+        self.sink.request(Incoming { request_id, request, received_at: self.now, deadline, bytes });
+    }
+
+    fn end_wait(&mut self, request_id: u64) {
+        self.sink.end_wait(request_id);
+    }
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct EtcdPort {
+    transport: Box<dyn Transport>,
+    calls: Calls,
+    held_bytes: usize,
+}
+
+impl EtcdPort {
+    /// The port for a connection that begins with this HTTP request line; `None` if it is not of the API.
+    pub fn of_request(first_bytes: &[u8]) -> Option<Self> {
+        let mut words = first_bytes.splitn(3, |byte| *byte == b' ').map(std::str::from_utf8);
+        let transport: Box<dyn Transport> = match (words.next()?.ok()?, words.next()?.ok()?) {
+            ("PRI", "*") => Box::new(Http2::new()),
+            (_, target) if is_etcd_path(target) => Box::new(Http1::default()),
+            _ => return None,
+        };
+        Some(Self { transport, calls: Calls::default(), held_bytes: 0 })
+    }
+
+    /// Takes `fresh` bytes, which may be none, and does everything that can be done now.
+    pub fn drive(&mut self, now: Nanos, fresh: &[u8], sink: &mut impl Sink, output: &mut Output) {
+        self.transport.feed(fresh);
+        if output.len() < CONNECTION_OUTPUT_SOFT_BYTES {
+            self.transport.receive(now, &mut self.calls, sink);
+        }
+        self.calls.run(now, &mut Node { sink, now });
+        if self.calls.has_failed_login() {
+            self.transport.close();
+        }
+        self.transport.send(&mut self.calls, output);
+        self.held_bytes =
+            self.transport.input_bytes() + self.transport.blocked_bytes() + self.calls.held_bytes();
+    }
+
+    /// The reply to a request. The next [`EtcdPort::drive`] uses it.
+    pub fn reply(&mut self, request_id: u64, response: &Response) {
+        let before = self.calls.held_bytes();
+        self.calls.reply(request_id, response);
+        self.held_bytes += self.calls.held_bytes() - before;
+    }
+
+    /// Time has passed.
+    pub fn tick(&mut self) {
+        self.calls.tick();
+    }
+
+    /// Ends all calls, and appends the last bytes for the client.
+    pub fn stop(&mut self, output: &mut Output) {
+        self.calls.stop();
+        self.transport.close();
+        self.transport.send(&mut self.calls, output);
+    }
+
+    /// Whether [`EtcdPort::drive`] has something to do without new bytes.
+    pub fn is_runnable(&self) -> bool {
+        self.calls.is_runnable() || self.transport.is_runnable()
+    }
+
+    /// Whether more bytes from the socket are welcome.
+    pub fn wants_bytes(&self) -> bool {
+        self.transport.wants_bytes()
+    }
+
+    /// Whether nothing more will be sent.
+    pub fn is_finished(&self) -> bool {
+        self.transport.is_finished()
+    }
+
+    /// Whether a client that has closed its sending side still waits for a response. Only a client of HTTP/1.1 may.
+    pub fn has_work(&self) -> bool {
+        self.is_runnable() || self.calls.has_requests()
+    }
+
+    /// Whether a call is open, or a part of a request has arrived.
+    pub fn is_busy(&self) -> bool {
+        self.calls.open_calls() > 0 || self.transport.blocked_bytes() > 0
+    }
+
+    /// All memory that the client makes this connection hold, apart from the output.
+    pub const fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    /// The part of it that is on its way to the client.
+    pub fn unsent_bytes(&self) -> usize {
+        self.transport.blocked_bytes() + self.calls.reply_bytes()
+    }
+}

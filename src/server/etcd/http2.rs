@@ -1,0 +1,473 @@
+//! [`Http2`]: gRPC, and JSON over HTTP/2.
+//!
+//! The crate `h2` works on two buffers instead of the socket, so that TLS and the loop's budgets do not change. It is polled by hand, and
+//! its wakers only note what has to be polled again.
+//!
+//! Invariants:
+//! - `h2` gets no more bytes of a response than the client's window takes, because it would buffer them without a bound. The rest waits
+//!   here, and the call sends nothing more until it has left.
+//! - `h2` bounds floods of resets, headers, and pings: it closes such a connection, or stops reading it.
+
+use super::authority::AuthorityFilter;
+use super::{Host, Transport};
+use crate::output::Output;
+use beachdb_base::Nanos;
+use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
+use beachdb_etcd::{self as etcd, CallId, Calls, Codec, Head, Status};
+use bytes::{Buf, Bytes, BytesMut};
+use h2::server::{self, SendResponse};
+use h2::{Reason, RecvStream, SendStream};
+use http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use http::request::Parts;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Wake, Waker};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// Most streams of a connection.
+const MAX_STREAMS: u32 = 10_000;
+/// Most bytes of the headers of a request.
+const MAX_HEADER_BYTES: u32 = 16 << 10;
+/// What a client may send without waiting, on a stream and on the connection.
+const WINDOW_BYTES: u32 = 1 << 20;
+/// The id under which the connection itself is woken. Streams have ids from 1 on.
+const CONNECTION: CallId = 0;
+
+/// The bytes between `h2` and the socket.
+#[derive(Debug, Default)]
+struct Buffers {
+    input: BytesMut,
+    /// The bytes of `input` that have passed `filter`.
+    readable: usize,
+    filter: AuthorityFilter,
+    output: Vec<u8>,
+    /// `h2` has more to write than `output` takes.
+    is_full: bool,
+}
+
+#[derive(Debug)]
+struct Pipe(Rc<RefCell<Buffers>>);
+
+impl AsyncRead for Pipe {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let Buffers { input, readable, .. } = &mut *self.0.borrow_mut();
+        if *readable == 0 {
+            return Poll::Pending;
+        }
+        let len = into.remaining().min(*readable);
+        *readable -= len;
+        into.put_slice(&input[..len]);
+        input.advance(len);
+        if input.is_empty() {
+            *input = BytesMut::new();
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Pipe {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let buffers = &mut *self.0.borrow_mut();
+        if buffers.output.len() >= CONNECTION_OUTPUT_SOFT_BYTES {
+            buffers.is_full = true;
+            return Poll::Pending;
+        }
+        buffers.output.extend_from_slice(bytes);
+        Poll::Ready(Ok(bytes.len()))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// What `h2` wants to be polled again. A waker must be `Sync`, although one thread uses it.
+#[derive(Clone, Debug, Default)]
+struct Woken(Arc<Mutex<Vec<CallId>>>);
+
+struct WakeId(Woken, CallId);
+
+impl Wake for WakeId {
+    fn wake(self: Arc<Self>) {
+        self.0.ids().push(self.1);
+    }
+}
+
+impl Woken {
+    fn ids(&self) -> MutexGuard<'_, Vec<CallId>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn waker(&self, id: CallId) -> Waker {
+        Arc::new(WakeId(self.clone(), id)).into()
+    }
+}
+
+#[derive(Debug)]
+enum State {
+    Handshake(Pin<Box<server::Handshake<Pipe, Bytes>>>),
+    Open(Box<server::Connection<Pipe, Bytes>>),
+    Closed,
+}
+
+#[derive(Debug)]
+struct Stream {
+    codec: Codec,
+    waker: Waker,
+    /// `None` after the last byte of the request.
+    request: Option<RecvStream>,
+    reply: SendResponse<Bytes>,
+    /// From the head of the response on.
+    body: Option<SendStream<Bytes>>,
+    /// What waits for the client's window.
+    blocked: VecDeque<Bytes>,
+    /// Follows `blocked`.
+    end: Option<Status>,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct Http2 {
+    state: State,
+    buffers: Rc<RefCell<Buffers>>,
+    woken: Woken,
+    waker: Waker,
+    streams: BTreeMap<CallId, Stream>,
+    /// Requests that `h2` has accepted, and that are no calls yet.
+    accepted: VecDeque<(http::Request<RecvStream>, SendResponse<Bytes>)>,
+    blocked_bytes: usize,
+    /// `h2` has not been polled since bytes arrived.
+    has_fresh_input: bool,
+    is_closing: bool,
+}
+
+struct RequestHead(Parts);
+
+impl Head for RequestHead {
+    fn method(&self) -> &str {
+        self.0.method.as_str()
+    }
+
+    fn path(&self) -> &str {
+        self.0.uri.path()
+    }
+
+    fn header(&self, name: &str) -> Option<&str> {
+        let authority =
+            || self.0.uri.authority().filter(|_| name == "host").map(|host| host.as_str());
+        // A value that is no text must not pass for a missing header.
+        self.0.headers.get(name).map(|value| value.to_str().unwrap_or("?")).or_else(authority)
+    }
+}
+
+fn head(status: u16, content_type: &'static str) -> http::Response<()> {
+    let mut head = http::Response::new(());
+    *head.status_mut() = http::StatusCode::from_u16(status).expect("a status of HTTP");
+    head.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    head
+}
+
+fn add_status(headers: &mut HeaderMap, status: &Status) {
+    headers.insert(HeaderName::from_static("grpc-status"), HeaderValue::from(status.code as u16));
+    if !status.message.is_empty() {
+        let message = HeaderValue::try_from(status.percent_encoded()).expect("printable ASCII");
+        headers.insert(HeaderName::from_static("grpc-message"), message);
+    }
+}
+
+impl Stream {
+    const fn content_type(&self) -> &'static str {
+        match self.codec {
+            Codec::Grpc => "application/grpc",
+            Codec::Json => "application/json",
+        }
+    }
+
+    fn begin_body(
+        &mut self,
+        head: impl FnOnce(&Self) -> http::Response<()>,
+    ) -> Result<(), h2::Error> {
+        if self.body.is_none() {
+            let head = head(self);
+            self.body = Some(self.reply.send_response(head, false)?);
+        }
+        Ok(())
+    }
+
+    /// Takes an output of its call.
+    fn add(&mut self, output: etcd::Output) -> Result<(), h2::Error> {
+        let (status, bytes) = match output {
+            etcd::Output::End(status) => {
+                self.end = Some(status);
+                return Ok(());
+            }
+            etcd::Output::Message(bytes) => (200, bytes),
+            etcd::Output::Whole((status, _), bytes) => {
+                self.end = Some(Status::OK);
+                (status, bytes)
+            }
+        };
+        self.blocked.push_back(bytes);
+        self.begin_body(|stream| head(status, stream.content_type()))
+    }
+
+    /// Passes what has arrived of the request to its call.
+    fn read(&mut self, id: CallId, calls: &mut Calls) -> Result<(), h2::Error> {
+        while let Some(request) = &mut self.request {
+            let Poll::Ready(data) = request.poll_data(&mut Context::from_waker(&self.waker)) else {
+                break;
+            };
+            let data = data.transpose()?;
+            let is_end = data.is_none() || request.is_end_stream();
+            let data = data.unwrap_or_default();
+            request.flow_control().release_capacity(data.len())?;
+            calls.receive(id, &data, is_end);
+            self.request.take_if(|_| is_end);
+        }
+        Ok(())
+    }
+
+    /// Sends as much as the window takes. Returns whether the response is complete.
+    fn write(&mut self, blocked_bytes: &mut usize) -> Result<bool, h2::Error> {
+        let cx = &mut Context::from_waker(&self.waker);
+        while let (Some(body), Some(bytes)) = (&mut self.body, self.blocked.front_mut()) {
+            body.reserve_capacity(bytes.len());
+            let room = match body.capacity() {
+                0 => match body.poll_capacity(cx) {
+                    Poll::Pending => break,
+                    Poll::Ready(room) => room.ok_or(Reason::CANCEL)??,
+                },
+                room => room,
+            };
+            let part = bytes.split_to(room.min(bytes.len()));
+            *blocked_bytes -= part.len();
+            self.blocked.pop_front_if(|rest| rest.is_empty());
+            body.send_data(part, false)?;
+        }
+        let Some(status) = self.end.as_ref().filter(|_| self.blocked.is_empty()) else {
+            let reset = match &mut self.body {
+                Some(body) => body.poll_reset(cx),
+                None => self.reply.poll_reset(cx),
+            };
+            return if reset.is_ready() { Err(Reason::CANCEL.into()) } else { Ok(false) };
+        };
+        let content_type = self.content_type();
+        match (&mut self.body, self.codec) {
+            (Some(body), Codec::Json) => body.send_data(Bytes::new(), true)?,
+            (Some(body), Codec::Grpc) => {
+                let mut trailers = HeaderMap::new();
+                add_status(&mut trailers, status);
+                body.send_trailers(trailers)?;
+            }
+            (None, _) => {
+                let mut head = head(200, content_type);
+                add_status(head.headers_mut(), status);
+                self.reply.send_response(head, true)?;
+            }
+        }
+        Ok(true)
+    }
+}
+
+impl Http2 {
+    pub fn new() -> Self {
+        let (buffers, woken) = (Rc::<RefCell<Buffers>>::default(), Woken::default());
+        let handshake = server::Builder::new()
+            .max_concurrent_streams(MAX_STREAMS)
+            .max_header_list_size(MAX_HEADER_BYTES)
+            .initial_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(WINDOW_BYTES)
+            // A client may cancel all of its calls at once.
+            .max_pending_accept_reset_streams(MAX_STREAMS as usize / 10)
+            .handshake(Pipe(Rc::clone(&buffers)));
+        Self {
+            state: State::Handshake(Box::pin(handshake)),
+            buffers,
+            waker: woken.waker(CONNECTION),
+            woken,
+            streams: BTreeMap::new(),
+            accepted: VecDeque::new(),
+            blocked_bytes: 0,
+            has_fresh_input: false,
+            is_closing: false,
+        }
+    }
+
+    /// Lets `h2` read and write frames.
+    fn poll(&mut self) {
+        self.has_fresh_input = false;
+        self.buffers.borrow_mut().is_full = false;
+        self.woken.ids().retain(|id| *id != CONNECTION);
+        let cx = &mut Context::from_waker(&self.waker);
+        loop {
+            self.state = match &mut self.state {
+                State::Closed => return,
+                State::Handshake(handshake) => match handshake.as_mut().poll(cx) {
+                    Poll::Pending => return,
+                    Poll::Ready(open) => {
+                        open.map_or(State::Closed, |open| State::Open(Box::new(open)))
+                    }
+                },
+                State::Open(open) => match open.poll_accept(cx) {
+                    Poll::Pending => return,
+                    Poll::Ready(Some(Ok(request))) => {
+                        self.accepted.push_back(request);
+                        continue;
+                    }
+                    Poll::Ready(Some(Err(error))) => {
+                        log::debug!("clients: HTTP/2 failed error={:?}", error.to_string());
+                        State::Closed
+                    }
+                    Poll::Ready(None) => State::Closed,
+                },
+            };
+        }
+    }
+
+    fn open(
+        &mut self,
+        now: Nanos,
+        request: http::Request<RecvStream>,
+        mut reply: SendResponse<Bytes>,
+        calls: &mut Calls,
+        host: &dyn Host,
+    ) {
+        if self.is_closing {
+            // The client may send it again.
+            return reply.send_reset(Reason::REFUSED_STREAM);
+        }
+        let id = CallId::from(reply.stream_id().as_u32());
+        let (parts, request) = request.into_parts();
+        let opening = etcd::route(&RequestHead(parts), |name| host.accepts_name(name));
+        let mut stream = Stream {
+            codec: opening.as_ref().map_or(Codec::Json, |opening| opening.codec),
+            waker: self.woken.waker(id),
+            request: Some(request),
+            reply,
+            body: None,
+            blocked: VecDeque::new(),
+            end: None,
+        };
+        match opening {
+            Ok(opening) => calls.open(now, id, opening),
+            Err(refusal) if stream.begin_body(|_| head(refusal.status.0, "text/plain")).is_ok() => {
+                self.blocked_bytes += refusal.body.len();
+                (stream.blocked, stream.end) = ([refusal.body.into()].into(), Some(Status::OK));
+            }
+            Err(_) => return,
+        }
+        self.streams.insert(id, stream);
+        self.advance(id, calls, None);
+    }
+
+    /// Reads and writes what a stream can, after it has taken `output`.
+    fn advance(&mut self, id: CallId, calls: &mut Calls, output: Option<etcd::Output>) {
+        let Some(stream) = self.streams.get_mut(&id) else { return };
+        if let Some(etcd::Output::Message(bytes) | etcd::Output::Whole(_, bytes)) = &output {
+            self.blocked_bytes += bytes.len();
+        }
+        let taken = match output {
+            Some(output) => stream.add(output),
+            None => stream.read(id, calls),
+        };
+        match taken.and_then(|()| stream.write(&mut self.blocked_bytes)) {
+            Ok(false) if stream.blocked.is_empty() => calls.has_room(id),
+            Ok(false) => {}
+            // It is complete, or the client has cancelled it.
+            Ok(true) | Err(_) => {
+                self.blocked_bytes -= stream.blocked.iter().map(Bytes::len).sum::<usize>();
+                self.streams.remove(&id);
+                calls.cancel(id);
+            }
+        }
+    }
+}
+
+impl Transport for Http2 {
+    fn feed(&mut self, bytes: &[u8]) {
+        self.has_fresh_input |= !bytes.is_empty();
+        let Buffers { input, readable, filter, .. } = &mut *self.buffers.borrow_mut();
+        input.extend_from_slice(bytes);
+        *readable += filter.filter(&mut input[*readable..]);
+    }
+
+    fn receive(&mut self, now: Nanos, calls: &mut Calls, host: &dyn Host) {
+        if self.has_fresh_input {
+            self.poll();
+        }
+        while let Some((request, reply)) = self.accepted.pop_front() {
+            self.open(now, request, reply, calls, host);
+        }
+        let woken: Vec<CallId> = self.woken.ids().extract_if(.., |id| *id != CONNECTION).collect();
+        woken.into_iter().for_each(|id| self.advance(id, calls, None));
+    }
+
+    fn send(&mut self, calls: &mut Calls, output: &mut Output) {
+        while let Some((id, next)) = calls.take_output() {
+            self.advance(id, calls, Some(next));
+        }
+        let is_over = self.is_closing && self.streams.is_empty();
+        if is_over || self.buffers.borrow().is_full || self.woken.ids().contains(&CONNECTION) {
+            self.poll();
+        }
+        if is_over && !self.buffers.borrow().is_full {
+            if let State::Open(open) = &mut self.state {
+                // After the responses, because `h2` drops what is unwritten.
+                open.abrupt_shutdown(Reason::NO_ERROR);
+                self.poll();
+            }
+            self.state = State::Closed;
+        }
+        let written = std::mem::take(&mut self.buffers.borrow_mut().output);
+        if !written.is_empty() {
+            output.append(|out| out.extend_from_slice(&written));
+        }
+    }
+
+    fn close(&mut self) {
+        if let (false, State::Open(open)) =
+            (std::mem::replace(&mut self.is_closing, true), &mut self.state)
+        {
+            open.graceful_shutdown();
+            self.woken.ids().push(CONNECTION);
+        }
+    }
+
+    fn is_runnable(&self) -> bool {
+        let has_work =
+            self.has_fresh_input || !self.accepted.is_empty() || !self.woken.ids().is_empty();
+        !self.is_finished() && (has_work || self.buffers.borrow().is_full)
+    }
+
+    fn wants_bytes(&self) -> bool {
+        self.buffers.borrow().readable == 0 && !self.is_finished()
+    }
+
+    fn is_finished(&self) -> bool {
+        matches!(self.state, State::Closed)
+    }
+
+    fn input_bytes(&self) -> usize {
+        self.buffers.borrow().input.len()
+    }
+
+    fn blocked_bytes(&self) -> usize {
+        self.blocked_bytes
+    }
+}

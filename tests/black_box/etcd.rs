@@ -1,0 +1,142 @@
+//! etcd's API on the client port: through `etcdctl`, as JSON, and with clients that misbehave. `scripts/etcd-e2e.sh` runs etcd's own tests.
+
+mod json;
+mod misbehaving;
+
+use crate::common::cluster::Cluster;
+use crate::common::{Daemon, PATIENCE, skip};
+use std::io::{BufRead, BufReader};
+use std::net::SocketAddr;
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc;
+
+fn has_etcdctl(test: &str) -> bool {
+    let found = Command::new("etcdctl").arg("version").output().is_ok();
+    if !found {
+        skip(test, "etcdctl is not installed (Debian: etcd-client)");
+    }
+    found
+}
+
+fn etcdctl_command(endpoints: &[SocketAddr], args: &[&str]) -> Command {
+    let endpoints: Vec<String> = endpoints.iter().map(SocketAddr::to_string).collect();
+    let mut command = Command::new("etcdctl");
+    command.env("ETCDCTL_API", "3").args([
+        "--dial-timeout=30s",
+        "--command-timeout=30s",
+        "--endpoints",
+        &endpoints.join(","),
+    ]);
+    command.args(args).stdin(Stdio::null());
+    command
+}
+
+/// Its output, or its error messages.
+fn etcdctl(at: SocketAddr, args: &[&str]) -> Result<String, String> {
+    let output = etcdctl_command(&[at], args).output().expect("etcdctl runs");
+    let text = |bytes| String::from_utf8(bytes).expect("text");
+    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+}
+
+/// A process that ends with the test.
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        drop(self.0.kill());
+        drop(self.0.wait());
+    }
+}
+
+/// Guarantee: E1
+#[test]
+fn etcdctl_and_beachdb_clients_share_the_keys() {
+    if !has_etcdctl("etcdctl_and_beachdb_clients_share_the_keys") {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = Daemon::start(dir.path(), &[]);
+    assert_eq!(etcdctl(daemon.listen, &["put", "a", "b"]).as_deref(), Ok("OK\n"));
+    let mut wire = daemon.connect();
+    assert_eq!(wire.get(b"a").as_deref(), Some(&b"b"[..]));
+    // Larger than the windows of HTTP/2.
+    let large = "x".repeat(3 << 20);
+    wire.put(b"large", large.as_bytes()).written();
+    let read = etcdctl(daemon.listen, &["get", "large", "--print-value-only"]).expect("it exists");
+    assert!(read.trim_end() == large, "{} bytes", read.len());
+    let refused =
+        etcdctl(daemon.listen, &["member", "remove", "1"]).expect_err("not through this API");
+    assert!(refused.contains("use beachctl member"), "{refused}");
+}
+
+/// Guarantee: E2
+#[test]
+fn etcdctl_watch_gets_every_event_once_while_nodes_fail() {
+    if !has_etcdctl("etcdctl_watch_gets_every_event_once_while_nodes_fail") {
+        return;
+    }
+    let mut cluster = Cluster::start(3);
+    let all: Vec<SocketAddr> = cluster.nodes.iter().map(|node| node.listen).collect();
+    let first = etcdctl(cluster.node(cluster.follower()).listen, &["put", "k", "0", "-w", "json"])
+        .expect("a follower accepts it");
+    let first: serde_json::Value = serde_json::from_str(&first).expect("JSON");
+    let revision = first["header"]["revision"].to_string();
+    let watch =
+        etcdctl_command(&all, &["watch", "k", "--rev", &revision]).stdout(Stdio::piped()).spawn();
+    let mut watch = Running(watch.expect("etcdctl runs"));
+    let (lines, received) = mpsc::channel();
+    let output = BufReader::new(watch.0.stdout.take().expect("it is piped"));
+    std::thread::spawn(move || {
+        output
+            .lines()
+            .map_while(Result::ok)
+            .skip(2)
+            .step_by(3)
+            .try_for_each(|value| lines.send(value))
+    });
+    assert_eq!(received.recv_timeout(PATIENCE).as_deref(), Ok("0"));
+    for node in 1..=3 {
+        cluster.terminate(node);
+        cluster.spawn(node);
+        cluster.wait_ready(&[1, 2, 3]);
+        let values = (10 * node..10 * node + 10).map(|value| value.to_string());
+        values.clone().for_each(|value| cluster.put(b"k", value.as_bytes()));
+        for value in values {
+            assert_eq!(received.recv_timeout(PATIENCE), Ok(value));
+        }
+    }
+    let follower = cluster.node(cluster.follower()).listen;
+    let later = (first["header"]["revision"].as_u64().expect("a number") + 5).to_string();
+    etcdctl(follower, &["compact", &later]).expect("a follower forwards it");
+    let refused = etcdctl(follower, &["get", "k", "--rev", &revision]).expect_err("it is gone");
+    assert!(refused.contains("has been compacted"), "{refused}");
+}
+
+/// Guarantee: E3
+#[test]
+fn etcdctl_logs_in_with_the_token_of_a_user() {
+    if !has_etcdctl("etcdctl_logs_in_with_the_token_of_a_user") {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = crate::users::guarded(dir.path());
+    let login = |name: &str| format!("--user={name}:{}", crate::users::token(name).reveal());
+    assert_eq!(
+        etcdctl(daemon.listen, &[&login("writer"), "put", "his/a", "1"]).as_deref(),
+        Ok("OK\n")
+    );
+    assert_eq!(
+        etcdctl(daemon.listen, &[&login("reader"), "get", "his/a"]).as_deref(),
+        Ok("his/a\n1\n")
+    );
+    for (args, error) in [
+        (&["get", "his/a"][..], "user name is empty"),
+        (&["--user=reader:the-wrong-token-of-reader", "get", "his/a"], "authentication failed"),
+        (&[&login("reader"), "put", "his/a", "2"], "permission denied"),
+        (&[&login("writer"), "put", "his/a", "2", "--prev-kv"], "permission denied"),
+        (&[&login("reader"), "watch", "--prefix", "h"], "watch is canceled"),
+    ] {
+        let refused = etcdctl(daemon.listen, args).expect_err("it may not");
+        assert!(refused.contains(error), "{args:?}: {refused}");
+    }
+}

@@ -1,0 +1,356 @@
+//! etcd's JSON over HTTP/1.1.
+
+use crate::common::{Daemon, PATIENCE, wait_until};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use beachdb::base::batch::WriteBatch;
+use serde_json::{Value, json};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+
+/// One connection.
+pub struct Http(BufReader<TcpStream>);
+
+fn b64(text: &str) -> String {
+    STANDARD.encode(text)
+}
+
+fn number(value: &Value) -> u64 {
+    value.as_str().map_or(0, |text| text.parse().expect("a number"))
+}
+
+fn text(value: &Value) -> String {
+    String::from_utf8(STANDARD.decode(value.as_str().unwrap_or_default()).expect("base64"))
+        .expect("text")
+}
+
+impl Http {
+    pub fn connect(to: SocketAddr) -> Self {
+        let socket = TcpStream::connect(to).expect("beachd listens");
+        socket.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+        socket.set_nodelay(true).expect("no delay");
+        Self(BufReader::new(socket))
+    }
+
+    fn send(&mut self, bytes: &str) {
+        self.0.get_mut().write_all(bytes.as_bytes()).expect("it is open");
+    }
+
+    fn line(&mut self) -> String {
+        let mut line = String::new();
+        self.0.read_line(&mut line).expect("a line");
+        line.trim_end().to_owned()
+    }
+
+    fn bytes(&mut self, len: usize) -> String {
+        let mut bytes = vec![0; len];
+        self.0.read_exact(&mut bytes).expect("the body");
+        String::from_utf8(bytes).expect("text")
+    }
+
+    /// The status, and the body unless it comes in chunks.
+    fn response(&mut self) -> (u16, String) {
+        let status =
+            self.line().split(' ').nth(1).expect("a status line").parse().expect("a status");
+        let headers: Vec<String> =
+            std::iter::repeat_with(|| self.line()).take_while(|line| !line.is_empty()).collect();
+        let len =
+            headers.iter().find_map(|line| line.strip_prefix("Content-Length: ")?.parse().ok());
+        (status, self.bytes(len.unwrap_or(0)))
+    }
+
+    fn post_with(&mut self, path: &str, headers: &str, body: &str) -> (u16, String) {
+        self.send(&format!(
+            "POST /v3/{path} HTTP/1.1\r\n{headers}Content-Length: {}\r\n\r\n{body}",
+            body.len()
+        ));
+        self.response()
+    }
+
+    fn post(&mut self, path: &str, body: &Value) -> (u16, Value) {
+        let (status, body) = self.post_with(path, "Host: localhost\r\n", &body.to_string());
+        (status, serde_json::from_str(&body).expect("JSON"))
+    }
+
+    pub fn ok(&mut self, path: &str, body: &Value) -> Value {
+        let (status, response) = self.post(path, body);
+        assert_eq!(status, 200, "{path} {body}: {response}");
+        response
+    }
+
+    /// Returns the revision.
+    pub fn put(&mut self, key: &str, value: &str) -> u64 {
+        number(
+            &self.ok("kv/put", &json!({"key": b64(key), "value": b64(value)}))["header"]["revision"],
+        )
+    }
+
+    /// Begins a stream of watches whose requests come in chunks.
+    fn watch(to: SocketAddr, create: &Value) -> Self {
+        let mut stream = Self::connect(to);
+        stream.send(
+            "POST /v3/watch HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n",
+        );
+        stream.request(&json!({"create_request": create}));
+        assert_eq!(stream.response().0, 200);
+        assert_eq!(stream.next()["created"], true);
+        stream
+    }
+
+    fn request(&mut self, request: &Value) {
+        let request = request.to_string();
+        self.send(&format!("{:x}\r\n{request}\r\n", request.len()));
+    }
+
+    /// The next message of a stream, which is one chunk.
+    fn next(&mut self) -> Value {
+        let len = usize::from_str_radix(&self.line(), 16).expect("the length of a chunk");
+        let chunk = self.bytes(len + 2);
+        serde_json::from_str::<Value>(&chunk).expect("one message")["result"].take()
+    }
+}
+
+fn start() -> (tempfile::TempDir, Daemon, Http) {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = Daemon::start(dir.path(), &[]);
+    let http = Http::connect(daemon.listen);
+    (dir, daemon, http)
+}
+
+fn fill(daemon: &Daemon, keys: usize) {
+    let mut batch = WriteBatch::new();
+    (0..keys).for_each(|n| batch.put(format!("k{n:05}").as_bytes(), b"v").expect("it fits"));
+    daemon.connect().write(&batch).written();
+}
+
+/// Guarantee: E1
+#[test]
+fn etcd_json_has_the_form_of_the_gateway() {
+    let (_dir, _daemon, mut http) = start();
+    assert_eq!((http.put("foo", "bar"), http.put("foo", "baz")), (2, 3));
+    let found = http.ok("kv/range", &json!({"key": "Zm9v", "revision": 2}));
+    let kv = json!({"key": "Zm9v", "create_revision": "2", "mod_revision": "2", "version": "1", "value": "YmFy"});
+    assert_eq!(
+        (&found["kvs"], &found["count"], &found["header"]["revision"]),
+        (&json!([kv]), &json!("1"), &json!("3"))
+    );
+
+    let nested = json!({"compare": [{"target": "VERSION", "key": "Zm9v", "version": "2"}], "success": [{"requestDeleteRange": {"key": "Zm9v"}}]});
+    let txn = json!({"compare": [{"target": 1, "key": "Zm9v", "createRevision": 0}], "failure": [{"request_txn": nested}]});
+    let deleted = json!({"response_delete_range": {"header": {"revision": "4"}, "deleted": "1"}});
+    assert_eq!(
+        http.ok("kv/txn", &txn)["responses"],
+        json!([{"response_txn": {"header": {}, "succeeded": true, "responses": [deleted]}}])
+    );
+    assert_eq!(http.ok("lease/grant", &json!({"TTL": 1}))["TTL"], "2");
+    assert_eq!(http.ok("lease/timetolive", &json!({"ID": "12345"}))["TTL"], "-1");
+    http.ok("kv/compaction", &json!({"revision": "3"}));
+
+    let twice = json!([{"request_put": {"key": "YQ=="}}, {"request_put": {"key": "YQ=="}}]);
+    for (path, body, status, code, message) in [
+        ("kv/put", json!({}), 400, 3, "key is not provided"),
+        ("kv/put", json!({"key": "YQ==", "ignore_value": true}), 400, 3, "key not found"),
+        ("kv/put", json!({"key": "YQ==", "lease": "77"}), 404, 5, "requested lease not found"),
+        ("kv/txn", json!({"success": twice}), 400, 3, "duplicate key given in txn request"),
+        (
+            "kv/range",
+            json!({"key": "YQ==", "revision": "99"}),
+            400,
+            11,
+            "mvcc: required revision is a future revision",
+        ),
+        (
+            "kv/range",
+            json!({"key": "YQ==", "revision": "2"}),
+            400,
+            11,
+            "mvcc: required revision has been compacted",
+        ),
+        (
+            "kv/compaction",
+            json!({"revision": "3"}),
+            400,
+            11,
+            "mvcc: required revision has been compacted",
+        ),
+        (
+            "auth/authenticate",
+            json!({"name": "a", "password": "b"}),
+            400,
+            9,
+            "authentication is not enabled",
+        ),
+    ] {
+        let message = format!("etcdserver: {message}");
+        assert_eq!(
+            http.post(path, &body),
+            (status, json!({"error": message, "code": code, "message": message}))
+        );
+    }
+    for body in ["{\"key\":", "{\"key\":\"not base64!\"}", "[]"] {
+        assert_eq!(http.post_with("kv/put", "", body).0, 400, "{body}");
+    }
+    http.send("GET /health HTTP/1.1\r\n\r\nGET /version HTTP/1.1\r\n\r\n");
+    assert_eq!(http.response(), (200, r#"{"health":"true","reason":""}"#.into()));
+    assert!(http.response().1.contains(r#""etcdcluster":"3.5.0""#));
+    assert_eq!(http.post_with("kv/nosuch", "", "{}").0, 404);
+}
+
+/// Guarantee: E4
+#[test]
+fn etcd_json_refuses_web_pages() {
+    let (_dir, daemon, _) = start();
+    for (headers, status) in [
+        ("Host: 127.0.0.1:7400\r\nOrigin: http://page.example\r\n", 403),
+        ("Host: page.example:7400\r\n", 421),
+        ("Host: localhost.page.example\r\n", 421),
+    ] {
+        assert_eq!(
+            Http::connect(daemon.listen).post_with("kv/put", headers, r#"{"key":"YQ=="}"#).0,
+            status,
+            "{headers}"
+        );
+    }
+    assert_eq!(daemon.connect().get(b"a"), None);
+    for host in ["127.0.0.1", "[::1]:7400", "LocalHost:1"] {
+        assert_eq!(
+            Http::connect(daemon.listen)
+                .post_with("kv/put", &format!("Host: {host}\r\n"), r#"{"key":"YQ=="}"#)
+                .0,
+            200
+        );
+    }
+}
+
+/// Guarantee: E3
+#[test]
+fn etcd_call_never_uses_the_login_of_another_one() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = crate::users::guarded(dir.path());
+    let token = |name: &str| {
+        let login = json!({"name": name, "password": crate::users::token(name).reveal()});
+        let token = Http::connect(daemon.listen).ok("auth/authenticate", &login)["token"].take();
+        format!("Authorization: {}\r\n", token.as_str().expect("a token"))
+    };
+    let (mut shared, put) =
+        (Http::connect(daemon.listen), json!({"key": b64("other")}).to_string());
+    assert_eq!(shared.post_with("kv/put", &token("root"), &put).0, 200);
+    assert_eq!(shared.post_with("kv/put", "", &put).0, 400);
+    assert_eq!(shared.post_with("kv/put", "Authorization: nonsense\r\n", &put).0, 401);
+    assert_eq!(shared.post_with("kv/put", &token("reader"), &put).0, 503);
+    assert_eq!(Http::connect(daemon.listen).post_with("kv/put", &token("reader"), &put).0, 403);
+}
+
+#[test]
+fn etcd_range_is_whole_beyond_one_page() {
+    let (_dir, daemon, mut http) = start();
+    http.put("other", "begins the history");
+    fill(&daemon, 25_000);
+    let mut range = |more: Value| {
+        let mut request = json!({"key": b64("k"), "range_end": b64("l")});
+        more.as_object()
+            .expect("an object")
+            .iter()
+            .for_each(|(name, value)| request[name] = value.clone());
+        let response = http.ok("kv/range", &request);
+        let keys: Vec<String> =
+            response["kvs"].as_array().into_iter().flatten().map(|kv| text(&kv["key"])).collect();
+        (
+            keys.len(),
+            keys.last().cloned().unwrap_or_default(),
+            number(&response["count"]),
+            response["more"] == true,
+        )
+    };
+    assert_eq!(range(json!({})), (25_000, "k24999".into(), 25_000, false));
+    assert_eq!(range(json!({"limit": 12_000})), (12_000, "k11999".into(), 25_000, true));
+    let next = json!({"key": b64("k11999\0"), "limit": 5, "revision": 25_002});
+    assert_eq!(range(next), (5, "k12004".into(), 13_000, true));
+    assert_eq!(
+        range(json!({"limit": 2, "sort_order": "DESCEND"})),
+        (2, "k24998".into(), 25_000, true)
+    );
+    assert_eq!(range(json!({"max_create_revision": 4})), (2, "k00001".into(), 25_000, false));
+    assert_eq!(range(json!({"count_only": true})), (0, String::new(), 25_000, false));
+    assert_eq!(range(json!({"range_end": b64("a")})), (0, String::new(), 0, false));
+    let deleted = http
+        .ok("kv/deleterange", &json!({"key": b64("k"), "range_end": b64("l"), "prev_kv": true}));
+    assert_eq!(
+        (number(&deleted["deleted"]), deleted["prev_kvs"].as_array().map(Vec::len)),
+        (25_000, Some(25_000))
+    );
+}
+
+/// Guarantee: E2
+#[test]
+fn etcd_watch_has_previous_values_and_the_keys_of_a_deleted_range() {
+    let (_dir, daemon, mut http) = start();
+    let mut watch = Http::watch(
+        daemon.listen,
+        &json!({"key": b64("k"), "range_end": b64("l"), "prev_kv": true}),
+    );
+    [("ka", "1"), ("kb", "2"), ("ka", "3")]
+        .into_iter()
+        .for_each(|(key, value)| _ = http.put(key, value));
+    let mut batch = WriteBatch::new();
+    batch.delete_range(b"", b"").expect("a range");
+    daemon.connect().write(&batch).written();
+    let mut events = Vec::new();
+    while events.len() < 5 {
+        events.extend(watch.next()["events"].as_array().expect("events").iter().map(|event| {
+            let kind = event["type"].as_str().unwrap_or("PUT");
+            format!(
+                "{kind} {} {}>{}",
+                text(&event["kv"]["key"]),
+                text(&event["prev_kv"]["value"]),
+                text(&event["kv"]["value"])
+            )
+        }));
+    }
+    assert_eq!(events, ["PUT ka >1", "PUT kb >2", "PUT ka 1>3", "DELETE ka 3>", "DELETE kb 2>"]);
+
+    watch.request(&json!({"cancel_request": {}}));
+    assert_eq!(watch.next()["canceled"], true);
+    let watches = || crate::common::netcat(daemon.listen, b"STATS\n");
+    wait_until("the watch leaves the node", || {
+        serde_json::from_slice::<Value>(&watches()).expect("JSON")["reads"]["watches"] == 0
+    });
+
+    let last = http.put("other", "v");
+    http.ok("kv/compaction", &json!({"revision": last}));
+    let compacted =
+        Http::watch(daemon.listen, &json!({"key": b64("k"), "start_revision": 3})).next();
+    assert_eq!(
+        (&compacted["canceled"], number(&compacted["compact_revision"])),
+        (&json!(true), last)
+    );
+}
+
+/// Guarantee: E2
+#[test]
+fn etcd_progress_is_exactly_between_the_events() {
+    const PUTS: u64 = 300;
+    let (_dir, daemon, mut http) = start();
+    let first = http.put("k", "v");
+    let create = |key| json!({"key": b64(key), "start_revision": first + 1});
+    let mut watch = Http::watch(daemon.listen, &create("k"));
+    watch.request(&json!({"create_request": create("idle")}));
+    assert_eq!(watch.next()["watch_id"], "1");
+    let writer = std::thread::spawn(move || (0..PUTS).for_each(|_| _ = http.put("k", "v")));
+    let (mut seen, mut answers) = (first, 0);
+    watch.request(&json!({"progress_request": {}}));
+    while seen < first + PUTS || answers == 0 {
+        let response = watch.next();
+        if response["watch_id"] == "-1" {
+            // Every revision is a put of this key.
+            assert_eq!(number(&response["header"]["revision"]), seen);
+            answers += 1;
+            watch.request(&json!({"progress_request": {}}));
+        }
+        for event in response["events"].as_array().into_iter().flatten() {
+            seen += 1;
+            assert_eq!(number(&event["kv"]["mod_revision"]), seen);
+        }
+    }
+    writer.join().expect("all puts succeed");
+}

@@ -1,0 +1,86 @@
+//! Clients of HTTP/2 that misbehave. None of them delays another client for long, or makes the server grow without a bound.
+
+use super::json::Http;
+use crate::common::Daemon;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
+const SETTINGS: u8 = 4;
+const PING: u8 = 6;
+const CONTINUATION: u8 = 9;
+const END_STREAM: u8 = 1;
+const END_HEADERS: u8 = 4;
+
+fn frame(kind: u8, flags: u8, stream: u32, body: &[u8]) -> Vec<u8> {
+    [&(body.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), body].concat()
+}
+
+/// One header as HPACK writes it without tables.
+fn header(name: &str, value: &str) -> Vec<u8> {
+    [&[0, name.len() as u8], name.as_bytes(), &[value.len() as u8], value.as_bytes()].concat()
+}
+
+fn head(stream: u32, flags: u8) -> Vec<u8> {
+    let headers = [
+        (":method", "POST"),
+        (":scheme", "http"),
+        (":path", "/etcdserverpb.KV/Range"),
+        ("content-type", "application/grpc"),
+    ];
+    frame(HEADERS, flags, stream, &headers.map(|(name, value)| header(name, value)).concat())
+}
+
+/// A call that reads the key `large`.
+fn range(stream: u32) -> Vec<u8> {
+    [head(stream, END_HEADERS), frame(DATA, END_STREAM, stream, b"\0\0\0\0\x07\x0a\x05large")]
+        .concat()
+}
+
+/// Guarantee: E5
+#[test]
+fn etcd_clients_that_misbehave_do_not_affect_others() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut daemon = Daemon::start(dir.path(), &[]);
+    daemon.connect().put(b"large", &vec![7; 1 << 20]).written();
+    let streams = || (0..4_000).map(|n| 2 * n + 1);
+    let no_window = frame(SETTINGS, 0, 0, b"\0\x04\0\0\0\0");
+    let endless = frame(CONTINUATION, 0, 1, &header("x", &"y".repeat(100)).repeat(100));
+    let floods = [
+        (
+            "resets",
+            streams()
+                .flat_map(|id| [range(id), frame(RST_STREAM, 0, id, b"\0\0\0\x08")].concat())
+                .collect(),
+        ),
+        ("headers", [head(1, 0), endless.repeat(2_000)].concat()),
+        ("no window", [no_window, streams().flat_map(range).collect()].concat()),
+        ("pings", frame(PING, 0, 0, &[0; 8]).repeat(1_000_000)),
+    ];
+    let mut other = Http::connect(daemon.listen);
+    for (name, flood) in floods {
+        let mut socket = TcpStream::connect(daemon.listen).expect("beachd listens");
+        socket.set_write_timeout(Some(Duration::from_secs(1))).expect("a timeout");
+        socket
+            .write_all(
+                &[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &frame(SETTINGS, 0, 0, b"")[..]].concat(),
+            )
+            .expect("it is open");
+        let mut first = [0; 9];
+        socket.read_exact(&mut first).expect("the first frame");
+        assert_eq!(first[3], SETTINGS, "the server speaks HTTP/2");
+        // The server may close the connection, or stop reading it.
+        let flooder = std::thread::spawn(move || (socket.write_all(&flood), socket));
+        let mut puts = 0;
+        while puts < 50 || !flooder.is_finished() {
+            other.put("k", name);
+            puts += 1;
+            // Without a bound, the replies to the reads would take 4 GB.
+            assert!(daemon.rss_bytes() < 400 << 20, "{name}: {} bytes", daemon.rss_bytes());
+        }
+        daemon.assert_alive();
+    }
+}
