@@ -4,6 +4,7 @@
 #   bash scripts/compare.sh workloads   workloads a, b, c, and YCSB A to F, on Redis and on one and three nodes of beachd and etcd
 #   bash scripts/compare.sh puts        puts and gets on one node: beachd, the ideal server, and Redis, with up to 1,024 requests in flight
 #   bash scripts/compare.sh cluster     puts and gets on three nodes: beachd, the ideal server, and etcd
+#   bash scripts/compare.sh etcd        puts and gets on one and three nodes of beachd and etcd, both through etcd's API with the same client
 #   ROUNDS=1 SECONDS_EACH=1 SIDES="beachd-1 redis-1" CASES="a-64x1 ycsb-b-16x1" bash scripts/compare.sh workloads
 #
 # SIDES are the servers to compare, with their number of nodes:
@@ -37,6 +38,9 @@ case $mode in
   cluster)
     SIDES=${SIDES:-"inline-3 helper-3 beachd-3 etcd-3"} KEYS=${KEYS:-100000} sizes=(--value-size 100)
     CASES=${CASES:-"put-64x1 put-256x1 get-64x1 put-1x1"} ;;
+  etcd)
+    SIDES=${SIDES:-"beachd-1 etcd-1 beachd-3 etcd-3"} KEYS=${KEYS:-100000} sizes=(--value-size 100)
+    CASES=${CASES:-"put-64x1 get-64x1"} ;;
   *) usage ;;
 esac
 ROUNDS=${ROUNDS:-5}
@@ -129,6 +133,7 @@ start_servers() { # SIDE DIR: sets pids and endpoints
 load() { # SERVER JSON WORKLOAD CLIENTSxPIPELINE ARGUMENTS…
   local server=$1 json=$2 workload=$3 clients=${4%x*} pipeline=${4#*x} target=beachd tries; shift 4
   case $server in redis|etcd) target=$server ;; esac
+  [ "$mode" != etcd ] || target=etcd
   for tries in 1 2 3; do
     $bin/beach-loadgen --target "$target" --endpoints "$endpoints" --workload "$workload" --clients "$clients" --pipeline "$pipeline" --keys "$KEYS" \
       "${sizes[@]}" --quiet --json "$json" "$@" > "$work/text" 2>&1 && return

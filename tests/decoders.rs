@@ -157,6 +157,11 @@ fn mutated_internal_rows_are_harmless() {
 }
 
 #[test]
+fn mutated_calls_of_etcd_are_harmless() {
+    smoke("etcd", 20_000);
+}
+
+#[test]
 fn every_manifest_seed_is_valid() {
     let disk = beachdb_env::sim::SimDisk::new(1);
     let path = Path::new("/7.manifest");

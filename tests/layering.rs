@@ -28,8 +28,15 @@ use std::path::{Path, PathBuf};
 
 /// What only some crates use: path prefix, the crates or modules that may name it, what others use instead, and whether the rule
 /// holds for test code too.
-const WORLD: [(&str, &[&str], &str, bool); 13] = [
+const WORLD: [(&str, &[&str], &str, bool); 15] = [
     ("mio", &["server"], "only the event loop knows sockets", true),
+    ("h2", &["server"], "it reads the clock, so it stays outside of what the simulator runs", true),
+    (
+        "tokio",
+        &["server::etcd"],
+        "only for the traits through which h2 reads and writes; there is no runtime",
+        true,
+    ),
     ("signal_hook_mio", &["server"], "only the event loop knows signals", true),
     (
         "std::net",

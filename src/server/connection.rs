@@ -35,7 +35,7 @@ use beachdb_base::limits::{
     CONNECTION_OUTPUT_SOFT_BYTES, DEFAULT_DEADLINE_MS, MAX_CONNECTION_IN_FLIGHT, MAX_DEADLINE_MS,
     MAX_INLINE_BYTES, REQUESTS_PER_ROUND, RequestMemory,
 };
-use beachdb_etcd::NodeView;
+pub use beachdb_etcd::NodeView;
 use beachdb_proto::frame::{self, CrcPolicy, Decoded, FLAG_EXPLAIN, FrameHeader};
 use beachdb_proto::inline::{self, InlineCommand, InlineRequest};
 use beachdb_proto::response::encode_connection_error;

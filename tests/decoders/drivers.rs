@@ -12,6 +12,7 @@
 //!
 //! Drivers whose input is a plan and not what a decoder reads are in [`structured`].
 
+pub mod etcd;
 pub mod structured;
 
 use beachdb_base::batch::{BatchRef, Op, WriteBatch};
@@ -50,7 +51,7 @@ use std::sync::Arc;
 pub type Driver = fn(&[u8]);
 
 /// All drivers.
-pub const ALL: [(&str, Driver); 20] = [
+pub const ALL: [(&str, Driver); 21] = [
     ("batch", batch),
     ("built_batch", structured::built_batch),
     ("database", structured::database),
@@ -60,6 +61,7 @@ pub const ALL: [(&str, Driver); 20] = [
     ("body", body),
     ("inline", inline_text),
     ("http", http),
+    ("etcd", etcd::calls),
     ("wal", wal_segment),
     ("raft_log", raft_log_segment),
     ("edit", edit),

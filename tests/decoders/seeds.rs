@@ -34,6 +34,7 @@ pub fn of(target: &str) -> Vec<Vec<u8>> {
         "body" => bodies(),
         "inline" => lines(),
         "http" => http_requests(),
+        "etcd" => etcd_calls(),
         "wal" => segments(),
         "raft_log" => raft_logs(),
         "edit" => edits().iter().map(VersionEdit::encode).collect(),
@@ -47,6 +48,31 @@ pub fn of(target: &str) -> Vec<Vec<u8>> {
         "trace" => vec![trace_dump()],
         other => panic!("no seeds for {other}"),
     }
+}
+
+/// The form, the call, and a message; or 0, a size of pieces, and the bytes of a connection.
+fn etcd_calls() -> Vec<Vec<u8>> {
+    let txn = br#"{"compare":[{"key":"YQ==","target":"VALUE","value":"Yg=="}],"failure":[{"request_txn":{"success":[{"request_put":{"key":"YQ==","prev_kv":true}}]}}]}"#;
+    let messages: [(u8, u8, &[u8]); 11] = [
+        (1, 0, b"\x0a\x01a\x12\x01z\x18\x05\x20\x03\x28\x02\x30\x02"),
+        (1, 1, b"\x0a\x01a\x12\x01b\x18\x07\x20\x01"),
+        (1, 3, b"\x0a\x05\x10\x02\x1a\x01a\x12\x05\x12\x03\x0a\x01a\x1a\x09\x22\x07\x12\x05\x1a\x03\x0a\x01b"),
+        (1, 5, b"\x0a\x0b\x0a\x01a\x12\x01z\x18\x03\x2a\x01\x01"),
+        (1, 6, b"\x08\x05\x10\x07"),
+        (2, 2, br#"{"key":"YQ==","rangeEnd":"AA==","prev_kv":true}"#),
+        (2, 3, txn),
+        (2, 5, br#"{"create_request":{"key":"YQ=="}} {"progress_request":{}} {"cancel_request":{}}"#),
+        (2, 7, br#"{"ID":"7"}{"ID":8}"#),
+        (2, 9, br#"{"revision":"5"}"#),
+        (2, 11, br#"{"name":"ann","password":"the-secret-token-of-ann"}"#),
+    ];
+    let http2 = b"\0\x07PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\0\0\x11\x01\x04\0\0\0\x01\x83\x86\x04\x0a/v3/kv/put\x41\x01#\
+        \0\0\x0e\0\x01\0\0\0\x01{\"key\":\"YQ==\"}";
+    let chunked =
+        b"\0\x03POST /v3/watch HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n{}\r\n0\r\n\r\n";
+    let messages =
+        messages.into_iter().map(|(form, call, message)| [&[form, call], message].concat());
+    messages.chain([http2.to_vec(), chunked.to_vec()]).collect()
 }
 
 /// Values that lengths and counts are wrong by.

@@ -363,6 +363,14 @@ pub fn connection(data: &[u8]) {
     let mut plan = Plan(data);
     let (cut, from, what) = (1 + plan.below(64), plan.below(256), plan.below(3));
     let stream = &plan.0[..plan.0.len().min(MAX_STREAM_BYTES)];
+    if stream.starts_with(b"PRI ")
+        || [&b" /v"[..], b" /health"]
+            .iter()
+            .any(|path| stream.windows(path.len()).any(|part| part == *path))
+    {
+        // etcd's API has a target of its own. What its calls do depends on when their bytes arrive.
+        return;
+    }
     let whole = converse(stream, MAX_STREAM_BYTES, |_| {});
     assert_eq!(converse(stream, cut, |_| {}), whole, "in pieces of {cut} bytes, and whole");
     let mut turn = 0;

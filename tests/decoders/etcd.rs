@@ -1,0 +1,129 @@
+//! The decoders of etcd's API: HTTP/1.1, HTTP/2, gRPC, protobuf, and JSON, through a connection of the server.
+
+use beachdb_base::change::Changes;
+use beachdb_base::txn::TxnResult;
+use beachdb_base::{Nanos, SequenceNumber};
+use beachdb_proto::frame::{self, CrcPolicy, Decoded};
+use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Request, Response};
+use beachdb_server::connection::{Connection, Incoming, NodeView, Sink};
+use std::collections::VecDeque;
+
+const NOW: Nanos = Nanos(1_000);
+/// The calls that have a message with fields, in gRPC and in JSON.
+const CALLS: [(&str, &str); 12] = [
+    ("KV/Range", "kv/range"),
+    ("KV/Put", "kv/put"),
+    ("KV/DeleteRange", "kv/deleterange"),
+    ("KV/Txn", "kv/txn"),
+    ("KV/Compact", "kv/compaction"),
+    ("Watch/Watch", "watch"),
+    ("Lease/LeaseGrant", "lease/grant"),
+    ("Lease/LeaseKeepAlive", "lease/keepalive"),
+    ("Lease/LeaseTimeToLive", "lease/timetolive"),
+    ("Maintenance/HashKV", "maintenance/hashkv"),
+    ("Maintenance/MoveLeader", "maintenance/transfer-leadership"),
+    ("Auth/Authenticate", "auth/authenticate"),
+];
+
+/// The requests without a reply.
+#[derive(Default)]
+struct Node(VecDeque<(Opcode, u64)>);
+
+impl Sink for Node {
+    fn request(&mut self, Incoming { request_id, request, .. }: Incoming<'_>) {
+        // The node trusts its requests to be valid, as if they had come in a frame.
+        let mut bytes = Vec::new();
+        request.encode(&mut bytes, request_id, 0).expect("it fits in a frame");
+        let Ok(Decoded::Frame { header, body, .. }) = frame::decode(&bytes, CrcPolicy::Required)
+        else {
+            panic!("{request:?}")
+        };
+        assert_eq!(Request::decode_frame(&header, body), Ok(request));
+        self.0.push_back((request.opcode(), request_id));
+    }
+
+    fn is_stranger(&self) -> bool {
+        false
+    }
+
+    fn view(&self) -> NodeView {
+        NodeView {
+            requires_login: true,
+            has_leader: true,
+            max_txn_ops: 128,
+            last_seq: SequenceNumber(9),
+            ..NodeView::default()
+        }
+    }
+}
+
+fn h2_frame(kind: u8, flags: u8, stream: u8, body: &[u8]) -> Vec<u8> {
+    [&(body.len() as u32).to_be_bytes()[1..], &[kind, flags, 0, 0, 0, stream], body].concat()
+}
+
+/// The bytes of a client that sends `message` to one of [`CALLS`].
+fn conversation(call: usize, is_grpc: bool, message: &[u8]) -> Vec<u8> {
+    let (grpc, json) = CALLS[call % CALLS.len()];
+    if !is_grpc {
+        return [
+            format!("POST /v3/{json} HTTP/1.1\r\nContent-Length: {}\r\n\r\n", message.len())
+                .as_bytes(),
+            message,
+        ]
+        .concat();
+    }
+    let path = format!("/etcdserverpb.{grpc}");
+    let head = [
+        b"\x83\x86\x04",
+        &[path.len() as u8][..],
+        path.as_bytes(),
+        b"\x41\x01#\x5f\x10application/grpc",
+    ]
+    .concat();
+    let body = [&[0], &(message.len() as u32).to_be_bytes()[..], message].concat();
+    [
+        &b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..],
+        &h2_frame(4, 0, 0, b""),
+        &h2_frame(1, 4, 1, &head),
+        &h2_frame(0, 1, 1, &body),
+    ]
+    .concat()
+}
+
+/// The first byte chooses the form of the rest: the bytes of a connection, a protobuf message, or JSON. The second one chooses the call, and
+/// the size of the pieces in which the bytes arrive.
+pub fn calls(data: &[u8]) {
+    let [form, call, rest @ ..] = data else { return };
+    let rest = &rest[..rest.len().min(8 << 10)];
+    let stream = match form % 3 {
+        0 => rest.to_vec(),
+        form => conversation(usize::from(*call), form == 1, rest),
+    };
+    let (mut connection, mut node) = (Connection::new(NOW, true), Node::default());
+    let (mut pieces, mut replies) = (stream.chunks(1 + usize::from(*call)), 0_usize);
+    for steps in 0.. {
+        assert!(steps < 100_000, "it never rests: {connection:?}");
+        if connection.can_resume() {
+            connection.resume(NOW, &mut node);
+        } else if let Some(piece) = connection.wants_bytes().then(|| pieces.next()).flatten() {
+            connection.receive(NOW, piece, &mut node);
+        } else if let Some((opcode, id)) = node.0.pop_front().filter(|_| replies < 50) {
+            replies += 1;
+            let seq = SequenceNumber(9);
+            let reply = match opcode {
+                Opcode::Watch => Response::Changes {
+                    floor: seq,
+                    changes: Changes { changes: Vec::new(), through: seq },
+                },
+                Opcode::Txn => Response::Txn(TxnResult { seq, succeeded: true, ops: Vec::new() }),
+                _ => Response::Error(ErrorReply::new(ErrorCode::Busy, Effect::None, "no")),
+            };
+            connection.reply(NOW, opcode, id, &reply);
+        } else {
+            break;
+        }
+    }
+    connection.say_goodbye(NOW);
+    connection.output_mut().write_to(&mut Vec::new()).expect("memory takes all");
+    assert!(connection.finished() && connection.held_bytes() == 0, "{connection:?}");
+}
