@@ -11,18 +11,22 @@ use crate::{CallId, Code, Codec, NodeView, Opening, Output, Status};
 use beachdb_base::access::Secret;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::change::Change;
-use beachdb_base::limits::{DEFAULT_DEADLINE_MS, MAX_BATCH_OPS};
+use beachdb_base::limits::{DEFAULT_DEADLINE_MS, MAX_BATCH_BYTES, MAX_BATCH_OPS};
 use beachdb_base::txn::{Txn, TxnResult};
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_proto::{AuthRequest, LeaseIds, LeaseRequest, Request, Response};
 use std::cell::{RefCell, RefMut};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::ops::RangeInclusive;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::Poll;
 
+/// The longest request of a stream. It has two keys at most.
+const MAX_STREAM_MESSAGE_BYTES: usize = 64 << 10;
+/// The only request of a call may arrive after the deadline by one second for each of this many bytes, because a network may be slow.
+const BYTES_PER_S: usize = 64 << 10;
 /// What a request counts besides its keys and values.
 const REQUEST_BYTES: usize = 48;
 
@@ -94,6 +98,8 @@ pub(crate) struct CallState {
     /// The tasks that wait until it has.
     pub writers: Vec<TaskId>,
     has_sent: bool,
+    /// The node has accepted one of its requests.
+    pub is_served: bool,
     /// It has shown the login of the connection.
     pub has_login: bool,
 }
@@ -107,19 +113,21 @@ pub(crate) struct Shared {
     /// The task that is being polled.
     pub running: TaskId,
     pub ready: VecDeque<TaskId>,
-    pub sleepers: Vec<TaskId>,
+    pub sleepers: BTreeSet<TaskId>,
     pub spawned: Vec<(TaskId, Task)>,
     /// Tasks that are to be dropped.
     pub ended: Vec<RangeInclusive<TaskId>>,
     last_task: u64,
     /// Requests that wait for a place at the node, with their deadlines.
     pub unsent: VecDeque<(TaskId, Ask, Nanos)>,
+    /// Watches need no place, and are sent at the end of the run.
+    pub unsent_watches: VecDeque<(TaskId, Ask, Nanos)>,
     pub sent: BTreeMap<u64, Sent>,
     pub last_request: u64,
     /// The watch that each task has at the node.
     pub watching: BTreeMap<TaskId, u64>,
     /// Tasks whose watches shall be answered now.
-    pub hurried: Vec<TaskId>,
+    pub hurried: BTreeSet<TaskId>,
     replies: BTreeMap<TaskId, Response>,
     pub outputs: VecDeque<(CallId, Output)>,
     pub held_bytes: usize,
@@ -133,6 +141,8 @@ impl Shared {
         let bytes = found_bytes(&response);
         (self.held_bytes, self.reply_bytes) = (self.held_bytes + bytes, self.reply_bytes + bytes);
         self.watching.remove(&task);
+        let is_served = !matches!(response, Response::Error(_));
+        self.calls.entry(task.0).and_modify(|call| call.is_served |= is_served);
         self.replies.insert(task, response);
         self.ready.push_back(task);
     }
@@ -270,12 +280,21 @@ impl Call {
 
     /// Waits for the next [tick](crate::Calls::tick), which comes within a second.
     pub async fn sleep(&self) {
-        let mut has_slept = false;
+        self.pause(|shared, task| _ = shared.sleepers.insert(task)).await;
+    }
+
+    /// Lets the tasks that are ready run first.
+    pub async fn take_turns(&self) {
+        self.pause(|shared, task| shared.ready.push_back(task)).await;
+    }
+
+    async fn pause(&self, enlist: fn(&mut Shared, TaskId)) {
+        let mut has_paused = false;
         self.wait(|shared, task| {
-            if !has_slept {
-                shared.sleepers.push(task);
+            if !has_paused {
+                enlist(shared, task);
             }
-            std::mem::replace(&mut has_slept, true).then_some(())
+            std::mem::replace(&mut has_paused, true).then_some(())
         })
         .await;
     }
@@ -311,7 +330,10 @@ impl Call {
     fn take_message<M: Message>(&self, shared: &mut Shared) -> Result<Option<M>, Status> {
         let Some(call) = shared.calls.get_mut(&self.id) else { return Ok(None) };
         let before = call.input.len();
-        let message = call.input.next(self.codec);
+        let message = call.input.next(
+            self.codec,
+            if self.is_stream { MAX_STREAM_MESSAGE_BYTES } else { MAX_BATCH_BYTES },
+        );
         shared.held_bytes -= before - call.input.len();
         message
     }
@@ -324,7 +346,12 @@ impl Call {
             match message {
                 Ok(None) if !call.has_input_ended => {
                     call.reader = Some(task);
-                    None
+                    if self.is_stream {
+                        return None;
+                    }
+                    let extra_ns = (call.input.len() / BYTES_PER_S) as u64 * 1_000_000_000;
+                    shared.sleepers.insert(task);
+                    (shared.now > self.deadline.plus(extra_ns)).then_some(Err(Status::TIMED_OUT))
                 }
                 Ok(None) if call.input.has_rest() => Some(Err(Status::own(
                     Code::InvalidArgument,
@@ -396,7 +423,12 @@ impl Call {
                 self.deadline
             };
             shared.held_bytes += ask.bytes();
-            shared.unsent.push_back((shared.running, ask, deadline));
+            let queue = if matches!(ask, Ask::Watch { .. }) {
+                &mut shared.unsent_watches
+            } else {
+                &mut shared.unsent
+            };
+            queue.push_back((shared.running, ask, deadline));
         }
         match self.wait(Shared::take_reply).await {
             Response::Error(error) => Err(error.into()),

@@ -50,6 +50,8 @@ pub struct NodeView {
     pub requires_login: bool,
     /// The longest list of a transaction.
     pub max_txn_ops: usize,
+    /// Most memory that the calls of one connection may collect for their responses.
+    pub max_held_bytes: usize,
     /// Whether clients use TLS.
     pub is_tls: bool,
 }
@@ -167,8 +169,10 @@ impl Calls {
         }
         self.drop_ended();
         let shared = &mut *self.shared.borrow_mut();
-        while self.working < MAX_CONNECTION_IN_FLIGHT
-            && let Some((task, ask, deadline)) = shared.unsent.pop_front()
+        while let Some((task, ask, deadline)) = shared
+            .unsent
+            .pop_front_if(|_| self.working < MAX_CONNECTION_IN_FLIGHT)
+            .or_else(|| shared.unsent_watches.pop_front())
         {
             shared.held_bytes -= ask.bytes();
             if self.tasks.contains_key(&task) {
@@ -226,7 +230,8 @@ impl Calls {
                 drop(task);
                 let mut shared = self.shared.borrow_mut();
                 shared.take_reply(id);
-                shared.hurried.push(id);
+                shared.hurried.insert(id);
+                shared.sleepers.remove(&id);
             }
         }
     }
@@ -245,10 +250,11 @@ impl Calls {
         self.drop_ended();
     }
 
-    /// The number of calls that have not ended.
+    /// Whether the node works for a call, or has accepted a stream that is still open. A call that only waits for its client does not count.
     #[must_use]
-    pub fn open_calls(&self) -> usize {
-        self.shared.borrow().calls.len()
+    pub fn is_busy(&self) -> bool {
+        let shared = self.shared.borrow();
+        !shared.sent.is_empty() || shared.calls.values().any(|call| call.is_served)
     }
 
     /// Whether a request that is no watch is at the node.

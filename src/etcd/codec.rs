@@ -8,12 +8,9 @@
 use crate::json::Json;
 use crate::messages::Message;
 use crate::{Code, Status};
-use beachdb_base::limits::MAX_BATCH_BYTES;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 const PREFIX_BYTES: usize = 5;
-/// The longest message in JSON. Base64 makes a value a third longer.
-const MAX_JSON_BYTES: usize = MAX_BATCH_BYTES / 3 * 4;
 /// Most fields of a protobuf message with those nested in it, and most values of a JSON message. Decoded, each takes some hundred bytes,
 /// although two bytes encode it.
 const MAX_FIELDS: usize = 100_000;
@@ -58,13 +55,13 @@ impl Input {
         !self.bytes.trim_ascii().is_empty()
     }
 
-    /// Takes the next message if all of it has arrived.
-    pub fn next<M: Message>(&mut self, codec: Codec) -> Result<Option<M>, Status> {
+    /// Takes the next message if all of it has arrived. It may have `most` bytes, and in JSON a third more, because of base64.
+    pub fn next<M: Message>(&mut self, codec: Codec, most: usize) -> Result<Option<M>, Status> {
         let message = match codec {
             Codec::Grpc => {
-                self.next_grpc()?.map(|bytes| M::decode(bytes).map_err(|e| e.to_string()))
+                self.next_grpc(most)?.map(|bytes| M::decode(bytes).map_err(|e| e.to_string()))
             }
-            Codec::Json => self.next_json()?.map(|bytes| {
+            Codec::Json => self.next_json(most / 3 * 4)?.map(|bytes| {
                 M::read(&serde_json::from_slice(&bytes).map_err(|e| e.to_string())?, &[])
             }),
         };
@@ -77,13 +74,13 @@ impl Input {
             .map_err(|why| Status::own(Code::InvalidArgument, format!("bad request: {why}")))
     }
 
-    fn next_grpc(&mut self) -> Result<Option<Bytes>, Status> {
+    fn next_grpc(&mut self, most: usize) -> Result<Option<Bytes>, Status> {
         let Some(&[compressed, a, b, c, d]) = self.bytes.first_chunk() else { return Ok(None) };
         let len = u32::from_be_bytes([a, b, c, d]) as usize;
         if compressed != 0 {
             return Err(Status::own(Code::Unimplemented, "compressed messages are not supported"));
         }
-        if len > MAX_BATCH_BYTES {
+        if len > most {
             return Err(Status::TOO_LARGE);
         }
         if self.bytes.len() < PREFIX_BYTES + len {
@@ -97,7 +94,7 @@ impl Input {
         Ok(Some(message))
     }
 
-    fn next_json(&mut self) -> Result<Option<Bytes>, Status> {
+    fn next_json(&mut self, most: usize) -> Result<Option<Bytes>, Status> {
         let scan = &mut self.scan;
         while let Some(&byte) = self.bytes.get(scan.at) {
             scan.at += 1;
@@ -114,7 +111,7 @@ impl Input {
                 }
                 _ => {}
             }
-            if scan.at > MAX_JSON_BYTES || scan.values > MAX_FIELDS {
+            if scan.at > most || scan.values > MAX_FIELDS {
                 return Err(Status::TOO_LARGE);
             }
         }

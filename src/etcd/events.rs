@@ -90,6 +90,7 @@ pub(crate) async fn events(
         rest = &rest[rest.partition_point(|(_, read)| read.snapshot < oldest)..];
         let part = &rest[..rest.len().min(most)];
         if part.is_empty() {
+            events.retain(|event| event.kv.is_some());
             return Ok(events);
         }
         let txn =
@@ -98,7 +99,10 @@ pub(crate) async fn events(
             Ok(result) => {
                 held.add(result.entry_bytes());
                 for ((at, _), found) in part.iter().zip(result.ops) {
-                    events[*at].prev_kv = Found::of(Some(found))?.entries.pop().map(key_value);
+                    let event = &mut events[*at];
+                    event.prev_kv = Found::of(Some(found))?.entries.pop().map(key_value);
+                    // BeachDB's own protocol may delete a key that does not exist. etcd has no such event.
+                    event.kv.take_if(|_| event.kind == DELETE && event.prev_kv.is_none());
                 }
                 rest = &rest[part.len()..];
             }

@@ -7,6 +7,8 @@ use crate::call::{Call, unexpected};
 use crate::messages::{KeyValue, RangeRequest, RangeResponse};
 use crate::{Code, Status};
 use beachdb_base::SequenceNumber;
+use beachdb_base::batch::prefix_end;
+use beachdb_base::limits::MAX_KEY_BYTES;
 use beachdb_base::txn::{Entry, OpResult, Txn, TxnOp};
 use std::collections::VecDeque;
 
@@ -148,9 +150,11 @@ impl Read {
                 .iter()
                 .map(|entry| entry.reply_bytes() + ENTRY_BYTES)
                 .sum();
-            if held.add(bytes) > MAX_RANGE_BYTES {
+            let most = call.view().max_held_bytes;
+            if held.add(bytes) > MAX_RANGE_BYTES || call.shared().held_bytes > most {
                 let message = format!(
-                    "the range has more than {MAX_RANGE_BYTES} bytes: read it in pages, with a limit and without sorting"
+                    "the range has more than {} bytes, alone or with the other calls of its connection: read it in pages, with a limit and without sorting",
+                    most.min(MAX_RANGE_BYTES)
                 );
                 return Err(Status::own(Code::ResourceExhausted, message));
             }
@@ -170,7 +174,12 @@ impl Read {
 
 /// The first key after that of an entry.
 pub(crate) fn after(entry: &Entry) -> Vec<u8> {
-    [&entry.key[..], b"\0"].concat()
+    let successor = || [&entry.key[..], b"\0"].concat();
+    // No key continues one of the greatest length.
+    (entry.key.len() == MAX_KEY_BYTES)
+        .then(|| prefix_end(&entry.key))
+        .flatten()
+        .unwrap_or_else(successor)
 }
 
 const fn is_filtered(request: &RangeRequest) -> bool {

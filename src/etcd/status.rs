@@ -140,6 +140,8 @@ impl From<ErrorReply> for Status {
             ErrorCode::NotLeader => Self::NO_LEADER,
             ErrorCode::DeadlineExceeded => Self::TIMED_OUT,
             ErrorCode::ShuttingDown => Self::STOPPED,
+            // The client continues on another node.
+            ErrorCode::ReadError => Self::own(Code::Unavailable, error.message),
             ErrorCode::Busy => Self::TOO_MANY_REQUESTS,
             ErrorCode::NoSpace => Self::NO_SPACE,
             ErrorCode::Unauthenticated => Self::NO_USER,

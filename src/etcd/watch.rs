@@ -88,6 +88,8 @@ pub(crate) async fn stream(call: &Call, needs_leader: bool) -> Result<(), Status
             stream.borrow_mut().request_progress(call);
         }
         call.room().await;
+        // A request may wake every watch, so a burst of them must not be served in one turn.
+        call.take_turns().await;
     }
     // The end of the requests does not end the watches.
     std::future::pending().await
@@ -218,6 +220,10 @@ impl Stream {
         let revision = call.view().last_seq;
         // The client would resume a watch of a future revision too early.
         if self.watches.values().any(|(_, start)| *start > revision.next()) {
+            return;
+        }
+        if self.limit() == Some(revision) {
+            // One response answers both requests.
             return;
         }
         self.wake_all(call);

@@ -503,7 +503,12 @@ impl Connection {
 
     /// Gives up on a client that is silent or deaf for too long, and gives back memory while it idles.
     pub fn check_time(&mut self, now: Nanos, timeouts: Timeouts) -> Patience {
-        self.etcd.iter_mut().for_each(|etcd| etcd.tick());
+        if let Some(etcd) = &mut self.etcd {
+            if etcd.blocked_since().is_some_and(|since| now.since(since) > timeouts.frame) {
+                return Patience::Deaf;
+            }
+            etcd.tick();
+        }
         if self.paused() {
             self.paused_at = now;
         }

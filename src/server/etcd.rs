@@ -24,6 +24,11 @@ use beachdb_proto::{Request, Response};
 use http1::Http1;
 use http2::Http2;
 
+/// Most memory for a client that has not logged in. Its first call has its login and its request together.
+const MAX_STRANGER_BYTES: usize = 2 << 20;
+/// So many bytes of responses may wait for the client's flow control without a time limit, as those of a slow watch do.
+const MAX_BLOCKED_BYTES: usize = 1 << 20;
+
 /// What `http1` and `http2` have in common.
 trait Transport: std::fmt::Debug {
     /// Bytes of the client have arrived.
@@ -85,6 +90,8 @@ pub struct EtcdPort {
     transport: Box<dyn Transport>,
     calls: Calls,
     held_bytes: usize,
+    /// Since when more than [`MAX_BLOCKED_BYTES`] wait, and nothing was sent.
+    blocked_since: Option<Nanos>,
 }
 
 impl EtcdPort {
@@ -96,11 +103,12 @@ impl EtcdPort {
             (_, target) if is_etcd_path(target) => Box::new(Http1::default()),
             _ => return None,
         };
-        Some(Self { transport, calls: Calls::default(), held_bytes: 0 })
+        Some(Self { transport, calls: Calls::default(), held_bytes: 0, blocked_since: None })
     }
 
     /// Takes `fresh` bytes, which may be none, and does everything that can be done now.
     pub fn drive(&mut self, now: Nanos, fresh: &[u8], sink: &mut impl Sink, output: &mut Output) {
+        let unsent = output.len();
         self.transport.feed(fresh);
         if output.len() < CONNECTION_OUTPUT_SOFT_BYTES {
             self.transport.receive(now, &mut self.calls, sink);
@@ -109,7 +117,14 @@ impl EtcdPort {
         if self.calls.has_failed_login() {
             self.transport.close();
         }
+        if self.calls.held_bytes() > MAX_STRANGER_BYTES && sink.is_stranger() {
+            self.stop(output);
+        }
         self.transport.send(&mut self.calls, output);
+        // The answer to a ping is no progress.
+        self.blocked_since.take_if(|_| output.len() - unsent > 1 << 10);
+        let is_blocked = self.transport.blocked_bytes() > MAX_BLOCKED_BYTES;
+        self.blocked_since = is_blocked.then(|| self.blocked_since.unwrap_or(now));
         self.held_bytes =
             self.transport.input_bytes() + self.transport.blocked_bytes() + self.calls.held_bytes();
     }
@@ -153,9 +168,14 @@ impl EtcdPort {
         self.is_runnable() || self.calls.has_requests()
     }
 
-    /// Whether a call is open, or a part of a request has arrived.
+    /// Whether the connection is in use, even if it is silent.
     pub fn is_busy(&self) -> bool {
-        self.calls.open_calls() > 0 || self.transport.blocked_bytes() > 0
+        self.calls.is_busy()
+    }
+
+    /// Since when the client has taken nothing of large responses.
+    pub const fn blocked_since(&self) -> Option<Nanos> {
+        self.blocked_since
     }
 
     /// All memory that the client makes this connection hold, apart from the output.

@@ -79,6 +79,7 @@ impl<L: LogStore, S: StateMachine> Service for Node<L, S> {
             election_timeout_ns: self.config().raft.election_timeout_ns,
             requires_login: self.requires_login(),
             max_txn_ops: self.config().max_txn_ops,
+            max_held_bytes: self.config().request_memory.input_bytes / 2,
             is_tls: false,
         }
     }

@@ -103,7 +103,7 @@ pub(crate) struct Watches {
     searches: Searches,
     found: Found,
     waiting: Waiting,
-    /// Those in `ready` that shall not wait for a change.
+    /// Those that do not wait yet, and shall not wait for a change.
     impatient: BTreeSet<crate::Origin>,
     /// There is no history yet.
     early: Vec<Watch>,
@@ -250,7 +250,10 @@ impl Requests {
             counted = out.len();
         }
         if self.watches.ready.is_empty() {
-            self.watches.impatient.clear();
+            let Watches { impatient, searches, early, .. } = &mut self.watches;
+            impatient.retain(|origin| {
+                searches.has(origin) || early.iter().any(|watch| watch.ticket.origin == *origin)
+            });
         }
         self.start_searches(replica, now, out);
     }

@@ -24,6 +24,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -119,6 +120,28 @@ impl Woken {
     }
 }
 
+/// Bytes of a response, which are counted until `h2` has written them or dropped them.
+struct Counted(Bytes, Arc<AtomicUsize>);
+
+impl Counted {
+    fn wrap(bytes: Bytes, total: &Arc<AtomicUsize>) -> Bytes {
+        total.fetch_add(bytes.len(), Ordering::Relaxed);
+        Bytes::from_owner(Self(bytes, Arc::clone(total)))
+    }
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.1.fetch_sub(self.0.len(), Ordering::Relaxed);
+    }
+}
+
 #[derive(Debug)]
 enum State {
     Handshake(Pin<Box<server::Handshake<Pipe, Bytes>>>),
@@ -151,7 +174,8 @@ pub(super) struct Http2 {
     streams: BTreeMap<CallId, Stream>,
     /// Requests that `h2` has accepted, and that are no calls yet.
     accepted: VecDeque<(http::Request<RecvStream>, SendResponse<Bytes>)>,
-    blocked_bytes: usize,
+    /// Of all responses that are not written yet.
+    blocked_bytes: Arc<AtomicUsize>,
     /// `h2` has not been polled since bytes arrived.
     has_fresh_input: bool,
     is_closing: bool,
@@ -211,7 +235,7 @@ impl Stream {
     }
 
     /// Takes an output of its call.
-    fn add(&mut self, output: etcd::Output) -> Result<(), h2::Error> {
+    fn add(&mut self, output: etcd::Output, total: &Arc<AtomicUsize>) -> Result<(), h2::Error> {
         let (status, bytes) = match output {
             etcd::Output::End(status) => {
                 self.end = Some(status);
@@ -223,7 +247,7 @@ impl Stream {
                 (status, bytes)
             }
         };
-        self.blocked.push_back(bytes);
+        self.blocked.push_back(Counted::wrap(bytes, total));
         self.begin_body(|stream| head(status, stream.content_type()))
     }
 
@@ -244,7 +268,7 @@ impl Stream {
     }
 
     /// Sends as much as the window takes. Returns whether the response is complete.
-    fn write(&mut self, blocked_bytes: &mut usize) -> Result<bool, h2::Error> {
+    fn write(&mut self) -> Result<bool, h2::Error> {
         let cx = &mut Context::from_waker(&self.waker);
         while let (Some(body), Some(bytes)) = (&mut self.body, self.blocked.front_mut()) {
             body.reserve_capacity(bytes.len());
@@ -256,7 +280,6 @@ impl Stream {
                 room => room,
             };
             let part = bytes.split_to(room.min(bytes.len()));
-            *blocked_bytes -= part.len();
             self.blocked.pop_front_if(|rest| rest.is_empty());
             body.send_data(part, false)?;
         }
@@ -295,6 +318,8 @@ impl Http2 {
             .initial_connection_window_size(WINDOW_BYTES)
             // A client may cancel all of its calls at once.
             .max_pending_accept_reset_streams(MAX_STREAMS as usize / 10)
+            // A client with many leases sends thousands of small frames at once. They are taken after each read.
+            .data_frame_budget(8 << 20)
             .handshake(Pipe(Rc::clone(&buffers)));
         Self {
             state: State::Handshake(Box::pin(handshake)),
@@ -303,7 +328,7 @@ impl Http2 {
             woken,
             streams: BTreeMap::new(),
             accepted: VecDeque::new(),
-            blocked_bytes: 0,
+            blocked_bytes: Arc::default(),
             has_fresh_input: false,
             is_closing: false,
         }
@@ -367,7 +392,6 @@ impl Http2 {
         match opening {
             Ok(opening) => calls.open(now, id, opening),
             Err(refusal) if stream.begin_body(|_| head(refusal.status.0, "text/plain")).is_ok() => {
-                self.blocked_bytes += refusal.body.len();
                 (stream.blocked, stream.end) = ([refusal.body.into()].into(), Some(Status::OK));
             }
             Err(_) => return,
@@ -379,19 +403,15 @@ impl Http2 {
     /// Reads and writes what a stream can, after it has taken `output`.
     fn advance(&mut self, id: CallId, calls: &mut Calls, output: Option<etcd::Output>) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
-        if let Some(etcd::Output::Message(bytes) | etcd::Output::Whole(_, bytes)) = &output {
-            self.blocked_bytes += bytes.len();
-        }
         let taken = match output {
-            Some(output) => stream.add(output),
+            Some(output) => stream.add(output, &self.blocked_bytes),
             None => stream.read(id, calls),
         };
-        match taken.and_then(|()| stream.write(&mut self.blocked_bytes)) {
+        match taken.and_then(|()| stream.write()) {
             Ok(false) if stream.blocked.is_empty() => calls.has_room(id),
             Ok(false) => {}
             // It is complete, or the client has cancelled it.
             Ok(true) | Err(_) => {
-                self.blocked_bytes -= stream.blocked.iter().map(Bytes::len).sum::<usize>();
                 self.streams.remove(&id);
                 calls.cancel(id);
             }
@@ -468,6 +488,6 @@ impl Transport for Http2 {
     }
 
     fn blocked_bytes(&self) -> usize {
-        self.blocked_bytes
+        self.blocked_bytes.load(Ordering::Relaxed)
     }
 }

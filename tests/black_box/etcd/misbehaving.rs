@@ -6,6 +6,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
@@ -42,6 +43,28 @@ fn range(stream: u32) -> Vec<u8> {
 
 /// Guarantee: E5
 #[test]
+fn etcd_clients_that_stall_are_disconnected() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = Daemon::start(dir.path(), &["--idle-timeout", "1s", "--frame-timeout", "1s"]);
+    daemon.connect().put(b"large", &vec![7; 2 << 20]).written();
+    let start = |frames: &[Vec<u8>]| [PREFACE, &frames.concat()].concat();
+    for stalled in [
+        b"POST /v3/kv/range HTTP/1.1\r\nContent-Length: 9\r\n\r\n".to_vec(),
+        b"POST /v3/watch HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n".to_vec(),
+        start(&[frame(SETTINGS, 0, 0, b""), head(1, END_HEADERS)]),
+        start(&[frame(SETTINGS, 0, 0, b"\0\x04\0\0\0\0"), range(1)]),
+    ] {
+        let mut socket = TcpStream::connect(daemon.listen).expect("beachd listens");
+        socket.set_read_timeout(Some(crate::common::PATIENCE)).expect("a timeout");
+        socket.write_all(&stalled).expect("it is open");
+        socket
+            .read_to_end(&mut Vec::new())
+            .unwrap_or_else(|e| panic!("{}: {e}", stalled.escape_ascii()));
+    }
+}
+
+/// Guarantee: E5
+#[test]
 fn etcd_clients_that_misbehave_do_not_affect_others() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut daemon = Daemon::start(dir.path(), &[]);
@@ -64,11 +87,7 @@ fn etcd_clients_that_misbehave_do_not_affect_others() {
     for (name, flood) in floods {
         let mut socket = TcpStream::connect(daemon.listen).expect("beachd listens");
         socket.set_write_timeout(Some(Duration::from_secs(1))).expect("a timeout");
-        socket
-            .write_all(
-                &[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &frame(SETTINGS, 0, 0, b"")[..]].concat(),
-            )
-            .expect("it is open");
+        socket.write_all(&[PREFACE, &frame(SETTINGS, 0, 0, b"")[..]].concat()).expect("it is open");
         let mut first = [0; 9];
         socket.read_exact(&mut first).expect("the first frame");
         assert_eq!(first[3], SETTINGS, "the server speaks HTTP/2");

@@ -49,6 +49,10 @@ pub(super) struct Searches {
 }
 
 impl Searches {
+    pub fn has(&self, origin: &Origin) -> bool {
+        self.watches.contains_key(origin)
+    }
+
     pub fn add(&mut self, watch: Watch) {
         let owner = watch.ticket.origin;
         if let Some(search) = self.searches.get_mut(&watch.range) {
