@@ -143,7 +143,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             JobOwner::SnapshotReceiver => replica.snapshot_write_done(now, done, out),
             JobOwner::Reads => requests.read_done(replica, now, done, out),
             JobOwner::TxnReplies => requests.txn_reply_read(replica, now, done, out),
-            JobOwner::LeaseKeys => requests.lease_keys_read(replica, now, done, out),
+            JobOwner::LeaseListings => requests.listing_read(replica, now, done, out),
             JobOwner::Watches => requests.changes_read(replica, now, done, out),
             JobOwner::Maintenance => {
                 self.cluster.maintenance_done(replica, requests, now, done, out);
@@ -880,7 +880,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         earliest = earliest.min(self.requests.expire_reads(&mut self.replica, now, out));
         earliest = earliest.min(self.requests.expire_txns(now, out));
         earliest = earliest.min(self.requests.expire_renewals(now, out));
-        earliest = earliest.min(self.requests.expire_lease_keys(now, out));
+        earliest = earliest.min(self.requests.expire_listings(now, out));
         earliest = earliest.min(self.requests.expire_watches(&mut self.replica, now, out));
         earliest = earliest.min(self.cluster.expire_introduction(&mut self.requests, now, out));
         earliest = earliest.min(self.cluster.expire_checkpoint(&mut self.requests, now, out));

@@ -334,6 +334,8 @@ fn lease_belongs_to_its_user() {
         .unwrap()
         .leases[0]
         .id;
+    let chosen = LeaseRequest::Grant { id: LeaseId(1 << 40), ttl_ms: 60_000 };
+    assert_eq!(code(&lease(bob, chosen)), Some(ErrorCode::PermissionDenied));
     let list = LeaseRequest::List { after: LeaseId::ZERO };
     assert_eq!(
         [root, ann, bob].map(|conn| leases(lease(conn, list)).unwrap().leases.len()),

@@ -26,7 +26,7 @@ pub(crate) enum JobOwner {
     /// Finds what the reply to a transaction needs.
     TxnReplies,
     /// Finds the keys of a lease for a client.
-    LeaseKeys,
+    LeaseListings,
     /// Finds old changes for a watch.
     Watches,
     /// Makes a checkpoint, or checks all files.

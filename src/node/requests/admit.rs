@@ -113,6 +113,12 @@ impl Requests {
                     format!("node {old} runs a version that does not support {what}: upgrade it");
                 Err(error_reply(ErrorCode::BadRequest, not_applied, message))
             }
+            // The leader may have heard that member.
+            Some(Lack::Unknown(_))
+                if replica.raft.leader().is_some_and(|leader| leader != replica.id()) =>
+            {
+                Err(replica.no_leader(proto::Opcode::Write))
+            }
             Some(Lack::Unknown(member)) => {
                 let message = format!(
                     "{what} are not available yet: every member must support them, but node {member} has not been reached since this \

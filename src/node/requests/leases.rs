@@ -3,7 +3,7 @@
 //! ```text
 //!  LEASE_GRANT, LEASE_REVOKE ──▶ a write like any other
 //!  LEASE_RENEW ────────────────▶ a round ─▶ the leader's next entry ─▶ reply                  [`renewals`]
-//!  LEASE_GET, LEASE_LIST ──────▶ a read like any other; the keys of a lease may need jobs     [`keys`]
+//!  LEASE_GET, LEASE_LIST ──────▶ a read like any other; long ones take turns                  [`listings`]
 //! ```
 //!
 //! A lease belongs to the user who was granted it. Only this user and admins may attach keys to it, renew it, revoke it, and see it. So
@@ -21,10 +21,10 @@ use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::lease::LeaseChange;
 use beachdb_base::limits::MAX_REQUEST_LEASES;
 use beachdb_base::{LeaseId, Nanos};
-use beachdb_proto::{Effect, LeaseInfo, LeaseReply, LeaseRequest, Response};
+use beachdb_proto::{Effect, ErrorCode, LeaseInfo, LeaseReply, LeaseRequest, Response};
 use beachdb_raft::LogStore;
 
-pub mod keys;
+pub mod listings;
 pub mod renewals;
 
 /// A read of leases.
@@ -59,6 +59,13 @@ impl Requests {
     ) -> Result<(), Response> {
         let conn = arrival.origin.conn;
         let change = match request {
+            // A user could take the id of a lease that has just ended, and with it the keys that its owner still attaches.
+            LeaseRequest::Grant { id, .. }
+                if id != LeaseId::ZERO && self.lease_user(replica, conn).is_some() =>
+            {
+                let message = "only admins may choose the id of a lease; let the server choose it";
+                return Err(error_reply(ErrorCode::PermissionDenied, Effect::NotApplied, message));
+            }
             LeaseRequest::Grant { id, ttl_ms } => {
                 let owner = self.user_of(replica, conn).map(|user| user.name.clone());
                 LeaseChange::Grant { id, ttl_ms: ttl_ms.max(replica.shortest_ttl_ms()), owner }
@@ -122,27 +129,34 @@ impl Requests {
         query: LeaseQuery,
         out: &mut Vec<Action>,
     ) {
-        let response = match query {
-            LeaseQuery::One { with_keys: true, id } => {
-                return self.list_keys(replica, now, ticket, id, out);
+        match query {
+            LeaseQuery::One { id, with_keys: false } => {
+                let response = self.one_lease(replica, now, &ticket, id).map(Response::Leases);
+                self.admission.end(now, &ticket, response.unwrap_or_else(|refused| refused), out);
             }
-            LeaseQuery::One { id, .. } => self
-                .one_lease(replica, now, &ticket, id)
-                .map_or_else(|refused| refused, Response::Leases),
-            LeaseQuery::After(after) => {
-                let user = self.lease_user(replica, ticket.origin.conn);
-                let mut own = replica
-                    .replicated
-                    .leases()
-                    .after(after)
-                    .filter(|(_, lease)| lease.is_open_to(user));
-                let page = own.by_ref().take(MAX_REQUEST_LEASES);
-                let leases = page.map(|(id, lease)| replica.lease_info(now, id, lease)).collect();
-                let (seq, more) = (replica.machine.last_seq(), own.next().is_some());
-                Response::Leases(LeaseReply { seq, leases, more, keys: Vec::new() })
-            }
-        };
-        self.admission.end(now, &ticket, response, out);
+            _ => self.add_listing(replica, now, ticket, query, out),
+        }
+    }
+
+    /// A page of the leases that the client may see. It may look at all leases.
+    fn lease_page<L: LogStore, S: StateMachine>(
+        &self,
+        replica: &Replica<L, S>,
+        now: Nanos,
+        ticket: &Ticket,
+        after: LeaseId,
+    ) -> LeaseReply {
+        let user = self.lease_user(replica, ticket.origin.conn);
+        let mut own =
+            replica.replicated.leases().after(after).filter(|(_, lease)| lease.is_open_to(user));
+        let page = own.by_ref().take(MAX_REQUEST_LEASES);
+        let leases = page.map(|(id, lease)| replica.lease_info(now, id, lease)).collect();
+        LeaseReply {
+            seq: replica.machine.last_seq(),
+            leases,
+            more: own.next().is_some(),
+            keys: Vec::new(),
+        }
     }
 
     /// The reply about one lease, without its keys.

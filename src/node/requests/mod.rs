@@ -15,7 +15,7 @@ use beachdb_raft::LogStore;
 use drain::Moving;
 use forwarding::Forwarding;
 use freshness::Freshness;
-use leases::keys::KeyLists;
+use leases::listings::Listings;
 use leases::renewals::Rounds;
 use proposals::Proposals;
 use reads::Reads;
@@ -51,7 +51,7 @@ pub(crate) struct Requests {
     pub txns: Txns,
     pub watches: Watches,
     pub rounds: Rounds,
-    pub key_lists: KeyLists,
+    pub listings: Listings,
     pub freshness: Freshness,
     pub moving: Moving,
     /// When unanswered requests were last checked for passed deadlines.
@@ -73,7 +73,7 @@ impl Requests {
             txns: Txns::default(),
             watches: Watches::default(),
             rounds: Rounds::default(),
-            key_lists: KeyLists::default(),
+            listings: Listings::default(),
             freshness: Freshness::default(),
             moving: Moving::default(),
             last_expiry_scan: Nanos::ZERO,

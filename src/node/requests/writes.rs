@@ -25,6 +25,7 @@ use beachdb_base::batch::BatchRef;
 use beachdb_base::limits::MAX_RANGE_DELETES;
 use beachdb_base::trace::Stage;
 use beachdb_base::{LogIndex, Nanos, Term};
+use beachdb_engine::WriteRoom;
 use beachdb_proto as proto;
 use beachdb_proto::{ErrorCode, ErrorReply, Opcode, Response};
 use beachdb_raft as raft;
@@ -346,7 +347,8 @@ impl Requests {
         let opcode = arrival.opcode;
         if replica.raft.role() != Role::Leader
             && !self.waits_for_leader(replica, opcode)
-            && !self.forwards(replica, now, arrival)
+            // A stalled follower would answer BUSY, after which clients stay, although the leader has room.
+            && (replica.machine.room() != WriteRoom::Ok || !self.forwards(replica, now, arrival))
         {
             return Err(replica.no_leader(opcode));
         }

@@ -79,6 +79,8 @@ impl Rounds {
         self.begun += 1;
         let number =
             key_hash([seed[0], seed[1], seed[2], self.begun].map(u64::to_be_bytes).as_flattened());
+        // Large requests of one client must not keep the small ones of others out of the round.
+        self.next.make_contiguous().sort_by_key(|request| request.ids.len());
         let (mut requests, mut ids) = (Vec::new(), Vec::new());
         while let Some(request) =
             self.next.pop_front_if(|next| ids.len() + next.ids.len() <= ROUND_LEASES)

@@ -1,8 +1,9 @@
-//! [`KeyLists`]: the reads of a lease with its keys.
+//! [`Listings`]: the long reads of leases: a lease with its keys, and a page of all leases.
 //!
-//! The keys of a lease are on the disk, and may have [`MAX_LEASE_KEY_BYTES`](beachdb_base::limits::MAX_LEASE_KEY_BYTES). So one such read
-//! runs at a time. It pins the state at which it begins, and the others wait without holding anything.
+//! The keys of a lease are on the disk, and may have [`MAX_LEASE_KEY_BYTES`](beachdb_base::limits::MAX_LEASE_KEY_BYTES). A page may look at all
+//! leases. So one such read runs at a time. It pins the state at which it begins, and the others wait without holding anything.
 
+use super::LeaseQuery;
 use crate::Action;
 use crate::replica::Replica;
 use crate::replica::jobs::JobOwner;
@@ -19,50 +20,61 @@ use std::collections::VecDeque;
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct KeyLists {
-    waiting: VecDeque<(Ticket, LeaseId)>,
+pub(crate) struct Listings {
+    waiting: VecDeque<(Ticket, LeaseQuery)>,
     /// It waits for its job.
-    running: Option<KeyList>,
+    running: Option<Listing>,
 }
 
 #[derive(Debug)]
-struct KeyList {
+struct Listing {
     ticket: Ticket,
     /// Without keys so far. Its sequence number is pinned.
     reply: LeaseReply,
+    /// The lease whose keys are wanted.
+    keys_of: Option<LeaseId>,
     facts: TxnFacts,
 }
 
 impl Requests {
-    pub(super) fn list_keys<L: LogStore, S: StateMachine>(
+    pub(super) fn add_listing<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
         now: Nanos,
         ticket: Ticket,
-        id: LeaseId,
+        query: LeaseQuery,
         out: &mut Vec<Action>,
     ) {
-        self.key_lists.waiting.push_back((ticket, id));
-        self.begin_key_list(replica, now, out);
+        self.listings.waiting.push_back((ticket, query));
+        self.begin_listing(replica, now, out);
     }
 
-    /// Begins the next read. Its first step is a job that reads nothing, so that one turn does not list the keys of many leases.
-    fn begin_key_list<L: LogStore, S: StateMachine>(
+    /// Begins the next read. Its first step is a job that reads nothing, so that one turn does not serve many of them.
+    fn begin_listing<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
         now: Nanos,
         out: &mut Vec<Action>,
     ) {
-        while self.key_lists.running.is_none()
-            && let Some((ticket, id)) = self.key_lists.waiting.pop_front()
+        while self.listings.running.is_none()
+            && let Some((ticket, query)) = self.listings.waiting.pop_front()
         {
-            match self.one_lease(replica, now, &ticket, id) {
-                _ if !self.admission.is_open(&ticket) => self.admission.forget(&ticket),
+            if !self.admission.is_open(&ticket) {
+                self.admission.forget(&ticket);
+                continue;
+            }
+            let (reply, keys_of) = match query {
+                LeaseQuery::One { id, .. } => (self.one_lease(replica, now, &ticket, id), Some(id)),
+                LeaseQuery::After(after) => {
+                    (Ok(self.lease_page(replica, now, &ticket, after)), None)
+                }
+            };
+            match reply {
                 Err(refused) => self.admission.end(now, &ticket, refused, out),
                 Ok(reply) => {
                     replica.machine.snapshot();
-                    self.key_lists.running =
-                        Some(KeyList { ticket, reply, facts: TxnFacts::default() });
+                    self.listings.running =
+                        Some(Listing { ticket, reply, keys_of, facts: TxnFacts::default() });
                     submit(replica, || Ok(Answers::default()));
                 }
             }
@@ -70,23 +82,23 @@ impl Requests {
     }
 
     /// The job of the running read is done.
-    pub(crate) fn lease_keys_read<L: LogStore, S: StateMachine>(
+    pub(crate) fn listing_read<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
         now: Nanos,
         done: Completion,
         out: &mut Vec<Action>,
     ) {
-        let mut list = self.key_lists.running.take().expect("the job belongs to a read");
+        let mut list = self.listings.running.take().expect("the job belongs to a read");
         let (ticket, seq) = (&list.ticket, list.reply.seq);
         let found = done.output.downcast::<Result<Answers, ReadFault>>();
         let response = match *found.expect("the output of a read of keys") {
             Err(fault) => ticket.refusal(fault_code(&fault), fault.to_string()),
             Ok(answers) => {
                 list.facts.add(answers);
-                match list.facts.keys_of(&[list.reply.leases[0].id], &replica.state_at(seq, seq)) {
+                match list.facts.keys_of(list.keys_of.as_slice(), &replica.state_at(seq, seq)) {
                     Step::Read(read) => {
-                        self.key_lists.running = Some(list);
+                        self.listings.running = Some(list);
                         return submit(replica, read);
                     }
                     Step::Decided(leases) => {
@@ -100,12 +112,12 @@ impl Requests {
         };
         replica.machine.release_snapshot(seq);
         self.admission.end(now, ticket, response, out);
-        self.begin_key_list(replica, now, out);
+        self.begin_listing(replica, now, out);
     }
 
     /// Answers the reads whose deadline passed, and returns the earliest deadline of the others. They leave when it is their turn.
-    pub(crate) fn expire_lease_keys(&mut self, now: Nanos, out: &mut Vec<Action>) -> Nanos {
-        let KeyLists { waiting, running } = &self.key_lists;
+    pub(crate) fn expire_listings(&mut self, now: Nanos, out: &mut Vec<Action>) -> Nanos {
+        let Listings { waiting, running } = &self.listings;
         let mut earliest = Nanos::MAX;
         for ticket in
             waiting.iter().map(|(ticket, _)| ticket).chain(running.iter().map(|list| &list.ticket))
@@ -125,7 +137,7 @@ fn submit<L, S>(
     read: impl FnOnce() -> Result<Answers, ReadFault> + Send + 'static,
 ) {
     replica.jobs.submit(
-        JobOwner::LeaseKeys,
+        JobOwner::LeaseListings,
         Lane::Read,
         Box::new(move || Box::new(read()) as JobOutput),
     );
