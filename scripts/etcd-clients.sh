@@ -1,0 +1,68 @@
+#!/usr/bin/env bash
+# etcd-clients.sh: runs the integration tests of two Python clients for etcd against beachd.
+#
+#   bash scripts/etcd-clients.sh            both suites
+#   bash scripts/etcd-clients.sh aetcd      only this one, which uses gRPC
+#   bash scripts/etcd-clients.sh etcd3gw    only this one, which uses JSON
+#
+# It needs the Debian packages python3-venv, etcd-client, curl, and iproute2, and it exits with 3 without them. It installs the clients and their
+# tests from PyPI into OUT. Each suite runs in a network namespace of its own, with beachd on etcd's port. Variables: BEACHD
+# (target/release/beachd), OUT (target/etcd-clients).
+set -euo pipefail
+cd "$(dirname "$0")/.."
+case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/${0##*/}"; exit 0 ;; esac
+AETCD=1.0.0 ETCD3GW=2.8.0
+# The six tests of aetcd that need calls which BeachDB does not have.
+UNSUPPORTED=(
+  test_auth.py::test_auth # it adds a user through etcd's API
+  test_maintenance.py::test_snapshot # it needs a snapshot in etcd's file format
+  test_maintenance.py::test_{create_alarm_all_members,create_alarm_specific_member,list_alarms,disarm_alarm} # they raise an alarm by request
+)
+missing() { echo "etcd-clients.sh: $*; see --help" >&2; exit 3; }
+for program in python3 etcdctl curl ip unshare "${BEACHD:=target/release/beachd}"; do
+  command -v "$program" > /dev/null || missing "$program is missing"
+done
+unshare --map-root-user --net true || missing "this user may not create a network namespace"
+mkdir -p "${OUT:=target/etcd-clients}"
+BEACHD=$(realpath "$(command -v "$BEACHD")") OUT=$(realpath "$OUT")
+export BEACHD OUT
+
+install_suites() { # only the source packages have the tests
+  python3 -m venv "$OUT/venv" &&
+    "$OUT/venv/bin/pip" install -q --upgrade "aetcd==$AETCD" "etcd3gw==$ETCD3GW" pytest pytest-asyncio pytest-cov pytest-mock oslotest \
+      setuptools setuptools-scm &&
+    "$OUT/venv/bin/pip" download -q --no-deps --no-build-isolation --no-binary aetcd,etcd3gw --dest "$OUT" "aetcd==$AETCD" "etcd3gw==$ETCD3GW" &&
+    tar -C "$OUT" -xf "$OUT/aetcd-$AETCD.tar.gz" && tar -C "$OUT" -xf "$OUT/etcd3gw-$ETCD3GW.tar.gz"
+}
+[ -d "$OUT/aetcd-$AETCD" ] && [ -d "$OUT/etcd3gw-$ETCD3GW" ] || install_suites || missing "the clients could not be installed"
+
+# shellcheck disable=SC2317 # the shell in the namespace calls it
+test_beachd() { # NAME PYTEST_ARGUMENT…: the end of its process namespace ends beachd
+  ip link set lo up
+  rm -rf "$OUT/$1.data"
+  "$BEACHD" --data-dir "$OUT/$1.data" --listen 127.0.0.1:2379 --http off > "$OUT/$1.beachd.log" 2>&1 &
+  curl -sf --noproxy '*' --retry 30 --retry-delay 1 --retry-all-errors http://127.0.0.1:2379/health > /dev/null
+  TEST_ETCD_HTTP_URL=http://127.0.0.1:2379 TOOZ_TEST_ETCD_PORT=2379 no_proxy=127.0.0.1,localhost \
+    timeout 600 "$OUT/venv/bin/python" -m pytest -v -rfEs "${@:2}"
+}
+export -f test_beachd
+
+[ $# -gt 0 ] || set -- aetcd etcd3gw
+status=0
+for name; do
+  # The suites skip tests if they find no server. So the number of passed tests is checked too.
+  case $name in
+    aetcd) source=aetcd-$AETCD passes=55 arguments=(--no-cov tests/integration "${UNSUPPORTED[@]/#/--deselect=tests/integration/}") ;;
+    etcd3gw) source=etcd3gw-$ETCD3GW passes=23 arguments=(etcd3gw/tests/test_etcd3gw.py) ;;
+    *) echo "etcd-clients.sh: there is no suite $name; see --help" >&2; exit 2 ;;
+  esac
+  if (cd "$OUT/$source" && unshare --map-root-user --net --pid --kill-child bash -ec 'test_beachd "$@"' - "$name" "${arguments[@]}") \
+    > "$OUT/$name.log" 2>&1 && grep -q " $passes passed" "$OUT/$name.log"; then
+    echo "$name: ok:$(tail -1 "$OUT/$name.log" | tr -d =)"
+  else
+    grep -E '^(FAILED|ERROR) ' "$OUT/$name.log" || true
+    echo "$name: FAILED:$(tail -1 "$OUT/$name.log" | tr -d =); the output is in $OUT/$name.log"
+    status=1
+  fi
+done
+exit $status
