@@ -251,7 +251,7 @@ impl Results<'_> {
         let completed = match is_between {
             true => Err(Status::own(
                 Code::ResourceExhausted,
-                "a range between two changes is longer than one page",
+                "a range between two writes of a transaction is too large; set a limit, or read it in a separate call",
             )),
             false => Box::pin(read.complete(self.call, found, self.revision())).await,
         };

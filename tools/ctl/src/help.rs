@@ -71,12 +71,12 @@ const HOLDING: [&str; 2] = [
     "COMMAND runs in a process group of its own, with the variables BEACH_FENCE (the fencing number), BEACH_LEASE, and BEACH_LOCK_KEY. \
      beachctl forwards signals to the group, and exits with the code of COMMAND. Processes that remain in the group are then killed.",
     "If no renewal is acknowledged for two thirds of the TTL, the group receives SIGTERM. SIGKILL follows before the lease can have \
-     expired, and the exit code is 4. The group is also killed if beachctl is killed, or is stopped for that long.",
+     expired, and the exit code is 4. The group is also killed if beachctl is killed, or is suspended for that long.",
 ];
 
 const FENCE: &str = "\
 Each holder has a greater fencing number than those before it. A request of an old holder can arrive late, so the protected resource must \
-refuse a number that is smaller than one that it has seen. In a transaction, use: if BEACH_LOCK_KEY created = BEACH_FENCE.";
+refuse a number that is smaller than one that it has seen. In a transaction, use: if $BEACH_LOCK_KEY created = $BEACH_FENCE.";
 
 const JSON_LEASE: &str = "{\"lease\",\"ttl_ms\",\"remaining_ms\"}";
 
@@ -426,7 +426,7 @@ const PAGES: &[Page] = &[
         notes: &[
             "An election is a lock whose holder publishes VALUE. Candidates lead in the order of their arrival. Without COMMAND, \
              beachctl prints the fencing number when it leads, and resigns at Ctrl-C.",
-            "--leader and --listen print FENCE<TAB>VALUE for a leader, and none if there is no leader.",
+            "--leader and --listen print FENCE<TAB>VALUE for a leader, or the word none if there is no leader.",
             HOLDING[0],
             HOLDING[1],
             FENCE,
