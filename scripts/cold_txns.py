@@ -128,14 +128,14 @@ def main() -> int:
         print(__doc__)
         return 0
     target = Path(__file__).resolve().parent.parent / "target"
-    beachd = sys.argv[1] if len(sys.argv) > 1 else target / "release/beachd"
+    beachd = sys.argv[1] if len(sys.argv) > 1 else str(target / "release/beachd")
     random.seed(1)
     target.mkdir(exist_ok=True)
     # Not in /tmp, which may be in memory.
     with tempfile.TemporaryDirectory(dir=target) as work:
         data = Path(work, "data")
         ports = ["--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0", "--http", "off"]
-        command = [beachd, "--data-dir", data, *ports, "--cache", "16MiB", "--memtable-size", "8MiB"]
+        command = [beachd, "--data-dir", str(data), *ports, "--cache", "16MiB", "--memtable-size", "8MiB"]
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as process:
             try:
                 assert process.stdout is not None

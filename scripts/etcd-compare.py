@@ -55,7 +55,8 @@ def commands() -> Iterator[str]:
     sorts = itertools.product(["KEY", "CREATE", "MODIFY", "VERSION", "VALUE"], ["", "--order ASCEND", "--order DESCEND"], ["", "--limit 2", "--keys-only"])
     yield from (f"get '' --prefix --sort-by {target} {order} {option}" for target, order, option in sorts)
     yield from (f"get '' --prefix --rev @{revision}" for revision in range(1, 12))
-    compares = itertools.product(["a", "none"], [("ver", "2"), ("ver", "0"), ("create", "@2"), ("mod", "@9"), ("mod", "@10"), ("val", "4"), ("val", "")], ["=", "!=", "<", ">"])
+    operands = [("ver", "2"), ("ver", "0"), ("create", "@2"), ("mod", "@9"), ("mod", "@10"), ("val", "4"), ("val", "")]
+    compares = itertools.product(["a", "none"], operands, ["=", "!=", "<", ">"])
     yield from (f'txn {target}("{key}") {relation} "{value}" | get a | get c' for key, (target, value), relation in compares)
     yield from ["get a --rev 1000000", "get ''", "put '' v", "del ''", "put e ''", "get e", "put 'späť €' 'x y'", "get sp --prefix"]
     yield from [f"put {'k' * 8192} v", "get k --prefix", f"put large {'v' * 100_000}", "get large", "del k m"]

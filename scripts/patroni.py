@@ -280,7 +280,7 @@ def scenario(cluster: Cluster, from_etcd: bool) -> None:
     check("demot" not in (RUN / f"patroni{second}.log").read_text().lower(), "the primary stepped down while beachd had a majority")
     print(f"killed the leader of beachd on host {leader}: host {second} is still the primary", flush=True)
     cluster.start_beachd(leader)
-    wait_for("the restarted beachd", lambda: get(leader, 7400, "/health"))
+    wait_for("the restarted beachd", lambda: bool(get(leader, 7400, "/health")))
     wait_until_complete()
 
     # In the hardest case, the isolated host also has the leader of beachd.
