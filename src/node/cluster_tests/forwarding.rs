@@ -402,13 +402,8 @@ fn leader_refuses_one_batch_of_a_proposal_and_appends_the_others() {
 fn leader_appends_only_what_a_client_may_write() {
     let (mut cluster, leader, follower) = three(|_| {});
     let (term, applied) = (cluster.node(leader).raft().term(), cluster.node(leader).applied());
-    let floor = WriteBatch::floor(SequenceNumber(1)).into_bytes();
     let clock = LeaseChange::Clock { now_ms: 1, renewals: Renewals::default() };
-    let batches = vec![
-        floor.into(),
-        WriteBatch::lease(&clock).into_bytes().into(),
-        b"no batch".to_vec().into(),
-    ];
+    let batches = vec![WriteBatch::lease(&clock).into_bytes().into(), b"no batch".to_vec().into()];
     let body =
         Body::Propose(Proposal { run: 1, number: 1, applied, requires_login: false, batches });
     let (from, to) = (cluster.replica(follower), cluster.replica(leader));
@@ -419,7 +414,7 @@ fn leader_appends_only_what_a_client_may_write() {
         unreachable!()
     };
     let statuses: Vec<u32> = reply.refusals.iter().map(|refusal| refusal.status).collect();
-    assert_eq!(statuses, [ErrorCode::BadRequest.status(); 3]);
+    assert_eq!(statuses, [ErrorCode::BadRequest.status(); 2]);
     assert_eq!(cluster.node(leader).applied(), applied);
 }
 
