@@ -324,6 +324,7 @@ fn told(e: &std::io::Error, timeout: Duration) -> String {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the server is a thread")]
 mod tests {
     use super::*;
     use beachdb_base::NodeId;
