@@ -1,4 +1,4 @@
-//! elect: a [lock](super::lock) whose holder publishes a value; and who holds it.
+//! elect: a [lock] whose holder publishes a value; and who holds it.
 
 use super::Session;
 use super::args::Elect as Args;
