@@ -36,14 +36,20 @@ else
 fi > "$OUT/selected"
 
 run_one() { # NAME: the end of its process namespace ends every process that the test has left
-  local temporary verdict=FAILED
-  temporary=$(mktemp -d "$OUT/tmp.XXXXXX")
+  local temporary attempts=1 attempt note=
+  # These two interrupt etcdctl 200 ms after its start. If it is still in its first calls, its key blocks the others until its lease ends.
+  case $1 in TestCtlV3Lock | TestCtlV3Elect) attempts=3 ;; esac
   cd "$OUT/tests/run"
-  TMPDIR=$temporary unshare --map-root-user --net --pid --kill-child \
-    sh -c "ip link set lo up && ../../e2e.test -bin-dir ../../bin -test.v -test.timeout 90s -test.run '^$1\$'" > "$OUT/logs/$1" 2>&1 &&
-    grep -q "^--- PASS: $1 " "$OUT/logs/$1" && verdict=ok
-  rm -rf "$temporary"
-  echo "$verdict $1"
+  for attempt in $(seq $attempts); do
+    temporary=$(mktemp -d "$OUT/tmp.XXXXXX")
+    TMPDIR=$temporary unshare --map-root-user --net --pid --kill-child \
+      sh -c "ip link set lo up && ../../e2e.test -bin-dir ../../bin -test.v -test.timeout 90s -test.run '^$1\$'" > "$OUT/logs/$1" 2>&1 &&
+      grep -q "^--- PASS: $1 " "$OUT/logs/$1" && note="ok $1"
+    rm -rf "$temporary"
+    [ -z "$note" ] || break
+  done
+  [ "$attempt" = 1 ] || [ -z "$note" ] || note+=" (attempt $attempt)"
+  echo "${note:-FAILED $1}"
 }
 export -f run_one
 # shellcheck disable=SC2016 # the inner shell expands it
