@@ -38,7 +38,7 @@ fi > "$OUT/selected"
 run_one() { # NAME: the end of its process namespace ends every process that the test has left
   local temporary attempts=1 attempt note=
   # These two interrupt etcdctl 200 ms after its start. If it is still in its first calls, its key blocks the others until its lease ends.
-  case $1 in TestCtlV3Lock | TestCtlV3Elect) attempts=3 ;; esac
+  case $1 in TestCtlV3Lock | TestCtlV3Elect) attempts=5 ;; esac
   cd "$OUT/tests/run"
   for attempt in $(seq $attempts); do
     temporary=$(mktemp -d "$OUT/tmp.XXXXXX")
