@@ -1,6 +1,6 @@
 //! Leases in the log: [`LeaseChange`], and the names of the rows that link a lease to its keys.
 //!
-//! A *lease* has a time to live (TTL). It ends when nobody has renewed it for this time, and the keys that were put with it are then deleted.
+//! A *lease* has a time to live (TTL). It ends when no client has renewed it for this time, and the keys that were put with it are then deleted.
 //! The time is that of the *lease clock*, which only entries of the log advance. So all nodes end a lease at the same entry.
 //!
 //! Layout (normative: `proto-spec/batch.md`; numbers are varints, and `bytes` are a length and that many bytes):

@@ -55,7 +55,7 @@ impl Client {
         self.as_txn_result(response)
     }
 
-    /// Like [`Client::commit`], for a transaction that does no harm if it is executed twice.
+    /// Like [`Client::commit`], but the transaction must be safe to execute twice.
     pub(super) fn commit_repeatedly(&mut self, txn: &Txn) -> Result<TxnResult, ClientError> {
         let batch = encode(txn)?;
         let request = Request::Txn(BatchRef::parse(batch.as_bytes())?);

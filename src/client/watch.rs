@@ -195,7 +195,7 @@ impl Watch<'_> {
         self.has_begun
     }
 
-    /// The client, for a read between two waits.
+    /// Returns the client, so that the caller can read between two waits.
     pub(super) const fn client(&mut self) -> &mut Client {
         self.client
     }

@@ -455,7 +455,7 @@ pub enum PeerMessage {
     },
     /// Campaign at once.
     TransferNow,
-    /// Writes of the sender's clients, for the leader's log.
+    /// Asks the leader to append the writes of the sender's clients.
     Propose {
         /// The sender's name for the time since its start.
         run: u64,

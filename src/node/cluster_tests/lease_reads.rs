@@ -1,4 +1,4 @@
-//! Reads by lease: the leader asks nobody.
+//! Reads by lease: the leader asks no other node.
 
 use super::*;
 use beachdb_base::SequenceNumber;

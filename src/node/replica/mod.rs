@@ -276,7 +276,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         self.machine.oldest_readable_seq().max(self.replicated.history_from()).max(floor)
     }
 
-    /// The state at `at`, for a transaction that may read snapshots from `oldest` on.
+    /// The state at `at`. A transaction may read snapshots from `oldest` on.
     pub(crate) const fn state_at(
         &self,
         at: SequenceNumber,

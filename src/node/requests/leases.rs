@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A lease belongs to the user who was granted it. Only this user and admins may attach keys to it, renew it, revoke it, and see it. So
-//! nobody can delete a key through a lease, or keep it alive, who was not allowed to write it. A lease that was granted without a login is open to all.
+//! another user cannot delete its keys through it, or keep them alive. A lease that was granted without a login is open to all.
 
 use crate::replica::Replica;
 use crate::replica::leases::{Lease, LeaseRefusal};

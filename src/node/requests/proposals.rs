@@ -233,7 +233,7 @@ impl Requests {
         if !leads || !is_member || self.holds_writes(replica) {
             return ProposalReply { pause_ms, ..reply };
         }
-        // An origin that is behind this log may get a snapshot, which would hide the outcomes from it.
+        // An origin that lacks entries of this log may get a snapshot, which would hide the outcomes from it.
         let needed = users_changed(replica).max(replica.log.first_index().prev());
         if proposal.applied < needed {
             return ProposalReply { wait_for: needed, ..reply };

@@ -554,7 +554,7 @@ impl Requests {
         }
     }
 
-    /// Whether writes wait until it is known who leads, who may write, or what became of earlier writes.
+    /// Whether writes wait until the node knows the leader, the users' rights, or the outcomes of earlier writes.
     pub(crate) fn holds_writes<L: LogStore, S: StateMachine>(
         &self,
         replica: &Replica<L, S>,

@@ -48,7 +48,7 @@ impl Http {
         String::from_utf8(bytes).expect("text")
     }
 
-    /// The status, and the body unless it comes in chunks.
+    /// The status, and the body unless it is chunked.
     fn response(&mut self) -> (u16, String) {
         let status =
             self.line().split(' ').nth(1).expect("a status line").parse().expect("a status");

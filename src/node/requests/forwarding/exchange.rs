@@ -177,7 +177,7 @@ fn send<L: LogStore, S: StateMachine>(
     replica.outbox.send(Message { from: replica.id(), to, term, body }, None, term, out);
 }
 
-/// The leader's refusal, for the client.
+/// Converts the leader's refusal into a reply to the client.
 fn refused(refusal: Refusal, leader: &str) -> Response {
     let code = ErrorCode::from_u32(refusal.status).unwrap_or(ErrorCode::Internal);
     Response::Error(ErrorReply {

@@ -201,7 +201,7 @@ impl History {
         self.floor.index = self.floor.index.max(index);
     }
 
-    /// The client of a transaction that began above `floor` was told that apply has refused it.
+    /// The client of a transaction that began above `floor` received the reply that apply has refused it.
     pub fn txn_refused(&mut self, id: WriteId, floor: Floor, code: ErrorCode) {
         self.refused(id);
         self.judge(self.model.check_txn_refused(id, floor.index, code));
