@@ -362,6 +362,24 @@ mod tests {
     }
 
     #[test]
+    fn keys_of_other_families_arrive_at_any_time() {
+        let key = |i: u64| {
+            let scattered = i.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 44;
+            match i {
+                0 | 9_000 => format!("a{i}"),
+                15_000 => "user:".to_string(),
+                20_000.. if i.is_multiple_of(3) => format!("zone:0000:{scattered:08}"),
+                _ => format!("user:0000:{scattered:08}"),
+            }
+        };
+        let (table, model) = fill((0..30_000).map(|i| key(i).into_bytes()));
+        let others = ["", "b", "user", "user:0000", "user:0000:", "user:1", "zone:0", "zz"];
+        let probes = (0..30_000).step_by(97).map(key).chain(others.map(String::from));
+        let probes: Vec<_> = probes.map(|key| (key.into_bytes(), 30_000)).collect();
+        check_against(&table, &model, &probes);
+    }
+
+    #[test]
     fn keys_that_shrink_the_common_prefix_step_by_step() {
         let keys = (0..200usize).rev().flat_map(|shared| {
             (0..40u8).map(move |i| {

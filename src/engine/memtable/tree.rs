@@ -11,6 +11,9 @@
 //! missing, those that all keys of the tree share. So keys with long common prefixes (`user:000000…`) cost no more
 //! than random ones; this is the prefix truncation of Bayer and Unterauer's prefix B-trees (1977).
 //!
+//! One key with another beginning, such as an internal row, leaves no shared bytes at the edges. An inner node therefore also skips
+//! what its own separators share, and a search checks these bytes once.
+//!
 //! Invariants:
 //! - Entries are ordered by [`internal_key::compare`](beachdb_base::internal_key::compare), without duplicates, and never
 //!   removed.
@@ -44,7 +47,10 @@ struct Inner {
     separator: [Loc; FANOUT],
     child: [u32; FANOUT + 1],
     len: u16,
+    /// Leading bytes that all separators share.
     skip: u16,
+    /// Those of them that every key shares that can be routed here.
+    routed: u16,
 }
 
 impl Leaf {
@@ -61,22 +67,39 @@ impl Leaf {
 }
 
 impl Inner {
-    const fn new(skip: u16) -> Self {
+    const fn new(skip: u16, routed: u16) -> Self {
         Self {
             prefix: [0; FANOUT],
             separator: [0; FANOUT],
             child: [NONE; FANOUT + 1],
             len: 0,
             skip,
+            routed,
         }
     }
-    fn insert(&mut self, at: usize, prefix: u64, separator: Loc, right: u32) {
+    fn insert(&mut self, arena: &Arena, at: usize, separator: Loc, right: u32) {
         let len = self.len as usize;
         self.prefix.copy_within(at..len, at + 1);
         self.separator.copy_within(at..len, at + 1);
         self.child.copy_within(at + 1..=len, at + 2);
-        (self.prefix[at], self.separator[at], self.child[at + 1]) = (prefix, separator, right);
+        (self.separator[at], self.child[at + 1]) = (separator, right);
         self.len += 1;
+        if at == 0 || at == len {
+            self.fit(arena, self.routed as usize);
+        }
+        self.prefix[at] = prefix_at(arena.entry(separator).key, self.skip);
+    }
+    /// Chooses the skip, given that all keys that can be routed here share `routed` bytes.
+    fn fit(&mut self, arena: &Arena, routed: usize) {
+        let len = self.len as usize;
+        let key = |at: usize| arena.entry(self.separator[at]).key;
+        let shared = shared_len(key(0), key(len - 1));
+        // Each search checks the bytes beyond `routed`, which does not pay for a few of them.
+        let best = if shared >= routed + MIN_SKIP_GAIN { shared } else { routed };
+        if best < self.skip as usize || best >= self.skip as usize + MIN_SKIP_GAIN {
+            refit(arena, &mut self.skip, best, &mut self.prefix[..len], &self.separator);
+        }
+        self.routed = self.skip.min(routed as u16);
     }
 }
 
@@ -306,13 +329,7 @@ impl Tree {
             let mut node = self.root;
             for _ in 0..self.height {
                 let inner = self.inners.get_mut(node);
-                refit(
-                    arena,
-                    &mut inner.skip,
-                    shared,
-                    &mut inner.prefix[..inner.len as usize],
-                    &inner.separator,
-                );
+                inner.fit(arena, shared);
                 node = inner.child[if right { inner.len as usize } else { 0 }];
             }
             let leaf = self.leaves.get_mut(node);
@@ -357,15 +374,15 @@ impl Tree {
             let (id, at) = path[depth];
             let inner = self.inners.get_mut(id);
             if (inner.len as usize) < FANOUT {
-                let prefix = prefix_at(arena.entry(separator).key, inner.skip);
-                inner.insert(at, prefix, separator, right);
+                inner.insert(arena, at, separator, right);
                 return;
             }
             (separator, right) = self.split_inner(arena, path, depth, separator, right);
         }
-        let mut root = Inner::new(self.common.as_ref().map_or(0, Vec::len) as u16);
+        let common = self.common.as_ref().map_or(0, Vec::len) as u16;
+        let mut root = Inner::new(common, common);
         root.child[0] = self.root;
-        root.insert(0, prefix_at(arena.entry(separator).key, root.skip), separator, right);
+        root.insert(arena, 0, separator, right);
         self.root = self.inners.push(root);
         self.height += 1;
         assert!(self.height < MAX_HEIGHT, "memtable tree of height {}", self.height);
@@ -382,7 +399,7 @@ impl Tree {
     ) -> (Loc, u32) {
         let (id, at) = path[depth];
         let left = self.inners.get_mut(id);
-        let mut new = Inner::new(left.skip);
+        let mut new = Inner::new(left.skip, left.routed);
         // Ascending keys: leave full nodes behind here too.
         let keep = if at == FANOUT { FANOUT - 1 } else { FANOUT / 2 };
         let up = left.separator[keep];
@@ -392,11 +409,10 @@ impl Tree {
         new.child[..=moved].copy_from_slice(&left.child[keep + 1..]);
         new.len = moved as u16;
         left.len = keep as u16;
-        let prefix = prefix_at(arena.entry(separator).key, left.skip);
         if at <= keep {
-            left.insert(at, prefix, separator, right);
+            left.insert(arena, at, separator, right);
         } else {
-            new.insert(at - keep - 1, prefix, separator, right);
+            new.insert(arena, at - keep - 1, separator, right);
         }
         let new_id = self.inners.push(new);
         let (low, high) = self.fences(path, depth);
@@ -436,12 +452,8 @@ impl Tree {
     }
 
     fn refit_inner(&mut self, arena: &Arena, id: u32, low: Option<Loc>, high: Option<Loc>) {
-        let skip = self.skip_between(arena, low, high);
-        let inner = self.inners.get_mut(id);
-        if skip >= inner.skip as usize + MIN_SKIP_GAIN {
-            let len = inner.len as usize;
-            refit(arena, &mut inner.skip, skip, &mut inner.prefix[..len], &inner.separator);
-        }
+        let routed = self.skip_between(arena, low, high);
+        self.inners.get_mut(id).fit(arena, routed);
     }
 }
 
@@ -474,6 +486,15 @@ fn shared_len(a: &[u8], b: &[u8]) -> usize {
 
 #[inline]
 fn child_for(arena: &Arena, inner: &Inner, key: &[u8], trailer: u64) -> usize {
+    let (routed, skip) = (inner.routed as usize, inner.skip as usize);
+    if routed < skip {
+        let skipped = &arena.entry(inner.separator[0]).key[routed..skip];
+        match key[routed..key.len().min(skip)].cmp(skipped) {
+            Ordering::Less => return 0,
+            Ordering::Greater => return inner.len as usize,
+            Ordering::Equal => {}
+        }
+    }
     let prefix = prefix_at(key, inner.skip);
     let prefixes = &inner.prefix[..inner.len as usize];
     // A separator is the first key of its right child: one equal to the target counts as below it. Trailers are
