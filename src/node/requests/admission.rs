@@ -35,17 +35,17 @@ use beachdb_base::trace::{Stage, StageStats};
 use beachdb_base::txn::Txn;
 use beachdb_proto as proto;
 use beachdb_proto::{ErrorCode, ErrorReply, Opcode, Response};
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 pub mod service_rate;
 pub mod session_pace;
 pub mod throttle;
+mod unanswered;
 
 use service_rate::{RETRY_AFTER_MS_MAX, ServiceRate, WINDOW_NS, Wait};
 use session_pace::SessionPace;
 use throttle::Throttle;
+use unanswered::Unanswered;
 
 /// The longest expected wait with which a request is admitted while `STANDING_QUEUE_REQUESTS` of its kind are queued. If the wait
 /// would be longer, or longer than half of the time to the request's deadline, the request is refused with `BUSY` immediately.
@@ -245,8 +245,7 @@ pub(crate) struct Admission {
     /// Range deletes of the admitted writes that are not finished.
     range_deletes: usize,
     next_number: u64,
-    /// (connection, request id) of the unanswered, with the ticket's number.
-    open: BTreeMap<(u64, u64), u64>,
+    open: Unanswered,
     rate: ServiceRate,
     /// See [`queue_of`].
     waits: [Wait; 3],
@@ -270,7 +269,7 @@ impl Admission {
             watch_bytes: 0,
             range_deletes: 0,
             next_number: 0,
-            open: BTreeMap::new(),
+            open: Unanswered::default(),
             rate: ServiceRate::default(),
             waits: [STANDING_QUEUE_REQUESTS, STANDING_QUEUE_REQUESTS, STANDING_QUEUE_WRITES]
                 .map(Wait::new),
@@ -298,12 +297,11 @@ impl Admission {
             _ => self.check_queue(now, arrival)?,
         };
         let number = self.next_number;
-        let Entry::Vacant(slot) = self.open.entry((origin.conn, origin.request_id)) else {
+        if !self.open.insert(origin, number) {
             let message =
                 format!("request id {} is already in flight on this connection", origin.request_id);
             return Err(error_reply(ErrorCode::DuplicateRequestId, refused, message));
-        };
-        slot.insert(number);
+        }
         self.next_number += 1;
         if opcode == Opcode::Watch {
             self.watches += 1;
@@ -427,14 +425,9 @@ impl Admission {
         response: Response,
         out: &mut Vec<Action>,
     ) {
-        let Entry::Occupied(slot) = self.open.entry((ticket.origin.conn, ticket.origin.request_id))
-        else {
-            return;
-        };
-        if *slot.get() != ticket.number {
+        if !self.open.remove(ticket.origin, ticket.number) {
             return;
         }
-        slot.remove();
         self.count(ticket.opcode, &response);
         let waited = match &response {
             Response::Error(error) => error.code == ErrorCode::DeadlineExceeded,
@@ -493,7 +486,7 @@ impl Admission {
 
     /// Whether a client waits for the reply.
     pub fn is_open(&self, ticket: &Ticket) -> bool {
-        self.open.get(&(ticket.origin.conn, ticket.origin.request_id)) == Some(&ticket.number)
+        self.open.contains(ticket.origin, ticket.number)
     }
 
     /// Whether a client waits for any reply.
@@ -503,8 +496,7 @@ impl Admission {
 
     /// A connection is gone; its requests need no answer.
     pub fn connection_closed(&mut self, conn: u64) {
-        let gone = self.open.extract_if((conn, 0)..=(conn, u64::MAX), |_, _| true).count();
-        self.counters.abandoned += gone as u64;
+        self.counters.abandoned += self.open.remove_connection(conn) as u64;
     }
 
     fn count(&mut self, opcode: Opcode, response: &Response) {
