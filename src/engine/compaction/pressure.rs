@@ -72,7 +72,10 @@ impl Pressure {
         backlog: Option<(usize, u64)>,
         options: &CompactionOptions,
     ) -> Self {
-        let part = |x: f64, (from, to): (f64, f64)| ((x - from) / (to - from)).clamp(0.0, 1.0);
+        // Each write asks, and there is rarely any pressure. So the common case has no division.
+        let part = |x: f64, (from, to): (f64, f64)| {
+            if x <= from { 0.0 } else { ((x - from) / (to - from)).min(1.0) }
+        };
         let mut most = Self { value: part(memtables, MEMTABLES), reason: StallReason::Memtables };
         if let Some((tables, debt)) = backlog {
             let l0 = tables as f64 / options.l0_tables.max(1) as f64;

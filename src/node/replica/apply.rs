@@ -245,13 +245,15 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             let (index, term) = at;
             self.applied_entries.push(Applied { index, term, outcome, txn, payload });
         }
+        if self.keeps_changes() {
+            self.recent_changes.advance(self.machine.last_seq());
+        }
         self.follow_lease_clock(now);
         Ok(())
     }
 
     /// An entry was applied while watches need recent changes. Those of a transaction or of leases are in the buffer by now.
     fn buffer_changes(&mut self, batch: &BatchRef<'_>, outcome: Outcome) {
-        let last = self.machine.last_seq();
         if let Outcome::Written(SessionOutcome { first_seq, .. }) = outcome
             && outcome.has_operations()
             && batch.internal().is_none()
@@ -259,7 +261,6 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         {
             self.recent_changes.add_batch(first_seq, batch);
         }
-        self.recent_changes.advance(last);
     }
 
     /// An entry was applied. Returns what the reply needs if it is a transaction.

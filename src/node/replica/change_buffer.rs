@@ -5,9 +5,10 @@
 //!           └ from                                     through ┘
 //! ```
 //!
-//! A batch is copied, and is decoded again for each reader. The bytes of the log would keep all entries of their allocation in memory, also
-//! those without changes. A large batch is kept in parts, so that a reader begins near its first change. A transaction is kept as the changes
-//! that it came to.
+//! The operations of batches are copied, and are decoded again for each reader. The bytes of the log would keep all entries of their
+//! allocation in memory, also those without changes. The copies are kept in parts. Small batches share a part, so that a put needs no
+//! allocation. A large batch has several parts, so that a reader begins near its first change. A transaction is kept as the changes that it
+//! came to.
 //!
 //! Invariants:
 //! - Only apply adds changes, in the order of their sequence numbers. So no reader sees a change that may be taken back.
@@ -21,12 +22,13 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
-/// Most operations of a batch that are kept as one part.
+/// A part ends when it has this many operations or bytes.
 const PART_OPS: usize = 128;
+const PART_BYTES: usize = 32 << 10;
 /// What an entry counts in addition to its bytes.
 const ENTRY_BYTES: usize = 96;
 
-/// The changes of one log entry, or a part of them.
+/// A part, or the changes of a transaction.
 #[derive(Debug)]
 struct Entry {
     first: SequenceNumber,
@@ -51,13 +53,17 @@ pub(crate) struct ChangeBuffer {
     bytes: usize,
     from: SequenceNumber,
     through: SequenceNumber,
+    /// The part that is being filled, and the sequence number of its first operation. Readers do not see it yet.
+    part: WriteBatch,
+    part_from: SequenceNumber,
 }
 
 impl ChangeBuffer {
     /// An empty one for at most `max_bytes` of changes.
-    pub const fn new(max_bytes: usize) -> Self {
+    pub fn new(max_bytes: usize) -> Self {
         let (from, through) = (SequenceNumber::ZERO, SequenceNumber::ZERO);
-        Self { max_bytes, entries: VecDeque::new(), bytes: 0, from, through }
+        let (entries, part) = (VecDeque::new(), WriteBatch::new());
+        Self { max_bytes, entries, bytes: 0, from, through, part, part_from: from }
     }
 
     /// The first sequence number whose changes are here.
@@ -75,37 +81,45 @@ impl ChangeBuffer {
         *self = Self { from: last.next(), through: last, ..Self::new(self.max_bytes) };
     }
 
-    /// A batch was applied, whose operations have the sequence numbers from `first` on.
+    /// A batch was applied, whose operations have the sequence numbers from `first` on. Readers see it after [`ChangeBuffer::advance`].
     pub fn add_batch(&mut self, first: SequenceNumber, batch: &BatchRef<'_>) {
-        if batch.len() <= PART_OPS {
-            return self.add_part(first, batch.len(), batch.as_bytes());
+        // A part must be a valid batch, and a batch has only a few range deletes.
+        if first.0 != self.part_from.0 + self.part.len() as u64 || batch.has_range_deletes() {
+            self.end_part();
+            self.part_from = first;
         }
-        let (mut part, mut first) = (WriteBatch::new(), first);
-        let mut ops = batch.ops().peekable();
-        while let Some(op) = ops.next() {
+        for op in batch.ops() {
             let added = match op {
-                Op::Put { key, value } => part.put(key, value),
-                Op::Delete { key } => part.delete(key),
-                Op::DeleteRange { start, end } => part.delete_range(start, end),
-                _ => unreachable!("a batch with several operations has only these"),
+                Op::Put { key, value } => self.part.put(key, value),
+                Op::Delete { key } => self.part.delete(key),
+                Op::DeleteRange { start, end } => self.part.delete_range(start, end),
+                _ => unreachable!("a user's batch has only these"),
             };
-            added.expect("a part of a valid batch is valid");
-            if part.len() == PART_OPS || ops.peek().is_none() {
-                self.add_part(first, part.len(), part.as_bytes());
-                first = SequenceNumber(first.0 + part.len() as u64);
-                part.clear();
+            added.expect("a part is smaller than the limits of a batch");
+            if self.part.len() == PART_OPS || self.part.as_bytes().len() >= PART_BYTES {
+                self.end_part();
             }
         }
     }
 
-    fn add_part(&mut self, first: SequenceNumber, ops: usize, batch: &[u8]) {
-        let last = SequenceNumber(first.0 + ops as u64 - 1);
-        let source = Source::Batch(Bytes::copy_from_slice(batch));
-        self.add(Entry { first, last, bytes: batch.len(), source });
+    fn end_part(&mut self) {
+        if self.part.is_empty() {
+            return;
+        }
+        let (first, bytes) = (self.part_from, self.part.as_bytes().len());
+        self.part_from = SequenceNumber(first.0 + self.part.len() as u64);
+        let source = Source::Batch(Bytes::copy_from_slice(self.part.as_bytes()));
+        self.add(Entry { first, last: self.part_from.prev(), bytes, source });
+        if bytes > 2 * PART_BYTES {
+            self.part = WriteBatch::new();
+        } else {
+            self.part.clear();
+        }
     }
 
     /// A transaction was applied, or a lease has ended.
     pub fn add_txn(&mut self, seq: SequenceNumber, changes: Vec<(Vec<u8>, txn::Change)>) {
+        self.end_part();
         let changes = changes.into_iter().map(|(key, change)| match change {
             txn::Change::Put { value, before, lease } => {
                 Change::put(key.into(), KeyVersion::next(before, seq, lease), value.into())
@@ -132,6 +146,7 @@ impl ChangeBuffer {
 
     /// Everything up to `last` is applied.
     pub fn advance(&mut self, last: SequenceNumber) {
+        self.end_part();
         self.through = last;
     }
 
@@ -258,6 +273,7 @@ mod tests {
     fn add(buffer: &mut ChangeBuffer, first: u64, batch: &WriteBatch) {
         let batch = BatchRef::parse(batch.as_bytes()).unwrap();
         buffer.add_batch(SequenceNumber(first), &batch);
+        buffer.advance(SequenceNumber(first + batch.len() as u64 - 1));
     }
 
     fn of<'a>(from: u64, start: &'a [u8], end: &'a [u8], max_bytes: usize) -> ChangesOf<'a> {
@@ -338,6 +354,22 @@ mod tests {
             ControlFlow::Continue(())
         });
         assert_eq!(keys, 2);
+    }
+
+    #[test]
+    fn small_batches_share_a_part_until_a_number_is_skipped() {
+        let mut buffer = ChangeBuffer::new(DEFAULT_CHANGE_BUFFER_BYTES);
+        buffer.reset(SequenceNumber(0));
+        let mut batch = WriteBatch::new();
+        batch.put(b"k", b"v").unwrap();
+        for seq in [1, 2, 3, 5, 6] {
+            buffer.add_batch(SequenceNumber(seq), &BatchRef::parse(batch.as_bytes()).unwrap());
+        }
+        buffer.add_txn(SequenceNumber(7), vec![(b"k".to_vec(), txn::Change::Delete)]);
+        buffer.advance(SequenceNumber(8));
+        assert_eq!(buffer.entries.len(), 3);
+        let found = buffer.read(&of(2, b"", b"", 1 << 20), &mut 100);
+        assert_eq!(seqs(&found), (vec![2, 3, 5, 6, 7], 8));
     }
 
     /// An entry shares the allocation of its turn or of its frame with others.
