@@ -519,7 +519,8 @@ impl<'a> Reader<'a> {
         mut item: impl FnMut(&mut Self) -> Result<T, BatchError>,
     ) -> Result<Vec<T>, BatchError> {
         let count = self.number()?;
-        let mut items = Vec::new();
+        // The count is not checked yet.
+        let mut items = Vec::with_capacity(if self.keep { count.min(16) as usize } else { 0 });
         for _ in 0..count {
             self.items += 1;
             if self.items > MAX_BATCH_OPS {

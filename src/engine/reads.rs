@@ -22,7 +22,7 @@ use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use beachdb_base::internal_key::{ValueKind, pack_trailer};
 use beachdb_base::lease::{LINKS_END, LINKS_START};
 use beachdb_base::{KeyVersion, SequenceNumber};
-use beachdb_sstable::{Fetch, Probe};
+use beachdb_sstable::{Fetch, Probe, Wanted};
 use bytes::Bytes;
 use std::sync::Arc;
 
@@ -70,6 +70,7 @@ impl Get {
 pub struct GetJob {
     key: Vec<u8>,
     probe: Probe,
+    wanted: Wanted,
     seq: SequenceNumber,
     /// Older versions are hidden by a range delete.
     hidden_below: SequenceNumber,
@@ -94,10 +95,19 @@ impl GetJob {
     }
 
     /// The same, with the version of the key.
-    pub fn run_versioned(mut self) -> Result<Option<VersionedValue>, EngineError> {
+    pub fn run_versioned(self) -> Result<Option<VersionedValue>, EngineError> {
+        self.read(Fetch::Point)
+    }
+
+    /// Reads into the block cache, so that the same lookup soon afterwards needs no job. That lookup also reports any error.
+    pub fn read_ahead(self) {
+        drop(self.read(Fetch::Ahead));
+    }
+
+    fn read(mut self, fetch: Fetch) -> Result<Option<VersionedValue>, EngineError> {
         for live in &self.tables {
             if let Some((seq, kind, value)) =
-                live.open()?.get(&self.key, self.seq, &mut self.probe, Fetch::Point)?
+                live.open()?.get(&self.key, self.seq, &mut self.probe, fetch, self.wanted)?
             {
                 self.lookups.note(&self.probe, true);
                 return Ok(Some((seq, kind, value))
@@ -129,24 +139,24 @@ impl Engine {
     /// The newest version of `key` at `seq` (`None` = the last sequence number). Never blocks: what memtables, the filters
     /// of open tables, and the block cache cannot answer is a job.
     pub fn get(&self, key: &[u8], seq: Option<SequenceNumber>) -> Result<Get, EngineError> {
-        Ok(self.find(key, seq, Bytes::copy_from_slice)?.into())
+        Ok(self.find(key, seq, Wanted::Value, Bytes::copy_from_slice)?.into())
     }
 
     /// The same, with the version of the key. A value in a memtable is copied, but at most its first `most` bytes. What a table has is
-    /// returned whole.
+    /// returned whole, unless `most` is 0.
     pub fn get_versioned(
         &self,
         key: &[u8],
         seq: Option<SequenceNumber>,
         most: usize,
     ) -> Result<GetVersioned, EngineError> {
-        self.find(key, seq, |value| Bytes::copy_from_slice(&value[..value.len().min(most)]))
+        let wanted = if most == 0 { Wanted::Version } else { Wanted::Value };
+        self.find(key, seq, wanted, |value| Bytes::copy_from_slice(&value[..value.len().min(most)]))
     }
 
-    /// The newest version of `key` now, for who wants only the sequence number that wrote it: a value in a memtable is left out, and not
-    /// copied.
+    /// The newest version of `key` now, for callers that need only the sequence number that wrote it. The value may be missing.
     pub fn get_seq(&self, key: &[u8]) -> Result<Get, EngineError> {
-        Ok(self.find(key, None, |_| Bytes::new())?.into())
+        Ok(self.find(key, None, Wanted::Version, |_| Bytes::new())?.into())
     }
 
     /// `copy` makes the value of what is in a memtable.
@@ -154,6 +164,7 @@ impl Engine {
         &self,
         key: &[u8],
         seq: Option<SequenceNumber>,
+        wanted: Wanted,
         copy: impl Fn(&[u8]) -> Bytes,
     ) -> Result<GetVersioned, EngineError> {
         let seq = self.check_seq(seq)?;
@@ -177,7 +188,7 @@ impl Engine {
             .around(key)
             .filter(|t| t.meta.smallest_seq <= seq.0 && t.meta.largest_seq >= hidden_below.0);
         while let Some(live) = tables.next() {
-            match live.get_in_memory(key, seq, &mut probe) {
+            match live.get_in_memory(key, seq, &mut probe, wanted) {
                 Ok(None) => {}
                 Ok(Some(found)) => {
                     self.lookups.note(&probe, true);
@@ -188,7 +199,7 @@ impl Engine {
                     let rest = tables.filter(|t| t.may_hold(&mut probe));
                     let tables = std::iter::once(live).chain(rest).cloned().collect();
                     let (key, lookups) = (key.to_vec(), Arc::clone(&self.lookups));
-                    let job = GetJob { key, probe, seq, hidden_below, tables, lookups };
+                    let job = GetJob { key, probe, wanted, seq, hidden_below, tables, lookups };
                     return Ok(GetVersioned::NeedsDisk(job));
                 }
                 Err(e) => return Err(e.into()),

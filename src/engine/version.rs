@@ -24,7 +24,7 @@ use super::manifest::table_file_name;
 use beachdb_base::SequenceNumber;
 use beachdb_base::internal_key::ValueKind;
 use beachdb_env::DirEntry;
-use beachdb_sstable::{Fetch, LazyTable, Probe, Table, TableCache, TableError, TableIter};
+use beachdb_sstable::{Fetch, LazyTable, Probe, Table, TableCache, TableError, TableIter, Wanted};
 use bytes::Bytes;
 use std::ops::Range;
 use std::path::Path;
@@ -97,9 +97,10 @@ impl LiveTable {
         key: &[u8],
         seq: SequenceNumber,
         probe: &mut Probe,
+        wanted: Wanted,
     ) -> Result<Option<(SequenceNumber, ValueKind, Bytes)>, TableError> {
         self.table
-            .if_open(|table| table.get(key, seq, probe, Fetch::MemoryOnly))
+            .if_open(|table| table.get(key, seq, probe, Fetch::MemoryOnly, wanted))
             .unwrap_or(Err(TableError::NotInMemory))
     }
 

@@ -42,6 +42,8 @@ pub enum Fetch {
     /// For single keys: what is read is kept, as far as such blocks are asked for again.
     #[default]
     Point,
+    /// For single keys that are read ahead: what is read is always kept, because it will be asked for again soon.
+    Ahead,
     /// For scans: what is read is kept with the least claim to stay.
     Scan,
     /// For those who read everything once (compaction): the cache is looked at and left as it is.
@@ -603,8 +605,13 @@ mod tests {
     }
 
     fn step() -> impl Strategy<Value = Step> {
-        let fetch =
-            prop::sample::select(vec![Fetch::Point, Fetch::Scan, Fetch::Once, Fetch::MemoryOnly]);
+        let fetch = prop::sample::select(vec![
+            Fetch::Point,
+            Fetch::Ahead,
+            Fetch::Scan,
+            Fetch::Once,
+            Fetch::MemoryOnly,
+        ]);
         prop_oneof![
             40 => (0u64..4, 0u64..60, 16usize..3000, fetch)
                 .prop_map(|(number, offset, len, fetch)| Step::Read(number, offset, len, fetch)),

@@ -21,6 +21,7 @@
 //! | [`table`] | [`Table`]: open, get; the one place where data blocks are fetched |
 //! | `index` | the index of an open table, laid out for few cache misses |
 //! | [`cache`] | [`BlockCache`]: data blocks of all tables within a bound |
+//! | `key_block` | a data block without its values, for lookups of versions |
 //! | `frames` | the memory of cached blocks |
 //! | [`tables`] | [`TableCache`]: tables that are opened when they are first read, within a bound |
 //! | [`iter`] | [`TableIter`] |
@@ -47,6 +48,7 @@ pub mod format;
 mod frames;
 mod index;
 pub mod iter;
+mod key_block;
 mod read_ahead;
 pub mod table;
 pub mod tables;
@@ -58,7 +60,7 @@ pub use error::{Fault, TableError};
 pub use filter::{BloomPolicy, FilterPolicy, FilterReader, NoFilter, Probe};
 pub use format::{Compression, Properties};
 pub use iter::TableIter;
-pub use table::Table;
+pub use table::{Table, Wanted};
 pub use tables::{LazyTable, TableCache, TableCacheStats};
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use super::format::{
 };
 use super::index::Index;
 use super::iter::TableIter;
+use super::key_block;
 use super::read_ahead::ReadAhead;
 use super::verify;
 use beachdb_base::internal_key::{self, ValueKind};
@@ -28,6 +29,15 @@ const MAX_PREFETCH_BYTES: u64 = 64 << 10;
 
 /// Called with the user key, trailer, and value of an entry.
 pub type EntryVisitor<'a> = dyn FnMut(&[u8], u64, &[u8]) + 'a;
+
+/// What a lookup needs of an entry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Wanted {
+    /// All that is stored.
+    Value,
+    /// Only what [`KeyVersion::decode`] needs. The value after it may be missing.
+    Version,
+}
 
 /// An open table. Immutable; share it by `Arc`.
 pub struct Table {
@@ -184,6 +194,7 @@ impl Table {
         seq: SequenceNumber,
         probe: &mut Probe,
         fetch: Fetch,
+        wanted: Wanted,
     ) -> Result<Option<(SequenceNumber, ValueKind, Bytes)>, TableError> {
         if !self.admits(probe) {
             return Ok(None);
@@ -202,16 +213,39 @@ impl Table {
             Ok(Some((seq, kind, block.value(value))))
         };
         let handle = self.index.handle(i);
-        let cached =
-            self.cache.as_ref().and_then(|c| c.with(self.number, handle.offset, fetch, look));
+        let cached = self.cache.as_ref().and_then(|cache| {
+            let in_key_block = match wanted {
+                // A miss counts once, with the data block.
+                Wanted::Version => {
+                    let offset = key_block::cache_offset(handle);
+                    cache.with(self.number, offset, Fetch::MemoryOnly, look)
+                }
+                Wanted::Value => None,
+            };
+            in_key_block.or_else(|| cache.with(self.number, handle.offset, fetch, look))
+        });
         let found = match cached {
             Some(found) => found,
             None if fetch == Fetch::MemoryOnly => return Err(TableError::NotInMemory),
+            None if wanted == Wanted::Version => look(&self.read_for_versions(handle, fetch)?),
             None => look(&self.read_data_block(handle, fetch, None)?),
         };
         let found = found.map_err(|fault| fault.in_file(self.file.path()))?;
         probe.in_vain += u32::from(found.is_none());
         Ok(found)
+    }
+
+    /// Reads a data block from the disk, and caches its key block if it has one.
+    #[cold]
+    fn read_for_versions(&self, handle: BlockHandle, fetch: Fetch) -> Result<Block, TableError> {
+        let block = self.read_data_block(handle, Fetch::Once, None)?;
+        let Some(cache) = &self.cache else { return Ok(block) };
+        let (offset, block) = match key_block::of(&block) {
+            Some(keys) => (key_block::cache_offset(handle), keys),
+            None => (handle.offset, block),
+        };
+        cache.insert(self.number, offset, &block, fetch, true);
+        Ok(block)
     }
 
     /// Starts to read the block in which [`Table::get`] would look, without waiting for the disk. Of a block with a large value, only

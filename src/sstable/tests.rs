@@ -147,7 +147,8 @@ fn table_get(
     key: &[u8],
     seq: u64,
 ) -> Result<Option<(u64, ValueKind, Vec<u8>)>, TableError> {
-    let got = table.get(key, SequenceNumber(seq), &mut Probe::of(key), Fetch::Point)?;
+    let got =
+        table.get(key, SequenceNumber(seq), &mut Probe::of(key), Fetch::Point, Wanted::Value)?;
     Ok(got.map(|(seq, kind, value)| (seq.0, kind, value.to_vec())))
 }
 
@@ -245,6 +246,34 @@ proptest! {
         let mut back = collect_back(&mut iter).unwrap();
         back.reverse();
         prop_assert_eq!(back, entries(&model));
+    }
+
+    #[test]
+    fn key_blocks_have_the_versions_of_the_model(
+        mut model in model_strategy(),
+        block_bytes in 64usize..4_000,
+        restart_interval in 1usize..20,
+        padding in 0usize..300,
+    ) {
+        let is_put = |trailer: u64| trailer as u8 != ValueKind::Delete as u8;
+        for (_, value) in model.iter_mut().filter(|((_, trailer), _)| is_put(trailer.0)) {
+            value.resize(value.len() + padding, 7);
+        }
+        let file = MemFile::with(build(&model, &small_options(block_bytes, restart_interval)));
+        let table = Table::open_with(file, 1, Some(BlockCache::new(1 << 20))).unwrap();
+        for fetch in [Fetch::Ahead, Fetch::MemoryOnly] {
+            for (key, trailer) in model.keys() {
+                for seq in [trailer.0 >> 8, (trailer.0 >> 8).saturating_sub(1)] {
+                    let got = table.get(key, SequenceNumber(seq), &mut Probe::of(key), fetch, Wanted::Version);
+                    let got = got.unwrap().map(|(seq, kind, _)| (seq.0, kind));
+                    prop_assert_eq!(got, model_get(&model, key, seq).map(|(seq, kind, _)| (seq, kind)));
+                }
+            }
+        }
+        for (key, trailer) in model.keys() {
+            let seq = trailer.0 >> 8;
+            prop_assert_eq!(table_get(&table, key, seq).unwrap(), model_get(&model, key, seq));
+        }
     }
 
     /// A walk that turns around again and again is where the model is after every step.
@@ -756,7 +785,7 @@ fn a_read_from_memory_only_says_what_needs_the_disk_and_never_touches_it() {
     let (file, table) = open_cached(build(&model, &small_options(64, 2)), 3, &cache);
     let opened = file.operations();
     let get = |key: &[u8], fetch| {
-        let got = table.get(key, SequenceNumber(5), &mut Probe::of(key), fetch);
+        let got = table.get(key, SequenceNumber(5), &mut Probe::of(key), fetch, Wanted::Value);
         got.map(|found| found.map(|(_, _, value)| value))
     };
     assert!(get(b"apple", Fetch::MemoryOnly).unwrap_err().needs_disk());
@@ -816,7 +845,13 @@ fn damage_is_never_put_into_the_cache() {
     let at = table.index.handle(0).offset as usize + 20;
     file.bytes.lock().unwrap()[at] ^= 1;
     for _ in 0..2 {
-        let error = table.get(b"apple", SequenceNumber(5), &mut Probe::of(b"apple"), Fetch::Point);
+        let error = table.get(
+            b"apple",
+            SequenceNumber(5),
+            &mut Probe::of(b"apple"),
+            Fetch::Point,
+            Wanted::Value,
+        );
         assert!(error.unwrap_err().is_corruption());
     }
     assert_eq!(cache.stats().blocks, 0);
@@ -945,7 +980,8 @@ fn prefetch_starts_to_read_the_block_of_the_get() {
     for key in &keys {
         file.reads.lock().unwrap().clear();
         table.prefetch(key, SequenceNumber(9));
-        let found = table.get(key, SequenceNumber(9), &mut Probe::of(key), Fetch::Point);
+        let found =
+            table.get(key, SequenceNumber(9), &mut Probe::of(key), Fetch::Point, Wanted::Value);
         assert!(found.unwrap().is_some());
         let reads = file.reads.lock().unwrap();
         assert_eq!(reads.len(), 2);

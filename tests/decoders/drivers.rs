@@ -621,7 +621,8 @@ fn one_table(data: &[u8]) {
                 "an entry without a version is a tombstone with its position"
             );
         }
-        let got = table.get(key, seq, &mut Probe::of(key), Fetch::Point);
+        let got =
+            table.get(key, seq, &mut Probe::of(key), Fetch::Point, beachdb_sstable::Wanted::Value);
         let sought = iter.seek(key, *trailer);
         if verified {
             let (_, _, found) = got.expect("readable").expect("a key of the table is found");

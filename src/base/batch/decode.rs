@@ -101,8 +101,11 @@ impl<'a> BatchRef<'a> {
             if bytes[offset] >= kind::INTERNAL && (ops > 1 || !is_plain) {
                 return Err(BatchError::NotAlone { kind: bytes[offset] });
             }
-            if let Op::Lease(encoded) = op {
-                LeaseChange::decode(encoded)?;
+            // Only here, and not each time that the operations are walked.
+            match op {
+                Op::Lease(encoded) => drop(LeaseChange::decode(encoded)?),
+                Op::Txn(encoded) => txn::check_bytes(encoded)?,
+                _ => {}
             }
             if bytes[offset] == kind::TXN && (ops > 1 || batch.has_conditions()) {
                 return Err(BatchError::TxnNotAlone);
@@ -378,7 +381,6 @@ fn decode_op(bytes: &[u8], at: usize) -> Result<(Op<'_>, usize), BatchError> {
         }
         kind::TXN => {
             let (encoded, next) = decode_slice(bytes, at + 1, |_| Ok(()))?;
-            txn::check_bytes(encoded)?;
             Ok((Op::Txn(encoded), next))
         }
         kind::NO_OP => Ok((Op::NoOp, at + 1)),

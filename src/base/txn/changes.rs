@@ -7,6 +7,11 @@ use std::ops::Bound;
 
 /// Refuses a key that is put twice, or put and deleted, unless the two exclude each other. Two deletes of a key are allowed.
 pub(super) fn check(txn: &Txn) -> Result<(), BatchError> {
+    // Most transactions have at most one operation in each branch.
+    let is_single = |ops: &[TxnOp]| matches!(ops, [] | [_]) && !matches!(ops, [TxnOp::Txn(_)]);
+    if is_single(&txn.then_ops) && is_single(&txn.else_ops) {
+        return Ok(());
+    }
     Changes::of_txn(txn).map(|_| ())
 }
 

@@ -71,8 +71,18 @@ fn a_newer_table_that_is_not_in_memory_is_asked_before_an_older_one_that_is() {
     let oldest = rig.engine.version.tables().last().unwrap().clone();
     let mut probe = Probe::of(b"all");
     let seq = rig.engine.last_seq();
-    oldest.open().unwrap().get(b"all", seq, &mut probe, Fetch::Point).unwrap().unwrap();
-    assert!(oldest.get_in_memory(b"all", seq, &mut probe).unwrap().is_some());
+    oldest
+        .open()
+        .unwrap()
+        .get(b"all", seq, &mut probe, Fetch::Point, beachdb_sstable::Wanted::Value)
+        .unwrap()
+        .unwrap();
+    assert!(
+        oldest
+            .get_in_memory(b"all", seq, &mut probe, beachdb_sstable::Wanted::Value)
+            .unwrap()
+            .is_some()
+    );
     assert_eq!(rig.get("all").as_deref(), Some("value of 2"));
 }
 

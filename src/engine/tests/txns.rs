@@ -164,3 +164,26 @@ fn recent_state_can_be_pinned_until_a_flush_may_drop_it() {
     rig.settle();
     assert_eq!(rig.try_get("k", Some(4)).unwrap().as_deref(), Some("4"));
 }
+
+#[test]
+fn versions_of_five_times_the_cache_stay_in_memory() {
+    let mut rig =
+        Rig::with(1, EngineOptions { cache_bytes: 200 << 10, ..EngineOptions::new("db") });
+    let (keys, value) = ((0..1_000).map(|n| format!("key{n:04}")), "v".repeat(1_000));
+    for key in keys.clone() {
+        rig.txn(&[(&key, Some("first"))]);
+        rig.txn(&[(&key, Some(&value))]);
+    }
+    rig.flush();
+    let look_up = |key: &str, most| rig.engine.get_versioned(key.as_bytes(), None, most).unwrap();
+    for key in keys.clone() {
+        if let GetVersioned::NeedsDisk(job) = look_up(&key, 0) {
+            job.read_ahead();
+        }
+    }
+    for (key, n) in keys.zip(0..) {
+        let GetVersioned::Ready(found) = look_up(&key, 0) else { panic!("{key} is not cached") };
+        assert_eq!(found.map(|(version, _)| version), version(2, 2 * n + 1, 2 * n + 2));
+        assert!(matches!(look_up(&key, 1), GetVersioned::NeedsDisk(_)), "{key} without its value");
+    }
+}

@@ -185,6 +185,13 @@ impl StateMachine for EngineMachine {
         })
     }
 
+    fn read_ahead(&self, key: &[u8], with_value: bool) -> Option<Box<dyn SeqRead>> {
+        match self.engine.get_versioned(key, None, usize::from(with_value)) {
+            Ok(GetVersioned::NeedsDisk(job)) => Some(Box::new(EngineSeqRead(job))),
+            _ => None,
+        }
+    }
+
     fn get_value_start(
         &self,
         key: &[u8],
@@ -366,6 +373,10 @@ impl SeqRead for EngineSeqRead {
 
     fn run(self: Box<Self>) -> Result<Option<SequenceNumber>, ReadFault> {
         Ok(self.0.run()?.map(|(seq, _)| seq))
+    }
+
+    fn cache(self: Box<Self>) {
+        self.0.read_ahead();
     }
 }
 

@@ -401,7 +401,7 @@ impl Replicated {
                 Ok(Outcome::Floor { index, seq: machine.last_seq(), floor })
             }
             _ => {
-                self.note_features(&batch);
+                self.note_features(&batch, judged);
                 let Applied { first_seq, last_seq } =
                     self.apply_user(machine, (index, term), batch, judged);
                 if let Judged::Txn(Err(refusal)) = judged {
@@ -510,7 +510,7 @@ impl Replicated {
     }
 
     /// The first batch that needs a feature writes a row that says so. From then on, members are no longer checked for the feature.
-    fn note_features(&mut self, batch: &BatchRef<'_>) {
+    fn note_features(&mut self, batch: &BatchRef<'_>, judged: &Judged) {
         if batch.has_conditions() {
             self.uses(FEATURE_CONDITIONS);
         }
@@ -519,9 +519,11 @@ impl Replicated {
         }
         if batch.is_txn() {
             self.uses(FEATURE_TXNS);
-            if self.features & FEATURE_LEASES == 0
-                && batch.txn().is_some_and(|txn| txn.uses_leases())
-            {
+            let uses_leases = match judged {
+                Judged::Txn(Ok(decision)) => decision.uses_leases,
+                _ => batch.txn().is_some_and(|txn| txn.uses_leases()),
+            };
+            if uses_leases {
                 self.uses(FEATURE_LEASES);
             }
         }
@@ -557,7 +559,7 @@ impl Replicated {
                 if failed.is_none() || !beachdb_base::planted!(FailureForgotten) {
                     self.sessions.written(write, outcome, txn, &mut self.rows);
                 }
-                self.note_features(&batch);
+                self.note_features(&batch, judged);
                 let applied = self.apply_user(machine, (index, term), batch, judged);
                 assert_eq!(
                     (applied.first_seq, applied.last_seq),

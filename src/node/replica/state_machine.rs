@@ -91,6 +91,13 @@ pub trait StateMachine {
             Lookup::Disk(read) => SeqLookup::Disk(Box::new(read)),
         })
     }
+    /// The read that brings the newest version of a key into memory, `with_value` also its value; `None` if there is nothing to read.
+    fn read_ahead(&self, key: &[u8], _with_value: bool) -> Option<Box<dyn SeqRead>> {
+        match self.get_seq(key) {
+            Ok(SeqLookup::Disk(read)) => Some(read),
+            _ => None,
+        }
+    }
     /// The same as [`StateMachine::get`], with the version of the key. Without `with_value`, the value may be left out.
     fn get_versioned(
         &self,
@@ -227,6 +234,10 @@ pub trait SeqRead: Send {
     fn prefetch(&self) {}
     /// Reads. Blocks on the disk.
     fn run(self: Box<Self>) -> Result<Option<SequenceNumber>, ReadFault>;
+    /// Reads only so that the next lookup finds the key in memory. That lookup also reports any error.
+    fn cache(self: Box<Self>) {
+        drop(self.run());
+    }
 }
 
 impl SeqRead for DiskRead<Option<Versioned>> {

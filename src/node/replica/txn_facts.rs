@@ -37,6 +37,8 @@ const CACHED_KEYS: usize = 256;
 pub(crate) struct Decision {
     pub plan: Plan,
     pub links: Vec<LinkChange>,
+    /// See [`Txn::uses_leases`].
+    pub uses_leases: bool,
 }
 
 /// The result of a transaction, or why it is not executed.
@@ -128,9 +130,11 @@ pub(crate) enum Step<T> {
 impl TxnFacts {
     /// Judges `txn`.
     pub fn plan<S: StateMachine>(&self, txn: &Txn, before: &Before<'_, S>) -> Step<TxnVerdict> {
-        let mut state = self.ask(before);
+        let (mut state, uses_leases) = (self.ask(before), txn.uses_leases());
         let verdict = Plan::new(txn, &mut state).and_then(|plan| match plan {
-            Ok(plan) => Ok(state.link_changes(&plan)?.map(|links| Decision { plan, links })),
+            Ok(plan) => {
+                Ok(state.link_changes(&plan)?.map(|links| Decision { plan, links, uses_leases }))
+            }
             Err(refusal) => Ok(Err(refusal)),
         });
         match verdict {
@@ -154,6 +158,7 @@ impl TxnFacts {
             leases,
             at,
             oldest,
+            last_version: None,
             reads: Vec::new(),
             size: RangeSize::default(),
         }
@@ -205,6 +210,8 @@ struct Asked<'a, S> {
     leases: &'a Leases,
     at: SequenceNumber,
     oldest: SequenceNumber,
+    /// The last version that memory had. Most transactions compare the key that they change.
+    last_version: Option<(Vec<u8>, Option<KeyVersion>)>,
     /// For the answers that are missing.
     reads: Vec<ReadAnswer>,
     /// Of all ranges so far.
@@ -319,8 +326,15 @@ impl<S: StateMachine> State for Asked<'_, S> {
         if let Some(version) = self.facts.versions.get(key) {
             return Ok(*version);
         }
+        if let Some((_, version)) = self.last_version.as_ref().filter(|(last, _)| last == key) {
+            return Ok(*version);
+        }
         match self.machine.get_versioned(key, Some(self.at), false) {
-            Ok(Lookup::Ready(found)) => return Ok(found.map(|(version, _)| version)),
+            Ok(Lookup::Ready(found)) => {
+                let version = found.map(|(version, _)| version);
+                self.last_version = Some((key.to_vec(), version));
+                return Ok(version);
+            }
             Ok(Lookup::Disk(read)) => {
                 let key = key.to_vec();
                 self.reads.push(Box::new(move || {

@@ -7,6 +7,8 @@
 //!                      └────────────────────────────────────────────────┘
 //! ```
 //!
+//! If apply reaches an entry whose keys are still being read ahead, it waits for that job, which serves many entries at once.
+//!
 //! Invariants:
 //! - Nothing is applied while the job runs, so what it reads is the state before the entry.
 //! - A transaction that is not applied anyhow (a duplicate, a refused one) asks for nothing.
@@ -18,7 +20,7 @@
 use crate::ReadFault;
 use crate::replica::jobs::JobOwner;
 use crate::replica::leases::Ending;
-use crate::replica::state_machine::{SeqLookup, StateMachine};
+use crate::replica::state_machine::StateMachine;
 use crate::replica::txn_facts::{
     Answers, Before, Decision, ReadAnswers, Step, TxnFacts, TxnVerdict,
 };
@@ -35,7 +37,7 @@ use std::collections::VecDeque;
 const RETRY_NS: u64 = 1_000_000_000;
 
 /// Most keys of one job that reads ahead. The disk gets all of their reads at once.
-const JOB_KEYS: usize = 64;
+const JOB_KEYS: usize = 128;
 /// Most keys that wait for such a job, and their bytes. Apply reads the others when it gets there.
 const WAITING_KEYS: usize = 16_384;
 const WAITING_BYTES: usize = 1 << 20;
@@ -51,11 +53,20 @@ pub(crate) struct Txns {
     stuck: Option<(Vec<Entry>, Nanos)>,
     /// Why apply has stopped, until the failed read succeeds. It stays set during a retry.
     fault: Option<String>,
-    /// The job that reads ahead. There is only one, so that a thread of the lane is free for the read for which apply waits.
-    ahead: Option<JobId>,
-    /// The keys for the next such jobs, each with the entry that names it.
-    unread: VecDeque<(LogIndex, Vec<u8>)>,
+    /// The job that reads ahead, and the entry of its first key. There is only one, so that a thread of the lane is free for other reads.
+    ahead: Option<(JobId, LogIndex)>,
+    /// The keys for the next such jobs.
+    unread: VecDeque<Unread>,
     unread_bytes: usize,
+}
+
+/// A key that apply will look up.
+#[derive(Debug)]
+struct Unread {
+    /// The entry that names it.
+    index: LogIndex,
+    key: Vec<u8>,
+    with_value: bool,
 }
 
 type Found = Result<Answers, ReadFault>;
@@ -83,12 +94,16 @@ impl Txns {
     /// Notes the single keys of all branches, to be read ahead.
     fn note_keys(&mut self, index: LogIndex, txn: Txn) {
         for compare in txn.compares.into_iter().filter(|compare| compare.end.is_none()) {
-            self.note_key(index, compare.start);
+            let with_value = matches!(compare.target, CompareTarget::Value(_));
+            self.note_key(Unread { index, key: compare.start, with_value });
         }
         for op in txn.then_ops.into_iter().chain(txn.else_ops) {
             match op {
-                TxnOp::Put { key, .. } | TxnOp::Update { key, .. } | TxnOp::Delete { key } => {
-                    self.note_key(index, key)
+                TxnOp::Put { key, .. } | TxnOp::Delete { key } => {
+                    self.note_key(Unread { index, key, with_value: false })
+                }
+                TxnOp::Update { key, value, .. } => {
+                    self.note_key(Unread { index, key, with_value: value.is_none() })
                 }
                 TxnOp::Txn(txn) => self.note_keys(index, txn),
                 TxnOp::DeleteEach { .. } | TxnOp::Read { .. } => {}
@@ -96,11 +111,13 @@ impl Txns {
         }
     }
 
-    fn note_key(&mut self, index: LogIndex, key: Vec<u8>) {
+    fn note_key(&mut self, unread: Unread) {
         // Most transactions compare the key that they change.
-        if self.has_room() && self.unread.back().is_none_or(|(_, last)| *last != key) {
-            self.unread_bytes += key.len();
-            self.unread.push_back((index, key));
+        if let Some(last) = self.unread.back_mut().filter(|last| last.key == unread.key) {
+            last.with_value |= unread.with_value;
+        } else if self.has_room() {
+            self.unread_bytes += unread.key.len();
+            self.unread.push_back(unread);
         }
     }
 
@@ -160,8 +177,12 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         Txn { compares, ..txn }
     }
 
-    /// Apply waits at the first of `entries` until `read` is done.
+    /// Apply waits at the first of `entries` until `read` is done, or until the job that reads ahead for this entry is done.
     pub(crate) fn wait_for_txn(&mut self, read: ReadAnswers, entries: Vec<Entry>) {
+        if let Some((job, _)) = self.txns.ahead.filter(|(_, first)| *first <= entries[0].index) {
+            self.txns.waiting = Some((job, entries));
+            return;
+        }
         let job = Box::new(move || Box::new(read()) as JobOutput);
         let job = self.jobs.submit(JobOwner::Txns, Lane::Replica, job);
         self.txns.waiting = Some((job, entries));
@@ -169,11 +190,12 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
 
     /// Takes the completion of a read, and returns the entries from the one where apply waited.
     pub(crate) fn txn_read_done(&mut self, now: Nanos, done: Completion) -> Option<Vec<Entry>> {
-        if self.txns.ahead.take_if(|job| *job == done.id).is_some() {
+        let entries = self.txns.waiting.take_if(|(job, _)| *job == done.id).map(|(_, e)| e);
+        if self.txns.ahead.take_if(|(job, _)| *job == done.id).is_some() {
             self.read_next_keys();
-            return None;
+            return entries;
         }
-        let (_, entries) = self.txns.waiting.take_if(|(job, _)| *job == done.id)?;
+        let entries = entries?;
         match *done.output.downcast::<Found>().expect("the output of a transaction's read") {
             Ok(answers) => {
                 self.txns.facts.add(answers);
@@ -223,28 +245,26 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
 
     /// Starts the job for the next keys that memory cannot answer, unless one runs.
     fn read_next_keys(&mut self) {
-        let mut reads = Vec::new();
+        let (mut reads, mut first) = (Vec::new(), None);
         while self.txns.ahead.is_none()
             && reads.len() < JOB_KEYS
-            && let Some((index, key)) = self.txns.unread.pop_front()
+            && let Some(Unread { index, key, with_value }) = self.txns.unread.pop_front()
         {
             self.txns.unread_bytes -= key.len();
             if index > self.machine.applied().0
-                && let Ok(SeqLookup::Disk(read)) = self.machine.get_seq(&key)
+                && let Some(read) = self.machine.read_ahead(&key, with_value)
             {
+                first.get_or_insert(index);
                 reads.push(read);
             }
         }
-        if reads.is_empty() {
-            return;
-        }
+        let Some(first) = first else { return };
         let job = Box::new(move || {
             reads.iter().for_each(|read| read.prefetch());
-            // Apply meets an error again, and reports it.
-            reads.into_iter().for_each(|read| drop(read.run()));
+            reads.into_iter().for_each(|read| read.cache());
             Box::new(()) as JobOutput
         });
-        self.txns.ahead = Some(self.jobs.submit(JobOwner::Txns, Lane::Replica, job));
+        self.txns.ahead = Some((self.jobs.submit(JobOwner::Txns, Lane::Replica, job), first));
     }
 }
 

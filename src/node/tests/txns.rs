@@ -342,7 +342,7 @@ fn txn_range_limit_counts_compared_values() {
     assert!(refused.message.contains("compared values"), "{}", refused.message);
 }
 
-/// The lane has two threads, and apply may wait for a read.
+/// The lane has two threads, and other reads need one of them.
 #[test]
 fn txn_read_ahead_is_one_job() {
     let mut world = World::with(8, MapMachine::with_reads_on_disk(), |_| {});
@@ -364,7 +364,7 @@ fn txn_read_ahead_is_one_job() {
     while world.driver.run_lane(Lane::Log) {
         world.driver.turn();
     }
-    assert_eq!(queued(&world), 2, "apply has its own job");
+    assert_eq!(queued(&world), 1, "apply waits for the job that reads ahead");
     world.driver.settle();
     assert!(origins.into_iter().all(|origin| result(world.reply(origin).unwrap()).succeeded));
     assert_eq!(queued(&world), 0);
