@@ -9,19 +9,18 @@
 
 use crate::black_box::cluster::Cluster;
 use crate::black_box::skip;
-use crate::load::{Habits, any_seed, given_seed, run_seeded};
+use crate::load::{Habits, any_seed, client, given_seed, run_seeded};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// The commit to come from: the last one that changed the bytes between nodes without a new version of the protocol (the
-/// cluster's uid in HELLO), which was allowed before the first release only. Move it only if that happens once more.
-const OLD: &str = "f97dafa0fd4322042809d01b05ca1594fb60bf0a";
+/// The commit to come from: the first release.
+const OLD: &str = "6bc37d919fdc2195577f9407781b53921ebbfe41";
 
 fn repository() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
 }
 
-/// `beachd` of an earlier commit; built now, unless an earlier run did. `Err` says why it cannot be.
+/// `beachd` of an earlier commit, with `beachctl` beside it; built now, unless an earlier run did. `Err` says why it cannot be.
 fn build(commit: &str) -> Result<PathBuf, String> {
     let upgrade = repository().join("target/upgrade");
     let (at, program) = (upgrade.join(commit), upgrade.join(commit).join("beachd"));
@@ -44,22 +43,18 @@ fn build(commit: &str) -> Result<PathBuf, String> {
     let unpacked = Command::new("tar").arg("-xC").arg(&sources).stdin(tar).status();
     let archived = archive.wait().expect("our child");
     assert!(unpacked.is_ok_and(|status| status.success()) && archived.success(), "its sources");
-    // The dependencies are there already, built as we build them now: not with optimized procedural macros.
-    let manifest = sources.join("Cargo.toml");
-    let old = std::fs::read_to_string(&manifest).expect("a package");
-    let new = old
-        .replace("[profile.dev.package.\"*\"]\nopt-level = 2\n", "[profile.dev.package.\"*\"]\n");
-    std::fs::write(&manifest, new).expect("a directory below target");
     let target = upgrade.join("build");
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["build", "--quiet", "--locked", "--package", "beachdb", "--bin", "beachd"]);
+    cargo.args(["--package", "beach-tools", "--bin", "beachctl"]);
     cargo.arg("--target-dir").arg(&target).current_dir(&sources);
-    // Its own crate must not take the place of ours: another profile gives it another name.
+    // Most dependencies are built already.
     cargo.arg("--config").arg(format!("build.build-dir={:?}", repository().join("target")));
-    cargo.args(["--config", "profile.dev.lto='off'"]);
     cargo.args(["--config", "profile.dev.package.beachdb.opt-level=0"]);
     assert!(cargo.status().expect("cargo runs").success(), "beachd of {commit} does not build");
-    std::fs::rename(target.join("debug/beachd"), &program).expect("the program");
+    for name in ["beachctl", "beachd"] {
+        std::fs::rename(target.join("debug").join(name), at.join(name)).expect("the program");
+    }
     Ok(program)
 }
 
@@ -104,4 +99,26 @@ fn a_cluster_is_upgraded_node_by_node_under_load_and_one_goes_back() {
     });
     // Only new programs are left, which have read what the old ones wrote.
     assert_eq!(notes.unhidden, Vec::<String>::new());
+    assert_old_client_works(&old.with_file_name("beachctl"), &cluster);
+}
+
+/// The released client writes and reads through each node, after a transaction has begun the history.
+fn assert_old_client_works(beachctl: &Path, cluster: &Cluster) {
+    let endpoints = cluster.endpoints();
+    client(&endpoints).txn().put(b"by-txn", b"new").commit().expect("all nodes know transactions");
+    for endpoint in &endpoints {
+        let run = |args: &[&str]| {
+            let mut command = Command::new(beachctl);
+            command.env_clear().args(["--timeout", "30s", "--endpoints", endpoint]).args(args);
+            let output = command.output().expect("it was built");
+            assert!(output.status.success(), "{args:?} at {endpoint}: {output:?}");
+            String::from_utf8_lossy(&output.stdout).trim_end().to_owned()
+        };
+        run(&["put", "by-old", endpoint]);
+        assert_eq!(run(&["get", "by-old"]), *endpoint);
+        assert_eq!(run(&["get", "by-txn"]), "new");
+        assert!(run(&["scan", "--prefix", "by-"]).contains("by-txn"));
+        run(&["delete", "by-old"]);
+        run(&["status"]);
+    }
 }
