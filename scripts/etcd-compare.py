@@ -1,14 +1,18 @@
 #!/usr/bin/env python3
 """etcd-compare.py: sends the same commands of etcdctl to etcd and to beachd, and compares the answers.
 
-    python3 scripts/etcd-compare.py                                       with the etcdctl in PATH
-    ETCDCTL=etcdctl:/opt/etcd/bin/etcdctl python3 scripts/etcd-compare.py  with each of these programs
+    python3 scripts/etcd-compare.py                                          with the etcdctl in PATH
+    ETCDCTL=etcdctl:etcd-3.5/usr/bin/etcdctl python3 scripts/etcd-compare.py  with each of these programs
 
-Ids, terms, the time left of a lease, and gaps between revisions may differ. A few known differences are printed with their reasons. The script
-then copies keys with `etcdctl make-mirror` from etcd to beachd and back while they change, and compares all keys and values.
+Ids, terms, the time left of a lease, gaps between revisions, and the grouping of events into responses may differ. A few known differences are
+printed with their reasons. The script then copies keys with `etcdctl make-mirror` from etcd to beachd and back while they change, and compares
+all keys and values.
 
 It needs etcd and etcdctl (Debian: etcd-server, etcd-client), and it exits with 3 without them. Variables: BEACHD (target/release/beachd),
 ETCD (etcd), ETCDCTL (etcdctl).
+
+Debian 12 has version 3.4.23, and Debian 13 has 3.5.16. The packages of Debian 13 also run on Debian 12: download them, and unpack each with
+`dpkg -x PACKAGE.deb etcd-3.5`.
 """
 import base64
 import contextlib
@@ -40,13 +44,20 @@ KNOWN_DIFFERENCES = {
     **{f"get '' --prefix --sort-by {target} --limit 2": "without an order, etcd sorts only the first keys" for target in ["MODIFY", "VERSION", "VALUE"]},
     "get '' --prefix --rev @1": "BeachDB's history begins with the first write",
     "alarm list": "the response of etcd 3.4 has no header",
+    **{f"watch {keys} --rev @2": "BeachDB adds a gRPC code to the reason for refusing an empty range" for keys in ["c a", "b b"]},
 }
+WATCH_START_S, WATCH_SILENCE_S = 3, 0.5  # how long a watch may take for its first response, and for each later one
 MIRROR_KEYS, MIRROR_WRITES = 1_100, 300  # make-mirror reads pages of 1,000 keys
 
 
 def commands() -> Iterator[str]:
-    """@N is etcd's revision N, and %N is the N-th lease. A transaction is `txn COMPARES | THEN | ELSE`, with `;` between lines."""
+    """@N is etcd's revision N, and %N is the N-th lease. A transaction is `txn COMPARES | THEN | ELSE`, with `;` between lines.
+
+    A watch that ends with `&` runs beside the next commands, and `wait N` returns the events of the N-th such watch.
+    """
     yield from ["get a", "get '' --prefix", "del a"]
+    background = ["a", "b/ --prefix --prev-kv", "t u --prev-kv", "l/ --prefix", "a z", "a z --prev-kv", "none"]
+    yield from (f"watch {keys} &" for keys in background)
     for key, value in zip("a b/1 b/2 b/3 c d b/2 a b/2 bb".split(), "5 9 1 7 3 8 2 4 6 0".split()):
         yield f"put {key} {value} --prev-kv"  # revisions 2 to 11
     ranges = ["a", "none", "a c", "c a", "b b", "b/ --prefix", "b --from-key", "'' --prefix", "'' --from-key", "z --prefix"]
@@ -92,11 +103,16 @@ def commands() -> Iterator[str]:
     yield from ["put none --ignore-value", "put none v --ignore-lease", "put l/1 v --ignore-lease --lease %1"]
     for lease in ["%1", "%1", "%2", "7fff"]:
         yield from [f"lease keep-alive --once {lease}", f"lease timetolive {lease}", f"lease revoke {lease}", "get l/ --prefix"]
+    watched = ["a", "b/ --prefix", "t u", "l/ --prefix", "'' --prefix"]
+    yield from (f"watch {keys} {option}" for keys, option in itertools.product(watched, ["--rev @1", "--rev @9", "--rev @3 --prev-kv"]))
+    yield from ["watch none --rev @2", "watch a --rev 1000000", "watch c a --rev @2", "watch b b --rev @2"]
     yield from ["lease list", "compaction 1000000", "compaction @6", "compaction @6", "compaction @3", "get a --rev @5", "get a --rev @6"]
+    yield from (f"watch a e --rev @{revision} {option}" for revision, option in itertools.product([5, 6, 7], ["", "--prev-kv"]))
     yield from ["compaction @10 --physical", "get '' --prefix --rev @9", "get '' --prefix --rev @10", "txn | get a --rev @9 |", "alarm list"]
     for keys in ["a", "a", "c a", "b/1 b/3 --prev-kv", "many/1 --prefix", "many/ --prefix --prev-kv", "s --from-key --prev-kv", "'' --prefix"]:
         yield from [f"del {keys}", "get '' --prefix --keys-only"]
-    yield from ["put a again", "get a", "get a --user nobody:secret"]
+    yield from ["put a again", "get a", "get a --user nobody:secret", "watch '' --prefix --rev @11 --prev-kv"]
+    yield from (f"wait {number}" for number in range(1, len(background) + 1))
 
 
 def free_address() -> str:
@@ -124,13 +140,50 @@ def running(*command: str) -> Iterator[None]:
             process.kill()
 
 
+class Watch:
+    """`etcdctl watch`, which runs until `end` or until `stack` closes."""
+
+    def __init__(self, stack: contextlib.ExitStack, arguments: list[str]) -> None:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        self.output, self.errors = directory / "output", directory / "errors"
+        with self.output.open("w") as output, self.errors.open("w") as errors:
+            self.process = stack.enter_context(subprocess.Popen(arguments, env=ENVIRONMENT, stdin=subprocess.PIPE, stdout=output, stderr=errors, bufsize=0))
+        stack.callback(self.process.kill)
+
+    def begin_interactive(self, command: str) -> bool:
+        """etcdctl does not print that a watch has begun, but it prints the answer to a later progress request."""
+        assert self.process.stdin
+        self.process.stdin.write(f"{command}\nprogress\n".encode())
+        return becomes_true(lambda: self.output.stat().st_size > 0)
+
+    def end(self) -> dict[str, Any]:
+        """Waits until the output stops growing. The exit code is 0 if the watch is still running then."""
+        size, deadline = 0, time.monotonic() + WATCH_START_S
+        while time.monotonic() < deadline and self.process.poll() is None:
+            time.sleep(0.1)
+            if size < (size := self.output.stat().st_size):
+                deadline = time.monotonic() + WATCH_SILENCE_S
+        code = self.process.poll() or 0
+        self.process.kill()
+        responses = [json.loads(line) for line in self.output.read_text().splitlines() if line.startswith("{")]
+        events = [event for response in responses for event in response["Events"] or []]
+        canceled = [{"compact_revision": response["CompactRevision"]} for response in responses if response["Canceled"]]
+        return {"exit": code, "output": {"events": events, "canceled": canceled}, "errors": without_log(self.errors.read_text())}
+
+
+def without_log(errors: str) -> list[str]:
+    """The client's log has times and addresses."""
+    return [line for line in errors.splitlines() if not line.startswith('{"level"')]
+
+
 class Server:
     """An empty etcd or beachd, which runs until `stack` closes."""
 
     def __init__(self, stack: contextlib.ExitStack, name: str) -> None:
-        self.name, self.address = name, free_address()
+        self.stack, self.name, self.address = stack, name, free_address()
         self.revisions = {1: 1}  # from etcd's revision to the one of this server
         self.leases: list[int] = []
+        self.watches: list[Watch] = []
         data, peer = stack.enter_context(tempfile.TemporaryDirectory()), free_address()
         if name == "etcd":
             command = [ETCD, f"--initial-cluster=default=http://{peer}"]
@@ -153,19 +206,23 @@ class Server:
     def ask(self, etcdctl: str, command: str) -> dict[str, Any]:
         command = re.sub(r"@(\d+)", lambda found: str(self.revisions[int(found[1])]), command)
         command = re.sub(r"%(\d+)", lambda found: f"{self.leases[int(found[1]) - 1]:x}", command)
-        lines = ""
+        program, lines = [etcdctl, "--endpoints", self.address, "--write-out", "json"], ""
+        if command.startswith("wait"):
+            return self.watches[int(command.split()[1]) - 1].end()
+        if command.endswith("&"):
+            self.watches.append(Watch(self.stack, [*program, "watch", "--interactive"]))
+            return {"exit": 0, "output": self.watches[-1].begin_interactive(command.removesuffix(" &"))}
+        if command.startswith("watch"):
+            return Watch(self.stack, [*program, *shlex.split(command)]).end()
         if command.startswith("txn"):
             for part in command.removeprefix("txn").split("|"):
                 lines += "".join(f"{line.strip()}\n" for line in part.split(";") if line.strip()) + "\n"
             command = "txn"
-        arguments = [etcdctl, "--endpoints", self.address, "--write-out", "json", *shlex.split(command)]
-        result = subprocess.run(arguments, input=lines, env=ENVIRONMENT, capture_output=True, text=True, timeout=30)
-        # The client's log has times and addresses.
-        errors = [line for line in result.stderr.splitlines() if not line.startswith('{"level"')]
+        result = subprocess.run([*program, *shlex.split(command)], input=lines, env=ENVIRONMENT, capture_output=True, text=True, timeout=30)
         output: Any = json.loads(result.stdout) if result.stdout.startswith("{") else re.sub(r"\d+", "N", result.stdout)
         if command.startswith("lease grant") and result.returncode == 0:
             self.leases.append(output["ID"])
-        return {"exit": result.returncode, "output": output, "errors": errors}
+        return {"exit": result.returncode, "output": output, "errors": without_log(result.stderr)}
 
     def normalized(self, value: Any, field: str = "") -> Any:
         """The answer with etcd's revisions, and with the numbers of the leases instead of their ids."""
@@ -174,7 +231,7 @@ class Server:
         if isinstance(value, list):
             items = [self.normalized(inner) for inner in value]
             return sorted(items, key=str) if field in ("keys", "leases") else items
-        if field in ("create_revision", "mod_revision"):
+        if field in ("create_revision", "mod_revision", "compact_revision") and value:
             return next((common for common, own in self.revisions.items() if own == value), f"unknown revision {value}")
         if field == "revision":  # A header may name a revision in a gap.
             return max((common for common, own in self.revisions.items() if own <= value), default=0)
@@ -189,7 +246,7 @@ def revision_of(answer: dict[str, Any]) -> int:
 
 
 def compare(etcdctl: str) -> bool:
-    different = known = refused = 0
+    different = known = refused = events = 0
     with contextlib.ExitStack() as stack:
         servers = [Server(stack, "etcd"), Server(stack, "beachd")]
         for count, command in enumerate(commands(), 1):
@@ -200,13 +257,14 @@ def compare(etcdctl: str) -> bool:
                     server.revisions[revision] = max(revision_of(answer), max(server.revisions.values()) + 1)
             expected, actual = (server.normalized(answer) for server, answer in zip(servers, answers))
             refused += expected["exit"] != 0
+            events += json.dumps(expected).count('"kv":')
             if expected != actual and (reason := KNOWN_DIFFERENCES.get(" ".join(command.split()))):
                 known += 1
                 print(f"known: {command}: {reason}", flush=True)
             elif expected != actual:
                 different += 1
                 print(f"DIFFERENT {command:.200}\n  etcd:   {json.dumps(expected):.1500}\n  beachd: {json.dumps(actual):.1500}", flush=True)
-    print(f"{count} commands, of which {refused} fail with etcd: {known} known and {different} other differences", flush=True)
+    print(f"{count} commands with {events} watch events; {refused} of the commands fail with etcd: {known} known and {different} other differences", flush=True)
     return different == 0
 
 
