@@ -51,6 +51,8 @@ fn build(commit: &str) -> Result<PathBuf, String> {
     // Most dependencies are built already.
     cargo.arg("--config").arg(format!("build.build-dir={:?}", repository().join("target")));
     cargo.args(["--config", "profile.dev.package.beachdb.opt-level=0"]);
+    // Its crates must not be taken for ours of the same name: another profile gives them another hash.
+    cargo.args(["--config", "profile.dev.package.beach-register.opt-level=0"]);
     assert!(cargo.status().expect("cargo runs").success(), "beachd of {commit} does not build");
     for name in ["beachctl", "beachd"] {
         std::fs::rename(target.join("debug").join(name), at.join(name)).expect("the program");
@@ -118,7 +120,7 @@ fn assert_old_client_works(beachctl: &Path, cluster: &Cluster) {
         assert_eq!(run(&["get", "by-old"]), *endpoint);
         assert_eq!(run(&["get", "by-txn"]), "new");
         assert!(run(&["scan", "--prefix", "by-"]).contains("by-txn"));
-        run(&["delete", "by-old"]);
+        run(&["del", "by-old"]);
         run(&["status"]);
     }
 }
