@@ -4,7 +4,6 @@
 #   bash scripts/etcd-e2e.sh              all tests that are not in tests/etcd/expected-failures.txt
 #   bash scripts/etcd-e2e.sh --every 4    every fourth of them, always the same ones
 #   bash scripts/etcd-e2e.sh NAME…        these tests, even if they are expected to fail
-#   bash scripts/etcd-e2e.sh --prepare    only build the tests
 #
 # It needs the Debian packages golang-go, golang-etcd-server-dev, etcd-client, curl, and iproute2, and it exits with 3 without them. The tests
 # use fixed ports, so each runs in a network namespace of its own. Variables: BEACHD (target/release/beachd), JOBS (4), OUT (target/e2e).
@@ -17,17 +16,13 @@ for program in go etcdctl curl ip unshare; do
 done
 [ -d $SOURCE/tests/e2e ] || { echo "etcd-e2e.sh: the package golang-etcd-server-dev is missing" >&2; exit 3; }
 unshare --map-root-user --net true || { echo "etcd-e2e.sh: this user may not create a network namespace" >&2; exit 3; }
-mkdir -p "${OUT:=target/e2e}"/{bin,tests/run}
-OUT=$(realpath "$OUT")
-if [ ! -x "$OUT/e2e.test" ]; then
-  GOPATH=/usr/share/gocode GO111MODULE=off go test -c -vet=off -o "$OUT/e2e.test.$$" go.etcd.io/etcd/tests/e2e
-  mv "$OUT/e2e.test.$$" "$OUT/e2e.test"
-fi
-[ "${1:-}" != --prepare ] || exit 0
-
 BEACHD=$(realpath "${BEACHD:-target/release/beachd}")
 [ -x "$BEACHD" ] || { echo "etcd-e2e.sh: $BEACHD is missing: run cargo build --release" >&2; exit 2; }
+mkdir -p "${OUT:=target/e2e}"/{bin,tests/run}
+OUT=$(realpath "$OUT")
 export BEACHD OUT
+
+[ -x "$OUT/e2e.test" ] || GOPATH=/usr/share/gocode GO111MODULE=off go test -c -vet=off -o "$OUT/e2e.test" go.etcd.io/etcd/tests/e2e
 ln -sfn $SOURCE/integration "$OUT/integration" # the certificates
 ln -sf "$(command -v etcdctl)" "$PWD/tests/etcd/etcd" "$OUT/bin/"
 rm -rf "$OUT/logs" && mkdir "$OUT/logs"

@@ -7,13 +7,12 @@
 #   bash scripts/fuzz.sh --quick                                  build in half of the time and run several times as many inputs: without the address
 #                                                                 sanitizer, traces of comparisons, entropic scheduling, and reduction of inputs. Fuzzes as many
 #                                                                 targets at once as there are cores
-#   bash scripts/fuzz.sh --prepare                                only build the targets
 #
 # This needs cargo-fuzz, which is installed if it is missing, but no nightly toolchain. The last line is `N passed, N failed`. An input that fails is
 # saved in tests/fuzz/artifacts/TARGET/, and the command to run it again is printed. Exit code 3: fuzzing is not possible on this machine.
 set -u
 cd "$(dirname "$0")/.." || exit 1
-SECONDS_EACH=10 RUNS=-1 SEED=1 MAX_LEN=0 JOBS=1 targets=() how=() search=() only_prepare=no # RUNS=-1: no limit; MAX_LEN=0: chosen from the corpus
+SECONDS_EACH=10 RUNS=-1 SEED=1 MAX_LEN=0 JOBS=1 targets=() how=() search=() # RUNS=-1: no limit; MAX_LEN=0: chosen from the corpus
 while [ $# -gt 0 ]; do
   case $1 in
     --seconds) SECONDS_EACH=${2:?--seconds needs a number}; shift 2 ;;
@@ -21,7 +20,6 @@ while [ $# -gt 0 ]; do
     --max-len) MAX_LEN=${2:?--max-len needs a number}; shift 2 ;;
     --seed) SEED=${2:?--seed needs a number}; shift 2 ;;
     --quick) how=(--sanitizer none --no-trace-compares --codegen-units 16) search=(-entropic=0 -reduce_inputs=0) JOBS=$(nproc); shift ;;
-    --prepare) only_prepare=yes; shift ;;
     -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/${0##*/}"; exit 0 ;;
     -*) echo "fuzz.sh: unknown option $1; see --help" >&2; exit 2 ;;
     *) targets+=("$1"); shift ;;
@@ -40,9 +38,8 @@ command -v cargo-fuzz >/dev/null || cargo install --quiet --locked --debug cargo
 # RUSTC_BOOTSTRAP allows cargo-fuzz to use a stable compiler. Set it only here, because build scripts of dependencies check it. Otherwise target/
 # would be rebuilt for the corpora, and again for the next build without it.
 fuzz() { RUSTC_BOOTSTRAP=1 cargo fuzz "$1" --fuzz-dir tests/fuzz "${how[@]}" "${@:2}"; }
-fuzz build || exit 1
-[ $only_prepare = no ] || exit 0
 cargo test --quiet --test decoders -- --ignored write_corpora >/dev/null || { echo "fuzz.sh: could not write the corpora"; exit 1; }
+fuzz build || exit 1
 one() { # TARGET LOG: fuzzes it, and prints its result
   # The allocator must keep freed memory for the next input. Otherwise the system clears the same pages again for each input.
   if MALLOC_TRIM_THRESHOLD_=$((1 << 30)) MALLOC_MMAP_THRESHOLD_=$((32 << 20)) fuzz run "$1" -- -max_total_time="$SECONDS_EACH" -runs="$RUNS" \

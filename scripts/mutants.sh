@@ -3,7 +3,6 @@
 #
 #   bash scripts/mutants.sh --seed 1 --sample 200             half of the mutants in raft, the others in the log and the engine's recovery
 #   bash scripts/mutants.sh --seed 1 --sample 60 raft         only mutants of one group: raft, wal, or engine
-#   bash scripts/mutants.sh --prepare                         only install cargo-mutants
 #
 # The seed selects the mutants. A mutant also counts as caught if the tests take ten times as long as usual, and at least 20 seconds. Missed mutants are
 # printed as `MISSED file:line: change`. The last line is `N caught, N missed of N mutants`, and the exit code is 1 if one was missed.
@@ -12,12 +11,11 @@
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
 usage() { sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/${0##*/}" >&2; exit 2; }
-SEED=1 SAMPLE=200 groups=() only_prepare=no
+SEED=1 SAMPLE=200 groups=()
 while [ $# -gt 0 ]; do
   case "$1:${2:-}" in
     --seed:[0-9]*) SEED=$2; shift 2 ;;
     --sample:[1-9]*) SAMPLE=$2; shift 2 ;;
-    --prepare:) only_prepare=yes; shift ;;
     raft:* | wal:* | engine:*) groups+=("$1"); shift ;;
     *) usage ;;
   esac
@@ -28,7 +26,6 @@ export CARGO_PROFILE_DEV_DEBUG=0
 # The mutants depend on the version of cargo-mutants.
 command -v cargo-mutants > /dev/null || cargo install --quiet --locked --debug --version 27.1.0 cargo-mutants ||
   { echo "cargo-mutants is missing and could not be installed"; exit 3; }
-[ $only_prepare = no ] || exit 0
 
 declare -A FILES=([raft]="raft/*.rs" [wal]="wal/*.rs" [engine]="engine/{recovery,manifest,edit,version,visible,gc}.rs")
 # Only those of the engine's tests that take a second or two.
