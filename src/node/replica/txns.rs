@@ -121,6 +121,15 @@ impl Txns {
         }
     }
 
+    /// Lets apply wait at the first of `entries` if its keys are being read ahead. Otherwise returns the entries.
+    fn wait_for_read_ahead(&mut self, entries: Vec<Entry>) -> Option<Vec<Entry>> {
+        let Some((job, _)) = self.ahead.filter(|(_, first)| *first <= entries[0].index) else {
+            return Some(entries);
+        };
+        self.waiting = Some((job, entries));
+        None
+    }
+
     fn decided<T>(&mut self, step: Step<T>) -> Result<T, ReadAnswers> {
         match step {
             Step::Decided(result) => {
@@ -179,10 +188,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
 
     /// Apply waits at the first of `entries` until `read` is done, or until the job that reads ahead for this entry is done.
     pub(crate) fn wait_for_txn(&mut self, read: ReadAnswers, entries: Vec<Entry>) {
-        if let Some((job, _)) = self.txns.ahead.filter(|(_, first)| *first <= entries[0].index) {
-            self.txns.waiting = Some((job, entries));
-            return;
-        }
+        let Some(entries) = self.txns.wait_for_read_ahead(entries) else { return };
         let job = Box::new(move || Box::new(read()) as JobOutput);
         let job = self.jobs.submit(JobOwner::Txns, Lane::Replica, job);
         self.txns.waiting = Some((job, entries));
@@ -193,7 +199,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         let entries = self.txns.waiting.take_if(|(job, _)| *job == done.id).map(|(_, e)| e);
         if self.txns.ahead.take_if(|(job, _)| *job == done.id).is_some() {
             self.read_next_keys();
-            return entries;
+            // An entry with many keys needs several jobs. It is judged again only after the last one.
+            return self.txns.wait_for_read_ahead(entries?);
         }
         let entries = entries?;
         match *done.output.downcast::<Found>().expect("the output of a transaction's read") {

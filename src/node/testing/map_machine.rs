@@ -25,6 +25,7 @@ use beachdb_env::{Completion, JobId, Jobs, Lane};
 use beachdb_proto::ScanEntry;
 use beachdb_raft::message::SnapshotMeta;
 use bytes::Bytes;
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::path::PathBuf;
@@ -45,6 +46,7 @@ pub struct MapMachine {
     retention: BTreeMap<SequenceNumber, u32>,
     history: Option<SequenceNumber>,
     reads_on_disk: bool,
+    lookups: Cell<u64>,
     room: bool,
     pressure: Pressure,
     lanes: Option<Lanes>,
@@ -105,7 +107,13 @@ impl MapMachine {
         }
     }
 
-    /// The same, flushed.
+    /// The number of lookups so far.
+    #[must_use]
+    pub const fn lookups(&self) -> u64 {
+        self.lookups.get()
+    }
+
+    /// What a new process finds after a flush.
     #[cfg(test)]
     pub(crate) fn flushed(mut self) -> Self {
         self.durable = Arc::new(self.content.clone());
@@ -301,6 +309,7 @@ impl MapMachine {
     }
 
     fn lookup<T: Send + 'static>(&self, found: T) -> Lookup<T> {
+        self.lookups.update(|lookups| lookups + 1);
         if self.reads_on_disk {
             let job: DiskRead<T> = Box::new(move || Ok(found));
             return Lookup::Disk(job);

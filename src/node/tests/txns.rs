@@ -370,6 +370,25 @@ fn txn_read_ahead_is_one_job() {
     assert_eq!(queued(&world), 0);
 }
 
+#[test]
+fn large_txn_is_not_judged_after_each_job() {
+    let mut world = World::with(8, MapMachine::with_reads_on_disk(), |config| {
+        config.max_txn_ops = 2_000;
+    });
+    world.driver.settle();
+    let then_ops = (0..2_000).map(|n| put(&n.to_string(), "")).collect();
+    let batch = encoded(&Txn { then_ops, ..Txn::default() });
+    let origin = world.send(request(&batch), 10_000);
+    world.driver.turn();
+    while world.driver.run_lane(Lane::Log) {
+        world.driver.turn();
+    }
+    world.driver.settle();
+    assert!(result(world.reply(origin).unwrap()).succeeded);
+    let lookups = world.driver.node.machine().lookups();
+    assert!(lookups <= 6 * 2_000, "{lookups} lookups");
+}
+
 /// Guarantee: W4
 #[test]
 fn txns_of_one_group_are_judged_in_the_order_of_the_log() {
