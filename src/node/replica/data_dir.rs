@@ -59,7 +59,7 @@ const PUT_IDENTITY_BACK: &str = "if nothing else was removed, no data is lost. R
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct DataDir {
-    /// The data directory, `engine`, and `raft`, since the first look.
+    /// The data directory, `engine`, and `raft`. If they could not be opened at the start, a look opens them.
     held: Option<HeldDirs>,
     pub state: State,
     /// Why the last look failed, if it did.
@@ -114,7 +114,7 @@ enum Found {
 impl Look {
     /// Blocks.
     pub fn run(self, disk: &dyn Disk) -> Looked {
-        let held = match self.held.clone().map_or_else(|| self.hold(disk), Ok) {
+        let held = match self.held.clone().map_or_else(|| hold(disk, &self.dir), Ok) {
             Ok(held) => held,
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
                 let found = Ok(Found::Lost(explain(&e.path, &DirFate::Removed)));
@@ -124,12 +124,6 @@ impl Look {
         };
         let found = self.look(disk, &held);
         Looked { held: Some(held), found }
-    }
-
-    fn hold(&self, disk: &dyn Disk) -> IoResult<HeldDirs> {
-        let parts = identity::PARTS.map(|part| self.dir.join(part));
-        let paths = std::iter::once(self.dir.clone()).chain(parts);
-        paths.map(|path| disk.hold_dir(&path).map(|held| (path, held))).collect()
     }
 
     fn look(mut self, disk: &dyn Disk, held: &HeldDirs) -> IoResult<Found> {
@@ -157,6 +151,12 @@ impl Look {
         }
         Ok(Found::InPlace)
     }
+}
+
+fn hold(disk: &dyn Disk, dir: &Path) -> IoResult<HeldDirs> {
+    let parts = identity::PARTS.map(|part| dir.join(part));
+    let paths = std::iter::once(dir.to_path_buf()).chain(parts);
+    paths.map(|path| disk.hold_dir(&path).map(|held| (path, held))).collect()
 }
 
 fn numbers(
@@ -233,6 +233,11 @@ fn may_come_from_loss(fatal: &FatalError) -> bool {
 }
 
 impl DataDir {
+    /// Opens the directories before the node serves anything. After an unmount or a rename, they would seem to be removed.
+    pub fn open(disk: &dyn Disk, dir: &Path) -> Self {
+        Self { held: hold(disk, dir).ok(), ..Self::default() }
+    }
+
     /// Why it is lost, if it is.
     pub fn lost(&self) -> Option<&str> {
         match &self.state {

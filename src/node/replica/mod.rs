@@ -181,6 +181,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         let raft = Raft::new(&config.raft_config(id), start, &log);
         // The log reserves no space before the free space is known.
         log.allow_spares(Some(0));
+        let data_dir = has_data_dir.then(|| data_dir::DataDir::open(&*env.disk, &config.dir));
         let most_segments = config.log_tail_entries + SEGMENTS_AT_OPEN as u64;
         let has_many_segments = log.stats().segments > most_segments;
         let mut replica = Self {
@@ -212,7 +213,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             log_kept_to: None,
             peers: Peers::default(),
             user_changes: UserChanges::new(users_changed),
-            space: Space::new(config.reserve_bytes, has_data_dir),
+            space: Space::new(config.reserve_bytes, data_dir),
             read_faults: ReadFaults::default(),
             quorum_path: QuorumPath::default(),
             trace: TraceRing::new(TRACE_EVENTS),

@@ -78,7 +78,7 @@ struct Check {
 }
 
 impl Space {
-    pub fn new(reserve_bytes: u64, has_data_dir: bool) -> Self {
+    pub fn new(reserve_bytes: u64, data_dir: Option<DataDir>) -> Self {
         Self {
             reserve: Reserve::new(reserve_bytes),
             flush: false,
@@ -89,8 +89,8 @@ impl Space {
             check: None,
             next_check: Nanos::ZERO,
             noted_read_only: false,
-            has_data_dir,
-            data_dir: DataDir::default(),
+            has_data_dir: data_dir.is_some(),
+            data_dir: data_dir.unwrap_or_default(),
         }
     }
 

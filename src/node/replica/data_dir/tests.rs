@@ -20,7 +20,7 @@ struct World {
 }
 
 impl World {
-    fn up() -> Self {
+    fn opened() -> Self {
         let (env, sim) = sim::env(1);
         let config = NodeConfig {
             segment_bytes: 32 << 10,
@@ -28,7 +28,11 @@ impl World {
             ..NodeConfig::new("data", "beach", NodeId(1), 7)
         };
         let driver = SimDriver::new(Node::open(config, env).unwrap(), &sim);
-        let mut world = Self { sim, driver, requests: 0 };
+        Self { sim, driver, requests: 0 }
+    }
+
+    fn up() -> Self {
+        let mut world = Self::opened();
         world.driver.pass(10);
         assert!(world.put().is_none());
         world
@@ -83,6 +87,15 @@ fn lost_data_dir_refuses_writes_within_a_second() {
     assert!(world.put().is_some() && world.driver.fatal.is_none());
     world.driver.event(Event::Drain);
     assert!(world.driver.fatal.as_ref().is_some_and(FatalError::is_lost_data_dir));
+}
+
+#[test]
+fn data_dir_renamed_before_the_first_look_is_not_called_removed() {
+    let mut world = World::opened();
+    world.rename("data", "other");
+    world.driver.pass(1_000);
+    let reason = world.driver.node.replica.read_only_reason().expect("it is lost");
+    assert!(reason.contains("data was renamed to other"), "{reason}");
 }
 
 #[test]
