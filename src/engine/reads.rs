@@ -154,9 +154,9 @@ impl Engine {
         self.find(key, seq, wanted, |value| Bytes::copy_from_slice(&value[..value.len().min(most)]))
     }
 
-    /// The newest version of `key` now, for callers that need only the sequence number that wrote it. The value may be missing.
+    /// The newest version of `key` now, for callers that want the sequence number that wrote it. A value in a memtable is left out.
     pub fn get_seq(&self, key: &[u8]) -> Result<Get, EngineError> {
-        Ok(self.find(key, None, Wanted::Version, |_| Bytes::new())?.into())
+        Ok(self.find(key, None, Wanted::Value, |_| Bytes::new())?.into())
     }
 
     /// `copy` makes the value of what is in a memtable.

@@ -178,7 +178,7 @@ impl StateMachine for EngineMachine {
     }
 
     fn get_seq(&self, key: &[u8]) -> Result<SeqLookup, ReadFault> {
-        Ok(match self.engine.get_seq(key)? {
+        Ok(match self.engine.get_versioned(key, None, 0)?.into() {
             Get::Found { seq, .. } => SeqLookup::Ready(Some(seq)),
             Get::Missing => SeqLookup::Ready(None),
             Get::NeedsDisk(job) => SeqLookup::Disk(Box::new(EngineSeqRead(job))),
