@@ -548,7 +548,7 @@ pub fn judge(history: &[(Vec<u8>, Operation)]) -> Verdict {
 }
 
 /// The same history, but the last read that can be made so returns a value that was overwritten before it began.
-fn with_a_stale_read(history: &[(Vec<u8>, Operation)]) -> Option<Vec<(Vec<u8>, Operation)>> {
+pub fn with_a_stale_read(history: &[(Vec<u8>, Operation)]) -> Option<Vec<(Vec<u8>, Operation)>> {
     let mut planted = history.to_vec();
     planted.sort_by_key(|(_, operation)| operation.call);
     let writes = planted.clone();

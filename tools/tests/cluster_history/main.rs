@@ -28,6 +28,7 @@ mod black_box;
 mod common;
 
 mod disks;
+mod etcd;
 mod faults;
 mod forwarding;
 mod kills;
