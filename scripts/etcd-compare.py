@@ -44,7 +44,6 @@ KNOWN_DIFFERENCES = {
     **{f"get '' --prefix --sort-by {target} --limit 2": "without an order, etcd sorts only the first keys" for target in ["MODIFY", "VERSION", "VALUE"]},
     "get '' --prefix --rev @1": "BeachDB's history begins with the first write",
     "alarm list": "the response of etcd 3.4 has no header",
-    **{f"watch {keys} --rev @2": "BeachDB adds a gRPC code to the reason for refusing an empty range" for keys in ["c a", "b b"]},
 }
 WATCH_START_S, WATCH_SILENCE_S = 3, 0.5  # how long a watch may take for its first response, and for each later one
 MIRROR_KEYS, MIRROR_WRITES = 1_100, 300  # make-mirror reads pages of 1,000 keys

@@ -78,7 +78,8 @@ pub(crate) async fn events(
             }
             _ => continue,
         };
-        if wanted.prev_kv && event.kv.as_ref().is_some_and(|kv| kv.version != 1) {
+        // Version 1 does not show that a key is new: BeachDB's own PUT resets the version.
+        if wanted.prev_kv {
             lacking.push((events.len(), Read::all((key.to_vec(), None), seq.prev())));
         }
         events.push(event);

@@ -134,7 +134,8 @@ impl Read {
         found.more && found.entries.len() < self.wanted
     }
 
-    /// Adds the further pages to the first one, which showed the state at `seq` unless the read names a snapshot.
+    /// Adds the further pages to the first one, which showed the state at `seq` unless the read names a snapshot. A read with a
+    /// limit ends early if it needs too much memory.
     pub async fn complete(
         mut self,
         call: &Call,
@@ -152,6 +153,10 @@ impl Read {
                 .sum();
             let most = call.view().max_held_bytes;
             if held.add(bytes) > MAX_RANGE_BYTES || call.shared().held_bytes > most {
+                // A client that reads in pages continues after the last key.
+                if self.wanted != usize::MAX {
+                    break;
+                }
                 let message = format!(
                     "the range has more than {} bytes, alone or with the other calls of its connection: read it in pages, with a limit and without sorting",
                     most.min(MAX_RANGE_BYTES)

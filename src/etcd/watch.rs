@@ -98,6 +98,8 @@ pub(crate) async fn stream(call: &Call, needs_leader: bool) -> Result<(), Status
 fn canceled(call: &Call, watch_id: i64, status: &Status) -> WatchResponse {
     let cancel_reason = match status.code {
         Code::Ok => String::new(),
+        // etcd gives the errors of its store without a code.
+        _ if status.message.starts_with("mvcc: ") => status.message.to_string(),
         code => format!("rpc error: code = {code:?} desc = {}", status.message),
     };
     WatchResponse {
