@@ -146,6 +146,7 @@ bugs! {
     LeaseEndsByOwnClock: "a node ends leases by its own clock, not by the clock in the log",
     LeaseEndDeletesMovedKey: "the end of a lease deletes a key that was put again with another lease, or without one",
     KeepsLogForNobody: "a leader keeps the log that slow followers needed until its next flush",
+    HeaderHasLastRevision: "the header of a write through etcd's API has the last applied revision, not the write's own",
 }
 
 impl Bug {

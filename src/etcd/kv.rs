@@ -44,6 +44,9 @@ pub(crate) async fn txn(call: &Call, request: TxnRequest) -> Result<TxnResponse,
     let result = call.commit(translate(&request)?, is_serializable(&request)).await?;
     let mut results = Results { call, seq: result.seq, changed: 0, changes: changes(&result) };
     let response = results.of_txn(&request, result).await?;
+    if beachdb_base::planted!(HeaderHasLastRevision) && results.changes > 0 {
+        return Ok(TxnResponse { header: call.last_header(), ..response });
+    }
     Ok(TxnResponse { header: call.header(results.seq), ..response })
 }
 

@@ -12,6 +12,7 @@ use super::shape::Begin;
 use beachdb_base::{ClusterUid, LogIndex, Nanos, ReplicaId};
 use beachdb_env::Lane;
 use beachdb_env::sim::{CrashKind, SimDisk};
+use beachdb_etcd::NodeView;
 use beachdb_node::{Action, EngineMachine, Node, Origin};
 use beachdb_proto::{Request, Response};
 use beachdb_raft_log::RaftLog;
@@ -95,6 +96,8 @@ pub trait WorldView {
 pub enum StepKind {
     /// A client's request.
     Request(Origin),
+    /// A watch shall be answered now.
+    EndWait,
     /// A client's connection broke.
     ConnectionClosed(u64),
     /// A message of another node, which said that it is of this cluster.
@@ -216,6 +219,10 @@ pub trait ClientPort {
     /// Sends a request on a connection. The node's deadline is `deadline_ms` after it arrives. Requests and replies
     /// of one connection stay in order; either may be lost with the connection.
     fn send(&mut self, conn: u64, request_id: u64, request: &Request<'_>, deadline_ms: u32);
+    /// Asks the node to answer a watch now, even without a change. It arrives after the earlier requests of the connection.
+    fn end_wait(&mut self, origin: Origin);
+    /// What the layer `etcd` knows of the node without a request; `None`: the process of this connection has ended.
+    fn view(&mut self, conn: u64) -> Option<NodeView>;
     /// Closes the connection; nothing more comes from it.
     fn close(&mut self, conn: u64);
 }

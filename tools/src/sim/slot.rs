@@ -19,6 +19,8 @@ pub const CLUSTER: &str = "sim";
 pub enum Item {
     /// A request, as the bytes of its frame.
     Request { conn: u64, frame: Vec<u8> },
+    /// A watch shall be answered now.
+    EndWait(Origin),
     /// A connection broke.
     Closed { conn: u64 },
     /// A message of a peer, which said that it is of this cluster.

@@ -32,6 +32,7 @@ use super::trace::Tracer;
 use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos};
 use beachdb_env::sim::{CrashKind, SimRandom};
 use beachdb_env::{Completion, Jobs, Lane};
+use beachdb_etcd::NodeView;
 use beachdb_node::{Action, Bootstrap, Event, FatalError, Node, OpenError, Origin};
 use beachdb_proto::{ErrorCode, Request, Response, frame};
 use beachdb_raft::Message;
@@ -58,6 +59,7 @@ pub(super) enum What {
     Part { from: usize, to: usize },
     Unreachable { slot: usize, life: u64, peer: usize },
     Request { conn: u64, frame: Vec<u8> },
+    EndWait(Origin),
     CloseAtNode { conn: u64 },
     CloseAtClient { conn: u64 },
     Goodbye { conn: u64 },
@@ -333,6 +335,32 @@ impl ClientPort for Core {
         }
     }
 
+    fn end_wait(&mut self, origin: Origin) {
+        if let Some(at) = self.conns.get(&origin.conn).map(|c| c.last_in) {
+            self.at(at, What::EndWait(origin));
+        }
+    }
+
+    fn view(&mut self, conn: u64) -> Option<NodeView> {
+        let c = self.conns.get_mut(&conn)?;
+        let s = &self.slots[c.slot];
+        let node = s.node.as_ref().filter(|_| c.life == 0 || c.life == s.life)?;
+        c.life = s.life;
+        Some(NodeView {
+            cluster_id: node.cluster().0,
+            member_id: s.replica.node.0,
+            term: node.raft().term().0,
+            last_seq: node.last_seq(),
+            oldest_seq: node.oldest_readable_seq(),
+            floor: node.history_floor(),
+            has_leader: node.raft().leader().is_some(),
+            election_timeout_ns: self.shape.election_timeout_ns,
+            max_txn_ops: node.config().max_txn_ops,
+            max_held_bytes: usize::MAX,
+            ..NodeView::default()
+        })
+    }
+
     fn close(&mut self, conn: u64) {
         if self.conns.remove(&conn).is_some() {
             let delay = between(&mut self.random, self.shape.client_delay);
@@ -476,6 +504,11 @@ impl World {
                 }
             }
             What::Request { conn, frame } => self.request_arrives(conn, frame),
+            What::EndWait(origin) => {
+                if let Some(slot) = self.core.conns.get(&origin.conn).map(|c| c.slot) {
+                    self.core.give(slot, Item::EndWait(origin));
+                }
+            }
             What::CloseAtNode { conn } => {
                 for slot in 0..self.core.slots.len() {
                     // Numbers are unique: the others do not know it.
@@ -594,6 +627,7 @@ impl World {
         let local = self.core.slots[slot].clock.local(self.core.now);
         match item {
             Item::Request { conn, frame } => self.take_request(slot, conn, &frame, local),
+            Item::EndWait(origin) => self.step(slot, StepKind::EndWait, Event::EndWait(origin)),
             Item::Closed { conn } => {
                 self.step(slot, StepKind::ConnectionClosed(conn), Event::ConnectionClosed { conn })
             }

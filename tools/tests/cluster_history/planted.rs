@@ -187,6 +187,7 @@ const fn unseen(bug: Bug) -> Option<&'static str> {
         Bug::HalfATxn | Bug::NestedPutTwice => {
             "these clients send no transaction that must be refused"
         }
+        Bug::HeaderHasLastRevision => "the clients of these rounds do not use etcd's API",
         Bug::ProposalOfOldTerm => {
             "no fault delays a message until its receiver has won another election"
         }

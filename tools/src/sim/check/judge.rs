@@ -15,6 +15,7 @@
 //! | transactions | [`super::txns`]: the branches, changes, and reads are those of the place in the log, and all changes have one number |
 //! | watches | [`super::changes`]: each change of the range once, in order; only what is below the history floor is too old |
 //! | leases | [`super::leases`]: the log decides which leases end, each under one number with its keys; [`super::lifetimes`]: none ends early, and all end |
+//! | etcd's API | [`super::etcd`]: the rules above hold for its responses, and a header has the revision of its own call |
 //! | membership | one per entry; a leader begins a change when the one before and an entry of its own term are committed; the one in force is that of an entry in the log |
 //! | pre-vote | a candidate had pre-votes of a majority, as sent, except in a leadership transfer |
 //! | hung disk | [`super::hung_disk`]: a leader whose disk hangs steps down if another node can lead |

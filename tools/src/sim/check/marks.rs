@@ -129,6 +129,18 @@ marks! {
     WATCH_TOO_OLD = "watch below the history floor refused";
     /// The history floor was raised by a client.
     HISTORY_TRIMMED = "history trimmed";
+    /// A call of etcd's service KV changed keys.
+    ETCD_WRITTEN = "write through etcd's API";
+    /// One that only reads was answered.
+    ETCD_READ = "read through etcd's API";
+    /// A KeepAlive renewed a lease.
+    ETCD_RENEWED = "lease renewed through etcd's API";
+    /// A watch of etcd's API got events.
+    ETCD_EVENTS = "events sent through etcd's API";
+    /// A request for progress was answered.
+    ETCD_PROGRESS = "progress reported through etcd's API";
+    /// A watch of etcd's API was canceled because its revision is compacted.
+    ETCD_COMPACTED = "compacted watch canceled through etcd's API";
     /// Several keys were read at one moment.
     MULTI_GET = "keys read together";
     /// A page of a snapshot scan was read after later writes.

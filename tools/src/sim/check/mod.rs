@@ -16,6 +16,7 @@ pub mod caller;
 pub mod changes;
 pub mod confirmed;
 pub mod content;
+pub mod etcd;
 pub mod formation;
 pub mod fresh;
 pub mod history;
@@ -55,6 +56,7 @@ pub fn harness(setup: &Setup) -> Harness {
             Box::new(users::Users::new(setup, Rc::clone(&history))) as Box<dyn Clients>,
             Box::new(holders::Holders::new(setup, Rc::clone(&history))),
             Box::new(pipelines::Pipelines::new(setup, Rc::clone(&history))),
+            Box::new(etcd::EtcdClients::new(setup, Rc::clone(&history))),
             Box::new(watchers::Watchers::new(setup, history)),
         ]),
     }
@@ -84,6 +86,28 @@ mod tests {
             let report = run(&options, None, harness, false);
             assert_eq!(report.violation, None, "seed {seed}");
             assert!(report.acknowledged > 100, "seed {seed}: {}", report.acknowledged);
+        }
+    }
+
+    /// Guarantee: E2, E6
+    #[test]
+    fn clients_of_etcds_api_keep_every_rule() {
+        let mut missing = vec![
+            marks::ETCD_WRITTEN,
+            marks::ETCD_READ,
+            marks::ETCD_RENEWED,
+            marks::ETCD_EVENTS,
+            marks::ETCD_PROGRESS,
+            marks::ETCD_COMPACTED,
+        ];
+        for seed in 100.. {
+            let report = run(&RunOptions::given(seed, 3, 0.2), None, harness, false);
+            assert_eq!(report.violation, None, "seed {seed}");
+            missing.retain(|mark| report.marks.0.get(*mark).is_none_or(|count| *count == 0));
+            if missing.is_empty() {
+                break;
+            }
+            assert!(seed < 130, "never seen: {missing:?}");
         }
     }
 

@@ -579,6 +579,12 @@ impl Model {
         broken("acknowledged-is-applied", what)
     }
 
+    /// The values of all keys, as far as they are [known](Self::known).
+    #[must_use]
+    pub const fn keys(&self) -> &Versions {
+        &self.keys
+    }
+
     /// The keys that have this lease as of `seq`, in ascending order.
     #[must_use]
     pub fn keys_of(&self, lease: LeaseId, seq: SequenceNumber) -> Vec<Bytes> {

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 /// Most transactions within each other.
 const DEPTH: u64 = 3;
 /// Most operations of a transaction.
-const MAX_OPS: usize = 100;
+pub const MAX_OPS: usize = 100;
 
 /// See the module.
 pub struct TxnSource<'a> {

@@ -1,0 +1,254 @@
+//! [`EtcdClients`]: clients of etcd's API. Each has one connection at a time, with a stream of watches and one other call.
+//!
+//! ```text
+//!  client ─ gRPC messages ─▶ beachdb_etcd::Calls ─ requests ─▶ (latency, loss) ─▶ node
+//! ```
+//!
+//! | file | what |
+//! |---|---|
+//! | `connection` | the real [`beachdb_etcd::Calls`], connected to a simulated node |
+//! | `kv` | a call of the service KV, and how its response is judged |
+//! | `txns` | transactions as etcd's messages, and back |
+//! | `watches` | a stream of watches, and which events it must get |
+//!
+//! The server runs `Calls` in the loop of the node. Here its requests have latency, so more happens between two steps of a call.
+
+mod connection;
+mod kv;
+mod txns;
+mod watches;
+
+use super::history::History;
+use super::marks;
+use super::users::millis;
+use crate::sim::hooks::{ClientPort, Clients, Setup, Verdict, Violation};
+use beachdb_base::{LeaseId, LogIndex, Nanos, SequenceNumber};
+use beachdb_env::sim::SimRandom;
+use beachdb_etcd::messages::{self, LeaseResponse, ResponseHeader};
+use beachdb_etcd::{CallId, Code, Output, Status};
+use beachdb_node::Origin;
+use beachdb_proto::Response;
+use connection::{Connection, decode};
+use kv::KvCall;
+use std::cell::RefCell;
+use std::rc::Rc;
+use watches::Watches;
+
+/// Clients of this kind.
+const CLIENTS: u64 = 2;
+/// Longest time between two turns of a client.
+const THINK_MS: u64 = 300;
+/// How long a client waits for the end of a call. Every deadline is shorter.
+const PATIENCE_MS: u64 = 5_500;
+
+/// See the module.
+pub struct EtcdClients {
+    history: Rc<RefCell<History>>,
+    clients: Vec<Client>,
+    stopped: bool,
+}
+
+struct Client {
+    random: SimRandom,
+    connection: Option<Connection>,
+    /// The call that has not ended, and the time at which the client stops waiting.
+    asked: Option<(CallId, Asked, Nanos)>,
+    watches: Watches,
+    /// The number of its last call. Other clients have other numbers.
+    operation: u64,
+    next_at: Nanos,
+}
+
+enum Asked {
+    Kv(Box<KvCall>),
+    /// It was sent at this time of the fastest clock.
+    KeepAlive(LeaseId, Nanos),
+}
+
+impl EtcdClients {
+    /// For one run. Half of the runs with a history have these clients.
+    #[must_use]
+    pub fn new(setup: &Setup, history: Rc<RefCell<History>>) -> Self {
+        let mut random = SimRandom::new(setup.seed ^ 0xe7_cd);
+        let count = if setup.history && random.chance(1, 2) { CLIENTS } else { 0 };
+        let clients = (0..count).map(|n| Client {
+            random: random.fork(),
+            connection: None,
+            asked: None,
+            watches: Watches::new(random.fork()),
+            operation: (n + 1) << 40,
+            next_at: Nanos(millis(1 + random.below(3_000))),
+        });
+        Self { clients: clients.collect(), history, stopped: false }
+    }
+}
+
+impl Client {
+    fn act(&mut self, port: &mut dyn ClientPort, history: &mut History) {
+        let now = port.now();
+        self.next_at = now.plus(millis(1 + self.random.below(THINK_MS)));
+        let leaves = match self.asked {
+            Some((.., until)) => until <= now,
+            None => self.random.chance(1, 30),
+        };
+        if leaves {
+            return self.leave(port);
+        }
+        let slot = self.random.below(port.nodes() as u64) as usize;
+        let connection = self.connection.get_or_insert_with(|| Connection::new(port.connect(slot)));
+        connection.tick();
+        self.watches.act(now, connection, history);
+        if self.asked.is_none() {
+            let leases = history.model.leases.recent();
+            let (call, asked) = match leases.get(self.random.below(40) as usize) {
+                Some(&id) => {
+                    let call = connection.open(now, "Lease/LeaseKeepAlive", None);
+                    connection.send(call, &messages::LeaseId { id: id.0 as i64 }, true);
+                    (call, Asked::KeepAlive(id, port.fastest_clock()))
+                }
+                None => {
+                    self.operation += 1;
+                    let kv = KvCall::draw(self.operation, &mut self.random, history);
+                    let timeout_ms = 100 + self.random.below(3_900);
+                    (kv.send(now, timeout_ms, connection), Asked::Kv(Box::new(kv)))
+                }
+            };
+            self.asked = Some((call, asked, now.plus(millis(PATIENCE_MS))));
+        }
+        self.run(port, history);
+    }
+
+    /// Lets the calls continue, and judges their outputs.
+    fn run(&mut self, port: &mut dyn ClientPort, history: &mut History) {
+        // A slow client takes its responses in its next turn.
+        let is_slow = self.random.chance(1, 4);
+        let outputs = self.connection.as_mut().and_then(|c| c.run(port, is_slow));
+        let Some(outputs) = outputs else { return self.leave(port) };
+        let mut has_failed = false;
+        for (call, output) in outputs {
+            let asked =
+                self.asked.as_ref().filter(|(id, ..)| *id == call).map(|(_, asked, _)| asked);
+            let verdict = match (&output, asked) {
+                (Output::Message(bytes), Some(Asked::Kv(kv))) => kv.answered(bytes, history),
+                (Output::Message(bytes), Some(&Asked::KeepAlive(id, sent))) => {
+                    decode(bytes).and_then(|response| check_renewal(id, sent, &response, history))
+                }
+                (Output::Message(bytes), None) => {
+                    decode(bytes).and_then(|response| self.watches.answered(&response, history))
+                }
+                (Output::End(status), Some(_)) if status.code == Code::Ok => Ok(()),
+                (Output::End(status), Some(Asked::Kv(kv))) => kv.failed(status, history),
+                (Output::End(status), _) => check_passing(status),
+                (Output::Whole(..), _) => Err(unfit(&output)),
+            };
+            history.judge(verdict);
+            if let Output::End(status) = output {
+                has_failed |= status.code == Code::Unavailable || asked.is_none();
+                self.asked.take_if(|(id, ..)| *id == call);
+            }
+        }
+        if has_failed {
+            self.leave(port);
+        }
+    }
+
+    /// Closes the connection. The outcome of its call stays unknown, and the watches resume at any node.
+    fn leave(&mut self, port: &mut dyn ClientPort) {
+        if let Some(connection) = self.connection.take() {
+            port.close(connection.conn);
+        }
+        self.asked = None;
+        self.watches.interrupted();
+    }
+
+    fn connection(&mut self, conn: u64) -> Option<&mut Connection> {
+        self.connection.as_mut().filter(|connection| connection.conn == conn)
+    }
+}
+
+fn unfit(what: &dyn std::fmt::Debug) -> Violation {
+    let what = format!("a client of etcd's API got an unexpected response: {what:?}");
+    Violation::new("answers-fit-their-questions", what)
+}
+
+fn revision(header: Option<&ResponseHeader>) -> Result<SequenceNumber, Violation> {
+    header.map(|header| SequenceNumber(header.revision as u64)).ok_or_else(|| unfit(&"no header"))
+}
+
+/// The error must be one that a fault explains.
+fn check_passing(status: &Status) -> Verdict {
+    if status.code == Code::Unavailable
+        || [Status::TOO_MANY_REQUESTS, Status::NO_SPACE].contains(status)
+    {
+        return Ok(());
+    }
+    Err(Violation::new("refused-for-a-reason", format!("etcd's API returned {status:?}")))
+}
+
+/// The response has the TTL of the lease at its revision, or 0 if there is none. The lease must then last for this TTL.
+fn check_renewal(
+    id: LeaseId,
+    sent: Nanos,
+    response: &LeaseResponse,
+    history: &mut History,
+) -> Verdict {
+    let seq = revision(response.header.as_ref())?;
+    history.model.known(seq, "a renewal")?;
+    let lease = history.model.leases.at(id, seq);
+    if (response.id as u64, response.ttl as u64) != (id.0, lease.map_or(0, |l| l.ttl_ms / 1_000)) {
+        let what = format!("the renewal of {id:?} returned {response:?}, expected {lease:?}");
+        return Err(Violation::new("leases-are-the-state-at-their-place", what));
+    }
+    history.marks.add(marks::ETCD_RENEWED, lease.is_some().into());
+    lease.map_or(Ok(()), |lease| history.lifetimes.acknowledged(lease, sent))
+}
+
+impl Clients for EtcdClients {
+    fn next_at(&self) -> Nanos {
+        let is_active = |client: &&Client| !self.stopped || client.connection.is_some();
+        self.clients
+            .iter()
+            .filter(is_active)
+            .map(|client| client.next_at)
+            .min()
+            .unwrap_or(Nanos::MAX)
+    }
+
+    fn act(&mut self, port: &mut dyn ClientPort) {
+        for client in &mut self.clients {
+            if self.stopped {
+                client.leave(port);
+            } else if client.next_at <= port.now() {
+                client.act(port, &mut self.history.borrow_mut());
+            }
+        }
+    }
+
+    fn reply(&mut self, origin: Origin, response: &Response, port: &mut dyn ClientPort) {
+        for client in &mut self.clients {
+            let Some(connection) = client.connection(origin.conn) else { continue };
+            connection.reply(origin.request_id, response);
+            client.run(port, &mut self.history.borrow_mut());
+        }
+    }
+
+    fn closed(&mut self, conn: u64, port: &mut dyn ClientPort) {
+        for client in &mut self.clients {
+            if client.connection(conn).is_some() {
+                client.leave(port);
+            }
+        }
+    }
+
+    fn stop(&mut self) {
+        self.stopped = true;
+    }
+
+    fn acknowledged(&self) -> u64 {
+        0
+    }
+
+    fn written(&self) -> LogIndex {
+        LogIndex::ZERO
+    }
+}

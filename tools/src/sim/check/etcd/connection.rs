@@ -1,0 +1,130 @@
+//! [`Connection`]: the real [`Calls`] of one connection. It does the job of the server's HTTP/2 transport.
+
+use super::unfit;
+use crate::sim::check::users::millis;
+use crate::sim::hooks::{ClientPort, Violation};
+use beachdb_base::Nanos;
+use beachdb_etcd::messages::Message;
+use beachdb_etcd::{Backend, CallId, Calls, Head, NodeView, Output, route};
+use beachdb_node::Origin;
+use beachdb_proto::{Request, Response};
+
+/// The flag for compression, and the length of a gRPC message.
+const PREFIX_BYTES: usize = 5;
+
+/// See the module.
+pub struct Connection {
+    /// Its number in the world.
+    pub conn: u64,
+    calls: Calls,
+    last_call: CallId,
+    /// The calls that may send nothing more until the client has taken their responses.
+    full: Vec<CallId>,
+}
+
+/// The head of a gRPC request.
+struct GrpcHead {
+    path: String,
+    timeout: Option<String>,
+}
+
+impl Head for GrpcHead {
+    fn method(&self) -> &str {
+        "POST"
+    }
+
+    fn path(&self) -> &str {
+        &self.path
+    }
+
+    fn header(&self, name: &str) -> Option<&str> {
+        match name {
+            "content-type" => Some("application/grpc"),
+            "grpc-timeout" => self.timeout.as_deref(),
+            _ => None,
+        }
+    }
+}
+
+/// The node behind a connection.
+struct Node<'a> {
+    port: &'a mut dyn ClientPort,
+    conn: u64,
+    view: NodeView,
+}
+
+impl Backend for Node<'_> {
+    fn view(&self) -> NodeView {
+        self.view
+    }
+
+    fn request(&mut self, id: u64, request: Request<'_>, deadline: Nanos, _bytes: usize) {
+        let deadline_ms = 1 + deadline.since(self.port.now()) / millis(1);
+        self.port.send(self.conn, id, &request, deadline_ms as u32);
+    }
+
+    fn end_wait(&mut self, request_id: u64) {
+        self.port.end_wait(Origin { conn: self.conn, request_id });
+    }
+}
+
+impl Connection {
+    pub fn new(conn: u64) -> Self {
+        Self { conn, calls: Calls::default(), last_call: 0, full: Vec::new() }
+    }
+
+    /// Begins a call of a method such as `KV/Put`.
+    pub fn open(&mut self, now: Nanos, method: &str, timeout_ms: Option<u64>) -> CallId {
+        let timeout = timeout_ms.map(|ms| format!("{ms}m"));
+        let head = GrpcHead { path: format!("/etcdserverpb.{method}"), timeout };
+        self.last_call += 1;
+        self.calls.open(now, self.last_call, route(&head, |_| true).expect("a call of the API"));
+        self.last_call
+    }
+
+    pub fn send(&mut self, call: CallId, message: &impl Message, is_last: bool) {
+        let bytes = message.encode_to_vec();
+        let framed = [&[0][..], &(bytes.len() as u32).to_be_bytes(), &bytes].concat();
+        self.calls.receive(call, &framed, is_last);
+    }
+
+    pub fn reply(&mut self, request_id: u64, response: &Response) {
+        self.calls.reply(request_id, response);
+    }
+
+    /// Time has passed, and the client has taken all responses.
+    pub fn tick(&mut self) {
+        self.calls.tick();
+        self.make_room();
+    }
+
+    fn make_room(&mut self) {
+        self.full.drain(..).for_each(|call| self.calls.has_room(call));
+    }
+
+    /// Runs the calls until all of them wait, and returns their outputs; `None`: the node's process has ended.
+    pub fn run(
+        &mut self,
+        port: &mut dyn ClientPort,
+        is_slow: bool,
+    ) -> Option<Vec<(CallId, Output)>> {
+        let (now, view) = (port.now(), port.view(self.conn)?);
+        let (mut node, mut outputs) = (Node { port, conn: self.conn, view }, Vec::new());
+        while self.calls.is_runnable() {
+            self.calls.run(now, &mut node);
+            while let Some((call, output)) = self.calls.take_output() {
+                self.full.push(call);
+                outputs.push((call, output));
+            }
+            if !is_slow {
+                self.make_room();
+            }
+        }
+        Some(outputs)
+    }
+}
+
+/// The response in an [`Output::Message`].
+pub fn decode<M: Message>(bytes: &[u8]) -> Result<M, Violation> {
+    M::decode(bytes.get(PREFIX_BYTES..).unwrap_or_default()).map_err(|error| unfit(&error))
+}

@@ -1,0 +1,178 @@
+//! [`KvCall`]: a random Range, Put, DeleteRange, or Txn. [`History`] judges it like a transaction of BeachDB's own protocol.
+//!
+//! The revision in the header counts as the sequence number of the transaction. It must therefore name the call's own entry.
+
+use super::connection::{Connection, decode};
+use super::txns::{request_of, result_of};
+use super::{check_passing, revision};
+use crate::sim::check::history::{Fate, Floor, History};
+use crate::sim::check::marks;
+use crate::sim::check::model::WriteId;
+use crate::sim::check::replies::{check_refusal, is_refusal_of_apply, read_txn, wrote_txn};
+use crate::sim::check::txn_source::{MAX_OPS, TxnSource, possible_changes, snapshots};
+use crate::sim::check::users::What;
+use crate::sim::hooks::Verdict;
+use beachdb_base::Nanos;
+use beachdb_base::batch::{BatchRef, WriteBatch};
+use beachdb_base::txn::Txn;
+use beachdb_env::sim::SimRandom;
+use beachdb_etcd::messages::{
+    DeleteRangeResponse, PutResponse, RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse,
+};
+use beachdb_etcd::{CallId, Code, Status};
+use beachdb_proto::{Effect, ErrorCode, ErrorReply};
+use std::collections::BTreeMap;
+
+/// The errors that depend on the data, with their codes in BeachDB's protocol.
+const REFUSALS: [(Status, ErrorCode); 4] = [
+    (Status::LEASE_NOT_FOUND, ErrorCode::LeaseNotFound),
+    (Status::KEY_NOT_FOUND, ErrorCode::KeyNotFound),
+    (Status::FUTURE_REVISION, ErrorCode::SnapshotTooNew),
+    (Status::COMPACTED, ErrorCode::SnapshotTooOld),
+];
+
+/// See the module.
+pub struct KvCall {
+    /// Its number in the history.
+    operation: u64,
+    request: TxnRequest,
+    /// What the request means.
+    txn: Txn,
+    /// The name of its entry, if it can change something.
+    write: Option<WriteId>,
+    /// When it began, and what was acknowledged before.
+    began: (u64, Floor),
+}
+
+impl KvCall {
+    /// A call that begins now. Half of the calls have one operation.
+    pub fn draw(operation: u64, random: &mut SimRandom, history: &mut History) -> Self {
+        let (txn, mut request) = loop {
+            let mut txn = TxnSource::new(random, &BTreeMap::new(), history, operation << 8).draw();
+            if random.chance(1, 2) {
+                txn.then_ops.truncate(1);
+                txn = Txn { then_ops: txn.then_ops, ..Txn::default() };
+            }
+            let request = request_of(&mut txn, random);
+            if txn.check_user(MAX_OPS).is_ok() {
+                break (txn, request);
+            }
+        };
+        if let ([RequestOp { request_range: Some(range), .. }], []) =
+            (&mut request.success[..], &request.failure[..])
+        {
+            range.serializable = snapshots(&txn).is_empty() && random.chance(1, 3);
+        }
+        let began = (history.moment(), history.floor());
+        let write = txn.has_changes().then(|| {
+            let batch = WriteBatch::txn(&txn).expect("within the limits");
+            WriteId::of(BatchRef::parse(batch.as_bytes()).expect("built just now"))
+        });
+        if let Some(write) = write {
+            let changes = possible_changes(&txn).into_iter();
+            history.begin(
+                operation,
+                began.0,
+                changes.map(|(key, value)| (key.to_vec(), value)).collect(),
+            );
+            history.sent(write);
+        }
+        Self { operation, request, txn, write, began }
+    }
+
+    /// The only operation, if the request needs no transaction.
+    fn single(&self) -> Option<&RequestOp> {
+        let TxnRequest { compare, success, failure } = &self.request;
+        success.first().filter(|_| success.len() == 1 && compare.is_empty() && failure.is_empty())
+    }
+
+    pub fn send(&self, now: Nanos, timeout_ms: u64, connection: &mut Connection) -> CallId {
+        let mut open = |method| connection.open(now, method, Some(timeout_ms));
+        let call;
+        match self.single() {
+            Some(RequestOp { request_range: Some(range), .. }) => {
+                call = open("KV/Range");
+                connection.send(call, range, true);
+            }
+            Some(RequestOp { request_put: Some(put), .. }) => {
+                call = open("KV/Put");
+                connection.send(call, put, true);
+            }
+            Some(RequestOp { request_delete_range: Some(delete), .. }) => {
+                call = open("KV/DeleteRange");
+                connection.send(call, delete, true);
+            }
+            _ => {
+                call = open("KV/Txn");
+                connection.send(call, &self.request, true);
+            }
+        }
+        call
+    }
+
+    pub fn answered(&self, bytes: &[u8], history: &mut History) -> Verdict {
+        let mut op = ResponseOp::default();
+        let one = |header, op| TxnResponse { header, succeeded: true, responses: vec![op] };
+        let response = match self.single() {
+            Some(RequestOp { request_range: Some(_), .. }) => {
+                one(op.response_range.insert(decode::<RangeResponse>(bytes)?).header.take(), op)
+            }
+            Some(RequestOp { request_put: Some(_), .. }) => {
+                one(op.response_put.insert(decode::<PutResponse>(bytes)?).header.take(), op)
+            }
+            Some(RequestOp { request_delete_range: Some(_), .. }) => {
+                let delete = decode::<DeleteRangeResponse>(bytes)?;
+                one(op.response_delete_range.insert(delete).header.take(), op)
+            }
+            _ => decode(bytes)?,
+        };
+        let result = result_of(&self.request, &response, revision(response.header.as_ref())?)?;
+        let first = self.request.success.first().and_then(|op| op.request_range.as_ref());
+        let (call, floor) = self.began;
+        match self.write {
+            Some(write) => {
+                wrote_txn(history, self.operation, (write, floor), &self.txn, &result, call)
+            }
+            // It may show any earlier state.
+            None if first.is_some_and(|range| range.serializable) => {
+                history.model.check_txn(None, &self.txn, &result)?;
+            }
+            None => read_txn(history, self.began, &self.txn, &result),
+        }
+        history
+            .marks
+            .add(if result.has_changes() { marks::ETCD_WRITTEN } else { marks::ETCD_READ }, 1);
+        Ok(())
+    }
+
+    /// Only some errors leave the outcome of a write unknown. After all others, it must never be applied.
+    pub fn failed(&self, status: &Status, history: &mut History) -> Verdict {
+        let code = REFUSALS.iter().find(|(refusal, _)| refusal == status).map(|(_, code)| *code);
+        let floor = self.began.1;
+        let Some(write) = self.write else {
+            let Some(code) = code else { return check_passing(status) };
+            let error = ErrorReply::new(code, Effect::None, status.message.to_string());
+            return check_refusal(
+                &What::ReadTxn(self.txn.clone()),
+                floor,
+                &error,
+                &history.model.changes,
+            );
+        };
+        match code {
+            Some(code) if is_refusal_of_apply(code) => history.txn_refused(write, floor, code),
+            Some(_) => history.refused(write),
+            // It was applied, but its result cannot be read.
+            None if status.code == Code::Internal && self.txn.reads() > 0 => return Ok(()),
+            None if status.code == Code::Unavailable && *status != Status::NO_LEADER => {
+                return Ok(());
+            }
+            None => {
+                check_passing(status)?;
+                history.refused(write);
+            }
+        }
+        history.end(self.operation, Fate::Never);
+        Ok(())
+    }
+}
