@@ -7,6 +7,7 @@ use crate::codec::Input;
 use crate::login::Login;
 use crate::messages::{Message, ResponseHeader};
 use crate::range::CountCache;
+use crate::token::{Credentials, Seal};
 use crate::{CallId, Code, Codec, NodeView, Opening, Output, Status};
 use beachdb_base::access::Secret;
 use beachdb_base::batch::{BatchRef, WriteBatch};
@@ -15,7 +16,7 @@ use beachdb_base::limits::{DEFAULT_DEADLINE_MS, MAX_BATCH_BYTES, MAX_BATCH_OPS};
 use beachdb_base::txn::{Txn, TxnResult};
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_proto::{AuthRequest, LeaseIds, LeaseRequest, Request, Response};
-use std::cell::{RefCell, RefMut};
+use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::ops::RangeInclusive;
@@ -35,12 +36,11 @@ pub(crate) type TaskId = (CallId, u64);
 pub(crate) type Task = Pin<Box<dyn Future<Output = ()>>>;
 
 /// A request that owns its bytes.
-#[derive(Debug)]
 pub(crate) enum Ask {
     Txn { batch: WriteBatch, is_stale: bool },
     Watch { from: SequenceNumber, wait_ms: u32, max_bytes: u32, range: Rc<(Vec<u8>, Vec<u8>)> },
     Renew(Vec<[u8; 8]>),
-    Auth { user: String, token: String },
+    Auth(Credentials),
     Other(Request<'static>),
 }
 
@@ -61,8 +61,8 @@ impl Ask {
                 end: &range.1,
             },
             Self::Renew(ids) => Request::Lease(LeaseRequest::Renew(LeaseIds::new(ids))),
-            Self::Auth { user, token } => {
-                Request::Auth(AuthRequest { user, token: Secret(token.as_bytes()) })
+            Self::Auth(Credentials { user, password }) => {
+                Request::Auth(AuthRequest { user, token: Secret(password) })
             }
             Self::Other(request) => *request,
         }
@@ -74,7 +74,7 @@ impl Ask {
                 Self::Txn { batch, .. } => batch.as_bytes().len(),
                 Self::Watch { range, .. } => range.0.len() + range.1.len(),
                 Self::Renew(ids) => ids.as_flattened().len(),
-                Self::Auth { .. } | Self::Other(_) => 0,
+                Self::Auth(_) | Self::Other(_) => 0,
             }
     }
 }
@@ -83,6 +83,13 @@ impl Ask {
 pub(crate) struct Sent {
     pub task: TaskId,
     pub is_watch: bool,
+}
+
+/// A task that waits for the seal of a user.
+pub(crate) struct SealWanted {
+    pub task: TaskId,
+    pub user: String,
+    pub seal: Rc<Cell<Option<Seal>>>,
 }
 
 #[derive(Default)]
@@ -133,6 +140,7 @@ pub(crate) struct Shared {
     pub held_bytes: usize,
     pub reply_bytes: usize,
     pub login: Login,
+    pub seals_wanted: Vec<SealWanted>,
     pub counts: CountCache,
 }
 
@@ -435,6 +443,14 @@ impl Call {
             Response::Stale { answer, .. } => Ok(*answer),
             response => Ok(response),
         }
+    }
+
+    /// What the node contributes to the tokens of a user.
+    pub async fn seal(&self, user: &str) -> Seal {
+        let (task, seal) = (self.shared().running, Rc::default());
+        let wanted = SealWanted { task, user: user.to_owned(), seal: Rc::clone(&seal) };
+        self.shared().seals_wanted.push(wanted);
+        self.wait(|_, _| seal.get()).await
     }
 
     /// Executes a transaction. `is_stale`: one without changes may read what this node has, without asking the leader.

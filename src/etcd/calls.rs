@@ -6,10 +6,13 @@
 //! - At most [`MAX_CONNECTION_IN_FLIGHT`] requests that are no watches are at the node. The others wait here.
 //! - [`Calls::held_bytes`] counts everything that a client can make grow.
 
-use crate::call::{Ask, Call, CallState, Sent, Shared, Task, TaskId};
+use crate::call::{Ask, Call, CallState, SealWanted, Sent, Shared, Task, TaskId};
 use crate::codec::error_json;
 use crate::route::Method;
-use crate::{Code, Codec, Opening, Status, cluster, kv, lease, login, range, watch};
+use crate::{
+    Code, Codec, Opening, Seal, Status, cluster, kv, lease, login, range, snapshot, watch,
+};
+use beachdb_base::access::Verifier;
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_proto::{Request, Response};
@@ -64,6 +67,10 @@ pub trait Backend {
     fn request(&mut self, id: u64, request: Request<'_>, deadline: Nanos, bytes: usize);
     /// A watch shall be answered now, even without a change.
     fn end_wait(&mut self, id: u64);
+    /// What it contributes to the tokens of a user. By default there are no users.
+    fn seal(&self, _user: &str) -> Seal {
+        Seal { verifier: Verifier::NOBODY, unix_s: 0 }
+    }
 }
 
 /// What the client of a call receives.
@@ -185,6 +192,10 @@ impl Calls {
                 }
                 node.request(id, ask.request(), deadline, ask.bytes());
             }
+        }
+        for SealWanted { task, user, seal } in shared.seals_wanted.drain(..) {
+            seal.set(Some(node.seal(&user)));
+            shared.ready.push_back(task);
         }
         for task in std::mem::take(&mut shared.hurried) {
             shared.watching.remove(&task).into_iter().for_each(|id| node.end_wait(id));
@@ -353,6 +364,7 @@ async fn serve_user(call: &Call, method: Method, needs_leader: bool) -> Result<(
         Method::Alarm => call.unary(cluster::alarm).await,
         Method::Defragment => call.unary(cluster::defragment).await,
         Method::Hash | Method::HashKv => call.unary(cluster::hash).await,
+        Method::Snapshot => Box::pin(snapshot::stream(call)).await,
         Method::MoveLeader => call.unary(cluster::move_leader).await,
         _ => unreachable!("the other calls need no login"),
     }

@@ -101,14 +101,21 @@ pub(crate) async fn time_to_live(
 }
 
 pub(crate) async fn list(call: &Call, _: Empty) -> Result<LeaseLeasesResponse, Status> {
-    let (mut all, mut held) = (Vec::<messages::LeaseId>::new(), call.hold(0));
+    let LeaseReply { seq, leases, .. } = all(call).await?;
+    let leases = leases.iter().map(|lease| messages::LeaseId { id: lease.id.0 as i64 }).collect();
+    Ok(LeaseLeasesResponse { header: call.header(seq), leases })
+}
+
+/// All leases that the user may see.
+pub(crate) async fn all(call: &Call) -> Result<LeaseReply, Status> {
+    let (mut all, mut held) = (Vec::<LeaseInfo>::new(), call.hold(0));
     loop {
-        let after = LeaseId(all.last().map_or(0, |last| last.id as u64));
+        let after = all.last().map_or(LeaseId::ZERO, |last| last.id);
         let page = leases(call, ask(LeaseRequest::List { after })).await?;
         held.add(page.bytes());
-        all.extend(page.leases.iter().map(|lease| messages::LeaseId { id: lease.id.0 as i64 }));
+        all.extend(&page.leases);
         if !page.more {
-            return Ok(LeaseLeasesResponse { header: call.header(page.seq), leases: all });
+            return Ok(LeaseReply { leases: all, ..page });
         }
     }
 }

@@ -17,7 +17,9 @@
 //! | `call` | what a task can wait for |
 //! | `kv`, `range` | Put, DeleteRange, Txn, Compact; Range |
 //! | `watch`, `events` | streams of watches; changes as events |
-//! | `lease`, `login`, `cluster` | the other services |
+//! | `login`, `token` | the user of a connection; the token that Authenticate returns |
+//! | `lease`, `cluster`, `snapshot` | the other services |
+//! | `bolt` | the file format of a snapshot |
 //!
 //! A *revision* is a sequence number, and every call of the service KV is one transaction. The node therefore applies its rights, limits,
 //! and deadlines to these calls as to all other requests.
@@ -25,6 +27,7 @@
 //! A task is an `async fn`, because one call may need several requests. [`Calls::run`] polls a task when its reply has arrived. There is
 //! no runtime and no thread, so the same inputs give the same outputs.
 
+mod bolt;
 mod call;
 mod calls;
 mod cluster;
@@ -37,13 +40,16 @@ mod login;
 pub mod messages;
 mod range;
 mod route;
+mod snapshot;
 mod status;
+mod token;
 mod watch;
 
 pub use calls::{Backend, CallId, Calls, NodeView, Output};
 pub use codec::Codec;
 pub use route::{Head, Opening, Refusal, is_etcd_path, route};
 pub use status::{Code, Status};
+pub use token::Seal;
 
 /// The version of etcd that BeachDB reports. Clients choose their features by it, and some accept only plain numbers.
 pub const ETCD_VERSION: &str = "3.5.33";

@@ -283,6 +283,17 @@ messages! {
         [uint32, tag = "2"] hash: u32,
         [int64, tag = "3"] compact_revision: i64,
     }
+    /// A part of the file that Maintenance.Snapshot sends.
+    SnapshotResponse {
+        [message, optional, tag = "1"] header: Option<ResponseHeader>,
+        [uint64, tag = "2"] remaining_bytes: u64,
+        [bytes = "bytes", tag = "3"] blob: Bytes,
+    }
+    /// A lease in this file.
+    StoredLease {
+        [int64, tag = "1"] id: i64,
+        [int64, tag = "2"] ttl: i64,
+    }
     /// Maintenance.MoveLeader.
     MoveLeaderRequest {
         [uint64, tag = "1"] target_id: u64 = "targetID",

@@ -17,7 +17,7 @@ macro_rules! methods {
             Version,
             /// `GET /health`.
             HttpHealth,
-            /// A change of the members, of users, or a snapshot: `beachctl` does these.
+            /// A change of the members or of users: `beachctl` does these.
             ForBeachctl(&'static str),
             Unknown,
         }
@@ -54,6 +54,7 @@ methods! {
     Defragment "/etcdserverpb.Maintenance/Defragment" "maintenance/defragment";
     Hash "/etcdserverpb.Maintenance/Hash" "maintenance/hash";
     HashKv "/etcdserverpb.Maintenance/HashKV" "maintenance/hashkv";
+    Snapshot "/etcdserverpb.Maintenance/Snapshot" "maintenance/snapshot";
     MoveLeader "/etcdserverpb.Maintenance/MoveLeader" "maintenance/transfer-leadership";
     Authenticate "/etcdserverpb.Auth/Authenticate" "auth/authenticate";
     AuthStatus "/etcdserverpb.Auth/AuthStatus" "auth/status";
@@ -61,17 +62,16 @@ methods! {
 }
 
 /// The beginnings of paths in gRPC and JSON, and the command that does their job.
-const FOR_BEACHCTL: [(&str, &str, &str); 3] = [
+const FOR_BEACHCTL: [(&str, &str, &str); 2] = [
     ("/etcdserverpb.Cluster/", "cluster/", "beachctl member"),
     ("/etcdserverpb.Auth/", "auth/", "beachctl user"),
-    ("/etcdserverpb.Maintenance/Snapshot", "maintenance/snapshot", "beachctl checkpoint"),
 ];
 /// The beginnings of JSON paths.
 const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
 
 impl Method {
     pub const fn is_stream(self) -> bool {
-        matches!(self, Self::Watch | Self::LeaseKeepAlive)
+        matches!(self, Self::Watch | Self::LeaseKeepAlive | Self::Snapshot)
     }
 }
 

@@ -13,6 +13,7 @@ use crate::{
     Action, CertificateExpiry, ConditionStats, Figures, Identity, LinkStatus, MembersStatus,
     MemoryStatus, NodeConfig, ReadStats, Stats, Status, Tuning, status,
 };
+use beachdb_base::access::Verifier;
 use beachdb_base::recorder::{TraceEvent, TraceRing};
 use beachdb_base::trace::{Stage, StageStats};
 use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId, SequenceNumber};
@@ -532,6 +533,12 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     #[must_use]
     pub fn requires_login(&self) -> bool {
         self.replica.requires_login()
+    }
+
+    /// The verifier of a user's token; [`Verifier::NOBODY`] if there is none.
+    #[must_use]
+    pub fn verifier(&self, user: &str) -> Verifier {
+        self.replica.replicated.users().verifier(user)
     }
 
     /// How many batches with conditions were judged, and by what.

@@ -31,6 +31,7 @@ use super::etcd::EtcdPort;
 use super::in_flight::{InFlight, Unanswered};
 use super::output::Output;
 use beachdb_base::Nanos;
+use beachdb_base::access::Verifier;
 use beachdb_base::limits::{
     CONNECTION_OUTPUT_SOFT_BYTES, DEFAULT_DEADLINE_MS, MAX_CONNECTION_IN_FLIGHT, MAX_DEADLINE_MS,
     MAX_INLINE_BYTES, REQUESTS_PER_ROUND, RequestMemory,
@@ -93,6 +94,10 @@ pub trait Sink {
     /// What the node knows without a request.
     fn view(&self) -> NodeView {
         NodeView::default()
+    }
+    /// The verifier of a user's token; [`Verifier::NOBODY`] if there is none.
+    fn verifier(&self, _user: &str) -> Verifier {
+        Verifier::NOBODY
     }
     /// Whether clients reach this node under this host name.
     fn is_own_name(&self, _name: &str) -> bool {

@@ -19,7 +19,8 @@ use super::connection::{Incoming, Sink};
 use super::output::Output;
 use beachdb_base::Nanos;
 use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
-use beachdb_etcd::{Backend, Calls, NodeView, is_etcd_path};
+use beachdb_env::os::wall_clock;
+use beachdb_etcd::{Backend, Calls, NodeView, Seal, is_etcd_path};
 use beachdb_proto::{Request, Response};
 use http1::Http1;
 use http2::Http2;
@@ -77,6 +78,10 @@ impl<S: Sink> Backend for Node<'_, S> {
 
     fn request(&mut self, request_id: u64, request: Request<'_>, deadline: Nanos, bytes: usize) {
         self.sink.request(Incoming { request_id, request, received_at: self.now, deadline, bytes });
+    }
+
+    fn seal(&self, user: &str) -> Seal {
+        Seal { verifier: self.sink.verifier(user), unix_s: wall_clock().as_secs() }
     }
 
     fn end_wait(&mut self, request_id: u64) {

@@ -55,6 +55,7 @@ use super::reload::Reloader;
 use super::request_records::{RequestRecord, RequestRecords};
 use super::service::Service;
 use super::tls_config::TlsConfig;
+use beachdb_base::access::Verifier;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::limits::{CONNECTION_OUTPUT_HARD_BYTES, RequestMemory};
 use beachdb_base::trace::Stage;
@@ -222,6 +223,10 @@ impl<S: Service> Sink for Front<'_, S> {
 
     fn view(&self) -> NodeView {
         NodeView { is_tls: self.is_tls, ..self.service.view() }
+    }
+
+    fn verifier(&self, user: &str) -> Verifier {
+        self.service.verifier(user)
     }
 
     fn is_own_name(&self, name: &str) -> bool {

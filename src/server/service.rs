@@ -2,6 +2,7 @@
 
 use super::metrics::{Scrape, node_metrics};
 use super::peers::Standing;
+use beachdb_base::access::Verifier;
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, NodeId};
@@ -56,6 +57,11 @@ pub trait Service: Standing {
         NodeView::default()
     }
 
+    /// The verifier of a user's token; [`Verifier::NOBODY`] if there is none.
+    fn verifier(&self, _user: &str) -> Verifier {
+        Verifier::NOBODY
+    }
+
     /// Where clients reach this node.
     fn own_address(&self) -> Option<&str> {
         None
@@ -82,6 +88,10 @@ impl<L: LogStore, S: StateMachine> Service for Node<L, S> {
             max_held_bytes: self.config().request_memory.input_bytes / 2,
             is_tls: false,
         }
+    }
+
+    fn verifier(&self, user: &str) -> Verifier {
+        self.verifier(user)
     }
 
     fn own_address(&self) -> Option<&str> {

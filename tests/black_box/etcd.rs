@@ -2,6 +2,7 @@
 
 mod json;
 mod misbehaving;
+mod snapshot;
 
 use crate::common::cluster::Cluster;
 use crate::common::{Daemon, PATIENCE, skip};
@@ -129,14 +130,37 @@ fn etcdctl_logs_in_with_the_token_of_a_user() {
         etcdctl(daemon.listen, &[&login("reader"), "get", "his/a"]).as_deref(),
         Ok("his/a\n1\n")
     );
+    let snapshot = dir.path().join("snapshot").display().to_string();
     for (args, error) in [
         (&["get", "his/a"][..], "user name is empty"),
         (&["--user=reader:the-wrong-token-of-reader", "get", "his/a"], "authentication failed"),
         (&[&login("reader"), "put", "his/a", "2"], "permission denied"),
         (&[&login("writer"), "put", "his/a", "2", "--prev-kv"], "permission denied"),
+        (&[&login("reader"), "snapshot", "save", &snapshot], "permission denied"),
         (&[&login("reader"), "watch", "--prefix", "h"], "watch is canceled"),
     ] {
         let refused = etcdctl(daemon.listen, args).expect_err("it may not");
         assert!(refused.contains(error), "{args:?}: {refused}");
     }
+}
+
+#[test]
+fn etcd_page_is_shortened_at_the_memory_limit() {
+    if !has_etcdctl("etcd_page_is_shortened_at_the_memory_limit") {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = Daemon::start(dir.path(), &[]);
+    let mut wire = daemon.connect();
+    for n in 0..80 {
+        wire.put_patiently(format!("k{n:02}").as_bytes(), &vec![b'v'; 1 << 20]).written();
+    }
+    let refused = etcdctl(daemon.listen, &["get", "k", "l"]).expect_err("it is too large");
+    assert!(refused.contains("read it in pages"), "{refused}");
+    let page = etcdctl(daemon.listen, &["get", "k", "l", "--limit=100", "-w", "fields"]);
+    let page = page.expect("a shorter page");
+    let fields: Vec<&str> = page.lines().filter(|line| line.len() < 100).collect();
+    let keys = fields.iter().filter(|line| line.starts_with("\"Key\"")).count();
+    assert!((1..80).contains(&keys), "{keys} keys");
+    assert!(fields.ends_with(&["\"More\" : true", "\"Count\" : 80"]), "{fields:?}");
 }

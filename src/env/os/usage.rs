@@ -26,7 +26,7 @@ pub fn usage() -> Usage {
     }
 }
 
-/// The time since 1970. Only for display, never for state.
+/// The time since 1970. For display and for the expiry of logins, never for state.
 #[must_use]
 pub fn wall_clock() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()

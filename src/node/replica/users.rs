@@ -195,10 +195,13 @@ impl Users {
 
     /// The user with this token. It takes as long whether the name or the token is wrong.
     pub fn log_in(&self, name: &str, token: &[u8]) -> Option<&Known> {
-        let known = self.by_name.get(name);
-        let verifier = known.and_then(|known| known.user.token).unwrap_or(Verifier::NOBODY);
-        let fits = verifier.fits(token);
-        known.filter(|_| fits)
+        let fits = self.verifier(name).fits(token);
+        self.by_name.get(name).filter(|_| fits)
+    }
+
+    /// The verifier of a user's token; [`Verifier::NOBODY`] if there is none.
+    pub fn verifier(&self, name: &str) -> Verifier {
+        self.by_name.get(name).and_then(|known| known.user.token).unwrap_or(Verifier::NOBODY)
     }
 
     /// The user whom a certificate with these names belongs to; the first name that belongs to a user counts.

@@ -224,6 +224,25 @@ fn etcd_json_refuses_web_pages() {
 
 /// Guarantee: E3
 #[test]
+fn etcd_token_cannot_be_prolonged() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = crate::users::guarded(dir.path());
+    let login = json!({"name": "root", "password": crate::users::token("root").reveal()});
+    let token = Http::connect(daemon.listen).ok("auth/authenticate", &login)["token"].take();
+    let encoding = base64::engine::general_purpose::URL_SAFE_NO_PAD;
+    let mut token = encoding.decode(token.as_str().expect("a token")).expect("base64");
+    let put = |token: &[u8]| {
+        let header = format!("Authorization: {}\r\n", encoding.encode(token));
+        let put = json!({"key": b64("k")}).to_string();
+        Http::connect(daemon.listen).post_with("kv/put", &header, &put).0
+    };
+    assert_eq!(put(&token), 200);
+    token[3] += 1;
+    assert_eq!(put(&token), 401);
+}
+
+/// Guarantee: E3
+#[test]
 fn etcd_call_never_uses_the_login_of_another_one() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let daemon = crate::users::guarded(dir.path());
@@ -292,11 +311,12 @@ fn etcd_watch_has_previous_values_and_the_keys_of_a_deleted_range() {
     [("ka", "1"), ("kb", "2"), ("ka", "3")]
         .into_iter()
         .for_each(|(key, value)| _ = http.put(key, value));
+    daemon.connect().put(b"kb", b"4").written();
     let mut batch = WriteBatch::new();
     batch.delete_range(b"", b"").expect("a range");
     daemon.connect().write(&batch).written();
     let mut events = Vec::new();
-    while events.len() < 5 {
+    while events.len() < 6 {
         events.extend(watch.next()["events"].as_array().expect("events").iter().map(|event| {
             let kind = event["type"].as_str().unwrap_or("PUT");
             format!(
@@ -307,7 +327,10 @@ fn etcd_watch_has_previous_values_and_the_keys_of_a_deleted_range() {
             )
         }));
     }
-    assert_eq!(events, ["PUT ka >1", "PUT kb >2", "PUT ka 1>3", "DELETE ka 3>", "DELETE kb 2>"]);
+    assert_eq!(
+        events,
+        ["PUT ka >1", "PUT kb >2", "PUT ka 1>3", "PUT kb 2>4", "DELETE ka 3>", "DELETE kb 4>"]
+    );
 
     watch.request(&json!({"cancel_request": {}}));
     assert_eq!(watch.next()["canceled"], true);

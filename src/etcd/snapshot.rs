@@ -1,0 +1,127 @@
+//! Maintenance.Snapshot: the keys and leases of one revision, as a file from which `etcdctl snapshot restore` creates an etcd.
+//!
+//! The file is a [bbolt database](crate::bolt), followed by its SHA-256. It has three buckets:
+//!
+//! | bucket | key | value |
+//! |---|---|---|
+//! | `key` | a revision, and a position within it | a `KeyValue` |
+//! | `lease` | the id | the id and the TTL |
+//! | `meta` | the two names of the last compaction | its revision |
+//!
+//! etcd orders `key` by the revision of each change, and sorting would need all keys in memory. All keys are therefore filed under the
+//! snapshot's revision, and the earlier ones are marked as compacted. Clients see only the `KeyValue`, which has the true revisions.
+
+use crate::bolt::BoltWriter;
+use crate::call::{Ask, Call, Held};
+use crate::messages::{SnapshotResponse, StoredLease};
+use crate::range::{Read, after, key_value};
+use crate::{Code, Status, lease};
+use beachdb_base::SequenceNumber;
+use beachdb_base::txn::{Entry, Txn};
+use beachdb_proto::Request;
+use bytes::Bytes;
+use prost::Message;
+use ring::digest::{Context, SHA256};
+use std::collections::BTreeMap;
+
+/// Most bytes of the file in one response.
+const BLOB_BYTES: usize = 32 << 10;
+/// The TTL of a lease that has ended after the snapshot's revision. Its keys expire soon after a restore.
+const ENDED_TTL_S: i64 = 1;
+/// The memory of one lease in [`Snapshot::leases`], about.
+const LEASE_BYTES: usize = 32;
+
+struct Snapshot<'a> {
+    call: &'a Call,
+    revision: SequenceNumber,
+    /// The TTL of each lease.
+    leases: BTreeMap<u64, i64>,
+    held: Held,
+}
+
+/// The client's copy of the file.
+struct Download {
+    remaining_bytes: u64,
+    hash: Context,
+}
+
+pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
+    // Only an admin may list the users, and only an admin sees all leases.
+    call.ask(Ask::Other(Request::Users)).await?;
+    let revision = call.commit(Txn::default(), false).await?.seq;
+    let mut snapshot = Snapshot { call, revision, leases: BTreeMap::new(), held: call.hold(0) };
+    for lease in lease::all(call).await?.leases {
+        snapshot.add_lease(lease.id.0, lease.ttl_ms.div_ceil(1_000) as i64);
+    }
+    let file_bytes = snapshot.write(None).await?;
+    let mut download = Download { remaining_bytes: file_bytes, hash: Context::new(&SHA256) };
+    if snapshot.write(Some(&mut download)).await? != file_bytes {
+        return Err(Status::own(Code::Internal, "two reads of one revision differ"));
+    }
+    let blob = Bytes::copy_from_slice(download.hash.finish().as_ref());
+    call.send(&SnapshotResponse { header: call.header(revision), remaining_bytes: 0, blob });
+    Ok(())
+}
+
+impl Snapshot<'_> {
+    fn add_lease(&mut self, id: u64, ttl_s: i64) {
+        self.leases.entry(id).or_insert_with(|| {
+            self.held.add(LEASE_BYTES);
+            ttl_s
+        });
+    }
+
+    /// Returns the length of the database. Without a download, it only counts.
+    async fn write(&mut self, mut download: Option<&mut Download>) -> Result<u64, Status> {
+        let mut file = BoltWriter::new(download.as_ref().map_or(0, |to| to.remaining_bytes));
+        let mut read = Read::all((Vec::new(), Some(Vec::new())), self.revision);
+        let mut position = 0;
+        loop {
+            // This node has applied the revision, so the leader has nothing to add.
+            let (page, _) = read.page(self.call, true).await?;
+            let next = page.entries.last().filter(|_| page.more).map(after);
+            // The writer may keep the last value.
+            let _page = self.call.hold(page.entries.iter().map(Entry::reply_bytes).sum());
+            for entry in page.entries {
+                if entry.lease.0 != 0 {
+                    self.add_lease(entry.lease.0, ENDED_TTL_S);
+                }
+                file.put(self.revision_key(position), key_value(entry).encode_to_vec());
+                position += 1;
+            }
+            self.send(&mut file, download.as_deref_mut()).await;
+            let Some(next) = next else { break };
+            read.keys.0 = next;
+        }
+        file.end_bucket("key");
+        for (&id, &ttl) in &self.leases {
+            file.put(id.to_be_bytes().into(), StoredLease { id: id as i64, ttl }.encode_to_vec());
+        }
+        file.end_bucket("lease");
+        for name in ["finishedCompactRev", "scheduledCompactRev"] {
+            file.put(name.into(), self.revision_key(0));
+        }
+        file.end_bucket("meta");
+        let file_bytes = file.finish();
+        self.send(&mut file, download).await;
+        Ok(file_bytes)
+    }
+
+    fn revision_key(&self, position: u64) -> Vec<u8> {
+        [&self.revision.0.to_be_bytes()[..], b"_", &position.to_be_bytes()].concat()
+    }
+
+    async fn send(&self, file: &mut BoltWriter, download: Option<&mut Download>) {
+        let mut output = Bytes::from(file.take_output());
+        let Some(Download { remaining_bytes, hash }) = download else { return };
+        let _output = self.call.hold(output.len());
+        while !output.is_empty() {
+            let blob = output.split_to(output.len().min(BLOB_BYTES));
+            hash.update(&blob);
+            *remaining_bytes = remaining_bytes.saturating_sub(blob.len() as u64);
+            let (header, remaining_bytes) = (self.call.header(self.revision), *remaining_bytes);
+            self.call.send(&SnapshotResponse { header, remaining_bytes, blob });
+            self.call.room().await;
+        }
+    }
+}
