@@ -2,7 +2,7 @@
 //!
 //! Exit codes: 0 stopped as asked, 1 failed, 2 wrong usage.
 
-use beachdb::env::os::{self, OsClock, OsDisk, OsRandom};
+use beachdb::env::os::{self, CachingAllocator, OsClock, OsDisk, OsRandom};
 use beachdb_server::config::{self, Command, Given, ShowError};
 use beachdb_server::{self as server, Logging};
 use std::io::{self, Write};
@@ -15,7 +15,12 @@ compile_error!("beachd is never built with planted bugs: build -p beach-tools --
 /// The longest time that the end of the process waits until its error is written.
 const LAST_WORD: Duration = Duration::from_secs(1);
 
+#[global_allocator]
+static ALLOCATOR: CachingAllocator = CachingAllocator;
+
 fn main() {
+    // The event loop runs in this thread.
+    CachingAllocator::cache_in_this_thread();
     std::process::exit(run());
 }
 

@@ -9,6 +9,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "this is the room that touches the real world")]
 
+mod allocator;
 mod backlog;
 mod disk;
 mod held_dir;
@@ -20,6 +21,7 @@ mod jobs;
 mod turns;
 mod usage;
 
+pub use allocator::CachingAllocator;
 pub use backlog::deepen_backlog;
 pub use disk::OsDisk;
 pub use home::{expand_home, path_parser};
