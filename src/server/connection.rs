@@ -432,6 +432,12 @@ impl Connection {
         self.partial_since = None;
     }
 
+    /// Whether it can continue in this turn of the loop. A client of etcd's API first gets the responses that are ready.
+    #[must_use]
+    pub fn wants_another_round(&self) -> bool {
+        self.etcd.is_none() && self.can_resume()
+    }
+
     /// Half-received bytes that are held. With etcd's API, also what its calls hold.
     pub fn held_bytes(&self) -> usize {
         self.etcd.as_ref().map_or(self.pending.len(), |etcd| etcd.held_bytes())

@@ -626,9 +626,9 @@ impl<S: Service> EventLoop<S> {
         batch.drain(..served);
         while self.clock.now().since(began) < TURN_BUDGET {
             let has_more = |key: &LinkKey| {
-                self.links
-                    .get(*key)
-                    .is_some_and(|link| link.lingering.is_none() && link.connection.can_resume())
+                self.links.get(*key).is_some_and(|link| {
+                    link.lingering.is_none() && link.connection.wants_another_round()
+                })
             };
             let (round, rest): (Vec<_>, Vec<_>) =
                 std::mem::take(&mut self.ready).into_iter().partition(has_more);

@@ -35,6 +35,9 @@ const MAX_STREAMS: u32 = 10_000;
 const MAX_HEADER_BYTES: u32 = 16 << 10;
 /// What a client may send without waiting, on a stream and on the connection.
 const WINDOW_BYTES: u32 = 1 << 20;
+/// Most calls that begin in one turn of the loop. A client often sends all its calls on one connection. If they were served together, the
+/// client, the loop, and the disk would wait for each other.
+const CALLS_PER_TURN: usize = 32;
 /// The id under which the connection itself is woken. Streams have ids from 1 on.
 const CONNECTION: CallId = 0;
 
@@ -171,7 +174,7 @@ pub(super) struct Http2 {
     buffers: Rc<RefCell<Buffers>>,
     woken: Woken,
     waker: Waker,
-    streams: BTreeMap<CallId, Stream>,
+    streams: BTreeMap<CallId, Box<Stream>>,
     /// Requests that `h2` has accepted, and that are no calls yet.
     accepted: VecDeque<(http::Request<RecvStream>, SendResponse<Bytes>)>,
     /// Of all responses that are not written yet.
@@ -196,7 +199,8 @@ impl Head for RequestHead {
         let authority =
             || self.0.uri.authority().filter(|_| name == "host").map(|host| host.as_str());
         // A value that is no text must not pass for a missing header.
-        self.0.headers.get(name).map(|value| value.to_str().unwrap_or("?")).or_else(authority)
+        let value = self.0.headers.iter().find(|(key, _)| key.as_str() == name);
+        value.map(|(_, value)| value.to_str().unwrap_or("?")).or_else(authority)
     }
 }
 
@@ -208,7 +212,11 @@ fn head(status: u16, content_type: &'static str) -> http::Response<()> {
 }
 
 fn add_status(headers: &mut HeaderMap, status: &Status) {
-    headers.insert(HeaderName::from_static("grpc-status"), HeaderValue::from(status.code as u16));
+    let code = match status.code {
+        etcd::Code::Ok => const { HeaderValue::from_static("0") },
+        code => HeaderValue::from(code as u16),
+    };
+    headers.insert(const { HeaderName::from_static("grpc-status") }, code);
     if !status.message.is_empty() {
         let message = HeaderValue::try_from(status.percent_encoded()).expect("printable ASCII");
         headers.insert(HeaderName::from_static("grpc-message"), message);
@@ -380,7 +388,7 @@ impl Http2 {
         let id = CallId::from(reply.stream_id().as_u32());
         let (parts, request) = request.into_parts();
         let opening = etcd::route(&RequestHead(parts), |name| host.accepts_name(name));
-        let mut stream = Stream {
+        let mut stream = Box::new(Stream {
             codec: opening.as_ref().map_or(Codec::Json, |opening| opening.codec),
             waker: self.woken.waker(id),
             request: Some(request),
@@ -388,7 +396,7 @@ impl Http2 {
             body: None,
             blocked: VecDeque::new(),
             end: None,
-        };
+        });
         match opening {
             Ok(opening) => calls.open(now, id, opening),
             Err(refusal) if stream.begin_body(|_| head(refusal.status.0, "text/plain")).is_ok() => {
@@ -431,7 +439,8 @@ impl Transport for Http2 {
         if self.has_fresh_input {
             self.poll();
         }
-        while let Some((request, reply)) = self.accepted.pop_front() {
+        for _ in 0..CALLS_PER_TURN {
+            let Some((request, reply)) = self.accepted.pop_front() else { break };
             self.open(now, request, reply, calls, host);
         }
         let woken: Vec<CallId> = self.woken.ids().extract_if(.., |id| *id != CONNECTION).collect();
@@ -476,7 +485,7 @@ impl Transport for Http2 {
     }
 
     fn wants_bytes(&self) -> bool {
-        self.buffers.borrow().readable == 0 && !self.is_finished()
+        self.buffers.borrow().readable == 0 && self.accepted.is_empty() && !self.is_finished()
     }
 
     fn is_finished(&self) -> bool {
