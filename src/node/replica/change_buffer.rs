@@ -27,6 +27,8 @@ const PART_OPS: usize = 128;
 const PART_BYTES: usize = 32 << 10;
 /// What an entry counts in addition to its bytes.
 const ENTRY_BYTES: usize = 96;
+/// The limit until a watch has needed an older change. Watches that keep up need less.
+const FIRST_LIMIT_BYTES: usize = 4 << 20;
 
 /// A part, or the changes of a transaction.
 #[derive(Debug)]
@@ -49,6 +51,8 @@ enum Source {
 #[derive(Debug)]
 pub(crate) struct ChangeBuffer {
     max_bytes: usize,
+    /// At most `max_bytes`.
+    limit_bytes: usize,
     entries: VecDeque<Entry>,
     bytes: usize,
     from: SequenceNumber,
@@ -63,7 +67,13 @@ impl ChangeBuffer {
     pub fn new(max_bytes: usize) -> Self {
         let (from, through) = (SequenceNumber::ZERO, SequenceNumber::ZERO);
         let (entries, part) = (VecDeque::new(), WriteBatch::new());
-        Self { max_bytes, entries, bytes: 0, from, through, part, part_from: from }
+        let limit_bytes = max_bytes.min(FIRST_LIMIT_BYTES);
+        Self { max_bytes, limit_bytes, entries, bytes: 0, from, through, part, part_from: from }
+    }
+
+    /// A watch needs a change that is no longer here. From now on, the buffer keeps as many as it may.
+    pub const fn grow(&mut self) {
+        self.limit_bytes = self.max_bytes;
     }
 
     /// The first sequence number whose changes are here.
@@ -136,7 +146,7 @@ impl ChangeBuffer {
         self.through = entry.last;
         self.bytes += ENTRY_BYTES + entry.bytes;
         self.entries.push_back(entry);
-        while self.bytes > self.max_bytes
+        while self.bytes > self.limit_bytes
             && let Some(oldest) = self.entries.pop_front()
         {
             self.bytes -= ENTRY_BYTES + oldest.bytes;
@@ -339,6 +349,10 @@ mod tests {
         buffer.reset(SequenceNumber(0));
         let value = vec![0; 1 << 20];
         for n in 1..=40 {
+            if n == 7 {
+                assert_eq!(buffer.from().0, 4, "it is small at first");
+                buffer.grow();
+            }
             let mut batch = WriteBatch::new();
             batch.put(b"k", &value).unwrap();
             add(&mut buffer, n, &batch);

@@ -320,6 +320,7 @@ impl Requests {
             let found = replica.recent_changes.read(&watch.question(last), steps);
             return self.changes_found(replica, now, watch, found, out);
         }
+        replica.recent_changes.grow();
         if let Some(found) = self.watches.found.read(&watch.range, watch.next, watch.max_bytes) {
             return self.changes_found(replica, now, watch, found, out);
         }
