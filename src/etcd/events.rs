@@ -1,19 +1,21 @@
 //! The changes of a range as etcd's events.
 //!
 //! An event may need the state before its revision: for `prev_kv`, and for the keys of a range that BeachDB's own protocol has deleted at
-//! once. Both are reads of the snapshot before the change.
+//! once. Both are reads of the snapshot before the change. They can make the events much larger than the changes, so a batch may end early.
 
-use crate::Status;
-use crate::call::Call;
+use crate::call::{Call, Held};
 use crate::messages::{Event, KeyValue, WatchCreateRequest};
-use crate::range::{Found, Read, key_value};
+use crate::range::{Found, Read, bound, is_too_much, key_value};
+use crate::{Code, Status};
 use beachdb_base::SequenceNumber;
-use beachdb_base::change::{Change, ChangeKind};
+use beachdb_base::change::{Change, ChangeKind, Changes};
 use beachdb_base::limits::MAX_TXN_READS;
 use beachdb_base::txn::{Entry, Txn};
 
 const PUT: i32 = 0;
 const DELETE: i32 = 1;
+/// A batch with more bytes gets no further revision.
+const BATCH_BYTES: usize = 1 << 20;
 
 /// Which events a watch wants.
 #[derive(Clone, Copy, Debug)]
@@ -36,81 +38,149 @@ fn deleted(key: bytes::Bytes, seq: SequenceNumber, prev_kv: Option<KeyValue>) ->
     Event { kind: DELETE, kv: Some(kv), prev_kv }
 }
 
-/// [`Status::COMPACTED`]: the keys of a deleted range can no longer be read.
+/// The events of whole revisions.
+struct Batch<'a> {
+    call: &'a Call,
+    wanted: Wanted,
+    events: Vec<Event>,
+    /// The revision of the first change. It is never left out, so that a watch advances.
+    first: SequenceNumber,
+    /// The last revision whose events are complete.
+    through: SequenceNumber,
+    held: Held,
+}
+
+/// The events of the changes, and the last revision that they cover. [`Status::COMPACTED`]: the events of the first change's revision can
+/// no longer be read, or they are too large. A client then reads the keys again.
 pub(crate) async fn events(
     call: &Call,
-    changes: Vec<Change>,
+    Changes { changes, through }: Changes,
     wanted: Wanted,
-) -> Result<Vec<Event>, Status> {
-    let mut held = call.hold(changes.iter().map(Change::size).sum());
-    let mut events = Vec::with_capacity(changes.len());
+) -> Result<(Vec<Event>, SequenceNumber), Status> {
+    let first = changes.first().map_or(through, |change| change.seq);
+    let held = call.hold(changes.iter().map(Change::size).sum());
+    let mut batch =
+        Batch { call, wanted, events: Vec::with_capacity(changes.len()), first, through, held };
     // The events that lack their `prev_kv`, and the reads of it.
     let mut lacking = Vec::new();
     for Change { seq, key, kind } in changes {
         let event = match kind {
+            _ if seq > batch.through => break,
             ChangeKind::Put { value, version, created, lease } if wanted.puts => {
-                let kv = key_value(Entry {
-                    key: key.clone(),
-                    value,
-                    version,
-                    created,
-                    modified: seq,
-                    lease,
-                });
+                let kv = key_value(Entry { key, value, version, created, modified: seq, lease });
                 Event { kind: PUT, kv: Some(kv), prev_kv: None }
             }
-            ChangeKind::Delete if wanted.deletes => deleted(key.clone(), seq, None),
+            ChangeKind::Delete if wanted.deletes => deleted(key, seq, None),
             ChangeKind::DeleteRange { end } if wanted.deletes => {
-                let read = Read {
-                    keys_only: !wanted.prev_kv,
-                    ..Read::all((key.to_vec(), Some(end.to_vec())), seq.prev())
-                };
-                let (first, _) = read.page(call, true).await?;
-                for entry in read.complete(call, first, seq).await?.entries {
-                    held.add(entry.reply_bytes());
-                    events.push(deleted(
-                        entry.key.clone(),
-                        seq,
-                        wanted.prev_kv.then(|| key_value(entry)),
-                    ));
-                }
+                Box::pin(batch.add_deleted_range(seq, &key, &end)).await?;
                 continue;
             }
             _ => continue,
         };
         // Version 1 does not show that a key is new: BeachDB's own PUT resets the version.
-        if wanted.prev_kv {
-            lacking.push((events.len(), Read::all((key.to_vec(), None), seq.prev())));
+        if let Some(kv) = event.kv.as_ref().filter(|_| wanted.prev_kv) {
+            lacking.push((batch.events.len(), Read::all((kv.key.to_vec(), None), seq.prev())));
         }
-        events.push(event);
+        batch.events.push(event);
     }
-    let (mut rest, mut most) = (&lacking[..], MAX_TXN_READS.min(call.view().max_txn_ops));
-    loop {
-        // As in etcd, an event has no `prev_kv` if that is compacted.
-        let oldest = call.view().oldest_seq;
-        rest = &rest[rest.partition_point(|(_, read)| read.snapshot < oldest)..];
-        let part = &rest[..rest.len().min(most)];
-        if part.is_empty() {
-            events.retain(|event| event.kv.is_some());
-            return Ok(events);
+    if !lacking.is_empty() {
+        Box::pin(batch.add_previous(&lacking)).await?;
+    }
+    let Batch { mut events, through, .. } = batch;
+    retain_through(&mut events, through);
+    Ok((events, through))
+}
+
+/// Drops the events after a revision, and those without a key.
+pub(crate) fn retain_through(events: &mut Vec<Event>, revision: SequenceNumber) {
+    events.retain(|event| event.kv.as_ref().is_some_and(|kv| kv.mod_revision as u64 <= revision.0));
+}
+
+impl Batch<'_> {
+    /// Leaves out a revision and all later ones.
+    fn end_before(&mut self, revision: SequenceNumber) -> Result<(), Status> {
+        self.through = self.through.min(revision.prev());
+        if revision > self.first { Ok(()) } else { Err(Status::COMPACTED) }
+    }
+
+    /// Whether more may be read for a revision. If not, the batch ends before it.
+    fn has_room(&mut self, revision: SequenceNumber) -> Result<bool, Status> {
+        let bytes = self.held.add(0);
+        if bytes > BATCH_BYTES && (revision > self.first || is_too_much(self.call, bytes)) {
+            self.end_before(revision)?;
         }
-        let txn =
-            Txn { then_ops: part.iter().map(|(_, read)| read.op()).collect(), ..Txn::default() };
-        match call.commit(txn, true).await {
-            Ok(result) => {
-                held.add(result.entry_bytes());
-                for ((at, _), found) in part.iter().zip(result.ops) {
-                    let event = &mut events[*at];
-                    event.prev_kv = Found::of(Some(found))?.entries.pop().map(key_value);
-                    // BeachDB's own protocol may delete a key that does not exist. etcd has no such event.
-                    event.kv.take_if(|_| event.kind == DELETE && event.prev_kv.is_none());
-                }
-                rest = &rest[part.len()..];
+        Ok(revision <= self.through)
+    }
+
+    async fn add_deleted_range(
+        &mut self,
+        seq: SequenceNumber,
+        start: &[u8],
+        end: &[u8],
+    ) -> Result<(), Status> {
+        if !self.has_room(seq)? {
+            return Ok(());
+        }
+        let keys = (start.to_vec(), Some(bound(end).unwrap_or_default()));
+        let read = Read { keys_only: !self.wanted.prev_kv, ..Read::all(keys, seq.prev()) };
+        let found = match read.page(self.call, true).await {
+            Ok((first, _)) => read.complete(self.call, first, seq).await,
+            Err(status) => Err(status),
+        };
+        let entries = match found {
+            Err(status) if status == Status::COMPACTED || is_too_large(&status) => {
+                return self.end_before(seq);
             }
-            Err(status) if status == Status::COMPACTED && call.view().oldest_seq > oldest => {}
-            // The values may be too large for one reply.
-            Err(status) if status.code == crate::Code::ResourceExhausted && most > 1 => most /= 2,
-            Err(status) => return Err(status),
+            found => found?.entries,
+        };
+        for entry in entries {
+            self.held.add(entry.reply_bytes());
+            self.events.push(deleted(
+                entry.key.clone(),
+                seq,
+                self.wanted.prev_kv.then(|| key_value(entry)),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Gives the events at these places their `prev_kv`.
+    async fn add_previous(&mut self, mut lacking: &[(usize, Read)]) -> Result<(), Status> {
+        let call = self.call;
+        let mut most = MAX_TXN_READS.min(call.view().max_txn_ops);
+        loop {
+            // As in etcd, an event has no `prev_kv` if that is compacted.
+            let oldest = call.view().oldest_seq;
+            lacking = &lacking[lacking.partition_point(|(_, read)| read.snapshot < oldest)..];
+            let part = &lacking[..lacking.len().min(most)];
+            match part.first() {
+                Some((_, read)) if self.has_room(read.snapshot.next())? => {}
+                _ => return Ok(()),
+            }
+            let txn = Txn {
+                then_ops: part.iter().map(|(_, read)| read.op()).collect(),
+                ..Txn::default()
+            };
+            match call.commit(txn, true).await {
+                Ok(result) => {
+                    self.held.add(result.entry_bytes());
+                    for ((at, _), found) in part.iter().zip(result.ops) {
+                        let event = &mut self.events[*at];
+                        event.prev_kv = Found::of(Some(found))?.entries.pop().map(key_value);
+                        // BeachDB's own protocol may delete a key that does not exist. etcd has no such event.
+                        event.kv.take_if(|_| event.kind == DELETE && event.prev_kv.is_none());
+                    }
+                    lacking = &lacking[part.len()..];
+                }
+                Err(status) if status == Status::COMPACTED && call.view().oldest_seq > oldest => {}
+                Err(status) if is_too_large(&status) && part.len() > 1 => most = part.len() / 2,
+                Err(status) => return Err(status),
+            }
         }
     }
+}
+
+/// Whether the result of a read does not fit into a reply or into memory.
+fn is_too_large(status: &Status) -> bool {
+    status.code == Code::ResourceExhausted && *status != Status::TOO_MANY_REQUESTS
 }

@@ -47,8 +47,14 @@ async fn log_in(call: &Call, credentials: Credentials) -> Result<(), Status> {
     let result = call.ask(Ask::Auth(credentials)).await;
     let login = &mut call.shared().login;
     login.has_succeeded |= result.is_ok();
-    login.has_failed |= result == Err(Status::AUTH_FAILED);
-    result.map(drop)
+    login.has_failed |= result.is_err();
+    match result {
+        // The node lags, and may not know this user yet. A client retries only if the node is unavailable.
+        Err(status) if status == Status::TOO_MANY_REQUESTS => {
+            Err(Status { code: Code::Unavailable, ..status })
+        }
+        result => result.map(drop),
+    }
 }
 
 async fn log_in_with_token(call: &Call, text: String) -> Result<(), Status> {

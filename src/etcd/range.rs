@@ -37,9 +37,20 @@ pub(crate) fn keys(key: &[u8], range_end: &[u8]) -> Result<Option<Keys>, Status>
         [] => None,
         [0] => Some(Vec::new()),
         end if end <= key => return Ok(None),
-        end => Some(end.to_vec()),
+        end => Some(bound(end).unwrap_or_default()),
     };
-    Ok(Some((key.to_vec(), end)))
+    let Some(end) = end else { return Ok(Some((key.to_vec(), None))) };
+    let start = bound(key).filter(|start| end.is_empty() || *start < end);
+    Ok(start.map(|start| (start, Some(end))))
+}
+
+/// A bound of a range as the node accepts it; `None` if it is after all keys. Clients append a zero byte to a key to name the next one,
+/// even if the key has the greatest length.
+pub(crate) fn bound(bound: &[u8]) -> Option<Vec<u8>> {
+    match bound {
+        [key @ .., 0] if key.len() == MAX_KEY_BYTES => prefix_end(key),
+        _ => Some(bound.to_vec()),
+    }
 }
 
 pub(crate) fn key_value(entry: Entry) -> KeyValue {
@@ -151,15 +162,14 @@ impl Read {
                 .iter()
                 .map(|entry| entry.reply_bytes() + ENTRY_BYTES)
                 .sum();
-            let most = call.view().max_held_bytes;
-            if held.add(bytes) > MAX_RANGE_BYTES || call.shared().held_bytes > most {
+            if is_too_much(call, held.add(bytes)) {
                 // A client that reads in pages continues after the last key.
                 if self.wanted != usize::MAX {
                     break;
                 }
                 let message = format!(
                     "the range has more than {} bytes, alone or with the other calls of its connection: read it in pages, with a limit and without sorting",
-                    most.min(MAX_RANGE_BYTES)
+                    call.view().max_held_bytes.min(MAX_RANGE_BYTES)
                 );
                 return Err(Status::own(Code::ResourceExhausted, message));
             }
@@ -177,14 +187,16 @@ impl Read {
     }
 }
 
+/// Whether a task that has collected `bytes` for one response must stop.
+pub(crate) fn is_too_much(call: &Call, bytes: usize) -> bool {
+    let most = call.view().max_held_bytes;
+    bytes > MAX_RANGE_BYTES || call.shared().held_bytes > most
+}
+
 /// The first key after that of an entry.
 pub(crate) fn after(entry: &Entry) -> Vec<u8> {
-    let successor = || [&entry.key[..], b"\0"].concat();
-    // No key continues one of the greatest length.
-    (entry.key.len() == MAX_KEY_BYTES)
-        .then(|| prefix_end(&entry.key))
-        .flatten()
-        .unwrap_or_else(successor)
+    let successor = [&entry.key[..], b"\0"].concat();
+    bound(&successor).unwrap_or(successor)
 }
 
 const fn is_filtered(request: &RangeRequest) -> bool {

@@ -15,7 +15,7 @@ use crate::bolt::BoltWriter;
 use crate::call::{Ask, Call, Held};
 use crate::messages::{SnapshotResponse, StoredLease};
 use crate::range::{Read, after, key_value};
-use crate::{Code, Status, lease};
+use crate::{Code, Status, lease, watch};
 use beachdb_base::SequenceNumber;
 use beachdb_base::txn::{Entry, Txn};
 use beachdb_proto::Request;
@@ -23,6 +23,7 @@ use bytes::Bytes;
 use prost::Message;
 use ring::digest::{Context, SHA256};
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 /// Most bytes of the file in one response.
 const BLOB_BYTES: usize = 32 << 10;
@@ -48,6 +49,8 @@ struct Download {
 pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
     // Only an admin may list the users, and only an admin sees all leases.
     call.ask(Ask::Other(Request::Users)).await?;
+    // Without a history, the node would drop this revision during the download.
+    watch::history_floor(call, Rc::default()).await?;
     let revision = call.commit(Txn::default(), false).await?.seq;
     let mut snapshot = Snapshot { call, revision, leases: BTreeMap::new(), held: call.hold(0) };
     for lease in lease::all(call).await?.leases {
@@ -78,7 +81,13 @@ impl Snapshot<'_> {
         let mut position = 0;
         loop {
             // This node has applied the revision, so the leader has nothing to add.
-            let (page, _) = read.page(self.call, true).await?;
+            let page = match read.page(self.call, true).await {
+                Err(status) if [Status::TOO_MANY_REQUESTS, Status::TIMED_OUT].contains(&status) => {
+                    self.call.sleep().await;
+                    continue;
+                }
+                result => result?.0,
+            };
             let next = page.entries.last().filter(|_| page.more).map(after);
             // The writer may keep the last value.
             let _page = self.call.hold(page.entries.iter().map(Entry::reply_bytes).sum());

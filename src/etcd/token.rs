@@ -5,7 +5,8 @@
 //! ```
 //!
 //! The mask depends on the user's verifier, which every node has, and on the expiry and the name. A token that was changed yields a wrong
-//! password. A signature with the verifier would be simpler, but anyone who reads a backup could then make tokens.
+//! password. A signature with the verifier would be simpler, but anyone who reads a backup could then make tokens. A backup together with
+//! any token, even an expired one, yields the password.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -79,9 +80,14 @@ impl LoginToken {
         &self.masked.user
     }
 
-    /// The credentials in it; `None` if it has expired.
+    /// The credentials in it; `None` if it has expired. A wrong password is replaced by an empty one, which the node refuses. A shortened
+    /// token contains the beginning of the password, and no answer may depend on that.
     pub fn open(self, seal: &Seal) -> Option<Credentials> {
-        (seal.unix_s < self.expiry_s).then(|| self.masked.masked(seal, self.expiry_s))
+        let mut credentials = self.masked.masked(seal, self.expiry_s);
+        if !seal.verifier.fits(&credentials.password) {
+            credentials.password.clear();
+        }
+        (seal.unix_s < self.expiry_s).then_some(credentials)
     }
 }
 
@@ -118,7 +124,11 @@ mod tests {
             let mut changed = bytes.clone();
             changed[bit / 8] ^= 1 << (bit % 8);
             let opened = open(&URL_SAFE_NO_PAD.encode(changed), seal);
-            assert!(opened.is_none_or(|opened| !seal.verifier.fits(&opened.password)), "bit {bit}");
+            assert!(opened.is_none_or(|opened| opened.password.is_empty()), "bit {bit}");
+        }
+        for len in 0..bytes.len() {
+            let opened = open(&URL_SAFE_NO_PAD.encode(&bytes[..len]), seal);
+            assert!(opened.is_none_or(|opened| opened.password.is_empty()), "{len} bytes");
         }
     }
 }

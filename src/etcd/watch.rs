@@ -13,12 +13,11 @@
 //! - `created` responses are in the order of their requests.
 
 use crate::call::{Ask, Call, TaskId, unexpected};
-use crate::events::{Wanted, events};
+use crate::events::{Wanted, events, retain_through};
 use crate::messages::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::range::keys;
 use crate::{Code, Status};
 use beachdb_base::batch::{BatchError, RESERVED_KEY_PREFIX};
-use beachdb_base::change::Changes;
 use beachdb_base::limits::MAX_KEY_BYTES;
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_proto::Response;
@@ -132,6 +131,20 @@ fn bounds(request: &WatchCreateRequest) -> Result<(Vec<u8>, Vec<u8>), Status> {
     }
 }
 
+/// The node also judges the user's right to watch the range, and begins the history if there is none.
+pub(crate) async fn history_floor(
+    call: &Call,
+    range: Rc<(Vec<u8>, Vec<u8>)>,
+) -> Result<SequenceNumber, Status> {
+    match call
+        .ask(Ask::Watch { from: SequenceNumber::ZERO, wait_ms: 0, max_bytes: 1, range })
+        .await?
+    {
+        Response::Changes { floor, .. } => Ok(floor),
+        _ => Err(unexpected()),
+    }
+}
+
 async fn create_watch(
     call: &Call,
     stream: &Rc<RefCell<Stream>>,
@@ -140,16 +153,8 @@ async fn create_watch(
 ) -> Result<(), Status> {
     let range = Rc::new(bounds(request)?);
     let last = call.view().last_seq;
-    // The node judges the rights, and begins the history if this is the first watch.
-    let first = Ask::Watch {
-        from: SequenceNumber::ZERO,
-        wait_ms: 0,
-        max_bytes: 1,
-        range: Rc::clone(&range),
-    };
-    let floor = match call.ask(first).await {
-        Ok(Response::Changes { floor, .. }) => floor,
-        Ok(_) => return Err(unexpected()),
+    let floor = match history_floor(call, Rc::clone(&range)).await {
+        Ok(floor) => floor,
         // A client gives up a watch that is refused, but opens a stream again that is unavailable.
         Err(status) if status == Status::TOO_MANY_REQUESTS => {
             return Err(Status { code: Code::Unavailable, ..status });
@@ -263,8 +268,12 @@ impl Stream {
 impl Watch {
     async fn run(mut self) -> Result<(), Status> {
         let _held = self.call.hold(self.range.0.len() + self.range.1.len());
+        let mut was_refused = false;
         let last = loop {
-            match self.step().await {
+            let had_waited = !was_refused;
+            let result = self.step(had_waited).await;
+            was_refused = result.is_err();
+            match result {
                 Ok(()) => {}
                 Err(status) if status == Status::COMPACTED => {
                     let compact_revision =
@@ -279,7 +288,8 @@ impl Watch {
                 Err(status) if status == Status::NO_LEADER && self.needs_leader => {
                     self.call.leader().await?
                 }
-
+                // The next step does not wait, so it moves the cursor even without a leader. Otherwise the floor could pass it.
+                Err(status) if status == Status::NO_LEADER && had_waited => {}
                 Err(status)
                     if [Status::NO_LEADER, Status::TIMED_OUT, Status::TOO_MANY_REQUESTS]
                         .contains(&status) =>
@@ -296,11 +306,11 @@ impl Watch {
     }
 
     /// Asks the node once, and sends what it has found.
-    async fn step(&mut self) -> Result<(), Status> {
+    async fn step(&mut self, may_wait: bool) -> Result<(), Status> {
         self.call.room().await;
         let is_urgent = self.pause_for_progress().await;
         let wait_ms = match () {
-            () if is_urgent => 0,
+            () if is_urgent || !may_wait => 0,
             () if self.sent_at.is_some() || self.needs_leader => PROGRESS_MS,
             () => WAIT_MS,
         };
@@ -310,18 +320,16 @@ impl Watch {
             max_bytes: RESPONSE_BYTES,
             range: Rc::clone(&self.range),
         };
-        let Response::Changes { changes: Changes { changes, mut through }, .. } =
-            self.call.ask(ask).await?
-        else {
+        let Response::Changes { changes, .. } = self.call.ask(ask).await? else {
             return Err(unexpected());
         };
-        let mut events = events(&self.call, changes, self.wanted).await?;
+        // If the events are compacted, the client continues after this revision.
+        self.next = changes.changes.first().map_or(self.next, |first| first.seq.max(self.next));
+        let (mut events, mut through) = events(&self.call, changes, self.wanted).await?;
         if let Some(limit) = self.stream.borrow().limit() {
             // The later events are read again after the progress response.
             through = through.min(limit);
-            events.retain(|event| {
-                event.kv.as_ref().is_some_and(|kv| kv.mod_revision as u64 <= limit.0)
-            });
+            retain_through(&mut events, limit);
         }
         let (now, has_begun) = (self.call.now(), through.next() >= self.next);
         let is_due =

@@ -377,3 +377,51 @@ fn etcd_progress_is_exactly_between_the_events() {
     }
     writer.join().expect("all puts succeed");
 }
+
+/// Guarantee: E2
+#[test]
+fn etcd_watch_survives_large_previous_values() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    // The calls of a connection may collect 16 MiB.
+    let daemon = Daemon::start(dir.path(), &["--request-memory", "160MiB"]);
+    Http::connect(daemon.listen).put("other", "begins the history");
+    let mut wire = daemon.connect();
+    let keys = |prefix| (0..40).map(move |n| format!("{prefix}{n:02}"));
+    for key in keys("j").chain(keys("k")) {
+        wire.put_patiently(key.as_bytes(), &vec![b'v'; 1 << 20]).written();
+    }
+    let start = Http::connect(daemon.listen).put("other", "v");
+    let mut batch = WriteBatch::new();
+    keys("j").for_each(|key| batch.delete(key.as_bytes()).expect("it fits"));
+    batch.delete_range(b"k", b"l").expect("a range");
+    wire.write(&batch).written();
+
+    let create =
+        json!({"key": b64("j"), "range_end": b64("l"), "prev_kv": true, "start_revision": start});
+    let (mut watch, mut deleted) = (Http::watch(daemon.listen, &create), Vec::new());
+    while deleted.len() < 40 {
+        for event in watch.next()["events"].as_array().expect("events") {
+            assert!(event["prev_kv"]["value"].as_str().is_some_and(|value| value.len() > 1 << 20));
+            deleted.push(text(&event["kv"]["key"]));
+        }
+    }
+    assert!(deleted.into_iter().eq(keys("j")));
+    // The range delete is one revision, and too large.
+    assert_eq!(number(&watch.next()["compact_revision"]), start + 42);
+}
+
+#[test]
+fn etcd_names_the_key_after_a_longest_key() {
+    let (_dir, daemon, mut http) = start();
+    let longest = "k".repeat(8 << 10);
+    let mut watch = Http::watch(daemon.listen, &json!({"key": b64(&longest)}));
+    http.put(&longest, "1");
+    http.put("l", "2");
+    let next = json!({"key": b64(&format!("{longest}\0")), "range_end": b64("m")});
+    assert_eq!(text(&http.ok("kv/range", &next)["kvs"][0]["key"]), "l");
+    assert_eq!(text(&watch.next()["events"][0]["kv"]["value"]), "1");
+    let mut batch = WriteBatch::new();
+    batch.delete_range(b"", b"").expect("a range");
+    daemon.connect().write(&batch).written();
+    assert_eq!(watch.next()["events"][0]["type"], "DELETE");
+}
