@@ -35,9 +35,10 @@ import threading
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
+
+from scenario import Scenario
 
 ROOT = Path(__file__).resolve().parent.parent
 SERVER = "etcd" if "--etcd" in sys.argv else "beachd"
@@ -51,22 +52,8 @@ STORAGE_PROBLEM = re.compile(r'^([EWF]\d{4} |\{"level":"(warn|error)).*(etcd|sto
 # These lines also appear with etcd. The script asks for compacted revisions, and kube-apiserver itself cancels some calls. One of its API groups is
 # named storage. After a restart, the lease of its own address may have ended.
 EXPECTED_PROBLEM = re.compile(r"KV/Range.*has been compacted|context canceled|Skipping API|no API server IP addresses were listed")
-T = TypeVar("T")
-
-
-def check(holds: bool, otherwise: str) -> None:
-    if not holds:
-        sys.exit(f"FAILED: {otherwise}. The logs are in {RUN}.")
-
-
-def wait_for(what: str, probe: Callable[[], T | None], limit_s: float = 120) -> T:
-    deadline = time.monotonic() + limit_s
-    while True:
-        with contextlib.suppress(*NETWORK_ERRORS):
-            if result := probe():
-                return result
-        check(time.monotonic() < deadline, f"waited {limit_s} s for {what}")
-        time.sleep(0.2)
+SCENARIO = Scenario(RUN, NETWORK_ERRORS)
+check, wait_for = SCENARIO.check, SCENARIO.wait_for
 
 
 def send(method: str, path: str, body: Any = None) -> Any:

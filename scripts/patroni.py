@@ -29,7 +29,9 @@ import time
 import urllib.request
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
+
+from scenario import Scenario
 
 ROOT = Path(__file__).resolve().parent.parent
 BEACHD = os.environ.get("BEACHD", str(ROOT / "target/release/beachd"))
@@ -43,22 +45,8 @@ BEACHD_ENDPOINTS, ETCD_ENDPOINT = [f"{NETWORK}.{host}:7400" for host in HOSTS], 
 TTL_S, LOOP_WAIT_S, RETRY_TIMEOUT_S = 30, 2, 5
 TAKEOVER_S = TTL_S + LOOP_WAIT_S + RETRY_TIMEOUT_S
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-T = TypeVar("T")
-
-
-def check(holds: bool, otherwise: str) -> None:
-    if not holds:
-        sys.exit(f"FAILED: {otherwise}. The logs are in {RUN}.")
-
-
-def wait_for(what: str, probe: Callable[[], T | None], limit_s: float = 120) -> T:
-    deadline = time.monotonic() + limit_s
-    while True:
-        with contextlib.suppress(OSError):
-            if result := probe():
-                return result
-        check(time.monotonic() < deadline, f"waited {limit_s} s for {what}")
-        time.sleep(0.2)
+SCENARIO = Scenario(RUN, (OSError,))
+check, wait_for = SCENARIO.check, SCENARIO.wait_for
 
 
 def get(host: int, port: int, path: str) -> Any:
