@@ -5,7 +5,7 @@
 
 use crate::call::{Call, Held};
 use crate::messages::{Event, KeyValue, WatchCreateRequest};
-use crate::range::{Found, Read, bound, is_too_much, key_value};
+use crate::range::{Found, Read, bound, check_memory, key_value};
 use crate::{Code, Status};
 use beachdb_base::SequenceNumber;
 use beachdb_base::change::{Change, ChangeKind, Changes};
@@ -71,6 +71,11 @@ pub(crate) async fn events(
                 Event { kind: PUT, kv: Some(kv), prev_kv: None }
             }
             ChangeKind::Delete if wanted.deletes => deleted(key, seq, None),
+            // Its keys could use up the memory that the earlier events still need.
+            ChangeKind::DeleteRange { .. } if !lacking.is_empty() && seq > first => {
+                batch.end_before(seq)?;
+                break;
+            }
             ChangeKind::DeleteRange { end } if wanted.deletes => {
                 Box::pin(batch.add_deleted_range(seq, &key, &end)).await?;
                 continue;
@@ -106,8 +111,11 @@ impl Batch<'_> {
     /// Whether more may be read for a revision. If not, the batch ends before it.
     fn has_room(&mut self, revision: SequenceNumber) -> Result<bool, Status> {
         let bytes = self.held.add(0);
-        if bytes > BATCH_BYTES && (revision > self.first || is_too_much(self.call, bytes)) {
-            self.end_before(revision)?;
+        match check_memory(self.call, bytes) {
+            _ if bytes <= BATCH_BYTES => {}
+            _ if revision > self.first => self.end_before(revision)?,
+            Err(status) if is_too_large(&status) => self.end_before(revision)?,
+            result => result?,
         }
         Ok(revision <= self.through)
     }

@@ -162,16 +162,10 @@ impl Read {
                 .iter()
                 .map(|entry| entry.reply_bytes() + ENTRY_BYTES)
                 .sum();
-            if is_too_much(call, held.add(bytes)) {
+            match check_memory(call, held.add(bytes)) {
                 // A client that reads in pages continues after the last key.
-                if self.wanted != usize::MAX {
-                    break;
-                }
-                let message = format!(
-                    "the range has more than {} bytes, alone or with the other calls of its connection: read it in pages, with a limit and without sorting",
-                    call.view().max_held_bytes.min(MAX_RANGE_BYTES)
-                );
-                return Err(Status::own(Code::ResourceExhausted, message));
+                Err(_) if self.wanted != usize::MAX => break,
+                result => result?,
             }
             counted = found.entries.len();
             let start = after(found.entries.last().ok_or_else(unexpected)?);
@@ -187,10 +181,21 @@ impl Read {
     }
 }
 
-/// Whether a task that has collected `bytes` for one response must stop.
-pub(crate) fn is_too_much(call: &Call, bytes: usize) -> bool {
+/// Fails if a task that has collected `bytes` for one response must stop. [`Status::TOO_MANY_REQUESTS`]: the other calls of its connection
+/// hold most of the memory, so a retry may succeed.
+pub(crate) fn check_memory(call: &Call, bytes: usize) -> Result<(), Status> {
     let most = call.view().max_held_bytes;
-    bytes > MAX_RANGE_BYTES || call.shared().held_bytes > most
+    if bytes <= MAX_RANGE_BYTES && call.shared().held_bytes <= most {
+        return Ok(());
+    }
+    if bytes <= MAX_RANGE_BYTES.min(most / 2) {
+        return Err(Status::TOO_MANY_REQUESTS);
+    }
+    let message = format!(
+        "the range has more than {} bytes, alone or with the other calls of its connection: read it in pages, with a limit and without sorting",
+        most.min(MAX_RANGE_BYTES)
+    );
+    Err(Status::own(Code::ResourceExhausted, message))
 }
 
 /// The first key after that of an entry.

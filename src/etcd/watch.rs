@@ -114,12 +114,13 @@ fn canceled(call: &Call, watch_id: i64, status: &Status) -> WatchResponse {
 fn bounds(request: &WatchCreateRequest) -> Result<(Vec<u8>, Vec<u8>), Status> {
     // The empty key means the first of all.
     let key = if request.key.is_empty() { &b"\0"[..] } else { &request.key };
-    if let Some(long) =
-        [key, &request.range_end].into_iter().find(|bound| bound.len() > MAX_KEY_BYTES)
-    {
-        return Err(BatchError::KeyTooLarge { len: long.len() as u64 }.into());
+    let keys = keys(key, &request.range_end)?;
+    let longest =
+        keys.as_ref().map_or(0, |(start, end)| start.len().max(end.as_ref().map_or(0, Vec::len)));
+    if longest > MAX_KEY_BYTES {
+        return Err(BatchError::KeyTooLarge { len: longest as u64 }.into());
     }
-    match keys(key, &request.range_end)? {
+    match keys {
         Some((start, None)) if start.starts_with(RESERVED_KEY_PREFIX) => {
             Err(BatchError::ReservedKey.into())
         }

@@ -122,7 +122,9 @@ impl EtcdPort {
         if self.calls.has_failed_login() {
             self.transport.close();
         }
-        if self.calls.held_bytes() > MAX_STRANGER_BYTES && sink.is_stranger() {
+        if self.calls.held_bytes() + self.transport.input_bytes() > MAX_STRANGER_BYTES
+            && sink.is_stranger()
+        {
             self.stop(output);
         }
         self.transport.send(&mut self.calls, output);

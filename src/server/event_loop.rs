@@ -625,17 +625,16 @@ impl<S: Service> EventLoop<S> {
         }
         batch.drain(..served);
         while self.clock.now().since(began) < TURN_BUDGET {
-            let has_more = |key: &LinkKey| {
-                self.links.get(*key).is_some_and(|link| {
-                    link.lingering.is_none() && link.connection.wants_another_round()
-                })
-            };
+            let open = |key: &LinkKey| self.links.get(*key).filter(|link| link.lingering.is_none());
+            if !self.ready.iter().filter_map(open).any(|link| link.connection.wants_another_round())
+            {
+                break;
+            }
+            let has_more =
+                |key: &LinkKey| open(key).is_some_and(|link| link.connection.can_resume());
             let (round, rest): (Vec<_>, Vec<_>) =
                 std::mem::take(&mut self.ready).into_iter().partition(has_more);
             self.ready = rest;
-            if round.is_empty() {
-                break;
-            }
             for key in round {
                 self.serve(now, self.clock.now(), key, false);
             }

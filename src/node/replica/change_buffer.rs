@@ -71,7 +71,7 @@ impl ChangeBuffer {
         Self { max_bytes, limit_bytes, entries, bytes: 0, from, through, part, part_from: from }
     }
 
-    /// A watch needs a change that is no longer here. From now on, the buffer keeps as many as it may.
+    /// From now on, the buffer keeps as many changes as it may.
     pub const fn grow(&mut self) {
         self.limit_bytes = self.max_bytes;
     }
@@ -144,6 +144,10 @@ impl ChangeBuffer {
     fn add(&mut self, entry: Entry) {
         debug_assert!(entry.first > self.through, "{} after {}", entry.first, self.through);
         self.through = entry.last;
+        if entry.bytes > self.limit_bytes / 2 {
+            // It would displace the changes that waiting watches have not seen yet.
+            self.grow();
+        }
         self.bytes += ENTRY_BYTES + entry.bytes;
         self.entries.push_back(entry);
         while self.bytes > self.limit_bytes

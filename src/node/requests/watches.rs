@@ -297,6 +297,9 @@ impl Requests {
         }
         let (first, last) = (replica.first_change(), replica.machine.last_seq());
         let is_recent = watch.next >= replica.recent_changes.from();
+        if !is_recent {
+            replica.recent_changes.grow();
+        }
         if watch.next < first && !(watch.has_begun && is_recent) {
             let refused = too_old(ticket, watch.next, first);
             return self.admission.end(now, ticket, refused, out);
@@ -320,7 +323,6 @@ impl Requests {
             let found = replica.recent_changes.read(&watch.question(last), steps);
             return self.changes_found(replica, now, watch, found, out);
         }
-        replica.recent_changes.grow();
         if let Some(found) = self.watches.found.read(&watch.range, watch.next, watch.max_bytes) {
             return self.changes_found(replica, now, watch, found, out);
         }

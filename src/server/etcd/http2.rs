@@ -35,9 +35,9 @@ const MAX_STREAMS: u32 = 10_000;
 const MAX_HEADER_BYTES: u32 = 16 << 10;
 /// What a client may send without waiting, on a stream and on the connection.
 const WINDOW_BYTES: u32 = 1 << 20;
-/// Most calls that begin in one turn of the loop. A client often sends all its calls on one connection. If they were served together, the
+/// Most calls that begin before the loop sends responses. A client often sends all its calls on one connection. If they were served together, the
 /// client, the loop, and the disk would wait for each other.
-const CALLS_PER_TURN: usize = 32;
+const CALLS_PER_ROUND: usize = 32;
 /// The id under which the connection itself is woken. Streams have ids from 1 on.
 const CONNECTION: CallId = 0;
 
@@ -177,6 +177,9 @@ pub(super) struct Http2 {
     streams: BTreeMap<CallId, Box<Stream>>,
     /// Requests that `h2` has accepted, and that are no calls yet.
     accepted: VecDeque<(http::Request<RecvStream>, SendResponse<Bytes>)>,
+    accepted_bytes: usize,
+    /// When they arrived. Nothing more is read while they wait.
+    accepted_at: Nanos,
     /// Of all responses that are not written yet.
     blocked_bytes: Arc<AtomicUsize>,
     /// `h2` has not been polled since bytes arrived.
@@ -202,6 +205,13 @@ impl Head for RequestHead {
         let value = self.0.headers.iter().find(|(key, _)| key.as_str() == name);
         value.map(|(_, value)| value.to_str().unwrap_or("?")).or_else(authority)
     }
+}
+
+/// The memory of a request that is no call yet, about.
+fn head_bytes(request: &http::Request<RecvStream>) -> usize {
+    let headers = request.headers().iter();
+    let headers: usize = headers.map(|(name, value)| 128 + name.as_str().len() + value.len()).sum();
+    (1 << 10) + request.uri().path().len() + headers
 }
 
 fn head(status: u16, content_type: &'static str) -> http::Response<()> {
@@ -336,6 +346,8 @@ impl Http2 {
             woken,
             streams: BTreeMap::new(),
             accepted: VecDeque::new(),
+            accepted_bytes: 0,
+            accepted_at: Nanos::ZERO,
             blocked_bytes: Arc::default(),
             has_fresh_input: false,
             is_closing: false,
@@ -359,8 +371,9 @@ impl Http2 {
                 },
                 State::Open(open) => match open.poll_accept(cx) {
                     Poll::Pending => return,
-                    Poll::Ready(Some(Ok(request))) => {
-                        self.accepted.push_back(request);
+                    Poll::Ready(Some(Ok((request, reply)))) => {
+                        self.accepted_bytes += head_bytes(&request);
+                        self.accepted.push_back((request, reply));
                         continue;
                     }
                     Poll::Ready(Some(Err(error))) => {
@@ -373,18 +386,20 @@ impl Http2 {
         }
     }
 
+    /// Refuses the requests that are no calls yet, so that the client may send them again.
+    fn refuse_accepted(&mut self) {
+        self.accepted.drain(..).for_each(|(_, mut reply)| reply.send_reset(Reason::REFUSED_STREAM));
+        self.accepted_bytes = 0;
+    }
+
     fn open(
         &mut self,
-        now: Nanos,
         request: http::Request<RecvStream>,
-        mut reply: SendResponse<Bytes>,
+        reply: SendResponse<Bytes>,
         calls: &mut Calls,
         host: &dyn Host,
     ) {
-        if self.is_closing {
-            // The client may send it again.
-            return reply.send_reset(Reason::REFUSED_STREAM);
-        }
+        self.accepted_bytes -= head_bytes(&request);
         let id = CallId::from(reply.stream_id().as_u32());
         let (parts, request) = request.into_parts();
         let opening = etcd::route(&RequestHead(parts), |name| host.accepts_name(name));
@@ -398,7 +413,7 @@ impl Http2 {
             end: None,
         });
         match opening {
-            Ok(opening) => calls.open(now, id, opening),
+            Ok(opening) => calls.open(self.accepted_at, id, opening),
             Err(refusal) if stream.begin_body(|_| head(refusal.status.0, "text/plain")).is_ok() => {
                 (stream.blocked, stream.end) = ([refusal.body.into()].into(), Some(Status::OK));
             }
@@ -436,12 +451,18 @@ impl Transport for Http2 {
     }
 
     fn receive(&mut self, now: Nanos, calls: &mut Calls, host: &dyn Host) {
+        if self.accepted.is_empty() || self.has_fresh_input {
+            self.accepted_at = now;
+        }
         if self.has_fresh_input {
             self.poll();
         }
-        for _ in 0..CALLS_PER_TURN {
+        if self.is_closing {
+            self.refuse_accepted();
+        }
+        for _ in 0..CALLS_PER_ROUND {
             let Some((request, reply)) = self.accepted.pop_front() else { break };
-            self.open(now, request, reply, calls, host);
+            self.open(request, reply, calls, host);
         }
         let woken: Vec<CallId> = self.woken.ids().extract_if(.., |id| *id != CONNECTION).collect();
         woken.into_iter().for_each(|id| self.advance(id, calls, None));
@@ -453,6 +474,10 @@ impl Transport for Http2 {
         }
         let is_over = self.is_closing && self.streams.is_empty();
         if is_over || self.buffers.borrow().is_full || self.woken.ids().contains(&CONNECTION) {
+            self.poll();
+        }
+        while self.is_closing && !self.accepted.is_empty() {
+            self.refuse_accepted();
             self.poll();
         }
         if is_over && !self.buffers.borrow().is_full {
@@ -493,7 +518,7 @@ impl Transport for Http2 {
     }
 
     fn input_bytes(&self) -> usize {
-        self.buffers.borrow().input.len()
+        self.buffers.borrow().input.len() + self.accepted_bytes
     }
 
     fn blocked_bytes(&self) -> usize {

@@ -103,3 +103,25 @@ fn etcd_clients_that_misbehave_do_not_affect_others() {
         daemon.assert_alive();
     }
 }
+
+#[test]
+fn etcd_calls_of_one_burst_are_all_answered() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = Daemon::start(dir.path(), &[]);
+    let mut open: std::collections::BTreeSet<u32> = (0..500).map(|n| 2 * n + 1).collect();
+    let calls = open.iter().copied().flat_map(range).collect();
+    let mut socket = TcpStream::connect(daemon.listen).expect("beachd listens");
+    socket.set_read_timeout(Some(crate::common::PATIENCE)).expect("a timeout");
+    socket
+        .write_all(&[PREFACE.into(), frame(SETTINGS, 0, 0, b""), calls].concat())
+        .expect("it is open");
+    while !open.is_empty() {
+        let mut head = [0; 9];
+        socket.read_exact(&mut head).expect("a frame");
+        let [a, b, c, kind, _, stream @ ..] = head;
+        socket
+            .read_exact(&mut vec![0; u32::from_be_bytes([0, a, b, c]) as usize])
+            .expect("its body");
+        assert!(kind != DATA || open.remove(&u32::from_be_bytes(stream)), "one response each");
+    }
+}
