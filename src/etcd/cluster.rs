@@ -5,7 +5,7 @@ use crate::messages::{
     AlarmMember, AlarmRequest, AlarmResponse, Empty, HashKvRequest, HashKvResponse, HeaderResponse,
     HealthCheckResponse, Member, MemberListResponse, MoveLeaderRequest, StatusResponse,
 };
-use crate::range::{Read, after};
+use crate::range::{Read, after, check_kept};
 use crate::{Code, ETCD_VERSION, Output, Status};
 use beachdb_base::txn::Txn;
 use beachdb_base::{NodeId, SequenceNumber, checksum};
@@ -120,6 +120,7 @@ pub(crate) async fn move_leader(
 
 /// A checksum of all keys, values, and versions at a revision. It is equal on all nodes, and differs from etcd's.
 pub(crate) async fn hash(call: &Call, request: HashKvRequest) -> Result<HashKvResponse, Status> {
+    check_kept(call, request.revision)?;
     let at = if request.revision > 0 {
         SequenceNumber(request.revision as u64)
     } else {

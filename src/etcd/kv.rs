@@ -41,7 +41,7 @@ async fn one(call: &Call, op: RequestOp) -> Result<(Option<ResponseHeader>, Resp
 }
 
 pub(crate) async fn txn(call: &Call, request: TxnRequest) -> Result<TxnResponse, Status> {
-    let result = call.commit(translate(&request)?, is_serializable(&request)).await?;
+    let result = call.commit(translate(&request)?, is_serializable(call, &request)).await?;
     let mut results = Results { call, seq: result.seq, changed: 0, changes: changes(&result) };
     let response = results.of_txn(&request, result).await?;
     if beachdb_base::planted!(HeaderHasLastRevision) && results.changes > 0 {
@@ -51,10 +51,14 @@ pub(crate) async fn txn(call: &Call, request: TxnRequest) -> Result<TxnResponse,
 }
 
 /// Whether it has reads, and only such that accept the state of any node.
-fn is_serializable(request: &TxnRequest) -> bool {
+fn is_serializable(call: &Call, request: &TxnRequest) -> bool {
     let mut ops = request.success.iter().chain(&request.failure).peekable();
     ops.peek().is_some()
-        && ops.all(|op| op.request_range.as_ref().is_some_and(|range| range.serializable))
+        && ops.all(|op| {
+            op.request_range.as_ref().is_some_and(|range| {
+                range.serializable && range::check_kept(call, range.revision).is_ok()
+            })
+        })
 }
 
 fn translate(request: &TxnRequest) -> Result<Txn, Status> {

@@ -273,7 +273,17 @@ impl CountCache {
     }
 }
 
+/// The node lets a stale read see one compacted revision, which only watches may use.
+pub(crate) fn check_kept(call: &Call, revision: i64) -> Result<(), Status> {
+    if (1..call.view().oldest_seq.0 as i64).contains(&revision) {
+        Err(Status::COMPACTED)
+    } else {
+        Ok(())
+    }
+}
+
 pub(crate) async fn range(call: &Call, request: RangeRequest) -> Result<RangeResponse, Status> {
+    check_kept(call, if request.serializable { request.revision } else { 0 })?;
     let Some(mut read) = Read::of(&request)? else {
         let seq = call.commit(Txn::default(), request.serializable).await?.seq;
         return Ok(RangeResponse { header: call.header(seq), ..RangeResponse::default() });

@@ -2,6 +2,7 @@
 //!
 //! The *floor* is a replicated sequence number ([`Replicated::floor`](crate::replica::replicated::Replicated::floor)). Every node keeps all versions from the floor on, and for each
 //! key the newest version before it. So a read at the floor or above it works on every node, and a read below it fails on every node.
+//! The exception is a stale transaction. It may read the state just before the floor, which shows the keys of a range delete at the floor.
 //!
 //! ```text
 //!  first transaction or lease ───────────────────────▶ apply: floor = number of this entry

@@ -173,24 +173,29 @@ impl TxnReply {
 
     /// Goes on by one slice.
     fn step<L: LogStore, S: StateMachine>(&mut self, replica: &mut Replica<L, S>) -> Next {
+        // A watch from the floor may need the state before its first change. A stale read cannot rely on the latest floor anyway.
+        let oldest = match self.stale {
+            Some(_) => replica.first_change().prev(),
+            None => replica.oldest_readable_seq(),
+        };
         let reading = match &mut self.stage {
-            ReplyStage::Judge(facts) => match facts
-                .plan(&self.txn, &replica.state_at(self.after, replica.oldest_readable_seq()))
-            {
-                Step::Decided(Ok(Decision { plan, .. })) => {
-                    let ops = self.txn.executed_ops(&plan.summary).expect("its own summary");
-                    let snapshot = ops.oldest_snapshot();
-                    self.pins.extend(snapshot.filter(|seq| replica.machine.snapshot_at(*seq)));
-                    self.stage = ReplyStage::Read(Reading::new(Arc::new(plan.summary)));
-                    return Next::Continue;
+            ReplyStage::Judge(facts) => {
+                match facts.plan(&self.txn, &replica.state_at(self.after, oldest)) {
+                    Step::Decided(Ok(Decision { plan, .. })) => {
+                        let ops = self.txn.executed_ops(&plan.summary).expect("its own summary");
+                        let snapshot = ops.oldest_snapshot();
+                        self.pins.extend(snapshot.filter(|seq| replica.machine.snapshot_at(*seq)));
+                        self.stage = ReplyStage::Read(Reading::new(Arc::new(plan.summary)));
+                        return Next::Continue;
+                    }
+                    Step::Decided(Err(refusal)) => {
+                        return Next::Done(Outcome::TxnRefused(refusal).response());
+                    }
+                    Step::Read(read) => {
+                        return Next::Read(Box::new(move || read().map(Found::Answers)));
+                    }
                 }
-                Step::Decided(Err(refusal)) => {
-                    return Next::Done(Outcome::TxnRefused(refusal).response());
-                }
-                Step::Read(read) => {
-                    return Next::Read(Box::new(move || read().map(Found::Answers)));
-                }
-            },
+            }
             ReplyStage::Read(reading) => reading,
         };
         let Some(read) = reading.next_read(&self.txn) else {

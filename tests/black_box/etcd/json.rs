@@ -425,3 +425,20 @@ fn etcd_names_the_key_after_a_longest_key() {
     daemon.connect().write(&batch).written();
     assert_eq!(watch.next()["events"][0]["type"], "DELETE");
 }
+
+/// Guarantee: E2
+#[test]
+fn etcd_watch_gets_a_range_delete_at_the_floor() {
+    let (_dir, daemon, mut http) = start();
+    let before = http.put("k", "v");
+    let mut batch = WriteBatch::new();
+    batch.delete_range(b"", b"").expect("a range");
+    daemon.connect().write(&batch).written();
+    http.ok("kv/compaction", &json!({"revision": before + 1}));
+    let mut watch =
+        Http::watch(daemon.listen, &json!({"key": b64("k"), "start_revision": before + 1}));
+    assert_eq!(watch.next()["events"][0]["type"], "DELETE");
+    let (_, refused) =
+        http.post("kv/range", &json!({"key": b64("k"), "revision": before, "serializable": true}));
+    assert_eq!(refused["code"], 11, "{refused}");
+}
