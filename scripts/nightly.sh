@@ -19,7 +19,7 @@
 # planted   the simulator and real crashes must find planted bugs
 # wire      clients of real nodes must find planted bugs (as root)
 # miri      unit tests in Miri, to find undefined behavior
-# peers     the tests of the load generators for etcd and for other engines
+# extras    the load generators for etcd and for other engines, the container image, and a short run of the benchmarks
 # coverage  the tests must cover 90 % of all lines
 # browser   the plots in reports of beach-loadgen, in headless Chromium (installed if missing): they must be readable and match the JSON
 #
@@ -32,7 +32,7 @@ set -u
 export PATH="$PATH:$HOME/.cargo/bin:/usr/local/sbin:/usr/sbin:/sbin" # cron sets a shorter PATH
 cd "$(dirname "$0")/.." || exit 1
 
-ALL=(kill power swarm soak fuzz socket mutants faults planted wire miri peers coverage browser)
+ALL=(kill power swarm soak fuzz socket mutants faults planted wire miri extras coverage browser)
 declare -A SHARE=([kill]=10 [power]=10 [swarm]=30 [soak]=20 [fuzz]=15 [socket]=5 [mutants]=10) # percent of the time
 CRASH_CYCLES=${CRASH_CYCLES:-50} # cycles of the engine, and the same number of the daemon, on the same files
 HOURS=1 SEED=$((RANDOM + 1)) DRY=no PARTS=()
@@ -123,7 +123,7 @@ part_wire() {
   go bash scripts/planted.sh --wire
 }
 part_miri() { go bash scripts/miri.sh; }
-part_peers() { go bash .ci/run peers; }
+part_extras() { go bash .ci/run peers image bench; }
 part_coverage() {
   if [ $DRY = no ]; then rustup component add llvm-tools || { echo "this part needs rustup, to install llvm-tools"; return 3; }; fi
   go bash scripts/coverage.sh
