@@ -146,6 +146,10 @@ pub trait Disk: Send + Sync {
     /// Bytes that this process can still use on the file system of `dir`; a larger number than any disk has if there is
     /// no limit.
     fn free_bytes(&self, dir: &Path) -> IoResult<u64>;
+    /// The size of the file system of `dir`; `None` if it is not known.
+    fn total_bytes(&self, _dir: &Path) -> IoResult<Option<u64>> {
+        Ok(None)
+    }
     /// How many more files the file system of `dir` can contain; `None` if only space limits the number.
     fn free_inodes(&self, _dir: &Path) -> IoResult<Option<u64>> {
         Ok(None)

@@ -8,9 +8,10 @@
 //! Existing connections keep the certificate that they began with.
 
 use beachdb_base::limits::MAX_TLS_HANDSHAKES;
+use beachdb_env::os::wall_clock;
 use beachdb_env::{Completion, Disk, JobId, JobOutput, Jobs, Lane};
 use beachdb_node::CertificateExpiry;
-use beachdb_tls::{ClientTls, Identity, ServerTls, Session, TlsError};
+use beachdb_tls::{ClientTls, Identity, ServerTls, Session, TlsError, check_dates};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -107,6 +108,16 @@ impl Certificates {
 }
 
 impl TlsFiles {
+    /// Checks that the node's own certificates are valid now.
+    pub fn check_dates(&self, disk: &dyn Disk) -> Result<(), TlsError> {
+        let (client, peer) = (self.client.as_ref(), self.peer.as_ref());
+        let identities = [client.map(|port| &port.identity), peer.map(|port| &port.identity)];
+        identities
+            .into_iter()
+            .flatten()
+            .try_for_each(|own| check_dates(disk, &own.cert, wall_clock()))
+    }
+
     /// Reads all of them.
     pub fn load(&self, disk: &dyn Disk) -> Result<Certificates, TlsError> {
         let client = |port: &ClientPort| {
@@ -174,7 +185,9 @@ impl TlsConfig {
             return;
         }
         let (files, disk) = (self.files.clone(), Arc::clone(&self.disk));
-        let job = Box::new(move || -> JobOutput { Box::new(files.load(&*disk)) });
+        let job = Box::new(move || -> JobOutput {
+            Box::new(files.check_dates(&*disk).and_then(|()| files.load(&*disk)))
+        });
         self.reading.push(jobs.submit(Lane::Settings, job));
     }
 

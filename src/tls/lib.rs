@@ -238,6 +238,21 @@ fn mismatch(identity: &Identity, why: &rustls::Error) -> TlsError {
     }
 }
 
+/// Checks that the first certificate in a file is valid at this time, which counts from 1970. The others may be spares that no client needs.
+pub fn check_dates(disk: &dyn Disk, path: &Path, now: Duration) -> Result<(), TlsError> {
+    let chain = read_certificates(disk, path)?;
+    let Ok(own) = webpki::EndEntityCert::try_from(&chain[0]) else { return Ok(()) };
+    let (at, usage) = (UnixTime::since_unix_epoch(now), KeyUsage::server_auth());
+    let why = match own.verify_for_usage(&[], &[], &[], at, usage, None, None) {
+        Err(webpki::Error::CertExpired { .. }) => "the certificate has expired: issue a new one",
+        Err(webpki::Error::CertNotValidYet { .. }) => {
+            "the certificate is not valid yet: wait, or check the clock"
+        }
+        _ => return Ok(()),
+    };
+    Err(bad(path, &why))
+}
+
 /// When a certificate expires, in seconds since 1970. Whoever verifies one looks at its dates first, and says so when it has expired:
 /// who signed it, and what it is for, would come later.
 fn not_after_s(certificate: &CertificateDer<'_>) -> Option<u64> {

@@ -48,7 +48,7 @@ impl Authority {
         self.issue_as(NOT_AFTER_S, usages, file, names)
     }
 
-    /// The same for every purpose, valid for so many seconds after the beginning of 1970.
+    /// The same for every purpose, valid for so many seconds after the beginning of 1970. After [`NOT_AFTER_S`], it is not valid yet.
     pub fn issue_until(&self, not_after_s: u64, file: &str, names: &[&str]) -> Identity {
         self.issue_as(not_after_s, &[], file, names)
     }
@@ -65,6 +65,9 @@ impl Authority {
         params.distinguished_name.push(DnType::CommonName, names[0]);
         params.extended_key_usages = usages.to_vec();
         params.not_after = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(not_after_s);
+        if not_after_s > NOT_AFTER_S {
+            params.not_before = rcgen::date_time_ymd(4000, 1, 1);
+        }
         let key = KeyPair::generate().expect("a key");
         let certificate = params.signed_by(&key, &self.issuer).expect("a certificate");
         let path = |ending: &str| self.dir.join(format!("{file}.{ending}"));

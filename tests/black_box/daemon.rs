@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io::{Read, Write};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -576,11 +576,20 @@ fn sigterm_answers_what_was_admitted_and_exits_0_and_everything_is_there_again()
 #[test]
 fn a_signal_ends_a_start_at_once() {
     let dir = temp();
-    let (data, pipe) = (dir.path().join("data"), dir.path().join("pipe"));
-    assert!(Command::new("mkfifo").arg(&pipe).status().expect("it is there").success());
-    // Nobody writes to the pipe, so the start waits for its certificate.
-    let pipe = pipe.to_str().expect("text");
-    let starts = command(&[], &data, &["--tls-cert", pipe, "--tls-key", pipe]);
+    let (data, path) = (dir.path().join("data"), dir.path().join("certificate"));
+    // This process has a lease on the file, so the start waits for its certificate. By default, SIGURG is ignored.
+    const F_SETSIG: i32 = 10;
+    let file = fs::File::create(&path).expect("a file");
+    let fd = std::os::fd::AsRawFd::as_raw_fd(&file);
+    // SAFETY: both calls take only numbers, and the descriptor is open.
+    let failed = unsafe {
+        libc::fcntl(fd, F_SETSIG, libc::SIGURG) | libc::fcntl(fd, libc::F_SETLEASE, libc::F_WRLCK)
+    };
+    if failed != 0 {
+        return common::skip("a_signal_ends_a_start_at_once", "the file system has no leases");
+    }
+    let path = path.to_str().expect("text");
+    let starts = command(&[], &data, &["--tls-cert", path, "--tls-key", path]);
     let nowhere = "127.0.0.1:0".parse().expect("an address");
     let mut daemon = Daemon::spawn(starts, &data, nowhere, nowhere);
     common::wait_until("a handler for SIGUSR1 (10)", || {

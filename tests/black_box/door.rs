@@ -206,6 +206,37 @@ fn sighup_brings_new_certificates_and_bad_ones_change_nothing() {
     standing.put(b"k", b"w").expect("what stands goes on");
 }
 
+/// Guarantee: T5
+#[test]
+fn sighup_refuses_wrong_dates_and_a_named_pipe() {
+    let dir = temp();
+    let ca = Authority::new(dir.path(), "ca");
+    let (server, alice) = (ca.issue("server", &["127.0.0.1"]), ca.issue("alice", &["alice"]));
+    let daemon = start(dir.path(), &server, &ca);
+    let reload = |line: &str| {
+        daemon.signal("HUP");
+        wait_until(line, || daemon.log().contains(line));
+        client(daemon.listen, &ca.file, Some(&alice), None).expect("a valid certificate is in use");
+    };
+    ca.issue_until(1_000_000_000, "server", &["127.0.0.1"]);
+    reload("server.pem: the certificate has expired");
+    ca.issue_until(NOT_AFTER_S + 1_000_000, "server", &["127.0.0.1"]);
+    reload("server.pem: the certificate is not valid yet");
+    fs::remove_file(&server.cert).expect("ours");
+    assert!(
+        std::process::Command::new("mkfifo").arg(&server.cert).status().expect("it runs").success()
+    );
+    reload("a pipe can be read only once");
+
+    fs::remove_file(&server.cert).expect("ours");
+    let mut check = program(env!("CARGO_BIN_EXE_beachd"));
+    check.args(["check-config", "--tls-cert", text(&server.cert), "--tls-key", text(&server.key)]);
+    let checked = check.output().expect("it runs");
+    assert_eq!(checked.status.code(), Some(2), "the file is missing: {checked:?}");
+    ca.issue("server", &["127.0.0.1"]);
+    reload("certificates reloaded");
+}
+
 /// Guarantee: T6
 #[test]
 fn certificates_that_expire_soon_are_told_until_sighup_brings_others() {

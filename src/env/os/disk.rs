@@ -105,6 +105,16 @@ fn parent_of(path: &Path) -> &Path {
     }
 }
 
+/// Opens a file without waiting for the writer of a named pipe. The flag has no effect on the reads of a regular file.
+fn open_to_read(path: &Path) -> io::Result<fs::File> {
+    use std::os::unix::fs::OpenOptionsExt;
+    match OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(path) {
+        // Another process, such as a file server, has a lease on the file. It must release it within a limited time.
+        Err(e) if e.kind() == io::ErrorKind::WouldBlock => fs::File::open(path),
+        opened => opened,
+    }
+}
+
 impl Disk for OsDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> IoResult<Arc<dyn File>> {
         let mut options = OpenOptions::new();
@@ -115,7 +125,8 @@ impl Disk for OsDisk {
             OpenMode::CreateNew => drop(options.write(true).create_new(true)),
         }
         let open = || options.open(path);
-        let opened = if mode == OpenMode::Read { open() } else { with_a_descriptor(open) };
+        let opened =
+            if mode == OpenMode::Read { open_to_read(path) } else { with_a_descriptor(open) };
         let file = opened.map_err(|e| error("open", path, None, e))?;
         // A directory opens for reading and then has a length; say what is wrong here and not at the first read.
         let found = file.metadata().map_err(|e| error("stat", path, None, e))?;
@@ -232,6 +243,12 @@ impl Disk for OsDisk {
         }
         #[allow(clippy::unnecessary_cast, reason = "the fields' widths differ between platforms")]
         Ok((stat.f_bavail as u64).saturating_mul(stat.f_frsize as u64))
+    }
+
+    fn total_bytes(&self, dir: &Path) -> IoResult<Option<u64>> {
+        let stat = statvfs(dir)?;
+        #[allow(clippy::unnecessary_cast, reason = "the fields' widths differ between platforms")]
+        Ok(Some((stat.f_blocks as u64).saturating_mul(stat.f_frsize as u64)))
     }
 
     fn free_inodes(&self, dir: &Path) -> IoResult<Option<u64>> {

@@ -59,8 +59,8 @@ pub fn check_config(
     Ok(warnings)
 }
 
-/// Reads the files of both ports as the start does. Files that are not here, or not for this user, are only a warning: the settings may be
-/// checked on another machine.
+/// Reads the files of both ports as a reload does. A file that this user may not read is only a warning, because the node may run as
+/// another user.
 fn check_certificates(
     config: &Config,
     disk: &dyn Disk,
@@ -75,10 +75,15 @@ fn check_certificates(
         Problem { origin, error: ConfigError::BadForm(format!("{name} = {value}: {why}")) }
     };
     let mut problems = Vec::new();
-    for error in ports.iter().filter_map(|port| port.load(disk).err()) {
+    for error in
+        ports.iter().filter_map(|port| port.load(disk).and_then(|_| port.check_dates(disk)).err())
+    {
         match error {
-            TlsError::Unreadable(e) => {
+            TlsError::Unreadable(e) if e.kind() == io::ErrorKind::PermissionDenied => {
                 warnings.push(format!("the certificates were not checked: {e}"))
+            }
+            TlsError::Unreadable(e) => {
+                problems.push(problem(&e.path.display().to_string(), e.to_string()))
             }
             TlsError::BadFile { path, why } => {
                 problems.push(problem(&path.display().to_string(), why));
