@@ -1,13 +1,14 @@
 //! [`WireSnapshots`]: the snapshots held for scans that go on in another request.
 //!
-//! Bounded in number ([`MAX_WIRE_SNAPSHOTS`]: the least recently used one that no running scan reads makes room) and
-//! in time: [`WIRE_SNAPSHOT_TTL_MS`] after its last use, and however much it is used `WIRE_SNAPSHOT_LIFE_MS` after the first page of
+//! Their number is bounded ([`MAX_WIRE_SNAPSHOTS`]). To make room, the user with the most snapshots loses the least recently used one. They
+//! are also bounded in time: [`WIRE_SNAPSHOT_TTL_MS`] after its last use, and however much it is used `WIRE_SNAPSHOT_LIFE_MS` after the first page of
 //! its scan. For as long as one is held, no version goes that it sees, and no range delete after it is forgotten. One hold of the state
 //! machine per sequence number here.
 
 use beachdb_base::limits::{MAX_WIRE_SNAPSHOTS, WIRE_SNAPSHOT_TTL_MS};
 use beachdb_base::{Nanos, SequenceNumber};
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The longest life of such a snapshot, from the first page of its scan, even if it is used. The snapshot keeps all later versions,
 /// and all range deletes. One hour is a common history for etcd, and enough to read a terabyte.
@@ -20,6 +21,8 @@ struct Held {
     last_used: Nanos,
     /// Scans that read it now.
     users: u32,
+    /// The users whose scans began at it. The empty name stands for all clients without a login.
+    owners: BTreeSet<String>,
 }
 
 impl Held {
@@ -70,23 +73,37 @@ impl WireSnapshots {
 
     /// Takes over one hold of `seq`, which was the newest state when the scan began, for its next page. Returns a hold that is to
     /// be released: this one if `seq` is held already or there is no room, else the one that was evicted, if any.
-    pub fn keep(&mut self, seq: SequenceNumber, now: Nanos) -> Option<SequenceNumber> {
+    pub fn keep(&mut self, seq: SequenceNumber, now: Nanos, owner: &str) -> Option<SequenceNumber> {
         let until = now.plus(Nanos::from_millis(WIRE_SNAPSHOT_LIFE_MS).0);
         if let Some(held) = self.held.get_mut(&seq) {
             (held.until, held.last_used) = (until, now);
+            held.owners.insert(owner.to_owned());
             return Some(seq);
         }
         let mut evicted = None;
         if self.held.len() >= MAX_WIRE_SNAPSHOTS {
-            let unused = self.held.iter().filter(|(_, h)| h.users == 0);
-            let Some((&oldest, _)) = unused.min_by_key(|(seq, h)| (h.last_used, **seq)) else {
-                return Some(seq);
-            };
-            self.held.remove(&oldest);
-            evicted = Some(oldest);
+            let Some(victim) = self.victim() else { return Some(seq) };
+            self.held.remove(&victim);
+            evicted = Some(victim);
         }
-        self.held.insert(seq, Held { until, last_used: now, users: 0 });
+        self.held.insert(
+            seq,
+            Held { until, last_used: now, users: 0, owners: [owner.to_owned()].into() },
+        );
         evicted
+    }
+
+    /// The snapshot that makes room; `None` if scans read all of them. A shared one counts for the owner who has the fewest.
+    fn victim(&self) -> Option<SequenceNumber> {
+        let mut counts = BTreeMap::<&str, usize>::new();
+        for owner in self.held.values().flat_map(|held| &held.owners) {
+            *counts.entry(owner).or_default() += 1;
+        }
+        let share = |held: &Held| held.owners.iter().map(|owner| counts[&owner[..]]).min();
+        let unused = self.held.iter().filter(|(_, held)| held.users == 0);
+        unused
+            .min_by_key(|(seq, held)| (Reverse(share(held)), held.last_used, **seq))
+            .map(|(seq, _)| *seq)
     }
 
     /// When the next one expires.
@@ -111,7 +128,7 @@ mod tests {
     #[test]
     fn a_snapshot_lives_a_ttl_from_its_last_use() {
         let mut table = WireSnapshots::default();
-        assert_eq!(table.keep(SequenceNumber(5), Nanos(0)), None);
+        assert_eq!(table.keep(SequenceNumber(5), Nanos(0), ""), None);
         assert!(table.begin_use(SequenceNumber(5), Nanos(TTL - 1)));
         assert_eq!(table.expire(Nanos(9 * TTL)), [], "not while a scan reads it");
         table.end_use(SequenceNumber(5), Nanos(9 * TTL));
@@ -126,7 +143,7 @@ mod tests {
     fn a_snapshot_that_is_always_in_use_has_an_end() {
         const LIFE: u64 = WIRE_SNAPSHOT_LIFE_MS * 1_000_000;
         let (seq, mut table) = (SequenceNumber(5), WireSnapshots::default());
-        assert_eq!(table.keep(seq, Nanos(0)), None);
+        assert_eq!(table.keep(seq, Nanos(0), ""), None);
         let mut now = Nanos(0);
         while table.begin_use(seq, now) {
             table.end_use(seq, now);
@@ -137,24 +154,36 @@ mod tests {
         assert_eq!(table.expire(now), [seq]);
 
         // Scans that overlap do not renew it either, and those that read it end in peace.
-        assert_eq!(table.keep(seq, Nanos(0)), None);
+        assert_eq!(table.keep(seq, Nanos(0), ""), None);
         assert!(table.begin_use(seq, Nanos(LIFE - 1)) && !table.begin_use(seq, Nanos(LIFE)));
         assert_eq!(table.expire(Nanos(LIFE)), []);
         table.end_use(seq, Nanos(LIFE + 1));
         assert_eq!(table.expire(Nanos(LIFE + 1)), [seq]);
 
         // Nothing was written since: it is the present, also to who begins late.
-        assert_eq!(table.keep(seq, Nanos(0)), None);
-        assert_eq!(table.keep(seq, Nanos(LIFE - 1)), Some(seq));
+        assert_eq!(table.keep(seq, Nanos(0), ""), None);
+        assert_eq!(table.keep(seq, Nanos(LIFE - 1), ""), Some(seq));
         assert!(table.begin_use(seq, Nanos(LIFE)));
     }
 
     #[test]
     fn one_hold_per_sequence_number() {
         let mut table = WireSnapshots::default();
-        assert_eq!(table.keep(SequenceNumber(5), Nanos(0)), None);
-        assert_eq!(table.keep(SequenceNumber(5), Nanos(1)), Some(SequenceNumber(5)));
+        assert_eq!(table.keep(SequenceNumber(5), Nanos(0), ""), None);
+        assert_eq!(table.keep(SequenceNumber(5), Nanos(1), ""), Some(SequenceNumber(5)));
         assert_eq!(table.len(), 1);
+    }
+
+    /// Guarantee: R5
+    #[test]
+    fn abandoned_scans_evict_only_those_of_their_user() {
+        let mut table = WireSnapshots::default();
+        table.keep(SequenceNumber(1), Nanos(0), "careful");
+        for n in 1..3 * MAX_WIRE_SNAPSHOTS as u64 {
+            table.keep(SequenceNumber(n), Nanos(n), "careless");
+        }
+        assert!(table.holds(SequenceNumber(1)) && !table.holds(SequenceNumber(2)));
+        assert_eq!(table.len(), MAX_WIRE_SNAPSHOTS);
     }
 
     /// Guarantee: R5
@@ -162,10 +191,10 @@ mod tests {
     fn at_the_limit_the_least_recently_used_makes_room() {
         let mut table = WireSnapshots::default();
         for n in 0..MAX_WIRE_SNAPSHOTS as u64 {
-            assert_eq!(table.keep(SequenceNumber(n), Nanos(n)), None);
+            assert_eq!(table.keep(SequenceNumber(n), Nanos(n), ""), None);
         }
         assert!(table.begin_use(SequenceNumber(0), Nanos(0)), "in use, so number 1 goes");
-        assert_eq!(table.keep(SequenceNumber(999), Nanos(999)), Some(SequenceNumber(1)));
+        assert_eq!(table.keep(SequenceNumber(999), Nanos(999), ""), Some(SequenceNumber(1)));
         assert_eq!(table.len(), MAX_WIRE_SNAPSHOTS);
     }
 }

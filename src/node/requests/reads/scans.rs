@@ -244,7 +244,10 @@ impl Requests {
     ) {
         let seq = scan.plan.snapshot;
         let release = match scan.pin {
-            Pin::Own if more => self.reads.wire.keep(seq, now),
+            Pin::Own if more => {
+                let user = self.user_of(replica, scan.ticket.origin.conn);
+                self.reads.wire.keep(seq, now, user.map_or("", |user| &user.name))
+            }
             Pin::Own => Some(seq),
             Pin::Wire => {
                 self.reads.wire.end_use(seq, now);
