@@ -299,3 +299,37 @@ fn a_client_is_whom_his_certificate_names() {
         assert_eq!(code(client.put(b"other", b"v")), on_others, "{names:?}");
     }
 }
+
+#[test]
+fn write_after_a_refused_login_is_not_applied() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = Daemon::start(dir.path(), &[]);
+    let mut witness = daemon.connect();
+    witness.put_patiently(b"ready", b"v").written();
+    let (batch, mut wire) = (batch_of(&[(b"k", b"v")]), daemon.connect());
+    let login = Request::Auth(AuthRequest { user: "ann", token: Secret(b"wrong") });
+    let put = Request::Write { opcode: Opcode::Write, batch: batch_ref(&batch) };
+    wire.send_raw(&[frame_of(&login, 1), frame_of(&put, 2)].concat());
+    assert_eq!(wire.reply().error(), ErrorCode::AuthFailed);
+    assert_eq!(wire.reply().error(), ErrorCode::Unauthenticated);
+    witness.put_patiently(b"later", b"v").written();
+    assert_eq!(witness.get(b"k"), None);
+}
+
+#[test]
+fn text_of_a_client_is_escaped_and_no_login_is_no_user() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = guarded(dir.path());
+    wait_until("a change without a login", || daemon.log().contains("by=\"no login\""));
+    let hello = HelloRequest {
+        min_version: 1,
+        max_version: 1,
+        name: "",
+        cluster: "\x1b[2J",
+        redirect: false,
+    };
+    let Response::Error(refusal) = daemon.connect().ask(&Request::Hello(hello)).response else {
+        panic!("welcomed")
+    };
+    assert!(!refusal.message.contains('\x1b'), "{refusal:?}");
+}

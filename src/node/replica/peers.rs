@@ -266,8 +266,10 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         }
         let cluster = &self.identity.cluster_id;
         if !hello.cluster.is_empty() && hello.cluster != cluster {
-            let message =
-                format!("this is cluster {cluster}, but the client expects {}", hello.cluster);
+            let message = format!(
+                "this is cluster {cluster}, but the client expects {}",
+                hello.cluster.escape_debug()
+            );
             return refused(ErrorCode::WrongCluster, message);
         }
         Response::Hello(HelloReply::with_limits(

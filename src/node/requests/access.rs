@@ -95,6 +95,10 @@ impl ConnectionAuth {
         known.is_some()
     }
 
+    fn has_failed(&self, conn: u64) -> bool {
+        self.by_connection.get(&conn).is_some_and(|client| matches!(client.said, Said::Wrong))
+    }
+
     /// The user of a connection, with the current permissions.
     fn who<'u>(&self, conn: u64, users: &'u Users) -> Option<&'u User> {
         let credentials = self.by_connection.get(&conn)?;
@@ -318,6 +322,15 @@ impl Requests {
         request: &Request<'_>,
     ) -> Result<(), Response> {
         let user = self.auth.who(conn, replica.replicated.users());
+        // A client counts the requests after a refused login as refused, even if authentication is off.
+        if !replica.requires_login() && self.auth.has_failed(conn) && judge(None, request).is_err()
+        {
+            let (effect, message) = (
+                proto::Effect::refused(request.opcode()),
+                "the login of this connection was refused",
+            );
+            return Err(error_reply(ErrorCode::Unauthenticated, effect, message));
+        }
         let denied = match replica.requires_login() {
             true => judge(user, request).err(),
             false => None,
@@ -599,7 +612,7 @@ impl Requests {
         self.check_feature(replica, "users", FEATURE_USERS)?;
         let ticket = self.admission.admit(now, arrival)?;
         self.writes.add(ticket, batch);
-        let by = admin.map_or_else(|| "nobody".to_owned(), |user| user.name);
+        let by = admin.map_or_else(|| "\"no login\"".to_owned(), |user| user.name);
         log::info!("users: change requested by={by} change={:?}", decoded.to_string());
         Ok(())
     }
