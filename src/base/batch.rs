@@ -323,6 +323,10 @@ impl Default for WriteBatch {
 
 /// The message of [`BatchError::TooLarge`].
 fn too_large(ops: u64, bytes: u64) -> String {
+    if ops == 0 && bytes > MAX_BATCH_BYTES as u64 {
+        // The decoder refuses it before it counts the operations.
+        return format!("batch of {bytes} bytes, the limit is {MAX_BATCH_BYTES}");
+    }
     if ops > MAX_BATCH_OPS as u64 || bytes > MAX_BATCH_BYTES as u64 {
         return format!(
             "batch of {ops} operations and {bytes} bytes, the limits are {MAX_BATCH_OPS} and {MAX_BATCH_BYTES}"

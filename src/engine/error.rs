@@ -41,8 +41,8 @@ pub enum EngineError {
     /// The batch would exceed the limit of live range deletes. Nothing was applied; retry after compaction has applied
     /// some.
     #[error(
-        "{live} range deletes are live, the limit is {MAX_RANGE_DELETES}; nothing was applied; retry after flushes \
-         and compactions have applied some of them"
+        "{live} range deletes are live, and those of this batch would exceed the limit of {MAX_RANGE_DELETES}; nothing was applied; \
+         retry after flushes and compactions have applied some of them"
     )]
     TooManyRangeDeletes {
         /// How many are live.

@@ -259,9 +259,14 @@ pub struct ConditionFailed {
     pub failed: FailedCondition,
 }
 
+/// A request that changes nothing has no effect to report.
+fn in_parentheses(effect: Effect) -> String {
+    if effect == Effect::None { String::new() } else { format!(" ({effect})") }
+}
+
 /// The answer to a request that failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{code} ({effect}): {message}")]
+#[error("{code}{}: {}", in_parentheses(*effect), crate::text::without_controls(message))]
 pub struct ErrorReply {
     /// Why.
     pub code: ErrorCode,

@@ -9,6 +9,7 @@
 //! The inline commands, `beachctl`'s arguments and batch files, and the dump tools all write bytes this way. A single quote is an
 //! ordinary character in an inline command. The lines that `beachctl` reads may have words in single quotes, too.
 
+use std::borrow::Cow;
 use std::fmt::Write as _;
 
 pub mod txn;
@@ -239,4 +240,14 @@ pub fn from_hex(text: &str) -> Option<Vec<u8>> {
         .collect::<Option<_>>()?;
     let pairs = digits.chunks_exact(2);
     pairs.remainder().is_empty().then(|| digits.chunks_exact(2).map(|p| p[0] * 16 + p[1]).collect())
+}
+/// A message in which control characters are escaped, so that it cannot change the screen of a terminal.
+#[must_use]
+pub fn without_controls(message: &str) -> Cow<'_, str> {
+    if !message.contains(char::is_control) {
+        return message.into();
+    }
+    let shown =
+        |c: char| if c.is_control() { format!("\\x{:02x}", u32::from(c)) } else { c.into() };
+    message.chars().map(shown).collect()
 }

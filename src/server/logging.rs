@@ -110,17 +110,17 @@ impl Log for Logging {
         let (is_said, over) = self.repeats(|repeats, now| {
             let over = repeats.over(now);
             let place = Place::of(record).filter(|_| record.level() <= Level::Info);
-            (place.is_none_or(|place| repeats.note(now, place, record.level())), over)
+            (place.is_none_or(|place| repeats.note(now, place, record)), over)
         });
-        for (place, level, more) in over {
+        for (place, Window { level, lines, last, .. }) in over {
+            let more = lines - LINES;
             let seconds = WINDOW_NS / 1_000_000_000;
             logger.log(
                 &Record::builder()
                     .level(level)
                     .target(&public_module(place.module))
                     .args(format_args!(
-                        "logging: suppressed similar lines lines={more} seconds={seconds} place={}",
-                        place.line
+                        "logging: suppressed similar lines lines={more} seconds={seconds} like={last:?}"
                     ))
                     .build(),
             );
@@ -240,22 +240,26 @@ struct Window {
     began: Nanos,
     lines: u64,
     level: Level,
+    /// The last line that was written before others were suppressed.
+    last: String,
 }
 
 impl Repeats {
     /// Whether one more line of this place is written.
-    fn note(&mut self, now: Nanos, place: Place, level: Level) -> bool {
-        let window = self.0.entry(place).or_insert(Window { began: now, lines: 0, level });
+    fn note(&mut self, now: Nanos, place: Place, record: &Record<'_>) -> bool {
+        let first = Window { began: now, lines: 0, level: record.level(), last: String::new() };
+        let window = self.0.entry(place).or_insert(first);
         window.lines += 1;
+        if window.lines == LINES {
+            window.last = record.args().to_string();
+        }
         window.lines <= LINES
     }
 
-    /// The places whose window is over, with how many lines were held back in it.
-    fn over(&mut self, now: Nanos) -> Vec<(Place, Level, u64)> {
+    /// The windows that are over, and in which lines were suppressed.
+    fn over(&mut self, now: Nanos) -> Vec<(Place, Window)> {
         let over = self.0.extract_if(.., |_, window| now.since(window.began) >= WINDOW_NS);
-        over.filter(|(_, window)| window.lines > LINES)
-            .map(|(place, window)| (place, window.level, window.lines - LINES))
-            .collect()
+        over.filter(|(_, window)| window.lines > LINES).collect()
     }
 }
 
@@ -385,13 +389,15 @@ mod tests {
         let mut repeats = Repeats::default();
         let (busy, quiet) = (Place { module: "a", line: 7 }, Place { module: "a", line: 9 });
         let at = |s: u64| Nanos(s * 1_000_000_000);
-        let said = (0..332).filter(|_| repeats.note(at(1), busy, Level::Warn)).count();
+        let record = &Record::builder().args(format_args!("disk: slow")).build();
+        let said = (0..332).filter(|_| repeats.note(at(1), busy, record)).count();
         assert_eq!(said as u64, LINES);
-        assert!(repeats.note(at(2), quiet, Level::Info), "another place is not held back");
-        assert_eq!(repeats.over(at(10)), []);
-        assert_eq!(repeats.over(at(11)), [(busy, Level::Warn, 312)]);
-        assert!(repeats.note(at(11), busy, Level::Warn), "a new window");
-        assert_eq!(repeats.over(at(30)), [], "nothing was held back");
+        assert!(repeats.note(at(2), quiet, record), "another place is not held back");
+        assert!(repeats.over(at(10)).is_empty());
+        let [(place, window)] = &repeats.over(at(11))[..] else { panic!("one window") };
+        assert_eq!((*place, window.lines, &window.last[..]), (busy, 332, "disk: slow"));
+        assert!(repeats.note(at(11), busy, record), "a new window");
+        assert!(repeats.over(at(30)).is_empty(), "nothing was held back");
         assert!(repeats.0.is_empty());
     }
 }

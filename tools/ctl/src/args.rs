@@ -133,7 +133,7 @@ pub enum Command {
     Compact(Compact),
     /// Copy a node's data to a new directory on its machine
     Checkpoint(Checkpoint),
-    /// Check every block of a node's files
+    /// Check every block of the nodes' files
     Verify(Verify),
     /// Delete all keys in a range, as one operation
     DeleteRange(DeleteRange),

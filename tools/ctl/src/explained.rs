@@ -1,8 +1,8 @@
 //! `--explain` and `slowlog`: what requests waited for.
 
-use super::Session;
 use super::nodes::{Answer, all_answered, ask, finish_json, table};
 use super::output::Failure;
+use super::{Session, printable};
 use beachdb_base::breakdown::time;
 use beachdb_base::trace::Stage;
 use beachdb_client::Client;
@@ -66,7 +66,7 @@ pub fn explain(session: &mut Session) {
 fn breakdown(session: &mut Session) -> Result<Value, String> {
     let text = session.client().and_then(Client::explanation).map_err(|e| e.to_string())?;
     let document: Value =
-        serde_json::from_str(&text).map_err(|e| format!("the answer to TRACE is not JSON: {e}"))?;
+        printable::parse(&text).map_err(|e| format!("the answer to TRACE is not JSON: {e}"))?;
     if document["request"].is_null() {
         return Err("another node answered it, or the node no longer has a record of it".into());
     }

@@ -635,9 +635,9 @@ const PAGES: &[Page] = &[
     Page {
         command: "verify",
         examples: &["beachctl verify", "beachctl verify --rate 64MiB"],
-        notes: &["Checks the files of the connected node only. Use --endpoints to choose the node."],
+        notes: &["Checks the node at each of the --endpoints, one after the other, and prints one line for each."],
         json: &[
-            "{\"done\",\"rate\",\"ms\",\"bytes\",\"total_bytes\",\"tables\",\"replaced\",\"manifests\",\"segments\",\"damaged\",\"faults\"}",
+            "{\"node\",\"done\",\"rate\",\"ms\",\"bytes\",\"total_bytes\",\"tables\",\"replaced\",\"manifests\",\"segments\",\"damaged\",\"faults\"}",
         ],
         no: "a file is damaged or cannot be read",
     },

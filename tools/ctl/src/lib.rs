@@ -34,6 +34,7 @@
 //! | [`frames`] | frame encode, decode, explain: no server needed |
 //! | [`repl`], [`completion`] | the prompt, and Tab there |
 //! | [`script`] | commands on stdin that is no terminal |
+//! | [`printable`] | a server's documents without control characters |
 //! | [`words`] | the words of their lines, and of batch files |
 //!
 //! Data goes to stdout, messages to stderr.
@@ -63,6 +64,7 @@ pub mod monitor;
 pub mod nodes;
 pub mod output;
 pub mod perfetto;
+pub mod printable;
 pub mod repl;
 pub mod rows;
 pub mod scan;

@@ -14,10 +14,10 @@
 //! has replied.
 #![allow(clippy::disallowed_methods, reason = "a tool times itself and sleeps")]
 
-use super::Session;
 use super::args::{Member, MemberAdd, Replace, TransferLeader, Wait};
 use super::nodes::table;
 use super::output::Failure;
+use super::{Session, printable};
 use beachdb_base::address::{Address, AddressError};
 use beachdb_base::{LogIndex, NodeId};
 use beachdb_client::{AdminRequest, Client, ClientError, Effect, ErrorCode};
@@ -144,7 +144,7 @@ fn members(session: &mut Session) -> Result<Value, Failure> {
 
 fn ask(client: &mut Client) -> Result<Value, ClientError> {
     let text = client.members()?;
-    serde_json::from_str(&text).map_err(|e| ClientError::Protocol {
+    printable::parse(&text).map_err(|e| ClientError::Protocol {
         endpoint: client.endpoint().to_owned(),
         cause: format!("its document is not JSON: {e}"),
         effect: Effect::None,
@@ -265,7 +265,7 @@ fn promote(session: &mut Session, node: NodeId, wait: Wait) -> Result<LogIndex, 
 
 /// How far a learner is, by the STATUS of the leader.
 fn catching_up(status: &str, node: NodeId) -> String {
-    let Ok(document) = serde_json::from_str::<Value>(status) else { return String::new() };
+    let Ok(document) = printable::parse(status) else { return String::new() };
     let sending = document["snapshots"]["sending"].as_array().into_iter().flatten();
     if let Some(transfer) = sending.clone().find(|t| t["to"].as_u64() == Some(node.0)) {
         let (acked, bytes) = (&transfer["acked"], &transfer["bytes"]);
@@ -414,7 +414,7 @@ fn check_new_life(
     let why = match status {
         Err(e) => format!("does not reply ({e})"),
         Ok(text) => {
-            let document: Value = serde_json::from_str(&text).unwrap_or_default();
+            let document: Value = printable::parse(&text).unwrap_or_default();
             let same = document["incarnation"].as_str() == Some(incarnation);
             // One that waits to be added is of no cluster, or of this one.
             let uid = &document["cluster_uid"];
@@ -442,7 +442,7 @@ pub fn transfer(session: &mut Session, args: &TransferLeader) -> Result<(), Fail
     session.client()?.admin(&AdminRequest::Transfer(to))?;
     // The previous leader knows the new one.
     let leader = session.client()?.members().ok().and_then(|text| {
-        let document: Value = serde_json::from_str(&text).ok()?;
+        let document: Value = printable::parse(&text).ok()?;
         document["leader"].as_u64()
     });
     let text = match leader {

@@ -2,12 +2,12 @@
 //!
 //! The node buffers requests between two polls, up to a limit. It drops the others, and this command prints their number.
 
-use super::Session;
 use super::args::Monitor;
 use super::bytes;
 use super::document::{Line, add_exact_key};
 use super::output::Failure;
 use super::survey::time;
+use super::{Session, printable};
 use beachdb_env::os::pause;
 use beachdb_proto::{MonitorRequest, text};
 use serde_json::{Value, json};
@@ -33,7 +33,7 @@ pub fn run(session: &mut Session, args: &Monitor) -> Result<(), Failure> {
     let mut left = args.count.unwrap_or(u64::MAX);
     loop {
         let text = client.monitor(&wanted)?;
-        let mut document: Value = serde_json::from_str(&text)
+        let mut document: Value = printable::parse(&text)
             .map_err(|e| Failure::Failed(format!("its answer is not JSON: {e}")))?;
         let mut out = io::stdout().lock();
         for request in document["requests"].as_array_mut().into_iter().flatten() {

@@ -3,10 +3,10 @@
 //! With one endpoint, status also asks the other members of its cluster, at the addresses that it names. One of them that does not
 //! answer is a row of the table and no failure of the command; a given endpoint that does not answer is.
 
-use super::Session;
 use super::exit::Exit;
 use super::output::{Failure, error_document};
 use super::tree::picture;
+use super::{Session, printable};
 use beachdb_client::{Client, ClientError};
 use beachdb_terminal::text::{columns, size};
 use serde_json::{Value, json};
@@ -162,7 +162,7 @@ pub(super) fn ask(
         options.timeout = options.timeout.min(patience);
         options.connect_timeout = options.connect_timeout.min(patience);
         let text = Client::with_options(options).and_then(|mut client| call(&mut client))?;
-        serde_json::from_str(&text).map_err(|e| ClientError::Protocol {
+        printable::parse(&text).map_err(|e| ClientError::Protocol {
             endpoint: endpoint.clone(),
             cause: format!("its document is not JSON: {e}"),
             effect: beachdb_client::Effect::None,

@@ -91,7 +91,7 @@ impl Failure {
     }
 
     /// For people; `None`: it was printed already.
-    fn message(&self) -> Option<String> {
+    pub(crate) fn message(&self) -> Option<String> {
         Some(match self {
             Self::OutputClosed | Self::Silent | Self::Printed(_) | Self::Status(_) => return None,
             Self::Usage(message)

@@ -1,10 +1,10 @@
 //! checkpoint, verify, and compact: what the node that is asked does with its own files.
 #![allow(clippy::disallowed_methods, reason = "a tool times itself and sleeps")]
 
-use super::Session;
 use super::args::{Checkpoint, Compact, Verify};
 use super::bytes::parse;
 use super::output::Failure;
+use super::{Session, printable};
 use beachdb_client::{AdminRequest, Client};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
@@ -24,7 +24,7 @@ fn this_node(session: &mut Session) -> Result<Client, Failure> {
 /// The node's STATUS.
 fn status(client: &mut Client) -> Result<Value, Failure> {
     let text = client.status()?;
-    serde_json::from_str(&text).map_err(|e| Failure::NotServed(format!("STATUS is not JSON: {e}")))
+    printable::parse(&text).map_err(|e| Failure::NotServed(format!("STATUS is not JSON: {e}")))
 }
 
 /// The STATUS of a node that has started some work. Fails if the node has restarted since, because it has then forgotten the work.
@@ -61,14 +61,39 @@ pub fn checkpoint(session: &mut Session, args: &Checkpoint) -> Result<(), Failur
     Ok(session.out.line(&text, &answer)?)
 }
 
-/// `verify`.
+/// `verify`: checks the node at each endpoint, one after the other, so that only one of them is slowed down.
 pub fn verify(session: &mut Session, args: &Verify) -> Result<(), Failure> {
+    let endpoints = session.global.endpoints.clone();
+    if let [endpoint] = &endpoints[..] {
+        return verify_at(session, endpoint, args);
+    }
+    let (mut damaged, mut unchecked) = (Vec::new(), Vec::new());
+    for endpoint in &endpoints {
+        match verify_at(session, endpoint, args) {
+            Ok(()) | Err(Failure::OutputClosed) => {}
+            Err(Failure::Failed(why)) => damaged.push(format!("{endpoint}: {why}")),
+            Err(other) => unchecked.push(format!(
+                "{endpoint} was not checked: {}",
+                other.message().unwrap_or_default()
+            )),
+        }
+    }
+    let message = [&damaged[..], &unchecked].concat().join("\nbeachctl: ");
+    match (damaged.len(), unchecked.len()) {
+        (0, 0) => Ok(()),
+        (0, _) => Err(Failure::NotServed(message)),
+        _ => Err(Failure::Failed(message)),
+    }
+}
+
+fn verify_at(session: &Session, endpoint: &str, args: &Verify) -> Result<(), Failure> {
     let rate = args.rate.unwrap_or(0);
-    let mut client = this_node(session)?;
+    let mut client = Client::with_options(session.options(&[endpoint.to_owned()]))?;
     client.admin(&AdminRequest::Verify { rate })?;
     let (begun, mut told) = (Instant::now(), Instant::now());
     loop {
-        let status = status_since(&mut client, begun)?;
+        let mut status = status_since(&mut client, begun)?;
+        status["verify"]["node"] = status["node"].clone();
         let (node, verify) = (&status["node"], &status["verify"]);
         let (bytes, total) = (&verify["bytes"], &verify["total_bytes"]);
         if args.no_wait {
@@ -109,7 +134,7 @@ pub fn verify(session: &mut Session, args: &Verify) -> Result<(), Failure> {
 /// The node's STATS.
 fn engine_stats(client: &mut Client) -> Result<Value, Failure> {
     let text = client.stats()?;
-    serde_json::from_str(&text).map_err(|e| Failure::NotServed(format!("STATS is not JSON: {e}")))
+    printable::parse(&text).map_err(|e| Failure::NotServed(format!("STATS is not JSON: {e}")))
 }
 
 /// `compact`.

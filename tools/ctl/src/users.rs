@@ -2,11 +2,11 @@
 //!
 //! This program creates each token, and sends only its verifier to the cluster. The token is printed once and stored nowhere.
 
-use super::Session;
 use super::args::{Auth, User, UserAdd, UserGrant};
 use super::bytes;
 use super::nodes::table;
 use super::output::Failure;
+use super::{Session, printable};
 use beachdb_base::LogIndex;
 use beachdb_base::access::{self, AccessChange, Rights, Token, Verifier};
 use beachdb_client::{Effect, ErrorCode};
@@ -159,7 +159,7 @@ fn done(
 
 fn document(session: &mut Session) -> Result<Value, Failure> {
     let text = session.client()?.users()?;
-    serde_json::from_str(&text).map_err(|e| Failure::Failed(format!("the reply is not JSON: {e}")))
+    printable::parse(&text).map_err(|e| Failure::Failed(format!("the reply is not JSON: {e}")))
 }
 
 fn text(value: &Value) -> String {

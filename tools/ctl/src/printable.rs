@@ -1,0 +1,39 @@
+//! The JSON documents of a server, made safe for a terminal.
+//!
+//! A document contains text that clients have chosen, such as their names. A control character in it could change the user's screen.
+
+use beachdb_proto::text::without_controls;
+use serde_json::Value;
+
+/// Parses a document. Control characters in its names and strings become escapes.
+pub fn parse(text: &str) -> serde_json::Result<Value> {
+    serde_json::from_str(text).map(escaped)
+}
+
+fn escaped(value: Value) -> Value {
+    match value {
+        Value::String(text) => without_controls(&text).into(),
+        Value::Array(values) => values.into_iter().map(escaped).collect(),
+        Value::Object(fields) => {
+            let field = |(name, value): (String, Value)| {
+                (without_controls(&name).into_owned(), escaped(value))
+            };
+            Value::Object(fields.into_iter().map(field).collect())
+        }
+        other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use beachdb_proto::{Effect, ErrorCode, ErrorReply};
+
+    #[test]
+    fn control_characters_become_escapes() {
+        let parsed = parse(r#"{"a\u0007": [1, "é\u001b[2J\u009b"]}"#).unwrap();
+        assert_eq!(parsed, serde_json::json!({"a\\x07": [1, "é\\x1b[2J\\x9b"]}));
+        let refusal = ErrorReply::new(ErrorCode::Busy, Effect::None, "\x1b[2J");
+        assert_eq!(refusal.to_string(), "BUSY: \\x1b[2J");
+    }
+}
