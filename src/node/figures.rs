@@ -1,5 +1,6 @@
 //! [`Figures`]: what the driver's `/metrics` shows of a node. Plain numbers, taken without making the texts of STATUS and STATS.
 
+use crate::last_syncs::{LastSyncs, LogSync, SYNCS};
 use crate::requests::admission::{QueueStatus, RequestCounters};
 use crate::{CertificateExpiry, SnapshotStatus};
 use beachdb_base::trace::StageStats;
@@ -73,6 +74,8 @@ pub struct Tally {
     led_at: Latest,
     #[serde(skip)]
     stood_still_at: Latest,
+    #[serde(skip)]
+    syncs: LastSyncs,
 }
 
 /// What [`Tally`] counted within `RECENT_NS`, of each at most `RECENT_EVENTS`: totals say little about now.
@@ -82,6 +85,8 @@ pub struct Recent {
     pub leader_changes: u64,
     /// As in [`Tally`].
     pub stood_still: u64,
+    /// The last syncs of the log, however long ago.
+    pub syncs: [Option<LogSync>; SYNCS],
 }
 
 /// A quarter of an hour.
@@ -109,6 +114,12 @@ impl Tally {
         self.stood_still_at.note(now);
     }
 
+    /// A group of the log was synced.
+    pub(crate) fn synced(&mut self, now: Nanos, ns: u64, bytes: u64) {
+        self.log_written_bytes += bytes;
+        self.syncs.note(now, ns, bytes);
+    }
+
     /// This is the leader now, if there is one, and its term.
     pub(crate) fn leader(&mut self, now: Nanos, leader: Option<ReplicaId>, term: Term) {
         let leader = leader.map(|leader| (leader, term));
@@ -124,6 +135,7 @@ impl Tally {
         Recent {
             leader_changes: self.led_at.recent(now),
             stood_still: self.stood_still_at.recent(now),
+            syncs: self.syncs.at(now),
         }
     }
 }

@@ -779,6 +779,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             history_ms: self.replica.history.length_ms(now),
             read_only: self.replica.read_only_reason(),
             disk_free_bytes: self.replica.space.free_bytes(),
+            disk_total_bytes: self.replica.space.total_bytes(),
             data_dir_lost: self.replica.space.data_dir.lost().map(str::to_owned),
             uptime_ms: now.since(self.opened_at.unwrap_or(now)) / 1_000_000,
             wall_ms: self.wall_ms,

@@ -75,6 +75,8 @@ pub struct Status {
     pub read_only: Option<String>,
     /// Free disk space as last measured; `null` before.
     pub disk_free_bytes: Option<u64>,
+    /// The size of the file system; `null` if it is not known.
+    pub disk_total_bytes: Option<u64>,
     /// Why the files of this node are gone, or out of its reach, and what to do; `null` while they are in their place.
     pub data_dir_lost: Option<String>,
     /// Milliseconds since the first event.

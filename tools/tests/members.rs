@@ -361,3 +361,31 @@ fn doctor_tells_that_a_node_is_down_and_top_shows_everybody() {
     let line = format!("NOW   node {dead} does not respond; one more failure will stop writes");
     assert!(text.contains(&line), "{text}");
 }
+
+#[test]
+fn verify_checks_every_endpoint() {
+    let mut cluster = Cluster::start();
+    let mut checked = String::new();
+    wait("three checks", || {
+        let ran = cluster.ctl(&["verify"]);
+        checked = ran.stdout;
+        ran.code == Some(0)
+    });
+    assert!((1..=3).all(|node| checked.contains(&format!("OK node {node}:"))), "{checked}");
+    cluster.node(2).kill();
+    let ran = cluster.ctl(&["verify"]);
+    let missing = format!("{} was not checked", cluster.node(2).listen);
+    assert!(ran.code != Some(0) && ran.stderr.contains(&missing), "{ran:?}");
+    assert!(ran.stdout.contains("OK node 3:"), "{ran:?}");
+}
+
+#[test]
+fn doctor_tells_a_stopped_node_from_a_killed_one() {
+    let mut cluster = Cluster::start();
+    let node = cluster.leader() % 3 + 1;
+    common::signal(cluster.node(node).process.as_ref().expect("it runs"), libc::SIGSTOP);
+    let remedy = |cluster: &Cluster| cluster.ctl(&["--json", "doctor"]).stdout;
+    wait("the remedy for a stopped node", || remedy(&cluster).contains("kill -CONT"));
+    cluster.node(node).kill();
+    wait("the remedy for a killed node", || remedy(&cluster).contains("its port is closed"));
+}

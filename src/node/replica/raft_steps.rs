@@ -188,7 +188,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         stages.record(Stage::Sync, sync_ns);
         stages.span(Stage::Commit, group.finished_at, now);
         let (records, bytes) = (group.records, group.bytes);
-        self.tally.log_written_bytes += bytes;
+        self.tally.synced(now, sync_ns, bytes);
         let ns = group.finished_at.since(group.submitted_at);
         if ns >= SLOW_SYNC_NS && self.rate_limited.syncs.stands_out(now, ns) {
             self.trace.record(now, TraceEvent::LogSync { records, bytes, ns });

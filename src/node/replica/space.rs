@@ -52,6 +52,8 @@ pub(crate) struct Space {
     next_check: Nanos,
     /// What the trace last said.
     noted_read_only: bool,
+    /// The size of the file system, as last measured.
+    total_bytes: Option<u64>,
     /// Whether there is a data directory: a simulated node may have none.
     has_data_dir: bool,
     /// Looked at by the same job.
@@ -63,11 +65,16 @@ pub(crate) struct Space {
 struct Free {
     bytes: u64,
     inodes: Option<u64>,
+    total_bytes: Option<u64>,
 }
 
 impl Free {
     fn measure(disk: &dyn Disk, dir: &Path) -> IoResult<Self> {
-        Ok(Self { bytes: disk.free_bytes(dir)?, inodes: disk.free_inodes(dir)? })
+        Ok(Self {
+            bytes: disk.free_bytes(dir)?,
+            inodes: disk.free_inodes(dir)?,
+            total_bytes: disk.total_bytes(dir)?,
+        })
     }
 }
 
@@ -89,6 +96,7 @@ impl Space {
             check: None,
             next_check: Nanos::ZERO,
             noted_read_only: false,
+            total_bytes: None,
             has_data_dir: data_dir.is_some(),
             data_dir: data_dir.unwrap_or_default(),
         }
@@ -132,6 +140,11 @@ impl Space {
     /// Whether the free space was looked at, be it in vain.
     pub const fn has_looked(&self) -> bool {
         self.looked
+    }
+
+    /// The last measured size of the file system.
+    pub const fn total_bytes(&self) -> Option<u64> {
+        self.total_bytes
     }
 
     /// The last measured free space.
@@ -241,7 +254,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             return true;
         }
         match check.free {
-            Ok(Free { bytes: free, inodes }) => {
+            Ok(Free { bytes: free, inodes, total_bytes }) => {
+                self.space.total_bytes = total_bytes;
                 self.space.reserve.measured(free);
                 self.space.reserve.measured_inodes(inodes);
                 self.space.flush = self.space.reserve.is_low();

@@ -108,6 +108,7 @@ fn etcd_clients_that_misbehave_do_not_affect_others() {
 fn etcd_calls_of_one_burst_are_all_answered() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let daemon = Daemon::start(dir.path(), &[]);
+    daemon.connect().put_patiently(b"large", b"v").written();
     let mut open: std::collections::BTreeSet<u32> = (0..500).map(|n| 2 * n + 1).collect();
     let calls = open.iter().copied().flat_map(range).collect();
     let mut socket = TcpStream::connect(daemon.listen).expect("beachd listens");

@@ -1,22 +1,16 @@
 //! The rules of `doctor`: each checks the documents of all nodes and returns its findings. No I/O, no clock.
 //!
-//! A rule is skipped for a node whose document lacks a field, because the node may be older. The limits are constants in this file.
+//! A rule is skipped for a node whose document lacks a field, because the node may be older. The limits are constants beside the rules.
+
+mod syncs;
 
 use super::{Finding, Level};
 use crate::survey::{Answer, Survey, grouped, list, number, time};
 use beachdb_terminal::text::size;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
+use syncs::{large_writes, log_syncs, slow_disks};
 
-/// A disk is slow if its log sync takes at least this long, and this many times as long as that of the fastest other disk.
-const SLOW_SYNC_NS: u64 = 10_000_000;
-const SLOW_SYNC_FACTOR: u64 = 5;
-/// A disk with this log sync is slow even if all others are the same.
-const SLOW_SYNC_ALL_NS: u64 = 50_000_000;
-/// The minimum number of log syncs to judge a disk.
-const SYNCS: u64 = 20;
-/// With fewer syncs than this, the p99 would be one or two samples, so the p90 is used.
-const SYNCS_FOR_P99: u64 = 300;
 /// Log entries that a follower may lack.
 const LAG_ENTRIES: u64 = 1_000;
 /// Free space below which puts will soon be refused.
@@ -54,6 +48,7 @@ const RULES: &[Rule] = &[
     refused,
     not_ready,
     slow_disks,
+    large_writes,
     lag,
     writers,
     low_disk,
@@ -244,12 +239,32 @@ fn voters(survey: &Survey) -> Vec<Finding> {
             }
             Err(why) => format!("{ERASE_NOTHING}. The reason: {why}"),
         };
-        let todo = format!(
-            "start every node that is down; it catches up automatically. If a disk is lost, {if_lost}"
-        );
+        let remedies =
+            down.iter().map(|&node| format!("node {node}: {}", revival(&reason(&[node]))));
+        let remedies = remedies.collect::<Vec<_>>().join(". ");
+        let todo =
+            format!("{remedies}. A node catches up automatically. If a disk is lost, {if_lost}");
         found.push(finding("down", level, &down, what).seen(seen).todo(todo));
     }
     found
+}
+
+/// How to bring back a node, given the last error of the connection to it.
+fn revival(error: &str) -> &'static str {
+    match error.rsplit_once("connect: ") {
+        Some((_, why)) if why.to_lowercase().contains("refused") => {
+            "its port is closed, so start it"
+        }
+        Some(_) => "its host cannot be reached, so check the machine and the network",
+        None if error.contains("timed out") => {
+            "its port accepts connections, but it does not reply. Resume it if it is stopped (kill -CONT) or its machine is paused, \
+             and otherwise restart it"
+        }
+        None if error.contains("cannot resolve") => {
+            "its name cannot be resolved, so check DNS and its --advertise"
+        }
+        None => "start it if it is down",
+    }
 }
 
 /// Endpoints without a reply that belong to no member.
@@ -361,6 +376,20 @@ fn lost_data_dir(survey: &Survey) -> Vec<Finding> {
     })
 }
 
+/// The bytes of a node's tables and log.
+fn own_bytes(answer: &Answer) -> u64 {
+    let parts = [["engine", "table_bytes"], ["engine", "obsolete_bytes"], ["log", "live_bytes"]];
+    parts.iter().map(|names| number(&answer.stats, names)).sum()
+}
+
+/// Whether a node's data is most of what its disk holds. Only then may doctor suggest deleting keys.
+fn has_mostly_own_data(answer: &Answer) -> bool {
+    let free = number(&answer.status, &["disk_free_bytes"]);
+    answer.status["disk_total_bytes"]
+        .as_u64()
+        .is_some_and(|total| own_bytes(answer) > total.saturating_sub(free) / 2)
+}
+
 /// Puts are refused.
 fn read_only(survey: &Survey) -> Vec<Finding> {
     each(survey, |node, answer| {
@@ -380,15 +409,31 @@ fn read_only(survey: &Survey) -> Vec<Finding> {
                 "delete files of any size on its disk, such as many small files of another program, or old checkpoints. The node accepts puts again \
                      as soon as there are free inodes",
             )
-        } else {
+        } else if !has_mostly_own_data(answer) {
             (
                 "its disk is full",
-                "free space on its disk. Begin with old checkpoints, because they retain deleted data. Or delete data with beachctl delete-range: \
+                "enlarge the disk, or delete old checkpoints and the files of other programs. Never delete the node's own files. The node \
+                     accepts puts again as soon as there is space",
+            )
+        } else {
+            (
+                "its data fills its disk",
+                "enlarge the disk, or free space on it. Begin with old checkpoints, because they retain deleted data. Or delete data with beachctl delete-range: \
                      the node still accepts deletes. It accepts puts again as soon as there is space",
             )
         };
-        let what = format!("node {node} refuses puts: {why}");
-        let seen = format!("{reason}; {free} free");
+        let voters = numbers(&members(survey, "voter"));
+        let has_space = |answer: &Answer| answer.status["read_only"].is_null();
+        let storing =
+            survey.answers().filter(|(node, answer)| voters.contains(node) && has_space(answer));
+        let is_served = storing.count() > voters.len() / 2
+            && survey.leader().is_some_and(|(_, leader)| has_space(leader));
+        let what = match is_served {
+            true => format!("node {node} stores no new data: {why}; the leader still accepts puts"),
+            false => format!("node {node} refuses puts: {why}"),
+        };
+        let seen =
+            format!("{reason}; {free} free; the node's data takes {}", size(own_bytes(answer)));
         Some(finding("read_only", Level::Now, &[node], what).seen(seen).todo(todo))
     })
 }
@@ -441,58 +486,6 @@ fn not_ready(survey: &Survey) -> Vec<Finding> {
         let todo = "follow the reason, or wait if it shows progress. Otherwise read the node's log (journalctl -u beachd)";
         Some(finding("not_ready", Level::Soon, &[node], what).seen(reason).todo(todo))
     })
-}
-
-/// How long the log syncs of a node took: a percentile with its name; `None`: there were too few.
-fn log_syncs(answer: &Answer) -> Option<(String, u64)> {
-    let syncs = answer.stage_of_late("sync");
-    let (name, part) = match syncs.count() {
-        ..SYNCS => return None,
-        SYNCS..SYNCS_FOR_P99 => ("p90", 0.9),
-        _ => ("p99", 0.99),
-    };
-    // Few writes in the window: what is known is older.
-    let since = if answer.has_late("sync") { "" } else { " since its start" };
-    Some((format!("{name}{since}"), syncs.quantile(part)?))
-}
-
-/// The time to sync the log, which every write waits for on a majority.
-fn slow_disks(survey: &Survey) -> Vec<Finding> {
-    let all: Vec<(u64, (String, u64))> =
-        survey.answers().filter_map(|(node, answer)| Some((node, log_syncs(answer)?))).collect();
-    let leader = survey.leader().map(|(node, _)| node);
-    let mut found = Vec::new();
-    for (node, (percentile, ns)) in &all {
-        let (node, ns) = (*node, *ns);
-        let others: Vec<(u64, u64)> = all
-            .iter()
-            .filter(|(other, _)| *other != node)
-            .map(|(other, (_, ns))| (*other, *ns))
-            .collect();
-        let best = others.iter().map(|(_, ns)| *ns).min();
-        let alone = ns >= SLOW_SYNC_NS && best.is_some_and(|best| ns >= best * SLOW_SYNC_FACTOR);
-        if !alone && ns < SLOW_SYNC_ALL_NS {
-            continue;
-        }
-        let compared: Vec<String> =
-            others.iter().map(|(other, ns)| format!("node {other}: {}", time(*ns))).collect();
-        let compared = if compared.is_empty() {
-            "no other node to compare".to_owned()
-        } else {
-            compared.join(", ")
-        };
-        let todo = if leader == Some(node) && alone {
-            "transfer leadership to another node (beachctl transfer-leader). Then find out what else uses this disk, or replace it"
-        } else {
-            "find out what else uses this disk, or replace it. Writes wait for the disks of a majority"
-        };
-        found.push(
-            finding("slow_disk", Level::Soon, &[node], format!("node {node}'s disk is slow"))
-                .seen(format!("log sync {percentile} {} ({compared})", time(ns)))
-                .todo(todo),
-        );
-    }
-    found
 }
 
 /// Followers that do not have what the leader has.
@@ -579,10 +572,12 @@ fn low_disk(survey: &Survey) -> Vec<Finding> {
         }
         let what = format!("node {node}'s disk is nearly full");
         let waits = size(number(&answer.stats, &["engine", "obsolete_bytes"]));
+        let what_else =
+            if has_mostly_own_data(answer) { "data" } else { "the files of other programs" };
         Some(
             finding("low_disk", Level::Soon, &[node], what)
                 .seen(format!("{} free; {waits} of obsolete tables wait to be deleted", size(free)))
-                .todo("enlarge the disk, or delete data. The node refuses puts before the disk is full"),
+                .todo(format!("enlarge the disk, or delete {what_else}. The node refuses puts before the disk is full")),
         )
     })
 }

@@ -558,3 +558,67 @@ fn an_older_node_that_says_less_is_not_ill() {
     });
     assert_eq!(rules::diagnose(&survey), []);
 }
+
+#[test]
+fn full_disk_suggests_deleting_keys_only_if_they_fill_it() {
+    let mut survey = healthy();
+    on(&mut survey, 2, |a| {
+        a.status["read_only"] = "the disk is full".into();
+        a.status["disk_free_bytes"] = (1 << 20).into();
+        a.status["disk_total_bytes"] = (1 << 30).into();
+    });
+    let found = one(&survey);
+    assert!(
+        found.todo.contains("other programs") && !found.todo.contains("delete-range"),
+        "{found:?}"
+    );
+    assert!(found.what.ends_with("the leader still accepts puts"), "{found:?}");
+    on(&mut survey, 2, |a| a.stats["engine"]["table_bytes"] = (900 << 20).into());
+    assert!(one(&survey).todo.contains("delete-range"));
+}
+
+#[test]
+fn silent_node_has_a_remedy_for_its_kind_of_silence() {
+    let mut survey = healthy();
+    silence(&mut survey, 3);
+    for (error, remedy) in [
+        ("connect: Connection refused (os error 111)", "so start it"),
+        ("connect: No route to host (os error 113)", "check the machine and the network"),
+        ("connect: connection timed out", "check the machine and the network"),
+        ("receive: timed out after 800 ms", "kill -CONT"),
+    ] {
+        survey.nodes[2].answer = Err(format!("cannot reach the server: 10.0.0.3:7400: {error}"));
+        assert!(one(&survey).todo.contains(remedy), "{error}: {:?}", one(&survey));
+    }
+}
+
+#[test]
+fn last_syncs_decide_when_there_are_few() {
+    let mut survey = healthy();
+    let sync = |ms: u64, bytes: u64, age_s: u64| json!({"ns": ms * 1_000_000, "bytes": bytes, "age_ms": age_s * 1_000});
+    let (fast, flood) = (sync(1, 100, 0), sync(200, 16 << 20, 5));
+    on_all(&mut survey, |a| a.stats["recent"]["syncs"] = vec![fast.clone(); 5].into());
+    // A flood has made many syncs slow.
+    on(&mut survey, 1, |a| {
+        a.stats["stages"]["sync"]["buckets"] = json!([[200_000_000, 300]]);
+        a.earlier = a.stats.clone();
+    });
+    let urgent = Some(("slow_disk", Level::Now));
+    for (newer, count, older, expected) in [
+        (sync(400, 100, 0), 3, &fast, urgent),
+        (sync(400, 2 << 20, 0), 5, &fast, urgent),
+        (sync(28_000, 100, 0), 1, &fast, urgent),
+        (fast.clone(), 0, &flood, Some(("large_writes", Level::Soon))),
+        (fast.clone(), 1, &sync(200, 16 << 20, 3_600), None),
+        (fast.clone(), 3, &flood, None),
+    ] {
+        let syncs = [vec![newer; count], vec![older.clone(); 5 - count]].concat();
+        on(&mut survey, 1, |a| a.stats["recent"]["syncs"] = syncs.clone().into());
+        let found = rules::diagnose(&survey);
+        assert!(found.iter().map(|f| (f.rule, f.level)).eq(expected), "{syncs:?}: {found:?}");
+        assert!(
+            expected != urgent || found[0].todo.starts_with("transfer leadership"),
+            "{found:?}"
+        );
+    }
+}

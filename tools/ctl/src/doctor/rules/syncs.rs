@@ -1,0 +1,139 @@
+//! The rules about the time that a sync of the log takes.
+
+use super::{each, finding};
+use crate::doctor::{Finding, Level};
+use crate::survey::{Answer, Survey, list, time};
+use beachdb_terminal::text::size;
+
+/// A disk is slow if its log sync takes at least this long, and this many times as long as that of the fastest other disk.
+const SLOW_SYNC_NS: u64 = 10_000_000;
+const SLOW_SYNC_FACTOR: u64 = 5;
+/// A disk with this log sync is slow even if all others are the same.
+const SLOW_SYNC_ALL_NS: u64 = 50_000_000;
+/// The minimum number of log syncs to judge a disk.
+const SYNCS: u64 = 20;
+/// With fewer syncs than this, the p99 would be one or two samples, so the p90 is used.
+const SYNCS_FOR_P99: u64 = 300;
+/// Users notice it if most of the last syncs took this long, or if one took much longer.
+const URGENT_SYNC_NS: u64 = 250_000_000;
+const STALLED_SYNC_NS: u64 = 5_000_000_000;
+/// Most of the five syncs that a node reports.
+const MOST: usize = 3;
+/// Older syncs say nothing about the present.
+const RECENT_MS: u64 = 60_000;
+/// A sync of so many bytes, at this rate or faster, is slow because of its size and not because of the disk.
+const LARGE_SYNC_BYTES: u64 = 1 << 20;
+const HEALTHY_BYTES_PER_S: f64 = 20e6;
+
+/// One of a node's last syncs.
+struct LogSync {
+    ns: u64,
+    bytes: u64,
+    is_recent: bool,
+    is_large: bool,
+}
+
+fn last_syncs(answer: &Answer) -> impl Iterator<Item = LogSync> {
+    list(&answer.stats["recent"]["syncs"]).filter_map(|sync| {
+        let (ns, bytes) = (sync["ns"].as_u64()?, sync["bytes"].as_u64()?);
+        let is_large =
+            bytes >= LARGE_SYNC_BYTES && bytes as f64 >= HEALTHY_BYTES_PER_S * ns as f64 / 1e9;
+        Some(LogSync { ns, bytes, is_recent: sync["age_ms"].as_u64()? <= RECENT_MS, is_large })
+    })
+}
+
+/// The newest of the syncs that users wait for noticeably, if there are enough of them.
+fn urgent_sync_ns(answer: &Answer) -> Option<u64> {
+    let slow = last_syncs(answer)
+        .filter(|sync| sync.is_recent && !sync.is_large && sync.ns >= URGENT_SYNC_NS);
+    let slow: Vec<u64> = slow.map(|sync| sync.ns).collect();
+    let stalled = slow.iter().find(|ns| **ns >= STALLED_SYNC_NS);
+    stalled.or(slow.first().filter(|_| slow.len() >= MOST)).copied()
+}
+
+/// Syncs that are slow on a healthy disk.
+pub(super) fn large_writes(survey: &Survey) -> Vec<Finding> {
+    each(survey, |node, answer| {
+        let large = last_syncs(answer)
+            .filter(|sync| sync.is_recent && sync.is_large && sync.ns >= SLOW_SYNC_ALL_NS);
+        let large: Vec<LogSync> = large.collect();
+        let last = large.first().filter(|_| large.len() >= MOST)?;
+        let what = format!("large writes delay the other writes on node {node}");
+        let seen = format!("a recent log sync wrote {} in {}", size(last.bytes), time(last.ns));
+        let todo =
+            "run beachctl monitor to see their keys, and slow down the client that writes them";
+        Some(finding("large_writes", Level::Soon, &[node], what).seen(seen).todo(todo))
+    })
+}
+
+/// How long the log syncs of a node took: a figure with its name; `None`: the syncs say nothing about the disk.
+pub(super) fn log_syncs(answer: &Answer) -> Option<(String, u64)> {
+    if let Some(ns) = urgent_sync_ns(answer) {
+        return Some(("just now".to_owned(), ns));
+    }
+    if last_syncs(answer).filter(|sync| sync.is_large).count() >= MOST {
+        return None;
+    }
+    let syncs = answer.stage_of_late("sync");
+    let (name, part) = match syncs.count() {
+        ..SYNCS => return None,
+        SYNCS..SYNCS_FOR_P99 => ("p90", 0.9),
+        _ => ("p99", 0.99),
+    };
+    let ns = syncs.quantile(part)?;
+    if answer.has_late("sync") {
+        return Some((name.to_owned(), ns));
+    }
+    // The window has few writes, so the percentile is older. Its slow syncs may be over.
+    match last_syncs(answer).filter(|sync| !sync.is_large).map(|sync| sync.ns).max() {
+        Some(slowest) if slowest < ns => Some(("recently up to".to_owned(), slowest)),
+        _ => Some((format!("{name} since its start"), ns)),
+    }
+}
+
+/// The time to sync the log, which every write waits for on a majority.
+pub(super) fn slow_disks(survey: &Survey) -> Vec<Finding> {
+    let all: Vec<(u64, (String, u64))> =
+        survey.answers().filter_map(|(node, answer)| Some((node, log_syncs(answer)?))).collect();
+    let leader = survey.leader().map(|(node, _)| node);
+    let mut found = Vec::new();
+    for (node, (percentile, ns)) in &all {
+        let (node, ns) = (*node, *ns);
+        let others: Vec<(u64, u64)> = all
+            .iter()
+            .filter(|(other, _)| *other != node)
+            .map(|(other, (_, ns))| (*other, *ns))
+            .collect();
+        let best = others.iter().map(|(_, ns)| *ns).min();
+        let others_last = survey.answers().filter(|(other, _)| *other != node);
+        let best = best.or_else(|| {
+            others_last.filter_map(|(_, answer)| Some(last_syncs(answer).next()?.ns)).min()
+        });
+        let alone = ns >= SLOW_SYNC_NS && best.is_some_and(|best| ns >= best * SLOW_SYNC_FACTOR);
+        if !alone && ns < SLOW_SYNC_ALL_NS {
+            continue;
+        }
+        let is_urgent = survey
+            .answers()
+            .any(|(other, answer)| other == node && urgent_sync_ns(answer).is_some());
+        let level = if is_urgent { Level::Now } else { Level::Soon };
+        let compared: Vec<String> =
+            others.iter().map(|(other, ns)| format!("node {other}: {}", time(*ns))).collect();
+        let compared = if compared.is_empty() {
+            "no other node to compare".to_owned()
+        } else {
+            compared.join(", ")
+        };
+        let todo = if leader == Some(node) && alone {
+            "transfer leadership to another node (beachctl transfer-leader). Then find out what else uses this disk, or replace it"
+        } else {
+            "find out what else uses this disk, or replace it. Writes wait for the disks of a majority"
+        };
+        found.push(
+            finding("slow_disk", level, &[node], format!("node {node}'s disk is slow"))
+                .seen(format!("log sync {percentile} {} ({compared})", time(ns)))
+                .todo(todo),
+        );
+    }
+    found
+}
