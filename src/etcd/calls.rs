@@ -67,7 +67,7 @@ pub trait Backend {
     fn request(&mut self, id: u64, request: Request<'_>, deadline: Nanos, bytes: usize);
     /// A watch shall be answered now, even without a change.
     fn end_wait(&mut self, id: u64);
-    /// What it contributes to the tokens of a user. By default there are no users.
+    /// The user's verifier and the current time, which encrypt and check a login token. By default there are no users.
     fn seal(&self, _user: &str) -> Seal {
         Seal { verifier: Verifier::NOBODY, unix_s: 0 }
     }

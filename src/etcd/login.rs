@@ -15,7 +15,7 @@ use crate::{Code, Status};
 /// The user of a connection.
 #[derive(Default)]
 pub(crate) struct Login {
-    /// The login that is at the node or has succeeded.
+    /// The credentials that the node is checking or has accepted.
     credentials: Option<Credentials>,
     /// The last token with which it has succeeded.
     token: Option<String>,

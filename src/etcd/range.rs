@@ -192,7 +192,7 @@ pub(crate) fn check_memory(call: &Call, bytes: usize) -> Result<(), Status> {
         return Err(Status::TOO_MANY_REQUESTS);
     }
     let message = format!(
-        "the range has more than {} bytes, alone or with the other calls of its connection: read it in pages, with a limit and without sorting",
+        "the range, together with the other calls of its connection, needs more than {} bytes: read it in pages, with a limit and without sorting",
         most.min(MAX_RANGE_BYTES)
     );
     Err(Status::own(Code::ResourceExhausted, message))

@@ -80,8 +80,8 @@ impl LoginToken {
         &self.masked.user
     }
 
-    /// The credentials in it; `None` if it has expired. A wrong password is replaced by an empty one, which the node refuses. A shortened
-    /// token contains the beginning of the password, and no answer may depend on that.
+    /// Decrypts the credentials; `None` if the token has expired. A wrong password is replaced by an empty one, which the node refuses.
+    /// A truncated token decrypts to a prefix of the password, and the reply must not reveal anything about this prefix.
     pub fn open(self, seal: &Seal) -> Option<Credentials> {
         let mut credentials = self.masked.masked(seal, self.expiry_s);
         if !seal.verifier.fits(&credentials.password) {

@@ -432,7 +432,7 @@ impl Connection {
         self.partial_since = None;
     }
 
-    /// Whether the turn of the loop shall have another round for it. A client of etcd's API first gets the responses that are ready.
+    /// Whether the loop should serve this connection again in the same turn. Never for etcd's API, whose ready responses are sent first.
     #[must_use]
     pub fn wants_another_round(&self) -> bool {
         self.etcd.is_none() && self.can_resume()

@@ -49,7 +49,7 @@ struct Inner {
     len: u16,
     /// Leading bytes that all separators share.
     skip: u16,
-    /// Those of them that every key shares that can be routed here.
+    /// How many of these bytes are shared by every key that can be routed to this node.
     routed: u16,
 }
 
@@ -94,7 +94,7 @@ impl Inner {
         let len = self.len as usize;
         let key = |at: usize| arena.entry(self.separator[at]).key;
         let shared = shared_len(key(0), key(len - 1));
-        // Each search checks the bytes beyond `routed`, which does not pay for a few of them.
+        // Each search must check the skipped bytes beyond `routed`, so skipping only a few more gains nothing.
         let best = if shared >= routed + MIN_SKIP_GAIN { shared } else { routed };
         if best < self.skip as usize || best >= self.skip as usize + MIN_SKIP_GAIN {
             refit(arena, &mut self.skip, best, &mut self.prefix[..len], &self.separator);

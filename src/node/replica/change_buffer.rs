@@ -5,10 +5,9 @@
 //!           └ from                                     through ┘
 //! ```
 //!
-//! The operations of batches are copied, and are decoded again for each reader. The bytes of the log would keep all entries of their
-//! allocation in memory, also those without changes. The copies are kept in parts. Small batches share a part, so that a put needs no
-//! allocation. A large batch has several parts, so that a reader begins near its first change. A transaction is kept as the changes that it
-//! came to.
+//! The operations of batches are copied, and are decoded again for each reader. A reference to the log's buffer would keep all its entries
+//! in memory, even those without changes. The copies are kept in parts. Small batches share a part, so that a put needs no allocation.
+//! A large batch has several parts, so that a reader begins near its first change. A transaction is kept as the changes that it made.
 //!
 //! Invariants:
 //! - Only apply adds changes, in the order of their sequence numbers. So no reader sees a change that may be taken back.

@@ -59,7 +59,7 @@ const PUT_IDENTITY_BACK: &str = "if nothing else was removed, no data is lost. R
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct DataDir {
-    /// The data directory, `engine`, and `raft`. If they could not be opened at the start, a look opens them.
+    /// The data directory, `engine`, and `raft`. If they could not be opened at startup, a later check opens them.
     held: Option<HeldDirs>,
     pub state: State,
     /// Why the last look failed, if it did.

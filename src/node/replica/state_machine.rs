@@ -91,7 +91,7 @@ pub trait StateMachine {
             Lookup::Disk(read) => SeqLookup::Disk(Box::new(read)),
         })
     }
-    /// The read that brings the newest version of a key into memory, `with_value` also its value; `None` if there is nothing to read.
+    /// Returns a read that loads the newest version of a key, and also its value if `with_value` is set; `None` if there is nothing to read.
     fn read_ahead(&self, key: &[u8], _with_value: bool) -> Option<Box<dyn SeqRead>> {
         match self.get_seq(key) {
             Ok(SeqLookup::Disk(read)) => Some(read),

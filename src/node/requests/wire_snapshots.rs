@@ -1,9 +1,9 @@
 //! [`WireSnapshots`]: the snapshots held for scans that go on in another request.
 //!
-//! Their number is bounded ([`MAX_WIRE_SNAPSHOTS`]). To make room, the user with the most snapshots loses the least recently used one. They
-//! are also bounded in time: [`WIRE_SNAPSHOT_TTL_MS`] after its last use, and however much it is used `WIRE_SNAPSHOT_LIFE_MS` after the first page of
-//! its scan. For as long as one is held, no version goes that it sees, and no range delete after it is forgotten. One hold of the state
-//! machine per sequence number here.
+//! Their number is bounded ([`MAX_WIRE_SNAPSHOTS`]). To make room, the user with the most snapshots loses the least recently used one.
+//! A snapshot expires [`WIRE_SNAPSHOT_TTL_MS`] after its last use, and at the latest `WIRE_SNAPSHOT_LIFE_MS` after the first page of its scan.
+//! While it is held, the engine keeps every version that it sees, and every later range delete. Scans at the same sequence number share
+//! one hold of the state machine.
 
 use beachdb_base::limits::{MAX_WIRE_SNAPSHOTS, WIRE_SNAPSHOT_TTL_MS};
 use beachdb_base::{Nanos, SequenceNumber};
@@ -93,7 +93,7 @@ impl WireSnapshots {
         evicted
     }
 
-    /// The snapshot that makes room; `None` if scans read all of them. A shared one counts for the owner who has the fewest.
+    /// The snapshot to evict; `None` if all are being read. A shared snapshot is ranked by the owner who has the fewest snapshots.
     fn victim(&self) -> Option<SequenceNumber> {
         let mut counts = BTreeMap::<&str, usize>::new();
         for owner in self.held.values().flat_map(|held| &held.owners) {

@@ -253,7 +253,7 @@ fn voters(survey: &Survey) -> Vec<Finding> {
 fn revival(error: &str) -> &'static str {
     match error.rsplit_once("connect: ") {
         Some((_, why)) if why.to_lowercase().contains("refused") => {
-            "its port is closed, so start it"
+            "its port is closed, so start the node"
         }
         Some(_) => "its host cannot be reached, so check the machine and the network",
         None if error.contains("timed out") => {

@@ -582,7 +582,7 @@ fn silent_node_has_a_remedy_for_its_kind_of_silence() {
     let mut survey = healthy();
     silence(&mut survey, 3);
     for (error, remedy) in [
-        ("connect: Connection refused (os error 111)", "so start it"),
+        ("connect: Connection refused (os error 111)", "so start the node"),
         ("connect: No route to host (os error 113)", "check the machine and the network"),
         ("connect: connection timed out", "check the machine and the network"),
         ("receive: timed out after 800 ms", "kill -CONT"),
