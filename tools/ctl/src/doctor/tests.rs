@@ -598,6 +598,7 @@ fn last_syncs_decide_when_there_are_few() {
     let sync = |ms: u64, bytes: u64, age_s: u64| json!({"ns": ms * 1_000_000, "bytes": bytes, "age_ms": age_s * 1_000});
     let (fast, flood) = (sync(1, 100, 0), sync(200, 16 << 20, 5));
     on_all(&mut survey, |a| a.stats["recent"]["syncs"] = vec![fast.clone(); 5].into());
+    on_all(&mut survey, |a| a.stats["stages"]["sync"]["buckets"] = json!([[1_000_000, 300]]));
     // A flood has made many syncs slow.
     on(&mut survey, 1, |a| {
         a.stats["stages"]["sync"]["buckets"] = json!([[200_000_000, 300]]);
