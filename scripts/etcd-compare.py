@@ -42,7 +42,6 @@ HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 IGNORED_FIELDS = {"cluster_id", "member_id", "raft_term"}
 KNOWN_DIFFERENCES = {
     **{f"get '' --prefix --sort-by {target} --limit 2": "without an order, etcd sorts only the first keys" for target in ["MODIFY", "VERSION", "VALUE"]},
-    "get '' --prefix --rev @1": "BeachDB's history begins with the first write",
     "alarm list": "the response of etcd 3.4 has no header",
 }
 WATCH_START_S, WATCH_SILENCE_S = 3, 0.5  # how long a watch may take for its first response, and for each later one

@@ -5,6 +5,7 @@
 
 use crate::call::{Call, unexpected};
 use crate::messages::{KeyValue, RangeRequest, RangeResponse};
+use crate::watch::FIRST_CHANGE;
 use crate::{Code, Status};
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::prefix_end;
@@ -290,7 +291,13 @@ pub(crate) async fn range(call: &Call, request: RangeRequest) -> Result<RangeRes
     };
     let known = call.shared().counts.take(&read);
     read.count &= known.is_none();
-    let (mut found, seq) = read.page(call, request.serializable).await?;
+    let (mut found, seq) = match read.page(call, request.serializable).await {
+        // A client has seen the revision of a new cluster, and then the first write has begun the history. Nothing is compacted yet.
+        Err(status) if status == Status::COMPACTED && call.view().floor == Some(FIRST_CHANGE) => {
+            read.page(call, true).await?
+        }
+        result => result?,
+    };
     found.count = found.count.or(known);
     let (end, at) = (read.keys.1.clone(), if request.revision > 0 { read.snapshot } else { seq });
     let found = read.complete(call, found, seq).await?;

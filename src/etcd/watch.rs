@@ -34,7 +34,7 @@ const WAIT_MS: u32 = 60_000;
 /// The watch id of a response that concerns no single watch.
 const NO_WATCH: i64 = -1;
 /// The first revision that can have an event: a new cluster has revision 1.
-const FIRST_CHANGE: SequenceNumber = SequenceNumber(2);
+pub(crate) const FIRST_CHANGE: SequenceNumber = SequenceNumber(2);
 
 /// What the watches of a stream share.
 #[derive(Default)]

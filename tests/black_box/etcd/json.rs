@@ -442,3 +442,14 @@ fn etcd_watch_gets_a_range_delete_at_the_floor() {
         http.post("kv/range", &json!({"key": b64("k"), "revision": before, "serializable": true}));
     assert_eq!(refused["code"], 11, "{refused}");
 }
+
+/// `etcdctl make-mirror` does this if it starts just before the first write.
+#[test]
+fn etcd_revision_of_a_new_cluster_stays_readable() {
+    let (_dir, _daemon, mut http) = start();
+    let empty = http.ok("kv/range", &json!({"key": b64("k")}));
+    http.put("k", "v");
+    let again =
+        http.ok("kv/range", &json!({"key": b64("k"), "revision": empty["header"]["revision"]}));
+    assert!(again["kvs"].is_null(), "{again}");
+}
