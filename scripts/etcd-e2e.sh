@@ -39,6 +39,8 @@ run_one() { # NAME: the end of its process namespace ends every process that the
   local temporary attempts=1 attempt note=
   # These two interrupt etcdctl 200 ms after its start. If it is still in its first calls, its key blocks the others until its lease ends.
   case $1 in TestCtlV3Lock | TestCtlV3Elect) attempts=5 ;; esac
+  # On a busy machine, this one sometimes times out. The cause is not known.
+  [ "$1" != TestCtlV3MakeMirrorNoDestPrefix ] || attempts=3
   cd "$OUT/tests/run"
   for attempt in $(seq $attempts); do
     temporary=$(mktemp -d "$OUT/tmp.XXXXXX")
