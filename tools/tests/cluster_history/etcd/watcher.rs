@@ -1,7 +1,7 @@
 //! [`Watcher`]: a client that watches the keys of the users, and resumes at the next node as etcd's Go client does.
 //!
-//! It resumes after the revision of its last event or progress notification. It changes the node when its stream breaks or is silent, and
-//! also after some responses.
+//! It resumes after the revision of its last event or progress notification. It moves to the next node when its stream breaks or is silent.
+//! Sometimes it moves even if the stream works.
 
 use super::grpc::{Connection, Failure};
 use super::notes::{Change, key};
