@@ -24,6 +24,7 @@
 //! | `lookups` | counts how gets went |
 //! | `merge`, `run`, `visible` | what a reader sees of all sources, forwards and backwards |
 //! | `options` | how it is laid out |
+//! | `read_ahead` | versions that a job finds before a transaction needs them |
 //! | `reads` | gets, scans, and pins |
 //! | `scan`, `walk` | that in bounded slices, and key by key |
 //! | [`range_delete`] | range deletes: what they hide, and when they are forgotten |
@@ -62,6 +63,7 @@ pub mod memtable;
 mod merge;
 mod options;
 pub mod range_delete;
+mod read_ahead;
 mod reads;
 mod recovery;
 mod run;
@@ -89,6 +91,7 @@ pub use db::{
 pub use error::EngineError;
 pub use lookups::LookupStats;
 pub use options::EngineOptions;
+pub use read_ahead::{AheadKey, ReadAhead, TableVersions};
 pub use reads::{Get, GetJob, GetVersioned, VersionedValue};
 pub use scan::{Scan, ScanEntry, ScanJob, ScanOptions, ScanSlice};
 pub use scrub::{Scrub, ScrubReport};
@@ -252,6 +255,7 @@ pub struct Engine {
     read_only: Option<String>,
     counters: stats::Counters,
     lookups: Arc<Lookups>,
+    read_ahead: read_ahead::KeptVersions,
     /// The live range deletes of the memtables and the manifest.
     range_deletes: Arc<RangeDeletes>,
     last_frozen: FrozenSize,

@@ -24,6 +24,7 @@ use beachdb_base::lease::{LINKS_END, LINKS_START};
 use beachdb_base::{KeyVersion, SequenceNumber};
 use beachdb_sstable::{Fetch, Probe, Wanted};
 use bytes::Bytes;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 /// A value, with the version of its key.
@@ -99,9 +100,9 @@ impl GetJob {
         self.read(Fetch::Point)
     }
 
-    /// Reads into the block cache, so that the same lookup soon afterwards needs no job. That lookup also reports any error.
-    pub fn read_ahead(self) {
-        drop(self.read(Fetch::Ahead));
+    /// The same, for a key that is needed again soon: its block stays in the cache until then.
+    pub(super) fn run_ahead(self) -> Result<Option<VersionedValue>, EngineError> {
+        self.read(Fetch::Ahead)
     }
 
     fn read(mut self, fetch: Fetch) -> Result<Option<VersionedValue>, EngineError> {
@@ -169,9 +170,7 @@ impl Engine {
     ) -> Result<GetVersioned, EngineError> {
         let seq = self.check_seq(seq)?;
         let hidden_below = self.range_deletes.covering(key, seq);
-        let memtables = std::iter::once(&self.active)
-            .chain(self.frozen.iter().rev().map(|frozen| &*frozen.memtable));
-        for memtable in memtables.filter(|m| !m.is_empty()) {
+        for memtable in self.memtables() {
             if let Some(entry) = memtable.newest(key, seq) {
                 let found = KeyVersion::decode(entry.trailer, entry.value);
                 let found = found.filter(|(version, _)| version.modified >= hidden_below);
@@ -179,34 +178,19 @@ impl Engine {
                 return Ok(GetVersioned::Ready(found));
             }
         }
-        if self.version.is_empty() {
-            return Ok(GetVersioned::Ready(None));
+        if matches!(wanted, Wanted::Version)
+            && let Some(found) = self.read_ahead.get(&self.version, key, seq)
+        {
+            let found = found.filter(|version| version.modified >= hidden_below);
+            return Ok(GetVersioned::Ready(found.map(|version| (version, Bytes::new()))));
         }
-        let mut probe = Probe::of(key);
-        let mut tables = self
-            .version
-            .around(key)
-            .filter(|t| t.meta.smallest_seq <= seq.0 && t.meta.largest_seq >= hidden_below.0);
-        while let Some(live) = tables.next() {
-            match live.get_in_memory(key, seq, &mut probe, wanted) {
-                Ok(None) => {}
-                Ok(Some(found)) => {
-                    self.lookups.note(&probe, true);
-                    let found = Some(found).filter(|(seq, ..)| *seq >= hidden_below);
-                    return Ok(GetVersioned::Ready(found.and_then(from_table)));
-                }
-                Err(e) if e.needs_disk() => {
-                    let rest = tables.filter(|t| t.may_hold(&mut probe));
-                    let tables = std::iter::once(live).chain(rest).cloned().collect();
-                    let (key, lookups) = (key.to_vec(), Arc::clone(&self.lookups));
-                    let job = GetJob { key, probe, wanted, seq, hidden_below, tables, lookups };
-                    return Ok(GetVersioned::NeedsDisk(job));
-                }
-                Err(e) => return Err(e.into()),
-            }
-        }
-        self.lookups.note(&probe, false);
-        Ok(GetVersioned::Ready(None))
+        find_in_tables(&self.version, &self.lookups, key, hidden_below..=seq, wanted)
+    }
+
+    /// The memtables that have entries, the newest first.
+    pub(super) fn memtables(&self) -> impl Iterator<Item = &Memtable> {
+        let frozen = self.frozen.iter().rev().map(|frozen| &*frozen.memtable);
+        std::iter::once(&self.active).chain(frozen).filter(|memtable| !memtable.is_empty())
     }
 
     /// One slice of a scan. Never blocks: what memtables and, if the options say so, the block cache do not have of it is a job.
@@ -273,6 +257,44 @@ impl Engine {
             None => debug_assert!(false, "snapshot {seq} is released but was not pinned"),
         }
     }
+}
+
+/// The newest version of `key` in the tables, if its sequence number is among `seqs`. Never blocks.
+pub(super) fn find_in_tables(
+    version: &Version,
+    lookups: &Arc<Lookups>,
+    key: &[u8],
+    seqs: RangeInclusive<SequenceNumber>,
+    wanted: Wanted,
+) -> Result<GetVersioned, EngineError> {
+    let (hidden_below, seq) = seqs.into_inner();
+    if version.is_empty() {
+        return Ok(GetVersioned::Ready(None));
+    }
+    let mut probe = Probe::of(key);
+    let mut tables = version
+        .around(key)
+        .filter(|t| t.meta.smallest_seq <= seq.0 && t.meta.largest_seq >= hidden_below.0);
+    while let Some(live) = tables.next() {
+        match live.get_in_memory(key, seq, &mut probe, wanted) {
+            Ok(None) => {}
+            Ok(Some(found)) => {
+                lookups.note(&probe, true);
+                let found = Some(found).filter(|(seq, ..)| *seq >= hidden_below);
+                return Ok(GetVersioned::Ready(found.and_then(from_table)));
+            }
+            Err(e) if e.needs_disk() => {
+                let rest = tables.filter(|t| t.may_hold(&mut probe));
+                let tables = std::iter::once(live).chain(rest).cloned().collect();
+                let (key, lookups) = (key.to_vec(), Arc::clone(lookups));
+                let job = GetJob { key, probe, wanted, seq, hidden_below, tables, lookups };
+                return Ok(GetVersioned::NeedsDisk(job));
+            }
+            Err(e) => return Err(e.into()),
+        }
+    }
+    lookups.note(&probe, false);
+    Ok(GetVersioned::Ready(None))
 }
 
 /// The value of a table's entry, if it has one.

@@ -19,6 +19,7 @@ use super::error::EngineError;
 use super::manifest::{self, Manifest, TMP_SUFFIX, parse_table_file_name, remove_or_warn};
 use super::memtable::Memtable;
 use super::range_delete::RangeDeletes;
+use super::read_ahead::KeptVersions;
 use super::version::Version;
 use super::{Engine, EngineOptions, FirstFailure, Flush, snapshot, stats};
 use beachdb_env::{DirEntry, Disk, Env};
@@ -131,6 +132,7 @@ impl Engine {
             read_only: None,
             counters: stats::Counters::default(),
             lookups: Arc::default(),
+            read_ahead: KeptVersions::default(),
             range_deletes: Arc::new(range_deletes),
             last_frozen: stats::FrozenSize::default(),
             first_failure: FirstFailure::default(),

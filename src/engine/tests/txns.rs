@@ -176,14 +176,39 @@ fn versions_of_five_times_the_cache_stay_in_memory() {
     }
     rig.flush();
     let look_up = |key: &str, most| rig.engine.get_versioned(key.as_bytes(), None, most).unwrap();
-    for key in keys.clone() {
-        if let GetVersioned::NeedsDisk(job) = look_up(&key, 0) {
-            job.read_ahead();
-        }
-    }
+    drop(rig.engine.read_ahead(keys.clone().map(|key| ahead(&key)).collect()).unwrap().run());
     for (key, n) in keys.zip(0..) {
         let GetVersioned::Ready(found) = look_up(&key, 0) else { panic!("{key} is not cached") };
         assert_eq!(found.map(|(version, _)| version), version(2, 2 * n + 1, 2 * n + 2));
         assert!(matches!(look_up(&key, 1), GetVersioned::NeedsDisk(_)), "{key} without its value");
     }
+}
+
+fn ahead(key: &str) -> AheadKey {
+    AheadKey { key: key.into(), with_value: false }
+}
+
+#[test]
+fn versions_that_were_read_ahead_yield_to_later_changes() {
+    const KEYS: [&str; 5] = ["deleted", "hidden", "missing", "put", "same"];
+    let mut rig = Rig::with(1, EngineOptions { cache_bytes: 0, ..options() });
+    let past = rig.engine.snapshot();
+    rig.txn(&["deleted", "hidden", "put", "same"].map(|key| (key, Some("1"))));
+    rig.flush();
+    let job = rig.engine.read_ahead(KEYS.map(ahead).into()).unwrap();
+    rig.txn(&[("deleted", None), ("put", Some("2"))]);
+    rig.delete_range("h", "i");
+    rig.engine.keep_read_ahead(job.run());
+    assert!(rig.engine.read_ahead(vec![ahead("put")]).is_none(), "a memtable has it");
+
+    let expected = [None, None, None, version(2, 1, 2), version(1, 1, 1)];
+    let in_memory = KEYS.map(|key| match rig.engine.get_versioned(key.as_bytes(), None, 0) {
+        Ok(GetVersioned::Ready(found)) => found.map(|(version, _)| version),
+        other => panic!("{key}: {other:?}"),
+    });
+    assert_eq!(in_memory, expected);
+    assert_eq!(rig.version("same", Some(past.0)), None, "the result is newer than this snapshot");
+    assert_eq!(rig.get("same").as_deref(), Some("1"), "the result has no values");
+    rig.flush();
+    assert_eq!(KEYS.map(|key| rig.version(key, None)), expected, "the result is of other tables");
 }

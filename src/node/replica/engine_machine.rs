@@ -11,11 +11,11 @@ use beachdb_base::txn;
 use beachdb_base::{InternalOp, LogIndex, Membership, Nanos, SequenceNumber, Term};
 use beachdb_engine::checkpoint::{CheckpointWork, Origin};
 use beachdb_engine::{
-    Applied, ChangesRead, Engine, EngineError, EngineStats, FileSnapshot, FrozenSize, Get, GetJob,
-    GetVersioned, InstallFault, JobOutcome, Pressure, Scan, ScanOptions, ScanSlice, Scrub,
-    SnapshotFiles, StallReason, VersionedValue, WriteRoom,
+    AheadKey, Applied, ChangesRead, Engine, EngineError, EngineStats, FileSnapshot, FrozenSize,
+    Get, GetJob, GetVersioned, InstallFault, JobOutcome, Pressure, Scan, ScanOptions, ScanSlice,
+    Scrub, SnapshotFiles, StallReason, VersionedValue, WriteRoom,
 };
-use beachdb_env::{Completion, IoError};
+use beachdb_env::{Completion, IoError, Job, JobOutput};
 use beachdb_proto::ScanEntry;
 use beachdb_raft::message::SnapshotMeta;
 use beachdb_wal::LogKind;
@@ -185,11 +185,17 @@ impl StateMachine for EngineMachine {
         })
     }
 
-    fn read_ahead(&self, key: &[u8], with_value: bool) -> Option<Box<dyn SeqRead>> {
-        match self.engine.get_versioned(key, None, usize::from(with_value)) {
-            Ok(GetVersioned::NeedsDisk(job)) => Some(Box::new(EngineSeqRead(job))),
-            _ => None,
-        }
+    fn may_read_disk(&self) -> bool {
+        self.engine.has_tables()
+    }
+
+    fn read_ahead(&self, keys: Vec<AheadKey>) -> Option<Job> {
+        let job = self.engine.read_ahead(keys)?;
+        Some(Box::new(move || Box::new(job.run())))
+    }
+
+    fn keep_read_ahead(&mut self, found: JobOutput) {
+        self.engine.keep_read_ahead(*found.downcast().expect("the output of a read ahead"));
     }
 
     fn get_value_start(
@@ -373,10 +379,6 @@ impl SeqRead for EngineSeqRead {
 
     fn run(self: Box<Self>) -> Result<Option<SequenceNumber>, ReadFault> {
         Ok(self.0.run()?.map(|(seq, _)| seq))
-    }
-
-    fn cache(self: Box<Self>) {
-        self.0.read_ahead();
     }
 }
 

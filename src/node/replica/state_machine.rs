@@ -18,9 +18,10 @@ use beachdb_base::txn;
 use beachdb_base::{InternalOp, LogIndex, Membership, Nanos, SequenceNumber, Term};
 use beachdb_engine::checkpoint::{CheckpointWork, Origin};
 use beachdb_engine::{
-    Applied, EngineStats, FrozenSize, Pressure, Scrub, StallReason, VersionedValue, WriteRoom,
+    AheadKey, Applied, EngineStats, FrozenSize, Pressure, Scrub, StallReason, VersionedValue,
+    WriteRoom,
 };
-use beachdb_env::Completion;
+use beachdb_env::{Completion, Job, JobOutput};
 use beachdb_proto::ScanEntry;
 use beachdb_raft::message::SnapshotMeta;
 use bytes::Bytes;
@@ -91,13 +92,27 @@ pub trait StateMachine {
             Lookup::Disk(read) => SeqLookup::Disk(Box::new(read)),
         })
     }
-    /// Returns a read that loads the newest version of a key, and also its value if `with_value` is set; `None` if there is nothing to read.
-    fn read_ahead(&self, key: &[u8], _with_value: bool) -> Option<Box<dyn SeqRead>> {
-        match self.get_seq(key) {
+    /// Whether a lookup can need the disk.
+    fn may_read_disk(&self) -> bool {
+        true
+    }
+    /// The job that looks up keys which are needed soon; `None` if there is nothing to read. Its output goes to
+    /// [`StateMachine::keep_read_ahead`]. It reports no errors, because the later lookups do.
+    fn read_ahead(&self, keys: Vec<AheadKey>) -> Option<Job> {
+        let on_disk = keys.iter().filter_map(|ahead| match self.get_seq(&ahead.key) {
             Ok(SeqLookup::Disk(read)) => Some(read),
             _ => None,
-        }
+        });
+        let reads: Vec<_> = on_disk.collect();
+        let is_needed = !reads.is_empty();
+        let job: Job = Box::new(|| {
+            reads.into_iter().for_each(|read| drop(read.run()));
+            Box::new(())
+        });
+        is_needed.then_some(job)
     }
+    /// Takes the output of such a job.
+    fn keep_read_ahead(&mut self, _found: JobOutput) {}
     /// The same as [`StateMachine::get`], with the version of the key. Without `with_value`, the value may be left out.
     fn get_versioned(
         &self,
@@ -234,10 +249,6 @@ pub trait SeqRead: Send {
     fn prefetch(&self) {}
     /// Reads. Blocks on the disk.
     fn run(self: Box<Self>) -> Result<Option<SequenceNumber>, ReadFault>;
-    /// Reads only so that the next lookup finds the key in memory. That lookup also reports any error.
-    fn cache(self: Box<Self>) {
-        drop(self.run());
-    }
 }
 
 impl SeqRead for DiskRead<Option<Versioned>> {

@@ -1,7 +1,7 @@
 //! Transactions and ends of leases at apply: the changes of an entry, without ever waiting for the disk on the loop.
 //!
 //! ```text
-//!  append   41 txn ─▶ its keys are read in the background, so that their blocks are cached
+//!  append   41 txn ─▶ its keys are read in the background, so that apply need not search the tables
 //!  apply    41 txn ─▶ plan (`txn_facts`) ─┬─ decided ────────────────────────────▶ its changes get one sequence number
 //!                      ▲                  └─ a fact is not in memory ─▶ a job reads it; apply waits at 41
 //!                      └────────────────────────────────────────────────┘
@@ -29,6 +29,7 @@ use beachdb_base::batch::{BATCH_HEADER_BYTES, BatchRef, kind};
 use beachdb_base::lease::LeaseChange;
 use beachdb_base::txn::{Compare, CompareIs, CompareTarget, Txn, TxnOp};
 use beachdb_base::{LogIndex, Nanos};
+use beachdb_engine::AheadKey;
 use beachdb_env::{Completion, JobId, JobOutput, Lane};
 use beachdb_raft::{Entry, LogStore};
 use std::collections::VecDeque;
@@ -37,7 +38,7 @@ use std::collections::VecDeque;
 const RETRY_NS: u64 = 1_000_000_000;
 
 /// Most keys of one job that reads ahead. The disk gets all of their reads at once.
-const JOB_KEYS: usize = 128;
+const JOB_KEYS: usize = 64;
 /// Most keys that wait for such a job, and their bytes. Apply reads the others when it gets there.
 const WAITING_KEYS: usize = 16_384;
 const WAITING_BYTES: usize = 1 << 20;
@@ -55,18 +56,9 @@ pub(crate) struct Txns {
     fault: Option<String>,
     /// The job that reads ahead, and the entry of its first key. There is only one, so that a thread of the lane is free for other reads.
     ahead: Option<(JobId, LogIndex)>,
-    /// The keys for the next such jobs.
-    unread: VecDeque<Unread>,
+    /// The keys for the next such jobs, each with the entry that names it.
+    unread: VecDeque<(LogIndex, AheadKey)>,
     unread_bytes: usize,
-}
-
-/// A key that apply will look up.
-#[derive(Debug)]
-struct Unread {
-    /// The entry that names it.
-    index: LogIndex,
-    key: Vec<u8>,
-    with_value: bool,
 }
 
 type Found = Result<Answers, ReadFault>;
@@ -95,15 +87,15 @@ impl Txns {
     fn note_keys(&mut self, index: LogIndex, txn: Txn) {
         for compare in txn.compares.into_iter().filter(|compare| compare.end.is_none()) {
             let with_value = matches!(compare.target, CompareTarget::Value(_));
-            self.note_key(Unread { index, key: compare.start, with_value });
+            self.note_key(index, AheadKey { key: compare.start, with_value });
         }
         for op in txn.then_ops.into_iter().chain(txn.else_ops) {
             match op {
                 TxnOp::Put { key, .. } | TxnOp::Delete { key } => {
-                    self.note_key(Unread { index, key, with_value: false })
+                    self.note_key(index, AheadKey { key, with_value: false })
                 }
                 TxnOp::Update { key, value, .. } => {
-                    self.note_key(Unread { index, key, with_value: value.is_none() })
+                    self.note_key(index, AheadKey { key, with_value: value.is_none() })
                 }
                 TxnOp::Txn(txn) => self.note_keys(index, txn),
                 TxnOp::DeleteEach { .. } | TxnOp::Read { .. } => {}
@@ -111,14 +103,23 @@ impl Txns {
         }
     }
 
-    fn note_key(&mut self, unread: Unread) {
+    fn note_key(&mut self, index: LogIndex, unread: AheadKey) {
         // Most transactions compare the key that they change.
-        if let Some(last) = self.unread.back_mut().filter(|last| last.key == unread.key) {
+        if let Some((_, last)) = self.unread.back_mut().filter(|(_, last)| last.key == unread.key) {
             last.with_value |= unread.with_value;
         } else if self.has_room() {
             self.unread_bytes += unread.key.len();
-            self.unread.push_back(unread);
+            self.unread.push_back((index, unread));
         }
+    }
+
+    /// Takes the keys for one job, with the entry of the first one. The keys of applied entries are dropped.
+    fn next_keys(&mut self, applied: LogIndex) -> Option<(LogIndex, Vec<AheadKey>)> {
+        let taken = std::iter::from_fn(|| self.unread.pop_front());
+        let taken = taken.inspect(|(_, unread)| self.unread_bytes -= unread.key.len());
+        let mut needed = taken.filter(|(index, _)| *index > applied).take(JOB_KEYS).peekable();
+        let first = needed.peek()?.0;
+        Some((first, needed.map(|(_, unread)| unread).collect()))
     }
 
     /// Lets apply wait at the first of `entries` if its keys are being read ahead. Otherwise returns the entries.
@@ -198,6 +199,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
     pub(crate) fn txn_read_done(&mut self, now: Nanos, done: Completion) -> Option<Vec<Entry>> {
         let entries = self.txns.waiting.take_if(|(job, _)| *job == done.id).map(|(_, e)| e);
         if self.txns.ahead.take_if(|(job, _)| *job == done.id).is_some() {
+            self.machine.keep_read_ahead(done.output);
             self.read_next_keys();
             // An entry with many keys needs several jobs. It is judged again only after the last one.
             return self.txns.wait_for_read_ahead(entries?);
@@ -237,10 +239,10 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
     }
 
     /// The log gets new entries. The keys of their transactions are read while the entries are synced and replicated, so that apply finds
-    /// them in the block cache.
+    /// their versions in memory.
     pub(crate) fn read_ahead_txns(&mut self, entries: &[Entry]) {
         for entry in entries.iter().filter(|entry| may_be_txn(&entry.payload)) {
-            if !self.txns.has_room() {
+            if !self.txns.has_room() || !self.machine.may_read_disk() {
                 break;
             }
             if let Some(txn) = BatchRef::parse(&entry.payload).ok().and_then(|batch| batch.txn()) {
@@ -252,26 +254,14 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
 
     /// Starts the job for the next keys that memory cannot answer, unless one runs.
     fn read_next_keys(&mut self) {
-        let (mut reads, mut first) = (Vec::new(), None);
+        let applied = self.machine.applied().0;
         while self.txns.ahead.is_none()
-            && reads.len() < JOB_KEYS
-            && let Some(Unread { index, key, with_value }) = self.txns.unread.pop_front()
+            && let Some((first, keys)) = self.txns.next_keys(applied)
         {
-            self.txns.unread_bytes -= key.len();
-            if index > self.machine.applied().0
-                && let Some(read) = self.machine.read_ahead(&key, with_value)
-            {
-                first.get_or_insert(index);
-                reads.push(read);
-            }
+            let job = self.machine.read_ahead(keys);
+            self.txns.ahead =
+                job.map(|job| (self.jobs.submit(JobOwner::Txns, Lane::Replica, job), first));
         }
-        let Some(first) = first else { return };
-        let job = Box::new(move || {
-            reads.iter().for_each(|read| read.prefetch());
-            reads.into_iter().for_each(|read| read.cache());
-            Box::new(()) as JobOutput
-        });
-        self.txns.ahead = Some((self.jobs.submit(JobOwner::Txns, Lane::Replica, job), first));
     }
 }
 

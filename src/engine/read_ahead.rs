@@ -1,0 +1,122 @@
+//! [`ReadAhead`]: looks up keys in the tables before they are needed, so that the owner's thread need not search the tables for them.
+//!
+//! ```text
+//!  Engine::read_ahead ─▶ job: filters, indexes, blocks ─▶ TableVersions ─▶ Engine::keep_read_ahead
+//!  a later lookup of a version ─▶ memtables ─▶ the kept TableVersions ─▶ tables
+//! ```
+//!
+//! Invariant: a result counts only while the set of tables is the one that was searched. Every later change of a key is then in a
+//! memtable or is a live range delete, and a lookup checks both first.
+
+use super::Engine;
+use super::lookups::Lookups;
+use super::reads::{GetVersioned, find_in_tables};
+use super::version::Version;
+use beachdb_base::{KeyVersion, SequenceNumber};
+use beachdb_sstable::Wanted;
+use std::collections::VecDeque;
+use std::sync::{Arc, Weak};
+
+/// The number of results that are kept. The keys of older ones are usually still in the block cache.
+const KEPT_RESULTS: usize = 8;
+
+/// A key that will be looked up soon.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct AheadKey {
+    /// The key.
+    pub key: Vec<u8>,
+    /// Its value is needed, too. The job loads it into the block cache.
+    pub with_value: bool,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct ReadAhead {
+    tables: Arc<Version>,
+    seq: SequenceNumber,
+    keys: Vec<AheadKey>,
+    lookups: Arc<Lookups>,
+}
+
+/// The newest versions that a set of tables has of some keys.
+#[derive(Debug)]
+pub struct TableVersions {
+    tables: Weak<Version>,
+    /// No table has a later sequence number.
+    seq: SequenceNumber,
+    /// By ascending key.
+    versions: Vec<(Vec<u8>, Option<KeyVersion>)>,
+}
+
+impl ReadAhead {
+    /// Looks up all keys. The disk gets their reads at the same time. A key that cannot be read is left out, so that its later lookup
+    /// reports the error.
+    #[must_use]
+    pub fn run(self) -> TableVersions {
+        let Self { tables, seq, mut keys, lookups } = self;
+        keys.sort_unstable();
+        let begin = |AheadKey { key, with_value }| {
+            let wanted = if with_value { Wanted::Value } else { Wanted::Version };
+            let seqs = SequenceNumber::ZERO..=seq;
+            let lookup = find_in_tables(&tables, &lookups, &key, seqs, wanted).ok()?;
+            if let GetVersioned::NeedsDisk(job) = &lookup {
+                job.prefetch();
+            }
+            Some((key, lookup))
+        };
+        let begun: Vec<_> = keys.into_iter().filter_map(begin).collect();
+        let finish = |(key, lookup)| {
+            let found = match lookup {
+                GetVersioned::Ready(found) => found,
+                GetVersioned::NeedsDisk(job) => job.run_ahead().ok()?,
+            };
+            Some((key, found.map(|(version, _)| version)))
+        };
+        let versions = begun.into_iter().filter_map(finish).collect();
+        TableVersions { tables: Arc::downgrade(&tables), seq, versions }
+    }
+}
+
+/// The last results, the newest first.
+#[derive(Debug, Default)]
+pub(super) struct KeptVersions(VecDeque<TableVersions>);
+
+impl KeptVersions {
+    /// The newest version of `key` in `tables` for a reader at `seq`. The outer `None`: no result has it.
+    pub fn get(
+        &self,
+        tables: &Arc<Version>,
+        key: &[u8],
+        seq: SequenceNumber,
+    ) -> Option<Option<KeyVersion>> {
+        let is_valid =
+            |kept: &&TableVersions| kept.tables.as_ptr() == Arc::as_ptr(tables) && kept.seq <= seq;
+        self.0.iter().filter(is_valid).find_map(|TableVersions { versions, .. }| {
+            let at = versions.binary_search_by(|(other, _)| other[..].cmp(key)).ok()?;
+            Some(versions[at].1)
+        })
+    }
+}
+
+impl Engine {
+    /// Whether there are any tables.
+    #[must_use]
+    pub fn has_tables(&self) -> bool {
+        !self.version.is_empty()
+    }
+
+    /// The job that looks up those of `keys` that no memtable has; `None` if there are none.
+    #[must_use]
+    pub fn read_ahead(&self, mut keys: Vec<AheadKey>) -> Option<ReadAhead> {
+        let seq = self.last_seq;
+        keys.retain(|AheadKey { key, .. }| self.memtables().all(|m| m.newest(key, seq).is_none()));
+        let (tables, lookups) = (Arc::clone(&self.version), Arc::clone(&self.lookups));
+        (!keys.is_empty()).then_some(ReadAhead { tables, seq, keys, lookups })
+    }
+
+    /// Keeps the result of such a job for the next lookups.
+    pub fn keep_read_ahead(&mut self, found: TableVersions) {
+        self.read_ahead.0.truncate(KEPT_RESULTS - 1);
+        self.read_ahead.0.push_front(found);
+    }
+}
