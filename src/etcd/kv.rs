@@ -20,34 +20,42 @@ use beachdb_base::{LeaseId, SequenceNumber};
 use beachdb_proto::{AdminRequest, Request};
 
 pub(crate) async fn put(call: &Call, request: PutRequest) -> Result<PutResponse, Status> {
-    let (header, op) =
-        one(call, RequestOp { request_put: Some(request), ..RequestOp::default() }).await?;
-    Ok(PutResponse { header, ..op.response_put.ok_or_else(unexpected)? })
+    let mut txn = Txn::default();
+    translate_put(&request, &mut txn.then_ops)?;
+    let TxnResult { seq, ops, .. } = call.commit(txn, false).await?;
+    let previous = request.prev_kv.then(|| Found::of(ops.into_iter().next())).transpose()?;
+    let prev_kv = previous.and_then(|mut found| found.entries.pop()).map(key_value);
+    Ok(PutResponse { header: change_header(call, seq), prev_kv })
+}
+
+/// The header of the response to a change.
+fn change_header(call: &Call, seq: SequenceNumber) -> Option<ResponseHeader> {
+    if beachdb_base::planted!(HeaderHasLastRevision) {
+        call.last_header()
+    } else {
+        call.header(seq)
+    }
 }
 
 pub(crate) async fn delete_range(
     call: &Call,
     request: DeleteRangeRequest,
 ) -> Result<DeleteRangeResponse, Status> {
-    let (header, op) =
-        one(call, RequestOp { request_delete_range: Some(request), ..RequestOp::default() })
-            .await?;
-    Ok(DeleteRangeResponse { header, ..op.response_delete_range.ok_or_else(unexpected)? })
-}
-
-async fn one(call: &Call, op: RequestOp) -> Result<(Option<ResponseHeader>, ResponseOp), Status> {
+    let op = RequestOp { request_delete_range: Some(request), ..RequestOp::default() };
     let mut response = txn(call, TxnRequest { success: vec![op], ..TxnRequest::default() }).await?;
-    Ok((response.header, response.responses.pop().ok_or_else(unexpected)?))
+    let deleted = response.responses.pop().and_then(|op| op.response_delete_range);
+    Ok(DeleteRangeResponse { header: response.header, ..deleted.ok_or_else(unexpected)? })
 }
 
 pub(crate) async fn txn(call: &Call, request: TxnRequest) -> Result<TxnResponse, Status> {
     let result = call.commit(translate(&request)?, is_serializable(call, &request)).await?;
     let mut results = Results { call, seq: result.seq, changed: 0, changes: changes(&result) };
     let response = results.of_txn(&request, result).await?;
-    if beachdb_base::planted!(HeaderHasLastRevision) && results.changes > 0 {
-        return Ok(TxnResponse { header: call.last_header(), ..response });
-    }
-    Ok(TxnResponse { header: call.header(results.seq), ..response })
+    let header = match results.changes {
+        0 => call.header(results.seq),
+        _ => change_header(call, results.seq),
+    };
+    Ok(TxnResponse { header, ..response })
 }
 
 /// Whether it has reads, and only such that accept the state of any node.
@@ -119,10 +127,7 @@ fn translate_op(op: &RequestOp, ops: &mut Vec<TxnOp>) -> Result<(), Status> {
         RequestOp { request_range: Some(range), .. } => {
             ops.extend(Read::of(range)?.as_ref().map(Read::op))
         }
-        RequestOp { request_put: Some(put), .. } => {
-            ops.extend(previous(put.prev_kv, &put.key, &[])?.as_ref().map(Read::op));
-            ops.push(translate_put(put)?);
-        }
+        RequestOp { request_put: Some(put), .. } => translate_put(put, ops)?,
         RequestOp { request_delete_range: Some(delete), .. } => {
             ops.extend(
                 previous(delete.prev_kv, &delete.key, &delete.range_end)?.as_ref().map(Read::op),
@@ -138,19 +143,21 @@ fn translate_op(op: &RequestOp, ops: &mut Vec<TxnOp>) -> Result<(), Status> {
     Ok(())
 }
 
-fn translate_put(put: &PutRequest) -> Result<TxnOp, Status> {
+fn translate_put(put: &PutRequest, ops: &mut Vec<TxnOp>) -> Result<(), Status> {
+    ops.extend(previous(put.prev_kv, &put.key, &[])?.as_ref().map(Read::op));
     let (key, value, lease) = (put.key.to_vec(), put.value.to_vec(), LeaseId(put.lease as u64));
-    match (put.ignore_value, put.ignore_lease) {
-        _ if key.is_empty() => Err(Status::EMPTY_KEY),
-        (true, _) if !value.is_empty() => Err(Status::VALUE_PROVIDED),
-        (_, true) if put.lease != 0 => Err(Status::LEASE_PROVIDED),
-        (false, false) => Ok(TxnOp::Put { key, value, lease }),
-        (keeps_value, keeps_lease) => Ok(TxnOp::Update {
+    ops.push(match (put.ignore_value, put.ignore_lease) {
+        _ if key.is_empty() => return Err(Status::EMPTY_KEY),
+        (true, _) if !value.is_empty() => return Err(Status::VALUE_PROVIDED),
+        (_, true) if put.lease != 0 => return Err(Status::LEASE_PROVIDED),
+        (false, false) => TxnOp::Put { key, value, lease },
+        (keeps_value, keeps_lease) => TxnOp::Update {
             key,
             value: (!keeps_value).then_some(value),
             lease: (!keeps_lease).then_some(lease),
-        }),
-    }
+        },
+    });
+    Ok(())
 }
 
 /// The number of operations that have changed something.
