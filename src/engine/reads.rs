@@ -126,9 +126,13 @@ impl Engine {
     /// Blocks on the disk: for the time before the
     /// owner's loop begins.
     pub fn internal_rows(&self) -> Result<InternalRows, EngineError> {
-        let frozen: Vec<_> =
-            self.frozen.iter().map(|frozen| Arc::clone(&frozen.memtable)).collect();
-        read_internal_rows(&self.active, &frozen, &self.version, self.last_seq)
+        self.each_internal_row().collect()
+    }
+
+    /// The same rows one by one. Only a few thousand of them are in memory at a time. An error is the last item.
+    pub fn each_internal_row(&self) -> impl Iterator<Item = Result<(Vec<u8>, Bytes), EngineError>> {
+        let frozen = self.frozen.iter().map(|frozen| Arc::clone(&frozen.memtable)).collect();
+        read_internal_rows(&self.active, frozen, &self.version, self.last_seq)
     }
 
     /// Whether a table may hold rows under the reserved prefix, for all that is known without reading it.
@@ -317,23 +321,32 @@ impl From<GetVersioned> for Get {
 }
 
 /// The rows under the reserved prefix at `seq`, without the links of leases. Blocks on the disk.
-pub(super) fn read_internal_rows(
-    active: &Memtable,
-    frozen: &[Arc<Memtable>],
-    version: &Version,
+pub(super) fn read_internal_rows<'a>(
+    active: &'a Memtable,
+    frozen: Vec<Arc<Memtable>>,
+    version: &'a Version,
     seq: SequenceNumber,
-) -> Result<InternalRows, EngineError> {
+) -> impl Iterator<Item = Result<(Vec<u8>, Bytes), EngineError>> + 'a {
     // No range delete hides an internal row.
     let none = Arc::default();
-    let mut rows = Vec::new();
-    for (start, end) in [(RESERVED_KEY_PREFIX, LINKS_START), (LINKS_END, RESERVED_KEY_END)] {
-        let mut next = Some(start.to_vec());
-        while let Some(start) = next {
-            let options = ScanOptions { start, end: Some(end.to_vec()), ..ScanOptions::default() };
-            let slice = scan::start(active, frozen.iter(), version, &none, &options, seq)?.run()?;
-            rows.extend(slice.entries.into_iter().map(|entry| (entry.key, entry.value)));
-            next = slice.resume;
-        }
-    }
-    Ok(rows)
+    // The last range is read first.
+    let mut ranges =
+        vec![(LINKS_END.to_vec(), RESERVED_KEY_END), (RESERVED_KEY_PREFIX.to_vec(), LINKS_START)];
+    let slices = std::iter::from_fn(move || {
+        let (start, end) = ranges.pop()?;
+        let options = ScanOptions { start, end: Some(end.to_vec()), ..ScanOptions::default() };
+        let slice =
+            scan::start(active, frozen.iter(), version, &none, &options, seq).and_then(Scan::run);
+        Some(match slice {
+            Ok(slice) => {
+                ranges.extend(slice.resume.map(|resume| (resume, end)));
+                slice.entries.into_iter().map(|entry| Ok((entry.key, entry.value))).collect()
+            }
+            Err(error) => {
+                ranges.clear();
+                vec![Err(error)]
+            }
+        })
+    });
+    slices.flatten()
 }

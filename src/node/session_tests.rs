@@ -146,7 +146,10 @@ fn sessions_behave_like_a_model_that_forgets_nothing_and_rows_alone_rebuild_them
                 }
             }
             change(&mut rows, &mut ops);
-            assert_eq!(Sessions::from_rows(max, &listed(&rows)).as_ref(), Ok(&sessions), "{index}");
+            let mut read = Sessions::new(max);
+            listed(&rows).iter().for_each(|(key, value)| read.take_row(key, value).unwrap());
+            read.check_uses().unwrap();
+            assert_eq!(read, sessions, "{index}");
             assert_eq!(sessions.stats().outcomes, model.kept() as u64);
             assert_eq!(rows.len(), model.kept() + model.sessions.len());
         }

@@ -264,7 +264,8 @@ impl CheckJob {
         let live =
             |meta: &Arc<TableMeta>| Arc::new(LiveTable::new(&place.tables, &place.dir, meta));
         let version = Version::new(state.tables.values().map(live));
-        let rows = read_internal_rows(&Memtable::new(), &[], &version, state.last_seq)?;
+        let rows = read_internal_rows(&Memtable::new(), Vec::new(), &version, state.last_seq)
+            .collect::<Result<_, _>>()?;
         Ok(Box::new(Staged { state: Box::new(state), version, rows, _alive: alive }))
     }
 }

@@ -312,9 +312,9 @@ impl Node<RaftLog, EngineMachine> {
         let (index, term) = engine.applied();
         let tables = engine.stats().tables;
         let installed = engine.installed_from_snapshot() == Some((index, term));
-        let rows = engine.internal_rows().map_err(of_engine)?;
+        let rows = engine.each_internal_row().map(|row| row.map_err(of_engine));
+        let replicated = Replicated::read(config.max_sessions, rows)?;
         let machine = EngineMachine::new(engine);
-        let replicated = Replicated::from_rows(config.max_sessions, &rows)?;
         let RaftLogRecovery {
             mut hard_state,
             mut memberships,

@@ -405,9 +405,9 @@ impl Found {
             .map_err(|error| unreadable("raft log", error.into()))?;
         let applied = engine.applied();
         let installed = engine.installed_from_snapshot() == Some(applied);
-        let rows = engine.internal_rows().map_err(|error| unreadable("engine", error.into()))?;
-        let replicated = Replicated::from_rows(MAX_SESSIONS, &rows)
-            .map_err(|fault| unreadable("engine", fault.into()))?;
+        let rows = engine.each_internal_row().map(|row| row.map_err(Into::into));
+        let replicated =
+            Replicated::read(MAX_SESSIONS, rows).map_err(|fault| unreadable("engine", fault))?;
         let memberships = &image.recovery.memberships;
         let superseded = superseded(&image, applied, installed, &replicated, memberships)
             .map_err(|fault| unreadable("engine and raft log", fault.into()))?;

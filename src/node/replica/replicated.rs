@@ -33,7 +33,8 @@
 
 use crate::replica::leases::{CLOCK_ROW, Ending, LEASE_ROWS, LeaseRefusal, Leases};
 use crate::replica::sessions::{
-    KeptTxn, Refusal, RowError, SessionOutcome, SessionStats, SessionWrite, Sessions, Verdict,
+    KeptTxn, Refusal, RowError, SESSION_ROWS, SessionOutcome, SessionStats, SessionWrite, Sessions,
+    Verdict,
 };
 use crate::replica::state_machine::StateMachine;
 use crate::replica::txn_facts::{Decision, TxnVerdict};
@@ -57,6 +58,7 @@ use beachdb_proto::{
     ConditionFailed, ErrorCode, ErrorReply, LeaseInfo, LeaseReply, Registered, Response,
 };
 use bytes::Bytes;
+use std::borrow::Borrow;
 
 /// The byte behind [`RESERVED_KEY_PREFIX`] in the key of the members.
 const MEMBERS_ROW: u8 = b'm';
@@ -243,39 +245,38 @@ pub struct Replicated {
 impl Replicated {
     /// From all rows under the reserved prefix, in the order of their keys. `max_sessions` is the same on every replica.
     pub fn from_rows(max_sessions: usize, rows: &[(Vec<u8>, Bytes)]) -> Result<Self, RowError> {
-        let mut members = MembershipHistory::default();
-        let mut users = Users::default();
-        let mut leases = Leases::default();
-        let mut features = 0;
-        let mut history_from = SequenceNumber::ZERO;
-        let mut floor = None;
-        for (key, value) in rows {
-            match key.strip_prefix(RESERVED_KEY_PREFIX) {
-                Some([MEMBERS_ROW]) => members.reset(decode_members(key, value)?),
-                Some([crate::replica::sessions::SESSION_ROWS, ..]) => {}
-                Some(name @ ([USER_ROWS, ..] | [REQUIRED_ROW])) => {
-                    users.take_row(key, name, value)?;
-                }
-                Some([LEASE_ROWS, ..] | [CLOCK_ROW]) => leases.take_row(key, value)?,
-                Some([FEATURES_ROW]) => features = decode_features(key, value)?,
-                Some([HISTORY_ROW]) => history_from = SequenceNumber(decode_number(key, value)?),
-                Some([FLOOR_ROW]) => floor = Some(SequenceNumber(decode_number(key, value)?)),
-                _ => return Err(RowError::new(key, "this version has no row with such a key")),
-            }
+        Self::read(max_sessions, rows.iter().map(Ok))
+    }
+
+    /// The same from a source that may fail. It keeps no row, so a start needs no second copy of the sessions.
+    pub(crate) fn read<E: From<RowError>>(
+        max_sessions: usize,
+        rows: impl Iterator<Item = Result<impl Borrow<(Vec<u8>, Bytes)>, E>>,
+    ) -> Result<Self, E> {
+        let mut all = Self { sessions: Sessions::new(max_sessions), ..Self::default() };
+        for row in rows {
+            let row = row?;
+            let (key, value) = row.borrow();
+            all.take_row(key, value)?;
         }
-        let sessions = Sessions::from_rows(max_sessions, rows)?;
-        let (shortened_to, rows) = (SequenceNumber::ZERO, Vec::new());
-        Ok(Self {
-            sessions,
-            members,
-            users,
-            leases,
-            features,
-            history_from,
-            floor,
-            shortened_to,
-            rows,
-        })
+        all.sessions.check_uses()?;
+        Ok(all)
+    }
+
+    fn take_row(&mut self, key: &[u8], value: &Bytes) -> Result<(), RowError> {
+        match key.strip_prefix(RESERVED_KEY_PREFIX) {
+            Some([MEMBERS_ROW]) => self.members.reset(decode_members(key, value)?),
+            Some([SESSION_ROWS, ..]) => self.sessions.take_row(key, value)?,
+            Some(name @ ([USER_ROWS, ..] | [REQUIRED_ROW])) => {
+                self.users.take_row(key, name, value)?
+            }
+            Some([LEASE_ROWS, ..] | [CLOCK_ROW]) => self.leases.take_row(key, value)?,
+            Some([FEATURES_ROW]) => self.features = decode_features(key, value)?,
+            Some([HISTORY_ROW]) => self.history_from = SequenceNumber(decode_number(key, value)?),
+            Some([FLOOR_ROW]) => self.floor = Some(SequenceNumber(decode_number(key, value)?)),
+            _ => return Err(RowError::new(key, "this version has no row with such a key")),
+        }
+        Ok(())
     }
 
     /// Whether the entry's operations are applied if its conditions hold: it repeats nothing and is not refused.
@@ -604,8 +605,10 @@ impl Replicated {
         rows: &[(Vec<u8>, Bytes)],
     ) -> Result<(), RowError> {
         let rows = if beachdb_base::planted!(SessionsNotInstalled) { &[] } else { rows };
-        let shortened_to = self.shortened_to;
-        *self = Self { shortened_to, ..Self::from_rows(self.sessions.max_sessions(), rows)? };
+        let (shortened_to, max_sessions) = (self.shortened_to, self.sessions.max_sessions());
+        // The new sessions can then use the memory of the old ones.
+        self.sessions = Sessions::new(max_sessions);
+        *self = Self { shortened_to, ..Self::from_rows(max_sessions, rows)? };
         if beachdb_base::planted!(FloorNotInstalled) {
             self.floor = None;
         }

@@ -21,7 +21,7 @@
 //!
 //! Invariants:
 //! - What is in memory is a function of the rows, and the rows change in the same apply as the data
-//!   ([`Sessions::from_rows`] at open and after an installed snapshot). Therefore a duplicate changes nothing at all, and
+//!   ([`Sessions::take_row`] at open and after an installed snapshot). Therefore a duplicate changes nothing at all, and
 //!   *acked below* is the highest that an outcome's own write said: the outcome that said it is only dropped for a
 //!   later one that says more.
 //! - An id is known or it is not: an evicted one is never known again, since ids are log indexes.
@@ -38,7 +38,6 @@ use beachdb_base::txn::{TxnRefusal, TxnSummary};
 use beachdb_base::{InternalOp, LogIndex, SequenceNumber};
 use byteorder::BigEndian;
 use byteorder::ByteOrder;
-use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -196,38 +195,34 @@ impl Sessions {
         Self { by_id: BTreeMap::new(), by_use: BTreeMap::new(), outcomes: 0, max_sessions }
     }
 
-    /// Builds them from all rows under the reserved prefix, in the order of their keys; other rows are passed over.
-    pub fn from_rows(max_sessions: usize, rows: &[(Vec<u8>, Bytes)]) -> Result<Self, RowError> {
-        let mut sessions = Self::new(max_sessions);
-        for (key, value) in rows {
-            match RowKey::decode(key)? {
-                Some(RowKey { id, sequence: None }) => {
-                    let owner = match value.split_first() {
-                        Some((&ROW_VERSION, [])) => None,
-                        Some((&OWNED, name)) if name.is_ascii() && !name.is_empty() => {
-                            Some(name.iter().copied().map(char::from).collect())
-                        }
-                        _ => return Err(RowError::new(key, "not version 1 or 2 of a session")),
-                    };
-                    sessions.insert(id, owner);
-                }
-                Some(RowKey { id, sequence: Some(sequence) }) => {
-                    let (kept, value) = decode_txn(key, value)?;
-                    let (outcome, acked_below) = decode_outcome(key, sequence, value)?;
-                    if !sessions.by_id.contains_key(&id) {
-                        return Err(RowError::new(key, "the outcome of a session without a row"));
+    /// Takes the next row of sessions, in the order of the keys. [`Sessions::check_uses`] follows the last one.
+    pub fn take_row(&mut self, key: &[u8], value: &[u8]) -> Result<(), RowError> {
+        match RowKey::decode(key)? {
+            Some(RowKey { id, sequence: None }) => {
+                let owner = match value.split_first() {
+                    Some((&ROW_VERSION, [])) => None,
+                    Some((&OWNED, name)) if name.is_ascii() && !name.is_empty() => {
+                        Some(name.iter().copied().map(char::from).collect())
                     }
-                    if outcome.index.0 <= id {
-                        let problem = format!("written at {}, before the session", outcome.index);
-                        return Err(RowError::new(key, problem));
-                    }
-                    sessions.keep(id, sequence, Kept { outcome, acked_below, txn: kept });
-                }
-                None => {}
+                    _ => return Err(RowError::new(key, "not version 1 or 2 of a session")),
+                };
+                self.insert(id, owner);
             }
+            Some(RowKey { id, sequence: Some(sequence) }) => {
+                let (kept, value) = decode_txn(key, value)?;
+                let (outcome, acked_below) = decode_outcome(key, sequence, value)?;
+                if !self.by_id.contains_key(&id) {
+                    return Err(RowError::new(key, "the outcome of a session without a row"));
+                }
+                if outcome.index.0 <= id {
+                    let problem = format!("written at {}, before the session", outcome.index);
+                    return Err(RowError::new(key, problem));
+                }
+                self.keep(id, sequence, Kept { outcome, acked_below, txn: kept });
+            }
+            None => {}
         }
-        sessions.check_uses()?;
-        Ok(sessions)
+        Ok(())
     }
 
     /// What to do with a write of a session at `index` of the log. Changes nothing.
@@ -340,7 +335,7 @@ impl Sessions {
     }
 
     /// An entry is of one session. (Two that claim the same one, and the rows are not ours.)
-    fn check_uses(&mut self) -> Result<(), RowError> {
+    pub fn check_uses(&mut self) -> Result<(), RowError> {
         self.by_use = self.by_id.iter().map(|(id, session)| (session.last_used, *id)).collect();
         match self.by_id.iter().find(|(id, s)| self.by_use.get(&s.last_used) != Some(*id)) {
             None => Ok(()),
