@@ -21,6 +21,7 @@ static ALLOCATOR: CachingAllocator = CachingAllocator;
 fn main() {
     // The event loop runs in this thread.
     CachingAllocator::cache_in_this_thread();
+    os::release_large_blocks();
     std::process::exit(run());
 }
 

@@ -45,6 +45,23 @@ impl CachingAllocator {
     }
 }
 
+/// Makes glibc return freed blocks of 1 MiB or more to the system. By default it raises this threshold up to 32 MiB, and then keeps such
+/// blocks in each thread's arena, where no limit of the node counts them. `MALLOC_MMAP_THRESHOLD_` and `MALLOC_TRIM_THRESHOLD_` in the
+/// environment take precedence.
+pub fn release_large_blocks() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    for (variable, parameter, bytes) in [
+        ("MALLOC_MMAP_THRESHOLD_", libc::M_MMAP_THRESHOLD, 1 << 20),
+        // With the default of 128 KiB, the heap would shrink and grow with every batch of requests.
+        ("MALLOC_TRIM_THRESHOLD_", libc::M_TRIM_THRESHOLD, 4 << 20),
+    ] {
+        if std::env::var_os(variable).is_none() {
+            // SAFETY: the call has no preconditions. If it fails, the default stays.
+            unsafe { libc::mallopt(parameter, bytes) };
+        }
+    }
+}
+
 /// glibc adds 8 bytes to a block and rounds up to 16, so these sizes waste nothing.
 const fn class_layout(class: usize) -> Layout {
     // SAFETY: the alignment is a power of two, and the size is small.

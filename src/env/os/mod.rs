@@ -21,7 +21,7 @@ mod jobs;
 mod turns;
 mod usage;
 
-pub use allocator::CachingAllocator;
+pub use allocator::{CachingAllocator, release_large_blocks};
 pub use backlog::deepen_backlog;
 pub use disk::OsDisk;
 pub use home::{expand_home, path_parser};
