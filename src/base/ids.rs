@@ -114,6 +114,12 @@ impl ClusterUid {
         Self(if random == 0 { 1 } else { random })
     }
 
+    /// Whether `text` is a uid as it is displayed.
+    #[must_use]
+    pub fn is_spelled(text: &str) -> bool {
+        u64::from_str_radix(text, 16).is_ok_and(|uid| Self(uid).to_string() == text)
+    }
+
     /// Whether it is [`ClusterUid::NONE`].
     #[must_use]
     pub const fn is_none(self) -> bool {

@@ -64,6 +64,8 @@ pub const MAX_RENEWAL_ROUNDS: usize = 256;
 pub const MAX_SESSION_WINDOW: u16 = 256;
 /// Most members of a cluster, voters and learners together; adding one more is refused.
 pub const MAX_MEMBERS: usize = 32;
+/// For this time after its formation, a cluster is reported as new, because its nodes may have been started on the wrong directories.
+pub const NEW_CLUSTER_MS: u64 = 30 * 60 * 1_000;
 /// Longest address of a member; a longer one is refused. A DNS name has at most 253 bytes, `:65535` has 6.
 pub const MAX_ADDRESS_BYTES: usize = 260;
 /// Largest encoded membership: all members, with the longest addresses.

@@ -65,8 +65,8 @@ pub mod watch;
 /// Ids, batches, and conditions, which calls of this crate take.
 pub use beachdb_base as base;
 pub use beachdb_proto::{
-    AdminRequest, Effect, ErrorCode, ErrorReply, HelloReply, LeaseInfo, ScanEntry, ScanReply,
-    Staleness,
+    AdminRequest, ClientFilter, Effect, ErrorCode, ErrorReply, HelloReply, LeaseInfo, ScanEntry,
+    ScanReply, Staleness,
 };
 pub use election::{Election, Leader, Observer};
 pub use endpoints::Endpoints;
@@ -116,7 +116,7 @@ pub struct ClientOptions {
     pub connect_timeout: Duration,
     /// What the client calls itself in the server's log; at most 255 bytes.
     pub name: String,
-    /// The cluster id to insist on; empty = any.
+    /// The cluster to insist on: `NAME`, `UID`, or `NAME/UID`; empty = any. Only the uid tells a cluster from a new one with the same name.
     pub cluster: String,
     /// Speak TLS, with these certificates; none: plainly.
     pub tls: Option<ClientTls>,
@@ -449,6 +449,16 @@ impl Client {
     /// The requests that took long on this node, and what each waited for: a JSON document.
     pub fn slow_log(&mut self) -> Result<String, ClientError> {
         self.trace(TraceRequest::Slow).map(text)
+    }
+
+    /// The connections of this node, and the logins that it has refused: a JSON document.
+    pub fn clients(&mut self) -> Result<String, ClientError> {
+        self.trace(TraceRequest::Clients).map(text)
+    }
+
+    /// Has this node close the connections that `filter` selects, except this one. Returns their number.
+    pub fn disconnect(&mut self, filter: ClientFilter<'_>) -> Result<u64, ClientError> {
+        Ok(self.changed_cluster(&AdminRequest::Disconnect(filter))?.last_seq.0)
     }
 
     /// The last events of the node's flight recorder: a [dump](beachdb_base::dump).

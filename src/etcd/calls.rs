@@ -274,6 +274,12 @@ impl Calls {
         self.working > 0
     }
 
+    /// The number of requests at the node, watches included.
+    #[must_use]
+    pub fn requests_in_flight(&self) -> usize {
+        self.shared.borrow().sent.len()
+    }
+
     /// Whether a login has failed. The node then accepts no other one on this connection.
     #[must_use]
     pub fn has_failed_login(&self) -> bool {

@@ -76,6 +76,9 @@ pub struct Tally {
     stood_still_at: Latest,
     #[serde(skip)]
     syncs: LastSyncs,
+    /// The log group in flight, and since when.
+    #[serde(skip)]
+    syncing: Option<(u64, Nanos)>,
 }
 
 /// What [`Tally`] counted within `RECENT_NS`, of each at most `RECENT_EVENTS`: totals say little about now.
@@ -87,6 +90,8 @@ pub struct Recent {
     pub stood_still: u64,
     /// The last syncs of the log, however long ago.
     pub syncs: [Option<LogSync>; SYNCS],
+    /// How long the log has waited for its present sync; `null` if there is none.
+    pub syncing_ms: Option<u64>,
 }
 
 /// A quarter of an hour.
@@ -120,6 +125,12 @@ impl Tally {
         self.syncs.note(now, ns, bytes);
     }
 
+    /// This group of the log is in flight now, if any.
+    pub(crate) fn syncing(&mut self, now: Nanos, group: Option<u64>) {
+        let same = self.syncing.filter(|(known, _)| Some(*known) == group);
+        self.syncing = same.or(group.map(|group| (group, now)));
+    }
+
     /// This is the leader now, if there is one, and its term.
     pub(crate) fn leader(&mut self, now: Nanos, leader: Option<ReplicaId>, term: Term) {
         let leader = leader.map(|leader| (leader, term));
@@ -136,6 +147,7 @@ impl Tally {
             leader_changes: self.led_at.recent(now),
             stood_still: self.stood_still_at.recent(now),
             syncs: self.syncs.at(now),
+            syncing_ms: self.syncing.map(|(_, since)| now.since(since) / 1_000_000),
         }
     }
 }

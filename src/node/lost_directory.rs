@@ -66,7 +66,8 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             Event::EndWait(origin) => self.requests.watches.end_wait(now, origin),
             Event::Request { origin, request, deadline, received_at, bytes } => {
                 let opcode = request.opcode();
-                let arrival = Arrival { origin, opcode, deadline, received_at, bytes };
+                let user = self.requests.user_id(&self.replica, origin.conn);
+                let arrival = Arrival { origin, user, opcode, deadline, received_at, bytes };
                 if self.replica.serves_in_doubt(&request) {
                     self.request(now, arrival, request, out);
                 } else {
@@ -100,6 +101,8 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
                 }
             }
             Event::EndOfTurn => {
+                // The end of a sync is no longer reported.
+                self.replica.tally.syncing(now, None);
                 self.requests.admission.turn(now);
                 self.requests.serve_watches(&mut self.replica, now, out);
                 self.requests.serve_reads(&mut self.replica, now, out);

@@ -20,7 +20,7 @@ use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId, S
 use beachdb_engine::EngineStats;
 use beachdb_env::{Completion, Env, LockGuard};
 use beachdb_proto as proto;
-use beachdb_proto::{ErrorCode, Request, Response};
+use beachdb_proto::{AdminRequest, ErrorCode, Request, Response};
 use beachdb_raft as raft;
 use beachdb_raft::message::Body;
 use beachdb_raft::{HardState, LogOutcome, LogStore, Message, Raft, Role};
@@ -275,6 +275,12 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.requests.check_access(&mut self.replica, conn, request)
     }
 
+    /// The name of the user of a connection, if it has a login.
+    #[must_use]
+    pub fn user_of(&self, conn: u64) -> Option<&str> {
+        self.requests.user_of(&self.replica, conn).map(|user| &user.name[..])
+    }
+
     /// Whether the client of this connection must log in before it may ask for anything.
     #[must_use]
     pub fn is_stranger(&self, conn: u64) -> bool {
@@ -365,7 +371,8 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         match event {
             Event::Request { origin, request, deadline, received_at, bytes } => {
                 let opcode = request.opcode();
-                let arrival = Arrival { origin, opcode, deadline, received_at, bytes };
+                let user = self.requests.user_id(&self.replica, origin.conn);
+                let arrival = Arrival { origin, user, opcode, deadline, received_at, bytes };
                 self.request(now, arrival, request, out);
             }
             Event::Certificate { conn, names } => self.requests.auth.certificate(conn, names),
@@ -602,13 +609,15 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             Request::Users => Some(Response::Users(status::json(&self.replica.users()))),
             Request::Hello(hello) => {
                 self.requests.forwarding.redirect(arrival.origin.conn, hello.redirect);
-                Some(self.replica.hello(&hello))
+                Some(self.replica.hello(now, &hello))
             }
             Request::Ping => Some(Response::Pong),
             Request::Status => Some(Response::Status(status::json(&self.status(now)))),
             Request::Stats => Some(Response::Stats(status::json(&self.stats(now)))),
             Request::Members => Some(Response::Members(status::json(&self.replica.members()))),
-            Request::Trace(_) | Request::Monitor(_) => Some(Self::not_here()),
+            Request::Trace(_)
+            | Request::Monitor(_)
+            | Request::Admin(AdminRequest::Disconnect(_)) => Some(Self::not_here()),
             _ if self.replica.phase != Phase::Running
                 && !self.requests.waits_for_leader(&self.replica, arrival.opcode) =>
             {
@@ -647,6 +656,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             self.requests.take_events(&mut self.replica, now);
         }
         self.replica.kick_log(now);
+        self.replica.tally.syncing(now, self.replica.log.in_flight());
         self.requests.admission.turn(now);
         self.replica.rate_limited.tell(now, &mut self.replica.trace);
         self.replica.tally.leader(now, self.replica.raft.leader(), self.replica.raft.term());
@@ -758,6 +768,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             node: self.replica.identity.node_id.0,
             cluster: self.replica.identity.cluster_id.clone(),
             cluster_uid: self.replica.uid(),
+            formed_ms: self.replica.formed_ms(now),
             incarnation: format!("{:016x}", self.replica.identity.incarnation),
             role: self.replica.raft.role().name(),
             term: self.replica.raft.term().0,

@@ -774,7 +774,7 @@ fn what_reads_have_found_on_the_disk_is_bounded_until_the_loop_takes_it() {
 /// The number of reads submitted to the disk is limited, so that each turn has little to check. The others follow.
 #[test]
 fn few_reads_are_on_the_disk_at_once_and_the_others_follow() {
-    use crate::requests::reads::MAX_SUBMITTED_READS;
+    use crate::requests::reads::disk::MAX_SUBMITTED_READS;
     let mut world = World::with(1, MapMachine::with_reads_on_disk(), |_| {});
     world.driver.settle();
     let gets: Vec<Origin> = (0..MAX_SUBMITTED_READS + 10).map(|_| world.get("k")).collect();
@@ -790,7 +790,7 @@ fn few_reads_are_on_the_disk_at_once_and_the_others_follow() {
 /// A read whose deadline has passed is not submitted to the disk.
 #[test]
 fn a_read_that_nobody_waits_for_any_more_does_not_go_to_the_disk() {
-    use crate::requests::reads::MAX_SUBMITTED_READS;
+    use crate::requests::reads::disk::MAX_SUBMITTED_READS;
     let mut world = World::with(1, MapMachine::with_reads_on_disk(), |_| {});
     world.driver.settle();
     let get = Request::Get { key: b"k", snapshot: SequenceNumber::ZERO };

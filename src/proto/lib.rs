@@ -89,7 +89,9 @@ pub use frame::{Decoded, FrameError, FrameHeader};
 pub use lease::{LeaseIds, LeaseInfo, LeaseReply, LeaseRequest};
 pub use monitor::MonitorRequest;
 pub use multi_get::{KeyList, MultiGetReply, MultiGetRequest};
-pub use request::{AdminRequest, HelloRequest, Request, RequestError, ScanRange, ScanRequest};
+pub use request::{
+    AdminRequest, ClientFilter, HelloRequest, Request, RequestError, ScanRange, ScanRequest,
+};
 pub use response::{
     HelloReply, Registered, Response, ResponseError, ScanEntry, ScanReply, Staleness,
 };

@@ -41,6 +41,9 @@ const ADMIN_VERIFY: u8 = 6;
 const ADMIN_COMPACT: u8 = 7;
 const ADMIN_ACCESS: u8 = 8;
 const ADMIN_TRIM_HISTORY: u8 = 9;
+const ADMIN_DISCONNECT: u8 = 10;
+const BY_ADDRESS: u64 = 1;
+const BY_USER: u64 = 2;
 
 /// A decoded request; keys and batches borrow from the receive buffer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -157,6 +160,17 @@ pub enum AdminRequest<'a> {
     Access(Secret<'a>),
     /// The history starts at this sequence number, not 0: no node can be asked for an older snapshot or change from now on.
     TrimHistory(SequenceNumber),
+    /// The node that is asked closes these client connections, except the one of this request.
+    Disconnect(ClientFilter<'a>),
+}
+
+/// Selects client connections. Each text is 1 ..= [`MAX_ADDRESS_BYTES`] bytes of printable ASCII without spaces.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ClientFilter<'a> {
+    /// The one from `IP:PORT`, or all from `IP`.
+    Address(&'a str),
+    /// Those of the user with this name.
+    User(&'a str),
 }
 
 /// The body of HELLO.
@@ -168,7 +182,7 @@ pub struct HelloRequest<'a> {
     pub max_version: u8,
     /// What the client calls itself, for logs.
     pub name: &'a str,
-    /// The cluster the client expects; empty = any. Another one is refused with `WRONG_CLUSTER`.
+    /// The cluster the client expects: `NAME`, `UID`, or `NAME/UID`; empty = any. Another one is refused with `WRONG_CLUSTER`.
     pub cluster: &'a str,
     /// A node that does not lead is to refuse the writes of this connection with `NOT_LEADER`, and not to forward them.
     pub redirect: bool,
@@ -702,7 +716,9 @@ fn decode_admin(body: &[u8]) -> Result<AdminRequest<'_>, RequestError> {
     }
     let address_len = usize::from(BigEndian::read_u16(&fixed[6..8]));
     let address_expected = match kind {
-        ADMIN_ADD if !(1..=MAX_ADDRESS_BYTES).contains(&address_len) => Some("1 to 260"),
+        ADMIN_ADD | ADMIN_DISCONNECT if !(1..=MAX_ADDRESS_BYTES).contains(&address_len) => {
+            Some("1 to 260")
+        }
         ADMIN_COMPACT if address_len > 2 * MAX_KEY_BYTES => Some("at most two keys of 8192 bytes"),
         ADMIN_CHECKPOINT if !(1..=MAX_CHECKPOINT_PATH_BYTES).contains(&address_len) => {
             Some("1 to 1024")
@@ -760,8 +776,13 @@ fn decode_admin(body: &[u8]) -> Result<AdminRequest<'_>, RequestError> {
             Ok(AdminRequest::TrimHistory(SequenceNumber(node.0)))
         }
         ADMIN_TRIM_HISTORY => Err(bad("sequence number", 8, "from 1 to 2^56 - 1", node.0 as usize)),
+        ADMIN_DISCONNECT => match node.0 {
+            BY_ADDRESS => Ok(AdminRequest::Disconnect(ClientFilter::Address(peer_address))),
+            BY_USER => Ok(AdminRequest::Disconnect(ClientFilter::User(peer_address))),
+            other => Err(bad("filter", 8, "1 (address) or 2 (user)", other as usize)),
+        },
         other => {
-            let expected = "1 (add), 2 (promote), 3 (remove), 4 (transfer), 5 (checkpoint), 6 (verify), 7 (compact), 8 (users), or 9 (trim history)";
+            let expected = "1 (add), 2 (promote), 3 (remove), 4 (transfer), 5 (checkpoint), 6 (verify), 7 (compact), 8 (users), 9 (trim history), or 10 (disconnect)";
             Err(bad("kind", 0, expected, other.into()))
         }
     }
@@ -820,6 +841,12 @@ fn encode_admin(out: &mut Vec<u8>, admin: &AdminRequest<'_>) {
         AdminRequest::Checkpoint { dir } => (ADMIN_CHECKPOINT, NodeId::ZERO, dir),
         AdminRequest::Verify { rate } => (ADMIN_VERIFY, NodeId(rate), ""),
         AdminRequest::TrimHistory(floor) => (ADMIN_TRIM_HISTORY, NodeId(floor.0), ""),
+        AdminRequest::Disconnect(ClientFilter::Address(address)) => {
+            (ADMIN_DISCONNECT, NodeId(BY_ADDRESS), address)
+        }
+        AdminRequest::Disconnect(ClientFilter::User(name)) => {
+            (ADMIN_DISCONNECT, NodeId(BY_USER), name)
+        }
     };
     out.extend_from_slice(&[kind, 0, 0, 0, 0, 0]);
     out.extend_from_slice(&(address.len() as u16).to_be_bytes());

@@ -8,6 +8,7 @@ const BYTES: usize = 16;
 const EVENTS: u8 = 1;
 const SLOW: u8 = 2;
 const REQUEST: u8 = 3;
+const CLIENTS: u8 = 4;
 
 /// What is asked for. The answer is a JSON document, but to the first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -19,6 +20,8 @@ pub enum TraceRequest {
     /// What the request with this id waited for, which was sent on this connection with
     /// [`FLAG_EXPLAIN`](super::frame::FLAG_EXPLAIN), or took long.
     Request(u64),
+    /// The connections of clients, and the logins that were refused.
+    Clients,
 }
 
 impl TraceRequest {
@@ -29,6 +32,7 @@ impl TraceRequest {
             Self::Events => "events",
             Self::Slow => "slow log",
             Self::Request(_) => "request",
+            Self::Clients => "clients",
         }
     }
 
@@ -37,6 +41,7 @@ impl TraceRequest {
             Self::Events => (EVENTS, 0),
             Self::Slow => (SLOW, 0),
             Self::Request(id) => (REQUEST, id),
+            Self::Clients => (CLIENTS, 0),
         };
         out.extend_from_slice(&[kind, 0, 0, 0, 0, 0, 0, 0]);
         put_u64s(out, [id]);
@@ -53,8 +58,14 @@ impl TraceRequest {
             (REQUEST, id) => Ok(Self::Request(id)),
             (EVENTS, 0) => Ok(Self::Events),
             (SLOW, 0) => Ok(Self::Slow),
-            (EVENTS | SLOW, id) => Err(("request id", 8, "0 for this kind", id as usize)),
-            (kind, _) => Err(("kind", 0, "1 (events), 2 (slow log), or 3 (request)", kind.into())),
+            (CLIENTS, 0) => Ok(Self::Clients),
+            (EVENTS | SLOW | CLIENTS, id) => Err(("request id", 8, "0 for this kind", id as usize)),
+            (kind, _) => Err((
+                "kind",
+                0,
+                "1 (events), 2 (slow log), 3 (request), or 4 (clients)",
+                kind.into(),
+            )),
         }
     }
 }

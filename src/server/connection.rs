@@ -86,10 +86,9 @@ pub trait Sink {
     fn request(&mut self, incoming: Incoming<'_>);
     /// Whether the client must log in first: no large frame is collected for it.
     fn is_stranger(&self) -> bool;
-    /// Whether this request, the last one, is already refused with `BUSY`. The reply is sent at the end of the turn, like all
-    /// others.
-    fn has_refused(&self, _request_id: u64) -> bool {
-        false
+    /// The error of this request, the last one, if it is already refused. The reply is sent at the end of the turn, like all others.
+    fn refusal(&self, _request_id: u64) -> Option<ErrorCode> {
+        None
     }
     /// What the node knows without a request.
     fn view(&self) -> NodeView {
@@ -153,6 +152,9 @@ pub struct Connection {
     in_flight: InFlight,
     /// Those in flight that were refused in this turn.
     refused: usize,
+    /// Whether the last HELLO was refused, and whether the last AUTH could not be decoded. A client counts later writes as refused.
+    has_failed_hello: bool,
+    has_invalid_auth: bool,
     /// HEX is on: a text client is shown the frames that a binary one would exchange.
     shows_frames: bool,
     /// For the text command in flight, should it find nothing.
@@ -199,6 +201,8 @@ impl Connection {
             starved: true,
             in_flight: InFlight::default(),
             refused: 0,
+            has_failed_hello: false,
+            has_invalid_auth: false,
             shows_frames: false,
             hint: None,
             window: FIRST_WINDOW,
@@ -342,7 +346,7 @@ impl Connection {
         request_id: u64,
         response: &Response,
     ) -> bool {
-        if self.wire == Wire::Http {
+        if self.speaks_etcd() {
             self.active_at = now;
             self.etcd.iter_mut().for_each(|etcd| etcd.reply(request_id, response));
             return false;
@@ -443,7 +447,22 @@ impl Connection {
         self.etcd.as_ref().map_or(self.pending.len(), |etcd| etcd.held_bytes())
     }
 
-    /// What they cost the others: bytes, times the nanoseconds since the incomplete request began.
+    /// All memory that the client makes the node hold: its input, its unanswered requests, and its replies.
+    pub fn memory_bytes(&self) -> usize {
+        self.held_bytes() + self.in_flight.bytes() + self.output.held_bytes()
+    }
+
+    /// The number of its requests that the node has not answered.
+    pub fn requests_in_flight(&self) -> usize {
+        self.etcd.as_ref().map_or(self.in_flight.len(), |etcd| etcd.requests_in_flight())
+    }
+
+    /// Whether the client uses etcd's API.
+    pub fn speaks_etcd(&self) -> bool {
+        self.wire == Wire::Http
+    }
+
+    /// What its held bytes cost the others: their number, times the nanoseconds since the incomplete request began.
     pub fn input_cost(&self, now: Nanos) -> u64 {
         if let Some(etcd) = &self.etcd {
             // Its watches may rightly be old, so only its size counts, like that of a request that has waited for a second.
@@ -459,7 +478,7 @@ impl Connection {
 
     /// What they cost the others: bytes, times the nanoseconds since the client last took some.
     pub fn output_cost(&self, now: Nanos) -> u64 {
-        cost(self.output.len(), now.since(self.taken_at))
+        cost(self.output.held_bytes(), now.since(self.taken_at))
     }
 
     /// Unsent replies, to send them. The caller says afterwards that bytes were taken: [`Connection::taken`].
@@ -739,8 +758,21 @@ impl Connection {
             Err(e @ RequestError::PeerFrame { .. }) => {
                 return self.refuse_frame(now, header.request_id, &e.reply());
             }
-            Err(e) => return self.answer_frame(now, header, e.reply()),
+            Err(e) => {
+                self.has_failed_hello |= Opcode::from_u8(header.opcode) == Some(Opcode::Hello);
+                self.has_invalid_auth |= Opcode::from_u8(header.opcode) == Some(Opcode::Auth);
+                return self.answer_frame(now, header, e.reply());
+            }
         };
+        let opcode = request.opcode();
+        if (self.has_failed_hello || self.has_invalid_auth) && opcode.is_write() {
+            let first = if self.has_failed_hello { "HELLO" } else { "AUTH" };
+            let message = format!(
+                "the last {first} of this connection was refused; send it again before a write"
+            );
+            let error = ErrorReply::new(ErrorCode::BadRequest, Effect::NotApplied, message);
+            return self.answer_frame(now, header, error);
+        }
         let explain = header.flags & FLAG_EXPLAIN != 0;
         let is_watch = matches!(request, Request::Watch { .. });
         let unanswered =
@@ -759,7 +791,13 @@ impl Connection {
             deadline: deadline(self.received_at, header.word),
             bytes: header.length as usize,
         });
-        self.refused += usize::from(sink.has_refused(header.request_id));
+        let refusal = sink.refusal(header.request_id);
+        self.refused += usize::from(refusal == Some(ErrorCode::Busy));
+        match opcode {
+            Opcode::Hello => self.has_failed_hello = refusal.is_some(),
+            Opcode::Auth => self.has_invalid_auth = false,
+            _ => {}
+        }
     }
 
     /// Takes a text line, or decides what the first bytes of the connection are.

@@ -12,11 +12,17 @@ pub enum CloseReason {
     Failed,
     /// It did not take its replies.
     SlowReader,
+    /// An administrator has asked for it.
+    Killed,
 }
 
 impl CloseReason {
-    const ALL: [(Self, &'static str); 3] =
-        [(Self::Finished, "finished"), (Self::Failed, "failed"), (Self::SlowReader, "slow_reader")];
+    const ALL: [(Self, &'static str); 4] = [
+        (Self::Finished, "finished"),
+        (Self::Failed, "failed"),
+        (Self::SlowReader, "slow_reader"),
+        (Self::Killed, "killed"),
+    ];
 }
 
 /// Counts since the start of the process.
@@ -31,7 +37,7 @@ pub struct Counters {
     /// Times accepting failed, mostly for want of file descriptors.
     pub accept_failures: u64,
     /// Connections closed, by [`CloseReason`].
-    pub closed: [u64; 3],
+    pub closed: [u64; 4],
     /// Connections told that they were idle or slow.
     pub timeouts: u64,
     /// Requests given to the node.

@@ -175,6 +175,11 @@ impl EtcdPort {
         self.is_runnable() || self.calls.has_requests()
     }
 
+    /// The number of its requests that the node has not answered.
+    pub fn requests_in_flight(&self) -> usize {
+        self.calls.requests_in_flight()
+    }
+
     /// Whether the connection is in use, even if it is silent.
     pub fn is_busy(&self) -> bool {
         self.calls.is_busy()

@@ -14,7 +14,7 @@
 //! - *Fair*: a connection gets one read of at most `READ_BUDGET_BYTES` a turn, and has its requests admitted in rounds, so many
 //!   ([`REQUESTS_PER_ROUND`](beachdb_base::limits::REQUESTS_PER_ROUND)) before the others have theirs. The connection's remaining requests
 //!   wait in `ready`, and a turn does not block in `poll` while `ready` has connections. A turn serves clients for [`TURN_BUDGET`]
-//!   at most. mio is edge-triggered: `readable` remembers the edge until a read would block.
+//!   at most; if that is not enough, users take turns. mio is edge-triggered: `readable` remembers the edge until a read would block.
 //! - *Submit, then write*: the log group of a turn is on its way to the disk before the replies of the turn are encoded
 //!   and sent (the other order cost 15 %).
 //! - *Peers first*: what comes from other nodes is taken before the clients have their turn, and leaves before the replies, so
@@ -32,16 +32,19 @@
 //! What it does not do: decide anything about requests. It never touches a file, and never waits for one.
 
 mod accepting;
+mod clients;
 mod draining;
 mod ports;
 mod recording;
 mod reloading;
 mod shedding;
 
+use clients::{Question, Questions};
 use draining::{LINGER, Stopping};
 pub use ports::{Addresses, Ports};
 use recording::Told;
 pub(super) use reloading::tuning;
+use shedding::Crowding;
 
 use super::ServerError;
 use super::connection::{Incoming, Patience, Sink, Timeouts};
@@ -51,6 +54,7 @@ use super::link::{Link, LinkKey};
 use super::metrics::Scrape;
 use super::peers::{Happened, PeerMetrics, Peers};
 use super::recorder::Recorder;
+use super::refused_clients::RefusedClients;
 use super::reload::Reloader;
 use super::request_records::{RequestRecord, RequestRecords};
 use super::service::Service;
@@ -63,7 +67,7 @@ use beachdb_base::{Nanos, NodeId};
 use beachdb_env::{Clock, Completion, Jobs, os};
 use beachdb_etcd::NodeView;
 use beachdb_node::{Action, Event, Origin, ServiceRate};
-use beachdb_proto::{ErrorCode, Opcode, Request, Response};
+use beachdb_proto::{AdminRequest, ErrorCode, Opcode, Request, Response, TraceRequest};
 use mio::net::TcpListener;
 use mio::{Events, Interest, Poll, Token};
 use signal_hook_mio::v1_0::Signals;
@@ -153,12 +157,17 @@ pub struct EventLoop<S> {
     records: RequestRecords,
     recorder: Recorder,
     told: Told,
+    refused_clients: RefusedClients,
+    questions: Questions,
     /// When the process began, in nanoseconds since 1970.
     started: u64,
     held_bytes: usize,
+    /// The memory of all unsent replies.
     unsent_bytes: usize,
-    /// In this turn there was no room for a large reply.
-    crowded_at: Option<Nanos>,
+    /// The last turn in which there was no room for a large reply.
+    crowding: Option<Crowding>,
+    /// The last turn had no time for all ready connections.
+    is_behind: bool,
     /// How fast clients send the rest of half-received requests.
     input_rate: ServiceRate,
     accept_ready: bool,
@@ -185,11 +194,16 @@ struct Front<'a, S> {
     records: &'a mut RequestRecords,
     recorder: &'a Recorder,
     told: &'a mut Told,
+    refused_clients: &'a mut RefusedClients,
+    questions: &'a mut Questions,
     peers: &'a Peers,
     now: Nanos,
     /// When the connection's turn began.
     at: Nanos,
     link: u64,
+    client: SocketAddr,
+    /// The client has logged in, or has shown a certificate.
+    has_new_user: bool,
     is_tls: bool,
 }
 
@@ -200,11 +214,11 @@ impl<S: Service> Sink for Front<'_, S> {
             self.service.set_links(self.peers.status(self.now), wall_ms());
         }
         let origin = Origin { conn: self.link, request_id: incoming.request_id };
-        if let Some(response) = self.answer(&incoming.request) {
-            let opcode = incoming.request.opcode();
-            let mut path = Breakdown::begun(incoming.received_at, incoming.bytes);
-            path.until(Stage::Parse, self.at);
-            return self.effects.push(Action::Reply { origin, opcode, response, path });
+        if matches!(
+            incoming.request,
+            Request::Trace(_) | Request::Monitor(_) | Request::Admin(AdminRequest::Disconnect(_))
+        ) {
+            return self.answer(origin, &incoming);
         }
         self.records.asked(origin, &incoming.request);
         let event = Event::Request {
@@ -215,6 +229,9 @@ impl<S: Service> Sink for Front<'_, S> {
             bytes: incoming.bytes,
         };
         self.service.step(self.at, event, self.effects);
+        if let Request::Auth(auth) = incoming.request {
+            self.note_login(auth.user);
+        }
     }
 
     fn is_stranger(&self) -> bool {
@@ -242,12 +259,13 @@ impl<S: Service> Sink for Front<'_, S> {
         );
     }
 
-    fn has_refused(&self, request_id: u64) -> bool {
-        let Some(Action::Reply { origin, response, .. }) = self.effects.last() else {
-            return false;
-        };
-        let busy = matches!(response, Response::Error(error) if error.code == ErrorCode::Busy);
-        busy && *origin == Origin { conn: self.link, request_id }
+    fn refusal(&self, request_id: u64) -> Option<ErrorCode> {
+        match self.effects.last()? {
+            Action::Reply { origin, response: Response::Error(error), .. } => {
+                (*origin == Origin { conn: self.link, request_id }).then_some(error.code)
+            }
+            _ => None,
+        }
     }
 }
 
@@ -257,22 +275,30 @@ impl<S: Service> Front<'_, S> {
         if !names.is_empty() {
             let event = Event::Certificate { conn: self.link, names };
             self.service.step(self.at, event, self.effects);
+            self.has_new_user = true;
         }
     }
 
     /// Answers what the loop knows by itself, if the client may ask for it.
-    fn answer(&mut self, request: &Request<'_>) -> Option<Response> {
-        if !matches!(request, Request::Trace(_) | Request::Monitor(_)) {
-            return None;
-        }
-        if let Err(denied) = self.service.check_access(self.link, request) {
-            return Some(denied);
-        }
-        match request {
-            Request::Trace(what) => Some(self.trace(*what)),
-            Request::Monitor(wanted) => Some(self.records.monitor(self.now, self.link, wanted)),
-            _ => None,
-        }
+    fn answer(&mut self, origin: Origin, incoming: &Incoming<'_>) {
+        let request = &incoming.request;
+        let mut path = Breakdown::begun(incoming.received_at, incoming.bytes);
+        path.until(Stage::Parse, self.at);
+        let response = match (self.service.check_access(self.link, request), request) {
+            (Err(denied), _) => denied,
+            (_, Request::Trace(TraceRequest::Events)) => self.events(),
+            (_, Request::Trace(TraceRequest::Slow)) => self.slow_log(),
+            (_, Request::Trace(TraceRequest::Request(id))) => {
+                Response::Trace(self.records.request(self.at, self.link, *id).into())
+            }
+            (_, Request::Monitor(wanted)) => self.records.monitor(self.now, self.link, wanted),
+            _ => {
+                return self
+                    .questions
+                    .extend(Question::of(request).map(|question| (origin, question, path)));
+            }
+        };
+        self.effects.push(Action::Reply { origin, opcode: request.opcode(), response, path });
     }
 }
 
@@ -370,10 +396,13 @@ impl<S: Service> EventLoop<S> {
             records,
             recorder: driven.recorder,
             told: Told::default(),
+            refused_clients: RefusedClients::default(),
+            questions: Vec::new(),
             started,
             held_bytes: 0,
             unsent_bytes: 0,
-            crowded_at: None,
+            crowding: None,
+            is_behind: false,
             input_rate: ServiceRate::default(),
             accept_ready: true,
             accept_at: None,
@@ -437,6 +466,7 @@ impl<S: Service> EventLoop<S> {
         self.finish_jobs(now);
         self.accept(now);
         self.serve_ready(now);
+        self.answer_questions(now);
         self.shed_input(now);
         if self.service.next_wakeup().is_some_and(|at| at <= now) {
             // The time after the reads: the requests of this turn were checked before a change of users that is applied now, and
@@ -614,6 +644,9 @@ impl<S: Service> EventLoop<S> {
         // Whatever the turn has spent on other nodes and on finished jobs is not the clients' time.
         let began = self.clock.now();
         let mut batch = std::mem::take(&mut self.ready);
+        if self.is_behind {
+            self.alternate_users(&mut batch);
+        }
         let mut served = 0;
         while served < batch.len() {
             let at = self.clock.now();
@@ -624,6 +657,7 @@ impl<S: Service> EventLoop<S> {
             served += 1;
         }
         batch.drain(..served);
+        self.is_behind = !batch.is_empty();
         while self.clock.now().since(began) < TURN_BUDGET {
             let open = |key: &LinkKey| self.links.get(*key).filter(|link| link.lingering.is_none());
             if !self.ready.iter().filter_map(open).any(|link| link.connection.wants_another_round())
@@ -651,8 +685,8 @@ impl<S: Service> EventLoop<S> {
         if link.lingering.is_some() {
             return self.drop_input(now, key);
         }
-        let (held, unsent) = (link.connection.held_bytes(), link.connection.output().len());
-        let mut failed = false;
+        let (held, unsent) = (link.connection.held_bytes(), link.connection.output().held_bytes());
+        let (mut failed, requests) = (false, self.counters.requests);
         let mut front = Front {
             service: &mut self.service,
             effects: &mut self.effects,
@@ -660,10 +694,14 @@ impl<S: Service> EventLoop<S> {
             records: &mut self.records,
             recorder: &self.recorder,
             told: &mut self.told,
+            refused_clients: &mut self.refused_clients,
+            questions: &mut self.questions,
             peers: &self.peers,
             now,
             at,
             link: key.number(),
+            client: link.caller.address,
+            has_new_user: false,
             is_tls: self.settings.tls.is_on_for_clients(),
         };
         if link.connection.can_resume() {
@@ -677,6 +715,7 @@ impl<S: Service> EventLoop<S> {
                 Ok(Some(0)) => link.connection.end_input(now, &mut front),
                 Ok(Some(n)) => {
                     front.counters.bytes_in += n as u64;
+                    link.usage.total.received_bytes += n as u64;
                     // The node never hears of one that is refused, nor of its end.
                     if !link.refused {
                         front.introduce(link.socket.take_names());
@@ -690,24 +729,24 @@ impl<S: Service> EventLoop<S> {
                 }
                 Ok(None) => {}
                 Err(e) => {
-                    if e.kind() == io::ErrorKind::InvalidData {
-                        let (client, reason) = (link.client, e.to_string());
-                        log::info!(
-                            "clients: TLS handshake failed client={client} reason={reason:?}"
-                        );
-                    }
+                    front.note_failed_read(&e);
                     log_failed("reading", key, &e);
                     failed = true;
                 }
             }
         }
+        let has_new_user = front.has_new_user;
+        link.usage.total.requests += self.counters.requests - requests;
         self.held_bytes = self.held_bytes + link.connection.held_bytes() - held;
-        self.unsent_bytes += link.connection.output().len() - unsent;
+        self.unsent_bytes += link.connection.output().held_bytes() - unsent;
         if failed {
             return self.close(now, key, CloseReason::Failed);
         }
         if !link.connection.output().is_empty() {
             self.mark_dirty(key);
+        }
+        if has_new_user {
+            self.identify(key);
         }
         self.requeue(now, key);
     }
@@ -736,7 +775,7 @@ impl<S: Service> EventLoop<S> {
     fn close(&mut self, now: Nanos, key: LinkKey, reason: CloseReason) {
         let Some(mut link) = self.links.remove(key) else { return };
         self.held_bytes -= link.connection.held_bytes();
-        self.unsent_bytes -= link.connection.output().len();
+        self.unsent_bytes -= link.connection.output().held_bytes();
         if let Err(e) = self.poll.registry().deregister(&mut link.socket) {
             log_failed("deregistering", key, &e);
         }
@@ -791,23 +830,23 @@ impl<S: Service> EventLoop<S> {
         mut path: Breakdown,
     ) {
         let key = LinkKey::of(origin.conn);
-        let has_room = self.finds_room_for(now, response);
-        let refusal =
-            self.links.get(key).and_then(|link| link.connection.refusal(response, has_room));
+        let has_room = self.finds_room_for(now, key, response);
+        let Some(link) = self.links.get(key) else {
+            self.counters.late_replies += 1;
+            return;
+        };
+        let refusal = link.connection.refusal(response, has_room);
         if refusal.is_some() {
             self.service.read_refused(opcode);
         }
         let response = refusal.as_ref().unwrap_or(response);
-        let Some(link) = self.links.get_mut(key) else {
-            self.counters.late_replies += 1;
-            return;
-        };
-        if matches!(response, Response::Error(error) if error.code == ErrorCode::AuthFailed) {
-            log::warn!("clients: login failed client={}", link.client);
+        if let Response::Error(error) = response {
+            self.note_error(now, key, opcode, error.code);
         }
-        let (held, unsent) = (link.connection.held_bytes(), link.connection.output().len());
+        let link = &mut self.links[key];
+        let (held, unsent) = (link.connection.held_bytes(), link.connection.output().held_bytes());
         let explain = link.connection.reply(now, opcode, origin.request_id, response);
-        let total = link.connection.output().len();
+        let total = link.connection.output().held_bytes();
         path.until(Stage::Respond, self.responding_at);
         self.recorder.answered(opcode, path.total());
         let reply_bytes = total - unsent;
@@ -816,17 +855,17 @@ impl<S: Service> EventLoop<S> {
             explain,
             ..RequestRecord::new(origin.request_id, opcode, response, path)
         };
-        self.records.answered(origin.conn, &record);
+        self.records.answered(origin.conn, &link.caller, &record);
         // The reply to a call of etcd's API is encoded in a later turn, if at all.
         if reply_bytes == 0 || !link.connection.output_mut().follow(&record) {
-            self.records.finished(origin.conn, link.client, &record);
+            self.records.finished(origin.conn, &link.caller, &record);
         }
         self.unsent_bytes += total - unsent;
         // A reply that ends the connection drops the input after it.
         self.held_bytes = self.held_bytes + link.connection.held_bytes() - held;
         self.counters.replies += 1;
         // A single reply is sent whatever its size.
-        if unsent > 0 && total > CONNECTION_OUTPUT_HARD_BYTES {
+        if unsent > 0 && link.connection.output().len() > CONNECTION_OUTPUT_HARD_BYTES {
             return self.close_slow_reader(now, key);
         }
         if !link.dirty {
@@ -841,20 +880,21 @@ impl<S: Service> EventLoop<S> {
         for key in dirty.drain(..) {
             let Some(link) = self.links.get_mut(key) else { continue };
             link.dirty = false;
-            let unsent = link.connection.output().len();
+            let (unsent, held) =
+                (link.connection.output().len(), link.connection.output().held_bytes());
             let result = link.connection.output_mut().write_to(&mut link.socket);
             let result = result.and_then(|_| link.socket.push());
             let sent = unsent - link.connection.output().len();
-            self.unsent_bytes -= sent;
+            self.unsent_bytes -= held - link.connection.output().held_bytes();
+            link.usage.total.sent_bytes += sent as u64;
             self.counters.bytes_out += sent as u64;
             if link.socket.take_progress() || sent > 0 {
                 link.connection.taken(now);
             }
             if sent > 0 {
-                let client = link.client;
                 link.connection.output_mut().each_replied(self.clock.now(), |record| {
                     self.service.measured(Stage::Flush, record.path.of(Stage::Flush));
-                    self.records.finished(key.number(), client, record);
+                    self.records.finished(key.number(), &link.caller, record);
                 });
             }
             match result {
@@ -898,7 +938,10 @@ impl<S: Service> EventLoop<S> {
     }
 
     fn sweep_one(&mut self, now: Nanos, key: LinkKey) {
+        // The user of a certificate may have been added after the handshake.
+        self.identify(key);
         let link = &mut self.links[key];
+        link.usage.sample(now);
         if let Some(since) = link.lingering {
             if now.since(since) >= LINGER {
                 self.close(now, key, CloseReason::Finished);
@@ -917,7 +960,7 @@ impl<S: Service> EventLoop<S> {
         if link.readable {
             link.connection.left_waiting(now);
         }
-        let (held, unsent) = (link.connection.held_bytes(), link.connection.output().len());
+        let (held, unsent) = (link.connection.held_bytes(), link.connection.output().held_bytes());
         match link.connection.check_time(now, timeouts) {
             Patience::Fine if link.connection.can_resume() => self.requeue(now, key),
             Patience::Fine => {}
@@ -925,7 +968,7 @@ impl<S: Service> EventLoop<S> {
             Patience::Told => {
                 self.counters.timeouts += 1;
                 self.held_bytes -= held - link.connection.held_bytes();
-                self.unsent_bytes += link.connection.output().len() - unsent;
+                self.unsent_bytes += link.connection.output().held_bytes() - unsent;
                 self.mark_dirty(key);
             }
         }

@@ -13,6 +13,7 @@
 //! | `http` | `/healthz /readyz /status /metrics` |
 //! | `reload`, `logging` | what SIGHUP changes; the log and its filter |
 //! | `request_records` | one record of each answered request: slow log, EXPLAIN, MONITOR |
+//! | `caller`, `refused_clients` | the user and the traffic of each connection; refused logins by user and cause |
 //! | `counters` | what the loop counts |
 //! | [`metrics`] | `/metrics`: the table of all metrics, and its encoder |
 //! | `service` | what the loop asks of the node |
@@ -27,6 +28,7 @@
 //! request, or because a bound of its own was reached.
 
 mod accept;
+mod caller;
 pub mod config;
 pub mod connection;
 mod counters;
@@ -45,6 +47,7 @@ mod peers;
 mod process;
 mod recorder;
 pub mod recover;
+mod refused_clients;
 pub mod rejoin;
 mod reload;
 mod request_records;

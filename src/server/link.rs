@@ -1,5 +1,6 @@
 //! A connection with its socket, and the key by which the loop, mio, and the node name it.
 
+use super::caller::{Caller, Usage};
 use super::connection::Connection;
 use super::transport::Transport;
 use beachdb_base::Nanos;
@@ -7,7 +8,6 @@ use mio::event::Event;
 use mio::{Interest, Token};
 use slotmap::{Key, KeyData};
 use std::io;
-use std::net::SocketAddr;
 
 slotmap::new_key_type! {
     /// Names a connection: slot and generation.
@@ -77,8 +77,10 @@ impl ShortReads {
 pub struct Link {
     /// Non-blocking.
     pub socket: Transport,
-    /// The address of the client.
-    pub client: SocketAddr,
+    /// The client.
+    pub caller: Caller,
+    /// Its traffic.
+    pub usage: Usage,
     /// What is said on it.
     pub connection: Connection,
     /// The socket may have bytes: an edge was seen and no read has blocked since.

@@ -50,6 +50,11 @@ impl Output {
         self.len
     }
 
+    /// The memory of the unsent replies. A chunk is freed only when all of it is sent, and it may be one large reply.
+    pub const fn held_bytes(&self) -> usize {
+        self.len + self.sent
+    }
+
     /// Whether everything was sent.
     pub const fn is_empty(&self) -> bool {
         self.len == 0
@@ -207,6 +212,18 @@ mod tests {
         assert!(output.tail.capacity() <= KEEP_BYTES);
         output.trim();
         assert_eq!(output.tail.capacity(), 0);
+    }
+
+    #[test]
+    fn large_reply_is_held_until_all_of_it_is_sent() {
+        let mut output = Output::default();
+        output.append(|out| out.resize(1 << 20, 7));
+        output
+            .write_to(&mut Narrow { each: 1 << 20, room: (1 << 20) - 1, got: Vec::new() })
+            .unwrap();
+        assert_eq!((output.len(), output.held_bytes()), (1, 1 << 20));
+        output.write_to(&mut io::sink()).unwrap();
+        assert_eq!(output.held_bytes(), 0);
     }
 
     #[test]

@@ -22,6 +22,7 @@
 //!
 //! The node counts requests and the time of its stages itself, because simulations run it without a server.
 
+use crate::caller::Caller;
 use beachdb_base::batch::Op;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::limits::{MAX_MONITOR_EVENTS, MAX_MONITOR_KEY_BYTES, MAX_MONITORS};
@@ -32,7 +33,6 @@ use beachdb_proto::monitor::MonitorRequest;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Request, Response, ScanRange, text};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, VecDeque};
-use std::net::SocketAddr;
 
 /// Most requests that are tracked until their replies while a connection monitors them. More are dropped, and counted
 /// for all monitoring connections.
@@ -82,10 +82,10 @@ impl RequestRecord {
 type Cause = (u64, Opcode, Stage);
 
 /// A slow or explained request.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Explained {
     conn: u64,
-    client: SocketAddr,
+    caller: Caller,
     record: RequestRecord,
     cause: Cause,
     /// How many other slow requests it stands for.
@@ -100,7 +100,8 @@ impl Explained {
         json!({
             "opcode": opcode.name(),
             "request_id": self.record.request_id,
-            "client": self.client.to_string(),
+            "client": self.caller.address.to_string(),
+            "user": self.caller.user.as_deref(),
             "request_bytes": path.request_bytes(),
             "reply_bytes": self.record.reply_bytes,
             "status": self.record.error.map_or("OK", ErrorCode::name),
@@ -119,6 +120,7 @@ impl Explained {
 #[derive(Debug)]
 struct Monitored {
     conn: u64,
+    caller: Caller,
     record: RequestRecord,
     /// The beginning of its first key, if the connection asked for keys and the request has one.
     key: Option<Box<[u8]>>,
@@ -130,6 +132,7 @@ impl Monitored {
         let mut out = json!({
             "us_ago": now.since(path.known_to()) / 1_000, "connection": self.conn, "request": opcode.name(),
             "outcome": error.map_or("ok", ErrorCode::name), "us": path.total() / 1_000, "bytes": path.request_bytes(),
+            "client": self.caller.address.to_string(), "user": self.caller.user.as_deref(),
         });
         if let Some(key) = &self.key {
             out["key"] = text::quote(key).into();
@@ -168,7 +171,7 @@ impl Monitor {
     }
 
     /// Keeps a request that matches until the next MONITOR.
-    fn answered(&mut self, conn: u64, record: &RequestRecord, key: &[u8]) {
+    fn answered(&mut self, conn: u64, caller: &Caller, record: &RequestRecord, key: &[u8]) {
         let matches = self.may_match(record.opcode, key)
             && self.filter.outcome.fits(record.error.map_or(0, ErrorCode::status))
             && record.path.total() / 1_000 >= u64::from(self.filter.us_min);
@@ -184,7 +187,7 @@ impl Monitor {
             return;
         }
         let key = (self.filter.keys && !key.is_empty()).then(|| key.into());
-        self.requests.push_back(Monitored { conn, record: *record, key });
+        self.requests.push_back(Monitored { conn, caller: caller.clone(), record: *record, key });
     }
 
     /// The reply to MONITOR: the requests since the last one.
@@ -254,16 +257,16 @@ impl RequestRecords {
     }
 
     /// A request was answered, and its reply is ready to be sent.
-    pub fn answered(&mut self, conn: u64, record: &RequestRecord) {
+    pub fn answered(&mut self, conn: u64, caller: &Caller, record: &RequestRecord) {
         if self.monitored_keys.is_empty() {
             return;
         }
         let Some(key) = self.monitored_keys.remove(&(conn, record.request_id)) else { return };
-        self.monitors.values_mut().for_each(|monitor| monitor.answered(conn, record, &key));
+        self.monitors.values_mut().for_each(|monitor| monitor.answered(conn, caller, record, &key));
     }
 
     /// The reply to a request was sent, or is not followed any further.
-    pub fn finished(&mut self, conn: u64, client: SocketAddr, record: &RequestRecord) {
+    pub fn finished(&mut self, conn: u64, caller: &Caller, record: &RequestRecord) {
         let path = &record.path;
         let is_slow = path.total() >= self.threshold;
         if !is_slow && !record.explain {
@@ -271,7 +274,7 @@ impl RequestRecords {
         }
         let cause = (path.known_to().0 / 1_000_000_000, record.opcode, path.longest().0);
         // Copied only if it is kept: of thousands of requests with one cause, few are.
-        let entry = |more| Explained { conn, client, record: *record, cause, more };
+        let entry = |more| Explained { conn, caller: caller.clone(), record: *record, cause, more };
         if record.explain {
             push(&mut self.explained, MAX_EXPLAINED_REQUESTS, entry(0));
         }
@@ -370,6 +373,10 @@ mod tests {
     use beachdb_base::SequenceNumber;
     use beachdb_proto::monitor::Outcome;
 
+    fn caller() -> Caller {
+        Caller { address: "10.0.0.9:5000".parse().unwrap(), user: Some("app".into()) }
+    }
+
     /// It began in that second.
     fn finish(log: &mut RequestRecords, second: u64, request_id: u64, ns: u64, explain: bool) {
         let begun = Nanos(second * 1_000_000_000);
@@ -377,8 +384,7 @@ mod tests {
         path.until(Stage::Queue, begun.plus(ns / 3));
         path.until(Stage::Sync, begun.plus(ns));
         let record = RequestRecord::new(request_id, Opcode::Put, &Response::Pong, path);
-        let client = "10.0.0.9:5000".parse().unwrap();
-        log.finished(7, client, &RequestRecord { explain, ..record });
+        log.finished(7, &caller(), &RequestRecord { explain, ..record });
     }
 
     fn parsed(text: &str) -> Value {
@@ -435,7 +441,7 @@ mod tests {
         let mut path = Breakdown::begun(Nanos(2_000_000_000), 60);
         path.until(Stage::Flush, Nanos(2_003_000_000));
         let record = RequestRecord::new(9, Opcode::Put, &Response::Pong, path);
-        log.finished(7, "10.0.0.9:5000".parse().unwrap(), &record);
+        log.finished(7, &caller(), &record);
         finish(&mut log, 2, 6_000, 2_000_000, false);
         let document = parsed(&log.slow_log(Nanos(5_000_000_000)));
         let each = document["requests"].as_array().unwrap().iter();
@@ -464,7 +470,7 @@ mod tests {
         let mut path = Breakdown::begun(Nanos(0), 40);
         path.until(Stage::Queue, Nanos(us * 1_000));
         let record = RequestRecord::new(request_id, request.opcode(), &Response::Pong, path);
-        records.answered(1, &record);
+        records.answered(1, &caller(), &record);
     }
 
     fn tell(records: &mut RequestRecords, conn: u64, wanted: &MonitorRequest<'_>) -> Value {
@@ -482,7 +488,8 @@ mod tests {
         assert_eq!(tell(&mut records, 9, &MonitorRequest::ALL)["requests"], json!([]));
         serve(&mut records, 2, &GET, 5);
         let seen = tell(&mut records, 9, &MonitorRequest::ALL);
-        let expected = json!([{"us_ago": 8_995, "connection": 1, "request": "GET", "outcome": "ok", "us": 5, "bytes": 40}]);
+        let expected = json!([{"us_ago": 8_995, "connection": 1, "request": "GET", "outcome": "ok", "us": 5, "bytes": 40,
+            "client": "10.0.0.9:5000", "user": "app"}]);
         assert_eq!(seen["requests"], expected);
         let keys = MonitorRequest { keys: true, ..MonitorRequest::ALL };
         tell(&mut records, 9, &keys);

@@ -62,6 +62,11 @@ pub trait Service: Standing {
         Verifier::NOBODY
     }
 
+    /// The name of the user of a connection, if it has a login.
+    fn user_of(&self, _conn: u64) -> Option<&str> {
+        None
+    }
+
     /// Where clients reach this node.
     fn own_address(&self) -> Option<&str> {
         None
@@ -92,6 +97,10 @@ impl<L: LogStore, S: StateMachine> Service for Node<L, S> {
 
     fn verifier(&self, user: &str) -> Verifier {
         self.verifier(user)
+    }
+
+    fn user_of(&self, conn: u64) -> Option<&str> {
+        self.user_of(conn)
     }
 
     fn own_address(&self) -> Option<&str> {

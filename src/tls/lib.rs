@@ -5,6 +5,7 @@
 //! | this one | files → what a server or a client needs; made once, shared by all of its connections |
 //! | [`Session`] | one connection: plaintext in, plaintext out, bounded buffers between |
 //! | `names` | whether a certificate is for a name; errors in words |
+//! | [`SessionError`] | why a session has failed, and whose certificate was refused |
 //! | `pem` | certificates and keys from files, and why there are none in a file |
 //!
 //! Invariants:
@@ -16,16 +17,19 @@
 
 mod names;
 mod pem;
+mod refusal;
 mod session;
 #[cfg(test)]
 mod tests;
 
 pub use names::explain;
+pub use refusal::{CertificateFault, SessionError};
 pub use session::Session;
 
 use beachdb_env::{Disk, IoError};
-use names::ForName;
+use names::ClientVerifier;
 use pem::{bad, read_certificates, read_key};
+use refusal::RefusedName;
 use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
@@ -83,6 +87,7 @@ pub struct Identity {
 pub struct ServerTls {
     config: Arc<ServerConfig>,
     not_after_s: Option<u64>,
+    refused: RefusedName,
 }
 
 impl ServerTls {
@@ -102,23 +107,26 @@ impl ServerTls {
         let builder = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(VERSIONS)
             .map_err(|e| bad(&identity.cert, &e))?;
+        let refused = RefusedName::default();
         let builder = match client_ca {
             None => builder.with_no_client_auth(),
             Some(path) => {
                 let roots = Arc::new(read_authorities(disk, path)?);
                 let authority = WebPkiClientVerifier::builder_with_provider(roots, provider());
                 let authority = authority.build().map_err(|e| bad(path, &e))?;
-                builder.with_client_cert_verifier(match client_name {
-                    None => authority,
-                    Some(name) => Arc::new(ForName { authority, name: server_name(name)? }),
-                })
+                let (name, refused) = (client_name.map(server_name).transpose()?, refused.clone());
+                builder.with_client_cert_verifier(Arc::new(ClientVerifier {
+                    authority,
+                    name,
+                    refused,
+                }))
             }
         };
         let mut config =
             builder.with_single_cert(chain, key).map_err(|e| mismatch(identity, &e))?;
         config.send_tls13_tickets = 0;
         config.session_storage = Arc::new(NoServerSessionStorage {});
-        Ok(Self { config: Arc::new(config), not_after_s })
+        Ok(Self { config: Arc::new(config), not_after_s, refused })
     }
 
     /// Selects the first of these protocols that a client offers (ALPN). A client that offers none is accepted, too.
@@ -131,7 +139,10 @@ impl ServerTls {
 
     /// A connection that was accepted.
     pub fn accept(&self) -> Result<Session, rustls::Error> {
-        Ok(Session::new(ServerConnection::new(Arc::clone(&self.config))?.into()))
+        Ok(Session::new(
+            ServerConnection::new(Arc::clone(&self.config))?.into(),
+            self.refused.clone(),
+        ))
     }
 
     /// When the first certificate of its chain expires, in seconds since 1970. Those of the authorities that the other side trusts do not
@@ -205,7 +216,7 @@ impl ClientTls {
         };
         let connection = ClientConnection::new(Arc::clone(&self.config), name)
             .map_err(|e| TlsError::BadName { name: format!("{endpoint}: {e}") })?;
-        Ok(Session::new(connection.into()))
+        Ok(Session::new(connection.into(), RefusedName::default()))
     }
 }
 

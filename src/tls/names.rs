@@ -1,5 +1,6 @@
 //! Who a certificate is for, and errors of TLS in words that say what to do.
 
+use super::refusal::RefusedName;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -20,15 +21,22 @@ pub(super) fn of(certificate: &CertificateDer<'_>) -> Vec<String> {
     own.valid_dns_names().filter(is_for).map(str::to_ascii_lowercase).collect()
 }
 
-/// Takes whoever `authority` takes, if the certificate is for `name` as well: by the rules for servers, which look at its alternative
-/// names and never at the common name.
-#[derive(Debug)]
-pub(super) struct ForName {
-    pub(super) authority: Arc<dyn ClientCertVerifier>,
-    pub(super) name: ServerName<'static>,
+/// The first name of a certificate that is not trusted. Such a certificate may have thousands, and the time of [`of`] is quadratic.
+fn first(certificate: &CertificateDer<'_>) -> Option<String> {
+    let own = webpki::EndEntityCert::try_from(certificate).ok()?;
+    own.valid_dns_names().next().map(str::to_ascii_lowercase)
 }
 
-impl ClientCertVerifier for ForName {
+/// Takes whoever `authority` takes, if the certificate is for `name` as well, if that is set: by the rules for servers, which look at its alternative
+/// names and never at the common name.
+#[derive(Debug)]
+pub(super) struct ClientVerifier {
+    pub(super) authority: Arc<dyn ClientCertVerifier>,
+    pub(super) name: Option<ServerName<'static>>,
+    pub(super) refused: RefusedName,
+}
+
+impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.authority.root_hint_subjects()
     }
@@ -39,9 +47,11 @@ impl ClientCertVerifier for ForName {
         others: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self.authority.verify_client_cert(own, others, now)?;
+        let verified = self.authority.verify_client_cert(own, others, now);
+        let verified = verified.inspect_err(|_| drop(self.refused.replace(first(own))))?;
+        let Some(name) = &self.name else { return Ok(verified) };
         let own = webpki::EndEntityCert::try_from(own).map_err(|_| Bad::BadEncoding)?;
-        match own.verify_is_valid_for_subject_name(&self.name) {
+        match own.verify_is_valid_for_subject_name(name) {
             Ok(()) => Ok(verified),
             Err(webpki::Error::CertNotValidForName(names)) => {
                 let (expected, presented) = (names.expected, names.presented);

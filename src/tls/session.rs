@@ -18,6 +18,7 @@
 //! [`Session::handshake`] and [`Session::wait`]; its timeouts are `WouldBlock`. A handshake can go on after that on any socket.
 
 use super::names;
+use super::refusal::{RefusedName, SessionError};
 use beachdb_base::limits::{TLS_HANDSHAKE_COST_BYTES, TLS_READ_BYTES};
 use rustls::Connection;
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
@@ -29,6 +30,7 @@ pub struct Session {
     more: bool,
     cost: usize,
     progress: bool,
+    refused: RefusedName,
 }
 
 /// A socket that is asked once, and whether it had less than was asked for.
@@ -46,8 +48,8 @@ impl<S: Read> Read for Once<'_, S> {
 }
 
 impl Session {
-    pub(super) const fn new(tls: Connection) -> Self {
-        Self { tls, more: true, cost: 0, progress: false }
+    pub(super) const fn new(tls: Connection, refused: RefusedName) -> Self {
+        Self { tls, more: true, cost: 0, progress: false, refused }
     }
 
     /// On a blocking socket: continues the handshake by at most one read, so that the caller can keep a deadline. Returns whether
@@ -153,7 +155,10 @@ impl Session {
             // The other side receives the reason, if the socket takes it at once.
             let told = self.tls.write_tls(socket).is_ok();
             log::debug!("tls: a session failed told={told} error={:?}", e.to_string());
-            return Err(io::Error::new(ErrorKind::InvalidData, names::explain(&e)));
+            return Err(io::Error::new(
+                ErrorKind::InvalidData,
+                SessionError::new(&e, &self.refused),
+            ));
         }
         match self.flush(socket) {
             Err(e) if e.kind() != ErrorKind::WouldBlock => Err(e),

@@ -198,11 +198,15 @@ impl Cluster {
         why: &str,
         out: &mut Vec<Action>,
     ) {
-        log::info!(
-            "cluster: formed name={:?} uid={cluster} reason={why:?} members={}",
+        // Nodes that were started on the wrong directories get here, too.
+        log::warn!(
+            "cluster: formed a new cluster without data, replace --initial-cluster with --join and --advertise-peer name={:?} \
+             uid={cluster} dir={:?} reason={why:?} members={}",
             replica.identity.cluster_id,
+            replica.config.dir,
             names_and_addresses(&members)
         );
+        replica.peers.formed_at = Some(now);
         replica.belong(cluster, out);
         replica.log.bootstrap(members.clone());
         replica.replicated.begin(members.clone());

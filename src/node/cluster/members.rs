@@ -128,6 +128,9 @@ impl Cluster {
             AdminRequest::Compact { start, end } => {
                 return self.compact(replica, requests, now, arrival, (start, end), out);
             }
+            AdminRequest::Disconnect(_) => {
+                unreachable!("the node refuses it, because only its driver has connections")
+            }
             AdminRequest::TrimHistory(floor) => {
                 if let Err(refused) = requests.trim_history(replica, now, arrival, floor) {
                     requests.admission.reply_unadmitted(now, arrival, refused, out);

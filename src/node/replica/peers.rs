@@ -6,7 +6,10 @@ use crate::replica::state_machine::StateMachine;
 use crate::status::{MemberStatus, MembersStatus, ProgressStatus};
 use crate::types::{FEATURE_PRESSURE, FEATURE_PROPOSE, FEATURE_SESSIONS, PeerFacts, error_reply};
 use crate::{Action, Bootstrap};
-use beachdb_base::{ClusterUid, LogIndex, Member, Membership, NodeId, ReplicaId, Term, checksum};
+use beachdb_base::limits::NEW_CLUSTER_MS;
+use beachdb_base::{
+    ClusterUid, LogIndex, Member, Membership, Nanos, NodeId, ReplicaId, Term, checksum,
+};
 use beachdb_proto as proto;
 use beachdb_proto::peer::LEASE_SHIFT;
 use beachdb_proto::{ErrorCode, ErrorReply, HelloReply, HelloRequest, Opcode, Response};
@@ -35,6 +38,8 @@ pub(crate) struct Peers {
     pub linked: BTreeMap<NodeId, PeerFacts>,
     /// The features of each replica when it was last linked, for members and those linked now.
     pub features: BTreeMap<ReplicaId, u64>,
+    /// When this process has formed the cluster with them.
+    pub formed_at: Option<Nanos>,
 }
 
 impl Peers {
@@ -255,7 +260,48 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         }
     }
 
-    pub(crate) fn hello(&self, hello: &HelloRequest<'_>) -> Response {
+    /// The milliseconds since this process has formed its cluster with other nodes; `None` if it has not.
+    pub(crate) fn formed_ms(&self, now: Nanos) -> Option<u64> {
+        self.peers.formed_at.map(|at| now.since(at) / 1_000_000)
+    }
+
+    /// The end of a refusal whose cause may be that the nodes were started on empty directories; empty unless the cluster is new.
+    pub(crate) fn newness(&self, now: Nanos) -> String {
+        match self.formed_ms(now).filter(|ms| *ms < NEW_CLUSTER_MS) {
+            Some(ms) => {
+                format!("; this cluster was formed {} s ago on empty data directories", ms / 1_000)
+            }
+            None => String::new(),
+        }
+    }
+
+    /// Refuses a client that expects another cluster. It names one by `NAME`, `UID`, or `NAME/UID`.
+    fn check_cluster(&self, now: Nanos, expected: &str) -> Result<(), Response> {
+        let (name, uid) = (&self.identity.cluster_id, self.uid());
+        let after_name = expected.strip_prefix(name).and_then(|rest| rest.strip_prefix('/'));
+        let expected_uid =
+            Some(after_name.unwrap_or(expected)).filter(|text| ClusterUid::is_spelled(text));
+        if expected.is_empty()
+            || expected == name
+            || uid.as_deref().is_some_and(|uid| expected_uid == Some(uid))
+        {
+            return Ok(());
+        }
+        if expected_uid.is_some() && uid.is_none() && self.is_blank() {
+            // The client goes on to its next endpoint.
+            let message = "turn: this node does not belong to a cluster yet; ask another node";
+            return Err(error_reply(ErrorCode::Busy, proto::Effect::None, message));
+        }
+        let uid = uid
+            .filter(|_| expected_uid.is_some())
+            .map_or_else(String::new, |uid| format!("/{uid}"));
+        let (expected, newness) = (expected.escape_debug(), self.newness(now));
+        let message =
+            format!("this is cluster {name}{uid}, but the client expects {expected}{newness}");
+        Err(error_reply(ErrorCode::WrongCluster, proto::Effect::None, message))
+    }
+
+    pub(crate) fn hello(&self, now: Nanos, hello: &HelloRequest<'_>) -> Response {
         let refused = |code, message| error_reply(code, proto::Effect::None, message);
         if hello.choose_version().is_none() {
             let (min, max, ours) = (hello.min_version, hello.max_version, proto::PROTOCOL_VERSION);
@@ -264,17 +310,12 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             );
             return refused(ErrorCode::BadVersion, message);
         }
-        let cluster = &self.identity.cluster_id;
-        if !hello.cluster.is_empty() && hello.cluster != cluster {
-            let message = format!(
-                "this is cluster {cluster}, but the client expects {}",
-                hello.cluster.escape_debug()
-            );
-            return refused(ErrorCode::WrongCluster, message);
+        if let Err(refusal) = self.check_cluster(now, hello.cluster) {
+            return refusal;
         }
         Response::Hello(HelloReply::with_limits(
             self.identity.node_id,
-            cluster,
+            &self.identity.cluster_id,
             self.config.idle_timeout_ms,
         ))
     }

@@ -24,10 +24,11 @@
 use crate::FEATURE_USERS;
 use crate::replica::Replica;
 use crate::replica::state_machine::StateMachine;
-use crate::replica::users::Users;
+use crate::replica::users::{Known, Users};
 use crate::requests::Requests;
 use crate::requests::admission::session_pace::Beginner;
 use crate::requests::admission::{Arrival, BusyReason, Ticket};
+use crate::requests::fair_queue::UserId;
 use crate::requests::reads::ReadWork;
 use crate::types::error_reply;
 use beachdb_base::access::{AccessChange, Rights, Secret, User};
@@ -60,6 +61,8 @@ enum Said {
     Nothing,
     /// The user has logged in with the token that this entry had set.
     User(String, LogIndex),
+    /// A token that this node could not judge yet. The client was told to log in again.
+    Undecided,
     /// A token that was wrong. The connection is about to be closed.
     Wrong,
 }
@@ -90,24 +93,27 @@ impl ConnectionAuth {
         credentials.said = match known {
             Some(known) => Said::User(known.user.name.clone(), known.since),
             None if is_sure => Said::Wrong,
-            None => Said::Nothing,
+            None => Said::Undecided,
         };
         known.is_some()
     }
 
-    fn has_failed(&self, conn: u64) -> bool {
-        self.by_connection.get(&conn).is_some_and(|client| matches!(client.said, Said::Wrong))
+    fn said(&self, conn: u64) -> &Said {
+        self.by_connection.get(&conn).map_or(&Said::Nothing, |client| &client.said)
     }
 
     /// The user of a connection, with the current permissions.
     fn who<'u>(&self, conn: u64, users: &'u Users) -> Option<&'u User> {
+        self.known(conn, users).map(|known| &known.user)
+    }
+
+    fn known<'u>(&self, conn: u64, users: &'u Users) -> Option<&'u Known> {
         let credentials = self.by_connection.get(&conn)?;
-        let known = match &credentials.said {
-            Said::Nothing => users.of_certificate(&credentials.certificate),
+        match &credentials.said {
+            Said::Nothing | Said::Undecided => users.of_certificate(&credentials.certificate),
             Said::User(name, since) => users.get(name).filter(|known| known.since == *since),
             Said::Wrong => None,
-        };
-        known.map(|known| &known.user)
+        }
     }
 }
 
@@ -160,7 +166,7 @@ fn judge<'a>(user: Option<&User>, request: &Request<'a>) -> Result<(), Denied<'a
         Request::Register => may_register(user),
         // Leases are for users who can attach keys to them. `leases` checks whose they are.
         Request::Lease(_) => may_register(user),
-        Request::Trace(TraceRequest::Events | TraceRequest::Slow)
+        Request::Trace(TraceRequest::Events | TraceRequest::Slow | TraceRequest::Clients)
         | Request::Monitor(_)
         | Request::Users
         | Request::Admin(_) => Err(Denied::NotAdmin),
@@ -323,13 +329,23 @@ impl Requests {
     ) -> Result<(), Response> {
         let user = self.auth.who(conn, replica.replicated.users());
         // A client counts the requests after a refused login as refused, even if authentication is off.
-        if !replica.requires_login() && self.auth.has_failed(conn) && judge(None, request).is_err()
-        {
-            let (effect, message) = (
-                proto::Effect::refused(request.opcode()),
-                "the login of this connection was refused",
-            );
-            return Err(error_reply(ErrorCode::Unauthenticated, effect, message));
+        match self.auth.said(conn) {
+            Said::Wrong if !replica.requires_login() && judge(None, request).is_err() => {
+                let effect = proto::Effect::refused(request.opcode());
+                let message = "the login of this connection was refused";
+                return Err(error_reply(ErrorCode::Unauthenticated, effect, message));
+            }
+            Said::Undecided if request.opcode().is_write() => {
+                let message =
+                    "this node could not check the login of this connection; log in again";
+                return Err(self.admission.busy(
+                    proto::Effect::NotApplied,
+                    BusyReason::Turn,
+                    0,
+                    message,
+                ));
+            }
+            _ => {}
         }
         let denied = match replica.requires_login() {
             true => judge(user, request).err(),
@@ -431,6 +447,13 @@ impl Requests {
         conn: u64,
     ) -> Option<&'a User> {
         self.auth.who(conn, replica.replicated.users())
+    }
+
+    /// The user whose share of the node this connection uses.
+    pub(crate) fn user_id<L, S>(&self, replica: &Replica<L, S>, conn: u64) -> UserId {
+        self.auth
+            .known(conn, replica.replicated.users())
+            .map_or_else(UserId::default, |known| UserId(known.since.0))
     }
 
     /// The name of the user of a connection, if it may use only its own leases. `None`: it may use all of them. A client that has lost its
@@ -578,7 +601,7 @@ impl Requests {
         if !is_sure {
             return self.users_unknown(Opcode::Auth);
         }
-        let message = "no user has this name and this token";
+        let message = format!("no user has this name and this token{}", replica.newness(now));
         error_reply(ErrorCode::AuthFailed, proto::Effect::None, message)
     }
 

@@ -3,6 +3,7 @@
 //! | Rule | In |
 //! |---|---|
 //! | The queue has a limit on requests and bytes, and on the expected wait | here, [`service_rate`] |
+//! | A user with many requests is refused before one with few | [`shares`] |
 //! | Writes slow down while flush and compaction lag | [`throttle`] |
 //! | A user begins a limited number of sessions per second | [`session_pace`] |
 //!
@@ -26,6 +27,7 @@
 //! - Watches are not in the queue, because they wait for changes and not for the node. They have limits of their own, and neither their number
 //!   nor their time affects other requests.
 
+use crate::requests::fair_queue::{Requester, UserId};
 use crate::types::error_reply;
 use crate::{Action, Origin, Outcomes};
 use beachdb_base::Nanos;
@@ -39,11 +41,13 @@ use std::sync::Arc;
 
 pub mod service_rate;
 pub mod session_pace;
+pub mod shares;
 pub mod throttle;
 mod unanswered;
 
 use service_rate::{RETRY_AFTER_MS_MAX, ServiceRate, WINDOW_NS, Wait};
 use session_pace::SessionPace;
+use shares::Shares;
 use throttle::Throttle;
 use unanswered::Unanswered;
 
@@ -65,6 +69,7 @@ const WATCH_BYTES: usize = 1 << 10;
 pub(crate) struct Ticket {
     number: u64,
     pub origin: Origin,
+    pub user: UserId,
     pub opcode: Opcode,
     bytes: usize,
     pub deadline: Nanos,
@@ -95,8 +100,13 @@ impl Ticket {
 
     /// The request as it was admitted.
     pub const fn arrival(&self) -> Arrival {
-        let Self { origin, opcode, deadline, admitted_at, bytes, .. } = *self;
-        Arrival { origin, opcode, deadline, received_at: admitted_at, bytes }
+        let Self { origin, user, opcode, deadline, admitted_at, bytes, .. } = *self;
+        Arrival { origin, user, opcode, deadline, received_at: admitted_at, bytes }
+    }
+
+    /// Who has sent it.
+    pub const fn requester(&self) -> Requester {
+        (self.user, self.origin.conn)
     }
 
     /// A refusal after admission: nothing was done.
@@ -208,6 +218,7 @@ const COMMAND_BYTES: usize = 256;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Arrival {
     pub origin: Origin,
+    pub user: UserId,
     pub opcode: Opcode,
     pub deadline: Nanos,
     pub received_at: Nanos,
@@ -217,7 +228,14 @@ pub(crate) struct Arrival {
 impl Arrival {
     /// A command of an operator arrives as a small write.
     pub const fn of_command(now: Nanos, origin: Origin, deadline: Nanos) -> Self {
-        Self { origin, opcode: Opcode::Admin, deadline, received_at: now, bytes: COMMAND_BYTES }
+        Self {
+            origin,
+            user: UserId(0),
+            opcode: Opcode::Admin,
+            deadline,
+            received_at: now,
+            bytes: COMMAND_BYTES,
+        }
     }
 
     /// Where its time went until now, when it is looked at.
@@ -239,6 +257,7 @@ pub(crate) struct Admission {
     max_bytes: usize,
     requests: usize,
     bytes: usize,
+    shares: Shares,
     /// Watches without an answer, and their memory.
     watches: usize,
     watch_bytes: usize,
@@ -265,6 +284,7 @@ impl Admission {
             max_bytes,
             requests: 0,
             bytes: 0,
+            shares: Shares::new(max_requests, max_bytes),
             watches: 0,
             watch_bytes: 0,
             range_deletes: 0,
@@ -282,7 +302,7 @@ impl Admission {
 
     /// Lets a request in, or says why not.
     pub fn admit(&mut self, now: Nanos, arrival: &Arrival) -> Result<Ticket, Response> {
-        let Arrival { origin, opcode, deadline, received_at, .. } = *arrival;
+        let Arrival { origin, user, opcode, deadline, received_at, .. } = *arrival;
         let refused = proto::Effect::refused(opcode);
         if deadline <= now {
             self.counters.expired_at_admission += 1;
@@ -310,6 +330,7 @@ impl Admission {
             self.requests += 1;
             self.waits[queue_of(opcode)].queued += 1;
             self.bytes += bytes;
+            self.shares.add(user, queue_of(opcode), bytes);
         }
         self.expects_deadline(deadline);
         self.counters.admitted += 1;
@@ -317,6 +338,7 @@ impl Admission {
         Ok(Ticket {
             number,
             origin,
+            user,
             opcode,
             bytes,
             deadline,
@@ -347,12 +369,13 @@ impl Admission {
 
     /// Refuses a request if the queue is full, or if it would wait for too long. Returns its bytes.
     fn check_queue(&mut self, now: Nanos, arrival: &Arrival) -> Result<usize, Response> {
-        let Arrival { opcode, deadline, bytes, .. } = *arrival;
+        let Arrival { user, opcode, deadline, bytes, .. } = *arrival;
         let refused = proto::Effect::refused(opcode);
         let share = if is_privileged(opcode) { 2 } else { 1 };
         // A request larger than the whole limit is let in when it is alone: it is bounded by the frame.
-        if self.requests / share >= self.max_requests
-            || ((self.bytes + bytes) / share > self.max_bytes && self.requests > 0)
+        if self.requests / share >= self.part_of(self.max_requests, user)
+            || ((self.bytes + bytes) / share > self.part_of(self.max_bytes, user)
+                && self.requests > 0)
         {
             let message =
                 format!("{} requests with {} bytes are queued", self.requests, self.bytes);
@@ -364,7 +387,11 @@ impl Admission {
         let wait_ns = queued_ns.max(quickest_ns);
         let patience_ns = (deadline.since(now) / 2).min(MAX_QUEUE_WAIT_MS * 1_000_000);
         let queued = self.waits[queue].queued;
-        if self.waits[queue].stands() && !is_privileged(opcode) && wait_ns > patience_ns {
+        if self.waits[queue].stands()
+            && !is_privileged(opcode)
+            && wait_ns > patience_ns
+            && !self.shares.is_light(user, queue, queued)
+        {
             let wait_ms = wait_ns / 1_000_000;
             let message =
                 format!("{queued} requests are queued, and the expected wait is {wait_ms} ms");
@@ -375,7 +402,12 @@ impl Admission {
         Ok(bytes)
     }
 
-    /// The same for a write that holds so many range deletes.
+    /// How much of a limit this user may fill.
+    pub fn part_of(&self, limit: usize, user: UserId) -> usize {
+        self.shares.part_of(limit, user)
+    }
+
+    /// Admits a write that holds so many range deletes.
     pub fn admit_write(
         &mut self,
         now: Nanos,
@@ -463,6 +495,7 @@ impl Admission {
         }
         self.requests -= 1;
         self.bytes -= ticket.bytes;
+        self.shares.remove(ticket.user, queue_of(ticket.opcode), ticket.bytes);
         self.range_deletes -= ticket.range_deletes;
         self.waits[queue_of(ticket.opcode)].queued -= 1;
     }
@@ -577,6 +610,7 @@ mod tests {
     fn arrival(conn: u64, request_id: u64) -> Arrival {
         Arrival {
             origin: Origin { conn, request_id },
+            user: UserId::default(),
             opcode: Opcode::Put,
             deadline: Nanos(1_000),
             received_at: Nanos(0),

@@ -29,6 +29,7 @@ pub mod admission;
 pub mod admit;
 pub mod apply;
 pub mod drain;
+pub mod fair_queue;
 pub mod forwarding;
 pub mod freshness;
 pub mod leases;

@@ -21,6 +21,7 @@ use crate::replica::state_machine::StateMachine;
 use crate::requests::Requests;
 use crate::requests::admission::session_pace::Beginner;
 use crate::requests::admission::{Arrival, BusyReason};
+use crate::requests::fair_queue::UserId;
 use crate::types::error_reply;
 use crate::{
     Action, FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_SESSIONS, FEATURE_TXNS,
@@ -329,12 +330,15 @@ impl Requests {
                 message,
             ));
         }
-        self.check_uncommitted(replica, batch, ahead)?;
+        // Only the origin knows the user.
+        let user = UserId::default();
+        self.check_uncommitted(replica, user, batch, ahead)?;
         self.check_space_for(replica, batch)?;
         // All clients of the origin count as one connection, with a number that no driver reaches.
         let origin = Origin { conn: !from.node.0, request_id: 0 };
         let arrival = Arrival {
             origin,
+            user,
             opcode: Opcode::Write,
             deadline: Nanos::MAX,
             received_at: now,

@@ -7,19 +7,18 @@
 //! several keys that waits for the disk keeps the values that memory had: while such reads hold [`RequestMemory::multi_get_bytes`], no
 //! other one begins.
 //!
-//! The disk may be faster than the loop. While the loop has yet to take [`RequestMemory::untaken_bytes`] of the results of jobs,
-//! the other jobs read nothing, and are submitted again later. Each of them costs the loop a little, so at most
-//! `MAX_SUBMITTED_READS` reads have a job. A get whose client no longer waits gets none.
+//! A turn answers about [`READ_TURN_BYTES`]. Reads that have to wait for a later turn, for memory, or for the [`disk`] are in
+//! [`FairQueue`]s, so the large reads of one user do not delay the small ones of another.
 //!
 //! A stale read takes the same path without the first two steps: it sees what is applied, and its answer says how old that is
 //! ([`freshness`](crate::requests::freshness)). After a restart it is refused until that is as much as the node knows to be committed.
 
 use crate::Action;
 use crate::replica::Replica;
-use crate::replica::jobs::JobOwner;
 use crate::replica::state_machine::{DiskRead, Lookup, ReadFault, Slice, StateMachine, Versioned};
 use crate::requests::Requests;
 use crate::requests::admission::{BusyReason, Ticket};
+use crate::requests::fair_queue::FairQueue;
 use crate::requests::freshness::Seen;
 use crate::requests::leases::LeaseQuery;
 use crate::requests::wire_snapshots::WireSnapshots;
@@ -29,20 +28,17 @@ use beachdb_base::limits::{MAX_MULTI_GET_BYTES, READ_TURN_BYTES, RequestMemory, 
 use beachdb_base::trace::Stage;
 use beachdb_base::txn::Txn;
 use beachdb_base::{LogIndex, Nanos, ReplicaId, SequenceNumber};
-use beachdb_env::{Completion, JobId, JobOutput, Lane};
+use beachdb_env::Completion;
 use beachdb_proto::{ErrorCode, MultiGetReply, MultiGetRequest, Response, ScanRequest};
 use beachdb_raft as raft;
 use beachdb_raft::{LogStore, ReadId};
+use disk::{DiskReads, Parked};
 use next_leader::NextLeader;
 use scans::{Scan, ScanPlan};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Most reads that have a job on the disk at the same time. A job may return without a result while the event loop is late. Further reads
-/// wait until a job is done. The number keeps the disk busy for one iteration of the event loop.
-pub(crate) const MAX_SUBMITTED_READS: usize = 1_024;
-
+pub mod disk;
 mod next_leader;
 mod scans;
 
@@ -88,8 +84,6 @@ struct Round {
     answered_at: Nanos,
     answer: Answer,
     reads: Vec<(Ticket, ReadWork)>,
-    /// Since then it is served, a part in each turn, and `reads` is in reverse.
-    served_from: Option<Nanos>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -107,68 +101,7 @@ impl Round {
             return path.until(Stage::Replicate, now);
         }
         path.until(Stage::Replicate, self.answered_at);
-        // From then on it waits for those before it.
-        path.until(Stage::Apply, self.served_from.unwrap_or(now));
-    }
-}
-
-/// A read that waits for its job.
-#[derive(Debug)]
-enum Parked {
-    Get { ticket: Ticket, applied: SequenceNumber, stale: Option<Seen> },
-    MultiGet { ticket: Ticket, at: SequenceNumber, stale: Option<Seen>, bytes: usize },
-    Scan(Scan),
-}
-
-impl Parked {
-    const fn ticket(&self) -> &Ticket {
-        match self {
-            Self::Get { ticket, .. }
-            | Self::MultiGet { ticket, .. }
-            | Self::Scan(Scan { ticket, .. }) => ticket,
-        }
-    }
-
-    const fn ticket_mut(&mut self) -> &mut Ticket {
-        match self {
-            Self::Get { ticket, .. }
-            | Self::MultiGet { ticket, .. }
-            | Self::Scan(Scan { ticket, .. }) => ticket,
-        }
-    }
-}
-
-/// Finds something on the disk; with it comes how many bytes of values that is.
-type ReadJob = Box<dyn FnOnce() -> (JobOutput, usize) + Send>;
-
-/// What comes back from the disk lane.
-enum ReadOutput {
-    Found(JobOutput, usize),
-    /// The loop had yet to take too much of what others had found.
-    Unread(ReadJob),
-}
-
-/// What a job finds on the disk.
-trait Found: Send + 'static {
-    /// Bytes of the values in it.
-    fn weight(&self) -> usize;
-}
-
-impl Found for Option<Versioned> {
-    fn weight(&self) -> usize {
-        self.as_ref().map_or(0, |(_, value)| value.len())
-    }
-}
-
-impl Found for Values {
-    fn weight(&self) -> usize {
-        self.iter().flatten().map(Found::weight).sum()
-    }
-}
-
-impl Found for Slice {
-    fn weight(&self) -> usize {
-        self.bytes()
+        path.until(Stage::Apply, now);
     }
 }
 
@@ -178,29 +111,29 @@ pub(crate) struct Reads {
     memory: RequestMemory,
     /// Since the last round began.
     turn: Vec<(Ticket, ReadWork)>,
-    /// Those that wait for nothing.
-    stale: VecDeque<(Ticket, ReadWork)>,
+    /// The stale reads of this turn.
+    stale: Vec<(Ticket, ReadWork)>,
+    /// Those that wait only for a turn with bytes left, each with whether it is stale.
+    backlog: FairQueue<(Ticket, ReadWork, bool)>,
+    /// Bytes of the values in the replies of this turn.
+    turn_bytes: usize,
     round: Option<Round>,
     rounds: u64,
     /// The reads of `turn` had a leader that did not answer.
     next_leader: Option<NextLeader>,
     /// For several keys, and not begun.
-    multi_gets: VecDeque<(Ticket, ReadWork, Option<Seen>)>,
+    multi_gets: FairQueue<(Ticket, ReadWork, Option<Seen>)>,
     /// Bytes that those of this turn have looked at.
     looked_bytes: usize,
     /// Bytes that those hold that wait for the disk.
     held_bytes: usize,
     /// Begun, without a slice yet: the first of them runs when fewer than [`RequestMemory::scans`] do.
-    fresh: VecDeque<Scan>,
+    fresh: FairQueue<Scan>,
     /// Running, by turns.
     scans: VecDeque<Scan>,
-    parked: BTreeMap<JobId, Parked>,
-    /// Those that wait until fewer have a job, the oldest first.
-    queued: VecDeque<(Parked, ReadJob)>,
-    /// Scans among both, which are running too.
+    disk: DiskReads,
+    /// Scans that wait for the disk, which are running too.
     parked_scans: usize,
-    /// Bytes that jobs have found and the loop has not taken.
-    untaken_bytes: Arc<AtomicUsize>,
     pub wire: WireSnapshots,
     /// Transactions wait only because the turn's share of bytes was used.
     pub txns_wait: bool,
@@ -208,7 +141,7 @@ pub(crate) struct Reads {
 
 impl Reads {
     pub fn new(memory: RequestMemory) -> Self {
-        Self { memory, ..Self::default() }
+        Self { memory, disk: DiskReads::new(memory.untaken_bytes), ..Self::default() }
     }
 
     pub fn add(&mut self, ticket: Ticket, work: ReadWork) {
@@ -219,7 +152,7 @@ impl Reads {
     }
 
     pub fn add_stale(&mut self, ticket: Ticket, work: ReadWork) {
-        self.stale.push_back((ticket, work));
+        self.stale.push((ticket, work));
     }
 
     /// Raft's answer to a round: the index to wait for, or that this node does not lead.
@@ -232,23 +165,23 @@ impl Reads {
 
     /// Takes out all reads that wait for a leader's word, or for the entry that it named.
     pub fn take_waiting(&mut self) -> Vec<Ticket> {
-        let round = self.round.take_if(|round| round.served_from.is_none());
-        let asked = round.map(|round| round.reads).unwrap_or_default();
+        let asked = self.round.take().map(|round| round.reads).unwrap_or_default();
         let reads = asked.into_iter().chain(std::mem::take(&mut self.turn));
         reads.map(|(ticket, _)| ticket).collect()
     }
 
     /// `waits`: there is no node to ask for an index now.
     pub fn has_runnable(&self, waits: bool) -> bool {
-        let round = self.round.as_ref();
-        let begun = round.is_some_and(|round| round.served_from.is_some());
-        begun
+        !self.backlog.is_empty()
             || self.txns_wait
             || !self.stale.is_empty()
             || !self.scans.is_empty()
             || (!self.fresh.is_empty() && self.may_run_another())
             || (!self.multi_gets.is_empty() && self.may_hold_more())
-            || (round.is_none() && !self.turn.is_empty() && !waits && self.next_leader.is_none())
+            || (self.round.is_none()
+                && !self.turn.is_empty()
+                && !waits
+                && self.next_leader.is_none())
     }
 
     fn may_run_another(&self) -> bool {
@@ -262,18 +195,14 @@ impl Reads {
     /// The scan whose turn it is.
     fn next_scan(&mut self) -> Option<Scan> {
         if self.may_run_another() {
-            self.scans.extend(self.fresh.pop_front());
+            self.scans.extend(self.fresh.pop());
         }
         self.scans.pop_front()
     }
 
     /// Those that wait for the disk.
     pub fn parked(&self) -> usize {
-        self.parked.len() + self.queued.len()
-    }
-
-    fn may_submit_another(&self) -> bool {
-        self.parked.len() < MAX_SUBMITTED_READS
+        self.disk.len()
     }
 
     /// Scans that have begun and are not parked.
@@ -381,6 +310,7 @@ impl Requests {
         out: &mut Vec<Action>,
     ) {
         self.begin_txn_turn(replica, now, out);
+        self.reads.turn_bytes = 0;
         self.serve_stale(replica, now, out);
         self.finish_round(replica, now, out);
         if self.reads.round.is_none()
@@ -397,60 +327,90 @@ impl Requests {
                 answered_at: now,
                 answer: Answer::Waiting,
                 reads,
-                served_from: None,
             });
             self.step_raft(replica, now, raft::Event::Read(id), out);
             self.finish_round(replica, now, out);
         }
+        self.serve_backlog(replica, now, out);
         self.run_multi_gets(replica, now, out);
         self.run_scans(replica, now, out);
     }
 
-    /// Serves the reads that wait for nothing, as far as the turn's share goes.
+    /// Serves the reads that wait for nothing.
     fn serve_stale<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
         now: Nanos,
         out: &mut Vec<Action>,
     ) {
-        if self.reads.stale.is_empty() {
-            return;
-        }
-        let seen = Some(self.seen(replica, now));
         let lack = replica.lacks_replay();
-        let (mut bytes, mut counted) = (0, out.len());
-        while bytes < READ_TURN_BYTES {
-            let Some((ticket, work)) = self.reads.stale.pop_front() else { break };
+        for (ticket, work) in std::mem::take(&mut self.reads.stale) {
             match lack {
-                None => self.serve(replica, now, ticket, work, seen, out),
+                None => self.serve_or_defer(replica, now, (ticket, work, true), out),
                 Some(lack) => {
                     let refused = self.refuse_stale(replica, ticket.opcode, lack);
                     self.admission.end(now, &ticket, refused, out);
                 }
             }
-            bytes += out[counted..].iter().map(value_bytes).sum::<usize>();
-            counted = out.len();
         }
     }
 
-    /// Serves a read, or, if it is for several keys, has it wait for its turn.
+    /// Serves a read now, unless the turn has no bytes left or other reads wait.
+    fn serve_or_defer<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        now: Nanos,
+        read: (Ticket, ReadWork, bool),
+        out: &mut Vec<Action>,
+    ) {
+        if self.reads.turn_bytes < READ_TURN_BYTES && self.reads.backlog.is_empty() {
+            self.serve(replica, now, read, out);
+        } else {
+            self.reads.backlog.push(read.0.requester(), read);
+        }
+    }
+
+    /// Serves deferred reads while the turn has bytes left. So a thousand pipelined gets of large values take many turns, between which
+    /// the replies leave, slow readers are closed, and other nodes are heard.
+    fn serve_backlog<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        now: Nanos,
+        out: &mut Vec<Action>,
+    ) {
+        while self.reads.turn_bytes < READ_TURN_BYTES
+            && let Some(read) = self.reads.backlog.pop()
+        {
+            if self.admission.is_open(&read.0) {
+                let requester = read.0.requester();
+                let bytes = self.serve(replica, now, read, out);
+                self.reads.backlog.charge(requester, bytes);
+            } else {
+                self.admission.forget(&read.0);
+            }
+        }
+    }
+
+    /// Serves a read, and returns the bytes of the values in its reply. A read of several keys waits for its turn.
     fn serve<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
         now: Nanos,
-        ticket: Ticket,
-        work: ReadWork,
-        stale: Option<Seen>,
+        (ticket, work, is_stale): (Ticket, ReadWork, bool),
         out: &mut Vec<Action>,
-    ) {
+    ) -> usize {
+        let (stale, first) = (is_stale.then(|| self.seen(replica, now)), out.len());
         if matches!(work, ReadWork::MultiGet { .. }) {
-            self.reads.multi_gets.push_back((ticket, work, stale));
+            self.reads.multi_gets.push(ticket.requester(), (ticket, work, stale));
         } else {
             self.serve_now(replica, now, ticket, work, stale, out);
         }
+        let bytes = out[first..].iter().map(value_bytes).sum();
+        self.reads.turn_bytes += bytes;
+        bytes
     }
 
-    /// Serves reads of several keys, in order: as far as the turn's share of bytes goes, and while those that wait for the disk leave room.
+    /// Serves reads of several keys: as far as the turn's share of bytes goes, and while those that wait for the disk leave room.
     fn run_multi_gets<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
@@ -459,9 +419,11 @@ impl Requests {
     ) {
         self.reads.looked_bytes = 0;
         while self.reads.looked_bytes < READ_TURN_BYTES && self.reads.may_hold_more() {
-            let Some((ticket, work, stale)) = self.reads.multi_gets.pop_front() else { return };
+            let Some((ticket, work, stale)) = self.reads.multi_gets.pop() else { return };
             if self.admission.is_open(&ticket) {
+                let (requester, before) = (ticket.requester(), self.reads.looked_bytes);
                 self.serve_now(replica, now, ticket, work, stale, out);
+                self.reads.multi_gets.charge(requester, self.reads.looked_bytes - before);
             } else {
                 self.admission.finish(&ticket);
             }
@@ -499,8 +461,7 @@ impl Requests {
         }
     }
 
-    /// Serves a decided round, as far as the turn's share goes: a thousand pipelined gets of large values become many turns, between
-    /// which the replies leave, connections that take none are closed, and other nodes are heard.
+    /// Serves or defers the reads of a decided round. The next round can then begin.
     fn finish_round<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
@@ -516,10 +477,8 @@ impl Requests {
             Answer::NotLeader => true,
         };
         let Some(mut round) = self.reads.round.take_if(decided) else { return };
-        let is_new = round.served_from.is_none();
         let is_refused = matches!(round.answer, Answer::NotLeader);
         if is_refused
-            && is_new
             && (self.reads_wait(replica) || self.waits_for_next_leader(replica, now, &round))
         {
             round.reads.append(&mut self.reads.turn);
@@ -529,13 +488,8 @@ impl Requests {
         if !is_refused {
             self.reads.next_leader = None;
         }
-        if is_new {
-            round.served_from = Some(now);
-            round.reads.reverse();
-        }
-        let (mut bytes, mut counted) = (0, out.len());
-        while bytes < READ_TURN_BYTES {
-            let Some((mut ticket, work)) = round.reads.pop() else { break };
+        let mut reads = std::mem::take(&mut round.reads);
+        for (mut ticket, work) in reads.drain(..) {
             round.account(now, &mut ticket.path);
             if ticket.deadline <= now {
                 self.expired_in_queue(replica, now, &ticket, out);
@@ -544,90 +498,33 @@ impl Requests {
                 let refused = self.refuse_unanswered(replica, ticket.opcode, round.leader);
                 self.admission.end(now, &ticket, refused, out);
             } else {
-                self.serve(replica, now, ticket, work, None, out);
+                self.serve_or_defer(replica, now, (ticket, work, false), out);
             }
-            bytes += out[counted..].iter().map(value_bytes).sum::<usize>();
-            counted = out.len();
-        }
-        if !round.reads.is_empty() {
-            self.reads.round = Some(round);
-            return;
         }
         if self.reads.turn.capacity() == 0 {
-            self.reads.turn = round.reads;
+            self.reads.turn = reads;
         }
     }
 
-    /// The read waits for what `job` finds.
-    fn park<L: LogStore, S: StateMachine, T: Found>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        parked: Parked,
-        job: impl FnOnce() -> Result<T, ReadFault> + Send + 'static,
-    ) {
-        let job = move || -> (JobOutput, usize) {
-            let found = job();
-            let bytes = found.as_ref().map_or(0, T::weight);
-            (Box::new(found), bytes)
-        };
-        let job: ReadJob = Box::new(job);
-        if self.reads.queued.is_empty() && self.reads.may_submit_another() {
-            self.submit_read(replica, parked, job);
-        } else {
-            self.reads.queued.push_back((parked, job));
-        }
-    }
-
-    /// Submits those that waited for it. At the end of the turn: what came back with nothing is older, and was submitted by then.
+    /// Submits the reads that wait for the disk. At the end of the turn, so that those which returned unread are among them. A get whose
+    /// client no longer waits is dropped.
     pub(crate) fn submit_queued_reads<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
     ) {
-        while self.reads.may_submit_another()
-            && let Some((parked, job)) = self.reads.queued.pop_front()
-        {
-            self.submit_wanted(replica, parked, job);
+        while let Some((parked, job)) = self.reads.disk.next_queued() {
+            match parked {
+                Parked::Get { ticket, .. } if !self.admission.is_open(&ticket) => {
+                    self.admission.forget(&ticket)
+                }
+                Parked::MultiGet { ticket, bytes, .. } if !self.admission.is_open(&ticket) => {
+                    self.reads.held_bytes -= bytes;
+                    self.admission.forget(&ticket);
+                }
+                // The job of a scan may be the last to hold a memtable, which takes milliseconds to free: not on the loop.
+                wanted => self.reads.disk.submit(&mut replica.jobs, wanted, job),
+            }
         }
-    }
-
-    /// Submits a read, or drops it if its client no longer waits: the disk is for the others. Scans are few, and the job of one may
-    /// be the last to hold a memtable, which takes milliseconds to free: not on the loop.
-    fn submit_wanted<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        parked: Parked,
-        job: ReadJob,
-    ) {
-        match parked {
-            Parked::Get { ticket, .. } if !self.admission.is_open(&ticket) => {
-                self.admission.forget(&ticket)
-            }
-            Parked::MultiGet { ticket, bytes, .. } if !self.admission.is_open(&ticket) => {
-                self.reads.held_bytes -= bytes;
-                self.admission.forget(&ticket);
-            }
-            wanted => self.submit_read(replica, wanted, job),
-        }
-    }
-
-    fn submit_read<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        parked: Parked,
-        job: ReadJob,
-    ) {
-        let untaken_bytes = Arc::clone(&self.reads.untaken_bytes);
-        let most = self.reads.memory.untaken_bytes;
-        let job = move || -> JobOutput {
-            if untaken_bytes.load(Ordering::Relaxed) >= most {
-                return Box::new(ReadOutput::Unread(job));
-            }
-            let (found, bytes) = job();
-            untaken_bytes.fetch_add(bytes, Ordering::Relaxed);
-            Box::new(ReadOutput::Found(found, bytes))
-        };
-        let id = replica.jobs.submit(JobOwner::Reads, Lane::Read, Box::new(job));
-        self.reads.parked.insert(id, parked);
     }
 
     pub(crate) fn get<L: LogStore, S: StateMachine>(
@@ -650,7 +547,7 @@ impl Requests {
                 self.admission.end(now, &ticket, aged(now, stale, value(found, applied)), out);
             }
             Ok(Lookup::Disk(job)) => {
-                self.park(replica, Parked::Get { ticket, applied, stale }, job)
+                self.reads.disk.park(&mut replica.jobs, Parked::Get { ticket, applied, stale }, job)
             }
             Err(fault) => self.admission.end(now, &ticket, failed(&ticket, &fault), out),
         }
@@ -684,7 +581,7 @@ impl Requests {
         }
         self.reads.held_bytes += bytes;
         let parked = Parked::MultiGet { ticket, at, stale, bytes };
-        self.park(replica, parked, move || gathered.finish());
+        self.reads.disk.park(&mut replica.jobs, parked, move || gathered.finish());
     }
 
     /// Gathers what memory has of `keys`, and the reads for the rest. An error is the answer.
@@ -772,16 +669,10 @@ impl Requests {
         done: Completion,
         out: &mut Vec<Action>,
     ) {
-        let mut parked = self.reads.parked.remove(&done.id).expect("every job belongs to somebody");
-        let output = match *done.output.downcast::<ReadOutput>().expect("a read's output") {
-            ReadOutput::Found(found, bytes) => {
-                self.reads.untaken_bytes.fetch_sub(bytes, Ordering::Relaxed);
-                found
-            }
-            ReadOutput::Unread(job) => return self.submit_wanted(replica, parked, job),
-        };
+        let finished_at = done.finished_at;
+        let Some((mut parked, output)) = self.reads.disk.done(done) else { return };
         let path = &mut parked.ticket_mut().path;
-        self.admission.stages.span(Stage::ReadJob, path.known_to(), done.finished_at);
+        self.admission.stages.span(Stage::ReadJob, path.known_to(), finished_at);
         path.until(Stage::ReadJob, now);
         match parked {
             Parked::Get { ticket, applied, stale } => {
@@ -830,7 +721,7 @@ impl Requests {
             }
             passed
         };
-        let Reads { turn, stale, round, multi_gets, fresh, scans, parked, queued, .. } =
+        let Reads { turn, stale, backlog, round, multi_gets, fresh, scans, disk, .. } =
             &mut self.reads;
         let mut gone: Vec<Ticket> = Vec::new();
         if let Some(round) = round {
@@ -846,11 +737,12 @@ impl Requests {
         // They are sent in the next turn, which begins at once.
         let scans = fresh.iter().chain(&*scans).map(|scan| &scan.ticket);
         let multi_gets = multi_gets.iter().map(|(ticket, ..)| ticket);
-        let waiting = stale.iter().map(|(ticket, _)| ticket).chain(multi_gets).chain(scans);
+        let backlog = backlog.iter().map(|(ticket, ..)| ticket);
+        let waiting =
+            stale.iter().map(|(ticket, _)| ticket).chain(backlog).chain(multi_gets).chain(scans);
         let mut expired: Vec<Ticket> =
             waiting.filter(|ticket| has_passed(ticket)).cloned().collect();
-        let parked = parked.values().chain(queued.iter().map(|(parked, _)| parked));
-        for ticket in parked.map(Parked::ticket).filter(|ticket| has_passed(ticket)) {
+        for ticket in disk.tickets().filter(|ticket| has_passed(ticket)) {
             let mut ticket = ticket.clone();
             ticket.path.until(Stage::ReadJob, now);
             expired.push(ticket);

@@ -24,10 +24,11 @@ use crate::replica::state_machine::{
 use crate::replica::txn_facts::{Answers, Decision, Step, TxnFacts};
 use crate::requests::Requests;
 use crate::requests::admission::{Arrival, Ticket};
+use crate::requests::fair_queue::FairQueue;
 use crate::requests::freshness::Seen;
 use crate::requests::reads::{ReadWork, Reads, aged, fault_code, value_bytes};
 use crate::types::error_reply;
-use crate::{Action, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_TXNS};
+use crate::{Action, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_TXNS, NodeConfig};
 use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
 use beachdb_base::limits::{
     MAX_MULTI_GET_BYTES, MAX_SCAN_BYTES, MAX_SCAN_ENTRIES, MAX_TXN_READS, READ_TURN_BYTES,
@@ -54,8 +55,10 @@ const CACHED_KEYS: usize = 256;
 pub(crate) struct Txns {
     /// Applied in this event: their states are still to be pinned.
     applied: Vec<(Ticket, SessionOutcome, Option<KeptTxn>)>,
-    /// Those that have begun to read are the first.
-    waiting: VecDeque<TxnReply>,
+    /// Those whose job is done. They hold entries, so they continue first.
+    resumed: VecDeque<TxnReply>,
+    /// Those that have not begun to read.
+    waiting: FairQueue<TxnReply>,
     /// Bytes of the entries in the replies of this turn.
     turn_bytes: usize,
     /// Those that have a job.
@@ -119,6 +122,14 @@ impl Txns {
     /// The transaction of `ticket` was applied, now or by an earlier entry. It is answered in the same event, by [`Requests::answer_txns`].
     pub fn applied(&mut self, ticket: Ticket, outcome: SessionOutcome, txn: Option<KeptTxn>) {
         self.applied.push((ticket, outcome, txn));
+    }
+
+    fn has_waiting(&self) -> bool {
+        !self.resumed.is_empty() || !self.waiting.is_empty()
+    }
+
+    fn may_run(&self, config: &NodeConfig) -> bool {
+        self.turn_bytes < READ_TURN_BYTES && self.parked.len() < config.request_memory.scans
     }
 }
 
@@ -425,7 +436,7 @@ impl Requests {
         }
         for (ticket, outcome, kept) in std::mem::take(&mut self.txns.applied) {
             match TxnReply::begin(&mut replica.machine, &ticket, outcome, kept) {
-                Ok(reply) => self.txns.waiting.push_back(reply),
+                Ok(reply) => self.txns.waiting.push(ticket.requester(), reply),
                 Err(answer) => self.admission.end(now, &ticket, answer, out),
             }
         }
@@ -446,8 +457,12 @@ impl Requests {
         let stage = ReplyStage::Judge(TxnFacts::default());
         let (after, before, pins) = (seq, seq, vec![seq]);
         let reply = TxnReply { ticket, txn, changed: false, after, before, pins, stage, stale };
-        self.txns.waiting.push_back(reply);
-        self.run_txns(replica, now, out);
+        if !self.txns.has_waiting() && self.txns.may_run(&replica.config) {
+            self.run_txn(replica, now, reply, Next::Continue, out);
+        } else {
+            self.txns.waiting.push(reply.ticket.requester(), reply);
+            self.run_txns(replica, now, out);
+        }
     }
 
     /// Continues with the transactions for which the last turn had no bytes left.
@@ -467,16 +482,13 @@ impl Requests {
         now: Nanos,
         out: &mut Vec<Action>,
     ) {
-        let most = replica.config.request_memory.scans;
-        while self.txns.turn_bytes < READ_TURN_BYTES
-            && self.txns.parked.len() < most
-            && let Some(reply) = self.txns.waiting.pop_front()
+        while self.txns.may_run(&replica.config)
+            && let Some(reply) = self.txns.resumed.pop_front().or_else(|| self.txns.waiting.pop())
         {
-            let counted = out.len();
             self.run_txn(replica, now, reply, Next::Continue, out);
-            self.txns.turn_bytes += out[counted..].iter().map(value_bytes).sum::<usize>();
         }
-        self.reads.txns_wait = !self.txns.waiting.is_empty() && self.txns.parked.len() < most;
+        self.reads.txns_wait =
+            self.txns.has_waiting() && self.txns.parked.len() < replica.config.request_memory.scans;
     }
 
     fn run_txn<L: LogStore, S: StateMachine>(
@@ -503,7 +515,11 @@ impl Requests {
                 }
                 if let Next::Done(response) = next {
                     let stale = reply.stale.filter(|_| !matches!(response, Response::Error(_)));
+                    let first = out.len();
                     self.admission.reply(now, &reply.ticket, aged(now, stale, response), out);
+                    let bytes = out[first..].iter().map(value_bytes).sum();
+                    self.txns.turn_bytes += bytes;
+                    self.txns.waiting.charge(reply.ticket.requester(), bytes);
                 }
                 return self.admission.finish(&reply.ticket);
             }
@@ -541,7 +557,7 @@ impl Requests {
             }
         };
         if matches!(next, Next::Continue) {
-            self.txns.waiting.push_front(reply);
+            self.txns.resumed.push_front(reply);
         } else {
             self.run_txn(replica, now, reply, next, out);
         }
@@ -552,7 +568,9 @@ impl Requests {
     /// done.
     pub(crate) fn expire_txns(&mut self, now: Nanos, out: &mut Vec<Action>) -> Nanos {
         let mut earliest = Nanos::MAX;
-        for reply in self.txns.parked.values().chain(&self.txns.waiting) {
+        for reply in
+            self.txns.parked.values().chain(&self.txns.resumed).chain(self.txns.waiting.iter())
+        {
             let ticket = &reply.ticket;
             if ticket.deadline > now {
                 earliest = earliest.min(ticket.deadline);

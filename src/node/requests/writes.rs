@@ -17,6 +17,7 @@ use crate::replica::{Phase, Replica};
 use crate::requests::Requests;
 use crate::requests::admission::throttle::STALL_RETRY_MS_MIN;
 use crate::requests::admission::{Admission, Arrival, BusyReason, Ticket};
+use crate::requests::fair_queue::UserId;
 use crate::requests::forwarding::Pending;
 use crate::requests::txns::Txns;
 use crate::types::error_reply;
@@ -352,7 +353,7 @@ impl Requests {
         {
             return Err(replica.no_leader(opcode));
         }
-        self.check_uncommitted(replica, batch, 0)?;
+        self.check_uncommitted(replica, arrival.user, batch, 0)?;
         self.check_space_for(replica, batch)?;
         self.check_pace(replica, now, arrival, batch.as_bytes().len())
     }
@@ -370,11 +371,13 @@ impl Requests {
         let live = replica.machine.range_deletes()
             + self.admission.range_deletes()
             + self.proposals.range_deletes();
-        if live + batch.range_deletes() <= MAX_RANGE_DELETES {
+        let added = batch.range_deletes();
+        if live + added <= MAX_RANGE_DELETES {
             return Ok(());
         }
         let message = format!(
-            "{live} range deletes wait for compaction, and the limit is {MAX_RANGE_DELETES}"
+            "the range deletes that wait for compaction count {live}, this write would add {added}, and the limit is \
+             {MAX_RANGE_DELETES}; long keys count more than once"
         );
         Err(self.admission.busy(
             proto::Effect::NotApplied,
@@ -389,12 +392,14 @@ impl Requests {
     pub(super) fn check_uncommitted<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
+        user: UserId,
         batch: &BatchRef<'_>,
         ahead: usize,
     ) -> Result<(), Response> {
         let waiting = replica.raft.uncommitted_bytes() + self.writes.turn_bytes.len() + ahead;
         let NodeConfig { raft, request_memory, .. } = &replica.config;
         let max = raft.max_uncommitted_bytes.min(request_memory.uncommitted_bytes);
+        let max = self.admission.part_of(max, user);
         if waiting == 0 || waiting + batch.as_bytes().len() <= max {
             return Ok(());
         }

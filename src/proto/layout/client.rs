@@ -157,6 +157,7 @@ pub(super) const CLIENT: &[Layout] = &[
             ]),
             (8, &[zero(8).called("0"), field("change", "unexplained", Kind::Bytes(Some("content"), Access))]),
             (9, &[u64("floor", "the history starts at sequence {}").filter("watch.floor", "Start of the history")]),
+            (10, &[u64("by", "filter: unknown").words(FILTERS).json(Json::Text), CONTENT.named("client").called("client")]),
             (OTHERS, &[NODE]),
         ])),
     ]),
@@ -277,9 +278,11 @@ const COMMANDS: Words = &[
     (7, "compact, keys|compact"),
     (8, "users, change|users"),
     (9, "trim history, address|trim history"),
+    (10, "disconnect, text|disconnect"),
 ];
 const NODE: Field = u64("node", "node {}").words(&[(0, "node 0: any")]).filter("hello.node", "Node");
 const CONTENT: Field = bytes(Text, "content");
-const WHAT: Words = &[(1, "what: events|events"), (2, "what: slow log|slow log"), (3, "what: one request|request|one request")];
+const WHAT: Words = &[(1, "what: events|events"), (2, "what: slow log|slow log"), (3, "what: one request|request|one request"), (4, "what: clients|clients")];
+const FILTERS: Words = &[(1, "filter: address|address"), (2, "filter: user|user")];
 const OF_REQUEST: Field = u64("id", "of request id {}").filter("trace.request_id", "Of request id");
 const OUTCOMES: Words = &[(u32::MAX as u64, "any outcome|Any"), (u32::MAX as u64 - 1, "any error|AnyError")];

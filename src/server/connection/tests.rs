@@ -318,8 +318,8 @@ impl Sink for Refusing {
     fn is_stranger(&self) -> bool {
         false
     }
-    fn has_refused(&self, _: u64) -> bool {
-        true
+    fn refusal(&self, _: u64) -> Option<ErrorCode> {
+        Some(ErrorCode::Busy)
     }
 }
 

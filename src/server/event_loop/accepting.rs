@@ -10,6 +10,7 @@
 
 use super::{ACCEPT_PAUSE, ACCEPTS_PER_TURN, EventLoop, MAX_REFUSED};
 use crate::accept;
+use crate::caller::{Caller, Usage};
 use crate::connection::Connection;
 use crate::counters::CloseReason;
 use crate::link::{EVENTS, Link, LinkKey, ShortReads};
@@ -131,7 +132,8 @@ impl<S: Service> EventLoop<S> {
             failed = registry.register(&mut socket, key.token(), EVENTS).err();
             Link {
                 socket,
-                client: peer,
+                caller: Caller { address: peer, user: None },
+                usage: Usage::new(now),
                 connection,
                 readable: true,
                 short_reads: ShortReads::default(),
@@ -165,7 +167,7 @@ impl<S: Service> EventLoop<S> {
         let silent = silent.get_or_insert_with(|| self.silent(now));
         let Some(at) = silent.iter().rposition(may_go) else { return false };
         let Silent { is_greeting, key, .. } = silent.remove(at);
-        let client = self.links[key].client;
+        let client = self.links[key].caller.address;
         if is_greeting {
             self.counters.refused += 1;
             log::warn!(
@@ -206,7 +208,7 @@ impl<S: Service> EventLoop<S> {
         let link = &mut self.links[key];
         self.held_bytes -= link.connection.held_bytes();
         link.connection.refuse(now, &error);
-        self.unsent_bytes += link.connection.output().len();
+        self.unsent_bytes += link.connection.output().held_bytes();
         link.refused = true;
         self.refused += 1;
         self.mark_dirty(key);
@@ -225,7 +227,7 @@ impl<S: Service> EventLoop<S> {
         error.retry_after_ms = 1_000;
         let link = &mut self.links[key];
         link.connection.refuse(now, &error);
-        self.unsent_bytes += link.connection.output().len();
+        self.unsent_bytes += link.connection.output().held_bytes();
         self.mark_dirty(key);
     }
 }

@@ -163,10 +163,11 @@ impl<S: Service> EventLoop<S> {
             if link.lingering.is_some() {
                 continue;
             }
-            let (held, unsent) = (link.connection.held_bytes(), link.connection.output().len());
+            let (held, unsent) =
+                (link.connection.held_bytes(), link.connection.output().held_bytes());
             link.connection.say_goodbye(now);
             self.held_bytes -= held;
-            self.unsent_bytes += link.connection.output().len() - unsent;
+            self.unsent_bytes += link.connection.output().held_bytes() - unsent;
             if link.connection.output().is_empty() {
                 self.requeue(now, key);
             } else {

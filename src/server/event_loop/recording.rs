@@ -4,7 +4,7 @@ use super::{EventLoop, Front};
 use crate::service::Service;
 use beachdb_base::Nanos;
 use beachdb_base::dump::DumpReason;
-use beachdb_proto::{Response, TraceRequest};
+use beachdb_proto::Response;
 use bytes::Bytes;
 
 impl<S: Service> EventLoop<S> {
@@ -44,14 +44,15 @@ pub(super) struct Told {
 }
 
 impl<S: Service> Front<'_, S> {
-    /// Answers what the loop knows by itself.
-    pub(super) fn trace(&mut self, what: TraceRequest) -> Response {
-        let events = || self.recorder.dump().into();
-        let slow = || self.records.slow_log(self.at).into();
-        Response::Trace(match what {
-            TraceRequest::Events => self.told.events.get_or_insert_with(events).clone(),
-            TraceRequest::Slow => self.told.slow.get_or_insert_with(slow).clone(),
-            TraceRequest::Request(id) => self.records.request(self.at, self.link, id).into(),
-        })
+    /// The answer to TRACE of the flight recorder's events.
+    pub(super) fn events(&mut self) -> Response {
+        Response::Trace(self.told.events.get_or_insert_with(|| self.recorder.dump().into()).clone())
+    }
+
+    /// The answer to TRACE of the slow log.
+    pub(super) fn slow_log(&mut self) -> Response {
+        Response::Trace(
+            self.told.slow.get_or_insert_with(|| self.records.slow_log(self.at).into()).clone(),
+        )
     }
 }

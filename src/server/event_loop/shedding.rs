@@ -1,5 +1,5 @@
-//! Frees memory when all connections together hold too much, from the connection that has held the most for the longest. No other
-//! one is refused for it.
+//! Frees memory when all connections together hold too much. It is taken from the user who has held the most for the longest, and of this
+//! user's connections from the one that has.
 //!
 //! | what | bound | what goes |
 //! |---|---|---|
@@ -10,22 +10,31 @@
 //!
 //! Many clients together may request more than the network takes. None of them is closed for that: while the largest reply has no
 //! room beside the unsent ones, large results of reads are answered `BUSY`. But a client that has left [`MUCH_FOR_LONG`] unread is
-//! closed before any other one is refused.
+//! closed before any other one is refused. And a user with less than half the unsent bytes of another is never refused.
 
 use super::EventLoop;
+use crate::caller::UserName;
 use crate::connection::Connection;
 use crate::counters::CloseReason;
-use crate::link::LinkKey;
+use crate::link::{Link, LinkKey};
 use crate::service::Service;
 use beachdb_base::Nanos;
 use beachdb_base::change::Change;
 use beachdb_base::limits::MAX_FRAME_BYTES;
 use beachdb_proto::Response;
+use std::collections::BTreeMap;
 
 /// What a client that reads does not leave, in bytes times nanoseconds: a MiB for a second, or 32 MiB for 31 ms.
 const MUCH_FOR_LONG: u64 = (1 << 20) * 1_000_000_000;
 /// What a read has found is large from so many bytes on.
 const LARGE: usize = 64 << 10;
+
+/// A turn in which large replies have no room, although the slowest readers were closed.
+pub(super) struct Crowding {
+    at: Nanos,
+    /// The memory of each user's unsent replies.
+    by_user: BTreeMap<UserName, u64>,
+}
 
 impl<S: Service> EventLoop<S> {
     /// Skips half-received frames until there is room for others.
@@ -40,11 +49,11 @@ impl<S: Service> EventLoop<S> {
             }
             let retry_after_ms = self.input_rate.retry_after_ms(0, self.held_bytes);
             let connection = &mut self.links[key].connection;
-            let (held, unsent) = (connection.held_bytes(), connection.output().len());
+            let (held, unsent) = (connection.held_bytes(), connection.output().held_bytes());
             if connection.skip_partial_frame(now, retry_after_ms) || connection.refuse_partial(now)
             {
                 self.held_bytes -= held;
-                self.unsent_bytes += connection.output().len() - unsent;
+                self.unsent_bytes += connection.output().held_bytes() - unsent;
                 self.counters.skipped_frames += 1;
                 self.mark_dirty(key);
             }
@@ -56,18 +65,42 @@ impl<S: Service> EventLoop<S> {
         self.close_dearest(now, self.settings.memory.output_bytes, 0);
     }
 
-    /// Whether there is room for this reply, if need be after those were closed that have left much for long.
-    pub(super) fn finds_room_for(&mut self, now: Nanos, response: &Response) -> bool {
+    /// Whether there is room for a reply to this connection, if need be after others were closed.
+    pub(super) fn finds_room_for(&mut self, now: Nanos, key: LinkKey, response: &Response) -> bool {
         let most = self.settings.memory.output_bytes - MAX_FRAME_BYTES;
         if self.unsent_bytes <= most || found_bytes(response) < LARGE {
             return true;
         }
         // If no connection could be closed, they are not searched again in the same turn.
-        if self.crowded_at != Some(now) {
+        if self.crowding.as_ref().is_none_or(|crowding| crowding.at != now) {
             self.close_dearest(now, most, MUCH_FOR_LONG);
-            self.crowded_at = (self.unsent_bytes > most).then_some(now);
+            let by_user = self.sum_by_user(|connection| connection.output().held_bytes() as u64);
+            self.crowding = (self.unsent_bytes > most).then_some(Crowding { at: now, by_user });
         }
-        self.unsent_bytes <= most
+        let (Some(Crowding { by_user, .. }), Some(link)) =
+            (&mut self.crowding, self.links.get(key))
+        else {
+            return true;
+        };
+        let heaviest = by_user.values().copied().max().unwrap_or_default();
+        let own = by_user.entry(link.caller.user.clone()).or_default();
+        let with_reply = *own + found_bytes(response) as u64;
+        if 2 * with_reply >= heaviest {
+            return false;
+        }
+        // A light user takes the room that is kept for the largest reply. Connections are closed only if that is used up, too.
+        *own = with_reply;
+        self.shed_output(now);
+        true
+    }
+
+    fn sum_by_user(&self, cost: impl Fn(&Connection) -> u64) -> BTreeMap<UserName, u64> {
+        let mut sums = BTreeMap::<UserName, u64>::new();
+        for link in self.links.values() {
+            let sum = sums.entry(link.caller.user.clone()).or_default();
+            *sum = sum.saturating_add(cost(&link.connection));
+        }
+        sums
     }
 
     /// Closes connections until no more than `most` bytes are unsent, but none that costs less than `least`.
@@ -76,28 +109,33 @@ impl<S: Service> EventLoop<S> {
             return;
         }
         for key in self.dearest(|connection| connection.output_cost(now)) {
-            let cost = self.links[key].connection.output_cost(now);
-            if self.unsent_bytes <= most || cost < least {
-                return;
+            if self.unsent_bytes > most && self.links[key].connection.output_cost(now) >= least {
+                self.close_slow_reader(now, key);
             }
-            self.close_slow_reader(now, key);
         }
     }
 
-    /// All connections, the one with the highest cost first.
+    /// The connections that cost anything: first those of the user with the highest total, and of each user the dearest first.
     fn dearest(&self, cost: impl Fn(&Connection) -> u64) -> Vec<LinkKey> {
-        let costs = self.links.iter().map(|(key, link)| (cost(&link.connection), key));
-        let mut costs: Vec<(u64, LinkKey)> = costs.collect();
+        let by_user = self.sum_by_user(&cost);
+        let costs = self
+            .links
+            .iter()
+            .map(|(key, link)| (by_user[&link.caller.user], cost(&link.connection), key));
+        let mut costs: Vec<(u64, u64, LinkKey)> = costs.filter(|(_, own, _)| *own > 0).collect();
         costs.sort_unstable();
-        costs.into_iter().rev().map(|(_, key)| key).collect()
+        costs.into_iter().rev().map(|(.., key)| key).collect()
     }
 
     /// Closes a connection whose client does not take its replies.
     pub(super) fn close_slow_reader(&mut self, now: Nanos, key: LinkKey) {
-        let unsent = self.links[key].connection.output().len();
+        let Link { connection, caller, .. } = &self.links[key];
         log::info!(
-            "clients: closed a slow reader connection={} unsent_bytes={unsent}",
-            key.number()
+            "clients: closed a slow reader connection={} unsent_bytes={} client={} user={}",
+            key.number(),
+            connection.output().len(),
+            caller.address,
+            caller.user.as_deref().unwrap_or("\"no login\"")
         );
         self.close(now, key, CloseReason::SlowReader);
     }
@@ -114,6 +152,7 @@ fn found_bytes(response: &Response) -> usize {
             page.entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum()
         }
         Response::Changes { changes, .. } => changes.changes.iter().map(Change::size).sum(),
+        Response::Txn(result) => result.entry_bytes(),
         Response::Leases(reply) => reply.bytes(),
         Response::Stale { answer, .. } => found_bytes(answer),
         _ => 0,

@@ -169,11 +169,11 @@ table! {
         Accepted = Counter "beachd_connections_accepted" [] "Client connections accepted.";
         Refused = Counter "beachd_connections_refused" [] "Client connections refused: over the limit, or closed because too many TLS \
             handshakes were incomplete.";
-        Closed = Counter "beachd_connections_closed" ["reason"] "Client connections closed: finished, failed, or slow_reader.";
+        Closed = Counter "beachd_connections_closed" ["reason"] "Client connections closed: finished, failed, slow_reader, or killed.";
         Timeouts = Counter "beachd_connection_timeouts" [] "Connections closed because they were idle or slow.";
         AcceptFailures = Counter "beachd_accept_failures" [] "Connections that could not be accepted because no file descriptors were left.";
         InputHeld = Gauge "beachd_input_held_bytes" [] "Bytes of incomplete requests.";
-        OutputUnsent = Gauge "beachd_output_unsent_bytes" [] "Reply bytes that clients have not read yet.";
+        OutputUnsent = Gauge "beachd_output_unsent_bytes" [] "Memory of the replies that clients have not read completely.";
         WireRequests = Counter "beachd_wire_requests" [] "Requests passed from connections to the node.";
         WireReplies = Counter "beachd_wire_replies" [] "Replies passed from the node to connections.";
         LateReplies = Counter "beachd_late_replies" [] "Replies whose connection was already closed.";

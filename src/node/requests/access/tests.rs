@@ -122,6 +122,7 @@ fn a_stranger_may_say_who_he_is_a_user_may_ask_how_it_goes_and_the_rest_is_for_a
         [
             Request::Users,
             Request::Trace(TraceRequest::Slow),
+            Request::Trace(TraceRequest::Clients),
             Request::Trace(TraceRequest::Events),
             Request::Monitor(MonitorRequest::ALL),
             Request::Admin(AdminRequest::Transfer(None)),

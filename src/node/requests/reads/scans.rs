@@ -147,7 +147,9 @@ impl Requests {
         };
         let applied = replica.machine.last_seq();
         let entries = Vec::new();
-        self.reads.fresh.push_back(Scan { ticket, plan, pin, applied, stale, entries });
+        self.reads
+            .fresh
+            .push(ticket.requester(), Scan { ticket, plan, pin, applied, stale, entries });
     }
 
     /// This turn's share of slices, round robin.
@@ -177,7 +179,7 @@ impl Requests {
                     // It may have copied a slice of the active memtable.
                     steps += SCAN_SLICE_STEPS / 4;
                     self.reads.parked_scans += 1;
-                    self.park(replica, Parked::Scan(scan), job);
+                    self.reads.disk.park(&mut replica.jobs, Parked::Scan(scan), job);
                 }
                 Err(fault) => self.fail_scan(replica, now, scan, &fault, out),
             }
@@ -193,6 +195,7 @@ impl Requests {
         out: &mut Vec<Action>,
     ) {
         let bytes = slice.bytes();
+        self.reads.fresh.charge(scan.ticket.requester(), bytes);
         scan.plan.limit = scan.plan.limit.saturating_sub(slice.entries.len());
         scan.plan.max_bytes = scan.plan.max_bytes.saturating_sub(bytes);
         if scan.entries.is_empty() {

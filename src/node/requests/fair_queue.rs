@@ -1,0 +1,197 @@
+//! [`FairQueue`]: a queue that shares work between users first, and then between the connections of a user.
+//!
+//! It uses start-time fair queueing (Goyal, Vin, and Cheng, 1996) at both levels. The next item belongs to the user who has been
+//! [charged](FairQueue::charge) the least. A user who begins to wait starts with the total of the last one served, so idle time earns
+//! nothing. A member without further items cannot be charged, so its cost raises the starting total instead. Otherwise, a stream of such members
+//! would starve one that has been charged once. The items of one connection keep their order.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// What each item costs in addition to its charges, in bytes.
+const ITEM_COST: usize = 1 << 10;
+
+/// Identifies a user by the log index that set the user's credentials. The default stands for all clients without a login.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(crate) struct UserId(pub u64);
+
+/// The user and the connection of a request.
+pub(crate) type Requester = (UserId, u64);
+
+/// A member's total cost, and a number that orders members with equal costs by arrival.
+type Place = (u64, u64);
+
+/// One level: the members that have items, each with its queue.
+#[derive(Debug)]
+struct Level<K, Q> {
+    members: BTreeMap<K, (Place, Q)>,
+    order: BTreeSet<(Place, K)>,
+    /// The total cost with which a new member starts.
+    now: u64,
+    arrivals: u64,
+}
+
+impl<K, Q> Default for Level<K, Q> {
+    fn default() -> Self {
+        Self { members: BTreeMap::new(), order: BTreeSet::new(), now: 0, arrivals: 0 }
+    }
+}
+
+impl<K: Ord + Copy, Q: Default> Level<K, Q> {
+    fn queue_of(&mut self, key: K) -> &mut Q {
+        let (_, queue) = self.members.entry(key).or_insert_with(|| {
+            self.arrivals += 1;
+            let place = (self.now, self.arrivals);
+            self.order.insert((place, key));
+            (place, Q::default())
+        });
+        queue
+    }
+
+    /// Calls `take` with the queue of the next member. `take` also returns whether that queue is empty now.
+    fn serve<T>(&mut self, take: impl FnOnce(&mut Q) -> Option<(T, bool)>) -> Option<(T, bool)> {
+        let ((cost, _), key) = *self.order.first()?;
+        self.now = self.now.max(cost);
+        let (item, is_empty) = take(&mut self.members.get_mut(&key)?.1)?;
+        if is_empty {
+            self.order.pop_first();
+            self.members.remove(&key);
+        }
+        self.charge(key, ITEM_COST);
+        Some((item, self.members.is_empty()))
+    }
+
+    fn charge(&mut self, key: K, cost: usize) -> Option<&mut Q> {
+        let Some((place, queue)) = self.members.get_mut(&key) else {
+            let ((highest, _), _) = self.order.last()?;
+            let raised = self.now + cost.div_ceil(self.order.len()) as u64;
+            self.now = raised.min(*highest).max(self.now);
+            return None;
+        };
+        self.order.remove(&(*place, key));
+        place.0 += cost as u64;
+        self.order.insert((*place, key));
+        Some(queue)
+    }
+
+    fn queues(&self) -> impl Iterator<Item = &Q> {
+        self.members.values().map(|(_, queue)| queue)
+    }
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct FairQueue<T> {
+    users: Level<UserId, Level<u64, VecDeque<T>>>,
+    len: usize,
+}
+
+impl<T> Default for FairQueue<T> {
+    fn default() -> Self {
+        Self { users: Level::default(), len: 0 }
+    }
+}
+
+impl<T> FairQueue<T> {
+    pub const fn len(&self) -> usize {
+        self.len
+    }
+
+    pub const fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    pub fn push(&mut self, (user, conn): Requester, item: T) {
+        self.len += 1;
+        self.users.queue_of(user).queue_of(conn).push_back(item);
+    }
+
+    /// Returns an item that could not be served. It is the next one of its connection.
+    pub fn put_back(&mut self, (user, conn): Requester, item: T) {
+        self.len += 1;
+        self.users.queue_of(user).queue_of(conn).push_front(item);
+    }
+
+    pub fn pop(&mut self) -> Option<T> {
+        let take = |items: &mut VecDeque<T>| Some((items.pop_front()?, items.is_empty()));
+        let (item, _) = self.users.serve(|connections| connections.serve(take))?;
+        self.len -= 1;
+        Some(item)
+    }
+
+    /// An item has cost so many bytes. This delays the other items of its connection and of its user.
+    pub fn charge(&mut self, (user, conn): Requester, bytes: usize) {
+        if let Some(connections) = self.users.charge(user, bytes) {
+            connections.charge(conn, bytes);
+        }
+    }
+
+    /// All items, not in the order of service.
+    pub fn iter(&self) -> impl Iterator<Item = &T> {
+        self.users.queues().flat_map(Level::queues).flatten()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    type Queue = FairQueue<(Requester, usize)>;
+
+    fn add(queue: &mut Queue, (user, conn): (u64, u64), count: usize, bytes: usize) {
+        let requester = (UserId(user), conn);
+        (0..count).for_each(|_| queue.push(requester, (requester, bytes)));
+    }
+
+    /// The connections of the next items.
+    fn serve(queue: &mut Queue, count: usize) -> Vec<u64> {
+        let next = || {
+            let (requester, bytes) = queue.pop()?;
+            queue.charge(requester, bytes);
+            Some(requester.1)
+        };
+        std::iter::from_fn(next).take(count).collect()
+    }
+
+    #[test]
+    fn users_share_by_bytes_whatever_their_connections() {
+        let mut queue = Queue::default();
+        (100..1_100).for_each(|conn| add(&mut queue, (1, conn), 2, 1 << 20));
+        assert_eq!(serve(&mut queue, 3), [100, 101, 102]);
+        add(&mut queue, (2, 7), 500, 10);
+        assert_eq!(serve(&mut queue, 500), [7; 500], "together they cost less than one large item");
+        assert_eq!((queue.len(), queue.iter().count()), (1_997, 1_997));
+        assert_eq!(serve(&mut queue, 2_000).len(), 1_997);
+        assert!(queue.is_empty() && queue.users.members.is_empty() && queue.users.order.is_empty());
+    }
+
+    #[test]
+    fn connections_of_a_user_take_turns_and_a_late_one_earns_nothing() {
+        let mut queue = Queue::default();
+        add(&mut queue, (1, 1), 100, 0);
+        serve(&mut queue, 50);
+        add(&mut queue, (1, 2), 3, 0);
+        assert_eq!(serve(&mut queue, 7), [2, 1, 2, 1, 2, 1, 1]);
+    }
+
+    #[test]
+    fn stream_of_single_items_does_not_starve_a_connection_with_several() {
+        for (other_user, bytes) in [(1, 0), (1, 1 << 20), (2, 0), (2, 1 << 20)] {
+            let mut queue = Queue::default();
+            add(&mut queue, (1, 1), 3, bytes);
+            let mut served = Vec::new();
+            for conn in 100..120 {
+                add(&mut queue, (other_user, conn), 1, bytes);
+                served.extend(serve(&mut queue, 1));
+            }
+            assert_eq!(served.iter().filter(|conn| **conn == 1).count(), 3, "{served:?}");
+        }
+    }
+
+    #[test]
+    fn returned_item_is_the_next_of_its_connection() {
+        let (mut queue, requester) = (FairQueue::default(), (UserId(1), 1));
+        queue.push(requester, "later");
+        queue.put_back(requester, "returned");
+        assert_eq!([(); 3].map(|()| queue.pop()), [Some("returned"), Some("later"), None]);
+    }
+}

@@ -1,0 +1,176 @@
+//! [`DiskReads`]: the reads that wait for the disk, and their jobs.
+//!
+//! The size of a value is unknown before it is read, and the disk may be faster than the loop. Therefore a job reads nothing if the jobs
+//! before it have found [`RequestMemory::untaken_bytes`](beachdb_base::limits::RequestMemory::untaken_bytes) that the loop had not taken
+//! when the job was submitted. Its read then returns to the queue. This bounds the memory of results, and the time for which the jobs
+//! of one user delay those of another.
+//!
+//! An unread job costs the loop a little. So the window of submitted jobs shrinks by one with each of them, and grows by one with each result.
+
+use super::Values;
+use super::scans::Scan;
+use crate::replica::jobs::{JobOwner, OwnedJobs};
+use crate::replica::state_machine::{ReadFault, Slice, Versioned};
+use crate::requests::admission::Ticket;
+use crate::requests::fair_queue::FairQueue;
+use crate::requests::freshness::Seen;
+use beachdb_base::SequenceNumber;
+use beachdb_env::{Completion, JobId, JobOutput, Lane};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The largest window. It keeps the disk busy for one iteration of the event loop.
+pub(crate) const MAX_SUBMITTED_READS: usize = 1_024;
+const MIN_SUBMITTED_READS: usize = 8;
+
+/// A read that waits for its job.
+#[derive(Debug)]
+pub(super) enum Parked {
+    Get { ticket: Ticket, applied: SequenceNumber, stale: Option<Seen> },
+    MultiGet { ticket: Ticket, at: SequenceNumber, stale: Option<Seen>, bytes: usize },
+    Scan(Scan),
+}
+
+impl Parked {
+    const fn ticket(&self) -> &Ticket {
+        match self {
+            Self::Get { ticket, .. }
+            | Self::MultiGet { ticket, .. }
+            | Self::Scan(Scan { ticket, .. }) => ticket,
+        }
+    }
+
+    pub const fn ticket_mut(&mut self) -> &mut Ticket {
+        match self {
+            Self::Get { ticket, .. }
+            | Self::MultiGet { ticket, .. }
+            | Self::Scan(Scan { ticket, .. }) => ticket,
+        }
+    }
+}
+
+/// Finds something on the disk, and returns it with the bytes of its values.
+pub(super) type ReadJob = Box<dyn FnOnce() -> (JobOutput, usize) + Send>;
+
+/// What comes back from the disk lane.
+enum ReadOutput {
+    Found(JobOutput, usize),
+    /// Other jobs had found too much.
+    Unread(ReadJob),
+}
+
+/// What a job finds on the disk.
+pub(super) trait Found: Send + 'static {
+    /// Bytes of the values in it.
+    fn weight(&self) -> usize;
+}
+
+impl Found for Option<Versioned> {
+    fn weight(&self) -> usize {
+        self.as_ref().map_or(0, |(_, value)| value.len())
+    }
+}
+
+impl Found for Values {
+    fn weight(&self) -> usize {
+        self.iter().flatten().map(Found::weight).sum()
+    }
+}
+
+impl Found for Slice {
+    fn weight(&self) -> usize {
+        self.bytes()
+    }
+}
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct DiskReads {
+    submitted: BTreeMap<JobId, Parked>,
+    /// Those that wait for a place in the window.
+    queued: FairQueue<(Parked, ReadJob)>,
+    window: usize,
+    /// Bytes that jobs have found since the start, and those of them that the loop has taken.
+    found_bytes: Arc<AtomicU64>,
+    taken_bytes: u64,
+    max_untaken_bytes: u64,
+}
+
+impl DiskReads {
+    pub fn new(max_untaken_bytes: usize) -> Self {
+        Self {
+            window: MAX_SUBMITTED_READS,
+            max_untaken_bytes: max_untaken_bytes as u64,
+            ..Self::default()
+        }
+    }
+
+    pub fn len(&self) -> usize {
+        self.submitted.len() + self.queued.len()
+    }
+
+    pub fn tickets(&self) -> impl Iterator<Item = &Ticket> {
+        self.submitted
+            .values()
+            .chain(self.queued.iter().map(|(parked, _)| parked))
+            .map(Parked::ticket)
+    }
+
+    /// The read waits for what `job` finds.
+    pub fn park<T: Found>(
+        &mut self,
+        jobs: &mut OwnedJobs,
+        parked: Parked,
+        job: impl FnOnce() -> Result<T, ReadFault> + Send + 'static,
+    ) {
+        let job: ReadJob = Box::new(move || {
+            let found = job();
+            let bytes = found.as_ref().map_or(0, T::weight);
+            (Box::new(found), bytes)
+        });
+        if self.queued.is_empty() && self.submitted.len() < self.window {
+            self.submit(jobs, parked, job);
+        } else {
+            self.queued.push(parked.ticket().requester(), (parked, job));
+        }
+    }
+
+    /// The next read for [`DiskReads::submit`], if the window has a place for it.
+    pub fn next_queued(&mut self) -> Option<(Parked, ReadJob)> {
+        (self.submitted.len() < self.window).then(|| self.queued.pop())?
+    }
+
+    pub fn submit(&mut self, jobs: &mut OwnedJobs, parked: Parked, job: ReadJob) {
+        let (found_bytes, limit) =
+            (Arc::clone(&self.found_bytes), self.taken_bytes + self.max_untaken_bytes);
+        let job = move || -> JobOutput {
+            if found_bytes.load(Ordering::Relaxed) >= limit {
+                return Box::new(ReadOutput::Unread(job));
+            }
+            let (found, bytes) = job();
+            found_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+            Box::new(ReadOutput::Found(found, bytes))
+        };
+        self.submitted.insert(jobs.submit(JobOwner::Reads, Lane::Read, Box::new(job)), parked);
+    }
+
+    /// Takes a completion. Returns the read with its result, or `None` if it is queued again.
+    pub fn done(&mut self, done: Completion) -> Option<(Parked, JobOutput)> {
+        let parked = self.submitted.remove(&done.id).expect("every job belongs to a read");
+        let requester = parked.ticket().requester();
+        match *done.output.downcast::<ReadOutput>().expect("a read's output") {
+            ReadOutput::Found(found, bytes) => {
+                self.taken_bytes += bytes as u64;
+                self.window = (self.window + 1).min(MAX_SUBMITTED_READS);
+                self.queued.charge(requester, bytes);
+                Some((parked, found))
+            }
+            ReadOutput::Unread(job) => {
+                self.window = (self.window - 1).max(MIN_SUBMITTED_READS);
+                self.queued.put_back(requester, (parked, job));
+                None
+            }
+        }
+    }
+}

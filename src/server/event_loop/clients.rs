@@ -1,0 +1,254 @@
+//! What the loop knows of its clients: their users, the list of `beachctl clients`, their refusals, and an administrator's request to
+//! disconnect them.
+
+use super::{EventLoop, Front};
+use crate::caller::UserName;
+use crate::counters::CloseReason;
+use crate::link::{Link, LinkKey};
+use crate::refused_clients::Cause;
+use crate::service::Service;
+use beachdb_base::access::Verifier;
+use beachdb_base::breakdown::Breakdown;
+use beachdb_base::{LogIndex, Nanos, SequenceNumber};
+use beachdb_node::{Action, Origin};
+use beachdb_proto::{
+    AdminRequest, ClientFilter, Effect, ErrorCode, ErrorReply, Opcode, Request, Response,
+    TraceRequest,
+};
+use beachdb_tls::SessionError;
+use bytes::Bytes;
+use serde_json::{Value, json};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+
+/// Most connections in the list. The sums of the users include all others.
+const MAX_LISTED: usize = 1_000;
+
+/// A request that needs all connections. It is answered when they have had their turns.
+pub(super) enum Question {
+    List,
+    DisconnectAddress(String),
+    DisconnectUser(String),
+}
+
+impl Question {
+    pub fn of(request: &Request<'_>) -> Option<Self> {
+        match *request {
+            Request::Trace(TraceRequest::Clients) => Some(Self::List),
+            Request::Admin(AdminRequest::Disconnect(filter)) => Some(match filter {
+                ClientFilter::Address(address) => Self::DisconnectAddress(address.to_owned()),
+                ClientFilter::User(name) => Self::DisconnectUser(name.to_owned()),
+            }),
+            _ => None,
+        }
+    }
+}
+
+/// What a connection, or all connections of a user, take of the node.
+#[derive(Clone, Copy, Default, serde::Serialize)]
+struct Load {
+    connections: u64,
+    in_flight: u64,
+    memory_bytes: u64,
+    requests_per_s: u64,
+    received_bytes_per_s: u64,
+    sent_bytes_per_s: u64,
+}
+
+impl Load {
+    fn of(link: &Link, now: Nanos) -> Self {
+        let rate = link.usage.rate(now);
+        Self {
+            connections: 1,
+            in_flight: link.connection.requests_in_flight() as u64,
+            memory_bytes: link.connection.memory_bytes() as u64,
+            requests_per_s: rate.requests,
+            received_bytes_per_s: rate.received_bytes,
+            sent_bytes_per_s: rate.sent_bytes,
+        }
+    }
+
+    const fn add(&mut self, other: Self) {
+        self.connections += other.connections;
+        self.in_flight += other.in_flight;
+        self.memory_bytes += other.memory_bytes;
+        self.requests_per_s += other.requests_per_s;
+        self.received_bytes_per_s += other.received_bytes_per_s;
+        self.sent_bytes_per_s += other.sent_bytes_per_s;
+    }
+
+    /// Orders the heaviest first.
+    const fn rank(&self) -> Reverse<u64> {
+        Reverse(self.memory_bytes + self.received_bytes_per_s + self.sent_bytes_per_s)
+    }
+
+    fn json(&self, user: &UserName) -> Value {
+        let mut json = json!(self);
+        json["user"] = user.as_deref().into();
+        json
+    }
+}
+
+impl<S: Service> Front<'_, S> {
+    /// The node has just answered the AUTH of a client that calls itself `user`.
+    pub(super) fn note_login(&mut self, user: &str) {
+        self.has_new_user = true;
+        if let Some(Action::Reply { response: Response::Error(error), .. }) = self.effects.last()
+            && error.code == ErrorCode::AuthFailed
+        {
+            let is_known = self.service.verifier(user) != Verifier::NOBODY;
+            let cause = if is_known { Cause::WrongToken } else { Cause::UnknownUser };
+            self.refused_clients.note(self.now, self.client, Some(user), cause);
+        }
+    }
+
+    /// A read has failed. The cause may be TLS.
+    pub(super) fn note_failed_read(&mut self, error: &io::Error) {
+        let Some(error) = error.get_ref().and_then(|inner| inner.downcast_ref::<SessionError>())
+        else {
+            return;
+        };
+        log::info!(
+            "clients: TLS handshake failed client={} reason={:?}",
+            self.client,
+            error.to_string()
+        );
+        if let Some(fault) = error.fault {
+            let name = error.name.as_deref();
+            self.refused_clients.note(self.now, self.client, name, Cause::Certificate(fault));
+        }
+    }
+}
+
+impl<S: Service> EventLoop<S> {
+    /// Asks the node for the user of a connection. A login that has ended keeps its name.
+    pub(super) fn identify(&mut self, key: LinkKey) {
+        let known = &mut self.links[key].caller.user;
+        if let Some(user) =
+            self.service.user_of(key.number()).filter(|user| known.as_deref() != Some(user))
+        {
+            *known = Some(user.into());
+        }
+    }
+
+    /// A request of an open connection is answered with this error.
+    pub(super) fn note_error(&mut self, now: Nanos, key: LinkKey, opcode: Opcode, code: ErrorCode) {
+        let Link { caller, connection, .. } = &self.links[key];
+        let cause = match code {
+            ErrorCode::AuthFailed => {
+                return log::warn!("clients: login failed client={}", caller.address);
+            }
+            ErrorCode::Unauthenticated if caller.user.is_some() => Cause::LoginEnded,
+            // The health check of etcd's API reads without a login, and `doctor` tries STATUS without one.
+            ErrorCode::Unauthenticated if !connection.speaks_etcd() && opcode != Opcode::Status => {
+                Cause::NoLogin
+            }
+            // `doctor` tries TRACE for every user.
+            ErrorCode::PermissionDenied if opcode != Opcode::Trace => Cause::NoRight,
+            _ => return,
+        };
+        self.refused_clients.note(now, caller.address, caller.user.as_deref(), cause);
+    }
+
+    /// Answers the questions of this turn.
+    pub(super) fn answer_questions(&mut self, now: Nanos) {
+        let mut list = None;
+        for (origin, question, path) in std::mem::take(&mut self.questions) {
+            let (opcode, response) = match question {
+                Question::List => (
+                    Opcode::Trace,
+                    Response::Trace(list.get_or_insert_with(|| self.list_clients(now)).clone()),
+                ),
+                Question::DisconnectUser(name) => {
+                    let is_meant = |link: &Link| link.caller.user.as_deref() == Some(&name);
+                    (Opcode::Admin, self.disconnect(now, origin, is_meant))
+                }
+                Question::DisconnectAddress(text) => {
+                    (Opcode::Admin, self.disconnect_address(now, origin, &text))
+                }
+            };
+            self.effects.push(Action::Reply { origin, opcode, response, path });
+        }
+    }
+
+    fn list_clients(&self, now: Nanos) -> Bytes {
+        let links = self.links.iter().filter(|(_, link)| !link.refused);
+        let mut links: Vec<_> = links.map(|(key, link)| (Load::of(link, now), key, link)).collect();
+        let mut by_user = BTreeMap::<&UserName, Load>::new();
+        for (load, _, link) in &links {
+            by_user.entry(&link.caller.user).or_default().add(*load);
+        }
+        let mut users: Vec<_> = by_user.into_iter().collect();
+        users.sort_by_key(|(_, load)| load.rank());
+        links.sort_by_key(|(load, ..)| load.rank());
+        let connection = |(load, key, link): &(Load, LinkKey, &Link)| {
+            let mut json = load.json(&link.caller.user);
+            json["connection"] = key.number().into();
+            json["client"] = link.caller.address.to_string().into();
+            json["age_ms"] = (now.since(link.socket.opened_at()) / 1_000_000).into();
+            json
+        };
+        let document = json!({
+            "schema": 1,
+            "node": self.settings.node_id,
+            "users": users.iter().map(|(user, load)| load.json(user)).collect::<Vec<_>>(),
+            "connections": links.iter().take(MAX_LISTED).map(connection).collect::<Vec<_>>(),
+            "refused": self.refused_clients.json(now),
+        });
+        document.to_string().into()
+    }
+
+    fn disconnect_address(&mut self, now: Nanos, asker: Origin, text: &str) -> Response {
+        let (ip, port) = match (text.parse::<SocketAddr>(), text.parse::<IpAddr>()) {
+            (Ok(address), _) => (address.ip(), Some(address.port())),
+            (_, Ok(ip)) => (ip, None),
+            _ => {
+                let message = format!(
+                    "{text} is neither IP:PORT nor IP; beachctl clients lists the addresses"
+                );
+                return Response::Error(ErrorReply::new(
+                    ErrorCode::BadRequest,
+                    Effect::NotApplied,
+                    message,
+                ));
+            }
+        };
+        self.disconnect(now, asker, |Link { caller, .. }| {
+            caller.address.ip().to_canonical() == ip.to_canonical()
+                && port.is_none_or(|port| port == caller.address.port())
+        })
+    }
+
+    /// Closes connections at once. Their proposed writes continue. The reply has their number as its sequence numbers.
+    fn disconnect(
+        &mut self,
+        now: Nanos,
+        asker: Origin,
+        is_meant: impl Fn(&Link) -> bool,
+    ) -> Response {
+        let meant = self
+            .links
+            .iter()
+            .filter(|(key, link)| key.number() != asker.conn && !link.refused && is_meant(link));
+        let keys: Vec<LinkKey> = meant.map(|(key, _)| key).collect();
+        let by = self.service.user_of(asker.conn).unwrap_or("\"no login\"");
+        log::info!("clients: disconnected on request connections={} by={by}", keys.len());
+        keys.iter().for_each(|key| self.close(now, *key, CloseReason::Killed));
+        let count = SequenceNumber(keys.len() as u64);
+        Response::Written { index: LogIndex::ZERO, first_seq: count, last_seq: count }
+    }
+
+    /// Orders connections so that each user has one of them served before any user has a second one.
+    pub(super) fn alternate_users(&self, keys: &mut [LinkKey]) {
+        let mut counts = BTreeMap::<Option<&str>, usize>::new();
+        keys.sort_by_cached_key(|key| {
+            let user = self.links.get(*key).and_then(|link| link.caller.user.as_deref());
+            *counts.entry(user).and_modify(|count| *count += 1).or_default()
+        });
+    }
+}
+
+/// The questions of a turn, each with its request's time so far.
+pub(super) type Questions = Vec<(Origin, Question, Breakdown)>;
