@@ -234,3 +234,40 @@ fn no_dump_shows_what_tokens_are_checked_with() {
         }
     }
 }
+
+#[test]
+fn admin_sees_and_disconnects_clients_and_doctor_counts_refusals() {
+    let daemon = Beachd::start();
+    add(&daemon, "root", &["--admin"]);
+    let token = add(&daemon, "app", &["--read", "app/"]);
+    ctl_as(&daemon, "root", &["auth", "enable"]).ok();
+    let logged_in = || {
+        let mut stream = TcpStream::connect(&daemon.listen).expect("it listens");
+        writeln!(stream, "AUTH app {token}").expect("sent");
+        stream.read_exact(&mut [0; 3]).expect("OK");
+        stream
+    };
+    let mut streams = [logged_in(), logged_in(), logged_in()];
+    let first = streams[0].local_addr().expect("an address").to_string();
+    refused(&ctl_as(&daemon, "app", &["clients"]), "app is not an admin");
+    refused(&ctl_as(&daemon, "app", &["clients", "kill", &first]), "app is not an admin");
+    let list = ctl_as(&daemon, "root", &["clients"]).ok();
+    assert!(list.lines().any(|line| line.starts_with(&first) && line.contains(" app ")), "{list}");
+
+    let kill = |args: &[&str]| ctl_as(&daemon, "root", &[&["clients", "kill"], args].concat());
+    assert!(kill(&[&first]).ok().ends_with("connections closed: 1\n"));
+    assert_eq!(kill(&[&first]).code, Some(1));
+    refused(&kill(&["nowhere"]), "neither IP:PORT nor IP");
+    assert!(kill(&["--of-user", "app"]).ok().ends_with("connections closed: 2\n"));
+    for stream in &mut streams {
+        assert_eq!(stream.read(&mut [0]).unwrap_or(0), 0);
+    }
+
+    ctl_as(&daemon, "root", &["user", "token", "app"]).ok();
+    for _ in 0..3 {
+        refused(&ctl_as(&daemon, "app", &["get", "app/x"]), "AUTH_FAILED");
+    }
+    let report = ctl_as(&daemon, "root", &["doctor"]).stdout;
+    assert!(report.contains("app is refused: its token is wrong"), "{report}");
+    assert!(report.contains("refusals: 3;"), "{report}");
+}

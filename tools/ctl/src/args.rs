@@ -42,8 +42,8 @@ pub struct Global {
     /// Deadline of each request, including safe retries
     #[arg(long, global = true, value_parser = parse_duration, default_value = "2s")]
     pub timeout: Duration,
-    /// Fail unless the cluster has this name
-    #[arg(long, global = true, value_name = "NAME")]
+    /// Fail unless the cluster has this NAME, UID, or NAME/UID
+    #[arg(long, global = true, env = "BEACHCTL_CLUSTER", value_name = "NAME")]
     pub cluster: Option<String>,
     /// Retry a write even if its reply is lost, but apply it only once
     #[arg(long, global = true)]
@@ -104,6 +104,8 @@ pub enum Command {
     Status,
     /// Show storage engine statistics of each node
     Stats,
+    /// Show the load of each user and connection, and refused logins
+    Clients(Clients),
     /// Show slow requests and what delayed them
     Slowlog,
     /// Print or export the recent events of a node
@@ -178,6 +180,7 @@ impl Command {
             Self::Ping => "ping",
             Self::Status => "status",
             Self::Stats => "stats",
+            Self::Clients(_) => "clients",
             Self::Slowlog => "slowlog",
             Self::Trace(_) => "trace",
             Self::Doctor(_) => "doctor",
@@ -194,6 +197,35 @@ impl Command {
             Self::DeleteRange(_) => "delete-range",
         }
     }
+}
+
+/// `clients`.
+#[derive(ClapArgs, Debug)]
+pub struct Clients {
+    /// Show at most this many connections of each node, the heaviest first; a node reports up to 1000
+    #[arg(long, value_name = "N", default_value_t = 20)]
+    pub limit: usize,
+    /// What to do instead of listing.
+    #[command(subcommand)]
+    pub command: Option<ClientsCommand>,
+}
+
+/// The commands of `clients`.
+#[derive(Subcommand, Debug)]
+pub enum ClientsCommand {
+    /// Close the connections from an address, or those of a user
+    Kill(ClientsKill),
+}
+
+/// `clients kill`.
+#[derive(ClapArgs, Debug)]
+pub struct ClientsKill {
+    /// IP:PORT of one connection, or IP for all connections from that machine
+    #[arg(required_unless_present = "of_user", conflicts_with = "of_user")]
+    pub address: Option<String>,
+    /// Close all connections of this user
+    #[arg(long, value_name = "NAME")]
+    pub of_user: Option<String>,
 }
 
 /// `trace`.

@@ -1,5 +1,6 @@
 //! `--explain` and `slowlog`: what requests waited for.
 
+use super::clients::caller;
 use super::nodes::{Answer, all_answered, ask, finish_json, table};
 use super::output::Failure;
 use super::{Session, printable};
@@ -106,7 +107,7 @@ fn show(endpoint: &str, document: &Value) -> io::Result<()> {
         let ago = request["ended_ms_ago"].as_u64().unwrap_or_default();
         rows.push(vec![
             time(ago.saturating_mul(1_000_000)),
-            text("client"),
+            caller(request).unwrap_or_else(|| "-".to_owned()),
             text("opcode"),
             size(request["request_bytes"].as_u64().unwrap_or_default()),
             text("status"),

@@ -31,7 +31,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ),
     ("Coordination", &["lease", "lock", "elect"]),
     ("Cluster", &["status", "member", "transfer-leader"]),
-    ("Diagnosis", &["doctor", "top", "ping", "stats", "slowlog", "monitor", "trace"]),
+    ("Diagnosis", &["doctor", "top", "ping", "stats", "clients", "slowlog", "monitor", "trace"]),
     ("Maintenance", &["compact", "checkpoint", "verify"]),
     ("Security", &["user", "auth"]),
     ("Tools", &["frame"]),
@@ -465,6 +465,26 @@ const PAGES: &[Page] = &[
         no: "some of the nodes did not reply",
     },
     Page {
+        command: "clients",
+        examples: &["beachctl clients", "beachctl clients --limit 1000"],
+        notes: &[
+            "Shows three tables for each endpoint's node: its users, its heaviest connections, and the refused clients by user and cause. \
+             The rates are those of the last two seconds. It needs an admin.",
+        ],
+        json: &["{\"nodes\":[{\"endpoint\",\"clients\":{\"users\",\"connections\",\"refused\"}|\"error\"}]}"],
+        no: "some of the nodes did not reply",
+    },
+    Page {
+        command: "clients kill",
+        examples: &["beachctl clients kill 10.0.0.9:50312", "beachctl clients kill --of-user app"],
+        notes: &[
+            "Closes the connections on each endpoint's node. Their writes in flight may still be applied. A client can connect again at \
+             once: to keep a user out, first run beachctl user token NAME, or delete a user who has a certificate.",
+        ],
+        json: &["{\"nodes\":[{\"endpoint\",\"closed\"|\"error\"}]}"],
+        no: "no connection matches, or some of the nodes did not reply",
+    },
+    Page {
         command: "slowlog",
         examples: &["beachctl slowlog"],
         notes: &["Shows the slow requests of each endpoint's node."],
@@ -534,7 +554,7 @@ const PAGES: &[Page] = &[
              keep up, some requests are missing from the output.",
         ],
         json: &[
-            "Lines: {\"request\",\"outcome\",\"us\",\"bytes\",\"connection\",\"key\"?}",
+            "Lines: {\"request\",\"outcome\",\"us\",\"bytes\",\"connection\",\"client\",\"user\",\"key\"?}",
             "{\"dropped\"} is the number of requests that are missing. \"key_text\" and \"key_base64\" are other forms of \"key\".",
         ],
         no: "",
@@ -787,12 +807,12 @@ mod tests {
     use super::*;
     use clap::CommandFactory;
 
-    /// The names of all commands, those with subcommands as `member add`. `history` is a command, too.
+    /// The names of all commands, those with subcommands as `member add`. `history` and `clients` are commands, too.
     fn leaves(parent: &str, command: &clap::Command) -> Vec<String> {
         let names = command.get_subcommands().map(|inner| {
             let name = format!("{parent}{}", inner.get_name());
             let mut names = leaves(&format!("{name} "), inner);
-            if names.is_empty() || inner.get_positionals().next().is_some() {
+            if !inner.is_subcommand_required_set() {
                 names.push(name);
             }
             names

@@ -20,6 +20,8 @@
 //! | [`rows`] | the rows of the file for it |
 //! | [`text_lines`] | the lines of text files, as Windows and spreadsheets save them |
 //! | [`nodes`] | status and stats of each node |
+//! | `new_cluster` | the notice that a cluster was formed minutes ago |
+//! | [`clients`] | clients: connections, users, and refusals; clients kill |
 //! | [`explained`] | --explain, slowlog: what requests waited for |
 //! | [`tree`] | the picture that stats draws |
 //! | [`survey`] | what all nodes say, and what changed between two looks |
@@ -46,6 +48,7 @@ extern crate beachdb_terminal;
 pub mod args;
 pub mod batch;
 pub mod bytes;
+pub mod clients;
 pub mod completion;
 pub mod data;
 pub mod doctor;
@@ -61,6 +64,7 @@ pub mod load;
 pub mod lock;
 pub mod members;
 pub mod monitor;
+mod new_cluster;
 pub mod nodes;
 pub mod output;
 pub mod perfetto;
@@ -102,6 +106,8 @@ pub struct Session {
     numbers: Option<SessionState>,
     tls: Option<ClientTls>,
     login: Option<Login>,
+    /// A node was asked whether its cluster is new.
+    knows_age: bool,
 }
 
 impl Session {
@@ -112,7 +118,7 @@ impl Session {
         (global.endpoints, global.tls.tls) = (endpoints.addresses, global.tls.tls || endpoints.tls);
         let tls = global.tls.load().map_err(|e| Failure::Usage(e.to_string()))?;
         let login = global.login.load().map_err(|e| Failure::Usage(e.to_string()))?;
-        Ok(Self { global, out, client: None, numbers: None, tls, login })
+        Ok(Self { global, out, client: None, numbers: None, tls, login, knows_age: false })
     }
 
     /// The client's options for these endpoints.
@@ -203,6 +209,15 @@ pub fn run(session: &mut Session, command: &Command) -> Result<(), Failure> {
     if session.global.explain && command.may_be_explained() && answered {
         explained::explain(session);
     }
+    // A missing key, or a person at a terminal, is worth one more request.
+    let may_wonder =
+        matches!(result, Err(Failure::Silent)) || result.is_ok() && std::io::stderr().is_terminal();
+    if let Some(client) =
+        session.client.as_mut().filter(|_| may_wonder && command.may_be_explained())
+        && !std::mem::replace(&mut session.knows_age, true)
+    {
+        new_cluster::tell(client);
+    }
     result
 }
 
@@ -225,6 +240,7 @@ fn run_only(session: &mut Session, command: &Command) -> Result<(), Failure> {
         Command::Ping => data::ping(session),
         Command::Status => nodes::status(session),
         Command::Stats => nodes::stats(session),
+        Command::Clients(clients) => clients::run(session, clients),
         Command::Slowlog => explained::slow_log(session),
         Command::Trace(trace) => trace::run(session, trace),
         Command::Doctor(doctor) => doctor::run(session, doctor),

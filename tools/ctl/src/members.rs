@@ -15,7 +15,7 @@
 #![allow(clippy::disallowed_methods, reason = "a tool times itself and sleeps")]
 
 use super::args::{Member, MemberAdd, Replace, TransferLeader, Wait};
-use super::nodes::table;
+use super::nodes::{ask_node, table};
 use super::output::Failure;
 use super::{Session, printable};
 use beachdb_base::address::{Address, AddressError};
@@ -410,7 +410,7 @@ fn check_new_life(
     (incarnation, cluster_uid): (&str, &Value),
 ) -> Result<(), Failure> {
     let options = session.options(&[client_address.to_owned()]);
-    let status = Client::with_options(options).and_then(|mut client| client.status());
+    let status = ask_node(options, Client::status);
     let why = match status {
         Err(e) => format!("does not reply ({e})"),
         Ok(text) => {

@@ -4,6 +4,7 @@
 
 use super::args::Monitor;
 use super::bytes;
+use super::clients::caller;
 use super::document::{Line, add_exact_key};
 use super::output::Failure;
 use super::survey::time;
@@ -75,16 +76,16 @@ fn add_key(request: &mut Value) {
     }
 }
 
-/// `GET        ok          0.3 ms    42 bytes  connection 7  "user/7"`.
+/// `GET        ok          0.3 ms    42 bytes  app@10.0.0.9:50312  "user/7"`.
 fn line(request: &Value) -> String {
     let text = |name: &str| request[name].as_str().unwrap_or_default();
     let took = time(request["us"].as_u64().unwrap_or_default() * 1_000);
     format!(
-        "{:<9}  {:<10}  {took:>8}  {:>8} bytes  connection {}  {}",
+        "{:<9}  {:<10}  {took:>8}  {:>8} bytes  {}  {}",
         text("request"),
         text("outcome"),
         request["bytes"].to_string(),
-        request["connection"],
+        caller(request).unwrap_or_else(|| format!("connection {}", request["connection"])),
         text("key"),
     )
     .trim_end()

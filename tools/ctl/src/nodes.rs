@@ -6,8 +6,8 @@
 use super::exit::Exit;
 use super::output::{Failure, error_document};
 use super::tree::picture;
-use super::{Session, printable};
-use beachdb_client::{Client, ClientError};
+use super::{Session, new_cluster, printable};
+use beachdb_client::{Client, ClientError, ClientOptions, ErrorCode};
 use beachdb_terminal::text::{columns, size};
 use serde_json::{Value, json};
 use std::io::{self, Write};
@@ -71,6 +71,9 @@ pub fn status(session: &mut Session) -> Result<(), Failure> {
             }
         }
     }
+    notes.extend(
+        answers.iter().find_map(|answer| new_cluster::notice(answer.document.as_ref().ok()?)),
+    );
     let answered = answers.iter().any(|answer| answer.document.is_ok());
     let told = if answered { table(&rows) } else { Ok(()) };
     for note in notes {
@@ -150,18 +153,46 @@ pub(super) struct Answer {
     pub document: Result<Value, ClientError>,
 }
 
+/// Asks one node about itself. A node that waits to be added knows no users and no uid, and refuses both with `BUSY`. It is then asked
+/// again without them.
+pub(super) fn ask_node(
+    options: ClientOptions,
+    call: fn(&mut Client) -> Result<String, ClientError>,
+) -> Result<String, ClientError> {
+    match Client::with_options(options.clone()) {
+        Err(ClientError::NotSent { cause }) if cause.contains(ErrorCode::Busy.name()) => {
+            let client = Client::with_options(ClientOptions {
+                login: None,
+                cluster: String::new(),
+                ..options
+            });
+            client.and_then(|mut client| call(&mut client)).or(Err(ClientError::NotSent { cause }))
+        }
+        client => call(&mut client?),
+    }
+}
+
 /// Asks all of them at once for a JSON document.
 pub(super) fn ask(
     session: &Session,
     endpoints: &[String],
     call: fn(&mut Client) -> Result<String, ClientError>,
 ) -> Vec<Answer> {
+    ask_with(&session.options(&[]), endpoints, call)
+}
+
+/// The same with these options of the client.
+pub(super) fn ask_with(
+    options: &ClientOptions,
+    endpoints: &[String],
+    call: fn(&mut Client) -> Result<String, ClientError>,
+) -> Vec<Answer> {
     let one = |endpoint: &String| {
-        let mut options = session.options(std::slice::from_ref(endpoint));
+        let mut options = ClientOptions { endpoints: vec![endpoint.clone()], ..options.clone() };
         let patience = PATIENCE.max(options.timeout / 5 * 2);
         options.timeout = options.timeout.min(patience);
         options.connect_timeout = options.connect_timeout.min(patience);
-        let text = Client::with_options(options).and_then(|mut client| call(&mut client))?;
+        let text = ask_node(options, call)?;
         printable::parse(&text).map_err(|e| ClientError::Protocol {
             endpoint: endpoint.clone(),
             cause: format!("its document is not JSON: {e}"),

@@ -4,8 +4,8 @@
 //! not name are found in the membership.
 
 use super::Session;
-use super::nodes::ask;
-use beachdb_client::{Client, ClientError};
+use super::nodes::{ask, ask_with};
+use beachdb_client::{Client, ClientError, ClientOptions, ErrorCode};
 use beachdb_env::os::wall_clock;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -33,6 +33,10 @@ pub struct Answer {
     pub stats: Value,
     /// MEMBERS.
     pub members: Value,
+    /// TRACE of the clients; null if it was not asked for, or the user is no admin.
+    pub clients: Value,
+    /// Why the node has refused the login or the expected cluster. It has then answered without them.
+    pub refusal: Option<String>,
     /// STATS of an earlier look; null: there was none, or the node was started since.
     pub earlier: Value,
     /// Milliseconds by which the node's clock is ahead of ours: at least, and at most. Between them lies the time that asking took.
@@ -55,12 +59,35 @@ fn documents(client: &mut Client) -> Result<String, ClientError> {
     Ok(format!("[{status},{},{},{before},{after}]", client.stats()?, client.members()?))
 }
 
+/// The same, and then the document about the clients.
+fn documents_and_clients(client: &mut Client) -> Result<String, ClientError> {
+    let documents = documents(client)?;
+    let clients = client.clients().unwrap_or_else(|_| "null".to_owned());
+    Ok(format!("{},{clients}]", documents.trim_end_matches(']')))
+}
+
+type Call = fn(&mut Client) -> Result<String, ClientError>;
+
 impl Survey {
     /// Asks the given endpoints, then the members that none of them is.
     #[must_use]
     pub fn take(session: &Session) -> Self {
+        Self::take_by(session, documents)
+    }
+
+    /// The same, with the clients of each node. This costs a node with many connections some milliseconds.
+    #[must_use]
+    pub fn take_with_clients(session: &Session) -> Self {
+        Self::take_by(session, documents_and_clients)
+    }
+
+    fn take_by(session: &Session, call: Call) -> Self {
         let mut survey = Self::default();
-        survey.ask(session, session.global.endpoints.iter().map(|e| (None, e.clone())).collect());
+        survey.ask(
+            session,
+            call,
+            session.global.endpoints.iter().map(|e| (None, e.clone())).collect(),
+        );
         let known: Vec<u64> = survey.nodes.iter().filter_map(|node| node.number).collect();
         let mut others = BTreeMap::new();
         for member in survey.answers().flat_map(|(_, answer)| list(&answer.members["members"])) {
@@ -79,18 +106,47 @@ impl Survey {
             }
         }
         others.retain(|_, address| survey.nodes.iter().all(|node| node.endpoint != *address));
-        survey.ask(session, others.into_iter().map(|(n, address)| (Some(n), address)).collect());
+        survey.ask(
+            session,
+            call,
+            others.into_iter().map(|(n, address)| (Some(n), address)).collect(),
+        );
         // Two endpoints may lead to one node.
         survey.nodes.sort_by_key(|node| node.number);
         survey.nodes.dedup_by(|b, a| a.number.is_some() && a.number == b.number);
         survey
     }
 
-    fn ask(&mut self, session: &Session, whom: Vec<(Option<u64>, String)>) {
+    fn ask(&mut self, session: &Session, call: Call, whom: Vec<(Option<u64>, String)>) {
         let endpoints: Vec<String> = whom.iter().map(|(_, endpoint)| endpoint.clone()).collect();
-        for ((number, _), answer) in whom.iter().zip(ask(session, &endpoints, documents)) {
+        for ((number, _), answer) in whom.iter().zip(ask(session, &endpoints, call)) {
             let said = answer.document.map_err(|e| e.to_string());
             self.nodes.push(Node::new(answer.endpoint, *number, said));
+        }
+    }
+
+    /// If no node has answered, asks those that have refused the login or the expected cluster again without them. They may have formed a
+    /// new cluster, which has no users.
+    pub fn ask_again_as_stranger(&mut self, session: &Session) {
+        if self.answers().next().is_some() {
+            return;
+        }
+        let options = ClientOptions { login: None, cluster: String::new(), ..session.options(&[]) };
+        let codes = [ErrorCode::AuthFailed, ErrorCode::WrongCluster];
+        for node in &mut self.nodes {
+            if let Err(refusal) = &node.answer
+                && codes.iter().any(|code| refusal.contains(code.name()))
+                && let Some(again) =
+                    ask_with(&options, std::slice::from_ref(&node.endpoint), documents).pop()
+                && let Ok(said) = again.document
+            {
+                let (refusal, again) =
+                    (Some(refusal.clone()), Node::new(again.endpoint, None, Ok(said)));
+                *node = Node {
+                    answer: again.answer.map(|answer| Answer { refusal, ..answer }),
+                    ..again
+                };
+            }
         }
     }
 
@@ -116,6 +172,15 @@ impl Survey {
         self.nodes.iter().filter_map(|node| Some((node.number?, node.answer.as_ref().ok()?)))
     }
 
+    /// Where the node with this number was asked.
+    #[must_use]
+    pub fn endpoint(&self, node: u64) -> &str {
+        self.nodes
+            .iter()
+            .find(|one| one.number == Some(node))
+            .map_or("HOST:PORT", |one| &one.endpoint)
+    }
+
     /// What the leader said, if it answered; of several that say so (one of them does not know yet) that of the highest term.
     #[must_use]
     pub fn leader(&self) -> Option<(u64, &Answer)> {
@@ -139,7 +204,8 @@ impl Survey {
     pub fn to_json(&self) -> Value {
         let nodes = self.nodes.iter().map(|node| match &node.answer {
             Ok(a) => json!({"endpoint": node.endpoint, "node": node.number, "status": a.status,
-                "stats": a.stats, "members": a.members, "earlier": a.earlier, "ahead_ms": a.ahead_ms}),
+                "stats": a.stats, "members": a.members, "clients": a.clients, "refusal": a.refusal,
+                "earlier": a.earlier, "ahead_ms": a.ahead_ms}),
             Err(e) => json!({"endpoint": node.endpoint, "node": node.number, "error": e}),
         });
         json!({"schema": 1, "seconds": self.seconds, "nodes": nodes.collect::<Vec<_>>()})
@@ -155,6 +221,8 @@ impl Survey {
                     status: value.get("status")?.clone(),
                     stats: value.get("stats")?.clone(),
                     members: value.get("members")?.clone(),
+                    clients: value["clients"].clone(),
+                    refusal: value["refusal"].as_str().map(str::to_owned),
                     earlier: value["earlier"].clone(),
                     ahead_ms: serde_json::from_value(value["ahead_ms"].clone()).ok().flatten(),
                 }),
@@ -173,7 +241,16 @@ impl Node {
             let ahead = |at: &Value| Some(all[0]["wall_ms"].as_i64()? - at.as_i64()?);
             let ahead_ms = ahead(&all[4]).zip(ahead(&all[3]));
             let [status, stats, members] = [0_usize, 1, 2].map(|at| all[at].take());
-            Answer { status, stats, members, earlier: Value::Null, ahead_ms }
+            let clients = all.get_mut(5).map(Value::take).unwrap_or_default();
+            Answer {
+                status,
+                stats,
+                members,
+                clients,
+                refusal: None,
+                earlier: Value::Null,
+                ahead_ms,
+            }
         });
         let own = answer.as_ref().ok().and_then(|answer| answer.status["node"].as_u64());
         Self { endpoint, number: own.or(number), answer }
@@ -181,7 +258,7 @@ impl Node {
 }
 
 /// The elements of an array; none when it is not there.
-pub fn list(value: &Value) -> impl Iterator<Item = &Value> {
+pub fn list(value: &Value) -> impl Iterator<Item = &Value> + Clone {
     value.as_array().into_iter().flatten()
 }
 

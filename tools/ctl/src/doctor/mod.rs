@@ -75,7 +75,8 @@ pub fn run(session: &mut Session, args: &Doctor) -> Result<(), Failure> {
             let begun = Instant::now();
             let before = Survey::take(session);
             std::thread::sleep(args.window);
-            let mut survey = Survey::take(session);
+            let mut survey = Survey::take_with_clients(session);
+            survey.ask_again_as_stranger(session);
             survey.compare(&before, begun.elapsed().as_secs_f64());
             survey
         }

@@ -2,6 +2,8 @@
 //!
 //! A rule is skipped for a node whose document lacks a field, because the node may be older. The limits are constants beside the rules.
 
+mod clients;
+mod directories;
 mod syncs;
 
 use super::{Finding, Level};
@@ -39,13 +41,19 @@ type Rule = fn(&Survey) -> Vec<Finding>;
 
 /// All rules. Findings of equal urgency are printed in this order.
 const RULES: &[Rule] = &[
+    directories::new_cluster,
+    directories::no_member,
     voters,
+    directories::without_data,
     endpoints,
     leader,
     lost_data_dir,
     damage,
     read_only,
+    clients::heavy_user,
     refused,
+    clients::refused_logins,
+    clients::refused_clients,
     not_ready,
     slow_disks,
     large_writes,
@@ -81,7 +89,11 @@ pub fn diagnose(survey: &Survey) -> Vec<Finding> {
                 ),
         ];
     }
-    let mut findings: Vec<Finding> = RULES.iter().flat_map(|rule| rule(survey)).collect();
+    // Nodes that refuse the login or the expected cluster may belong to any cluster. No other advice is safe.
+    let is_foreign = survey.answers().any(|(_, answer)| answer.refusal.is_some());
+    let rules: &[Rule] =
+        if is_foreign { &[directories::new_cluster, clients::refused_operator] } else { RULES };
+    let mut findings: Vec<Finding> = rules.iter().flat_map(|rule| rule(survey)).collect();
     findings.sort_by_key(|finding| finding.level);
     findings
 }
@@ -294,7 +306,10 @@ fn leader(survey: &Survey) -> Vec<Finding> {
         Some(leader.1) == latest || by > voters.len() / 2
     });
     let up = survey.answers().filter(|(node, _)| voters.contains(node)).count();
-    if known || (up <= voters.len() / 2 && !voters.is_empty()) {
+    if known
+        || (up <= voters.len() / 2 && !voters.is_empty())
+        || directories::all_wait_to_join(survey)
+    {
         return Vec::new();
     }
     let reasons = survey.answers().filter_map(|(node, answer)| {
@@ -315,7 +330,7 @@ fn leader(survey: &Survey) -> Vec<Finding> {
         )
     } else {
         "if this lasts longer than a few seconds, check that the nodes reach each other's peer ports. If their addresses have changed, restart them \
-             with the new addresses in --initial-cluster"
+             with the new addresses in --initial-cluster, and without --join"
             .to_owned()
     };
     vec![
@@ -336,8 +351,11 @@ fn damage(survey: &Survey) -> Vec<Finding> {
         let Some((count, first)) = damaged(answer) else {
             let fault = answer.status["read_fault"].as_str()?;
             let what = format!("node {node} could not read a table, which may be damaged");
-            let todo = "run beachctl verify with --endpoints of this node: it lists every damaged file. Then run doctor again. Until \
-            then, erase nothing on any node";
+            let todo = format!(
+                "run beachctl --endpoints {} verify, which lists every damaged file. Then run doctor again: it tells whether the other \
+                 nodes can replace this copy. Until then, erase nothing on any node",
+                survey.endpoint(node)
+            );
             return Some(finding("damage", Level::Now, &[node], what).seen(fault).todo(todo));
         };
         let what = format!("node {node} has damaged files");
@@ -438,24 +456,35 @@ fn read_only(survey: &Survey) -> Vec<Finding> {
     })
 }
 
-/// Requests answered with BUSY. ADMIN requests do not count, because the promotion of a learner is retried several times a second until it
-/// has caught up. Nor do requests that came too early, such as a login at a node that has just started. But clients that register sessions
-/// without end are refused permanently for the same reason, so those do count.
+/// The BUSY replies to requests that came too early, such as a login at a node that has just started. Clients that register sessions without
+/// end are refused permanently for the same reason, so those do not count here.
+fn too_early(answer: &Answer) -> u64 {
+    let outcomes = answer.outcomes();
+    let of = |request| outcomes.get(&(request, "BUSY")).copied().unwrap_or_default();
+    let early = answer.grown(&["requests", "busy_by_reason", TOO_EARLY]);
+    early.saturating_sub(of("ADMIN") + of("REGISTER"))
+}
+
+/// The numbers of BUSY replies and of all replies, if a node refuses requests because of its load. ADMIN requests do not count, because the
+/// promotion of a learner is retried several times a second until it has caught up.
+fn refuses(answer: &Answer) -> Option<(u64, u64)> {
+    let mut outcomes = answer.outcomes();
+    outcomes.retain(|(request, _), _| *request != "ADMIN");
+    let busy: u64 = outcomes.iter().filter(|((_, o), _)| *o == "BUSY").map(|(_, n)| n).sum();
+    let busy = busy.saturating_sub(too_early(answer));
+    (busy > 0).then(|| (busy, outcomes.values().sum()))
+}
+
+fn level_of_refusals(busy: u64, all: u64) -> Level {
+    if busy as f64 >= REFUSED * all as f64 { Level::Now } else { Level::Soon }
+}
+
+/// Requests answered with BUSY.
 fn refused(survey: &Survey) -> Vec<Finding> {
     each(survey, |node, answer| {
-        let mut outcomes = answer.outcomes();
-        let of = |request| outcomes.get(&(request, "BUSY")).copied().unwrap_or_default();
-        let early = answer.grown(&["requests", "busy_by_reason", TOO_EARLY]);
-        let early = early.saturating_sub(of("ADMIN") + of("REGISTER"));
-        outcomes.retain(|(request, _), _| *request != "ADMIN");
-        let all: u64 = outcomes.values().sum();
-        let busy: u64 = outcomes.iter().filter(|((_, o), _)| *o == "BUSY").map(|(_, n)| n).sum();
-        let busy = busy.saturating_sub(early);
-        if survey.seconds == 0.0 || busy == 0 {
-            return None;
-        }
-        let part = busy as f64 / all as f64;
-        let level = if part >= REFUSED { Level::Now } else { Level::Soon };
+        let (busy, all) = refuses(answer).filter(|_| survey.seconds > 0.0)?;
+        let (early, part, level) =
+            (too_early(answer), busy as f64 / all as f64, level_of_refusals(busy, all));
         let by_reason = answer.stats["requests"]["busy_by_reason"].as_object();
         let reasons = by_reason.into_iter().flat_map(|all| all.keys()).filter_map(|reason| {
             let grown = answer.grown(&["requests", "busy_by_reason", reason]);
@@ -467,7 +496,7 @@ fn refused(survey: &Survey) -> Vec<Finding> {
             format!("node {node} is overloaded and refuses {:.1} % of its requests", part * 100.0);
         let seen = format!("{busy} of {all} replies in {:.1} s were BUSY{reasons}", survey.seconds);
         Some(finding("busy", level, &[node], what).seen(seen).todo(
-            "run beachctl top to see which requests and which stage take the time. Reduce the load, and have clients wait for retry_after_ms",
+            "run beachctl clients to see who sends the requests, and beachctl top to see which stage takes the time. Reduce the load, and have clients wait for retry_after_ms",
         ))
     })
 }
@@ -479,7 +508,10 @@ fn not_ready(survey: &Survey) -> Vec<Finding> {
         if answer.status["data_dir_lost"].is_string() {
             return None;
         }
-        if answer.status["leader"].is_null() && !leader(survey).is_empty() {
+        let is_explained = !leader(survey).is_empty()
+            || directories::all_wait_to_join(survey)
+            || survey.leader().is_some() && directories::is_without_data(survey, node, answer);
+        if answer.status["leader"].is_null() && is_explained {
             return None;
         }
         let what = format!("node {node} is not ready");
@@ -518,7 +550,7 @@ fn lag(survey: &Survey) -> Vec<Finding> {
             let answer = survey.answers().find(|(other, _)| *other == node);
             let sync = answer.and_then(|(_, answer)| log_syncs(answer)).map_or_else(
                 || "unknown".to_owned(),
-                |(percentile, ns)| format!("{percentile} {}", time(ns)),
+                |syncs| format!("{} {}", syncs.figure, time(syncs.ns)),
             );
             let seen = format!(
                 "it has {} of {} entries; its log sync: {sync}",
@@ -863,6 +895,7 @@ fn links(survey: &Survey) -> Vec<Finding> {
 fn strangers(survey: &Survey) -> Vec<Finding> {
     let clusters: BTreeSet<String> = survey
         .answers()
+        .filter(|(node, answer)| !directories::is_without_data(survey, *node, answer))
         .map(|(_, a)| {
             format!("{}/{}", a.status["cluster"], a.status["cluster_uid"]).replace('"', "")
         })

@@ -623,3 +623,39 @@ fn last_syncs_decide_when_there_are_few() {
         );
     }
 }
+
+#[test]
+fn sync_that_does_not_return_is_urgent() {
+    let mut survey = healthy();
+    on(&mut survey, 1, |a| a.stats["recent"]["syncing_ms"] = 300.into());
+    assert_eq!(rules::diagnose(&survey), []);
+    on(&mut survey, 1, |a| a.stats["recent"]["syncing_ms"] = 20_000.into());
+    let found = one(&survey);
+    assert_eq!((found.rule, found.level), ("slow_disk", Level::Now));
+    assert!(found.seen.contains("still running after 20"), "{found:?}");
+}
+
+#[test]
+fn heavy_user_is_named_and_quoted_in_the_remedy() {
+    let mut survey = healthy();
+    let load = |user: &str, mib: u64| json!({"user": user, "client": "10.0.0.9:5000", "received_bytes_per_s": mib << 20});
+    let mut with = |users: [Value; 2]| {
+        on(&mut survey, 1, |a| a.clients = json!({"users": users, "connections": users}));
+        rules::diagnose(&survey)
+    };
+    assert_eq!(with([load("a", 1), load("b", 0)]), [], "little load");
+    assert_eq!(with([load("a", 50), load("b", 50)]), [], "no user has most of it");
+    let found = with([load("a;b", 50), load("c", 1)]);
+    assert!(found[0].todo.ends_with("clients kill --of-user 'a;b'"), "{found:?}");
+}
+
+#[test]
+fn new_cluster_is_urgent_only_if_it_refuses_the_operator() {
+    let mut survey = healthy();
+    on_all(&mut survey, |a| a.status["formed_ms"] = 3_600_000.into());
+    assert_eq!(rules::diagnose(&survey), []);
+    on_all(&mut survey, |a| a.status["formed_ms"] = 120_000.into());
+    assert_eq!((one(&survey).rule, one(&survey).level), ("new_cluster", Level::Soon));
+    on_all(&mut survey, |a| a.refusal = Some("AUTH_FAILED".to_owned()));
+    assert_eq!((one(&survey).rule, one(&survey).level), ("new_cluster", Level::Now));
+}

@@ -17,6 +17,8 @@ const SYNCS_FOR_P99: u64 = 300;
 /// Users notice it if most of the last syncs took this long, or if one took much longer.
 const URGENT_SYNC_NS: u64 = 250_000_000;
 const STALLED_SYNC_NS: u64 = 5_000_000_000;
+/// A sync that is still running counts from this time on. The largest group takes less on a healthy disk.
+const HANGING_SYNC_MS: u64 = 2_000;
 /// Most of the five syncs that a node reports.
 const MOST: usize = 3;
 /// Older syncs say nothing about the present.
@@ -26,7 +28,7 @@ const LARGE_SYNC_BYTES: u64 = 1 << 20;
 const HEALTHY_BYTES_PER_S: f64 = 20e6;
 
 /// One of a node's last syncs.
-struct LogSync {
+pub(super) struct LogSync {
     ns: u64,
     bytes: u64,
     is_recent: bool,
@@ -51,26 +53,53 @@ fn urgent_sync_ns(answer: &Answer) -> Option<u64> {
     stalled.or(slow.first().filter(|_| slow.len() >= MOST)).copied()
 }
 
+/// The newest of the syncs that are slow because of their size, if most of the last ones are.
+pub(super) fn slow_large_sync(answer: &Answer) -> Option<LogSync> {
+    let large = last_syncs(answer)
+        .filter(|sync| sync.is_recent && sync.is_large && sync.ns >= SLOW_SYNC_ALL_NS);
+    let large: Vec<LogSync> = large.collect();
+    (large.len() >= MOST).then(|| large.into_iter().next())?
+}
+
 /// Syncs that are slow on a healthy disk.
 pub(super) fn large_writes(survey: &Survey) -> Vec<Finding> {
     each(survey, |node, answer| {
-        let large = last_syncs(answer)
-            .filter(|sync| sync.is_recent && sync.is_large && sync.ns >= SLOW_SYNC_ALL_NS);
-        let large: Vec<LogSync> = large.collect();
-        let last = large.first().filter(|_| large.len() >= MOST)?;
+        let last = slow_large_sync(answer)?;
         let what = format!("large writes delay the other writes on node {node}");
         let seen = format!("a recent log sync wrote {} in {}", size(last.bytes), time(last.ns));
-        let todo =
-            "run beachctl monitor to see their keys, and slow down the client that writes them";
+        let todo = "run beachctl clients to see who writes them, and slow down that client";
         Some(finding("large_writes", Level::Soon, &[node], what).seen(seen).todo(todo))
     })
 }
 
-/// How long the log syncs of a node took: a figure with its name; `None`: the syncs say nothing about the disk.
-pub(super) fn log_syncs(answer: &Answer) -> Option<(String, u64)> {
-    if let Some(ns) = urgent_sync_ns(answer) {
-        return Some(("just now".to_owned(), ns));
+/// How long the log syncs of a node took.
+pub(super) struct SyncTime {
+    /// What `ns` is, such as `p99`.
+    pub figure: String,
+    pub ns: u64,
+    /// How urgent it is if the disk is slow.
+    level: Level,
+}
+
+/// `None`: the syncs say nothing about the disk.
+pub(super) fn log_syncs(answer: &Answer) -> Option<SyncTime> {
+    let hanging = answer.stats["recent"]["syncing_ms"].as_u64().filter(|ms| *ms >= HANGING_SYNC_MS);
+    let urgent = hanging
+        .map(|ms| ("still running after", ms * 1_000_000))
+        .or_else(|| Some(("just now", urgent_sync_ns(answer)?)));
+    match urgent {
+        Some((figure, ns)) => Some(SyncTime { figure: figure.to_owned(), ns, level: Level::Now }),
+        None => percentile(answer).map(|(figure, ns)| SyncTime { figure, ns, level: Level::Soon }),
     }
+}
+
+/// Whether users wait noticeably for the disk of this node.
+pub(super) fn is_disk_urgent(answer: &Answer) -> bool {
+    log_syncs(answer).is_some_and(|syncs| syncs.level == Level::Now)
+}
+
+/// A high percentile of the syncs, with its name.
+fn percentile(answer: &Answer) -> Option<(String, u64)> {
     if last_syncs(answer).filter(|sync| sync.is_large).count() >= MOST {
         return None;
     }
@@ -93,16 +122,16 @@ pub(super) fn log_syncs(answer: &Answer) -> Option<(String, u64)> {
 
 /// The time to sync the log, which every write waits for on a majority.
 pub(super) fn slow_disks(survey: &Survey) -> Vec<Finding> {
-    let all: Vec<(u64, (String, u64))> =
+    let all: Vec<(u64, SyncTime)> =
         survey.answers().filter_map(|(node, answer)| Some((node, log_syncs(answer)?))).collect();
     let leader = survey.leader().map(|(node, _)| node);
     let mut found = Vec::new();
-    for (node, (percentile, ns)) in &all {
+    for (node, SyncTime { figure, ns, level }) in &all {
         let (node, ns) = (*node, *ns);
         let others: Vec<(u64, u64)> = all
             .iter()
             .filter(|(other, _)| *other != node)
-            .map(|(other, (_, ns))| (*other, *ns))
+            .map(|(other, syncs)| (*other, syncs.ns))
             .collect();
         let best = others.iter().map(|(_, ns)| *ns).min();
         let others_last = survey.answers().filter(|(other, _)| *other != node);
@@ -113,10 +142,6 @@ pub(super) fn slow_disks(survey: &Survey) -> Vec<Finding> {
         if !alone && ns < SLOW_SYNC_ALL_NS {
             continue;
         }
-        let is_urgent = survey
-            .answers()
-            .any(|(other, answer)| other == node && urgent_sync_ns(answer).is_some());
-        let level = if is_urgent { Level::Now } else { Level::Soon };
         let compared: Vec<String> =
             others.iter().map(|(other, ns)| format!("node {other}: {}", time(*ns))).collect();
         let compared = if compared.is_empty() {
@@ -130,8 +155,8 @@ pub(super) fn slow_disks(survey: &Survey) -> Vec<Finding> {
             "find out what else uses this disk, or replace it. Writes wait for the disks of a majority"
         };
         found.push(
-            finding("slow_disk", level, &[node], format!("node {node}'s disk is slow"))
-                .seen(format!("log sync {percentile} {} ({compared})", time(ns)))
+            finding("slow_disk", *level, &[node], format!("node {node}'s disk is slow"))
+                .seen(format!("log sync {figure} {} ({compared})", time(ns)))
                 .todo(todo),
         );
     }

@@ -1,0 +1,201 @@
+//! The rules about clients: those that are refused, and a user who takes most of a node.
+
+use super::{each, finding, syncs};
+use crate::doctor::{Finding, Level};
+use crate::new_cluster;
+use crate::survey::{Answer, Survey, grouped, list, number, time};
+use beachdb_terminal::text::size;
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// Older refusals are not reported.
+const RECENT_MS: u64 = 5 * 60 * 1_000;
+/// Most findings about refusals. A client that guesses names causes many.
+const MAX_REFUSALS: usize = 5;
+/// A user with this traffic per second, or with this memory, is reported even if no harm is seen.
+const HEAVY_BYTES: u64 = 16 << 20;
+/// A user with fewer requests per second and fewer bytes than this overloads no node.
+const BUSY_REQUESTS: u64 = 1_000;
+/// Other users notice a load under which a tenth of the replies take this long.
+const SLOW_REPLY_NS: u64 = 250_000_000;
+
+/// What a cause of a refusal means, and its remedy.
+fn explain(cause: &str, user: &str) -> (&'static str, String) {
+    match cause {
+        "certificate_expired" => ("its certificate has expired", "issue a new certificate for this client, and restart it with that".into()),
+        "certificate_not_valid_yet" => ("its certificate is not valid yet", "compare the clock of the node with that of the CA".into()),
+        "certificate_untrusted" => (
+            "the node does not trust its certificate",
+            "give the client a certificate with the usage clientAuth, signed by a CA in the node's --tls-client-ca".into(),
+        ),
+        "no_certificate" => ("it has sent no certificate", "give the client one (beachctl --tls-cert and --tls-key)".into()),
+        "login_ended" => ("its user was deleted, or got a new token", "restart the client with the current token, or stop it".into()),
+        "wrong_token" => (
+            "its token is wrong, or was replaced",
+            format!("give the client the current token of this user. If that is lost, run beachctl user token {user}, and give all its clients the new one"),
+        ),
+        "unknown_user" => ("no user with a token has this name", "correct the name in the client, or add the user (beachctl user add)".into()),
+        "no_login" => ("it does not log in", "give the client a user and a token (beachctl --user and --token-file)".into()),
+        "no_right" => (
+            "its user lacks a right",
+            format!("the error that the client has received names the right. If the user needs a key, run beachctl user grant {user} PREFIX with --read or --write"),
+        ),
+        _ => ("its cause is new to this beachctl", "run beachctl clients".into()),
+    }
+}
+
+/// A name as a word of a command. A user's name may contain any printable character.
+fn shell_word(name: &str) -> String {
+    match name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte)) {
+        true => name.to_owned(),
+        false => format!("'{}'", name.replace('\'', r"'\''")),
+    }
+}
+
+/// Recent refusals on all nodes, by user and cause, the most frequent first.
+pub(super) fn refused_clients(survey: &Survey) -> Vec<Finding> {
+    let mut groups = BTreeMap::<(&str, Option<&str>), Vec<(u64, &Value)>>::new();
+    for (node, answer) in survey.answers() {
+        for entry in list(&answer.clients["refused"])
+            .filter(|entry| number(entry, &["last_ms_ago"]) <= RECENT_MS)
+        {
+            let group = (entry["cause"].as_str().unwrap_or_default(), entry["user"].as_str());
+            groups.entry(group).or_default().push((node, entry));
+        }
+    }
+    let count = |entries: &[(u64, &Value)]| {
+        entries.iter().map(|(_, entry)| number(entry, &["count"])).sum::<u64>()
+    };
+    let mut groups: Vec<_> = groups.into_iter().collect();
+    // A client that guesses names must not hide the others.
+    groups.sort_by_key(|((cause, _), entries)| {
+        (*cause == "unknown_user", std::cmp::Reverse(count(entries)))
+    });
+    let others = match groups.len().saturating_sub(MAX_REFUSALS) {
+        0 => String::new(),
+        more => format!("; beachctl clients lists {more} more names and causes"),
+    };
+    let found = groups.into_iter().take(MAX_REFUSALS).filter_map(|((cause, user), entries)| {
+        let (_, last) = entries.iter().min_by_key(|(_, entry)| number(entry, &["last_ms_ago"]))?;
+        let (why, todo) = explain(cause, &user.map_or_else(|| "NAME".to_owned(), shell_word));
+        let who = user
+            .map_or_else(|| "a client".to_owned(), |user| format!("a client with the name {user}"));
+        let (ago, from) =
+            (time(number(last, &["last_ms_ago"]) * 1_000_000), last["last_client"].as_str()?);
+        let seen = format!(
+            "refusals: {}; the last one {ago} ago, from {from}{others}",
+            grouped(count(&entries))
+        );
+        let nodes: Vec<u64> = entries.iter().map(|(node, _)| *node).collect();
+        Some(
+            finding("refused_client", Level::Soon, &nodes, format!("{who} is refused: {why}"))
+                .seen(seen)
+                .todo(todo),
+        )
+    });
+    found.collect()
+}
+
+/// Nodes that refuse beachctl itself, unless `new_cluster` reports them.
+pub(super) fn refused_operator(survey: &Survey) -> Vec<Finding> {
+    each(survey, |node, answer| {
+        let refusal =
+            answer.refusal.as_ref().filter(|_| new_cluster::age(&answer.status).is_none())?;
+        let what = format!(
+            "node {node} refuses the login or the --cluster of beachctl, but replies without them"
+        );
+        let todo = "check --user, --token-file, and --cluster. If they are right, check the --data-dir of the node, and erase nothing";
+        Some(finding("refused_login", Level::Now, &[node], what).seen(refusal).todo(todo))
+    })
+}
+
+/// Refusals whose details only an admin may see.
+pub(super) fn refused_logins(survey: &Survey) -> Vec<Finding> {
+    each(survey, |node, answer| {
+        let failed = answer.grown(&["outcomes", "AUTH", "AUTH_FAILED"]);
+        (answer.clients.is_null() && survey.seconds > 0.0 && failed > 0).then(|| {
+            finding("refused_client", Level::Soon, &[node], format!("node {node} refuses logins"))
+                .seen(format!("{failed} in {:.1} s", survey.seconds))
+                .todo("run doctor as an admin to see the users and causes")
+        })
+    })
+}
+
+fn traffic(load: &Value) -> u64 {
+    number(load, &["received_bytes_per_s"]) + number(load, &["sent_bytes_per_s"])
+}
+
+/// The user who has more than half of a node's traffic, memory, or requests, if that is much.
+fn heaviest(answer: &Answer) -> Option<&Value> {
+    let most = |measure: fn(&Value) -> u64, least: u64| {
+        let users = list(&answer.clients["users"]);
+        let total: u64 = users.clone().map(measure).sum();
+        users
+            .max_by_key(|user| measure(user))
+            .filter(|user| measure(user) >= least && 2 * measure(user) > total)
+    };
+    let is_overloaded = super::refuses(answer).is_some() && !syncs::is_disk_urgent(answer);
+    most(traffic, HEAVY_BYTES)
+        .or_else(|| most(|load| number(load, &["memory_bytes"]), HEAVY_BYTES))
+        .or_else(|| {
+            most(|load| number(load, &["requests_per_s"]), BUSY_REQUESTS).filter(|_| is_overloaded)
+        })
+}
+
+fn is_slow(answer: &Answer) -> bool {
+    syncs::slow_large_sync(answer).is_some()
+        || answer.stage("total").quantile(0.9).is_some_and(|ns| ns >= SLOW_REPLY_NS)
+}
+
+/// One user causes most of the load of a node.
+pub(super) fn heavy_user(survey: &Survey) -> Vec<Finding> {
+    each(survey, |node, answer| {
+        let load = heaviest(answer)?;
+        let address = list(&answer.clients["connections"])
+            .find(|one| one["user"] == load["user"])?["client"]
+            .as_str()?;
+        let (level, harm) = match super::refuses(answer).filter(|_| survey.seconds > 0.0) {
+            Some((busy, all)) => (super::level_of_refusals(busy, all), ", which refuses requests"),
+            None if is_slow(answer) => (Level::Soon, ", whose replies are slow"),
+            None => (Level::Note, ""),
+        };
+        let kill = format!("beachctl --endpoints {} clients kill", survey.endpoint(node));
+        let (who, stop) = match load["user"].as_str() {
+            Some(user) => {
+                let word = shell_word(user);
+                let stop = format!(
+                    "As a last resort, lock out all clients of this user: run beachctl user token {word} (if it logs in with a certificate, delete the user instead), and then {kill} --of-user {word}"
+                );
+                (format!("user {user} causes"), stop)
+            }
+            None => (
+                "clients without a login cause".to_owned(),
+                format!(
+                    "Without logins, a client can always connect again. To disconnect the heaviest one, run {kill} {address}"
+                ),
+            ),
+        };
+        let field = |name| number(load, &[name]);
+        let seen = format!(
+            "{} connections with {} requests/s, {}/s in, {}/s out, and {} of memory; the heaviest is {address}",
+            grouped(field("connections")),
+            grouped(field("requests_per_s")),
+            size(field("received_bytes_per_s")),
+            size(field("sent_bytes_per_s")),
+            size(field("memory_bytes")),
+        );
+        let todo = format!(
+            "if this load is not intended, slow down or stop the program; beachctl clients lists its connections. {stop}"
+        );
+        Some(
+            finding(
+                "heavy_user",
+                level,
+                &[node],
+                format!("{who} most of the load on node {node}{harm}"),
+            )
+            .seen(seen)
+            .todo(todo),
+        )
+    })
+}

@@ -1,0 +1,103 @@
+//! The rules about nodes that run on a data directory without their data.
+
+use super::{ERASE_NOTHING, can_do_without, finding, members, named};
+use crate::doctor::{Finding, Level};
+use crate::new_cluster;
+use crate::survey::{Answer, Survey, list};
+
+/// What to do if the nodes should have older data.
+const FIND_THE_DATA: &str = "stop these nodes, and erase nothing. Find their old data directories, and check that their disks are mounted. Then \
+     start each node with that --data-dir, and with --join";
+/// Without `--initial-cluster`, a node advertises the address on which it listens.
+const INSTEAD_OF_THE_LIST: &str = "In both cases, remove --initial-cluster, and pass the node's own address from that list as --advertise-peer";
+
+fn directory(answer: &Answer) -> &str {
+    answer.status["settings"]["data-dir"].as_str().unwrap_or("its data directory")
+}
+
+fn directories(nodes: &[(u64, &Answer)]) -> String {
+    let each = nodes.iter().map(|(node, answer)| format!("node {node}: {}", directory(answer)));
+    each.collect::<Vec<_>>().join(", ")
+}
+
+fn numbers(nodes: &[(u64, &Answer)]) -> Vec<u64> {
+    nodes.iter().map(|(node, _)| *node).collect()
+}
+
+/// Whether a node has the number of a voter, but another data directory, and waits to be added.
+pub(super) fn is_without_data(survey: &Survey, node: u64, answer: &Answer) -> bool {
+    let is_replaced = |voter: &&serde_json::Value| {
+        voter["node"] == node && voter["incarnation"] != answer.status["incarnation"]
+    };
+    list(&answer.status["members"]).next().is_none()
+        && members(survey, "voter").iter().any(is_replaced)
+}
+
+/// A voter that has come back without its data, while the others have a leader.
+pub(super) fn without_data(survey: &Survey) -> Vec<Finding> {
+    let empty = survey.answers().filter(|(node, answer)| {
+        survey.leader().is_some() && is_without_data(survey, *node, answer)
+    });
+    let found = empty.map(|(node, answer)| {
+        let if_lost = match can_do_without(survey, &[node]) {
+            Ok(()) => format!("run beachctl member replace {node}"),
+            Err(why) => format!("{ERASE_NOTHING}. The reason: {why}"),
+        };
+        let what = format!("node {node} runs on an empty data directory, and does not vote: its --data-dir is wrong, or its disk was wiped");
+        let todo = format!(
+            "if its data is in another directory than {}, restart the node with that --data-dir. If its data is lost, {if_lost}",
+            directory(answer)
+        );
+        let seen = answer.status["not_ready_reason"].as_str().unwrap_or_default();
+        finding("without_data", Level::Now, &[node], what).seen(seen).todo(todo)
+    });
+    found.collect()
+}
+
+/// Whether all nodes that reply wait to be added to a cluster.
+pub(super) fn all_wait_to_join(survey: &Survey) -> bool {
+    let waits = |answer: &Answer| {
+        answer.status["settings"]["join"] == true
+            && list(&answer.status["members"]).next().is_none()
+    };
+    survey.answers().all(|(_, answer)| waits(answer))
+}
+
+/// No node that replies has a cluster.
+pub(super) fn no_member(survey: &Survey) -> Vec<Finding> {
+    if !all_wait_to_join(survey) {
+        return Vec::new();
+    }
+    let nodes: Vec<_> = survey.answers().collect();
+    let what = "no node that replies belongs to a cluster: each has an empty data directory, and waits to be added";
+    let todo = format!(
+        "if they are new, add a member of their cluster to --endpoints. If they were members, {FIND_THE_DATA}"
+    );
+    vec![
+        finding("no_member", Level::Now, &numbers(&nodes), what)
+            .seen(directories(&nodes))
+            .todo(todo),
+    ]
+}
+
+/// A cluster that was formed minutes ago. It is urgent if beachctl's own login or expected cluster does not fit it.
+pub(super) fn new_cluster(survey: &Survey) -> Vec<Finding> {
+    let nodes: Vec<_> =
+        survey.answers().filter(|(_, answer)| new_cluster::age(&answer.status).is_some()).collect();
+    let Some((_, first)) = nodes.first() else { return Vec::new() };
+    let (age, uid) = (
+        new_cluster::age(&first.status).unwrap_or_default(),
+        first.status["cluster_uid"].as_str().unwrap_or_default(),
+    );
+    let what = format!("{} formed a new cluster without data {age} ago", named(&numbers(&nodes)));
+    let seen = format!("its uid is {uid}; {}", directories(&nodes));
+    let (level, seen) = match nodes.iter().find_map(|(_, answer)| answer.refusal.as_ref()) {
+        Some(refusal) => (Level::Now, format!("{seen}; {refusal}")),
+        None => (Level::Soon, seen),
+    };
+    let todo = format!(
+        "if the cluster should have older data, {FIND_THE_DATA}. If this is its first start, restart the nodes one by one with --join, \
+         so that they never form a cluster again. {INSTEAD_OF_THE_LIST}"
+    );
+    vec![finding("new_cluster", level, &numbers(&nodes), what).seen(seen).todo(todo)]
+}

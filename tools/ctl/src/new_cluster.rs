@@ -1,0 +1,31 @@
+//! The notice that a cluster was formed minutes ago. Nodes that were started on the wrong directories form a new, empty cluster, and look
+//! healthy.
+
+use super::printable;
+use super::survey::time;
+use beachdb_base::limits::NEW_CLUSTER_MS;
+use beachdb_client::Client;
+use serde_json::Value;
+
+/// How long ago the node with this STATUS has formed its cluster, for people; `None` unless that was recently.
+pub(super) fn age(status: &Value) -> Option<String> {
+    let ms = status["formed_ms"].as_u64().filter(|ms| *ms < NEW_CLUSTER_MS)?;
+    Some(time(ms * 1_000_000))
+}
+
+/// The notice for the node with this STATUS, if its cluster is new.
+pub(super) fn notice(status: &Value) -> Option<String> {
+    let (age, name, uid) =
+        (age(status)?, status["cluster"].as_str()?, status["cluster_uid"].as_str()?);
+    Some(format!(
+        "cluster {name}/{uid} was formed {age} ago on empty data directories. If it should have older data, run beachctl doctor"
+    ))
+}
+
+/// Prints the notice if the client is connected to a new cluster.
+pub(super) fn tell(client: &mut Client) {
+    let status = client.server().is_some().then(|| printable::parse(&client.status().ok()?).ok());
+    if let Some(notice) = status.flatten().as_ref().and_then(notice) {
+        eprintln!("beachctl: {notice}");
+    }
+}
