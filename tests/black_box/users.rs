@@ -41,7 +41,7 @@ fn client(at: SocketAddr, login: Option<(&str, Token)>) -> Result<Client, Client
     Client::with_options(options)
 }
 
-fn as_user(at: SocketAddr, name: &str) -> Client {
+pub fn as_user(at: SocketAddr, name: &str) -> Client {
     client(at, Some((name, token(name)))).unwrap_or_else(|e| panic!("{name}: {e}"))
 }
 
@@ -332,4 +332,69 @@ fn text_of_a_client_is_escaped_and_no_login_is_no_user() {
         panic!("welcomed")
     };
     assert!(!refusal.message.contains('\x1b'), "{refusal:?}");
+}
+
+#[test]
+fn write_after_a_refused_hello_or_an_invalid_login_is_not_applied() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = Daemon::start(dir.path(), &[]);
+    let mut witness = daemon.connect();
+    witness.put_patiently(b"ready", b"v").written();
+    let hello = |cluster| {
+        Request::Hello(HelloRequest {
+            min_version: 1,
+            max_version: 1,
+            name: "",
+            cluster,
+            redirect: false,
+        })
+    };
+    let batch = batch_of(&[(b"k", b"v")]);
+    let put = Request::Write { opcode: Opcode::Write, batch: batch_ref(&batch) };
+    for first in [
+        hello("other"),
+        hello("0123456789abcdef"),
+        Request::Auth(AuthRequest { user: "a b", token: Secret(b"any") }),
+    ] {
+        let mut wire = daemon.connect();
+        wire.send_raw(&[frame_of(&first, 1), frame_of(&put, 2)].concat());
+        assert!(matches!(wire.reply().response, Response::Error(_)), "{first:?}");
+        witness.put_patiently(b"later", b"v").written();
+        assert_eq!(witness.get(b"k"), None, "{first:?}");
+    }
+}
+
+/// A node that waits to be added can check no login.
+#[test]
+fn write_after_a_login_that_could_not_be_checked_is_refused() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = Daemon::start(dir.path(), &["--join"]);
+    let (batch, mut wire) = (batch_of(&[(b"k", b"v")]), daemon.connect());
+    let login = Request::Auth(AuthRequest { user: "ann", token: Secret(b"any") });
+    assert_eq!(wire.ask(&login).error(), ErrorCode::Busy);
+    let put = Request::Write { opcode: Opcode::Write, batch: batch_ref(&batch) };
+    let Response::Error(refusal) = wire.ask(&put).response else { panic!("written") };
+    assert!(refusal.message.contains("log in again"), "{refusal:?}");
+}
+
+#[test]
+fn refusals_of_batches_give_figures_that_add_up() {
+    let oversized = vec![1; beachdb::limits::MAX_BATCH_BYTES + 1];
+    let refusal = BatchRef::parse(&oversized).expect_err("too large").to_string();
+    assert!(refusal.starts_with(&format!("batch of {} bytes", oversized.len())), "{refusal}");
+
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = Daemon::start(dir.path(), &[]);
+    let (mut wire, mut batch) = (daemon.connect(), WriteBatch::new());
+    wire.put_patiently(b"ready", b"v").written();
+    for n in 0..600_u32 {
+        batch.delete_range(&n.to_be_bytes(), &(n + 1).to_be_bytes()).expect("it fits");
+    }
+    let write = Request::Write { opcode: Opcode::Write, batch: batch_ref(&batch) };
+    wire.send_raw(&[frame_of(&write, 1), frame_of(&write, 2)].concat());
+    let replies = format!("{:?}", [wire.reply().response, wire.reply().response]);
+    assert!(
+        replies.contains("count 600, this write would add 600, and the limit is 1024"),
+        "{replies}"
+    );
 }
