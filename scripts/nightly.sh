@@ -19,7 +19,7 @@
 # planted   the simulator and real crashes must find planted bugs
 # wire      clients of real nodes must find planted bugs (as root)
 # miri      unit tests in Miri, to find undefined behavior
-# extras    the load generators for etcd and for other engines, the container image, and a short run of the benchmarks
+# extras    the load generators for etcd and for other engines, the container image, a short run of the benchmarks, and the incidents for doctor
 # coverage  the tests must cover 90 % of all lines
 # browser   the plots in reports of beach-loadgen, in headless Chromium (installed if missing): they must be readable and match the JSON
 #
@@ -123,7 +123,7 @@ part_wire() {
   go bash scripts/planted.sh --wire
 }
 part_miri() { go bash scripts/miri.sh; }
-part_extras() { go bash .ci/run peers image bench; }
+part_extras() { go bash .ci/run peers image bench && go python3 -B scripts/incidents.py --seed "$SEED"; }
 part_coverage() {
   if [ $DRY = no ]; then rustup component add llvm-tools || { echo "this part needs rustup, to install llvm-tools"; return 3; }; fi
   go bash scripts/coverage.sh
