@@ -4,6 +4,9 @@
 #   docker compose -f scripts/deploy/compose.yaml exec beach1 beachctl --endpoints beach1:7400,beach2:7400,beach3:7400 status
 #
 # NOT_LEADER names the addresses below (beach1:7400 …), which only resolve inside of the compose network: run clients there.
+#
+# With --initial-cluster, empty volumes form a new cluster. To keep real data, replace this flag after the first start with --join and
+# --advertise-peer=beach1:7401 (beach2, beach3).
 x-beachd: &beachd
   image: beachdb
   pull_policy: never # beach1 builds it, for all of them
