@@ -5,8 +5,8 @@
 #
 # NOT_LEADER names the addresses below (beach1:7400 …), which only resolve inside of the compose network: run clients there.
 #
-# With --initial-cluster, empty volumes form a new cluster. To keep real data, replace this flag after the first start with --join and
-# --advertise-peer=beach1:7401 (beach2, beach3).
+# With --initial-cluster, nodes that start on empty volumes form a new cluster. If the data matters, replace this
+# flag with --join after the first start. Also give each node its own address, such as --advertise-peer=beach1:7401.
 x-beachd: &beachd
   image: beachdb
   pull_policy: never # beach1 builds it, for all of them
