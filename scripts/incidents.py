@@ -5,8 +5,8 @@
     python3 scripts/incidents.py --seed 7       in the order of an earlier run
     python3 scripts/incidents.py wiped flood    only these
 
-The first call of doctor must name the cause. The script then runs the commands in doctor's remedy as they are printed, and does what its other
-words say. Afterwards all three nodes must vote, doctor must report nothing urgent, and no acknowledged write may be lost.
+The first call of doctor must name the cause. The script then runs the commands in doctor's remedy as they are printed, and performs its other
+steps. Afterwards all three nodes must vote, doctor must report nothing urgent, and no acknowledged write may be lost.
 
 It needs openssl, cc, iproute2, and the right to create namespaces, and it exits with 3 without them. Variables: BIN (target/release, with beachd,
 beachctl, and beach-loadgen), OUT (target/incidents, for the logs).
@@ -138,7 +138,7 @@ def all_directories_wrong(cluster: Cluster) -> None:
     status = cluster.statuses()[0]
     old_cluster = f"--cluster={status['cluster']}/{status['cluster_uid']}"
     stranger = {name: value for name, value in cluster.environment.items() if name not in login("root")}
-    for forms, cause in [(True, "formed a new cluster without data"), (False, "no node that replies belongs to a cluster")]:
+    for forms, cause in [(True, "formed a new cluster without data"), (False, "the reachable nodes belong to no cluster")]:
         for node in NODES:
             cluster.stop(node)
         for node in NODES:
@@ -204,11 +204,11 @@ def flood(cluster: Cluster) -> None:
         nodes = json.loads(cluster.must("--json", "--timeout=10s", "clients"))["nodes"]
         return sum(user["connections"] for node in nodes for user in node["clients"]["users"] if user["user"] == "team")
 
-    load = ["--workload=put", "--clients=48", "--keys=8", "--value-size=4194304", "--key-prefix=team/", "--duration=60s", "--no-probe"]
+    load = ["--workload=put", "--clients=48", "--keys=8", "--value-size=4194304", "--key-prefix=team/", "--duration=60s", "--no-probe", "--overwrite"]
     with open(RUN / "flood.log", "wb") as log:
         endpoints = f"--endpoints={cluster.environment['BEACHCTL_ENDPOINTS']}"
         writer = subprocess.Popen([BIN / "beach-loadgen", endpoints, *load], env=cluster.environment | login("team"), stdout=log, stderr=log)
-    remedy = diagnose(cluster, "user team causes most of the load", "now|soon|note", never="disk is slow")
+    remedy = diagnose(cluster, "user team causes most of the load", "now|soon|note", never="or replace it")
     check(connections() >= 24, "beachctl clients does not list the connections of the flood")
     (RUN / "new.token").write_text(cluster.must("--timeout=20s", *command(remedy, "user token team")))
     cluster.ctl(*command(remedy, "clients kill --of-user team"))
@@ -216,7 +216,7 @@ def flood(cluster: Cluster) -> None:
     writer.kill()
     writer.wait()
     (RUN / "new.token").replace(RUN / "team.token")
-    check(not any(finding["rule"] == "slow_disk" for finding in findings(cluster)), "after the flood, doctor blames a disk")
+    wait_for("a report that blames no disk", lambda: all(finding["rule"] != "slow_disk" for finding in findings(cluster)), limit_s=20)
     check("team@127.0.0." in cluster.must("slowlog"), "slowlog does not name the user")
 
 

@@ -394,7 +394,7 @@ fn refusals_of_batches_give_figures_that_add_up() {
     wire.send_raw(&[frame_of(&write, 1), frame_of(&write, 2)].concat());
     let replies = format!("{:?}", [wire.reply().response, wire.reply().response]);
     assert!(
-        replies.contains("count 600, this write would add 600, and the limit is 1024"),
+        replies.contains("count as 600, this write would add 600, and the limit is 1024"),
         "{replies}"
     );
 }

@@ -200,7 +200,7 @@ impl Cluster {
     ) {
         // Nodes that were started on the wrong directories get here, too.
         log::warn!(
-            "cluster: formed a new cluster without data, replace --initial-cluster with --join and --advertise-peer name={:?} \
+            "cluster: formed a new cluster without data, use --join and --advertise-peer instead of --initial-cluster from now on name={:?} \
              uid={cluster} dir={:?} reason={why:?} members={}",
             replica.identity.cluster_id,
             replica.config.dir,

@@ -61,7 +61,7 @@ enum Said {
     Nothing,
     /// The user has logged in with the token that this entry had set.
     User(String, LogIndex),
-    /// A token that this node could not judge yet. The client was told to log in again.
+    /// This node could not check the token yet, and replied with `BUSY`. The client must log in again.
     Undecided,
     /// A token that was wrong. The connection is about to be closed.
     Wrong,

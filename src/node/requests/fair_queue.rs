@@ -1,9 +1,9 @@
 //! [`FairQueue`]: a queue that shares work between users first, and then between the connections of a user.
 //!
-//! It uses start-time fair queueing (Goyal, Vin, and Cheng, 1996) at both levels. The next item belongs to the user who has been
-//! [charged](FairQueue::charge) the least. A user who begins to wait starts with the total of the last one served, so idle time earns
-//! nothing. A member without further items cannot be charged, so its cost raises the starting total instead. Otherwise, a stream of such members
-//! would starve one that has been charged once. The items of one connection keep their order.
+//! It uses start-time fair queueing (Goyal, Vin, and Cheng, 1996) at both levels. A member of a level is a user or a connection. The next
+//! item belongs to the member that has been [charged](FairQueue::charge) the least. A new member starts with the total cost of the one that
+//! was served last, so idle time gives no credit. A member leaves with its last item, so the cost of that item raises the starting total
+//! instead. Otherwise, a stream of single items would starve a member that has been charged once. The items of one connection keep their order.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

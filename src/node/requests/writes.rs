@@ -376,7 +376,7 @@ impl Requests {
             return Ok(());
         }
         let message = format!(
-            "the range deletes that wait for compaction count {live}, this write would add {added}, and the limit is \
+            "pending range deletes count as {live}, this write would add {added}, and the limit is \
              {MAX_RANGE_DELETES}; long keys count more than once"
         );
         Err(self.admission.busy(

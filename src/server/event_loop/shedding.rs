@@ -1,5 +1,5 @@
-//! Frees memory when all connections together hold too much. It is taken from the user who has held the most for the longest, and of this
-//! user's connections from the one that has.
+//! Frees memory when all connections together hold too much. The cost of a connection is its memory times its waiting time. The user
+//! with the highest total cost loses memory first, beginning with the costliest connection.
 //!
 //! | what | bound | what goes |
 //! |---|---|---|

@@ -104,7 +104,7 @@ pub enum Command {
     Status,
     /// Show storage engine statistics of each node
     Stats,
-    /// Show the load of each user and connection, and refused logins
+    /// Show the load of each user and connection, and refused clients
     Clients(Clients),
     /// Show slow requests and what delayed them
     Slowlog,

@@ -119,6 +119,6 @@ fn kill(session: &Session, args: &ClientsKill) -> Result<(), Failure> {
     if answers.iter().any(|answer| answer.document.as_ref().is_ok_and(|count| *count != 0)) {
         return Ok(());
     }
-    eprintln!("beachctl: no connection matches; beachctl clients lists them");
+    eprintln!("beachctl: no connection matches; run beachctl clients to list the open connections");
     Err(Failure::Silent)
 }

@@ -469,7 +469,7 @@ const PAGES: &[Page] = &[
         examples: &["beachctl clients", "beachctl clients --limit 1000"],
         notes: &[
             "Shows three tables for each endpoint's node: its users, its heaviest connections, and the refused clients by user and cause. \
-             The rates are those of the last two seconds. It needs an admin.",
+             The rates cover the last one to two seconds. Only an admin may run this command.",
         ],
         json: &["{\"nodes\":[{\"endpoint\",\"clients\":{\"users\",\"connections\",\"refused\"}|\"error\"}]}"],
         no: "some of the nodes did not reply",

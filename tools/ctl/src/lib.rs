@@ -209,7 +209,7 @@ pub fn run(session: &mut Session, command: &Command) -> Result<(), Failure> {
     if session.global.explain && command.may_be_explained() && answered {
         explained::explain(session);
     }
-    // A missing key, or a person at a terminal, is worth one more request.
+    // The notice of a new cluster costs one request. It is looked for only if a key was not found, or if stderr is a terminal.
     let may_wonder =
         matches!(result, Err(Failure::Silent)) || result.is_ok() && std::io::stderr().is_terminal();
     if let Some(client) =

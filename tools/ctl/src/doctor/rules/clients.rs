@@ -14,7 +14,7 @@ const RECENT_MS: u64 = 5 * 60 * 1_000;
 const MAX_REFUSALS: usize = 5;
 /// A user with this traffic per second, or with this memory, is reported even if no harm is seen.
 const HEAVY_BYTES: u64 = 16 << 20;
-/// A user with fewer requests per second and fewer bytes than this overloads no node.
+/// On an overloaded node, a user is reported from this many requests per second.
 const BUSY_REQUESTS: u64 = 1_000;
 /// Other users notice a load under which a tenth of the replies take this long.
 const SLOW_REPLY_NS: u64 = 250_000_000;
@@ -22,7 +22,7 @@ const SLOW_REPLY_NS: u64 = 250_000_000;
 /// What a cause of a refusal means, and its remedy.
 fn explain(cause: &str, user: &str) -> (&'static str, String) {
     match cause {
-        "certificate_expired" => ("its certificate has expired", "issue a new certificate for this client, and restart it with that".into()),
+        "certificate_expired" => ("its certificate has expired", "issue a new certificate for this client, and restart the client with it".into()),
         "certificate_not_valid_yet" => ("its certificate is not valid yet", "compare the clock of the node with that of the CA".into()),
         "certificate_untrusted" => (
             "the node does not trust its certificate",
@@ -38,9 +38,9 @@ fn explain(cause: &str, user: &str) -> (&'static str, String) {
         "no_login" => ("it does not log in", "give the client a user and a token (beachctl --user and --token-file)".into()),
         "no_right" => (
             "its user lacks a right",
-            format!("the error that the client has received names the right. If the user needs a key, run beachctl user grant {user} PREFIX with --read or --write"),
+            format!("the client's error message names the missing right. To allow access to a prefix, run beachctl user grant {user} PREFIX with --read or --write"),
         ),
-        _ => ("its cause is new to this beachctl", "run beachctl clients".into()),
+        _ => ("this version of beachctl does not know the cause", "run beachctl clients".into()),
     }
 }
 
@@ -83,7 +83,7 @@ pub(super) fn refused_clients(survey: &Survey) -> Vec<Finding> {
         let (ago, from) =
             (time(number(last, &["last_ms_ago"]) * 1_000_000), last["last_client"].as_str()?);
         let seen = format!(
-            "refusals: {}; the last one {ago} ago, from {from}{others}",
+            "refusals: {}; counted since the nodes started; the last one {ago} ago, from {from}{others}",
             grouped(count(&entries))
         );
         let nodes: Vec<u64> = entries.iter().map(|(node, _)| *node).collect();
@@ -102,7 +102,7 @@ pub(super) fn refused_operator(survey: &Survey) -> Vec<Finding> {
         let refusal =
             answer.refusal.as_ref().filter(|_| new_cluster::age(&answer.status).is_none())?;
         let what = format!(
-            "node {node} refuses the login or the --cluster of beachctl, but replies without them"
+            "node {node} refuses beachctl's login or --cluster, but replies if both are left out"
         );
         let todo = "check --user, --token-file, and --cluster. If they are right, check the --data-dir of the node, and erase nothing";
         Some(finding("refused_login", Level::Now, &[node], what).seen(refusal).todo(todo))
@@ -140,6 +140,14 @@ fn heaviest(answer: &Answer) -> Option<&Value> {
         .or_else(|| {
             most(|load| number(load, &["requests_per_s"]), BUSY_REQUESTS).filter(|_| is_overloaded)
         })
+}
+
+/// Whether one user sends so much to a node that even healthy disks may be slow.
+pub(super) fn is_flooded(survey: &Survey) -> bool {
+    let mut heavy = survey.answers().filter_map(|(_, answer)| heaviest(answer));
+    heavy.any(|load| {
+        number(load, &["received_bytes_per_s"]) + number(load, &["memory_bytes"]) >= HEAVY_BYTES
+    })
 }
 
 fn is_slow(answer: &Answer) -> bool {

@@ -69,9 +69,9 @@ pub(super) fn no_member(survey: &Survey) -> Vec<Finding> {
         return Vec::new();
     }
     let nodes: Vec<_> = survey.answers().collect();
-    let what = "no node that replies belongs to a cluster: each has an empty data directory, and waits to be added";
+    let what = "the reachable nodes belong to no cluster: each has an empty data directory, and waits to be added";
     let todo = format!(
-        "if they are new, add a member of their cluster to --endpoints. If they were members, {FIND_THE_DATA}"
+        "if these nodes are new, run doctor again with the address of an existing member in --endpoints. If they were members, {FIND_THE_DATA}"
     );
     vec![
         finding("no_member", Level::Now, &numbers(&nodes), what)

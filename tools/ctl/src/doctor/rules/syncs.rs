@@ -1,6 +1,6 @@
 //! The rules about the time that a sync of the log takes.
 
-use super::{each, finding};
+use super::{clients, each, finding};
 use crate::doctor::{Finding, Level};
 use crate::survey::{Answer, Survey, list, time};
 use beachdb_terminal::text::size;
@@ -17,7 +17,7 @@ const SYNCS_FOR_P99: u64 = 300;
 /// Users notice it if most of the last syncs took this long, or if one took much longer.
 const URGENT_SYNC_NS: u64 = 250_000_000;
 const STALLED_SYNC_NS: u64 = 5_000_000_000;
-/// A sync that is still running counts from this time on. The largest group takes less on a healthy disk.
+/// A running sync is reported after it has taken this long. The largest group takes less on a healthy disk.
 const HANGING_SYNC_MS: u64 = 2_000;
 /// Most of the five syncs that a node reports.
 const MOST: usize = 3;
@@ -114,8 +114,11 @@ fn percentile(answer: &Answer) -> Option<(String, u64)> {
         return Some((name.to_owned(), ns));
     }
     // The window has few writes, so the percentile is older. Its slow syncs may be over.
-    match last_syncs(answer).filter(|sync| !sync.is_large).map(|sync| sync.ns).max() {
-        Some(slowest) if slowest < ns => Some(("recently up to".to_owned(), slowest)),
+    let mut last: Vec<u64> =
+        last_syncs(answer).filter(|sync| !sync.is_large).map(|sync| sync.ns).collect();
+    last.sort_unstable();
+    match last.get(last.len() / 2) {
+        Some(&median) if median < ns => Some(("recently about".to_owned(), median)),
         _ => Some((format!("{name} since its start"), ns)),
     }
 }
@@ -149,7 +152,9 @@ pub(super) fn slow_disks(survey: &Survey) -> Vec<Finding> {
         } else {
             compared.join(", ")
         };
-        let todo = if leader == Some(node) && alone {
+        let todo = if clients::is_flooded(survey) {
+            "first reduce the load that doctor reports, because it may be the cause. Then run doctor again"
+        } else if leader == Some(node) && alone {
             "transfer leadership to another node (beachctl transfer-leader). Then find out what else uses this disk, or replace it"
         } else {
             "find out what else uses this disk, or replace it. Writes wait for the disks of a majority"
