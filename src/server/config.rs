@@ -39,8 +39,8 @@ use beachdb_base::units::show_duration;
 use beachdb_env::os::path_parser;
 use form::{FromValue, Value};
 use settings::{
-    ADVERTISE, ADVERTISE_PEER, AUTH, ELECTION_TIMEOUT, HEARTBEAT, HTTP, INSECURE, Key, LISTEN, LOG,
-    PEER_LISTEN, PEER_TLS_NAME, REQUEST_MEMORY,
+    ADVERTISE, ADVERTISE_PEER, AUTH, CACHE, ELECTION_TIMEOUT, HEARTBEAT, HTTP, INSECURE, Key,
+    LISTEN, LOG, PEER_LISTEN, PEER_TLS_NAME, REQUEST_MEMORY,
 };
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -224,6 +224,7 @@ impl Config {
         let heartbeat = s.get(&HEARTBEAT);
         let election_timeout = s.get(&ELECTION_TIMEOUT).max(4 * heartbeat);
         s.set_default(&ELECTION_TIMEOUT, Some(Value::Time(election_timeout)));
+        s.set_default(&CACHE, Some(Value::Number(cache(memory))));
         s.set_default(&REQUEST_MEMORY, Some(Value::Number(request_memory(memory))));
         // The identity comes first among the problems, then the addresses, the timing, and the rest.
         let is_timing = |name: &str| ["heartbeat", "election-timeout"].contains(&name);
@@ -337,6 +338,12 @@ impl Config {
         let filter = self.get(&LOG);
         if filter.trim().is_empty() { "info".into() } else { filter }
     }
+}
+
+/// The default: a sixteenth of the memory, in whole MiB. A block in the cache saves a job on another thread, even if the kernel has it, too.
+fn cache(memory: Option<u64>) -> u64 {
+    const MOST: u64 = 1 << 30;
+    ((memory.unwrap_or_default() >> 24) << 20).clamp(limits::DEFAULT_CACHE_BYTES, MOST)
 }
 
 /// The default: half of the memory there is, in whole MiB. The other half is for memtables, the cache, and the program.

@@ -183,7 +183,8 @@ settings! {
         manual: "Let the leader answer reads without asking the other nodes. See [guarantee R3](guarantees.md#reads)", ..TUNING }
     MEMTABLE_SIZE: u64 = { name: "memtable-size", range: (1 << 20, 2 << 30, "1MiB to 2GiB"), default: Fixed("64MiB"),
         help: "Size at which recent writes are flushed from memory to a table", ..SIZE }
-    CACHE: u64 = { name: "cache", range: (0, 1 << 40, "0 to 1TiB"), default: Fixed("64MiB"), is_live: true,
+    CACHE: u64 = { name: "cache", range: (0, 1 << 40, "0 to 1TiB"), is_live: true,
+        default: Computed("1/16 of the memory of the machine or cgroup, from 64MiB to 1GiB"),
         help: "Memory for table blocks, and for the indexes and filters of open tables; 0 to 1TiB", ..SIZE }
     HISTORY: Duration = { name: "history", range: (0, 365 * 86_400_000, "0s to a year"), default: Fixed("10m"), is_live: true,
         help: "How long the cluster keeps overwritten and deleted values for watches and for reads of the past; 0s for as short as possible. \

@@ -112,6 +112,15 @@ fn the_flag_wins_over_the_file() {
 }
 
 #[test]
+fn cache_grows_with_the_memory_of_the_machine() {
+    let (given, handles) = given(&[], "");
+    for (kib, mib) in [(64 << 20, 1_024), (4_000_001, 244), (256 << 10, 64)] {
+        handles.disk.write_file("/proc/meminfo", format!("MemTotal: {kib} kB\n").as_bytes());
+        assert_eq!(given.load(&handles.disk).unwrap().get(&CACHE), mib << 20, "{kib} KiB");
+    }
+}
+
+#[test]
 fn requests_may_take_half_of_the_memory_there_is_unless_it_is_said() {
     let (given, handles) = given(&[], "");
     let memory = || given.load(&handles.disk).unwrap().get(&REQUEST_MEMORY);
