@@ -1,0 +1,100 @@
+#!/usr/bin/env python3
+"""instructions.py: counts the instructions that beachd executes for a put and for a get, and compares them with stored counts.
+
+    bash .ci/run instructions                    builds beachd as CI does, and runs this script
+    python3 scripts/instructions.py [BEACHD]     default: target/release/beachd
+
+Unlike a time, this count hardly depends on the machine or on its load. One client sends a fixed sequence of requests, one at a time, to a
+node under callgrind. The count includes all threads, but not the kernel. The exit code is 1 if a count is a tenth above the stored one, and
+3 without valgrind. After an intended change, update STORED. `callgrind_annotate target/instructions/get.out` shows where the instructions are.
+"""
+
+import re
+import shutil
+import socket
+import struct
+import subprocess
+import sys
+import tempfile
+import zlib
+from pathlib import Path
+
+# For CI's build, which has no link-time optimization.
+STORED = {"put": 1, "get": 1}
+ALLOWED_RATIO = 1.1
+REQUESTS = 3_000
+VALUE = bytes(range(100))
+GET, WRITE = 3, 6
+NO_CRC = 1
+HEADER = struct.Struct(">IBBHQII")
+TARGET = Path(__file__).resolve().parent.parent / "target"
+OUT = TARGET / "instructions"
+
+
+def key_of(number: int) -> bytes:
+    """Distinct keys of 16 bytes in a scattered order."""
+    return b"%08x%08d" % (zlib.crc32(b"%d" % number), number)
+
+
+def put(number: int) -> tuple[int, bytes]:
+    """The opcode and the body (proto-spec/client.md)."""
+    return WRITE, struct.pack(">BBHIQQ", 1, 0, 0, 1, 0, 0) + b"\x01\x10" + key_of(number) + bytes([len(VALUE)]) + VALUE
+
+
+def get(number: int) -> tuple[int, bytes]:
+    return GET, bytes(8) + key_of(number)
+
+
+def ask(server: socket.socket, request_id: int, opcode: int, body: bytes) -> None:
+    server.sendall(HEADER.pack(HEADER.size + len(body), 1, opcode, NO_CRC, request_id, 60_000, 0) + body)
+    length, *_, status, _ = HEADER.unpack(server.recv(HEADER.size, socket.MSG_WAITALL))
+    reply = server.recv(length - HEADER.size, socket.MSG_WAITALL)
+    if status or opcode == GET and not reply.endswith(VALUE):
+        sys.exit(f"instructions.py: request {request_id} has failed: {reply!r}")
+
+
+def count(beachd: str, name: str, requests: list[tuple[int, bytes]]) -> int:
+    """The instructions of a whole run with these requests."""
+    profile = OUT / f"{name}.out"
+    # In memory if possible: on a slow disk, the node would run its timers more often.
+    with tempfile.TemporaryDirectory(dir="/dev/shm" if shutil.disk_usage("/dev/shm").free > 1 << 30 else OUT) as work:
+        valgrind = ["valgrind", "--quiet", "--tool=callgrind", f"--callgrind-out-file={profile}"]
+        settings = ["--listen=127.0.0.1:0", "--peer-listen=127.0.0.1:0", "--http=off", "--slow-log=off", "--p99-bound=off", "--log=error"]
+        with subprocess.Popen([*valgrind, beachd, f"--data-dir={work}/data", *settings], stdout=subprocess.PIPE, text=True) as process:
+            try:
+                assert process.stdout is not None
+                ready = re.search(r" listen=([^ ]*):(\d+)", process.stdout.readline())
+                if not ready:
+                    sys.exit(f"instructions.py: {beachd} did not start")
+                with socket.create_connection((ready[1], int(ready[2]))) as server:
+                    for request_id, (opcode, body) in enumerate(requests, 1):
+                        ask(server, request_id, opcode, body)
+            finally:
+                process.terminate()
+    return next(int(line.split()[1]) for line in profile.read_text().splitlines() if line.startswith(("totals:", "summary:")))
+
+
+def main() -> int:
+    if {"-h", "--help"} & set(sys.argv):
+        print(__doc__)
+        return 0
+    if not shutil.which("valgrind"):
+        print("instructions.py: valgrind is missing (apt-get install valgrind)", file=sys.stderr)
+        return 3
+    beachd = sys.argv[1] if len(sys.argv) > 1 else str(TARGET / "release/beachd")
+    OUT.mkdir(parents=True, exist_ok=True)
+    # Each run repeats the one before it and adds requests, so their difference is the cost of these requests.
+    requests = [put(REQUESTS), get(REQUESTS)]
+    before, has_risen = count(beachd, "start", requests), False
+    for request in [put, get]:
+        name = request.__name__
+        requests += map(request, range(REQUESTS))
+        after = count(beachd, name, requests)
+        each, before = (after - before) // REQUESTS, after
+        print(f"{name}: {each} instructions, {each / STORED[name]:.3f} of the stored {STORED[name]}")
+        has_risen |= each > ALLOWED_RATIO * STORED[name]
+    return int(has_risen)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
