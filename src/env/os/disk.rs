@@ -7,6 +7,7 @@
 //! | `write_back` | on Linux `sync_file_range(WRITE)` |
 //! | `read_soon` | on Linux `posix_fadvise(WILLNEED)` |
 //! | `sync_data` | `fdatasync` (macOS: `F_FULLFSYNC`); it covers the length, not the directory entry |
+//! | `is_removed` | on Linux `statx(STATX_NLINK)` |
 //! | `sync_dir` | `fsync` of the directory |
 //! | `hard_link`, `remove_dir` | `link`, `rmdir` |
 //! | `lock` | `flock(LOCK_EX \| LOCK_NB)`: dies with the process, whatever kills it. A name is locked once in a process, whatever becomes of the file |
@@ -323,6 +324,33 @@ struct OsFile {
     file: fs::File,
 }
 
+/// The number of a file's names. It does not ask for the file's times: after such a query, Linux 6.13 and later store an exact time with the
+/// next write. The next sync may then write the inode, too, which makes it half again as slow.
+fn links(file: &fs::File) -> io::Result<u64> {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    {
+        // SAFETY: `statx` consists of integers.
+        let mut found: libc::statx = unsafe { std::mem::zeroed() };
+        let (flags, mask) = (libc::AT_EMPTY_PATH, libc::STATX_NLINK);
+        // SAFETY: the descriptor is open, the path ends with a zero, and `found` is writable.
+        let result = unsafe {
+            libc::syscall(
+                libc::SYS_statx,
+                file.as_raw_fd(),
+                c"".as_ptr(),
+                flags,
+                mask,
+                &raw mut found,
+            )
+        };
+        if result == 0 && found.stx_mask & mask != 0 {
+            return Ok(found.stx_nlink.into());
+        }
+    }
+    // A container may forbid `statx`.
+    Ok(file.metadata()?.nlink())
+}
+
 impl File for OsFile {
     fn path(&self) -> &Path {
         &self.path
@@ -333,8 +361,7 @@ impl File for OsFile {
     }
 
     fn is_removed(&self) -> IoResult<bool> {
-        let found = self.file.metadata().map_err(|e| error("stat", &self.path, None, e))?;
-        Ok(found.nlink() == 0)
+        Ok(links(&self.file).map_err(|e| error("stat", &self.path, None, e))? == 0)
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> IoResult<usize> {
