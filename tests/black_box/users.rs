@@ -1,6 +1,7 @@
 //! Who may do what, over the wire: every request of every kind of user, on keys that are his and on others.
 
 use crate::certs::Authority;
+use crate::common::cluster::Cluster;
 use crate::common::{Daemon, batch_of, batch_ref, frame_of, netcat, wait_until};
 use beachdb::base::SequenceNumber;
 use beachdb::base::access::{AccessChange, Rights, Secret, Token, User, Verifier};
@@ -367,9 +368,10 @@ fn write_after_a_refused_hello_or_an_invalid_login_is_not_applied() {
 /// A node that waits to be added can check no login.
 #[test]
 fn write_after_a_login_that_could_not_be_checked_is_refused() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let daemon = Daemon::start(dir.path(), &["--join"]);
-    let (batch, mut wire) = (batch_of(&[(b"k", b"v")]), daemon.connect());
+    let mut cluster = Cluster::prepared(1);
+    cluster.spawn_with(1, &["--join"]);
+    wait_until("it listens", || cluster.node(1).status().is_some());
+    let (batch, mut wire) = (batch_of(&[(b"k", b"v")]), cluster.node(1).connect());
     let login = Request::Auth(AuthRequest { user: "ann", token: Secret(b"any") });
     assert_eq!(wire.ask(&login).error(), ErrorCode::Busy);
     let put = Request::Write { opcode: Opcode::Write, batch: batch_ref(&batch) };
@@ -387,14 +389,14 @@ fn refusals_of_batches_give_figures_that_add_up() {
     let daemon = Daemon::start(dir.path(), &[]);
     let (mut wire, mut batch) = (daemon.connect(), WriteBatch::new());
     wire.put_patiently(b"ready", b"v").written();
-    for n in 0..600_u32 {
-        batch.delete_range(&n.to_be_bytes(), &(n + 1).to_be_bytes()).expect("it fits");
+    for first in 1..=32 {
+        batch.delete_range(&[first; 8 << 10], &[first + 1; 8 << 10]).expect("it fits");
     }
     let write = Request::Write { opcode: Opcode::Write, batch: batch_ref(&batch) };
-    wire.send_raw(&[frame_of(&write, 1), frame_of(&write, 2)].concat());
-    let replies = format!("{:?}", [wire.reply().response, wire.reply().response]);
-    assert!(
-        replies.contains("count as 600, this write would add 600, and the limit is 1024"),
-        "{replies}"
-    );
+    // A compaction may apply the first write before the second one arrives.
+    wait_until("a refusal that explains the limit", || {
+        wire.send_raw(&[frame_of(&write, 1), frame_of(&write, 2)].concat());
+        let replies = format!("{:?}", [wire.reply().response, wire.reply().response]);
+        replies.contains("count as 544, this write would add 544, and the limit is 1024")
+    });
 }

@@ -283,6 +283,6 @@ const COMMANDS: Words = &[
 const NODE: Field = u64("node", "node {}").words(&[(0, "node 0: any")]).filter("hello.node", "Node");
 const CONTENT: Field = bytes(Text, "content");
 const WHAT: Words = &[(1, "what: events|events"), (2, "what: slow log|slow log"), (3, "what: one request|request|one request"), (4, "what: clients|clients")];
-const FILTERS: Words = &[(1, "filter: address|address"), (2, "filter: user|user")];
+const FILTERS: Words = &[(1, "filter: address|Address"), (2, "filter: user|User")];
 const OF_REQUEST: Field = u64("id", "of request id {}").filter("trace.request_id", "Of request id");
 const OUTCOMES: Words = &[(u32::MAX as u64, "any outcome|Any"), (u32::MAX as u64 - 1, "any error|AnyError")];

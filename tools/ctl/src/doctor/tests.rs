@@ -173,7 +173,7 @@ fn who_could_not_read_a_table_is_to_be_checked_and_none_of_those_that_have_every
     on(&mut survey, 2, |a| a.status["read_fault"] = "7.sst at 4096: checksum".into());
     let found = one(&survey);
     assert_eq!((found.rule, found.level, &found.nodes), ("damage", Level::Now, &vec![2]));
-    assert!(found.todo.starts_with("run beachctl verify"), "{found:?}");
+    assert!(found.todo.starts_with("run beachctl --endpoints 127.0.0.1:27420 verify"), "{found:?}");
     silence(&mut survey, 3);
     let found = rules::diagnose(&survey);
     let down = found.iter().find(|f| f.rule == "down").expect("node 3 is silent");
