@@ -10,7 +10,7 @@ use std::fmt::Debug;
 
 /// Fields that the codec's types have in another form: names of values, parts of a number, and what other modules decode.
 const UNLIKE: &str = "token kind command what outcome effect code batch change lane role features keeps_leader_ms by_transfer \
-                      seq_step age has_count";
+                      seq_step age has_count by";
 
 /// Fails unless the frame's layout describes it to its last byte, and each field that it finds is in what the codec has decoded:
 /// under the same name, if the codec has this name.
