@@ -335,8 +335,8 @@ pub(super) fn read_internal_rows<'a>(
     let slices = std::iter::from_fn(move || {
         let (start, end) = ranges.pop()?;
         let options = ScanOptions { start, end: Some(end.to_vec()), ..ScanOptions::default() };
-        let slice =
-            scan::start(active, frozen.iter(), version, &none, &options, seq).and_then(Scan::run);
+        let slice = scan::start(active, frozen.iter(), version, &none, &options, seq)
+            .and_then(Scan::run_once);
         Some(match slice {
             Ok(slice) => {
                 ranges.extend(slice.resume.map(|resume| (resume, end)));

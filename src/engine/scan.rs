@@ -125,6 +125,14 @@ impl Scan {
             Self::NeedsDisk(job) => job.run(),
         }
     }
+
+    /// The same, without adding blocks to the cache.
+    pub(super) fn run_once(self) -> Result<ScanSlice, EngineError> {
+        match self {
+            Self::Done(slice) => Ok(slice),
+            Self::NeedsDisk(job) => job.run_with(Fetch::Once),
+        }
+    }
 }
 
 /// The rest of a scan slice: pure, over immutable inputs, for [`Lane::Read`](beachdb_env::Lane::Read).
@@ -147,7 +155,11 @@ pub struct ScanJob {
 
 impl ScanJob {
     /// Reads the slice. Blocks on the disk. An error concerns this scan only.
-    pub fn run(mut self) -> Result<ScanSlice, EngineError> {
+    pub fn run(self) -> Result<ScanSlice, EngineError> {
+        self.run_with(Fetch::Scan)
+    }
+
+    fn run_with(mut self, fetch: Fetch) -> Result<ScanSlice, EngineError> {
         if let Some(bound) = &self.run_end {
             if self.options.reverse {
                 self.options.start.clone_from(bound);
@@ -156,7 +168,7 @@ impl ScanJob {
             }
         }
         let run = RunIter::new(Arc::new(std::mem::take(&mut self.run)));
-        self.read(Source::Run(run), Fetch::Scan, (SCAN_SLICE_STEPS, usize::MAX))?;
+        self.read(Source::Run(run), fetch, (SCAN_SLICE_STEPS, usize::MAX))?;
         if self.found.resume.is_none() {
             self.found.resume = self.run_end;
         }
