@@ -107,20 +107,22 @@ fn slow_readers_of_several_values_do_not_kill_a_small_node() {
     let args = ["--memtable-size", "4MiB", "--cache", "16MiB"];
     let mut daemon =
         Daemon::start_under(&wrap.each_ref().map(String::as_str), &dir.path().join("data"), &args);
-    let keys: Vec<[u8; 1]> = (0..9).map(|n| [n]).collect();
+    let keys: Vec<[u8; 1]> = (0..12).map(|n| [n]).collect();
     for key in &keys {
-        daemon.connect().put_patiently(key, &vec![7; 1 << 20]).written();
+        daemon.connect().put_patiently(key, &vec![7; 3 << 20]).written();
     }
-    let keys = KeyList::of(keys.iter().map(|key| &key[..])).unwrap();
-    let request = frame_of(&Request::MultiGet(keys.as_request(NOW)), 1);
     let before = metric(&daemon, "beachd_wire_replies_total");
     let mut readers: Vec<Wire> = (0..300).map(|_| daemon.connect()).collect();
-    readers.iter_mut().for_each(|wire| wire.send_raw(&request));
+    // The values do not fit in the cache, so several threads allocate them.
+    for (wire, some) in readers.iter_mut().zip(keys.windows(3).cycle()) {
+        let some = KeyList::of(some.iter().map(|key| &key[..])).unwrap();
+        wire.send_raw(&frame_of(&Request::MultiGet(some.as_request(NOW)), 1));
+    }
     wait_until("all replies", || {
         assert_eq!(group.killed(), Some(0));
         metric(&daemon, "beachd_wire_replies_total") >= before + 300.0
     });
     let peak = daemon.peak_bytes();
-    assert!(peak < 160 << 20, "{} MiB, which is more than --request-memory", peak >> 20);
+    assert!(peak < 140 << 20, "{} MiB, although unsent replies may use only 49 MiB", peak >> 20);
     daemon.assert_well();
 }
