@@ -133,7 +133,8 @@ fn refusal() -> impl Strategy<Value = PeerFrame> {
 
 /// Every message of raft, in each of its forms.
 fn raft() -> impl Strategy<Value = PeerFrame> {
-    let data = proptest::collection::vec(any::<u8>(), 0..40);
+    // Longer random bytes would be explained as a damaged batch.
+    let data = proptest::collection::vec(any::<u8>(), 0..beachdb_base::batch::BATCH_HEADER_BYTES);
     let parts = (any::<[u64; 6]>(), any::<bool>(), data, text(40, b' '), membership());
     (0..16, parts).prop_map(|(kind, (numbers, yes, data, reason, members))| {
         let [term, session, other, index, prev_term, more] = numbers;
