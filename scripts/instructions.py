@@ -4,7 +4,7 @@
     bash .ci/run instructions                    builds beachd as CI does, and runs this script
     python3 scripts/instructions.py [BEACHD]     default: target/release/beachd
 
-Unlike a time, this count hardly depends on the machine or on its load. One client sends a fixed sequence of requests, one at a time, to a
+Unlike a time, this count hardly depends on the machine or on its load. One client sends a fixed sequence of requests, 64 at a time, to a
 node under callgrind. The count includes all threads, but not the kernel. The exit code is 1 if a count is a tenth above the stored one, and
 3 without valgrind. After an intended change, update STORED. `callgrind_annotate target/instructions/get.out` shows where the instructions are.
 """
@@ -20,9 +20,11 @@ import zlib
 from pathlib import Path
 
 # For CI's build, which has no link-time optimization.
-STORED = {"put": 1, "get": 1}
+STORED = {"put": 10_150, "get": 6_000}
 ALLOWED_RATIO = 1.1
-REQUESTS = 3_000
+REQUESTS = 12_800
+# For a single put, the loop would wait awake for the sync, and the count would depend on its duration.
+BURST = 64
 VALUE = bytes(range(100))
 GET, WRITE = 3, 6
 NO_CRC = 1
@@ -45,12 +47,14 @@ def get(number: int) -> tuple[int, bytes]:
     return GET, bytes(8) + key_of(number)
 
 
-def ask(server: socket.socket, request_id: int, opcode: int, body: bytes) -> None:
-    server.sendall(HEADER.pack(HEADER.size + len(body), 1, opcode, NO_CRC, request_id, 60_000, 0) + body)
-    length, *_, status, _ = HEADER.unpack(server.recv(HEADER.size, socket.MSG_WAITALL))
-    reply = server.recv(length - HEADER.size, socket.MSG_WAITALL)
-    if status or opcode == GET and not reply.endswith(VALUE):
-        sys.exit(f"instructions.py: request {request_id} has failed: {reply!r}")
+def ask(server: socket.socket, requests: list[tuple[int, bytes]]) -> None:
+    """Sends the requests at once, and checks their replies."""
+    server.sendall(b"".join(HEADER.pack(HEADER.size + len(body), 1, opcode, NO_CRC, n, 60_000, 0) + body for n, (opcode, body) in enumerate(requests)))
+    for _ in requests:
+        length, *_, number, status, _ = HEADER.unpack(server.recv(HEADER.size, socket.MSG_WAITALL))
+        reply = server.recv(length - HEADER.size, socket.MSG_WAITALL)
+        if status or requests[number][0] == GET and not reply.endswith(VALUE):
+            sys.exit(f"instructions.py: a request has failed: {reply!r}")
 
 
 def count(beachd: str, name: str, requests: list[tuple[int, bytes]]) -> int:
@@ -67,8 +71,8 @@ def count(beachd: str, name: str, requests: list[tuple[int, bytes]]) -> int:
                 if not ready:
                     sys.exit(f"instructions.py: {beachd} did not start")
                 with socket.create_connection((ready[1], int(ready[2]))) as server:
-                    for request_id, (opcode, body) in enumerate(requests, 1):
-                        ask(server, request_id, opcode, body)
+                    for at in range(0, len(requests), BURST):
+                        ask(server, requests[at:at + BURST])
             finally:
                 process.terminate()
     return next(int(line.split()[1]) for line in profile.read_text().splitlines() if line.startswith(("totals:", "summary:")))
@@ -84,7 +88,7 @@ def main() -> int:
     beachd = sys.argv[1] if len(sys.argv) > 1 else str(TARGET / "release/beachd")
     OUT.mkdir(parents=True, exist_ok=True)
     # Each run repeats the one before it and adds requests, so their difference is the cost of these requests.
-    requests = [put(REQUESTS), get(REQUESTS)]
+    requests = [put(REQUESTS + n) for n in range(BURST)]
     before, has_risen = count(beachd, "start", requests), False
     for request in [put, get]:
         name = request.__name__
