@@ -211,7 +211,7 @@ def flood(cluster: Cluster) -> None:
     remedy = diagnose(cluster, "user team causes most of the load", "now|soon|note", never="or replace it")
     check(connections() >= 24, "beachctl clients does not list the connections of the flood")
     (RUN / "new.token").write_text(cluster.must("--timeout=20s", *command(remedy, "user token team")))
-    cluster.ctl(*command(remedy, "clients kill --of-user team"))
+    cluster.must("--timeout=20s", *command(remedy, "clients kill --of-user team"))
     wait_for("the end of the flood", lambda: connections() == 0, limit_s=10)
     writer.kill()
     writer.wait()

@@ -167,7 +167,10 @@ pub(super) fn heavy_user(survey: &Survey) -> Vec<Finding> {
             None if is_slow(answer) => (Level::Soon, ", whose replies are slow"),
             None => (Level::Note, ""),
         };
-        let kill = format!("beachctl --endpoints {} clients kill", survey.endpoint(node));
+        // The user may have connections to the other nodes, too.
+        let endpoints: Vec<&str> =
+            survey.answers().map(|(node, _)| survey.endpoint(node)).collect();
+        let kill = format!("beachctl --endpoints {} clients kill", endpoints.join(","));
         let (who, stop) = match load["user"].as_str() {
             Some(user) => {
                 let word = shell_word(user);
