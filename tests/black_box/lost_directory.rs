@@ -47,7 +47,11 @@ fn end(mut daemon: Daemon, reason: &str) {
 
 /// A node with a write, which makes no files for the moment.
 fn start(data: &Path) -> Daemon {
-    let daemon = Daemon::start(data, &SMALL);
+    start_under(&[], data)
+}
+
+fn start_under(wrap: &[&str], data: &Path) -> Daemon {
+    let daemon = Daemon::start_under(wrap, data, &SMALL);
     daemon.connect().put_patiently(b"before", b"1").written();
     wait_until("a spare segment", || {
         common::http_get(daemon.http, "/status").contains("\"spare_segments\":1")
@@ -174,8 +178,7 @@ fn unmounted_directory_ends_writes() {
         };
         let wrap = disk.wrap();
         let wrap: Vec<&str> = wrap.iter().map(String::as_str).collect();
-        let daemon = Daemon::start_under(&wrap, disk.at(), &SMALL);
-        daemon.connect().put_patiently(b"before", b"1").written();
+        let daemon = start_under(&wrap, disk.at());
         disk.inside(script);
         assert_lost(daemon, reason);
     }

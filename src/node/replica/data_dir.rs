@@ -126,13 +126,19 @@ impl Look {
         Looked { held: Some(held), found }
     }
 
-    fn look(mut self, disk: &dyn Disk, held: &HeldDirs) -> IoResult<Found> {
+    fn look(self, disk: &dyn Disk, held: &HeldDirs) -> IoResult<Found> {
+        // The directories come last. Otherwise, an unmount between the two checks would be reported as a removal of files.
+        let files = self.check_files(disk);
         for (path, dir) in held.iter() {
             let fate = dir.fate()?;
             if fate != DirFate::InPlace {
                 return Ok(Found::Lost(explain(path, &fate)));
             }
         }
+        files
+    }
+
+    fn check_files(mut self, disk: &dyn Disk) -> IoResult<Found> {
         let [engine, raft] = identity::PARTS.map(|part| self.dir.join(part));
         let there = numbers(disk, &engine, parse_table_file_name)?;
         self.live.tables.retain(|number| !there.contains(number));
