@@ -100,7 +100,7 @@ impl GetJob {
         self.read(Fetch::Point)
     }
 
-    /// The same, for a key that is needed again soon: its block stays in the cache until then.
+    /// Like [`GetJob::run_versioned`], but keeps the block in the cache, because the key is needed again soon.
     pub(super) fn run_ahead(self) -> Result<Option<VersionedValue>, EngineError> {
         self.read(Fetch::Ahead)
     }

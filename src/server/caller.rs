@@ -1,4 +1,4 @@
-//! [`Caller`] and [`Usage`]: who is on a client connection, and how much it asks of the node.
+//! [`Caller`] and [`Usage`]: the identity and the traffic of the client on a connection.
 
 use beachdb_base::Nanos;
 use std::net::SocketAddr;

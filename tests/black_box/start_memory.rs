@@ -1,4 +1,4 @@
-//! A node that has run can start again: with each kind of state, its start needs no more memory than its run did.
+//! For each kind of state, the peak memory of a restart does not exceed that of the previous run.
 
 use crate::common::{Daemon, Wire, batch_of, batch_ref, frame_of};
 use beachdb::base::LeaseId;

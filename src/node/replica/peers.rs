@@ -288,7 +288,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             return Ok(());
         }
         if expected_uid.is_some() && uid.is_none() && self.is_blank() {
-            // The client goes on to its next endpoint.
+            // After `BUSY`, the client tries its next endpoint.
             let message = "turn: this node does not belong to a cluster yet; ask another node";
             return Err(error_reply(ErrorCode::Busy, proto::Effect::None, message));
         }

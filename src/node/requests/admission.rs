@@ -104,7 +104,7 @@ impl Ticket {
         Arrival { origin, user, opcode, deadline, received_at: admitted_at, bytes }
     }
 
-    /// Who has sent it.
+    /// The user who has sent the request.
     pub const fn requester(&self) -> Requester {
         (self.user, self.origin.conn)
     }
