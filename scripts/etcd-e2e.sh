@@ -52,6 +52,7 @@ run_one() { # NAME: the end of its process namespace ends every process that the
   done
   [ "$attempt" = 1 ] || [ -z "$note" ] || note+=" (attempt $attempt)"
   echo "${note:-FAILED $1}"
+  [ -n "$note" ] || tail -n 20 "$OUT/logs/$1" | sed 's/^/    /' >&2
 }
 export -f run_one
 # shellcheck disable=SC2016 # the inner shell expands it
