@@ -15,6 +15,7 @@
 //!   ([`REQUESTS_PER_ROUND`](beachdb_base::limits::REQUESTS_PER_ROUND)) before the others have theirs. The connection's remaining requests
 //!   wait in `ready`, and a turn does not block in `poll` while `ready` has connections. A turn serves clients for [`TURN_BUDGET`]
 //!   at most; if that is not enough, users take turns. mio is edge-triggered: `readable` remembers the edge until a read would block.
+//! - *Batched*: small reads and writes of plain connections share their system calls ([`SocketBatch`]).
 //! - *Submit, then write*: the log group of a turn is on its way to the disk before the replies of the turn are encoded
 //!   and sent (the other order cost 15 %).
 //! - *Peers first*: what comes from other nodes is taken before the clients have their turn, and leaves before the replies, so
@@ -37,6 +38,8 @@ mod draining;
 mod ports;
 mod recording;
 mod reloading;
+mod sending;
+mod serving;
 mod shedding;
 
 use clients::{Question, Questions};
@@ -58,6 +61,7 @@ use super::refused_clients::RefusedClients;
 use super::reload::Reloader;
 use super::request_records::{RequestRecord, RequestRecords};
 use super::service::Service;
+use super::socket_batch::SocketBatch;
 use super::tls_config::TlsConfig;
 use beachdb_base::access::Verifier;
 use beachdb_base::breakdown::Breakdown;
@@ -87,8 +91,6 @@ const SIGNAL: usize = 2;
 const HTTP: usize = 16;
 
 const EVENTS_PER_POLL: usize = 1_024;
-/// What one read takes while half of [`RequestMemory::input_bytes`] is held.
-const SMALL_READ: usize = 4 << 10;
 /// How long a turn serves connections before it proposes the writes, carries out the effects, and sends the replies.
 const TURN_BUDGET: u64 = 10_000_000;
 /// Connections accepted in one turn.
@@ -124,6 +126,8 @@ pub struct LoopConfig {
     pub on_terminal: bool,
     /// The certificates.
     pub tls: TlsConfig,
+    /// Whether to try a [`SocketBatch`].
+    pub io_uring: bool,
 }
 
 /// The loop with everything it owns.
@@ -149,6 +153,7 @@ pub struct EventLoop<S> {
     /// Have unsent output.
     dirty: Vec<LinkKey>,
     scratch: Vec<u8>,
+    batch: SocketBatch,
     effects: Vec<Action>,
     /// When the replies of the last turn that had some began to be sent.
     responding_at: Nanos,
@@ -378,6 +383,7 @@ impl<S: Service> EventLoop<S> {
             service: driven.service,
             peers: driven.peers,
             happened: Vec::new(),
+            batch: if settings.io_uring { SocketBatch::open() } else { SocketBatch::default() },
             settings,
             reloader: driven.reloader,
             listen: listener.local_addr()?,
@@ -637,120 +643,6 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// Gives every ready connection its turn, until [`TURN_BUDGET`] is used up; the others are first in the next turn. The requests
-    /// of a connection with many of them are admitted in rounds, some at a time, so that the first connection does not take all
-    /// remaining places in the queue.
-    fn serve_ready(&mut self, now: Nanos) {
-        // Whatever the turn has spent on other nodes and on finished jobs is not the clients' time.
-        let began = self.clock.now();
-        let mut batch = std::mem::take(&mut self.ready);
-        if self.is_behind {
-            self.alternate_users(&mut batch);
-        }
-        let mut served = 0;
-        while served < batch.len() {
-            let at = self.clock.now();
-            if served > 0 && at.since(began) >= TURN_BUDGET {
-                break;
-            }
-            self.serve(now, at, batch[served], true);
-            served += 1;
-        }
-        batch.drain(..served);
-        self.is_behind = !batch.is_empty();
-        while self.clock.now().since(began) < TURN_BUDGET {
-            let open = |key: &LinkKey| self.links.get(*key).filter(|link| link.lingering.is_none());
-            if !self.ready.iter().filter_map(open).any(|link| link.connection.wants_another_round())
-            {
-                break;
-            }
-            let has_more =
-                |key: &LinkKey| open(key).is_some_and(|link| link.connection.can_resume());
-            let (round, rest): (Vec<_>, Vec<_>) =
-                std::mem::take(&mut self.ready).into_iter().partition(has_more);
-            self.ready = rest;
-            for key in round {
-                self.serve(now, self.clock.now(), key, false);
-            }
-        }
-        batch.append(&mut self.ready);
-        self.ready = batch;
-    }
-
-    /// A connection's turn, which begins `at`: what was left over, and in the first round one read.
-    fn serve(&mut self, now: Nanos, at: Nanos, key: LinkKey, first_round: bool) {
-        let Some(link) = self.links.get_mut(key) else { return };
-        // The input that is read now arrived while the connection waited for its turn.
-        let arrived = link.queued.take().unwrap_or(now);
-        if link.lingering.is_some() {
-            return self.drop_input(now, key);
-        }
-        let (held, unsent) = (link.connection.held_bytes(), link.connection.output().held_bytes());
-        let (mut failed, requests) = (false, self.counters.requests);
-        let mut front = Front {
-            service: &mut self.service,
-            effects: &mut self.effects,
-            counters: &mut self.counters,
-            records: &mut self.records,
-            recorder: &self.recorder,
-            told: &mut self.told,
-            refused_clients: &mut self.refused_clients,
-            questions: &mut self.questions,
-            peers: &self.peers,
-            now,
-            at,
-            link: key.number(),
-            client: link.caller.address,
-            has_new_user: false,
-            is_tls: self.settings.tls.is_on_for_clients(),
-        };
-        if link.connection.can_resume() {
-            link.connection.resume(now, &mut front);
-        }
-        if first_round && link.wants_read() {
-            // If the server already holds many bytes, every connection continues in small steps.
-            let is_much = self.held_bytes > self.settings.memory.input_bytes / 2;
-            let budget = if is_much { SMALL_READ } else { READ_BUDGET_BYTES };
-            match link.read(&mut self.scratch[..budget]) {
-                Ok(Some(0)) => link.connection.end_input(now, &mut front),
-                Ok(Some(n)) => {
-                    front.counters.bytes_in += n as u64;
-                    link.usage.total.received_bytes += n as u64;
-                    // The node never hears of one that is refused, nor of its end.
-                    if !link.refused {
-                        front.introduce(link.socket.take_names());
-                    }
-                    self.input_rate.served(n);
-                    if link.socket.is_plain_on_tls() {
-                        link.connection.ask_for_tls(now, &self.scratch[..n]);
-                    } else {
-                        link.connection.receive(arrived, &self.scratch[..n], &mut front);
-                    }
-                }
-                Ok(None) => {}
-                Err(e) => {
-                    front.note_failed_read(&e);
-                    log_failed("reading", key, &e);
-                    failed = true;
-                }
-            }
-        }
-        let has_new_user = front.has_new_user;
-        link.usage.total.requests += self.counters.requests - requests;
-        self.held_bytes = self.held_bytes + link.connection.held_bytes() - held;
-        self.unsent_bytes += link.connection.output().held_bytes() - unsent;
-        if failed {
-            return self.close(now, key, CloseReason::Failed);
-        }
-        if !link.connection.output().is_empty() {
-            self.mark_dirty(key);
-        }
-        if has_new_user {
-            self.identify(key);
-        }
-        self.requeue(now, key);
-    }
-
     /// Queues a connection that can go on without a new event, or closes one that is done.
     fn requeue(&mut self, now: Nanos, key: LinkKey) {
         let Some(link) = self.links.get_mut(key) else { return };
@@ -871,43 +763,6 @@ impl<S: Service> EventLoop<S> {
         if !link.dirty {
             link.dirty = true;
             self.dirty.push(key);
-        }
-    }
-
-    /// Sends what there is, once for each connection.
-    fn send_all(&mut self, now: Nanos) {
-        let mut dirty = std::mem::take(&mut self.dirty);
-        for key in dirty.drain(..) {
-            let Some(link) = self.links.get_mut(key) else { continue };
-            link.dirty = false;
-            let (unsent, held) =
-                (link.connection.output().len(), link.connection.output().held_bytes());
-            let result = link.connection.output_mut().write_to(&mut link.socket);
-            let result = result.and_then(|_| link.socket.push());
-            let sent = unsent - link.connection.output().len();
-            self.unsent_bytes -= held - link.connection.output().held_bytes();
-            link.usage.total.sent_bytes += sent as u64;
-            self.counters.bytes_out += sent as u64;
-            if link.socket.take_progress() || sent > 0 {
-                link.connection.taken(now);
-            }
-            if sent > 0 {
-                link.connection.output_mut().each_replied(self.clock.now(), |record| {
-                    self.service.measured(Stage::Flush, record.path.of(Stage::Flush));
-                    self.records.finished(key.number(), &link.caller, record);
-                });
-            }
-            match result {
-                // When it would block, the socket's next writable edge makes it dirty again.
-                Ok(()) => self.requeue(now, key),
-                Err(e) => {
-                    log_failed("writing", key, &e);
-                    self.close(now, key, CloseReason::Failed);
-                }
-            }
-        }
-        if self.dirty.is_empty() {
-            self.dirty = dirty;
         }
     }
 

@@ -6,6 +6,7 @@
 //! | `event_loop` | the mio loop: turns, fairness, bounds, timers, signals |
 //! | [`connection`] | one client connection as a state machine without a socket |
 //! | `link`, `transport` | a connection with its socket, with or without TLS |
+//! | `socket_batch` | one system call for the reads or writes of many sockets |
 //! | [`tls_config`] | certificates, and their reload |
 //! | `output`, `in_flight` | its unsent replies and unanswered requests |
 //! | `peers` | connections with the other nodes, and the messages on them |
@@ -53,6 +54,7 @@ mod reload;
 mod request_records;
 pub mod restore;
 mod service;
+mod socket_batch;
 pub mod tls_config;
 mod transport;
 
@@ -256,6 +258,7 @@ fn serve(reloader: Reloader, checkpoint: Option<&Path>) -> Result<(), ServerErro
         slow_log: nanos(config.get(&settings::SLOW_LOG)),
         data_dir: config.get(&settings::DATA_DIR).display().to_string(),
         tls: TlsConfig::new(config.tls.clone(), Arc::clone(&env.disk), certificates.client),
+        io_uring: config.get(&settings::IO_URING),
     };
     signals.add_signal(SIGTERM)?;
     signals.add_signal(SIGINT)?;

@@ -7,7 +7,11 @@ use beachdb_base::Nanos;
 use mio::event::Event;
 use mio::{Interest, Token};
 use slotmap::{Key, KeyData};
-use std::io;
+use std::io::{self, Read};
+use std::os::fd::BorrowedFd;
+
+/// What one read takes in a batch, or while the server holds many bytes of half-received requests.
+pub const SMALL_READ_BYTES: usize = 4 << 10;
 
 slotmap::new_key_type! {
     /// Names a connection: slot and generation.
@@ -67,7 +71,19 @@ impl ShortReads {
         readable: &mut bool,
         to: &mut [u8],
     ) -> io::Result<Option<usize>> {
-        let read = from.read_once(readable, self.closed || self.urgent, to);
+        let read = from.read(to);
+        self.note_read(from, readable, read, to.len())
+    }
+
+    /// The same for a read that is done, into a buffer of `room` bytes.
+    fn note_read(
+        &mut self,
+        from: &Transport,
+        readable: &mut bool,
+        read: io::Result<usize>,
+        room: usize,
+    ) -> io::Result<Option<usize>> {
+        let read = from.note_read(readable, self.closed || self.urgent, read, room);
         self.urgent &= *readable;
         read
     }
@@ -87,6 +103,8 @@ pub struct Link {
     pub readable: bool,
     /// Whether a short read has emptied it.
     pub short_reads: ShortReads,
+    /// Its last read would have filled a small one, so it reads alone.
+    pub is_bulky: bool,
     /// In `ready`, since then.
     pub queued: Option<Nanos>,
     /// In `dirty`.
@@ -100,7 +118,28 @@ pub struct Link {
 impl Link {
     /// One read. `None`: nothing there now.
     pub fn read(&mut self, scratch: &mut [u8]) -> io::Result<Option<usize>> {
-        self.short_reads.read(&mut self.socket, &mut self.readable, scratch)
+        let read = self.socket.read(scratch);
+        self.note_read(read, scratch.len())
+    }
+
+    /// The same for a read that is done, into a buffer of `room` bytes.
+    pub fn note_read(&mut self, read: io::Result<usize>, room: usize) -> io::Result<Option<usize>> {
+        if let Ok(bytes) = read {
+            self.is_bulky = bytes >= SMALL_READ_BYTES;
+        }
+        self.short_reads.note_read(&self.socket, &mut self.readable, read, room)
+    }
+
+    /// The socket, if its turn begins with a read that a batch can do.
+    pub fn for_small_read(&self) -> Option<BorrowedFd<'_>> {
+        let reads_first =
+            self.wants_read() && !self.connection.can_resume() && self.lingering.is_none();
+        self.socket.plain().filter(|_| reads_first && !self.is_bulky)
+    }
+
+    /// The socket and its output, if a batch can send that.
+    pub fn for_small_write(&self) -> Option<(BorrowedFd<'_>, &[u8])> {
+        self.socket.plain().zip(self.connection.output().as_slice())
     }
 
     /// Since when nothing was said on it, if nothing is on its way.

@@ -60,6 +60,11 @@ impl Output {
         self.len == 0
     }
 
+    /// All unsent bytes, if there are some and they are in one piece.
+    pub fn as_slice(&self) -> Option<&[u8]> {
+        (self.chunks.is_empty() && self.len > 0).then(|| &self.tail[self.sent..])
+    }
+
     /// Lets `encode` append to the end. It must not touch what is there already.
     pub fn append<R>(&mut self, encode: impl FnOnce(&mut Vec<u8>) -> R) -> R {
         let before = self.tail.len();
@@ -129,7 +134,8 @@ impl Output {
         to.write_vectored(&slices[..used])
     }
 
-    fn advance(&mut self, wrote: usize) {
+    /// So many bytes of the front were sent.
+    pub fn advance(&mut self, wrote: usize) {
         self.len -= wrote;
         self.total_sent += wrote as u64;
         self.sent += wrote;

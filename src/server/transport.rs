@@ -1,6 +1,6 @@
 //! A socket with or without TLS: what connections read from and write to.
 //!
-//! Invariants: reads and writes never block, and [`Transport::read_once`] tells exactly when the next edge has to be waited for.
+//! Invariants: reads and writes never block, and [`Transport::note_read`] tells exactly when the next edge has to be waited for.
 //! Of a client that does not speak TLS on a port that does, nothing is taken but its first words, to answer it in its own
 //! language ([`Transport::is_plain_on_tls`]).
 
@@ -13,6 +13,7 @@ use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::net::Shutdown;
+use std::os::fd::{AsFd, BorrowedFd};
 
 /// The first byte of every TLS connection.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -67,6 +68,11 @@ impl Transport {
     /// The socket, to ask about the connection.
     pub const fn socket(&self) -> &TcpStream {
         &self.socket
+    }
+
+    /// The socket, if its bytes need no TLS, so that a batch can receive and send them.
+    pub fn plain(&self) -> Option<BorrowedFd<'_>> {
+        self.tls.is_none().then(|| self.socket.as_fd())
     }
 
     /// Whether whoever is there speaks plainly on a port of TLS.
@@ -130,20 +136,21 @@ impl Transport {
         self.socket.shutdown(Shutdown::Write).map(|()| true)
     }
 
-    /// One read of a socket that mio reports by edges. `readable` says afterwards whether there may be more without another
-    /// edge; `read_closed` is whether the other end has said that it is done. `None`: nothing there now.
-    pub fn read_once(
-        &mut self,
+    /// Interprets a read into `room` bytes, of a socket that mio reports by edges. `readable` says afterwards whether there may be more
+    /// without another edge; `read_closed` is whether the other end has said that it is done. `None`: nothing there now.
+    pub fn note_read(
+        &self,
         readable: &mut bool,
         read_closed: bool,
-        scratch: &mut [u8],
+        read: io::Result<usize>,
+        room: usize,
     ) -> io::Result<Option<usize>> {
-        match self.read(scratch) {
+        match read {
             Ok(n) => {
                 // A short read has emptied the socket, and the next byte brings the next edge; but the end of the
                 // stream brings none after the edge it came with. TLS knows whether it has kept something.
                 let more = match &self.tls {
-                    None => n == scratch.len(),
+                    None => n == room,
                     Some(tls) => tls.may_have_more(),
                 };
                 *readable = n > 0 && (more || read_closed);
@@ -230,7 +237,8 @@ mod tests {
         let mut transport = Transport::accepted(Nanos::ZERO, TcpStream::from_std(socket), None);
         let read = |transport: &mut Transport| {
             let mut readable = true;
-            let n = transport.read_once(&mut readable, false, &mut [0; 4]).unwrap();
+            let read = transport.read(&mut [0; 4]);
+            let n = transport.note_read(&mut readable, false, read, 4).unwrap();
             (n, readable)
         };
         assert_eq!(read(&mut transport), (None, false), "an edge for nothing");

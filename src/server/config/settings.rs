@@ -181,6 +181,9 @@ settings! {
                setting and the same --election-timeout. To change one of these settings, restart the nodes one by one. No node's clock may run \
                more than 20 % faster than another's. If a virtual machine's clock stops while the machine is paused or migrated, reads may miss writes",
         manual: "Let the leader answer reads without asking the other nodes. See [guarantee R3](guarantees.md#reads)", ..TUNING }
+    IO_URING: bool = { name: "io-uring", form: Switch, metavar: "IO_URING", default: Fixed("true"),
+        help: "Receive from many clients, and send to them, with one system call, if the kernel allows it. Connections with TLS do not use this",
+        ..TUNING }
     MEMTABLE_SIZE: u64 = { name: "memtable-size", range: (1 << 20, 2 << 30, "1MiB to 2GiB"), default: Fixed("64MiB"),
         help: "Size at which recent writes are flushed from memory to a table", ..SIZE }
     CACHE: u64 = { name: "cache", range: (0, 1 << 40, "0 to 1TiB"), is_live: true,

@@ -137,6 +137,7 @@ impl<S: Service> EventLoop<S> {
                 connection,
                 readable: true,
                 short_reads: ShortReads::default(),
+                is_bulky: false,
                 queued: Some(now),
                 dirty: false,
                 refused,

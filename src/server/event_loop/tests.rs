@@ -164,6 +164,7 @@ impl Standing for Small {
 
 fn settings(max_connections: usize, timeouts: Timeouts, tls: Option<ServerTls>) -> LoopConfig {
     LoopConfig {
+        io_uring: true,
         max_connections,
         memory: RequestMemory::default(),
         timeouts,
@@ -703,7 +704,7 @@ fn a_request_is_not_slow_while_its_rest_waits_for_its_turn() {
     let key = it.links.keys().next().unwrap();
     while it.held_bytes == 0 {
         it.links[key].readable = true;
-        it.serve(now, now, key, true);
+        it.serve(now, now, key, serving::Input::Socket);
     }
     let mut is_given_up = |waits: bool| {
         clock.advance(PATIENT.frame + 1);
@@ -735,7 +736,7 @@ fn who_reads_is_not_closed_because_many_ask_for_large_values_at_once() {
             it.accept(now);
             for key in it.links.keys().collect::<Vec<_>>() {
                 it.links[key].readable = true;
-                it.serve(now, now, key, true);
+                it.serve(now, now, key, serving::Input::Socket);
             }
         }
         for origin in std::mem::take(&mut it.service.kept) {

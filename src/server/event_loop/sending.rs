@@ -1,0 +1,84 @@
+//! Sends the output of the connections at the end of a turn.
+
+use super::{EventLoop, log_failed};
+use crate::counters::CloseReason;
+use crate::link::{Link, LinkKey};
+use crate::service::Service;
+use crate::socket_batch::{MAX_SOCKETS, Operation, Results};
+use beachdb_base::Nanos;
+use beachdb_base::trace::Stage;
+use std::io::{self, ErrorKind};
+
+impl<S: Service> EventLoop<S> {
+    /// Sends what there is, once for each connection.
+    pub(super) fn send_all(&mut self, now: Nanos) {
+        let mut dirty = std::mem::take(&mut self.dirty);
+        let mut done = 0;
+        while done < dirty.len() {
+            let results = self.send_together(&dirty[done..]);
+            if results.is_empty() {
+                self.send(now, dirty[done], Ok(0));
+                done += 1;
+            }
+            for result in results {
+                self.send(now, dirty[done], result);
+                done += 1;
+            }
+        }
+        if self.dirty.is_empty() {
+            dirty.clear();
+            self.dirty = dirty;
+        }
+    }
+
+    /// Sends for the first of these connections in one batch, if at least two can.
+    fn send_together(&mut self, keys: &[LinkKey]) -> Results {
+        if keys.len() < 2 || !self.batch.is_on() {
+            return Results::new();
+        }
+        let outputs = keys
+            .iter()
+            .take(MAX_SOCKETS)
+            .map_while(|key| self.links.get(*key).and_then(Link::for_small_write));
+        let mut sends = Vec::with_capacity(keys.len().min(MAX_SOCKETS));
+        sends.extend(outputs.map(|(socket, bytes)| Operation::Send(socket, bytes)));
+        if sends.len() < 2 { Results::new() } else { self.batch.run(&mut sends) }
+    }
+
+    /// Sends the rest of a connection's output, after the bytes that a batch has sent.
+    fn send(&mut self, now: Nanos, key: LinkKey, batched: io::Result<usize>) {
+        let Some(link) = self.links.get_mut(key) else { return };
+        link.dirty = false;
+        let output = link.connection.output_mut();
+        let (unsent, held) = (output.len(), output.held_bytes());
+        let result = match batched {
+            // A socket reports its error only once.
+            Err(e) if !matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => Err(e),
+            batched => {
+                output.advance(batched.unwrap_or(0));
+                output.write_to(&mut link.socket).and_then(|_| link.socket.push())
+            }
+        };
+        let sent = unsent - output.len();
+        self.unsent_bytes -= held - output.held_bytes();
+        link.usage.total.sent_bytes += sent as u64;
+        self.counters.bytes_out += sent as u64;
+        if link.socket.take_progress() || sent > 0 {
+            link.connection.taken(now);
+        }
+        if sent > 0 {
+            link.connection.output_mut().each_replied(self.clock.now(), |record| {
+                self.service.measured(Stage::Flush, record.path.of(Stage::Flush));
+                self.records.finished(key.number(), &link.caller, record);
+            });
+        }
+        match result {
+            // When it would block, the socket's next writable edge makes it dirty again.
+            Ok(()) => self.requeue(now, key),
+            Err(e) => {
+                log_failed("writing", key, &e);
+                self.close(now, key, CloseReason::Failed);
+            }
+        }
+    }
+}

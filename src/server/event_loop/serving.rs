@@ -1,0 +1,169 @@
+//! Reads from the connections that are ready, and passes their requests to the node.
+
+use super::{EventLoop, Front, READ_BUDGET_BYTES, TURN_BUDGET, log_failed};
+use crate::counters::CloseReason;
+use crate::link::{Link, LinkKey, SMALL_READ_BYTES};
+use crate::service::Service;
+use crate::socket_batch::{MAX_SOCKETS, Operation, Results};
+use beachdb_base::Nanos;
+use std::io;
+
+const _: () = assert!(MAX_SOCKETS * SMALL_READ_BYTES <= READ_BUDGET_BYTES);
+
+/// Where the new bytes of a connection's turn come from.
+pub(super) enum Input {
+    /// It only continues with the bytes that it has.
+    Nothing,
+    /// It reads its socket.
+    Socket,
+    /// A batch has read for it, to this offset of the scratch buffer.
+    Batch(usize, io::Result<usize>),
+}
+
+impl<S: Service> EventLoop<S> {
+    /// Gives every ready connection its turn, until [`TURN_BUDGET`] is used up; the others are first in the next turn. The requests
+    /// of a connection with many of them are admitted in rounds, some at a time, so that the first connection does not take all
+    /// remaining places in the queue.
+    pub(super) fn serve_ready(&mut self, now: Nanos) {
+        // Whatever the turn has spent on other nodes and on finished jobs is not the clients' time.
+        let began = self.clock.now();
+        let mut waiting = std::mem::take(&mut self.ready);
+        if self.is_behind {
+            self.alternate_users(&mut waiting);
+        }
+        let mut served = 0;
+        while served < waiting.len() {
+            let at = self.clock.now();
+            if served > 0 && at.since(began) >= TURN_BUDGET {
+                break;
+            }
+            let results = self.read_together(&waiting[served..]);
+            if results.is_empty() {
+                self.serve(now, at, waiting[served], Input::Socket);
+                served += 1;
+            }
+            for (place, result) in results.into_iter().enumerate() {
+                let input = Input::Batch(place * SMALL_READ_BYTES, result);
+                self.serve(now, self.clock.now(), waiting[served], input);
+                served += 1;
+            }
+        }
+        waiting.drain(..served);
+        self.is_behind = !waiting.is_empty();
+        while self.clock.now().since(began) < TURN_BUDGET {
+            let open = |key: &LinkKey| self.links.get(*key).filter(|link| link.lingering.is_none());
+            if !self.ready.iter().filter_map(open).any(|link| link.connection.wants_another_round())
+            {
+                break;
+            }
+            let has_more =
+                |key: &LinkKey| open(key).is_some_and(|link| link.connection.can_resume());
+            let (round, rest): (Vec<_>, Vec<_>) =
+                std::mem::take(&mut self.ready).into_iter().partition(has_more);
+            self.ready = rest;
+            for key in round {
+                self.serve(now, self.clock.now(), key, Input::Nothing);
+            }
+        }
+        waiting.append(&mut self.ready);
+        self.ready = waiting;
+    }
+
+    /// Reads for the first of these connections in one batch, if at least two can. All of them must be served next, so a loop that is
+    /// behind reads one by one, and keeps its budget.
+    fn read_together(&mut self, keys: &[LinkKey]) -> Results {
+        if keys.len() < 2 || !self.batch.is_on() || self.is_behind {
+            return Results::new();
+        }
+        let sockets = keys
+            .iter()
+            .take(MAX_SOCKETS)
+            .map_while(|key| self.links.get(*key).and_then(Link::for_small_read));
+        let buffers = self.scratch.chunks_exact_mut(SMALL_READ_BYTES);
+        let mut reads = Vec::with_capacity(keys.len().min(MAX_SOCKETS));
+        reads.extend(
+            sockets.zip(buffers).map(|(socket, buffer)| Operation::Receive(socket, buffer)),
+        );
+        if reads.len() < 2 { Results::new() } else { self.batch.run(&mut reads) }
+    }
+
+    /// A connection's turn, which begins `at`: what was left over, and then its input.
+    pub(super) fn serve(&mut self, now: Nanos, at: Nanos, key: LinkKey, input: Input) {
+        let Some(link) = self.links.get_mut(key) else { return };
+        // The input that is read now arrived while the connection waited for its turn.
+        let arrived = link.queued.take().unwrap_or(now);
+        if link.lingering.is_some() {
+            return self.drop_input(now, key);
+        }
+        let (held, unsent) = (link.connection.held_bytes(), link.connection.output().held_bytes());
+        let (mut failed, requests) = (false, self.counters.requests);
+        let mut front = Front {
+            service: &mut self.service,
+            effects: &mut self.effects,
+            counters: &mut self.counters,
+            records: &mut self.records,
+            recorder: &self.recorder,
+            told: &mut self.told,
+            refused_clients: &mut self.refused_clients,
+            questions: &mut self.questions,
+            peers: &self.peers,
+            now,
+            at,
+            link: key.number(),
+            client: link.caller.address,
+            has_new_user: false,
+            is_tls: self.settings.tls.is_on_for_clients(),
+        };
+        if link.connection.can_resume() {
+            link.connection.resume(now, &mut front);
+        }
+        let (start, read) = match input {
+            Input::Socket if link.wants_read() => {
+                // If the server already holds many bytes, every connection continues in small steps.
+                let is_much = self.held_bytes > self.settings.memory.input_bytes / 2;
+                let budget = if is_much { SMALL_READ_BYTES } else { READ_BUDGET_BYTES };
+                (0, link.read(&mut self.scratch[..budget]))
+            }
+            Input::Batch(start, result) => (start, link.note_read(result, SMALL_READ_BYTES)),
+            Input::Socket | Input::Nothing => (0, Ok(None)),
+        };
+        match read {
+            Ok(Some(0)) => link.connection.end_input(now, &mut front),
+            Ok(Some(n)) => {
+                let bytes = &self.scratch[start..start + n];
+                front.counters.bytes_in += n as u64;
+                link.usage.total.received_bytes += n as u64;
+                // The node never hears of one that is refused, nor of its end.
+                if !link.refused {
+                    front.introduce(link.socket.take_names());
+                }
+                self.input_rate.served(n);
+                if link.socket.is_plain_on_tls() {
+                    link.connection.ask_for_tls(now, bytes);
+                } else {
+                    link.connection.receive(arrived, bytes, &mut front);
+                }
+            }
+            Ok(None) => {}
+            Err(e) => {
+                front.note_failed_read(&e);
+                log_failed("reading", key, &e);
+                failed = true;
+            }
+        }
+        let has_new_user = front.has_new_user;
+        link.usage.total.requests += self.counters.requests - requests;
+        self.held_bytes = self.held_bytes + link.connection.held_bytes() - held;
+        self.unsent_bytes += link.connection.output().held_bytes() - unsent;
+        if failed {
+            return self.close(now, key, CloseReason::Failed);
+        }
+        if !link.connection.output().is_empty() {
+            self.mark_dirty(key);
+        }
+        if has_new_user {
+            self.identify(key);
+        }
+        self.requeue(now, key);
+    }
+}

@@ -1,0 +1,82 @@
+//! [`Ring`]: the io_uring of a [`SocketBatch`](super::SocketBatch).
+
+use super::{MAX_SOCKETS, Operation, Results};
+use io_uring::{EnterFlags, IoUring, opcode, squeue, types};
+use std::io;
+use std::os::fd::{AsFd, AsRawFd};
+
+/// See the module. Both of its queues are empty between two calls.
+pub struct Ring(IoUring);
+
+impl Ring {
+    /// Opens a ring, and tries a receive, because a sandbox may refuse only the operations.
+    pub fn open() -> io::Result<Self> {
+        let mut ring = Self(IoUring::new(MAX_SOCKETS as u32)?);
+        // Kernels before 5.7 pass operations on sockets to threads.
+        if !ring.0.params().is_feature_fast_poll() {
+            return Err(io::Error::other("the kernel is older than Linux 5.7"));
+        }
+        let (socket, _other) = mio::net::UnixStream::pair()?;
+        let mut results = vec![Ok(0)];
+        ring.run(&mut [Operation::Receive(socket.as_fd(), &mut [0])], &mut results)?;
+        match results.remove(0) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(ring),
+            other => {
+                Err(io::Error::other(format!("a receive from an empty socket returned {other:?}")))
+            }
+        }
+    }
+
+    /// Runs the operations, and replaces the results of those that ran. After an error, the ring must not run again: its queue still
+    /// points to the buffers of the other operations.
+    pub fn run(
+        &mut self,
+        operations: &mut [Operation<'_>],
+        results: &mut Results,
+    ) -> io::Result<()> {
+        let mut queue = self.0.submission();
+        for (place, operation) in operations.iter_mut().enumerate() {
+            // SAFETY: the socket and the buffer are borrowed until this function returns. By then the kernel has completed every entry
+            // that it took, and it takes entries only in this function.
+            let pushed = unsafe { queue.push(&entry(operation).user_data(place as u64)) };
+            pushed.expect("a batch has at most MAX_SOCKETS operations");
+        }
+        drop(queue);
+        let taken = self.0.submit()?;
+        // With MSG_DONTWAIT they are complete already. If one were not, the kernel would still have its buffer, so no error ends this wait.
+        while self.0.completion().len() < taken {
+            // SAFETY: it submits nothing, and has no argument.
+            drop(unsafe {
+                self.0.submitter().enter::<()>(0, taken as u32, EnterFlags::GETEVENTS.bits(), None)
+            });
+        }
+        for done in self.0.completion() {
+            let bytes = usize::try_from(done.result());
+            results[done.user_data() as usize] =
+                bytes.map_err(|_| io::Error::from_raw_os_error(-done.result()));
+        }
+        match taken == operations.len() {
+            true => Ok(()),
+            false => Err(io::Error::other(format!(
+                "the kernel took {taken} of {} operations",
+                operations.len()
+            ))),
+        }
+    }
+}
+
+fn entry(operation: &mut Operation<'_>) -> squeue::Entry {
+    let length = |bytes: &[u8]| u32::try_from(bytes.len()).unwrap_or(u32::MAX);
+    match operation {
+        Operation::Receive(socket, buffer) => {
+            opcode::Recv::new(types::Fd(socket.as_raw_fd()), buffer.as_mut_ptr(), length(buffer))
+                .flags(libc::MSG_DONTWAIT)
+                .build()
+        }
+        Operation::Send(socket, bytes) => {
+            opcode::Send::new(types::Fd(socket.as_raw_fd()), bytes.as_ptr(), length(bytes))
+                .flags(libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL)
+                .build()
+        }
+    }
+}
