@@ -14,7 +14,7 @@
 //! - *Fair*: a connection gets one read of at most `READ_BUDGET_BYTES` a turn, and has its requests admitted in rounds, so many
 //!   ([`REQUESTS_PER_ROUND`](beachdb_base::limits::REQUESTS_PER_ROUND)) before the others have theirs. The connection's remaining requests
 //!   wait in `ready`, and a turn does not block in `poll` while `ready` has connections. A turn serves clients for [`TURN_BUDGET`]
-//!   at most; if that is not enough, users take turns. mio is edge-triggered: `readable` remembers the edge until a read would block.
+//!   at most, and then finishes its batch; if that is not enough, users take turns. mio is edge-triggered: `readable` remembers the edge until a read would block.
 //! - *Batched*: small reads and writes of plain connections share their system calls ([`SocketBatch`]).
 //! - *Submit, then write*: the log group of a turn is on its way to the disk before the replies of the turn are encoded
 //!   and sent (the other order cost 15 %).

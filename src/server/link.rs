@@ -103,7 +103,7 @@ pub struct Link {
     pub readable: bool,
     /// Whether a short read has emptied it.
     pub short_reads: ShortReads,
-    /// Its last read would have filled a small one, so it reads alone.
+    /// Its last request did not fit into a small read, so it reads alone.
     pub is_bulky: bool,
     /// In `ready`, since then.
     pub queued: Option<Nanos>,
@@ -125,7 +125,8 @@ impl Link {
     /// The same for a read that is done, into a buffer of `room` bytes.
     pub fn note_read(&mut self, read: io::Result<usize>, room: usize) -> io::Result<Option<usize>> {
         if let Ok(bytes) = read {
-            self.is_bulky = bytes >= SMALL_READ_BYTES;
+            let ends_bulky_request = self.is_bulky && self.connection.held_bytes() > 0;
+            self.is_bulky = bytes >= SMALL_READ_BYTES || ends_bulky_request;
         }
         self.short_reads.note_read(&self.socket, &mut self.readable, read, room)
     }

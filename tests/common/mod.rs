@@ -242,9 +242,9 @@ impl Daemon {
         self.stat()[11..13].iter().map(|n| n.parse::<u64>().expect("ticks")).sum()
     }
 
-    /// Whether `SIGSTOP` holds it.
+    /// Whether `SIGSTOP` holds it. Under strace the state is in lower case.
     pub fn is_stopped(&self) -> bool {
-        self.stat()[0] == "T"
+        self.stat()[0].eq_ignore_ascii_case("T")
     }
 
     /// `/proc/PID/stat` from the third field on, the state.

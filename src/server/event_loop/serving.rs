@@ -49,7 +49,7 @@ impl<S: Service> EventLoop<S> {
             }
         }
         waiting.drain(..served);
-        self.is_behind = !waiting.is_empty();
+        self.is_behind = !waiting.is_empty() || self.clock.now().since(began) >= TURN_BUDGET;
         while self.clock.now().since(began) < TURN_BUDGET {
             let open = |key: &LinkKey| self.links.get(*key).filter(|link| link.lingering.is_none());
             if !self.ready.iter().filter_map(open).any(|link| link.connection.wants_another_round())

@@ -16,9 +16,12 @@ impl Ring {
         if !ring.0.params().is_feature_fast_poll() {
             return Err(io::Error::other("the kernel is older than Linux 5.7"));
         }
-        let (socket, _other) = mio::net::UnixStream::pair()?;
+        let (socket, other) = mio::net::UnixStream::pair()?;
         let mut results = vec![Ok(0)];
-        ring.run(&mut [Operation::Receive(socket.as_fd(), &mut [0])], &mut results)?;
+        // If the kernel lets the receive wait, the end of the stream completes it.
+        ring.run_and(&mut [Operation::Receive(socket.as_fd(), &mut [0])], &mut results, || {
+            drop(other)
+        })?;
         match results.remove(0) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(ring),
             other => {
@@ -34,6 +37,15 @@ impl Ring {
         operations: &mut [Operation<'_>],
         results: &mut Results,
     ) -> io::Result<()> {
+        self.run_and(operations, results, || ())
+    }
+
+    fn run_and(
+        &mut self,
+        operations: &mut [Operation<'_>],
+        results: &mut Results,
+        after_submit: impl FnOnce(),
+    ) -> io::Result<()> {
         let mut queue = self.0.submission();
         for (place, operation) in operations.iter_mut().enumerate() {
             // SAFETY: the socket and the buffer are borrowed until this function returns. By then the kernel has completed every entry
@@ -43,6 +55,7 @@ impl Ring {
         }
         drop(queue);
         let taken = self.0.submit()?;
+        after_submit();
         // With MSG_DONTWAIT they are complete already. If one were not, the kernel would still have its buffer, so no error ends this wait.
         while self.0.completion().len() < taken {
             // SAFETY: it submits nothing, and has no argument.
@@ -50,19 +63,28 @@ impl Ring {
                 self.0.submitter().enter::<()>(0, taken as u32, EnterFlags::GETEVENTS.bits(), None)
             });
         }
+        let mut outcome = Ok(());
         for done in self.0.completion() {
             let bytes = usize::try_from(done.result());
-            results[done.user_data() as usize] =
-                bytes.map_err(|_| io::Error::from_raw_os_error(-done.result()));
+            match bytes.map_err(|_| io::Error::from_raw_os_error(-done.result())) {
+                Err(error) if is_of_ring(&error) => outcome = Err(error),
+                result => results[done.user_data() as usize] = result,
+            }
         }
         match taken == operations.len() {
-            true => Ok(()),
+            true => outcome,
             false => Err(io::Error::other(format!(
                 "the kernel took {taken} of {} operations",
                 operations.len()
             ))),
         }
     }
+}
+
+/// Whether the kernel has refused an operation, which says nothing about its connection.
+fn is_of_ring(error: &io::Error) -> bool {
+    let refusals = [libc::ENOMEM, libc::EACCES, libc::EINVAL, libc::EOPNOTSUPP];
+    error.raw_os_error().is_some_and(|code| refusals.contains(&code))
 }
 
 fn entry(operation: &mut Operation<'_>) -> squeue::Entry {

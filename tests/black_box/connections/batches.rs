@@ -2,7 +2,7 @@
 
 use crate::common::strace::{self, Strace};
 use crate::common::{self, Daemon, PATIENCE, skip};
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
 /// More than one batch.
@@ -10,44 +10,45 @@ const CLIENTS: usize = 40;
 const UNAVAILABLE: &str = "io_uring is not available";
 
 fn connect(daemon: &Daemon) -> Vec<TcpStream> {
-    let connect = |_| {
+    let connect = |n: usize| {
         let mut client = TcpStream::connect(daemon.listen).expect("the client port accepts");
         client.set_read_timeout(Some(PATIENCE)).expect("a timeout");
-        client.write_all(b"PING\n").expect("it reads");
-        assert_pongs(&mut client, 1);
+        client.write_all(format!("PUT k{n} v{n}\n").as_bytes()).expect("it reads");
+        assert_lines(&mut client, "OK ", 1);
         client
     };
     (0..CLIENTS).map(connect).collect()
 }
 
-fn assert_pongs(client: &mut TcpStream, count: usize) {
-    let mut bytes = vec![0; 5 * count];
-    client.read_exact(&mut bytes).expect("all answers");
-    assert!(bytes == b"PONG\n".repeat(count), "{}", bytes.escape_ascii());
+/// Reads answers, and checks that no byte has arrived after them.
+fn assert_lines(client: &mut TcpStream, beginning: &str, count: usize) {
+    let mut reader = BufReader::new(client);
+    for _ in 0..count {
+        let mut line = String::new();
+        reader.read_line(&mut line).expect("an answer");
+        assert!(line.starts_with(beginning), "{line} is not {beginning}");
+    }
+    assert_eq!(reader.buffer(), b"");
 }
 
-/// All clients are ready in the same turn. Some send more than a batch reads, and one has left.
-fn ping_together(daemon: &Daemon, clients: &mut Vec<TcpStream>) {
-    let pings = |client: usize| if client % 7 == 3 { 1_000 + client } else { 1 + client };
+/// All clients are ready in the same turn, and each asks for its own value. Some send more than a batch reads, and one has left.
+fn get_together(daemon: &Daemon, clients: &mut Vec<TcpStream>) {
+    let gets = |client: usize| if client % 7 == 3 { 700 + client } else { 1 + client };
     daemon.signal("STOP");
     common::wait_until("the stop", || daemon.is_stopped());
     clients.pop();
     for (n, client) in clients.iter_mut().enumerate() {
-        client.write_all(&b"PING\n".repeat(pings(n))).expect("the kernel takes it");
+        let requests = format!("GET k{n}\n").repeat(gets(n));
+        client.write_all(requests.as_bytes()).expect("the kernel takes it");
     }
     daemon.signal("CONT");
     for (n, client) in clients.iter_mut().enumerate() {
-        assert_pongs(client, pings(n));
+        assert_lines(client, &format!("VALUE v{n} "), gets(n));
     }
     // No answer was sent twice.
     for client in clients {
-        client.write_all(b"GET missing\n").expect("it reads");
-        let mut first = [0];
-        client.read_exact(&mut first).expect("an answer");
-        assert_ne!(&first, b"P");
-        while first != *b"\n" {
-            client.read_exact(&mut first).expect("the rest of the line");
-        }
+        client.write_all(b"PING\n").expect("it reads");
+        assert_lines(client, "PONG", 1);
     }
 }
 
@@ -63,7 +64,7 @@ fn clients_get_their_answers_with_and_without_batches() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let mut daemon = Daemon::start(&dir.path().join("data"), &[flag]);
         let mut clients = connect(&daemon);
-        (0..3).for_each(|_| ping_together(&daemon, &mut clients));
+        (0..3).for_each(|_| get_together(&daemon, &mut clients));
         assert_eq!(has_ring(&daemon), is_wanted && !daemon.log().contains(UNAVAILABLE));
         daemon.assert_well();
     }
@@ -84,7 +85,7 @@ fn failed_batch_loses_no_request_and_no_answer() {
             Ok(strace) => strace,
             Err(why) => return skip("a failed batch", &why),
         };
-        (0..2).for_each(|_| ping_together(&daemon, &mut clients));
+        (0..2).for_each(|_| get_together(&daemon, &mut clients));
         assert_eq!(strace.injected().len(), 1);
         common::wait_until("the warning", || daemon.log().contains("io_uring has failed"));
         assert!(!has_ring(&daemon));
@@ -101,7 +102,7 @@ fn daemon_runs_where_io_uring_is_forbidden() {
         let (trace, inject) = (format!("trace={call}"), format!("inject={call}:error=EPERM"));
         let wrap = ["strace", "-D", "-qq", "-o", "/dev/null", "-e", &trace, "-e", &inject];
         let mut daemon = Daemon::start_under(&wrap, &dir.path().join("data"), &[]);
-        ping_together(&daemon, &mut connect(&daemon));
+        get_together(&daemon, &mut connect(&daemon));
         assert!(daemon.log().contains(UNAVAILABLE), "{}", daemon.log());
         daemon.assert_well();
     }
