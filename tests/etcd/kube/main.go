@@ -259,7 +259,8 @@ func main() {
 
 	begin("the checks")
 	failures := c.verify()
-	for _, kind := range append(kinds, "watch", "compacted watch", "repeated compaction", "future read", "status") {
+	require(len(failures) > 0 || c.count("watch with planted faults") > 0, "no watch was long enough to plant faults in it")
+	for _, kind := range append(kinds, "watch", "watch with planted faults", "compacted watch", "repeated compaction", "future read", "status") {
 		fmt.Printf("%8d %s\n", c.count(kind), kind)
 	}
 	for i := 0; i < len(failures) && i < 10; i++ {

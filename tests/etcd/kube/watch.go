@@ -36,10 +36,15 @@ func (c *cache) run(s store, onEvent func(event)) {
 		c.position.raise(listed)
 		responses := c.watch(s, listed, onEvent)
 		s.addCheck("watch", func(m *model) error {
-			if err := compareEvents(responses, m.eventsAfter(c.prefix, listed)); err != nil {
+			expected := m.eventsAfter(c.prefix, listed)
+			if err := compareEvents(responses, expected); err != nil {
 				return fmt.Errorf("%s after revision %d: %w", c.prefix, listed, err)
 			}
-			return nil
+			wasPlanted, err := checkPlanted(responses, expected)
+			if wasPlanted {
+				s.note("watch with planted faults", 1)
+			}
+			return err
 		})
 	}
 }
