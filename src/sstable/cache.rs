@@ -146,6 +146,13 @@ impl BlockCache {
         self.charged.load(Ordering::Relaxed)
     }
 
+    /// Whether about so many bytes are free. One shard stands for all, because blocks are spread evenly.
+    pub(super) fn has_room_for(&self, bytes: u64) -> bool {
+        let shard = lock(&self.shards[0]);
+        let free = shard.capacity.saturating_sub(shard.small_bytes + shard.main_bytes);
+        free as u64 >= bytes / self.shards.len() as u64
+    }
+
     /// Divides what open tables leave among the shards.
     fn rebound(&self) {
         for shard in &self.shards {

@@ -38,6 +38,12 @@ pub(super) struct ReadAhead {
 }
 
 impl ReadAhead {
+    /// For a walk of a known length; `None` if one read cannot cover it.
+    pub fn of(bytes: u64) -> Option<Self> {
+        let next = usize::try_from(bytes).ok().filter(|bytes| *bytes <= MOST_BYTES)?;
+        Some(Self { next, ..Self::default() })
+    }
+
     /// Another walk begins: it may be a short one.
     pub const fn begin(&mut self) {
         self.next = FIRST_BYTES;

@@ -27,6 +27,11 @@ use std::sync::Arc;
 /// Most bytes that [`Table::prefetch`] reads.
 const MAX_PREFETCH_BYTES: u64 = 64 << 10;
 
+/// Blocks that are read together to warm the cache. So many of the usual size fit into one read of a [`ReadAhead`].
+const NEIGHBORS: usize = 15;
+/// A smaller table is warm soon anyway.
+const MIN_BLOCKS_FOR_NEIGHBORS: usize = 128;
+
 /// Called with the user key, trailer, and value of an entry.
 pub type EntryVisitor<'a> = dyn FnMut(&[u8], u64, &[u8]) + 'a;
 
@@ -184,7 +189,7 @@ impl Table {
     }
 
     /// The newest version of `user_key` at or below `seq`, tombstones included. `probe` is made of that key, once for a
-    /// lookup in many tables. Reads at most one block; a value above a quarter of it shares its memory.
+    /// lookup in many tables. Reads at most one block, perhaps with its neighbors; a value above a quarter of it shares its memory.
     ///
     /// # Errors
     /// With [`Fetch::MemoryOnly`] also [`TableError::NotInMemory`], when a block would have to be read.
@@ -228,11 +233,39 @@ impl Table {
             Some(found) => found,
             None if fetch == Fetch::MemoryOnly => return Err(TableError::NotInMemory),
             None if wanted == Wanted::Version => look(&self.read_for_versions(handle, fetch)?),
-            None => look(&self.read_data_block(handle, fetch, None)?),
+            None => match self.read_with_neighbors(i, fetch) {
+                Some(block) => look(&block),
+                None => look(&self.read_data_block(handle, fetch, None)?),
+            },
         };
         let found = found.map_err(|fault| fault.in_file(self.file.path()))?;
         probe.in_vain += u32::from(found.is_none());
         Ok(found)
+    }
+
+    /// Reads data block `i` with its neighbors, while the cache has free room for the whole table. After a start or a compaction, the cache
+    /// is then warm after far fewer misses. The neighbors are the first to be evicted.
+    ///
+    /// `None` means that the caller reads the block alone, so that a damaged neighbor fails no lookup.
+    #[cold]
+    fn read_with_neighbors(&self, i: usize, fetch: Fetch) -> Option<Block> {
+        let is_wanted = fetch == Fetch::Point && self.index.len() >= MIN_BLOCKS_FOR_NEIGHBORS;
+        self.cache.as_ref().filter(|cache| is_wanted && cache.has_room_for(self.bytes))?;
+        let first = i - i % NEIGHBORS;
+        let group = first..self.index.len().min(first + NEIGHBORS);
+        let last = self.index.handle(group.end - 1);
+        let end = last.offset + last.len + BLOCK_HEADER_BYTES as u64;
+        let mut ahead = ReadAhead::of(end.checked_sub(self.index.handle(first).offset)?)?;
+        let mut wanted = None;
+        for n in group {
+            let fetch = if n == i { fetch } else { Fetch::Scan };
+            let Ok(block) = self.read_data_block(self.index.handle(n), fetch, Some(&mut ahead))
+            else {
+                break;
+            };
+            wanted = wanted.or((n == i).then_some(block));
+        }
+        wanted
     }
 
     /// Reads a data block from the disk, and caches its key block if it has one.

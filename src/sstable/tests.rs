@@ -837,6 +837,53 @@ fn a_read_from_memory_only_says_what_needs_the_disk_and_never_touches_it() {
     assert_eq!((bytes, blocks), (0, 0));
 }
 
+/// A table of more than 200 blocks, and its number of keys.
+fn large_table() -> (Vec<u8>, u32) {
+    let mut model = Model::new();
+    for i in 0..8_000u32 {
+        put(&mut model, format!("{i:06}").as_bytes(), 1, Some(&[i as u8; 100]));
+    }
+    (build(&model, &small_options(4096, 16)), 8_000)
+}
+
+/// Looks up every key, and returns how many lookups have failed.
+fn failed_lookups(table: &Arc<Table>, keys: u32) -> usize {
+    let failed = (0..keys).rev().filter(|i| {
+        let found = table_get(table, format!("{i:06}").as_bytes(), 1);
+        found.map(|found| assert_eq!(found.unwrap().2, [*i as u8; 100])).is_err()
+    });
+    failed.count()
+}
+
+#[test]
+fn neighbors_are_read_only_while_the_cache_has_room_for_the_table() {
+    let (bytes, keys) = large_table();
+    for (capacity, has_room) in [(4 * bytes.len(), true), (bytes.len() / 2, false)] {
+        let cache = BlockCache::new(capacity as u64);
+        let (file, table) = open_cached(bytes.clone(), 1, &cache);
+        let (opened, blocks) = (file.operations(), table.data_blocks() as u64);
+        assert_eq!(failed_lookups(&table, keys), 0);
+        let reads = file.operations() - opened;
+        assert_eq!(reads == blocks.div_ceil(15), has_room, "{reads} reads for {blocks} blocks");
+        assert_eq!(reads >= blocks, !has_room);
+    }
+}
+
+#[test]
+fn neighbor_that_is_damaged_or_unreadable_fails_no_lookup() {
+    let (bytes, keys) = large_table();
+    let (table, mut in_block) = (open(bytes.clone()).unwrap(), 0);
+    table.for_each_in_block(50, &mut |_, _, _| in_block += 1).unwrap();
+    let at = table.index.handle(50).offset + 100;
+    let mut flipped = bytes.clone();
+    flipped[at as usize] ^= 1;
+    for (bytes, unreadable) in [(flipped, None), (bytes, Some(at))] {
+        let file = Arc::new(MemFile { bytes: bytes.into(), unreadable, ..MemFile::default() });
+        let table = Table::open_with(file, 1, Some(BlockCache::new(8 << 20))).unwrap();
+        assert_eq!(failed_lookups(&Arc::new(table), keys), in_block);
+    }
+}
+
 #[test]
 fn damage_is_never_put_into_the_cache() {
     let model = sample();
