@@ -5,6 +5,7 @@
 #                                   /metrics per round. Exit code 1 if the ratio is below 0.97
 #   bash scripts/cost.sh tls        TLS for clients, with a new certificate (needs openssl)
 #   bash scripts/cost.sh history    a history, which one transaction starts. With BASE=FILE the other server is that beachd, such as a release
+#   bash scripts/cost.sh io-uring   batches of socket calls; they matter with CLIENTS=64 PIPELINE=1
 #   bash scripts/cost.sh nothing    two equal servers, to see the noise of the machine
 #
 # Both servers run at the same time, and are loaded in turn for SECONDS_EACH (2) seconds in each of ROUNDS (21) rounds. The result is the median of
@@ -62,7 +63,8 @@ per_s = json.load(open(sys.argv[1]))["throughput_ops_s"]
 print(per_s, (int(sys.argv[3]) - int(sys.argv[2])) / (per_s * float(sys.argv[4])))' "$work/report.json" "$before" "$(cpu "$1")" "$SECONDS_EACH"
 }
 
-start off "${BASE:-$BIN/beachd}" --http off $([ -n "$BASE" ] || [ "$what" = history ] || echo --slow-log off --p99-bound off)
+start off "${BASE:-$BIN/beachd}" --http off $([ -n "$BASE" ] || [ "$what" = history ] || echo --slow-log off --p99-bound off) \
+  $([ "$what" != io-uring ] || echo --io-uring=false)
 least=0
 case $what in
   observed)
@@ -77,7 +79,7 @@ case $what in
     start on "$BIN/beachd" --http off
     echo 'put history on' | "$BIN/beachctl" --endpoints "$(sed -n 's/.* listen=\([^ ]*\).*/\1/p' "$work/on.out")" txn - > /dev/null
     ;;
-  nothing) start on "$BIN/beachd" --http off --slow-log off --p99-bound off ;;
+  io-uring | nothing) start on "$BIN/beachd" --http off --slow-log off --p99-bound off ;;
   *) echo "cost.sh: unknown feature $what; see --help" >&2; exit 2 ;;
 esac
 # Reads come first, while both servers have the same data in the same tables.

@@ -1,7 +1,7 @@
 //! [`SocketBatch`]: one system call that receives from many sockets, or sends to them, through io_uring.
 //!
-//! With many clients, each request needs one receive and one send. Entering the kernel for them costs more than the server's own work,
-//! on processors with mitigations for Meltdown and Spectre (`docs/benchmarks.md`, *Sockets*).
+//! With many clients, each request needs one receive and one send. A batch saves the cost of entering the kernel for each of them
+//! (`docs/benchmarks.md`, *Sockets*).
 //!
 //! Invariants:
 //! - No operation waits, and none outlives its call. The loop still learns from mio which sockets are ready, and the kernel keeps no buffer.
@@ -35,7 +35,7 @@ use ring::Ring;
 use std::io;
 use std::os::fd::BorrowedFd;
 
-/// Most sockets in a batch. A larger one saves little more, and its first reply waits longer for its time to be recorded.
+/// Most sockets in a batch. A larger batch saves little more. It also inflates the measured latency of its first reply.
 pub const MAX_SOCKETS: usize = 32;
 
 /// What is done with one socket.
@@ -72,7 +72,7 @@ impl SocketBatch {
         self.ring.is_some()
     }
 
-    /// Runs at most [`MAX_SOCKETS`] operations, each on another socket.
+    /// Runs at most [`MAX_SOCKETS`] operations. No two may use the same socket.
     pub fn run(&mut self, operations: &mut [Operation<'_>]) -> Results {
         let undone = |_: &Operation<'_>| Err(io::ErrorKind::Interrupted.into());
         let mut results: Results = operations.iter().map(undone).collect();

@@ -9,7 +9,7 @@ use std::os::fd::{AsFd, AsRawFd};
 pub struct Ring(IoUring);
 
 impl Ring {
-    /// Opens a ring, and tries a receive, because a sandbox may refuse only the operations.
+    /// Opens a ring and tests it with a receive, because a sandbox may allow the ring but refuse its operations.
     pub fn open() -> io::Result<Self> {
         let mut ring = Self(IoUring::new(MAX_SOCKETS as u32)?);
         // Kernels before 5.7 pass operations on sockets to threads.
@@ -56,7 +56,7 @@ impl Ring {
         drop(queue);
         let taken = self.0.submit()?;
         after_submit();
-        // With MSG_DONTWAIT they are complete already. If one were not, the kernel would still have its buffer, so no error ends this wait.
+        // With MSG_DONTWAIT, the operations have already completed. An incomplete one would still use its buffer, so this wait ignores errors.
         while self.0.completion().len() < taken {
             // SAFETY: it submits nothing, and has no argument.
             drop(unsafe {

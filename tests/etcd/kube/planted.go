@@ -9,8 +9,8 @@ import (
 
 type responses = []clientv3.WatchResponse
 
-// checkPlanted plants each fault of a watch in its correct responses, and requires compareEvents to notice it.
-// It reports whether the watch was long enough for that.
+// checkPlanted plants each kind of fault in a watch's correct responses, and fails unless compareEvents detects it.
+// It returns false and no error if fewer than two responses have events.
 func checkPlanted(correct responses, expected []event) (bool, error) {
 	var filled responses
 	for _, response := range correct {
