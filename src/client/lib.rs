@@ -13,6 +13,7 @@
 //! A [`Client`] is one connection with one request in flight, for one thread; make one per thread. Many writes at once:
 //! [`Client::pipeline`]. Pages of a range at one moment: [`Client::scan`]. Writes that depend on several keys: [`Client::txn`].
 //! Changes as they happen: [`Client::watch`]. Keys that expire: [`Client::lease`]. One process at a time: [`Client::lock`], [`Election`].
+//! Rows and columns: [`table`].
 //!
 //! ```text
 //!   call ──► connect (each endpoint in turn) ──► HELLO ──► send ──► receive ──► answer
@@ -55,6 +56,7 @@ mod route;
 mod scan;
 pub mod session;
 mod socket;
+pub mod table;
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "the scripted server is a thread with its own clock")]
 mod tests;

@@ -10,6 +10,7 @@
 use crate::black_box::cluster::Cluster;
 use crate::black_box::skip;
 use crate::load::{Habits, any_seed, client, given_seed, run_seeded};
+use beachdb_client::table::{RowRange, Table};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -85,6 +86,7 @@ fn a_cluster_is_upgraded_node_by_node_under_load_and_one_goes_back() {
     // New features must not be used, because they prevent a downgrade.
     let habits = Habits { old: true, ..Habits::default() };
     let notes = run_seeded("a rolling upgrade", seed, habits, &mut cluster, |cluster, load| {
+        assert_tables_work(&cluster.endpoints());
         // The followers first, and then the leader.
         let leader = cluster.leader();
         let order = (1..=3).filter(|node| *node != leader).chain([leader]);
@@ -102,6 +104,23 @@ fn a_cluster_is_upgraded_node_by_node_under_load_and_one_goes_back() {
     // Only new programs are left, which have read what the old ones wrote.
     assert_eq!(notes.unhidden, Vec::<String>::new());
     assert_old_client_works(&old.with_file_name("beachctl"), &cluster);
+}
+
+/// The released servers serve tables.
+fn assert_tables_work(endpoints: &[String]) {
+    let mut client = client(endpoints);
+    let table = Table::new("old-servers", ["id:int".parse().unwrap()]).unwrap();
+    table.create(&mut client).unwrap();
+    table.update(&mut client, &[7.into()], |row| row.set("a", 1)).unwrap();
+    table.update(&mut client, &[7.into()], |row| row.set("b", 2)).unwrap();
+    let rows = table.scan(&mut client, &RowRange::default()).unwrap();
+    assert_eq!(
+        rows.map(|row| row.unwrap().row.to_string()).collect::<Vec<_>>(),
+        [r#"{"a": 1, "b": 2}"#]
+    );
+    assert_eq!(Table::list(&mut client).collect::<Vec<_>>(), [Ok(table.clone())]);
+    table.destroy(&mut client).unwrap();
+    assert_eq!(Table::list(&mut client).count(), 0);
 }
 
 /// The released client writes and reads through each node, after a transaction has begun the history.
