@@ -9,6 +9,8 @@ mod exit_codes;
 mod load;
 #[path = "beachctl/prompt.rs"]
 mod prompt;
+#[path = "beachctl/tables.rs"]
+mod tables;
 #[path = "beachctl/text_files.rs"]
 mod text_files;
 #[path = "beachctl/top.rs"]

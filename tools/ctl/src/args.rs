@@ -2,6 +2,7 @@
 
 use super::help;
 use super::members::{NodeAt, parse_address, parse_node_at};
+use super::table::args::Table;
 use beachdb_base::LeaseId;
 use beachdb_base::limits::MAX_LEASE_TTL_MS;
 use beachdb_base::units::{parse_bytes, parse_duration};
@@ -91,6 +92,9 @@ pub enum Command {
     History(History),
     /// Write the lines of a file in batches, with progress
     Load(Load),
+    /// Store, load, and print rows with typed keys and JSON columns
+    #[command(subcommand)]
+    Table(Table),
     /// Grant, renew, and revoke leases, which delete their keys when they end
     #[command(subcommand)]
     Lease(Lease),
@@ -156,6 +160,7 @@ impl Command {
                 | Self::Keys(_)
                 | Self::Batch(_)
                 | Self::Txn(_)
+                | Self::Table(Table::Put(_) | Table::Set(_) | Table::Get(_) | Table::Del(_))
         )
     }
 
@@ -174,6 +179,7 @@ impl Command {
             Self::Watch(_) => "watch",
             Self::History(_) => "history",
             Self::Load(_) => "load",
+            Self::Table(_) => "table",
             Self::Lease(_) => "lease",
             Self::Lock(_) => "lock",
             Self::Elect(_) => "elect",
@@ -673,6 +679,14 @@ pub struct Load {
     /// Decode \xNN and the other escapes in keys and values, as scan prints them
     #[arg(long)]
     pub escapes: bool,
+    /// How the lines are sent.
+    #[command(flatten)]
+    pub sending: Sending,
+}
+
+/// What `load` and `table load` have in common.
+#[derive(ClapArgs, Debug)]
+pub struct Sending {
     /// Maximum number of lines in a batch
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub batch_lines: u32,

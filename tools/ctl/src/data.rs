@@ -18,7 +18,7 @@ use std::io::{self, BufWriter, IsTerminal, Write};
 use std::time::Instant;
 
 /// What a write expects of its key.
-fn expected(conditions: &Conditions) -> Option<Expect> {
+pub(super) fn expected(conditions: &Conditions) -> Option<Expect> {
     match conditions {
         Conditions { if_absent: true, .. } => Some(Expect::Absent),
         Conditions { if_exists: true, .. } => Some(Expect::Exists),

@@ -27,6 +27,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "watch",
             "history",
             "load",
+            "table",
         ],
     ),
     ("Coordination", &["lease", "lock", "elect"]),
@@ -50,7 +51,7 @@ Without a command, beachctl opens a prompt. If stdin is not a terminal, it runs 
 
 Keys and values are text with \\xNN \\n \\r \\t \\\\ \\\" escapes; --raw disables them.";
 
-const CONDITIONS: &str = "\
+pub(crate) const CONDITIONS: &str = "\
 If a condition (--if-absent, --if-exists, --if-seq) does not hold, nothing is written, and the exit code is 1.";
 
 const EXACTLY_ONCE: &str = "\
@@ -90,7 +91,7 @@ const JSON_ENTRY: &str = "\
 \"key\" and \"value\" contain escapes. \"key_text\" and \"text\" are the same data without escapes, if it is UTF-8. \
 \"key_base64\" and \"base64\" contain the bytes in base64.";
 
-const JSON_WRITTEN: &str = "{\"index\",\"first_seq\",\"last_seq\",\"ops\"}";
+pub(crate) const JSON_WRITTEN: &str = "{\"index\",\"first_seq\",\"last_seq\",\"ops\"}";
 
 const JSON_FAILURE: [&str; 2] = [
     "On failure: {\"error\":{\"code\",\"effect\",\"message\",\"retry_after_ms\"?,\"reason\"?}}",
@@ -98,17 +99,17 @@ const JSON_FAILURE: [&str; 2] = [
 ];
 
 /// What `--help` of one command shows after its options.
-struct Page {
+pub(crate) struct Page {
     /// As on the command line, without `beachctl`.
-    command: &'static str,
+    pub command: &'static str,
     /// One a line.
-    examples: &'static [&'static str],
+    pub examples: &'static [&'static str],
     /// Paragraphs; a line is folded where the terminal may end.
-    notes: &'static [&'static str],
+    pub notes: &'static [&'static str],
     /// The document of `--json`, and remarks about it.
-    json: &'static [&'static str],
+    pub json: &'static [&'static str],
     /// The meaning of exit code 1, besides that of all commands.
-    no: &'static str,
+    pub no: &'static str,
 }
 
 const PAGES: &[Page] = &[
@@ -733,6 +734,10 @@ const PAGES: &[Page] = &[
     },
 ];
 
+fn pages() -> impl Iterator<Item = &'static Page> {
+    PAGES.iter().chain(super::table::help::PAGES)
+}
+
 /// The help template of `beachctl` and of its prompt: clap has no groups for subcommands.
 #[must_use]
 pub fn template() -> String {
@@ -770,7 +775,7 @@ fn complete_in(parent: &str, command: clap::Command) -> clap::Command {
     let name = format!("{parent}{}", command.get_name());
     let parent = format!("{name} ");
     let command = command.mut_subcommands(|inner| complete_in(&parent, inner));
-    match PAGES.iter().find(|page| page.command == name) {
+    match pages().find(|page| page.command == name) {
         Some(page) => command.after_help(page.text()),
         None => command,
     }
@@ -798,7 +803,7 @@ impl Page {
 /// All examples of all commands.
 #[cfg(test)]
 pub(super) fn examples() -> impl Iterator<Item = &'static str> {
-    PAGES.iter().flat_map(|page| page.examples).copied()
+    pages().flat_map(|page| page.examples).copied()
 }
 
 #[cfg(test)]
@@ -828,7 +833,7 @@ mod tests {
         grouped.sort_unstable();
         known.sort_unstable();
         assert_eq!(grouped, known);
-        let mut pages: Vec<&str> = PAGES.iter().map(|page| page.command).collect();
+        let mut pages: Vec<&str> = pages().map(|page| page.command).collect();
         let mut leaves = leaves("", &args);
         pages.sort_unstable();
         leaves.sort_unstable();
@@ -847,7 +852,7 @@ mod tests {
 
     #[test]
     fn every_example_is_one_of_its_command() {
-        for page in PAGES {
+        for page in pages() {
             for example in page.examples {
                 let words = format!(" {} ", page.command);
                 assert!(format!("{example} ").contains(&words), "{}: {example}", page.command);

@@ -17,7 +17,8 @@
 //! | [`lease`] | lease: grant, renew, revoke, list, show; put with a lease |
 //! | [`lock`], [`elect`] | lock, elect: a command that runs only while it has a lock |
 //! | [`load`] | load: pipelined, in order, with progress and a line to resume from |
-//! | [`rows`] | the rows of the file for it |
+//! | [`rows`], [`chunks`] | the rows of the file for it, and their batches |
+//! | [`table`] | table: rows and columns, from and to CSV and NDJSON |
 //! | [`text_lines`] | the lines of text files, as Windows and spreadsheets save them |
 //! | [`nodes`] | status and stats of each node |
 //! | `new_cluster` | the notice that a cluster was formed minutes ago |
@@ -48,6 +49,7 @@ extern crate beachdb_terminal;
 pub mod args;
 pub mod batch;
 pub mod bytes;
+pub mod chunks;
 pub mod clients;
 pub mod completion;
 pub mod data;
@@ -75,6 +77,7 @@ pub mod scan;
 pub mod screen;
 pub mod script;
 pub mod survey;
+pub mod table;
 pub mod text_lines;
 pub mod top;
 pub mod trace;
@@ -234,6 +237,7 @@ fn run_only(session: &mut Session, command: &Command) -> Result<(), Failure> {
         Command::Watch(watch) => watch::run(session, watch),
         Command::History(history) => history::run(session, history),
         Command::Load(load) => load::run(session, load),
+        Command::Table(table) => table::run(session, table),
         Command::Lease(lease) => lease::run(session, lease),
         Command::Lock(lock) => lock::run(session, lock),
         Command::Elect(elect) => elect::run(session, elect),

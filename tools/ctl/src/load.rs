@@ -7,15 +7,15 @@
 //!   a later line of the same key always wins. A batch with an unknown outcome ends the load.
 //! - With `--exactly-once` the client's session sends a batch again even if its reply was lost, and it is applied once.
 //!   One batch is in flight at a time: a retry then overtakes nothing, and the order is kept.
-//! - Memory is bounded by the window: [`Rows`] bounds each batch.
+//! - Memory is bounded by the window: each batch has a bounded size.
 #![allow(clippy::disallowed_methods, reason = "a tool reads the user's files and times itself")]
 
 use super::Session;
-use super::args::Load;
+use super::args::{Load, Sending};
+use super::chunks::{Chunk, Chunks, Source};
 use super::exit::Exit;
 use super::output::{Failure, error_document};
 use super::rows::Rows;
-use beachdb_base::batch::WriteBatch;
 use beachdb_client::{self as client, Client, ClientError, Effect, Pipeline, Ticket, Written};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
@@ -28,18 +28,6 @@ use std::time::{Duration, Instant};
 const PIPELINE: u32 = 8;
 const FIRST_BACKOFF: Duration = Duration::from_millis(10);
 const LAST_BACKOFF: Duration = Duration::from_millis(500);
-
-/// The rows of a batch that is not acknowledged yet.
-pub(super) struct Chunk {
-    pub(super) batch: WriteBatch,
-    /// Where the first row begins.
-    pub(super) first_line: u64,
-    /// Where the last row ends.
-    pub(super) last_line: u64,
-    /// Bytes of the file up to its end.
-    pub(super) end_byte: u64,
-    pub(super) sent: Sent,
-}
 
 pub(super) enum Sent {
     No,
@@ -64,14 +52,30 @@ impl std::fmt::Display for Stop {
 
 /// `load`.
 pub fn run(session: &mut Session, args: &Load) -> Result<(), Failure> {
-    let json = session.out.json;
-    let patience = session.global.timeout;
-    let once = session.global.exactly_once;
-    if once && args.pipeline.is_some() {
+    check_usage(session, &args.sending)?;
+    let bytes = std::fs::metadata(&args.file).ok().filter(|m| m.is_file()).map(|m| m.len());
+    send(session, &mut Rows::open(args)?, bytes, &args.sending)
+}
+
+/// Refuses options that [`send`] cannot combine.
+pub fn check_usage(session: &Session, args: &Sending) -> Result<(), Failure> {
+    if session.global.exactly_once && args.pipeline.is_some() {
         let why = "load --exactly-once sends one batch at a time, to keep the order during retries";
         return Err(Failure::Usage(format!("{why}: remove --pipeline")));
     }
-    let input = Rows::open(args)?;
+    Ok(())
+}
+
+/// Writes the rows of a file, and reports the outcome. `file_bytes` is its length, if that is known.
+pub fn send(
+    session: &mut Session,
+    source: &mut dyn Source,
+    file_bytes: Option<u64>,
+    args: &Sending,
+) -> Result<(), Failure> {
+    let json = session.out.json;
+    let patience = session.global.timeout;
+    let once = session.global.exactly_once;
     let ack_log = args.ack_log.as_ref().map(|path| {
         OpenOptions::new()
             .create(true)
@@ -80,11 +84,10 @@ pub fn run(session: &mut Session, args: &Load) -> Result<(), Failure> {
             .map_err(|e| Failure::Failed(format!("cannot open {}: {e}", path.display())))
     });
     let mut loader = Loader {
-        args,
         window: args.pipeline.unwrap_or(PIPELINE) as usize,
         ack_log: ack_log.transpose()?,
-        progress: Progress::new(args),
-        input,
+        progress: Progress::new(file_bytes),
+        input: Chunks::new(source, args),
         chunks: VecDeque::new(),
         tally: Tally { acknowledged: args.resume_from - 1, ..Tally::default() },
         patience,
@@ -97,10 +100,11 @@ pub fn run(session: &mut Session, args: &Load) -> Result<(), Failure> {
     // Their replies were not awaited.
     loader.tally.lost |= loader.chunks.iter().any(|c| matches!(c.sent, Sent::InFlight(_)));
     loader.progress.finish();
-    for remark in loader.input.remarks() {
+    let Loader { tally, .. } = loader;
+    for remark in source.remarks() {
         eprintln!("beachctl: load: {remark}");
     }
-    report(&loader.tally, args, stop.err(), begun.elapsed(), json)
+    report(&tally, args, stop.err(), begun.elapsed(), json)
 }
 
 /// What is known so far.
@@ -132,10 +136,9 @@ impl Tally {
 }
 
 struct Loader<'a> {
-    args: &'a Load,
     /// Batches in flight at most.
     window: usize,
-    input: Rows,
+    input: Chunks<'a>,
     ack_log: Option<File>,
     progress: Progress,
     chunks: VecDeque<Chunk>,
@@ -146,7 +149,7 @@ struct Loader<'a> {
 impl Loader<'_> {
     /// One batch after the other, each written once.
     fn run_once(&mut self, session: &mut client::Session<'_>) -> Result<(), Stop> {
-        while let Some(chunk) = self.input.next_chunk(self.args).map_err(Stop::Input)? {
+        while let Some(chunk) = self.input.next_chunk().map_err(Stop::Input)? {
             self.tally.sent = chunk.last_line;
             let written = session.write(&chunk.batch).map_err(|e| {
                 self.tally.lost |= Exit::of(&e) == Exit::Unknown;
@@ -165,7 +168,7 @@ impl Loader<'_> {
         loop {
             let reading = Instant::now();
             while more && self.chunks.len() < self.window {
-                match self.input.next_chunk(self.args) {
+                match self.input.next_chunk() {
                     Ok(Some(chunk)) => self.chunks.push_back(chunk),
                     Ok(None) => more = false,
                     // The lines before the bad one are still worth finishing.
@@ -302,8 +305,7 @@ struct Progress {
 }
 
 impl Progress {
-    fn new(args: &Load) -> Self {
-        let total = std::fs::metadata(&args.file).ok().filter(|m| m.is_file()).map(|m| m.len());
+    fn new(total: Option<u64>) -> Self {
         let bar = match total {
             Some(total) => ProgressBar::new(total),
             None => ProgressBar::new_spinner(),
@@ -339,7 +341,7 @@ impl Progress {
 
 fn report(
     tally: &Tally,
-    args: &Load,
+    args: &Sending,
     stop: Option<Stop>,
     took: Duration,
     json: bool,

@@ -115,8 +115,12 @@ fn commands(entered: &str) -> impl Iterator<Item = &str> {
 pub(super) fn parse(line: &[u8]) -> Result<Entered, String> {
     let is_raw = |word: &Token| !word.quoted && word.bytes == b"--raw";
     let typed = words::split(line, true)?;
+    // JSON has escapes of its own.
+    let name =
+        typed.iter().find(|word| !word.is_keyword("beachctl") && !word.bytes.starts_with(b"--"));
+    let has_json = name.is_some_and(|name| name.is_keyword("table"));
     // That of `frame encode` is about its output.
-    let raw = typed.iter().any(is_raw) && !typed[0].is_keyword("frame");
+    let raw = has_json || typed.iter().any(is_raw) && !typed[0].is_keyword("frame");
     let mut tokens = if raw { typed } else { words::split(line, false)? };
     if tokens.len() > 1 && tokens[0].is_keyword("beachctl") {
         // A line of a shell, pasted.
@@ -134,6 +138,7 @@ pub(super) fn parse(line: &[u8]) -> Result<Entered, String> {
             Ok(text) if raw => text.to_owned(),
             // The commands resolve escapes themselves, so that their arguments are text here. It may name a file, which has none.
             Ok(text) if !text.is_ascii() => text.replace('\\', "\\\\"),
+            Err(_) if has_json => return Err("table takes UTF-8 only".to_owned()),
             Err(_) if raw => return Err("--raw takes UTF-8 only".to_owned()),
             _ => super::bytes::show(&token.bytes, false),
         });

@@ -1,17 +1,15 @@
-//! The rows of a tab-separated file, in chunks.
+//! The rows of a tab-separated file of keys and values.
 //!
-//! Blank lines and the title row count as lines of the file, and are in no chunk. With `--quoted` a row may have several lines.
+//! Blank lines and the title row count as lines of the file, and are skipped. With `--quoted` a row may have several lines.
 
 use super::args::Load;
-use super::load::{Chunk, Sent};
+use super::chunks::Source;
 use super::output::Failure;
 use super::text_lines::TextLines;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use beachdb_proto::text;
 
-/// A batch is closed when it has this many bytes, whatever `--batch-lines` says.
-const BATCH_BYTES: usize = 256 << 10;
 /// Longest row: a key and a value with every byte escaped, and the tab.
 const MAX_ROW_BYTES: usize = 4 * (MAX_KEY_BYTES + MAX_VALUE_BYTES) + 1;
 
@@ -19,14 +17,11 @@ const MAX_ROW_BYTES: usize = 4 * (MAX_KEY_BYTES + MAX_VALUE_BYTES) + 1;
 pub struct Rows {
     lines: TextLines,
     quoted: bool,
+    escapes: bool,
     /// The last row read.
     row: Row,
-    /// It is in no chunk yet.
-    is_pending: bool,
     /// The title row is still to come.
     header: bool,
-    /// Why the next row cannot be read, while the rows before it are in a chunk.
-    failed: Option<String>,
     /// The first line that has quotes around its key or value, while they are kept.
     quotes_at: Option<u64>,
 }
@@ -51,86 +46,10 @@ impl Rows {
             lines,
             quoted: args.quoted,
             row: Row::default(),
-            is_pending: false,
+            escapes: args.escapes,
             header: args.skip_header,
-            failed: None,
             quotes_at: None,
         }
-    }
-
-    /// The next chunk; `None` at the end. An error names the line; the rows before it are in earlier chunks.
-    pub(super) fn next_chunk(&mut self, args: &Load) -> Result<Option<Chunk>, String> {
-        let mut chunk: Option<Chunk> = None;
-        loop {
-            if chunk.as_ref().is_some_and(|c| {
-                c.batch.len() >= args.batch_lines as usize
-                    || c.batch.as_bytes().len() >= BATCH_BYTES
-            }) {
-                return Ok(chunk);
-            }
-            match self.next_row(args.resume_from) {
-                Ok(true) => {}
-                Ok(false) => return Ok(chunk),
-                Err(why) if chunk.is_none() => return Err(why),
-                Err(why) => {
-                    self.failed = Some(why);
-                    return Ok(chunk);
-                }
-            }
-            let next = chunk.get_or_insert_with(|| Chunk {
-                batch: WriteBatch::new(),
-                first_line: self.row.first_line,
-                last_line: 0,
-                end_byte: 0,
-                sent: Sent::No,
-            });
-            if let Err(why) = self.add_to(&mut next.batch, args.escapes) {
-                if next.batch.is_empty() {
-                    return Err(self.lines.at(&why));
-                }
-                // An invalid row, or one without room in this chunk, is tried again in the next one.
-                return Ok(chunk);
-            }
-            (next.last_line, next.end_byte) = (self.lines.number(), self.lines.position());
-            self.is_pending = false;
-        }
-    }
-
-    /// What the user should know about the file, after the last chunk.
-    pub fn remarks(&self) -> Vec<String> {
-        let mut remarks: Vec<String> = self.lines.encoding_remark().into_iter().collect();
-        if self.lines.is_cut() {
-            let line = self.lines.number();
-            remarks.push(format!("line {line}, the last one, does not end with a newline; check that the file is complete"));
-        }
-        if let Some(line) = self.lines.mixed_at() {
-            remarks.push(format!(
-                "line {line} ends with a carriage return, unlike line 1; the carriage return is not stored"
-            ));
-        }
-        if let Some(line) = self.quotes_at {
-            remarks.push(format!(
-                "line {line} has quotes around its key or value, which are stored; use --quoted to remove them"
-            ));
-        }
-        remarks
-    }
-
-    /// Advances to the next row to load; `false` at the end of the file.
-    fn next_row(&mut self, resume_from: u64) -> Result<bool, String> {
-        if let Some(why) = self.failed.take() {
-            return Err(why);
-        }
-        while !self.is_pending {
-            if !self.read_row()? {
-                return Ok(false);
-            }
-            if is_blank(&self.row.bytes) || std::mem::take(&mut self.header) {
-                continue;
-            }
-            self.is_pending = self.row.first_line >= resume_from;
-        }
-        Ok(true)
     }
 
     fn read_row(&mut self) -> Result<bool, String> {
@@ -168,7 +87,7 @@ impl Rows {
         Ok(true)
     }
 
-    fn add_to(&mut self, batch: &mut WriteBatch, escapes: bool) -> Result<(), String> {
+    fn put(&mut self, batch: &mut WriteBatch) -> Result<(), String> {
         let line = &self.row.bytes[..];
         let lone_returns = self.lines.lone_returns(line);
         let Some(tab) = self.row.tab else {
@@ -186,11 +105,46 @@ impl Rows {
         if !self.quoted && (is_in_quotes(key) || is_in_quotes(value)) {
             self.quotes_at = self.quotes_at.or(Some(self.row.first_line));
         }
-        if escapes {
+        if self.escapes {
             let plain = |bytes| text::unescape(bytes).map_err(|e| e.to_string());
             return batch.put(&plain(key)?, &plain(value)?).map_err(|e| e.to_string());
         }
         batch.put(key, value).map_err(|e| e.to_string())
+    }
+}
+
+impl Source for Rows {
+    fn next_row(&mut self) -> Result<Option<u64>, String> {
+        while self.read_row()? {
+            if !is_blank(&self.row.bytes) && !std::mem::take(&mut self.header) {
+                return Ok(Some(self.row.first_line));
+            }
+        }
+        Ok(None)
+    }
+
+    fn add_to(&mut self, batch: &mut WriteBatch) -> Result<(), String> {
+        self.put(batch).map_err(|why| self.lines.at(&why))
+    }
+
+    fn row_end(&self) -> (u64, u64) {
+        (self.lines.number(), self.lines.position())
+    }
+
+    fn remarks(&self) -> Vec<String> {
+        let mut remarks: Vec<String> = self.lines.encoding_remark().into_iter().collect();
+        remarks.extend(self.lines.cut_remark());
+        if let Some(line) = self.lines.mixed_at() {
+            remarks.push(format!(
+                "line {line} ends with a carriage return, unlike line 1; the carriage return is not stored"
+            ));
+        }
+        if let Some(line) = self.quotes_at {
+            remarks.push(format!(
+                "line {line} has quotes around its key or value, which are stored; use --quoted to remove them"
+            ));
+        }
+        remarks
     }
 }
 
@@ -234,6 +188,8 @@ fn is_in_quotes(field: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::args::Sending;
+    use crate::chunks::Chunks;
     use beachdb_base::batch::{BatchRef, Op};
 
     fn rows(text: &str, args: &Load) -> Rows {
@@ -248,17 +204,15 @@ mod tests {
             escapes: false,
             quoted: false,
             skip_header: false,
-            batch_lines,
-            pipeline: Some(1),
-            resume_from,
-            ack_log: None,
+            sending: Sending { batch_lines, pipeline: Some(1), resume_from, ack_log: None },
         }
     }
 
     fn ranges(text: &str, args: &Load) -> (Vec<(u64, u64)>, Option<String>) {
         let (mut out, mut input) = (Vec::new(), rows(text, args));
+        let mut chunks = Chunks::new(&mut input, &args.sending);
         loop {
-            match input.next_chunk(args) {
+            match chunks.next_chunk() {
                 Ok(Some(c)) => out.push((c.first_line, c.last_line)),
                 Ok(None) => return (out, None),
                 Err(why) => return (out, Some(why)),
@@ -321,7 +275,8 @@ mod tests {
         let text = "k\t\"Lima, \"\"Peru\"\"\"\r\n\"a\tb\"\t\"one\ntwo\"\t3\" wide\r\nc\t\"\"\r\n";
         let quoted = Load { quoted: true, ..args(10, 1) };
         let mut input = rows(text, &quoted);
-        let chunk = input.next_chunk(&quoted).unwrap().unwrap();
+        let mut chunks = Chunks::new(&mut input, &quoted.sending);
+        let chunk = chunks.next_chunk().unwrap().unwrap();
         assert_eq!((chunk.first_line, chunk.last_line), (1, 4));
         let puts: Vec<_> = BatchRef::parse(chunk.batch.as_bytes()).unwrap().ops().collect();
         let put = |key, value| Op::Put { key, value };
@@ -333,13 +288,21 @@ mod tests {
                 put(&b"c"[..], &b""[..])
             ]
         );
-        assert!(input.next_chunk(&quoted).unwrap().is_none() && input.remarks().is_empty());
-        assert_eq!(ranges(text, &Load { resume_from: 3, ..quoted }).0, [(4, 4)]);
+        assert!(chunks.next_chunk().unwrap().is_none() && input.remarks().is_empty());
+        assert_eq!(ranges(text, &Load { quoted: true, ..args(10, 3) }).0, [(4, 4)]);
 
         let (kept, why) = ranges("a\t1\nb\t\"2\n", &Load { quoted: true, ..args(1, 1) });
         assert_eq!((kept, why.unwrap().contains("quote of line 2")), (vec![(1, 1)], true));
         let mut input = rows("k\t\"v, w\"\n", &args(10, 1));
-        assert_eq!(input.next_chunk(&args(10, 1)).unwrap().unwrap().batch.len(), 1);
+        assert_eq!(
+            Chunks::new(&mut input, &args(10, 1).sending)
+                .next_chunk()
+                .unwrap()
+                .unwrap()
+                .batch
+                .len(),
+            1
+        );
         assert!(input.remarks()[0].contains("--quoted"));
     }
 }

@@ -7,6 +7,7 @@ use super::Session;
 use super::args::{Command, Frame, FrameExplain, FrameInput};
 use super::output::Failure;
 use super::repl::{Entered, parse};
+use super::table::args::Table;
 use super::text_lines::TextLines;
 use beachdb_base::limits::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use std::io::Write;
@@ -53,7 +54,10 @@ pub fn run(session: &mut Session) -> Result<(), Failure> {
         let flushed = std::io::stdout().flush().map_err(|e| (Failure::from(e), session.out));
         match (result.and(flushed), &entered.command) {
             (Ok(()), _) => {}
-            (Err((failure @ Failure::Silent, _)), Command::Get(_) | Command::Mget(_)) => {
+            (
+                Err((failure @ Failure::Silent, _)),
+                Command::Get(_) | Command::Mget(_) | Command::Table(Table::Get(_)),
+            ) => {
                 missing = missing.or(Some(failure));
             }
             (Err((Failure::OutputClosed, _)), _) => is_read = false,
@@ -90,6 +94,8 @@ fn reads_stdin(command: &Command) -> bool {
         Command::Batch(batch) => batch.file.as_os_str() == "-",
         Command::Txn(txn) => txn.file.as_os_str() == "-",
         Command::Load(load) => load.file.as_os_str() == "-",
+        Command::Table(Table::Put(put)) => is_stdin(&put.file),
+        Command::Table(Table::Load(load)) => load.file.as_os_str() == "-",
         Command::Frame(Frame::Decode(input) | Frame::Explain(FrameExplain { input, .. })) => {
             let FrameInput { hex, file, .. } = input;
             is_stdin(file) || hex.iter().any(|word| word == "-")

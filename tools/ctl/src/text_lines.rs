@@ -43,6 +43,8 @@ pub struct TextLines {
     name: String,
     /// Longest line, without its end.
     line_bytes_max: usize,
+    /// The last byte of each line.
+    terminator: u8,
     /// Of the last line read; 0 before the first.
     number: u64,
     /// Bytes of the lines that were read, after conversion.
@@ -88,6 +90,7 @@ impl TextLines {
             input,
             name,
             line_bytes_max,
+            terminator: b'\n',
             number: 0,
             converted: 0,
             source,
@@ -98,12 +101,18 @@ impl TextLines {
         }
     }
 
+    /// Reads a file whose lines end with `\r` alone.
+    #[must_use]
+    pub fn with_lone_returns(self) -> Self {
+        Self { terminator: b'\r', ..self }
+    }
+
     /// Replaces `line` with the next line; `false` at the end of the file. An error names the line.
     pub fn next(&mut self, line: &mut Vec<u8>) -> Result<bool, String> {
         line.clear();
         // Its end, and marks.
         let read_max = self.line_bytes_max + 2 + MARK.len();
-        let read = self.input.by_ref().take(read_max as u64).read_until(b'\n', line);
+        let read = self.input.by_ref().take(read_max as u64).read_until(self.terminator, line);
         let read = read.map_err(|e| format!("{} line {}: {e}", self.name, self.number + 1))?;
         if read == 0 {
             return Ok(false);
@@ -153,7 +162,12 @@ impl TextLines {
 
     /// What is wrong with the last line read, and where it is.
     pub fn at(&self, why: &str) -> String {
-        format!("{} line {}: {why}", self.name, self.number)
+        self.at_line(self.number, why)
+    }
+
+    /// The same for an earlier line.
+    pub fn at_line(&self, line: u64, why: &str) -> String {
+        format!("{} line {line}: {why}", self.name)
     }
 
     /// What is wrong with an earlier line, from a column on.
@@ -164,6 +178,14 @@ impl TextLines {
     /// Whether the last line read has no end, so that it may be a part of one.
     pub fn is_cut(&self) -> bool {
         self.number > 0 && self.last == LineEnd::None
+    }
+
+    /// What to tell the user if the file may be a part of one.
+    pub fn cut_remark(&self) -> Option<String> {
+        let line = self.is_cut().then_some(self.number)?;
+        Some(format!(
+            "line {line}, the last one, does not end with a newline; check that the file is complete"
+        ))
     }
 
     /// The first line that ends with `\r\n`, in a file whose first line ends with `\n`.

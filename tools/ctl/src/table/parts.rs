@@ -1,0 +1,54 @@
+//! The parts of a key, from and to text. Only the type `bytes` has escapes.
+
+use super::json_string;
+use crate::bytes::show;
+use crate::output::Failure;
+use beachdb_client::table::{KeyColumn, Part, PartType, Table};
+use beachdb_proto::text;
+use serde_json::value::{RawValue, to_raw_value};
+
+/// Reads one part. An error names its column.
+pub fn from_text(column: &KeyColumn, word: &str) -> Result<Part, String> {
+    let part = match column.part_type {
+        PartType::Text => Ok(Part::from(word)),
+        PartType::Bytes => {
+            text::unescape(word.as_bytes()).map(Part::Bytes).map_err(|e| e.to_string())
+        }
+        PartType::Int => whole(word)
+            .map(Part::Int)
+            .ok_or_else(|| format!("{} is not a whole number of at most 64 bits", excerpt(word))),
+    };
+    part.map_err(|why| format!("the key's part {:?}: {why}", column.name))
+}
+
+/// Some programs write 12 as `12.0`. Three zeros could be a group of thousands.
+fn whole(word: &str) -> Option<i64> {
+    word.strip_suffix(".0").or_else(|| word.strip_suffix(".00")).unwrap_or(word).parse().ok()
+}
+
+/// Reads the first parts of a key from the command line.
+pub fn from_words(table: &Table, words: &[String]) -> Result<Vec<Part>, Failure> {
+    if words.len() > table.key().len() {
+        let (name, key) = (table.name(), table.key_text());
+        return Err(Failure::Usage(format!("too many parts: table {name} has the key {key}")));
+    }
+    let part = |(column, word): (&KeyColumn, &String)| from_text(column, word);
+    table.key().iter().zip(words).map(part).collect::<Result<_, _>>().map_err(Failure::Usage)
+}
+
+/// A part as the value of a column.
+pub fn to_json(part: &Part) -> Box<RawValue> {
+    match part {
+        Part::Text(text) => json_string(text),
+        Part::Bytes(bytes) => json_string(&show(bytes, false)),
+        Part::Int(number) => to_raw_value(number).expect("every integer has a JSON form"),
+    }
+}
+
+/// The beginning of a text, in quotes, for a message.
+pub fn excerpt(text: &str) -> String {
+    match text.char_indices().nth(60) {
+        Some((end, _)) => format!("{:?}…", &text[..end]),
+        None => format!("{text:?}"),
+    }
+}

@@ -1,0 +1,294 @@
+//! How files become rows. Tests with a server are in `tools/tests/beachctl/tables.rs`.
+
+use super::args::{Decimal, Load};
+use super::input::Input;
+use super::load::{Summary, format_of};
+use super::{cells, csv};
+use beachdb_client::table::Table;
+use clap::Parser;
+
+#[derive(Parser)]
+struct Line {
+    #[command(flatten)]
+    load: Load,
+}
+
+/// The first rows of a file, and all remarks.
+fn read_with(key: &str, file: &[u8], options: &str) -> Result<(Vec<String>, String), String> {
+    let table = Table::new("t", key.split(',').map(|part| part.parse().unwrap())).unwrap();
+    let args = Line::parse_from(["load", "t"].into_iter().chain(options.split_whitespace())).load;
+    let input = Input::copy_of(&mut &file[..], "f".into(), args.encoding)?;
+    let format = format_of(&input, &table, &args)?;
+    let summary = Summary::of(&input, &table, &*format)?;
+    let remarks = [input.remarks, format.remarks(), summary.remarks].concat().join("\n");
+    Ok((summary.sample.iter().map(ToString::to_string).collect(), remarks))
+}
+
+/// The values of column `v` in a file with semicolons, and all remarks.
+fn column(cells: &[&str], options: &str) -> Result<(String, String), String> {
+    let rows = cells.iter().enumerate().map(|(n, cell)| format!("{n};{cell}\n"));
+    let file = format!("k;v\n{}", rows.collect::<String>());
+    let (rows, remarks) = read_with("k:int", file.as_bytes(), options)?;
+    let value = |row: &String| {
+        row.split_once("\"v\": ").map_or("-", |(_, v)| v.trim_end_matches('}')).to_owned()
+    };
+    Ok((rows.iter().map(value).collect::<Vec<_>>().join(" "), remarks))
+}
+
+const KEY: &str = "station,at:int";
+const FILE: &str =
+    "station,at,c,note,ok\nKöln,1,-17.5,\"a, \"\"b\"\"\nc\",true\noslo,2000,1234.25,,false\n";
+const ROWS: [&str; 2] = [
+    r#"{"station": "Köln", "at": 1, "c": -17.5, "note": "a, \"b\"\nc", "ok": true}"#,
+    r#"{"station": "oslo", "at": 2000, "c": 1234.25, "ok": false}"#,
+];
+
+#[test]
+fn csv_is_the_same_data_however_it_was_saved() {
+    let german = "Wetter;;;;\r\nstation;Köln;;;\r\n;;;;\r\nStation ;AT;c;note;ok\r\n\
+                  Köln;1;-17,5;\"a, \"\"b\"\"\nc\";TRUE\r\n;;;;\r\noslo;2.000;1.234,25;;FALSE\r\n";
+    let utf16 = format!("\u{feff}{}", german.replace(';', "\t"));
+    let files: Vec<Vec<u8>> = vec![
+        FILE.into(),
+        FILE.trim_end().into(),
+        FILE.replace('\n', "\r\n").into(),
+        FILE.replace('\n', "\r").into(),
+        FILE.replace('\n', "\r\r\n").into(),
+        (FILE.replace('\n', "\r") + "\n").into(),
+        format!("\u{feff}{FILE}\n  \n,,,,\n").into(),
+        format!("sep=,\n{FILE}").into(),
+        format!("The \"daily report\n[draft]\n\n{FILE}").into(),
+        FILE.replace("\noslo", "\nstation,at,c,note,ok\noslo").into(),
+        FILE.replace("ok\n", "ok,\n").replace("e\n", "e,\n").into(),
+        FILE.replace(",1,-17.5,", " , \"1.0\" , −17.5, ").into(),
+        FILE.replace("2000,1234.25", "\"2,000\",\"1,234.25\"").into(),
+        german.into(),
+        german.replace(';', "|").replace('.', "\u{a0}").into(),
+        encoding_rs::WINDOWS_1252.encode(german).0.into(),
+        utf16.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+    ];
+    for file in files {
+        let rows = read_with(KEY, &file, "").map(|(rows, _)| rows);
+        assert_eq!(rows, Ok(ROWS.map(String::from).into()), "{}", file.escape_ascii());
+    }
+}
+
+#[test]
+fn csv_without_a_header_needs_names() {
+    let (_, rows) = FILE.split_once('\n').unwrap();
+    assert!(read_with(KEY, rows.as_bytes(), "").unwrap_err().contains("use --columns"));
+    for file in [rows, FILE] {
+        assert_eq!(
+            read_with(KEY, file.as_bytes(), "--columns station,at,c,note,ok").unwrap().0,
+            ROWS
+        );
+    }
+    let (skipped, _) = read_with(KEY, rows.as_bytes(), "--columns station,at,-,-,ok").unwrap();
+    assert_eq!(skipped[1], r#"{"station": "oslo", "at": 2000, "ok": false}"#);
+}
+
+#[test]
+fn encoding_is_never_guessed_silently() {
+    let (_, remarks) = read_with("k", b"k\nK\xf6ln\n", "").unwrap();
+    assert!(remarks.contains("read as windows-1252; if \"Köln\" in line 2"), "{remarks}");
+    for (label, text) in
+        [("windows-1251", "Москва"), ("shift_jis", "表示"), ("windows-1250", "Łódź, mało")]
+    {
+        let encoding = encoding_rs::Encoding::for_label(label.as_bytes()).unwrap();
+        let file = encoding.encode(&format!("k\n\"{text}\"\n")).0.into_owned();
+        assert!(
+            read_with("k", &file, "").unwrap_err().contains("f line 2 is not UTF-8"),
+            "{label}"
+        );
+        let (rows, _) = read_with("k", &file, &format!("--encoding {label}")).unwrap();
+        assert_eq!(rows, [format!("{{\"k\": \"{text}\"}}")]);
+    }
+    assert!(read_with("k", b"k\nK\xc3\xb6ln\nK\xf6ln\n", "").is_err(), "two encodings");
+    let (rows, _) = read_with("k", "\u{feff}k\nö\n".as_bytes(), "--encoding latin1").unwrap();
+    assert_eq!(rows, [r#"{"k": "ö"}"#], "a byte-order mark is certain");
+}
+
+#[test]
+fn column_is_converted_whole_or_not_at_all() {
+    for (cells, options, values) in [
+        (&["1", "", "-2.50", ".5", "1.2E+3"][..], "", "1 - -2.50 0.5 1.2E+3"),
+        (&["1,234", "0,5"], "", "1.234 0.5"),
+        (&["1,234", "0.5"], "", "1234 0.5"),
+        (&["1,234"], "--decimal point", "1234"),
+        (&["1,234"], "--decimal comma", "1.234"),
+        (&["1,234"], "--text V", r#""1,234""#),
+        (&["1,234", "x"], "", r#""1,234" "x""#),
+        (&["0,5", "0.5"], "", r#""0,5" "0.5""#),
+        (&["10115", "01234"], "", r#""10115" "01234""#),
+        (&["1", "n/a"], "--null n/a", "1 -"),
+        (&["true", "1"], "", r#""true" "1""#),
+    ] {
+        assert_eq!(column(cells, options).unwrap().0, values, "{cells:?}");
+    }
+    let (_, remarks) = column(&["1", "n/a"], "").unwrap();
+    assert!(remarks.contains("\"v\" is text, because line 3 has \"n/a\""), "{remarks}");
+    for cell in ["1,234", "1.234"] {
+        let why = column(&["7", cell], "").unwrap_err();
+        assert!(
+            why.starts_with(&format!("f line 3: \"{cell}\"")) && why.contains("--decimal"),
+            "{why}"
+        );
+    }
+    let first = |file: &str| read_with("k", file.as_bytes(), "").unwrap().0.remove(0);
+    assert_eq!(first("k,v\na,1.234\n"), r#"{"k": "a", "v": 1.234}"#);
+    assert_eq!(first("k;v;w\na;1.234;0,5\n"), r#"{"k": "a", "v": 1234, "w": 0.5}"#);
+}
+
+#[test]
+fn identifiers_are_not_numbers() {
+    let texts = [
+        "007",
+        "+4712345",
+        "123 456",
+        "192.168.100.200",
+        "1E10",
+        "1.2.3",
+        "31.01.2024",
+        "NaN",
+        "1.",
+        "-",
+        "e",
+        "12345678901234567890",
+    ];
+    for text in texts {
+        assert_eq!(
+            [Decimal::Point, Decimal::Comma].map(|d| cells::number(text, d)),
+            [None, None],
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn invalid_file_is_refused_with_line_and_cause() {
+    let row = r#"{"station": "a", "at": 1}"#;
+    for (file, cause) in [
+        ("", "f is empty"),
+        (
+            "station,time\na,1\n",
+            "(station:text,at:int); the widest of the first rows is \"station, time\"",
+        ),
+        ("station,at,c,c\n", "two columns have the name \"c\""),
+        ("station,at\na,1\n\"b,2\nc,3\n", "line 3: the quote of cell 1 is not closed"),
+        ("station,at\n\"a\"b,1\n", "line 2: cell 1 continues after its closing quote"),
+        ("station,at,c\na,1\n", "line 2: expected 3 cells, but found 2; the row begins with \"a\""),
+        ("station,at,c\na,1,17,5\n", "expected 3 cells, but found 4"),
+        ("station,at\na,1\nTotal,\n", "line 3: the key's part \"at\" is empty"),
+        ("station,at\na,1.5\n", "line 2: the key's part \"at\": \"1.5\" is not a whole number"),
+        ("station;at\na;1.000\n", "use --decimal"),
+        (&format!("station,at\n{},1\n", "k".repeat(8200)), "line 2: the encoded key has"),
+        (&format!("{row}\n{{\"at\": 1}}\n"), "line 2: the key's part \"station\" is missing"),
+        (&format!("{row}\n{row},\n"), "line 2: expected one JSON object per line: trailing"),
+        (&format!("[{row}]"), "jq -c '.[]'"),
+        ("{\n  \"at\": 1\n}\n", "jq -c ."),
+        (r#"{"station": null, "at": 1}"#, "must be a string or a number"),
+        (
+            "station,at,name,note\na,1,Doe, John,\nb,2,x,y\n",
+            "line 2: expected 4 cells, but found 5",
+        ),
+        ("station,at\ra,1\nb,2\r", "line 2: the file has different kinds of line ends"),
+        (
+            &format!("station,at,c\n{}at,c,station\n", "a,1,2\n".repeat(50)),
+            "line 52: the header is repeated",
+        ),
+        ("PK\x03\x04", "workbook"),
+    ] {
+        let why = read_with(KEY, file.as_bytes(), "").unwrap_err();
+        assert!(why.contains(cause), "{why}");
+    }
+}
+
+#[test]
+fn ndjson_keeps_its_values() {
+    let file = format!("\u{feff}{}\r\n \r\n{}", ROWS[0], ROWS[1].replace("2000", "\"2000\""));
+    assert_eq!(
+        read_with(KEY, file.as_bytes(), ""),
+        Ok((ROWS.map(String::from).into(), String::new()))
+    );
+}
+
+#[test]
+fn doubtful_layout_needs_an_option() {
+    for (file, options, cause, option, row) in [
+        (
+            "a;17,5\n",
+            "--columns k,c",
+            "use --separator",
+            "--separator ;",
+            r#"{"k": "a", "c": 17.5}"#,
+        ),
+        ("k:c\na:1\n", "", "use --separator", "--separator :", r#"{"k": "a", "c": 1}"#),
+        (
+            "K;Oslo\n\nk;c\na;1\n",
+            "",
+            "line 1 and line 3",
+            "--header-line 3",
+            r#"{"k": "a", "c": 1}"#,
+        ),
+        (
+            ",k\n0,a\n1,k\n",
+            "",
+            "line 1 and line 3",
+            "--header-line 1",
+            r#"{"k": "a", "column_1": 0}"#,
+        ),
+        (
+            "x,y\na,1\n",
+            "",
+            "use --columns",
+            "--header-line 1 --columns k,c",
+            r#"{"k": "a", "c": 1}"#,
+        ),
+    ] {
+        let why = read_with("k", file.as_bytes(), options).unwrap_err();
+        assert!(why.contains(cause), "{why}");
+        assert_eq!(
+            read_with("k", file.as_bytes(), &format!("{options} {option}")).unwrap().0[0],
+            row
+        );
+    }
+    assert_eq!(read_with("k", b"k\na\nk\n", "").unwrap().0.len(), 2, "a row that is the name");
+    assert_eq!(read_with("k", b"k,7\n", "--columns k,n").unwrap().0.len(), 1);
+}
+
+#[test]
+fn surprises_are_reported() {
+    for (file, remark) in [
+        ("k,v\na,1\nb,2\na,3\n", "line 4 has the same key as line 2"),
+        ("k,v\na,1\nTotal,1\n", "in line 3, begins with \"Total\""),
+        ("Report\nk,v\na,1\n", "the lines above line 2 are skipped"),
+        ("k,v\na,1\nK,V\nb,2\n", "line 3 repeats the header"),
+        ("k,v\na,17", "check that the file is complete"),
+        ("k,v,\na,17,5,\n", "line 2 has data after the last named column"),
+        ("k,v\n", "the file has no rows"),
+        ("k;v;w\na;1.234;2.1\n", "column \"v\" is read with a decimal point"),
+        ("k,v\na,\"1,2\"\n", "column \"v\" is read with a decimal comma"),
+    ] {
+        let (_, remarks) = read_with("k", file.as_bytes(), "").unwrap();
+        assert!(remarks.contains(remark), "{file}: {remarks}");
+    }
+    assert_eq!(read_with(KEY, FILE.as_bytes(), "").unwrap().1, "");
+    let (rows, _) = read_with("k", b"k,price,sizes\na,1.234,\"1,2\"\n", "").unwrap();
+    assert!(rows[0].contains("\"price\": 1.234"), "{rows:?}");
+}
+
+#[test]
+fn written_cell_is_no_formula_and_reads_back() {
+    let alphabet = ["", "=", "+", "-", "@", "'", "\"", ",", " ", "\t", "\n", "é"];
+    let pairs: Vec<String> =
+        alphabet.iter().flat_map(|a| alphabet.map(|b| format!("{a}{b}"))).collect();
+    for text in pairs.iter().flat_map(|pair| alphabet.map(|c| format!("{pair}{c}"))) {
+        let cell = csv::text_cell(&text);
+        let shown = cell.strip_prefix('"').unwrap_or(&cell).trim_start();
+        assert!(!shown.starts_with(['=', '+', '-', '@']), "{cell}");
+        let line = format!("{cell},x");
+        let mut lines = line.split('\n').map(str::to_owned);
+        let cells = csv::record(lines.next().unwrap(), ',', || Ok(lines.next()));
+        assert_eq!(cells, Ok(vec![Some(text), Some("x".into())]));
+    }
+}
