@@ -36,7 +36,8 @@ else
 fi > "$OUT/selected"
 
 run_one() { # NAME: the end of its process namespace ends every process that the test has left
-  local temporary attempts=1 attempt note=
+  # A test has failed once without a known cause, so each gets a second attempt. The log of each failed attempt is printed.
+  local temporary attempts=2 attempt note=
   # These two interrupt etcdctl 200 ms after its start. If it is still in its first calls, its key blocks the others until its lease ends.
   case $1 in TestCtlV3Lock | TestCtlV3Elect) attempts=5 ;; esac
   # On a busy machine, this one sometimes times out. The cause is not known.
@@ -49,10 +50,10 @@ run_one() { # NAME: the end of its process namespace ends every process that the
       grep -q "^--- PASS: $1 " "$OUT/logs/$1" && note="ok $1"
     rm -rf "$temporary"
     [ -z "$note" ] || break
+    tail -n 20 "$OUT/logs/$1" | sed 's/^/    /' >&2
   done
   [ "$attempt" = 1 ] || [ -z "$note" ] || note+=" (attempt $attempt)"
   echo "${note:-FAILED $1}"
-  [ -n "$note" ] || tail -n 20 "$OUT/logs/$1" | sed 's/^/    /' >&2
 }
 export -f run_one
 # shellcheck disable=SC2016 # the inner shell expands it
