@@ -13,6 +13,20 @@ use std::os::fd::BorrowedFd;
 /// What one read takes in a batch, or while the server holds many bytes of half-received requests.
 pub const SMALL_READ_BYTES: usize = 4 << 10;
 
+/// Whether each of a connection's last two reads was large. One is not enough, because the rest of a large request is a small read.
+#[derive(Default)]
+pub struct ReadSizes([bool; 2]);
+
+impl ReadSizes {
+    fn note(&mut self, bytes: usize) {
+        self.0 = [self.0[1], bytes >= SMALL_READ_BYTES];
+    }
+
+    fn are_small(&self) -> bool {
+        self.0 == [false; 2]
+    }
+}
+
 slotmap::new_key_type! {
     /// Names a connection: slot and generation.
     pub struct LinkKey;
@@ -103,8 +117,8 @@ pub struct Link {
     pub readable: bool,
     /// Whether a short read has emptied it.
     pub short_reads: ShortReads,
-    /// Its last request did not fit into a small read, so it reads alone.
-    pub is_bulky: bool,
+    /// Whether it reads alone.
+    pub read_sizes: ReadSizes,
     /// In `ready`, since then.
     pub queued: Option<Nanos>,
     /// In `dirty`.
@@ -125,8 +139,7 @@ impl Link {
     /// The same for a read that is done, into a buffer of `room` bytes.
     pub fn note_read(&mut self, read: io::Result<usize>, room: usize) -> io::Result<Option<usize>> {
         if let Ok(bytes) = read {
-            let ends_bulky_request = self.is_bulky && self.connection.held_bytes() > 0;
-            self.is_bulky = bytes >= SMALL_READ_BYTES || ends_bulky_request;
+            self.read_sizes.note(bytes);
         }
         self.short_reads.note_read(&self.socket, &mut self.readable, read, room)
     }
@@ -135,7 +148,7 @@ impl Link {
     pub fn for_small_read(&self) -> Option<BorrowedFd<'_>> {
         let reads_first =
             self.wants_read() && !self.connection.can_resume() && self.lingering.is_none();
-        self.socket.plain().filter(|_| reads_first && !self.is_bulky)
+        self.socket.plain().filter(|_| reads_first && self.read_sizes.are_small())
     }
 
     /// The socket and its output, if a batch can send that.
@@ -187,5 +200,16 @@ mod tests {
         for token in [0, 1, 2, 3, 16, (1 << 32) - 1] {
             assert_eq!(links.get(LinkKey::of(token)), None, "{token}");
         }
+    }
+
+    #[test]
+    fn large_requests_are_read_alone_until_they_end() {
+        let mut sizes = ReadSizes::default();
+        let reads = [100, SMALL_READ_BYTES, 34, SMALL_READ_BYTES + 34, 100, 100];
+        let next_is_batched = reads.map(|bytes| {
+            sizes.note(bytes);
+            sizes.are_small()
+        });
+        assert_eq!(next_is_batched, [true, false, false, false, false, true]);
     }
 }

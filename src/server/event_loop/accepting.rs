@@ -13,7 +13,7 @@ use crate::accept;
 use crate::caller::{Caller, Usage};
 use crate::connection::Connection;
 use crate::counters::CloseReason;
-use crate::link::{EVENTS, Link, LinkKey, ShortReads};
+use crate::link::{EVENTS, Link, LinkKey, ReadSizes, ShortReads};
 use crate::service::Service;
 use crate::transport::Transport;
 use beachdb_base::Nanos;
@@ -137,7 +137,7 @@ impl<S: Service> EventLoop<S> {
                 connection,
                 readable: true,
                 short_reads: ShortReads::default(),
-                is_bulky: false,
+                read_sizes: ReadSizes::default(),
                 queued: Some(now),
                 dirty: false,
                 refused,
