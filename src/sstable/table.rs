@@ -244,7 +244,7 @@ impl Table {
     }
 
     /// Reads data block `i` with its neighbors, while the cache has free room for the whole table. After a start or a compaction, the cache
-    /// is then warm after far fewer misses. The neighbors are the first to be evicted.
+    /// is then warm after far fewer misses. The neighbors are cached like the blocks of a scan.
     ///
     /// `None` means that the caller reads the block alone, so that a damaged neighbor fails no lookup.
     #[cold]

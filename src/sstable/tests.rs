@@ -837,13 +837,13 @@ fn a_read_from_memory_only_says_what_needs_the_disk_and_never_touches_it() {
     assert_eq!((bytes, blocks), (0, 0));
 }
 
-/// A table of more than 200 blocks, and its number of keys.
+/// A table that is larger than one shard of a cache, and its number of keys.
 fn large_table() -> (Vec<u8>, u32) {
     let mut model = Model::new();
-    for i in 0..8_000u32 {
+    for i in 0..24_000u32 {
         put(&mut model, format!("{i:06}").as_bytes(), 1, Some(&[i as u8; 100]));
     }
-    (build(&model, &small_options(4096, 16)), 8_000)
+    (build(&model, &small_options(4096, 16)), 24_000)
 }
 
 /// Looks up every key, and returns how many lookups have failed.
