@@ -1,4 +1,4 @@
-//! [`Chunks`]: the rows of a file, in batches of a bounded size.
+//! The rows of a file, in batches of a bounded size.
 
 use super::args::Sending;
 use super::load::Sent;
