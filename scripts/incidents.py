@@ -204,6 +204,10 @@ def flood(cluster: Cluster) -> None:
         nodes = json.loads(cluster.must("--json", "--timeout=10s", "clients"))["nodes"]
         return sum(user["connections"] for node in nodes for user in node["clients"]["users"] if user["user"] == "team")
 
+    def writes_have_ended() -> bool:
+        seconds = [line.split() for line in (RUN / "flood.log").read_text().splitlines() if " op/s " in line]
+        return [words[2] for words in seconds[-2:]] == ["0", "0"]
+
     load = ["--workload=put", "--clients=48", "--keys=8", "--value-size=4194304", "--key-prefix=team/", "--duration=60s", "--no-probe", "--overwrite"]
     with open(RUN / "flood.log", "wb") as log:
         endpoints = f"--endpoints={cluster.environment['BEACHCTL_ENDPOINTS']}"
@@ -211,8 +215,11 @@ def flood(cluster: Cluster) -> None:
     remedy = diagnose(cluster, "user team causes most of the load", "now|soon|note", never="or replace it")
     check(connections() >= 24, "beachctl clients does not list the connections of the flood")
     (RUN / "new.token").write_text(cluster.must("--timeout=20s", *command(remedy, "user token team")))
-    cluster.must("--timeout=20s", *command(remedy, "clients kill --of-user team"))
-    wait_for("the end of the flood", lambda: connections() == 0, limit_s=10)
+    kill = ["--timeout=20s", *command(remedy, "clients kill --of-user team")]
+    cluster.must(*kill)
+    wait_for("the end of the flood", writes_have_ended, limit_s=20)
+    # A lagging node may have accepted the old token after the kill. Such a connection loses its rights, but stays open.
+    wait_for("the end of its connections", lambda: connections() == 0 or cluster.ctl(*kill).returncode == 0 and connections() == 0, limit_s=20)
     writer.kill()
     writer.wait()
     (RUN / "new.token").replace(RUN / "team.token")
