@@ -12,7 +12,8 @@ use serde_json::value::RawValue;
 
 /// Marks between thousands that are never a decimal mark. A plain space is not one, because phone numbers have it.
 const GROUP_MARKS: [char; 4] = ['\u{a0}', '\u{202f}', '\'', '’'];
-const DECIMALS: [Decimal; 2] = [Decimal::Point, Decimal::Comma];
+/// Both marks, in the order of their discriminants.
+pub const DECIMALS: [Decimal; 2] = [Decimal::Point, Decimal::Comma];
 
 /// What the cells of a column become.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -45,7 +45,7 @@ pub fn to_json(part: &Part) -> Box<RawValue> {
     }
 }
 
-/// The beginning of a text, in quotes, for a message.
+/// Quotes the beginning of a text, so that a message can show it.
 pub fn excerpt(text: &str) -> String {
     match text.char_indices().nth(60) {
         Some((end, _)) => format!("{:?}…", &text[..end]),

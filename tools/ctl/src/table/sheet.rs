@@ -155,8 +155,8 @@ impl<'a> Sheet<'a> {
         if column.part_type != PartType::Int {
             return parts::from_text(column, text);
         }
-        let readings = [Decimal::Point, Decimal::Comma]
-            .map(|decimal| cells::number(text, self.decimal.unwrap_or(decimal)));
+        let readings =
+            cells::DECIMALS.map(|decimal| cells::number(text, self.decimal.unwrap_or(decimal)));
         match readings {
             [Some(point), Some(comma)] if point != comma => Err(format!(
                 "the key's part {:?}: {text:?} is ambiguous, because its mark may be a decimal mark or a thousands separator; use --decimal",
