@@ -31,9 +31,9 @@ fn run() -> i32 {
     // Wrong flags, --help, and --version end the process here: 2, 0, and 0.
     let (cli, given) = Given::read(std::env::args_os()).unwrap_or_else(|e| e.exit());
     warn(given.warnings());
-    let checkpoint = match &cli.command {
+    let restore = match &cli.command {
         None => None,
-        Some(Command::Restore(args)) if !args.no_start => Some(args.from.as_path()),
+        Some(Command::Restore(args)) if !args.no_start => Some(args),
         Some(command) => return run_command(command, &given),
     };
     let config = match given.load(&OsDisk::new()) {
@@ -46,7 +46,7 @@ fn run() -> i32 {
         Err(e) => return code(Err(format!("cannot start the log: {e}"))),
     };
     let reloader = server::Reloader::new(given, config, logging, Arc::new(OsDisk::new()));
-    code(server::run(reloader, checkpoint))
+    code(server::run(reloader, restore))
 }
 
 /// The commands that run no daemon.
@@ -64,7 +64,7 @@ fn run_command(command: &Command, given: &Given) -> i32 {
         }
         Command::Restore(args) => match given.load(&disk) {
             Ok(config) => {
-                code(server::restore::run(&args.from, &config, &os::env(), &mut random, &mut out))
+                code(server::restore::run(args, &config, &os::env(), &mut random, &mut out))
             }
             Err(e) => wrong(&e),
         },

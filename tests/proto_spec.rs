@@ -220,6 +220,17 @@ fn examples() -> Vec<(&'static str, Vec<u8>)> {
         leader: "10.0.0.2:7400".into(),
         ..ErrorReply::new(ErrorCode::NotLeader, Effect::NotApplied, "node 2 leads")
     });
+    let child = beachdb::base::region::Region {
+        id: beachdb::base::RegionId(2),
+        range: beachdb::base::region::KeyRange::new(b"m", b""),
+        epoch: 1,
+        addresses: vec!["10.0.0.2:7500".into()],
+        ..Default::default()
+    };
+    let moved = Response::Error(ErrorReply {
+        owner: Some(Box::new(child)),
+        ..ErrorReply::new(ErrorCode::Moved, Effect::NotApplied, "in region 2")
+    });
     let keys = KeyList::of([&b"a"[..], b"beach"]).unwrap();
     let values = Response::Values(MultiGetReply {
         at: seq(4),
@@ -345,6 +356,9 @@ fn examples() -> Vec<(&'static str, Vec<u8>)> {
         ("users-reply", reply(Opcode::Users, &Response::Users(r#"{"users":[]}"#.into()), 31)),
         ("admin-reply", reply(Opcode::Admin, &written(9, 4, 4), 21)),
         ("error-not-leader", reply(Opcode::Put, &follower, 17)),
+        ("regions-request", request(&Request::Regions, 60)),
+        ("regions-reply", reply(Opcode::Regions, &Response::Regions(r#"{"region":1}"#.into()), 60)),
+        ("error-moved", reply(Opcode::Put, &moved, 61)),
         ("error-connection", closing),
         ("get-by-hand", by_hand),
     ];
@@ -411,6 +425,7 @@ fn every_worked_frame_in_the_page_is_what_the_codec_says() {
     let pages = [
         "client.md",
         "leases.md",
+        "regions.md",
         "sessions.md",
         "status.md",
         "admin-and-users.md",

@@ -38,6 +38,7 @@ pub(super) use decode::{bad_length, decode_slice};
 use super::access::Secret;
 use super::conditions::{self, Expect};
 use super::lease::LeaseChange;
+use super::region::KeysChange;
 use super::txn::{self, Txn};
 use super::varint;
 use crate::SequenceNumber;
@@ -94,6 +95,8 @@ pub mod kind {
     pub const FLOOR: u8 = 0x84;
     /// Begin, renew, or end [leases](crate::lease).
     pub const LEASE: u8 = 0x85;
+    /// Change the keys of a [region](crate::region), or what it knows about other regions.
+    pub const KEYS: u8 = 0x86;
     /// The first internal kind.
     pub const INTERNAL: u8 = 0x80;
 }
@@ -287,6 +290,14 @@ pub enum BatchError {
         /// Where it is.
         offset: usize,
     },
+    /// A field of a region's record, or of an entry about regions, is missing or out of its range.
+    #[error("the region's field {field} at byte {offset} is missing or out of range")]
+    RegionField {
+        /// The field.
+        field: &'static str,
+        /// Where it is.
+        offset: usize,
+    },
     /// A batch with a transaction also has another operation, or conditions.
     #[error("a transaction must be the only operation of its batch, without conditions")]
     TxnNotAlone,
@@ -394,6 +405,16 @@ impl WriteBatch {
         let mut encoded = Vec::new();
         change.encode(&mut encoded);
         let mut batch = Self::internal(kind::LEASE);
+        varint::put_slice(&mut batch.bytes, &encoded);
+        batch
+    }
+
+    /// The batch of a change of regions.
+    #[must_use]
+    pub fn keys(change: &KeysChange) -> Self {
+        let mut encoded = Vec::new();
+        change.encode(&mut encoded);
+        let mut batch = Self::internal(kind::KEYS);
         varint::put_slice(&mut batch.bytes, &encoded);
         batch
     }

@@ -166,7 +166,8 @@ impl KnownKeys {
                 | Op::Membership(_)
                 | Op::Access(_)
                 | Op::Floor(_)
-                | Op::Lease(_) => {
+                | Op::Lease(_)
+                | Op::Keys(_) => {
                     continue;
                 }
             };

@@ -60,6 +60,11 @@ id! {
     LeaseId
 }
 id! {
+    /// A [region](crate::region), from 1. A number is never used twice.
+    RegionId
+}
+
+id! {
     /// Monotonic time in nanoseconds since an origin that only the `Clock` knows.
     Nanos
 }

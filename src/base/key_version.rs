@@ -1,7 +1,7 @@
 //! [`KeyVersion`]: how often a key was put since it was last deleted, and by which operations.
 //!
-//! A value that a plain write has set is stored as it is, and has version 1. Only a transaction continues the versions of a key. From
-//! version 2 on, and for a key with a lease, it stores a header before the value, and the kind of the entry is
+//! A value that a plain write has set is stored as it is, and has version 1. Only a transaction continues the versions of a key. It
+//! stores a header before the value, and the kind of the entry is
 //! [`Versioned`](crate::internal_key::ValueKind::Versioned):
 //!
 //! ```text
@@ -52,11 +52,9 @@ impl KeyVersion {
         }
     }
 
-    /// The kind of an entry with this version. Appends its header, if it needs one, to `out`.
-    pub fn encode(self, position: u32, out: &mut Vec<u8>) -> ValueKind {
-        if self == Self::first(self.modified) && position == 0 {
-            return ValueKind::Put;
-        }
+    /// Appends the header of an entry with this version to `out`. A first version has one, too, so that a split can recognize the
+    /// keys of transactions.
+    pub fn encode(self, position: u32, out: &mut Vec<u8>) {
         let length_at = out.len();
         out.push(0);
         varint::put_u64(out, self.version);
@@ -66,7 +64,6 @@ impl KeyVersion {
         }
         encode_position(position, out);
         out[length_at] = (out.len() - length_at - 1) as u8;
-        ValueKind::Versioned
     }
 
     /// The version and the value of an entry; `None` if it is a tombstone, or if kind or header are not valid.
@@ -141,15 +138,16 @@ mod tests {
 
     fn stored(version: KeyVersion) -> (u64, Vec<u8>) {
         let mut out = Vec::new();
-        let kind = version.encode(0, &mut out);
+        version.encode(0, &mut out);
         out.extend_from_slice(b"value");
-        (pack_trailer(version.modified, kind), out)
+        (pack_trailer(version.modified, ValueKind::Versioned), out)
     }
 
     #[test]
     fn version_round_trip() {
         let first = KeyVersion::first(SequenceNumber(300));
-        assert_eq!(stored(first), (300 << 8 | 1, b"value".to_vec()), "as a plain put");
+        assert_eq!(stored(first), (300 << 8 | 3, b"\x02\x01\x00value".to_vec()));
+        assert_eq!(KeyVersion::decode(300 << 8 | 1, b"plain"), Some((first, &b"plain"[..])));
         let second = KeyVersion::next(Some(first), SequenceNumber(600), LeaseId::ZERO);
         assert_eq!(stored(second), (600 << 8 | 3, b"\x03\x02\xac\x02value".to_vec()));
         let oldest = KeyVersion {
@@ -173,7 +171,8 @@ mod tests {
         let first = KeyVersion::first(SequenceNumber(9));
         for at in [0, 1, 99_999] {
             let (mut put, mut tombstone) = (Vec::new(), Vec::new());
-            let trailer = pack_trailer(first.modified, first.encode(at, &mut put));
+            first.encode(at, &mut put);
+            let trailer = pack_trailer(first.modified, ValueKind::Versioned);
             put.push(7);
             assert_eq!(position(trailer, &put), at);
             assert_eq!(KeyVersion::decode(trailer, &put), Some((first, &[7][..])));

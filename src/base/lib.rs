@@ -21,6 +21,7 @@
 //! - [`trace`]: per-stage timers.
 //! - [`recorder`]: the flight recorder, which always keeps the last events. [`dump`]: its file format.
 //! - [`breakdown`]: where the time of one request went.
+//! - [`region`]: ranges of keys with a Raft group each, and the map from keys to them.
 //! - [`text_reader`]: text files with a byte-order mark or in UTF-16.
 //! - [`txn`]: transactions, whose compares select the operations that are executed.
 //! - [`units`]: sizes and durations as people write them.
@@ -56,6 +57,7 @@ mod membership_history;
 mod nearest;
 pub mod planted;
 pub mod recorder;
+pub mod region;
 pub mod text_reader;
 pub mod trace;
 pub mod txn;
@@ -64,7 +66,9 @@ mod variables;
 pub mod varint;
 
 pub use hint::prefetch;
-pub use ids::{ClusterUid, LeaseId, LogIndex, Nanos, NodeId, ReplicaId, SequenceNumber, Term};
+pub use ids::{
+    ClusterUid, LeaseId, LogIndex, Nanos, NodeId, RegionId, ReplicaId, SequenceNumber, Term,
+};
 pub use internal_op::InternalOp;
 pub use key_version::KeyVersion;
 pub use membership::{Member, MemberRole, Membership, MembershipError};

@@ -64,6 +64,12 @@ pub const MAX_RENEWAL_ROUNDS: usize = 256;
 pub const MAX_SESSION_WINDOW: u16 = 256;
 /// Most members of a cluster, voters and learners together; adding one more is refused.
 pub const MAX_MEMBERS: usize = 32;
+/// The highest number of a region. Its ports are 25,500 above those of region 1.
+pub const MAX_REGION: u64 = 256;
+/// Most regions in one process. Each one syncs a log of its own.
+pub const MAX_HOSTED_REGIONS: usize = 32;
+/// Longest key at which a region can be split.
+pub const MAX_SPLIT_KEY_BYTES: usize = 1 << 10;
 /// For this time after its formation, a cluster is reported as new, because its nodes may have been started on the wrong directories.
 pub const NEW_CLUSTER_MS: u64 = 30 * 60 * 1_000;
 /// Longest address of a member; a longer one is refused. A DNS name has at most 253 bytes, `:65535` has 6.

@@ -147,6 +147,18 @@ bugs! {
     LeaseEndDeletesMovedKey: "the end of a lease deletes a key that was put again with another lease, or without one",
     KeepsLogForNobody: "a leader keeps the log that slow followers needed until its next flush",
     HeaderHasLastRevision: "the header of a write through etcd's API has the last applied revision, not the write's own",
+    SnapshotDuringSplit: "a snapshot of the parent from after a split is installed while the child is being created",
+    RemovedReplicaRecreated: "the replay of a split creates a removed replica again",
+    UnlistedReplicaSplits: "a replica that joined the parent after a split also creates a replica of the child",
+    ChildStartLost: "a split is applied, and the child is not started",
+    RangeDeletedFirst: "the transferred range is deleted in a flush before the one that records the split",
+    ChildOverwritten: "the replay of a split replaces an existing replica of the child, and its vote",
+    ChildFromLaterState: "apply does not wait for a split, so the child contains later entries of the parent",
+    RangeCheckedAtAdmissionOnly: "a write that was admitted before a split is applied after it, outside the range",
+    ReadCheckedOnArrival: "a read that waits for its read index during a split is answered by the former owner",
+    SessionsNotCopied: "a child forgets the outcomes of its parent's sessions, so a retry is applied again",
+    OldMapWins: "a map of regions keeps the last range that it received, not the one with the highest epoch",
+    SessionIdReused: "two regions issue the same session id",
 }
 
 impl Bug {

@@ -13,7 +13,7 @@
 //! A [`Client`] is one connection with one request in flight, for one thread; make one per thread. Many writes at once:
 //! [`Client::pipeline`]. Pages of a range at one moment: [`Client::scan`]. Writes that depend on several keys: [`Client::txn`].
 //! Changes as they happen: [`Client::watch`]. Keys that expire: [`Client::lease`]. One process at a time: [`Client::lock`], [`Election`].
-//! Rows and columns: [`table`].
+//! Rows and columns: [`table`]. A cluster with several regions: [`Regions`].
 //!
 //! ```text
 //!   call ──► connect (each endpoint in turn) ──► HELLO ──► send ──► receive ──► answer
@@ -51,6 +51,7 @@ pub mod lock;
 mod login;
 mod names;
 mod pipeline;
+pub mod regions;
 mod repeat;
 mod route;
 mod scan;
@@ -67,8 +68,8 @@ pub mod watch;
 /// Ids, batches, and conditions, which calls of this crate take.
 pub use beachdb_base as base;
 pub use beachdb_proto::{
-    AdminRequest, ClientFilter, Effect, ErrorCode, ErrorReply, HelloReply, LeaseInfo, ScanEntry,
-    ScanReply, Staleness,
+    AdminRequest, ClientFilter, Effect, ErrorCode, ErrorReply, HelloReply, LeaseInfo,
+    RegionRequest, RegionsReply, ScanEntry, ScanReply, Staleness,
 };
 pub use election::{Election, Leader, Observer};
 pub use endpoints::Endpoints;
@@ -77,6 +78,7 @@ pub use lease::{Lease, LeaseState};
 pub use lock::{Contender, Lock};
 pub use login::{Login, LoginArgs, LoginError};
 pub use pipeline::{Pipeline, Ticket};
+pub use regions::Regions;
 pub use scan::{Scan, ScanOptions};
 pub use session::{Session, SessionState};
 pub use tls_args::TlsArgs;
@@ -182,6 +184,8 @@ pub struct Client {
     explained: Option<u64>,
     /// Renews the leases of this client, while there are any.
     keeper: Weak<lease::Keeper>,
+    /// Set if a router owns this client.
+    binding: Option<regions::Binding>,
 }
 
 /// How one attempt ended without an answer.
@@ -203,13 +207,20 @@ impl Client {
     }
 
     /// Connects to the first endpoint that answers; each is tried once.
-    pub fn with_options(mut options: ClientOptions) -> Result<Self, ClientError> {
+    pub fn with_options(options: ClientOptions) -> Result<Self, ClientError> {
+        Self::connected(options, None)
+    }
+
+    fn connected(
+        mut options: ClientOptions,
+        binding: Option<regions::Binding>,
+    ) -> Result<Self, ClientError> {
         let endpoints = Endpoints::read(&options.endpoints)?;
         if endpoints.tls && options.tls.is_none() {
             let tls = ClientTls::load(&OsDisk::new(), None, None, None);
             options.tls = Some(tls.map_err(|e| ClientError::NotSent { cause: e.to_string() })?);
         }
-        let mut client = Self::unconnected(options, endpoints.addresses);
+        let mut client = Self { binding, ..Self::unconnected(options, endpoints.addresses) };
         let deadline = client.deadline();
         match client.ensure_connected(deadline) {
             Ok(()) => Ok(client),
@@ -228,6 +239,7 @@ impl Client {
             explains: false,
             explained: None,
             keeper: Weak::new(),
+            binding: None,
         }
     }
 
@@ -239,7 +251,13 @@ impl Client {
             Some(at) => addresses.rotate_left(at),
             None => addresses.insert(0, self.endpoint().to_owned()),
         }
-        Self { keeper: self.keeper.clone(), ..Self::unconnected(self.options.clone(), addresses) }
+        let binding =
+            self.binding.as_ref().and_then(regions::Binding::region).map(regions::Binding::to);
+        Self {
+            keeper: self.keeper.clone(),
+            binding,
+            ..Self::unconnected(self.options.clone(), addresses)
+        }
     }
 
     /// What the server said about itself when the connection was made; `None` after it broke.
@@ -263,6 +281,14 @@ impl Client {
     /// Changes the deadline of the calls from now on.
     pub const fn set_timeout(&mut self, timeout: Duration) {
         self.options.timeout = timeout;
+    }
+
+    /// Makes calls with another timeout.
+    pub fn with_timeout<T>(&mut self, timeout: Duration, calls: impl FnOnce(&mut Self) -> T) -> T {
+        let usual = std::mem::replace(&mut self.options.timeout, timeout);
+        let result = calls(self);
+        self.options.timeout = usual;
+        result
     }
 
     /// Asks whether the connection and the server's loop are alive.
@@ -433,6 +459,22 @@ impl Client {
             Response::Members(json) => Ok(json),
             other => Err(self.unexpected(Opcode::Members, &other)),
         }
+    }
+
+    /// The regions that the node knows. A router, [`Regions`], uses them by itself.
+    pub fn regions(&mut self) -> Result<RegionsReply, ClientError> {
+        let response = self.call(&Request::Regions).map_err(|e| e.if_unsupported("regions"))?;
+        let reply = if let Response::Regions(json) = &response {
+            RegionsReply::from_json(json)
+        } else {
+            None
+        };
+        reply.ok_or_else(|| self.unexpected(Opcode::Regions, &response))
+    }
+
+    /// Sends one step of a split or of a move. `beachctl region` sends them in the right order.
+    pub fn change_regions(&mut self, request: RegionRequest<'_>) -> Result<Written, ClientError> {
+        self.changed_cluster(&AdminRequest::Region(request))
     }
 
     /// Whether the node is asked from now on to remember what each read and write waits for, for [`Client::explanation`]. A node
@@ -741,7 +783,12 @@ impl Client {
             // One that does not answer leaves the others their share of the time.
             let share = left(&self.clock, deadline) / u32::try_from(untried).unwrap_or(u32::MAX);
             let until = self.clock.now().plus(share.as_nanos() as u64);
-            match Connection::open(&endpoint, &self.options, &self.clock, until) {
+            let opened = Connection::open(&endpoint, &self.options, &self.clock, until);
+            let opened = opened.and_then(|connection| match &mut self.binding {
+                Some(binding) => binding.accept(connection, &self.clock, until),
+                None => Ok(connection),
+            });
+            match opened {
                 Ok(connection) => {
                     self.connection = Some(connection);
                     return Ok(());

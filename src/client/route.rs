@@ -114,6 +114,11 @@ impl Route {
         }
     }
 
+    /// Adds an address of the region to the circle.
+    pub fn add(&mut self, address: &str) {
+        self.place(address);
+    }
+
     fn place(&mut self, address: &str) -> usize {
         if let Some(at) = self.endpoints.iter().position(|known| known == address) {
             return at;

@@ -1,8 +1,8 @@
 //! All keys of a range or prefix at one moment, fetched page by page.
 
-use super::{Client, ClientError, Staleness};
-use beachdb_base::SequenceNumber;
-use beachdb_proto::{ScanEntry, ScanRange, ScanRequest};
+use super::{Client, ClientError, Regions, Staleness};
+use beachdb_base::{RegionId, SequenceNumber};
+use beachdb_proto::{ScanEntry, ScanRange, ScanReply, ScanRequest};
 use bytes::Bytes;
 use std::collections::VecDeque;
 
@@ -43,12 +43,14 @@ impl ScanOptions {
     }
 }
 
-/// An iterator over the entries of a scan, by key, of a reverse one by descending key. All pages are read at the snapshot of the first. Ends after an error;
+/// An iterator over the entries of a scan, by key, of a reverse one by descending key. All pages of a region are read at the snapshot of its first page. Ends after an error;
 /// `SNAPSHOT_TOO_OLD` means that the caller took longer than the server keeps an unused snapshot.
 #[derive(Debug)]
 pub struct Scan<'c> {
-    client: &'c mut Client,
+    source: Source<'c>,
     options: ScanOptions,
+    /// Each region that was read, with its snapshot.
+    snapshots: Vec<(RegionId, SequenceNumber)>,
     page: VecDeque<ScanEntry>,
     resume: Vec<u8>,
     left: u64,
@@ -58,20 +60,84 @@ pub struct Scan<'c> {
     last: Option<Bytes>,
 }
 
+#[derive(Debug)]
+enum Source<'c> {
+    Client(&'c mut Client),
+    Regions(&'c mut Regions),
+}
+
+/// A page, and its age if the scan is stale.
+pub(super) type Page = (ScanReply, Option<Staleness>);
+
+pub(super) fn read_page(
+    client: &mut Client,
+    request: &ScanRequest<'_>,
+    is_stale: bool,
+) -> Result<Page, ClientError> {
+    match is_stale {
+        true => client.scan_page_stale(request).map(|(reply, staleness)| (reply, Some(staleness))),
+        false => client.scan_page(request).map(|reply| (reply, None)),
+    }
+}
+
 impl<'c> Scan<'c> {
     pub(super) fn new(client: &'c mut Client, options: ScanOptions) -> Self {
+        Self::of(Source::Client(client), options)
+    }
+
+    pub(super) fn of_regions(regions: &'c mut Regions, options: ScanOptions) -> Self {
+        Self::of(Source::Regions(regions), options)
+    }
+
+    fn of(source: Source<'c>, options: ScanOptions) -> Self {
         let left = options.limit.unwrap_or(u64::MAX);
         let (page, resume, more) = (VecDeque::new(), Vec::new(), left > 0);
-        Self { client, options, page, resume, left, more, staleness: None, last: None }
+        Self {
+            source,
+            options,
+            snapshots: Vec::new(),
+            page,
+            resume,
+            left,
+            more,
+            staleness: None,
+            last: None,
+        }
     }
 
-    /// The sequence number the scan reads at; 0 before the first page of a scan that began with "now".
+    /// The sequence number the scan reads at; 0 before the first page of a scan that began with "now". With several regions, it is that
+    /// of the last one so far.
     #[must_use]
     pub const fn snapshot(&self) -> SequenceNumber {
-        self.options.snapshot
+        match self.snapshots.as_slice() {
+            [.., (_, last)] => *last,
+            [] => self.options.snapshot,
+        }
     }
 
-    /// How old the state was that the first page saw, and so all of them; `None` before it, and when the scan is not a stale one.
+    /// Each region that a scan of [`Regions`] has read so far, with its snapshot. If there are several, the scan is not of one moment.
+    #[must_use]
+    pub fn snapshots(&self) -> &[(RegionId, SequenceNumber)] {
+        &self.snapshots
+    }
+
+    /// Whether [`Scan::snapshot`] is that of all entries so far, and of those from [`Scan::resume_key`] on. It is not if the scan has
+    /// reached another region.
+    #[must_use]
+    pub fn has_one_snapshot(&self) -> bool {
+        let (Source::Regions(regions), [(region, _), later @ ..]) =
+            (&self.source, &self.snapshots[..])
+        else {
+            return true;
+        };
+        let next = self.resume_key().and_then(|key| match self.options.reverse {
+            true => regions.map().owner_before(key),
+            false => regions.map().owner(key),
+        });
+        later.is_empty() && next.is_none_or(|next| next.id == *region)
+    }
+
+    /// How old the state was that the scan sees, in the region where it is oldest; `None` before it, and when the scan is not a stale one.
     #[must_use]
     pub const fn staleness(&self) -> Option<Staleness> {
         self.staleness
@@ -108,19 +174,30 @@ impl<'c> Scan<'c> {
             keys_only: self.options.keys_only,
             reverse: self.options.reverse,
         };
-        let reply = if self.options.stale {
-            let (reply, staleness) = self.client.scan_page_stale(&request)?;
-            self.staleness.get_or_insert(staleness);
-            reply
-        } else {
-            self.client.scan_page(&request)?
+        let regions_before = self.snapshots.len();
+        let (reply, staleness) = match &mut self.source {
+            Source::Regions(regions) => {
+                regions.scan_page(&request, self.options.stale, &mut self.snapshots)?
+            }
+            Source::Client(client) => {
+                let page = read_page(client, &request, self.options.stale)?;
+                self.options.snapshot = page.0.snapshot;
+                page
+            }
         };
-        self.options.snapshot = reply.snapshot;
+        if self.snapshots.len() > regions_before || self.staleness.is_none() {
+            self.staleness = older(self.staleness, staleness);
+        }
         self.more = reply.resume.is_some();
         self.resume = reply.resume.unwrap_or_default();
         self.page = reply.entries.into();
         Ok(())
     }
+}
+
+/// An unknown age is the highest.
+fn older(one: Option<Staleness>, other: Option<Staleness>) -> Option<Staleness> {
+    [other, one].into_iter().flatten().max_by_key(|seen| seen.age_ms.unwrap_or(u64::MAX))
 }
 
 impl Iterator for Scan<'_> {

@@ -205,9 +205,8 @@ impl Session<'_> {
         opcode: Opcode,
         batch: &mut WriteBatch,
     ) -> Result<T, ClientError> {
-        let deadline = self.client.deadline();
-        let mut backoff = FIRST_BACKOFF;
-        let mut write = Open::new(&mut self.state, deadline);
+        let mut write = Open::new(&mut self.state, self.client);
+        let (deadline, mut backoff) = (write.deadline, FIRST_BACKOFF);
         let outcome = loop {
             write.number(&self.state, batch);
             match write.judge(self.try_write(opcode, batch, deadline)) {
@@ -319,6 +318,8 @@ struct Open {
     deadline: Nanos,
     /// A try of it was lost: it may have been applied.
     maybe_applied: bool,
+    /// All its attempts go to one region, because a router owns the client.
+    has_one_region: bool,
 }
 
 /// What the outcome of a try means for its write.
@@ -331,8 +332,9 @@ enum Verdict<T> {
 }
 
 impl Open {
-    fn new(state: &mut SessionState, deadline: Nanos) -> Self {
-        Self { sequence: state.begin(), deadline, maybe_applied: false }
+    fn new(state: &mut SessionState, client: &Client) -> Self {
+        let (deadline, has_one_region) = (client.deadline(), client.binding.is_some());
+        Self { sequence: state.begin(), deadline, maybe_applied: false, has_one_region }
     }
 
     fn number(&self, state: &SessionState, batch: &mut WriteBatch) {
@@ -357,6 +359,10 @@ impl Open {
             }),
             // The session remembers this outcome: it is that of every try.
             (Some(ErrorCode::ConditionFailed), _) => Verdict::Done(Err(error)),
+            // The region checks its range only after it has found that the session has no outcome of this write.
+            (Some(ErrorCode::Moved | ErrorCode::CrossRegion), _) if self.has_one_region => {
+                Verdict::Done(Err(error))
+            }
             // Somebody else writes with the numbers of this session.
             (Some(ErrorCode::SessionStale), _) => Verdict::Done(Err(error)),
             (_, Effect::Unknown) if matches!(error, ClientError::Unknown { .. }) => {
@@ -440,7 +446,7 @@ impl<'b> Many<'b> {
                     None => match source.next() {
                         Some((at, batch)) => match check(batch) {
                             Ok(()) => {
-                                let open = Open::new(state, pipeline.client().deadline());
+                                let open = Open::new(state, pipeline.client());
                                 Item { at, batch, open }
                             }
                             Err(e) => {

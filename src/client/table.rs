@@ -23,8 +23,9 @@
 //!
 //! Invariants:
 //! - The server knows nothing of tables. No call here needs more than version 0.1.0 offers.
-//! - Each write is one batch. A write of a row does not check that the table still exists.
+//! - Each write is one batch per region. A write of a row does not check that the table still exists.
 
+mod access;
 mod description;
 mod error;
 mod key;
@@ -34,6 +35,7 @@ mod scan;
 #[cfg(test)]
 mod tests;
 
+pub use access::{Reader, Writer};
 pub use description::{KeyColumn, MAX_KEY_PARTS, MAX_NAME_BYTES, Table};
 pub use error::TableError;
 pub use key::{Part, PartType};
@@ -41,7 +43,7 @@ pub use list::Tables;
 pub use row::Row;
 pub use scan::{RowRange, Rows, StoredRow};
 
-use crate::{Client, ClientError, ScanOptions, Session, Written};
+use crate::{ScanOptions, Written};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::conditions::Expect;
 use beachdb_proto::text;
@@ -51,37 +53,9 @@ use std::time::Duration;
 const FIRST_CONFLICT_BACKOFF: Duration = Duration::from_millis(1);
 const LAST_CONFLICT_BACKOFF: Duration = Duration::from_millis(16);
 
-/// What changes a table: a [`Client`], or a [`Session`] to apply each write exactly once.
-pub trait Writer {
-    /// The client, for reads.
-    fn client(&mut self) -> &mut Client;
-    /// Applies a batch.
-    fn write(&mut self, batch: &WriteBatch) -> Result<Written, ClientError>;
-}
-
-impl Writer for Client {
-    fn client(&mut self) -> &mut Client {
-        self
-    }
-
-    fn write(&mut self, batch: &WriteBatch) -> Result<Written, ClientError> {
-        Client::write(self, batch)
-    }
-}
-
-impl Writer for Session<'_> {
-    fn client(&mut self) -> &mut Client {
-        Session::client(self)
-    }
-
-    fn write(&mut self, batch: &WriteBatch) -> Result<Written, ClientError> {
-        Session::write(self, batch)
-    }
-}
-
 impl Table {
     /// Reads the description of an existing table.
-    pub fn open(client: &mut Client, name: &str) -> Result<Self, TableError> {
+    pub fn open(client: &mut dyn Reader, name: &str) -> Result<Self, TableError> {
         description::check_name(name)?;
         match client.get(&description::prefix(name))? {
             Some(found) => Self::from_description(name, &found.value),
@@ -90,7 +64,7 @@ impl Table {
     }
 
     /// All tables, in the order of their keys. The user needs the right to read all keys.
-    pub fn list(client: &mut Client) -> Tables<'_> {
+    pub fn list(client: &mut dyn Reader) -> Tables<'_> {
         Tables::new(client)
     }
 
@@ -98,7 +72,7 @@ impl Table {
     pub fn create(&self, writer: &mut dyn Writer) -> Result<Written, TableError> {
         let first =
             ScanOptions { limit: Some(1), keys_only: true, ..ScanOptions::prefix(&self.prefix()) };
-        let first = writer.client().scan(first).next().transpose()?;
+        let first = writer.scan(first).next().transpose()?;
         match first.filter(|entry| entry.key != self.prefix()) {
             Some(entry) => {
                 Err(TableError::HasKeys { table: self.name().into(), key: text::quote(&entry.key) })
@@ -109,7 +83,7 @@ impl Table {
 
     /// Stores the description, so that the existing keys under `NAME/` become rows. It reads all of them, and fails if one is not a row.
     pub fn adopt(&self, writer: &mut dyn Writer) -> Result<Written, TableError> {
-        self.scan(writer.client(), &RowRange::default())?.try_for_each(|row| row.map(drop))?;
+        self.scan(writer, &RowRange::default())?.try_for_each(|row| row.map(drop))?;
         self.write_description(writer)
     }
 
@@ -123,24 +97,26 @@ impl Table {
         })
     }
 
-    /// Deletes the description and all rows, as one operation.
+    /// Deletes the description and all rows, as one operation per region. The description is deleted last.
     pub fn destroy(&self, writer: &mut dyn Writer) -> Result<Written, TableError> {
-        let mut batch = WriteBatch::new();
-        batch.delete_range(&self.prefix(), &key::after_prefix(&self.prefix()))?;
-        Ok(writer.write(&batch)?)
+        Ok(writer.delete_range(&self.prefix(), &key::after_prefix(&self.prefix()))?)
     }
 
     /// Reads a row; `None` if there is none.
-    pub fn get(&self, client: &mut Client, key: &[Part]) -> Result<Option<StoredRow>, TableError> {
+    pub fn get(
+        &self,
+        client: &mut dyn Reader,
+        key: &[Part],
+    ) -> Result<Option<StoredRow>, TableError> {
         let key = self.encode_key(key)?;
         let found = client.get(&key)?;
         found.map(|found| StoredRow::decode(self, &key, &found.value, found.seq)).transpose()
     }
 
-    /// Reads rows from one snapshot, in the order of their keys.
+    /// Reads rows from one snapshot per region, in the order of their keys.
     pub fn scan<'a>(
         &'a self,
-        client: &'a mut Client,
+        client: &'a mut dyn Reader,
         range: &RowRange,
     ) -> Result<Rows<'a>, TableError> {
         Ok(Rows::new(self, client.scan(range.options(self)?)))
@@ -181,7 +157,7 @@ impl Table {
         let encoded = self.encode_key(key)?;
         let (deadline, mut backoff) = (writer.client().deadline(), FIRST_CONFLICT_BACKOFF);
         loop {
-            let (old, expect) = match self.get(writer.client(), key)? {
+            let (old, expect) = match self.get(writer, key)? {
                 Some(stored) => (stored.row, Expect::Seq(stored.seq)),
                 None => (Row::default(), Expect::Absent),
             };

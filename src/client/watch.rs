@@ -46,6 +46,12 @@ pub struct WatchOptions {
 }
 
 impl WatchOptions {
+    /// The first key of the range, by which [`Regions`](crate::Regions) finds its region.
+    #[must_use]
+    pub fn start(&self) -> &[u8] {
+        &self.start
+    }
+
     /// One key.
     #[must_use]
     pub fn key(key: &[u8]) -> Self {

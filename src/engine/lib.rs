@@ -332,7 +332,8 @@ impl Engine {
                 | Op::Membership(_)
                 | Op::Access(_)
                 | Op::Floor(_)
-                | Op::Lease(_) => {}
+                | Op::Lease(_)
+                | Op::Keys(_) => {}
             }
         }
         let applied = Applied { first_seq, last_seq: self.last_seq };
@@ -382,13 +383,9 @@ impl Engine {
             match change {
                 TxnChange::Put { value, before, lease } => {
                     self.counters.user_bytes += value.len() as u64;
-                    match KeyVersion::next(*before, seq, *lease).encode(position, &mut stored) {
-                        ValueKind::Versioned => {
-                            stored.extend_from_slice(value);
-                            self.active.insert(key, seq, ValueKind::Versioned, &stored);
-                        }
-                        plain => self.active.insert(key, seq, plain, value),
-                    }
+                    KeyVersion::next(*before, seq, *lease).encode(position, &mut stored);
+                    stored.extend_from_slice(value);
+                    self.active.insert(key, seq, ValueKind::Versioned, &stored);
                 }
                 TxnChange::Delete => {
                     beachdb_base::key_version::encode_position(position, &mut stored);
@@ -466,6 +463,11 @@ impl Engine {
             Box::new(output) as JobOutput
         };
         self.env.jobs.submit(lane, Box::new(work))
+    }
+
+    /// Changes the size at which a memtable is flushed.
+    pub const fn set_memtable_bytes(&mut self, bytes: usize) {
+        self.options.memtable_bytes = bytes;
     }
 
     /// Changes the capacity of the block cache, in the background.

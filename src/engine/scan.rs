@@ -92,6 +92,8 @@ pub struct ScanEntry {
     pub created: SequenceNumber,
     /// The lease of the key; 0 = none.
     pub lease: beachdb_base::LeaseId,
+    /// Whether a transaction has written it.
+    pub is_of_txn: bool,
 }
 
 /// A part of a scan.
@@ -313,7 +315,8 @@ fn add_entries(
         }
         let value = if options.keys_only { Bytes::new() } else { visible.value_bytes() };
         let KeyVersion { version, created, modified: seq, lease } = visible.version();
-        out.entries.push(ScanEntry { key: key.to_vec(), seq, value, version, created, lease });
+        let (key, is_of_txn) = (key.to_vec(), visible.is_of_txn());
+        out.entries.push(ScanEntry { key, seq, value, version, created, lease, is_of_txn });
         visible.pass();
     }
 }

@@ -278,6 +278,12 @@ impl<'a> Visible<'a> {
         if self.back { self.trailer } else { self.merge.key().map_or(0, |(_, trailer)| trailer) }
     }
 
+    /// Whether a transaction has written it.
+    #[must_use]
+    pub fn is_of_txn(&self) -> bool {
+        self.trailer() as u8 == beachdb_base::internal_key::ValueKind::Versioned as u8
+    }
+
     /// The version of its key.
     #[must_use]
     pub fn version(&self) -> KeyVersion {

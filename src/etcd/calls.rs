@@ -14,7 +14,7 @@ use crate::{
 };
 use beachdb_base::access::Verifier;
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
-use beachdb_base::{Nanos, SequenceNumber};
+use beachdb_base::{Nanos, RegionId, SequenceNumber};
 use beachdb_proto::{Request, Response};
 use bytes::Bytes;
 use std::cell::RefCell;
@@ -55,6 +55,8 @@ pub struct NodeView {
     pub max_txn_ops: usize,
     /// Most memory that the calls of one connection may collect for their responses.
     pub max_held_bytes: usize,
+    /// The region of this port, unless it is region 1. The API needs one order of revisions, so only region 1 serves it.
+    pub further_region: Option<RegionId>,
     /// Whether clients use TLS.
     pub is_tls: bool,
 }
@@ -344,6 +346,10 @@ async fn serve(call: &Call, opening: Opening) -> Result<(), Status> {
         Method::Unknown => {
             Err(Status::own(Code::Unimplemented, "this call of etcd's API is not supported"))
         }
+        _ if let Some(region) = call.view().further_region => Err(Status::own(
+            Code::FailedPrecondition,
+            format!("this port belongs to region {region}, but only region 1 serves the etcd API"),
+        )),
         method => {
             login::use_token(call, opening.token).await?;
             serve_user(call, method, opening.needs_leader).await

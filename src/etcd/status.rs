@@ -159,6 +159,13 @@ impl From<ErrorReply> for Status {
             | ErrorCode::ReservedKey
             | ErrorCode::KeyTooLarge
             | ErrorCode::ValueTooLarge => Self::own(Code::InvalidArgument, error.message),
+            ErrorCode::Moved | ErrorCode::CrossRegion => Self::own(
+                Code::FailedPrecondition,
+                format!(
+                    "only the keys of region 1 are available through the etcd API: {}",
+                    error.message
+                ),
+            ),
             _ => Self::own(Code::Internal, error.message),
         }
     }

@@ -8,7 +8,7 @@ use beachdb_proto::peer::LEASE_SHIFT;
 use beachdb_raft as raft;
 use beachdb_sstable::Compression;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 /// Most requests that are admitted but not yet answered, over all connections; above it clients receive `BUSY`. Requests of an operator
@@ -39,6 +39,8 @@ pub enum Bootstrap {
 pub struct NodeConfig {
     /// The data directory; created when missing.
     pub dir: PathBuf,
+    /// The data directory of the process, if `dir` is that of a further region in it.
+    pub root: Option<PathBuf>,
     /// The cluster's name.
     pub cluster_id: String,
     /// This node's number in it, not 0.
@@ -113,6 +115,10 @@ pub struct Tuning {
     pub cache_bytes: u64,
     /// How long old versions stay readable, once a client has asked for history; 0: as short as possible.
     pub history_ns: u64,
+    /// Size at which a memtable is flushed.
+    pub memtable_bytes: usize,
+    /// Most memory of requests.
+    pub request_memory: RequestMemory,
 }
 
 impl NodeConfig {
@@ -127,6 +133,7 @@ impl NodeConfig {
     ) -> Self {
         Self {
             dir: dir.into(),
+            root: None,
             cluster_id: cluster_id.into(),
             node_id,
             new_incarnation,
@@ -167,6 +174,11 @@ impl NodeConfig {
         let raft = &self.raft;
         let kept_ms = raft.lease_drift_ppm.map_or(0, |_| raft.election_timeout_ns / 1_000_000);
         FEATURES | (kept_ms.min(u64::from(u16::MAX)) << LEASE_SHIFT)
+    }
+
+    /// The data directory of the process.
+    pub(crate) fn root(&self) -> &Path {
+        self.root.as_deref().unwrap_or(&self.dir)
     }
 
     /// The settings of raft.

@@ -10,6 +10,8 @@
 //! recovering 0000000000000007          only while `beachd recover` is under way: the incarnation before
 //! restoring yes                        only while `beachd restore` is under way
 //! beginning yes                        only until the directory has a log
+//! splitting yes                        only until a split has finished the directory; version 3
+//! removed yes                          the replica was removed from its region; version 3
 //! crc32c 5d1e0f2a
 //! ```
 //!
@@ -31,8 +33,10 @@ use std::path::{Path, PathBuf};
 pub(crate) use beachdb_engine::db::NODE_FILE as NAME;
 
 const MAGIC: &str = "beachdb-identity";
-/// The newest format version: with *beginning*.
-const VERSION: u32 = 2;
+/// The newest format version: with *splitting* or *removed*.
+const VERSION: u32 = 3;
+/// The one with *beginning*.
+const BEGINNING_VERSION: u32 = 2;
 /// The one without, which older versions read as well.
 const PLAIN_VERSION: u32 = 1;
 pub(crate) const TEMP_NAME: &str = "IDENTITY.tmp";
@@ -192,6 +196,14 @@ pub enum IdentityError {
         /// The file.
         path: PathBuf,
     },
+    /// A split did not get to its end, or the replica was removed.
+    #[error("{}: {why}, so this directory has no replica; beachctl region list shows the members that have one", path.display())]
+    NoReplica {
+        /// The file.
+        path: PathBuf,
+        /// Which of the two.
+        why: &'static str,
+    },
     /// There is data, but no file that says whose.
     #[error(
         "{}: the directory has data ({entry}) but no IDENTITY file: it is not a BeachDB data directory, or the file \
@@ -219,6 +231,10 @@ pub(crate) struct IdentityFile {
     pub restoring: bool,
     /// No log was made yet.
     pub beginning: bool,
+    /// A split has not finished the directory.
+    pub splitting: bool,
+    /// The replica was removed from its region.
+    pub removed: bool,
 }
 
 impl Identity {
@@ -297,13 +313,26 @@ impl Identity {
 impl IdentityFile {
     /// Nothing is under way.
     pub(crate) const fn settled(identity: Identity) -> Self {
-        Self { identity, moving: None, recovering: None, restoring: false, beginning: false }
+        Self {
+            identity,
+            moving: None,
+            recovering: None,
+            restoring: false,
+            beginning: false,
+            splitting: false,
+            removed: false,
+        }
     }
 
     pub(crate) fn into_settled(self, path: &Path) -> Result<Identity, IdentityError> {
         let path = path.to_path_buf();
         if self.restoring {
             return Err(IdentityError::Unrestored { path });
+        }
+        if self.splitting || self.removed {
+            let why =
+                if self.removed { "the region was moved away" } else { "a split was interrupted" };
+            return Err(IdentityError::NoReplica { path, why });
         }
         match (self.moving, self.recovering) {
             (None, None) => Ok(self.identity),
@@ -314,7 +343,11 @@ impl IdentityFile {
 
     /// The oldest format version that can say it.
     const fn version(&self) -> u32 {
-        if self.beginning { VERSION } else { PLAIN_VERSION }
+        match self.splitting || self.removed {
+            true => VERSION,
+            false if self.beginning => BEGINNING_VERSION,
+            false => PLAIN_VERSION,
+        }
     }
 
     fn encode(&self) -> String {
@@ -332,11 +365,14 @@ impl IdentityFile {
         if let Some(before) = self.recovering {
             writeln!(text, "recovering {before:016x}").expect("writing to a string");
         }
-        if self.restoring {
-            text.push_str("restoring yes\n");
-        }
-        if self.beginning {
-            text.push_str("beginning yes\n");
+        let marks = [
+            ("restoring", self.restoring),
+            ("beginning", self.beginning),
+            ("splitting", self.splitting),
+            ("removed", self.removed),
+        ];
+        for (name, _) in marks.into_iter().filter(|(_, is_set)| *is_set) {
+            writeln!(text, "{name} yes").expect("writing to a string");
         }
         let crc = checksum::crc32c(text.as_bytes());
         writeln!(text, "crc32c {crc:08x}").expect("writing to a string");
@@ -372,6 +408,8 @@ impl IdentityFile {
         };
         let restoring = lines.optional_yes("restoring")?;
         let beginning = lines.optional_yes("beginning")?;
+        let splitting = lines.optional_yes("splitting")?;
+        let removed = lines.optional_yes("removed")?;
         let at = lines.offset;
         let expected = format!("{:08x}", checksum::crc32c(&text[..at]));
         let found = lines.field("crc32c")?;
@@ -382,7 +420,7 @@ impl IdentityFile {
             return Err(lines.corrupt(lines.offset, "the end of the file".into(), "more bytes"));
         }
         let identity = Identity { cluster_id, node_id, incarnation, joining };
-        let file = Self { identity, moving, recovering, restoring, beginning };
+        let file = Self { identity, moving, recovering, restoring, beginning, splitting, removed };
         if version != file.version() {
             return Err(lines.corrupt(0, format!("version {}", file.version()), stated));
         }
@@ -542,6 +580,8 @@ mod tests {
             recovering: Some(7),
             restoring: true,
             beginning: true,
+            splitting: true,
+            removed: true,
         };
         let text = file.encode().into_bytes();
         for at in 0..text.len() {

@@ -9,7 +9,7 @@
 //! ```text
 //! directory/  opens the data directory, and checks, restores, or repairs that of a node that does not run
 //! node.rs     routes events to their owners
-//! cluster/    forming a cluster, its members, transfers of leadership, checkpoints and checks
+//! cluster/    forming a cluster, its members, transfers of leadership, splits, checkpoints and checks
 //! requests/   requests of clients: admission, throttling, reads, writes, deadlines, replies
 //! replica/    Raft, the log, the state machine, apply, sessions, snapshots, log retention, space
 //! ```
@@ -92,6 +92,7 @@ pub use cluster::wire;
 pub use config::{Bootstrap, Logins, NodeConfig, Tuning};
 pub use directory::open::{OpenError, UnfitError};
 pub use directory::recover::{NewCluster, RecoverError, Recovery, RecoveryPlan};
+pub use directory::regions::{Home, HomeError, clear_removed, hosted, region_dir};
 pub use directory::rejoin::{RejoinError, Rejoined, Stated, rejoin};
 pub use directory::restore::{RestoreError, RestorePlan, Restored, restore};
 pub use directory::verify::{DirKind, VerifyError, verify_dir};
@@ -103,6 +104,7 @@ pub use replica::apply::ReplayStatus;
 pub use replica::conditions::ConditionStats;
 pub use replica::engine_machine::EngineMachine;
 pub use replica::leases::LeaseStats;
+pub use replica::neighbors::{Neighbors, RegionVersion};
 pub use replica::outbox::PeerCounters;
 pub use replica::replicated::Replicated;
 pub use replica::sessions::{RowError, SessionStats};
@@ -122,6 +124,6 @@ pub use status::{
 };
 pub use types::{
     Action, Admin, EntryOutcome, Event, FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LEASES,
-    FEATURE_PROPOSE, FEATURE_RANGE_DELETES, FEATURE_SESSIONS, FEATURE_TXNS, FEATURE_USERS,
-    FEATURES, FatalError, LOG_FEATURES, Observed, Origin, PeerFacts,
+    FEATURE_PROPOSE, FEATURE_RANGE_DELETES, FEATURE_REGIONS, FEATURE_SESSIONS, FEATURE_TXNS,
+    FEATURE_USERS, FEATURES, FatalError, LOG_FEATURES, Observed, Origin, PeerFacts,
 };

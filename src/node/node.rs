@@ -1,6 +1,7 @@
 //! [`Node`]: routes each event to its owner, and its consequences to the others.
 
 use crate::cluster::Cluster;
+use crate::cluster::split::SplitRequest;
 use crate::replica::jobs::JobOwner;
 use crate::replica::replicated::Replicated;
 use crate::replica::state_machine::{MachineOutcome, StateMachine};
@@ -11,12 +12,15 @@ use crate::status::EVENTS_SHOWN;
 use crate::types::{Event, FatalError, error_reply};
 use crate::{
     Action, CertificateExpiry, ConditionStats, Figures, Identity, LinkStatus, MembersStatus,
-    MemoryStatus, NodeConfig, ReadStats, Stats, Status, Tuning, status,
+    MemoryStatus, Neighbors, NodeConfig, ReadStats, RegionVersion, Stats, Status, Tuning, status,
 };
 use beachdb_base::access::Verifier;
 use beachdb_base::recorder::{TraceEvent, TraceRing};
+use beachdb_base::region::{Region, RegionMap};
 use beachdb_base::trace::{Stage, StageStats};
-use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId, SequenceNumber};
+use beachdb_base::{
+    ClusterUid, LogIndex, Membership, Nanos, NodeId, RegionId, ReplicaId, SequenceNumber,
+};
 use beachdb_engine::EngineStats;
 use beachdb_env::{Completion, Env, LockGuard};
 use beachdb_proto as proto;
@@ -118,6 +122,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
                     requests.apply_entries(replica, now, entries, out)?;
                 }
             }
+            Some(JobOwner::Split) => replica.child_created(now, done, out)?,
             Some(owner) => {
                 self.other_job_done(now, owner, done, out);
                 return Ok(());
@@ -149,7 +154,9 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             JobOwner::Maintenance => {
                 self.cluster.maintenance_done(replica, requests, now, done, out);
             }
-            JobOwner::Replay | JobOwner::Conditions | JobOwner::Txns => {}
+            JobOwner::SplitCheck => self.cluster.split_job_done(replica, requests, now, done, out),
+            JobOwner::Hosting => self.cluster.hosting_done(replica, requests, now, done, out),
+            JobOwner::Replay | JobOwner::Conditions | JobOwner::Txns | JobOwner::Split => {}
         }
         self.requests.take_events(&mut self.replica, now);
     }
@@ -313,6 +320,36 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     /// Changes what may change while the node runs.
     pub fn tune(&mut self, now: Nanos, tuning: Tuning) {
         self.replica.tune(now, tuning);
+        self.requests.set_memory(tuning.request_memory);
+    }
+
+    /// This node's region with its addresses; `None` while the replica is too new to know it.
+    #[must_use]
+    pub fn region(&self) -> Option<Region> {
+        self.replica.region()
+    }
+
+    /// All regions that this node knows.
+    #[must_use]
+    pub fn region_map(&self) -> RegionMap {
+        self.replica.region_map()
+    }
+
+    /// Changes whenever [`Node::region`] has news for the other regions of the process; `None` if it has nothing for them. It is cheap.
+    #[must_use]
+    pub fn region_version(&self) -> Option<RegionVersion> {
+        self.replica.region_version()
+    }
+
+    /// The number of the region whose state this node has.
+    #[must_use]
+    pub const fn region_id(&self) -> RegionId {
+        self.replica.replicated.regions().own().id
+    }
+
+    /// Takes what the driver knows about the regions of its process.
+    pub fn set_neighbors(&mut self, neighbors: Neighbors) {
+        self.replica.neighbors = neighbors;
     }
 }
 
@@ -367,7 +404,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         }
         self.opened_at.get_or_insert(now);
         self.replica.apply.measure(now, &mut self.requests.admission.stages);
-        let mut outcome = Ok(());
+        let (mut outcome, first) = (Ok(()), out.len());
         match event {
             Event::Request { origin, request, deadline, received_at, bytes } => {
                 let opcode = request.opcode();
@@ -378,6 +415,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             Event::Certificate { conn, names } => self.requests.auth.certificate(conn, names),
             Event::ConnectionClosed { conn } => {
                 self.requests.auth.closed(conn);
+                self.requests.routers.remove(&conn);
                 self.requests.forwarding.redirect(conn, false);
                 self.requests.admission.connection_closed(conn);
                 self.requests.drop_watches(conn);
@@ -446,6 +484,9 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             Ok(()) => self.requests.drain(&mut self.replica, now, out),
             Err(fatal) => self.replica.fail(now, fatal, out),
         }
+        if !self.replica.replicated.regions().range().is_whole() {
+            self.requests.complete_moved(&self.replica, &mut out[first..]);
+        }
     }
 
     /// When [`Event::Tick`] is wanted at the latest; a time in the past means: now. `None` when only events matter.
@@ -467,6 +508,8 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             Some(self.requests.next_expiry_scan()),
             Some(self.replica.space.next_check(self.replica.log.in_flight().is_some())),
             self.cluster.maintenance.next_wakeup(),
+            self.cluster.split.as_ref().map(SplitRequest::next_wakeup),
+            self.replica.split.next_wakeup().filter(|_| self.replica.phase != Phase::Closing),
             self.requests.reads.wire.next_expiry(),
             self.requests.reads.next_try(),
             self.requests.watches.next_end(),
@@ -611,6 +654,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
                 self.requests.forwarding.redirect(arrival.origin.conn, hello.redirect);
                 Some(self.replica.hello(now, &hello))
             }
+            Request::Regions => Some(self.requests.regions(&self.replica, arrival.origin.conn)),
             Request::Ping => Some(Response::Pong),
             Request::Status => Some(Response::Status(status::json(&self.status(now)))),
             Request::Stats => Some(Response::Stats(status::json(&self.stats(now)))),
@@ -650,6 +694,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
 
     fn end_of_turn(&mut self, now: Nanos, out: &mut Vec<Action>) -> Result<(), FatalError> {
         self.requests.propose_turn(&mut self.replica, now, out);
+        self.cluster.tend_split(&mut self.replica, &mut self.requests, now, out);
         self.requests.tend_leases(&mut self.replica, now, out);
         if self.replica.wants_history() {
             self.replica.tend_history(now, out);
@@ -668,6 +713,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     }
 
     fn tick(&mut self, now: Nanos, out: &mut Vec<Action>) -> Result<(), FatalError> {
+        self.replica.hasten_first_election(now);
         self.requests.step_raft(&mut self.replica, now, raft::Event::Tick, out);
         self.replica.kick_log(now);
         self.replica.check_space(now);
@@ -768,6 +814,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             node: self.replica.identity.node_id.0,
             cluster: self.replica.identity.cluster_id.clone(),
             cluster_uid: self.replica.uid(),
+            region: self.replica.region_number().map(|id| id.0),
             formed_ms: self.replica.formed_ms(now),
             incarnation: format!("{:016x}", self.replica.identity.incarnation),
             role: self.replica.raft.role().name(),

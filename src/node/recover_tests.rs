@@ -380,6 +380,7 @@ fn a_copy_without_its_identity_becomes_a_cluster_when_somebody_says_whose_it_is(
 fn a_new_name_is_the_new_clusters_and_an_interrupted_run_keeps_it() {
     let disk = minority();
     let wishes = |name: &str| NewCluster {
+        range_end: None,
         cluster_id: Some(name.into()),
         node_id: None,
         peer_address: Some("a:7401".into()),

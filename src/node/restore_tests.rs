@@ -82,6 +82,7 @@ fn copied() -> SimDisk {
 
 fn plan(incarnation: u64) -> RestorePlan {
     RestorePlan {
+        range_end: None,
         from: Path::new("/").join(COPY),
         data_dir: NEW_DIR.into(),
         cluster_id: "lake".into(),

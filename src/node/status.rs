@@ -32,6 +32,9 @@ pub struct Status {
     pub cluster: String,
     /// The cluster's uid, hexadecimal: drawn when it was formed; `null` while the node belongs to none.
     pub cluster_uid: Option<String>,
+    /// The number of this region; absent if the cluster has never used regions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub region: Option<u64>,
     /// Milliseconds since this process has formed the cluster with other nodes, on an empty directory; `null` if it has not.
     pub formed_ms: Option<u64>,
     /// This node's incarnation, hexadecimal.

@@ -3,7 +3,8 @@
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::conditions::FailedCondition;
 use beachdb_base::{
-    ClusterUid, LogIndex, Member, Membership, Nanos, NodeId, ReplicaId, SequenceNumber, Term,
+    ClusterUid, LogIndex, Member, Membership, Nanos, NodeId, RegionId, ReplicaId, SequenceNumber,
+    Term,
 };
 use beachdb_env::Completion;
 use beachdb_proto::peer::LEASE_SHIFT;
@@ -134,6 +135,9 @@ pub const FEATURE_HISTORY: u64 = 128;
 pub const FEATURE_LEASES: u64 = 256;
 /// The feature of nodes that accept the writes of other nodes while they lead.
 pub const FEATURE_PROPOSE: u64 = 512;
+/// The feature of nodes that apply KEYS entries, and run several regions.
+pub const FEATURE_REGIONS: u64 = 1_024;
+
 /// The features that entries of the log may need: who lacks one cannot be a member.
 pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
     | FEATURE_CONDITIONS
@@ -142,7 +146,8 @@ pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
     | FEATURE_SEQ_STEP
     | FEATURE_TXNS
     | FEATURE_HISTORY
-    | FEATURE_LEASES;
+    | FEATURE_LEASES
+    | FEATURE_REGIONS;
 /// All that this software can do; what HELLO says between nodes.
 pub const FEATURES: u64 = LOG_FEATURES | FEATURE_PRESSURE | FEATURE_PROPOSE;
 const _: () = assert!(FEATURES >> LEASE_SHIFT == 0, "a feature's bit is a part of that number");
@@ -217,6 +222,10 @@ pub enum Action {
         /// The first members.
         members: Membership,
     },
+    /// Run the replica in this region's [directory](crate::region_dir), unless it runs already or was removed.
+    StartRegion(RegionId),
+    /// This replica was removed from its region. Drain the node, drop it, and [delete its files](crate::clear_removed).
+    Removed,
     /// What happened inside, for checkers; only with [`NodeConfig::observe`](crate::NodeConfig::observe).
     Observed(Observed),
     /// Stop the process at once, without another reply: durability can no longer be promised. The node ignores all

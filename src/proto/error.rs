@@ -7,6 +7,7 @@ use super::Opcode;
 use beachdb_base::batch::BatchError;
 use beachdb_base::conditions::FailedCondition;
 use beachdb_base::limits::MAX_ADDRESS_BYTES;
+use beachdb_base::region::Region;
 use beachdb_base::txn::TxnRefusal;
 use beachdb_base::{LogIndex, SequenceNumber};
 use std::fmt;
@@ -201,6 +202,10 @@ error_codes! {
     KeyNotFound = 44 "KEY_NOT_FOUND" retryable=false closes=false effects=[NotApplied];
     /// A transaction reads a snapshot that does not exist yet.
     SnapshotTooNew = 45 "SNAPSHOT_TOO_NEW" retryable=false closes=false effects=[NotApplied];
+    /// The key belongs to another region; the reply describes that region.
+    Moved = 46 "MOVED" retryable=false closes=false effects=[NotApplied];
+    /// The keys of the request belong to several regions.
+    CrossRegion = 47 "CROSS_REGION" retryable=false closes=false effects=[NotApplied, Applied];
 }
 
 impl ErrorCode {
@@ -279,6 +284,8 @@ pub struct ErrorReply {
     pub leader: String,
     /// With [`ErrorCode::ConditionFailed`], and only then: which one, and what its key has.
     pub condition: Option<Box<ConditionFailed>>,
+    /// With [`ErrorCode::Moved`], and only then: the region that has the key, if the node knows it.
+    pub owner: Option<Box<Region>>,
     /// What was expected and found, for a person. At most [`MAX_ERROR_MESSAGE_BYTES`] go on the wire.
     pub message: String,
 }
@@ -288,7 +295,8 @@ impl ErrorReply {
     #[must_use]
     pub fn new(code: ErrorCode, effect: Effect, message: impl Into<String>) -> Self {
         let (retry_after_ms, leader) = (0, String::new());
-        Self { code, effect, retry_after_ms, leader, condition: None, message: message.into() }
+        let (condition, owner, message) = (None, None, message.into());
+        Self { code, effect, retry_after_ms, leader, condition, owner, message }
     }
 
     /// The answer to a batch that was not applied because of a condition.

@@ -31,7 +31,7 @@ mod rule;
 mod walk;
 
 pub use json::{
-    access_text, batch_json, conditions_json, frame_json, lease_text, membership_json,
+    access_text, batch_json, conditions_json, frame_json, keys_text, lease_text, membership_json,
     peer_frame_json,
 };
 

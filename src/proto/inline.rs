@@ -19,6 +19,7 @@
 //!                               a line for each lease, then END count=N seq=N (`inline/lease.rs`)
 //! LEASE REVOKE id               OK seq=N index=N
 //! STATUS | STATS | MEMBERS      a JSON document on one line
+//! REGIONS                       the same
 //! AUTH user token               OK; HEX does not show the token
 //! HELP [command]                what may be typed, or one command with an example, then END
 //! HEX ON | OFF                  OK hex=on; then each command and its reply come as frames too, in lines that begin with `#`
@@ -136,6 +137,8 @@ pub enum InlineRequest {
     Stats,
     /// MEMBERS.
     Members,
+    /// REGIONS.
+    Regions,
     /// AUTH.
     Auth {
         /// Who.
@@ -242,6 +245,7 @@ fn parse_command(command: &Token, args: &[Token]) -> Result<InlineCommand, Inlin
         b"STATUS" => no_args("STATUS", InlineRequest::Status)?,
         b"STATS" => no_args("STATS", InlineRequest::Stats)?,
         b"MEMBERS" => no_args("MEMBERS", InlineRequest::Members)?,
+        b"REGIONS" => no_args("REGIONS", InlineRequest::Regions)?,
         b"AUTH" => parse_auth(args)?,
         b"GET" => parse_get(args)?,
         b"MGET" => parse_mget(args)?,
@@ -453,6 +457,7 @@ impl InlineRequest {
             Self::Status => Request::Status,
             Self::Stats => Request::Stats,
             Self::Members => Request::Members,
+            Self::Regions => Request::Regions,
             Self::Auth { user, token } => {
                 Request::Auth(AuthRequest { user, token: Secret(token.reveal().as_bytes()) })
             }
@@ -531,7 +536,10 @@ fn render_line(out: &mut Vec<u8>, response: &Response) {
             let (count, at) = (reply.values.len(), reply.at);
             out.extend_from_slice(format!("END count={count} snapshot={at}").as_bytes());
         }
-        Response::Status(json) | Response::Stats(json) | Response::Members(json) => {
+        Response::Status(json)
+        | Response::Stats(json)
+        | Response::Members(json)
+        | Response::Regions(json) => {
             // Raw line ends cannot occur inside a JSON string, so they are only layout.
             out.extend(json.bytes().map(|b| if matches!(b, b'\n' | b'\r') { b' ' } else { b }));
         }

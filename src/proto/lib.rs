@@ -14,6 +14,7 @@
 //! | [`monitor`] | the body of MONITOR |
 //! | `watch` | the bodies of WATCH |
 //! | [`lease`] | the bodies of the requests about leases |
+//! | [`regions`] | the reply to REGIONS, and the commands of ADMIN about regions |
 //! | [`inline`] | text commands typed into netcat, and their text replies |
 //! | `layout` | the fields of every body, as a table |
 //! | [`explain`] | frames in words and as JSON, for people and tests |
@@ -76,6 +77,7 @@ pub mod lease;
 pub mod monitor;
 pub mod multi_get;
 pub mod peer;
+pub mod regions;
 pub mod request;
 pub mod response;
 pub mod text;
@@ -89,6 +91,7 @@ pub use frame::{Decoded, FrameError, FrameHeader};
 pub use lease::{LeaseIds, LeaseInfo, LeaseReply, LeaseRequest};
 pub use monitor::MonitorRequest;
 pub use multi_get::{KeyList, MultiGetReply, MultiGetRequest};
+pub use regions::{RegionRequest, RegionsReply};
 pub use request::{
     AdminRequest, ClientFilter, HelloRequest, Request, RequestError, ScanRange, ScanRequest,
 };
@@ -156,6 +159,8 @@ opcodes! {
         LeaseGet = 23 "LEASE_GET";
         /// Read all leases in pages.
         LeaseList = 24 "LEASE_LIST";
+        /// The regions that the node knows, as JSON.
+        Regions = 25 "REGIONS";
     }
 }
 
@@ -198,6 +203,7 @@ impl Opcode {
             | Self::Trace
             | Self::Monitor
             | Self::Users
+            | Self::Regions
             | Self::Watch => false,
         }
     }

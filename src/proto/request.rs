@@ -9,6 +9,7 @@ use super::lease::LeaseRequest;
 use super::monitor::MonitorRequest;
 use super::multi_get::{MultiGetRequest, RequestFault, check_key};
 use super::peer::PeerOpcode;
+use super::regions::RegionRequest;
 use super::trace::TraceRequest;
 use super::{Opcode, PROTOCOL_VERSION, watch};
 use beachdb_base::access::Secret;
@@ -93,6 +94,8 @@ pub enum Request<'a> {
     Register,
     /// Who belongs to the cluster, as JSON.
     Members,
+    /// The regions that the node knows, as JSON. From now on, this connection gets `MOVED` for the keys of other regions.
+    Regions,
     /// Change who belongs to the cluster, or who leads.
     Admin(AdminRequest<'a>),
     /// Log in: later requests on this connection are made as this user.
@@ -162,6 +165,8 @@ pub enum AdminRequest<'a> {
     TrimHistory(SequenceNumber),
     /// The node that is asked closes these client connections, except the one of this request.
     Disconnect(ClientFilter<'a>),
+    /// A step of a split or of a move.
+    Region(RegionRequest<'a>),
 }
 
 /// Selects client connections. Each text is 1 ..= [`MAX_ADDRESS_BYTES`] bytes of printable ASCII without spaces.
@@ -406,6 +411,7 @@ impl<'a> Request<'a> {
             Self::Stats => Opcode::Stats,
             Self::Register => Opcode::Register,
             Self::Members => Opcode::Members,
+            Self::Regions => Opcode::Regions,
             Self::Admin(_) => Opcode::Admin,
             Self::Auth(_) => Opcode::Auth,
             Self::Users => Opcode::Users,
@@ -470,6 +476,7 @@ impl<'a> Request<'a> {
             Opcode::Stats => empty(opcode, body).map(|()| Self::Stats),
             Opcode::Register => empty(opcode, body).map(|()| Self::Register),
             Opcode::Members => empty(opcode, body).map(|()| Self::Members),
+            Opcode::Regions => empty(opcode, body).map(|()| Self::Regions),
             Opcode::Admin => decode_admin(body).map(Self::Admin),
             Opcode::Users => empty(opcode, body).map(|()| Self::Users),
             Opcode::Auth => AuthRequest::decode(body).map(Self::Auth).map_err(bad),
@@ -515,6 +522,7 @@ impl<'a> Request<'a> {
             | Self::Stats
             | Self::Register
             | Self::Members
+            | Self::Regions
             | Self::Users => {}
             Self::Auth(auth) => auth.encode(out),
             Self::Admin(admin) => encode_admin(out, admin),
@@ -740,6 +748,9 @@ fn decode_admin(body: &[u8]) -> Result<AdminRequest<'_>, RequestError> {
         return Err(bad("address bytes", 16, "as many as the length says", rest.len()));
     }
     let node = NodeId(BigEndian::read_u64(&fixed[8..16]));
+    if let Some(request) = RegionRequest::decode(kind, node.0, rest).map_err(bad_field(opcode))? {
+        return Ok(AdminRequest::Region(request));
+    }
     match kind {
         ADMIN_CHECKPOINT if node != NodeId::ZERO => {
             return Err(bad(
@@ -782,7 +793,7 @@ fn decode_admin(body: &[u8]) -> Result<AdminRequest<'_>, RequestError> {
             other => Err(bad("filter", 8, "1 (address) or 2 (user)", other as usize)),
         },
         other => {
-            let expected = "1 (add), 2 (promote), 3 (remove), 4 (transfer), 5 (checkpoint), 6 (verify), 7 (compact), 8 (users), 9 (trim history), or 10 (disconnect)";
+            let expected = "1 (add), 2 (promote), 3 (remove), 4 (transfer), 5 (checkpoint), 6 (verify), 7 (compact), 8 (users), 9 (trim history), 10 (disconnect), or 11 to 16 (regions)";
             Err(bad("kind", 0, expected, other.into()))
         }
     }
@@ -834,6 +845,7 @@ fn encode_admin(out: &mut Vec<u8>, admin: &AdminRequest<'_>) {
             out.extend_from_slice(change);
             return;
         }
+        AdminRequest::Region(request) => return request.encode(out),
         AdminRequest::Add { node, peer_address } => (ADMIN_ADD, node, peer_address),
         AdminRequest::Promote(node) => (ADMIN_PROMOTE, node, ""),
         AdminRequest::Remove(node) => (ADMIN_REMOVE, node, ""),

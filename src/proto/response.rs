@@ -12,8 +12,9 @@ use beachdb_base::batch::BatchError;
 use beachdb_base::change::Changes;
 use beachdb_base::conditions::FailedCondition;
 use beachdb_base::limits::MAX_ADDRESS_BYTES;
+use beachdb_base::region::Region;
 use beachdb_base::txn::TxnResult;
-use beachdb_base::{LogIndex, NodeId, SequenceNumber};
+use beachdb_base::{LogIndex, NodeId, RegionId, SequenceNumber};
 use bytes::Bytes;
 
 const SCAN_FIXED_BYTES: usize = 24;
@@ -74,6 +75,8 @@ pub enum Response {
     Stats(String),
     /// To MEMBERS: a JSON document.
     Members(String),
+    /// To REGIONS: a JSON document, which [`RegionsReply`](crate::RegionsReply) reads.
+    Regions(String),
     /// To AUTH: the name and the token are correct.
     LoggedIn,
     /// To USERS: a JSON document.
@@ -151,11 +154,23 @@ pub struct HelloReply {
     pub snapshot_ttl_ms: u32,
     /// The cluster's id.
     pub cluster: String,
-    /// The server's program and version, `beachd 0.1.0`.
+    /// The server's program and version, `beachd 0.1.0`. After a split, it also names the region: `beachd 0.1.0 region 2`.
     pub server: String,
 }
 
 impl HelloReply {
+    /// The region that this port serves; `None` if the cluster was never split. It is 0 while a new replica does not know its region.
+    #[must_use]
+    pub fn region(&self) -> Option<RegionId> {
+        self.server.rsplit_once(" region ")?.1.parse().ok().map(RegionId)
+    }
+
+    /// The same reply from a port that serves `region`.
+    #[must_use]
+    pub fn in_region(self, region: RegionId) -> Self {
+        Self { server: format!("{} region {region}", self.server), ..self }
+    }
+
     /// The limits compiled in; `idle_timeout_ms` is a setting of the server.
     #[must_use]
     pub fn with_limits(node_id: NodeId, cluster: &str, idle_timeout_ms: u32) -> Self {
@@ -272,7 +287,7 @@ impl Response {
                 out.extend_from_slice(json.as_bytes())
             }
             Self::Trace(document) => out.extend_from_slice(document),
-            Self::Monitor(json) => out.extend_from_slice(json.as_bytes()),
+            Self::Monitor(json) | Self::Regions(json) => out.extend_from_slice(json.as_bytes()),
             Self::Error(error) => {
                 out.extend_from_slice(&error.retry_after_ms.to_be_bytes());
                 out.extend_from_slice(&[error.effect as u8, 0]);
@@ -282,6 +297,11 @@ impl Response {
                 if error.code == ErrorCode::ConditionFailed {
                     let at = error.condition.as_deref().copied().unwrap_or_default();
                     encode_condition_failed(out, at);
+                }
+                if error.code == ErrorCode::Moved {
+                    let owner = error.owner.as_deref().map(Region::to_bytes).unwrap_or_default();
+                    out.extend_from_slice(&(owner.len() as u16).to_be_bytes());
+                    out.extend_from_slice(&owner);
                 }
                 out.extend_from_slice(error.wire_message().as_bytes());
             }
@@ -329,6 +349,7 @@ impl Response {
             Some(Opcode::Status) => r.text(0, body.len(), "document").map(Self::Status),
             Some(Opcode::Stats) => r.text(0, body.len(), "document").map(Self::Stats),
             Some(Opcode::Members) => r.text(0, body.len(), "document").map(Self::Members),
+            Some(Opcode::Regions) => r.text(0, body.len(), "document").map(Self::Regions),
             Some(Opcode::Trace) => Ok(Self::Trace(body.clone())),
             Some(Opcode::Monitor) => r.text(0, body.len(), "document").map(Self::Monitor),
             Some(Opcode::Register) => decode_registered(&r).map(Self::Registered),
@@ -477,6 +498,10 @@ fn decode_error(r: &Reader<'_>, status: u32) -> Result<ErrorReply, BodyError> {
         }
         _ => (None, message_at),
     };
+    let (owner, message_at) = match ErrorCode::from_u32(status) {
+        Some(ErrorCode::Moved) => decode_owner(r, message_at)?,
+        _ => (None, message_at),
+    };
     let message = r.text(message_at, r.body.len() - message_at, "message")?;
     let (code, message) = match ErrorCode::from_u32(status) {
         Some(code) => (code, message),
@@ -484,7 +509,18 @@ fn decode_error(r: &Reader<'_>, status: u32) -> Result<ErrorReply, BodyError> {
             (ErrorCode::Internal, format!("status {status}, unknown to this client: {message}"))
         }
     };
-    Ok(ErrorReply { code, effect, retry_after_ms: r.u32(0), leader, condition, message })
+    Ok(ErrorReply { code, effect, retry_after_ms: r.u32(0), leader, condition, owner, message })
+}
+
+/// The region in `MOVED`, and where it ends.
+fn decode_owner(r: &Reader<'_>, at: usize) -> Result<(Option<Box<Region>>, usize), BodyError> {
+    r.len_at_least(at + 2, "room for the length of the owner")?;
+    let end = at + 2 + usize::from(r.u16(at));
+    r.len_at_least(end, "room for the owner")?;
+    let record = Some(&r.body[at + 2..end]).filter(|record| !record.is_empty());
+    let owner = record.map(Region::decode).transpose();
+    let owner = owner.map_err(|_| r.bad("owner", at, "a region's record", r.u16(at).into()))?;
+    Ok((owner.map(Box::new), end))
 }
 
 fn encode_condition_failed(out: &mut Vec<u8>, at: ConditionFailed) {

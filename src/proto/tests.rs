@@ -1,6 +1,7 @@
 //! Unit tests of the room; the vectors and the spec pages are tested in `tests/proto_spec.rs`.
 
 use super::*;
+use beachdb_base::RegionId;
 use beachdb_base::conditions::FailedCondition;
 
 #[test]
@@ -335,6 +336,7 @@ fn text_replies_are_one_line_each_whatever_the_bytes_are() {
     assert_eq!(inline::render(&stale(None)), b"NOT_FOUND applied_index=7 age_ms=never\n");
     let error = Response::Error(ErrorReply {
         code: ErrorCode::Busy,
+        owner: None,
         effect: Effect::NotApplied,
         retry_after_ms: 5,
         leader: String::new(),
@@ -450,6 +452,8 @@ fn any_response() -> impl Strategy<Value = (Opcode, Response)> {
         parts.prop_map(|((code, effect, retry_after_ms, leader, message), failed)| ErrorReply {
             condition: (ErrorCode::ALL[code] == ErrorCode::ConditionFailed)
                 .then(|| Box::new(failed)),
+            owner: (ErrorCode::ALL[code] == ErrorCode::Moved && effect % 2 == 0)
+                .then(|| Box::new(some_region())),
             code: ErrorCode::ALL[code],
             effect: Effect::from_u8(effect).unwrap(),
             retry_after_ms,
@@ -504,6 +508,7 @@ fn any_response() -> impl Strategy<Value = (Opcode, Response)> {
         ".{0,60}".prop_map(|json| (Opcode::Members, Response::Members(json))),
         ".{0,60}".prop_map(|json| (Opcode::Monitor, Response::Monitor(json))),
         ".{0,60}".prop_map(|json| (Opcode::Users, Response::Users(json))),
+        ".{0,60}".prop_map(|json| (Opcode::Regions, Response::Regions(json))),
         bytes_up_to(60).prop_map(|document| (Opcode::Trace, Response::Trace(document))),
         Just((Opcode::Auth, Response::LoggedIn)),
         (seq(), prop::collection::vec(prop::option::of((seq(), bytes_up_to(20))), 1..5)).prop_map(
@@ -549,6 +554,13 @@ proptest! {
             Request::Ping,
             Request::Txn(BatchRef::parse(txn.as_bytes()).unwrap()),
             Request::Users,
+            Request::Regions,
+            Request::Admin(AdminRequest::Region(RegionRequest::Reserve(RegionId(3)))),
+            Request::Admin(AdminRequest::Region(RegionRequest::CheckSplit(b"m"))),
+            Request::Admin(AdminRequest::Region(RegionRequest::Split { key: b"m", child: RegionId(4), leader: NodeId(2) })),
+            Request::Admin(AdminRequest::Region(RegionRequest::Host(RegionId(256)))),
+            Request::Admin(AdminRequest::Region(RegionRequest::Drop(u64::MAX))),
+            Request::Admin(AdminRequest::Region(RegionRequest::Locate(b"\x02\x01\x07\x01m\x00\x00\x01\x03a:1"))),
             Request::Auth(AuthRequest { user: &address, token: Secret(address.as_bytes()) }),
             Request::Trace(TraceRequest::Events),
             Request::Trace(TraceRequest::Slow),
@@ -691,4 +703,8 @@ fn a_put_body_has_the_batch_header_of_the_log() {
         batch: BatchRef::parse(batch.as_bytes()).unwrap(),
     });
     assert_eq!(&frame[HEADER_BYTES..], batch.as_bytes());
+}
+
+fn some_region() -> beachdb_base::region::Region {
+    beachdb_base::region::Region::decode(b"\x02\x01\x07\x01m\x00\x03b:1\x02\x03a:1\x03b:1").unwrap()
 }

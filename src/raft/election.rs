@@ -55,6 +55,13 @@ impl Raft {
         }
     }
 
+    /// Ends the election timeout of a node that knows no leader, so that the next tick starts a pre-vote.
+    pub const fn hasten_election(&mut self) {
+        if self.leader.is_none() {
+            self.timers.election = Nanos::ZERO;
+        }
+    }
+
     fn may_campaign(&self) -> bool {
         self.memberships.may_campaign(self.id(), self.commit)
     }

@@ -60,6 +60,12 @@ impl LogView for LogImage {
 }
 
 impl RaftLog {
+    /// Records all submitted entries as committed. Only for entries that every voter has from its creation on.
+    pub fn commit_all(&mut self) {
+        self.committed.applied_to(self.shape.last().0);
+        self.record_commit();
+    }
+
     /// Writes and syncs what was submitted, and the clean end, on this thread. For a log that was never
     /// [kicked](beachdb_raft::LogStore::kick). Blocks.
     ///

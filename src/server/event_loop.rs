@@ -35,6 +35,7 @@
 mod accepting;
 mod clients;
 mod draining;
+mod neighbors;
 mod ports;
 mod recording;
 mod reloading;
@@ -44,12 +45,11 @@ mod shedding;
 
 use clients::{Question, Questions};
 use draining::{LINGER, Stopping};
+pub use neighbors::RegionLink;
 pub use ports::{Addresses, Ports};
 use recording::Told;
-pub(super) use reloading::tuning;
 use shedding::Crowding;
 
-use super::ServerError;
 use super::connection::{Incoming, Patience, Sink, Timeouts};
 use super::counters::{CloseReason, Counters, Held, process_metrics};
 use super::http::{HttpPort, Pages};
@@ -63,6 +63,7 @@ use super::request_records::{RequestRecord, RequestRecords};
 use super::service::Service;
 use super::socket_batch::SocketBatch;
 use super::tls_config::TlsConfig;
+use super::{ServerError, nanos};
 use beachdb_base::access::Verifier;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::limits::{CONNECTION_OUTPUT_HARD_BYTES, RequestMemory};
@@ -140,6 +141,7 @@ pub struct EventLoop<S> {
     settings: LoopConfig,
     /// Reads the config file again at SIGHUP.
     reloader: Option<Reloader>,
+    link: Option<RegionLink>,
     listener: Option<TcpListener>,
     listen: SocketAddr,
     http: Option<HttpPort>,
@@ -350,10 +352,8 @@ pub struct Driven<S> {
     pub reloader: Option<Reloader>,
     /// The flight recorder.
     pub recorder: Recorder,
-}
-
-fn nanos(duration: Duration) -> u64 {
-    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
+    /// The other regions of the process.
+    pub link: Option<RegionLink>,
 }
 
 /// Since 1970.
@@ -386,6 +386,7 @@ impl<S: Service> EventLoop<S> {
             batch: if settings.io_uring { SocketBatch::open() } else { SocketBatch::default() },
             settings,
             reloader: driven.reloader,
+            link: driven.link,
             listen: listener.local_addr()?,
             listener: Some(listener),
             http,
@@ -461,6 +462,7 @@ impl<S: Service> EventLoop<S> {
     /// One turn; true when the work is over.
     fn turn(&mut self, now: Nanos, events: &Events) -> Result<bool, ServerError> {
         self.counters.turns += 1;
+        self.exchange_regions(now)?;
         if self.has_more_http() {
             self.serve_http(now, HTTP);
         }
@@ -487,6 +489,7 @@ impl<S: Service> EventLoop<S> {
         self.input_rate.turn(now, self.held_bytes > 0);
         self.sweep(now);
         self.feed_recorder(now);
+        self.exchange_regions(now)?;
         self.announce(now)?;
         self.is_over(now)
     }
@@ -510,7 +513,10 @@ impl<S: Service> EventLoop<S> {
     /// Whether to wait awake for the log group in flight: a sleep and a wake-up would double what a lone client waits.
     /// Only while few requests wait (many keep the loop busy anyway), and no longer than [`AWAKE`] for one group.
     fn stays_awake(&mut self, now: Nanos) -> bool {
-        let Some(group) = self.service.few_wait_for_log() else { return false };
+        let is_crowded = self.link.as_ref().is_some_and(|link| link.is_crowded);
+        let Some(group) = self.service.few_wait_for_log().filter(|_| !is_crowded) else {
+            return false;
+        };
         match self.awake {
             Some((of, until)) if of == group => now < until,
             _ => {
@@ -702,6 +708,8 @@ impl<S: Service> EventLoop<S> {
                     Action::Introduce { token, node, address } => {
                         self.peers.introduce(now, node, &address, token);
                     }
+                    Action::StartRegion(region) => self.start_region(region)?,
+                    Action::Removed => self.removed(now),
                     Action::Observed(_) => {}
                     Action::Drained => self.drained(now),
                     Action::Fatal(error) => return Err(ServerError::Fatal(error)),
@@ -840,6 +848,10 @@ impl<S: Service> EventLoop<S> {
             return Ok(());
         }
         self.announced = true;
+        if self.link.as_ref().is_some_and(|link| !link.prints_ready) {
+            log::info!("regions: ready role={} listen={}", self.service.role(), self.listen);
+            return Ok(());
+        }
         let http = match &self.http {
             Some(http) => http.local_addr()?.to_string(),
             None => "off".into(),

@@ -1,8 +1,9 @@
-//! L5: the daemon: sockets, settings, signals, and the one loop that drives the [`node`](beachdb_node).
+//! L5: the daemon: sockets, settings, signals, and the loops that each drive a [`node`](beachdb_node).
 //!
 //! | module | what |
 //! |---|---|
 //! | [`config`] | flags, environment, file |
+//! | `regions`, `region_loop`, `budget` | one loop for each region, what they share, and the share of each |
 //! | `event_loop` | the mio loop: turns, fairness, bounds, timers, signals |
 //! | [`connection`] | one client connection as a state machine without a socket |
 //! | `link`, `transport` | a connection with its socket, with or without TLS |
@@ -29,6 +30,7 @@
 //! request, or because a bound of its own was reached.
 
 mod accept;
+mod budget;
 mod caller;
 pub mod config;
 pub mod connection;
@@ -49,6 +51,8 @@ mod process;
 mod recorder;
 pub mod recover;
 mod refused_clients;
+mod region_loop;
+mod regions;
 pub mod rejoin;
 mod reload;
 mod request_records;
@@ -64,33 +68,27 @@ pub use logging::Logging;
 pub use process::{end_by_signals, keep_files_from_others};
 pub use reload::Reloader;
 
-use beachdb_base::limits::{LEASE_DRIFT_PPM, MAX_FROZEN_MEMTABLES, MAX_GROUP_BYTES, RequestMemory};
+use beachdb_base::RegionId;
+use beachdb_base::limits::MAX_FROZEN_MEMTABLES;
 use beachdb_base::units::show_bytes;
-use beachdb_base::{ClusterUid, NodeId};
-use beachdb_env::os;
-use beachdb_env::{Env, Lane, Random, memory_limit};
-use beachdb_node::{
-    Bootstrap, EngineMachine, FatalError, Logins, Node, NodeConfig, OpenError, RestoreError,
-};
-use beachdb_raft_log::RaftLog;
+use beachdb_env::os::{self, LaneLimit};
+use beachdb_env::{Lane, memory_limit};
+use beachdb_node::{FatalError, Home, HomeError, Logins, OpenError, RestoreError};
 use beachdb_tls::TlsError;
-use config::{Formation, settings};
-use connection::Timeouts;
-use event_loop::{Addresses, Driven, EventLoop, LoopConfig, Ports};
+use config::settings;
+use event_loop::Addresses;
 use last_look::LastLook;
-use mio::{Poll, Token, Waker};
-use peers::{Me, Peers};
-use recorder::{Dumper, Recorder};
+use region_loop::{Advertised, Place, Process, Unopened};
+use regions::Regions;
+use restore::RestoreArgs;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1};
 use signal_hook::flag;
 use signal_hook_mio::v1_0::Signals;
 use std::io::{self, IsTerminal, Write};
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tls_config::TlsConfig;
 
 /// The loop waits for so long at most until stderr has taken the log, and stdout a line.
 const STDOUT_PATIENCE: Duration = Duration::from_millis(100);
@@ -129,6 +127,25 @@ pub enum ServerError {
     /// A second signal came during the drain.
     #[error("received a second signal, and stopped without finishing the drain")]
     Impatient,
+    /// The directory of a region cannot be read or cleared.
+    #[error(transparent)]
+    Home(#[from] HomeError),
+    /// A configured port is too high or too low for a region.
+    #[error("region {region} has no port at its distance from {address}; choose other ports")]
+    NoPort {
+        /// The region.
+        region: RegionId,
+        /// The configured address.
+        address: SocketAddr,
+    },
+    /// The loop of a further region ended like this.
+    #[error("region {region}: {error}")]
+    Region {
+        /// The region.
+        region: RegionId,
+        /// Why.
+        error: Box<Self>,
+    },
     /// A node that had served ended like this; what that means for its data, and what to do.
     #[error("{error}; {advice}")]
     Ended {
@@ -160,54 +177,69 @@ fn what_to_do(error: &ServerError, look: LastLook) -> String {
 /// Runs the daemon until it is stopped. `Ok` after a clean drain.
 ///
 /// Ports are opened before the data directory is touched, and the `ready` line is printed on stdout when the node
-/// takes requests. `checkpoint`: what a new data directory is made of first.
+/// takes requests. `restore`: what a new data directory is made of first.
 ///
 /// The process must end afterwards: helper threads may still be at work, and the data directory stays locked.
-pub fn run(reloader: Reloader, checkpoint: Option<&Path>) -> Result<(), ServerError> {
-    let result = serve(reloader, checkpoint);
+pub fn run(reloader: Reloader, restore: Option<&RestoreArgs>) -> Result<(), ServerError> {
+    let result = serve(reloader, restore);
     // The thread that writes the last lines ends with the process.
     log::logger().flush();
     result
 }
 
-fn serve(reloader: Reloader, checkpoint: Option<&Path>) -> Result<(), ServerError> {
+fn serve(reloader: Reloader, restore: Option<&RestoreArgs>) -> Result<(), ServerError> {
     // First of all, who stops a node that has not begun to serve need not wait. Without a handler these do nothing to the first process of a
     // container.
     let is_starting = Arc::new(AtomicBool::new(true));
     for signal in [SIGTERM, SIGINT] {
         // A new data directory that was not finished is no success.
-        let exit_code = if checkpoint.is_some() { 128 + signal } else { 0 };
+        let exit_code = if restore.is_some() { 128 + signal } else { 0 };
         flag::register_conditional_shutdown(signal, exit_code, Arc::clone(&is_starting))?;
     }
     // What is asked for while the node recovers must not end it.
     let signals = Signals::new([SIGHUP, SIGUSR1])?;
-    let on_terminal = io::stdin().is_terminal();
-    let config = &reloader.config().clone();
-    let descriptors = process::raise_descriptor_limit();
-    let max_connections = connections_within(config.get(&settings::MAX_CONNECTIONS), descriptors);
-    let poll = Poll::new()?;
-    let at = Addresses { listen: config.listen, peer: config.peer_listen, http: config.http };
-    let ports = Ports::bind(&poll, at)?;
-    let advertised = Advertised {
-        client: advertised(config.advertise.as_ref(), ports.listener.local_addr()?),
-        peer: advertised(config.advertise_peer.as_ref(), ports.peer.local_addr()?),
+    let (config, disk) = (&reloader.config().clone(), reloader.disk());
+    let process = Process {
+        descriptors: process::raise_descriptor_limit(),
+        on_terminal: io::stdin().is_terminal(),
+        compactions: LaneLimit::new(Lane::Compact, os::cores() / 2),
+        lacks_ready_line: AtomicBool::new(false),
     };
-    let waker = Waker::new(poll.registry(), Token(event_loop::WAKE))?;
-    let wake = Arc::new(move || {
-        if let Err(e) = waker.wake() {
-            // The loop would sleep forever beside finished work. Abort instead, so that the failure is visible.
-            eprintln!("beachd: cannot wake the event loop: {e}");
-            std::process::abort();
-        }
-    });
-    let env = Env { disk: reloader.disk(), ..os::env_with_wake(wake) };
-    // The thread for SIGHUP is there from now on: if none could be had then, that would end a healthy process.
-    env.jobs.submit(Lane::Settings, Box::new(|| Box::new(())));
-    env.jobs.wait(Duration::MAX);
-    env.jobs.poll(&mut Vec::new());
-    let certificates = config.tls.load(&*env.disk)?;
-    certificates.warn_of_expiry(os::wall_clock());
-    warn_of_little_memory(config, memory_limit(&*env.disk));
+    let at = Addresses { listen: config.listen, peer: config.peer_listen, http: config.http };
+    let first = Unopened::bind(&process, &reloader, at, signals)?;
+    let bound = first.ports.addresses()?;
+    let advertised = Advertised {
+        client: advertised(config.advertise.as_ref(), bound.listen),
+        peer: advertised(config.advertise_peer.as_ref(), bound.peer),
+    };
+    first.certificates.warn_of_expiry(os::wall_clock());
+    warn_of_little_memory(config, memory_limit(&*disk));
+    warn_of_open_ports(config);
+    if let Some(args) = restore {
+        restore::before_start(args, config, &advertised, Arc::clone(&disk))?;
+    }
+
+    let dir = config.get(&settings::DATA_DIR);
+    // `Node::open` reports what is wrong with any other directory.
+    let has_first = !matches!(Home::read(&*disk, &dir), Ok(Home::Removed));
+    process.lacks_ready_line.store(!has_first, Ordering::SeqCst);
+    let regions = Regions::new(process, bound, advertised.clone(), has_first)?;
+    let started = || is_starting.store(false, Ordering::SeqCst);
+    let first = has_first.then_some(first);
+    regions.start(&beachdb_node::hosted(&*disk, &dir)?, &reloader)?;
+    if let Some(first) = first {
+        let (cluster_id, formation) = (config.get(&settings::CLUSTER_ID), config.formation.clone());
+        let place = Place { further: None, dir, cluster_id, advertised, formation };
+        first.run(&regions, place, reloader, started)?;
+    } else {
+        log::info!("regions: the first region of this node was moved away, its ports stay closed");
+        beachdb_node::clear_removed(&*disk, &dir)?;
+        started();
+    }
+    regions.wait()
+}
+
+fn warn_of_open_ports(config: &Config) {
     let auth = config.get(&settings::AUTH);
     if auth == Logins::Off {
         log::warn!(
@@ -225,72 +257,10 @@ fn serve(reloader: Reloader, checkpoint: Option<&Path>) -> Result<(), ServerErro
             "start: the HTTP port has no authentication, its pages are read-only and contain no keys or values port=http at={at}"
         );
     }
-    if let Some(checkpoint) = checkpoint {
-        restore::before_start(checkpoint, config, &advertised, Arc::clone(&env.disk))?;
-    }
-    let mut node = open_node(config, &advertised, &env)?;
-    let last_look = LastLook::prepare(&*env.disk, &config.get(&settings::DATA_DIR));
-    node.set_settings(reloader.shown());
-    node.set_certificates(certificates.expiry());
-    let me = Me {
-        replica: node.replica(),
-        cluster_uid: node.cluster(),
-        cluster: config.get(&settings::CLUSTER_ID),
-        peer_address: advertised.peer,
-        client_address: advertised.client,
-        features: node.config().features(),
-    };
-    let random = Box::new(os::OsRandom::new());
-    let registry = poll.registry().try_clone()?;
-    let mut peers = Peers::new(me, ports.peer, registry, Arc::clone(&env.jobs), random);
-    peers.set_tls(certificates.peer);
-    if let Formation::Together(members) = &config.formation {
-        peers.set_list(members.clone());
-    }
-    let nanos = |d: Duration| u64::try_from(d.as_nanos()).unwrap_or(u64::MAX);
-    let settings = LoopConfig {
-        max_connections,
-        memory: RequestMemory::of(config.get(&settings::REQUEST_MEMORY)),
-        timeouts: Timeouts::of(config),
-        drain_timeout: nanos(config.get(&settings::DRAIN_TIMEOUT)),
-        on_terminal,
-        node_id: config.get(&settings::NODE_ID),
-        slow_log: nanos(config.get(&settings::SLOW_LOG)),
-        data_dir: config.get(&settings::DATA_DIR).display().to_string(),
-        tls: TlsConfig::new(config.tls.clone(), Arc::clone(&env.disk), certificates.client),
-        io_uring: config.get(&settings::IO_URING),
-    };
-    signals.add_signal(SIGTERM)?;
-    signals.add_signal(SIGINT)?;
-    is_starting.store(false, Ordering::SeqCst);
-    let sockets = (ports.listener, ports.http);
-    let dumper = Dumper {
-        replica: node.replica(),
-        dir: config.get(&settings::DATA_DIR),
-        events: node.trace().reader(),
-        clock: Arc::clone(&env.clock),
-    };
-    recorder::write_on_panic(dumper.clone());
-    let recorder = Recorder::new(dumper, nanos(config.get(&settings::P99_BOUND)));
-    let driven = Driven { service: node, peers, reloader: Some(reloader), recorder };
-    let mut event_loop =
-        EventLoop::new(poll, sockets, signals, env.clock, env.jobs, driven, settings)?;
-    #[cfg(target_os = "linux")]
-    os::take_turns(true);
-    let result = event_loop.run();
-    // Dropping it would wait for the helper threads: for a compaction of minutes whose result is no longer needed, or for a thread
-    // that is stuck in the kernel or in a resolver. The end of the process ends them, and harms the data no more than a kill.
-    std::mem::forget(event_loop);
-    result.map_err(|error| {
-        let advice = what_to_do(&error, last_look);
-        ServerError::Ended { error: Box::new(error), advice }
-    })
 }
 
-/// The address at which other nodes reach this one; empty if it is unknown.
-struct Advertised {
-    client: String,
-    peer: String,
+fn nanos(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// What was given, or where it listens; nothing if that is every address of the machine, or a port yet to be picked.
@@ -300,46 +270,6 @@ fn advertised(given: Option<&String>, listen: SocketAddr) -> String {
         None if listen.ip().is_unspecified() || listen.port() == 0 => String::new(),
         None => listen.to_string(),
     }
-}
-
-/// Opens the data directory, or makes a new one.
-fn open_node(
-    config: &Config,
-    advertised: &Advertised,
-    env: &Env,
-) -> Result<Node<RaftLog, EngineMachine>, OpenError> {
-    let incarnation = os::OsRandom::new().next_u64();
-    let (dir, cluster) = (config.get(&settings::DATA_DIR), config.get(&settings::CLUSTER_ID));
-    let mut node =
-        NodeConfig::new(dir, cluster, NodeId(config.get(&settings::NODE_ID)), incarnation);
-    node.new_cluster = ClusterUid::drawn(os::OsRandom::new().next_u64());
-    node.compression = config.get(&settings::COMPRESSION);
-    node.logins = config.get(&settings::AUTH);
-    node.boot_id = os::boot_id();
-    node.memtable_bytes =
-        usize::try_from(config.get(&settings::MEMTABLE_SIZE)).unwrap_or(usize::MAX);
-    node.request_memory = RequestMemory::of(config.get(&settings::REQUEST_MEMORY));
-    node.segment_bytes = config.get(&settings::SEGMENT_SIZE);
-    // What a restart may need: one segment, or the largest group and the table it becomes, and one memtable.
-    let segment_bytes = config.get(&settings::SEGMENT_SIZE).max(2 * MAX_GROUP_BYTES as u64);
-    node.reserve_bytes = segment_bytes + config.get(&settings::MEMTABLE_SIZE);
-    let tuning = event_loop::tuning(config);
-    node.snapshot_rate = tuning.snapshot_rate;
-    node.idle_timeout_ms = tuning.idle_timeout_ms;
-    node.cache_bytes = tuning.cache_bytes;
-    node.history_ns = tuning.history_ns;
-    node.peer_address.clone_from(&advertised.peer);
-    node.client_address.clone_from(&advertised.client);
-    node.bootstrap = match &config.formation {
-        Formation::Alone => Bootstrap::Alone,
-        Formation::Together(members) => Bootstrap::Initial(members.clone()),
-        Formation::Join => Bootstrap::Join,
-    };
-    let nanos = |d: std::time::Duration| u64::try_from(d.as_nanos()).unwrap_or(u64::MAX);
-    node.raft.heartbeat_ns = nanos(config.get(&settings::HEARTBEAT));
-    node.raft.election_timeout_ns = nanos(config.get(&settings::ELECTION_TIMEOUT));
-    node.raft.lease_drift_ppm = config.get(&settings::LEASE_READS).then_some(LEASE_DRIFT_PPM);
-    Node::open(node, env.clone())
 }
 
 /// Says so when the settings let the node take more memory than there is: it may be killed then.
@@ -358,8 +288,9 @@ fn warn_of_little_memory(config: &Config, memory: Option<u64>) {
     }
 }
 
-/// As many connections as asked for, or as the descriptors allow beside log segments and tables.
-fn connections_within(wanted: usize, descriptors: u64) -> usize {
+/// As many connections as asked for, or as the descriptors allow beside log segments and tables. Regions share the descriptors.
+fn connections_within(wanted: usize, descriptors: u64, regions: usize) -> usize {
+    let descriptors = descriptors / regions.max(1) as u64;
     let reserved = config::RESERVED_DESCRIPTORS.min(descriptors / 4);
     let room = usize::try_from(descriptors - reserved).unwrap_or(usize::MAX).max(1);
     if room < wanted {

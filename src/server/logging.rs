@@ -12,11 +12,13 @@
 //! without a reader, or a file on a busy disk.
 
 use beachdb_base::Nanos;
+use beachdb_base::RegionId;
 use beachdb_env::os::OsJobs;
 use beachdb_env::{Clock, JobOutput, Jobs, Lane};
 use env_logger::{Target, WriteStyle};
 use log::{Level, LevelFilter, Log, Metadata, Record};
 use std::borrow::Cow;
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -34,6 +36,15 @@ const WAITING_LINES: usize = 1_024;
 const PATIENCE: Duration = Duration::from_millis(100);
 /// Who ends the process waits for so long at most until the last lines are taken.
 const LAST_LINES: Duration = Duration::from_secs(2);
+
+thread_local! {
+    static REGION: Cell<Option<RegionId>> = const { Cell::new(None) };
+}
+
+/// From now on, the lines of this thread name the region whose loop it runs.
+pub(crate) fn tag_thread(region: RegionId) {
+    REGION.set(Some(region));
+}
 
 /// The log. Clones are the same one.
 #[derive(Clone)]
@@ -137,8 +148,16 @@ impl Log for Logging {
                     .build(),
             );
         }
-        if is_said {
-            logger.log(record);
+        match REGION.get() {
+            _ if !is_said => {}
+            None => logger.log(record),
+            Some(region) => logger.log(
+                &Record::builder()
+                    .level(record.level())
+                    .target(record.target())
+                    .args(format_args!("{} in_region={region}", record.args()))
+                    .build(),
+            ),
         }
     }
 

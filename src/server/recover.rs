@@ -47,6 +47,9 @@ pub struct RecoverArgs {
     /// Address that other nodes connect to [default: unchanged]
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     pub advertise_peer: Option<String>,
+    /// For a region whose copy lacks a split: drop its keys from KEY on, which belong to another region now
+    #[arg(long, value_name = "KEY", value_parser = crate::restore::range_end)]
+    pub range_end: Option<Box<[u8]>>,
     /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
@@ -87,6 +90,7 @@ pub fn run(
         node_id: args.node_id.map(NodeId),
         peer_address: args.advertise_peer.clone(),
         client_address: args.advertise.clone(),
+        range_end: args.range_end.as_deref().map(<[u8]>::to_vec),
     };
     let fresh = (random.next_u64(), ClusterUid::drawn(random.next_u64()));
     let recovery = Recovery::prepare(env, &args.data_dir, fresh, &wishes)?;
@@ -113,6 +117,9 @@ fn explain(dir: &Path, plan: &RecoveryPlan, out: &mut dyn Write) -> io::Result<(
     let old = plan.old_cluster;
     let from = if old.is_none() || plan.resumed { String::new() } else { format!(", not {old}") };
     writeln!(out, "  cluster    {cluster}, uid {}{from}", plan.cluster)?;
+    if let Some(end) = &plan.range_end {
+        writeln!(out, "  deletes    its keys from {} on", end.escape_ascii())?;
+    }
     let mut what = "forgets";
     for Member { replica, role, peer_address, .. } in plan.others.members() {
         let (node, incarnation, role) = (replica.node, replica.incarnation, role.name());
@@ -189,6 +196,7 @@ mod tests {
 
     fn command(env: &Env, yes: bool, mut input: &[u8]) -> (Result<(), String>, String) {
         let args = RecoverArgs {
+            range_end: None,
             data_dir: "data".into(),
             force_new_cluster: true,
             new_cluster_id: None,

@@ -34,6 +34,12 @@ impl Reloader {
         Self { given, config, logging, disk, at_work: None, again: false }
     }
 
+    /// One for the loop of another region, which reads the file by itself.
+    #[must_use]
+    pub fn for_another_loop(&self) -> Self {
+        Self::new(self.given.clone(), self.config.clone(), self.logging.clone(), self.disk())
+    }
+
     /// The configuration of the start, with what has changed since.
     #[must_use]
     pub fn config(&self) -> &Config {

@@ -8,6 +8,8 @@
 use super::config::settings::{CLUSTER_ID, DATA_DIR, NODE_ID};
 use super::config::{Config, Values};
 use super::{Advertised, advertised};
+use beachdb_base::batch::RESERVED_KEY_PREFIX;
+use beachdb_base::limits::MAX_SPLIT_KEY_BYTES;
 use beachdb_base::{ClusterUid, NodeId};
 use beachdb_env::os::{self, OsRandom, path_parser};
 use beachdb_env::{Disk, Env, Random};
@@ -49,12 +51,24 @@ pub struct RestoreArgs {
     /// Only create the data directory, print the command that starts the node, and exit
     #[arg(long)]
     pub no_start: bool,
+    /// For a region that was split after the checkpoint: drop its keys from KEY on, which belong to another region now
+    #[arg(long, value_name = "KEY", value_parser = range_end)]
+    pub range_end: Option<Box<[u8]>>,
     /// Read settings from this TOML file
     #[arg(long, env = "BEACHD_CONFIG", value_name = "FILE", value_parser = path_parser())]
     pub config: Option<PathBuf>,
     /// The settings.
     #[command(flatten)]
     pub settings: Values,
+}
+
+/// Reads a key with the escapes of `beachctl region list`.
+pub(crate) fn range_end(text: &str) -> Result<Box<[u8]>, String> {
+    let key = beachdb_proto::text::unescape(text.as_bytes()).map_err(|error| error.to_string())?;
+    match (1..=MAX_SPLIT_KEY_BYTES).contains(&key.len()) && !key.starts_with(RESERVED_KEY_PREFIX) {
+        true => Ok(key.into()),
+        false => Err(format!("expected a key of 1 to {MAX_SPLIT_KEY_BYTES} bytes")),
+    }
 }
 
 /// The arguments of `beachd verify`.
@@ -94,7 +108,7 @@ pub enum RestoreCommandError {
 
 /// Runs `beachd restore --no-start` in this world, with this source of a new incarnation and uid.
 pub fn run(
-    from: &Path,
+    args: &RestoreArgs,
     config: &Config,
     env: &Env,
     random: &mut dyn Random,
@@ -104,7 +118,7 @@ pub fn run(
         client: advertised(config.advertise.as_ref(), config.listen),
         peer: advertised(config.advertise_peer.as_ref(), config.peer_listen),
     };
-    let plan = plan(from, config, &at, random);
+    let plan = plan(args, config, &at, random);
     let done = node::restore(env, &plan)?;
     report(&plan, &done, out)?;
     Ok(())
@@ -112,13 +126,13 @@ pub fn run(
 
 /// The same for a daemon that starts on the new directory. Says in the log what it does: stdout is for the `ready` line.
 pub(super) fn before_start(
-    from: &Path,
+    args: &RestoreArgs,
     config: &Config,
     at: &Advertised,
     disk: Arc<dyn Disk>,
 ) -> Result<(), RestoreError> {
-    let plan = plan(from, config, at, &mut OsRandom::new());
-    log::info!("restore: checking every block of the checkpoint from={from:?}");
+    let plan = plan(args, config, at, &mut OsRandom::new());
+    log::info!("restore: checking every block of the checkpoint from={:?}", args.from);
     // Helper threads of its own: the loop knows nothing of their jobs.
     let done = node::restore(&Env { disk, ..os::env() }, &plan)?;
     let Restored { description, origin, report, linked, copied_bytes } = done;
@@ -136,9 +150,15 @@ pub(super) fn before_start(
     Ok(())
 }
 
-fn plan(from: &Path, config: &Config, at: &Advertised, random: &mut dyn Random) -> RestorePlan {
+fn plan(
+    args: &RestoreArgs,
+    config: &Config,
+    at: &Advertised,
+    random: &mut dyn Random,
+) -> RestorePlan {
     RestorePlan {
-        from: from.to_path_buf(),
+        from: args.from.clone(),
+        range_end: args.range_end.as_deref().map(<[u8]>::to_vec),
         data_dir: config.get(&DATA_DIR),
         cluster_id: config.get(&CLUSTER_ID),
         node_id: NodeId(config.get(&NODE_ID)),

@@ -4,10 +4,14 @@ use super::metrics::{Scrape, node_metrics};
 use super::peers::Standing;
 use beachdb_base::access::Verifier;
 use beachdb_base::recorder::TraceEvent;
+use beachdb_base::region::Region;
 use beachdb_base::trace::Stage;
-use beachdb_base::{Nanos, NodeId};
+use beachdb_base::{Nanos, NodeId, RegionId};
 use beachdb_etcd::NodeView;
-use beachdb_node::{Action, CertificateExpiry, Event, LinkStatus, Node, StateMachine, Tuning};
+use beachdb_node::{
+    Action, CertificateExpiry, Event, LinkStatus, Neighbors, Node, RegionVersion, StateMachine,
+    Tuning,
+};
 use beachdb_proto::{Opcode, Request, Response};
 use beachdb_raft::LogStore;
 
@@ -71,6 +75,16 @@ pub trait Service: Standing {
     fn own_address(&self) -> Option<&str> {
         None
     }
+    /// Changes whenever [`Service::region`] has news.
+    fn region_version(&self) -> Option<RegionVersion> {
+        None
+    }
+    /// Its region, for the other regions of the process.
+    fn region(&self) -> Option<Region> {
+        None
+    }
+    /// What is known about the other regions of the process.
+    fn set_neighbors(&mut self, _neighbors: Neighbors) {}
 }
 
 impl<L: LogStore, S: StateMachine> Service for Node<L, S> {
@@ -91,8 +105,21 @@ impl<L: LogStore, S: StateMachine> Service for Node<L, S> {
             requires_login: self.requires_login(),
             max_txn_ops: self.config().max_txn_ops,
             max_held_bytes: self.config().request_memory.input_bytes / 2,
+            further_region: Some(self.region_id()).filter(|id| *id != RegionId::FIRST),
             is_tls: false,
         }
+    }
+
+    fn region_version(&self) -> Option<RegionVersion> {
+        self.region_version()
+    }
+
+    fn region(&self) -> Option<Region> {
+        self.region()
+    }
+
+    fn set_neighbors(&mut self, neighbors: Neighbors) {
+        self.set_neighbors(neighbors);
     }
 
     fn verifier(&self, user: &str) -> Verifier {

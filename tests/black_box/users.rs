@@ -111,6 +111,7 @@ fn each_request<'a>(
         Opcode::Status => (Needs::Login, Request::Status),
         Opcode::Stats => (Needs::Login, Request::Stats),
         Opcode::Members => (Needs::Login, Request::Members),
+        Opcode::Regions => (Needs::Login, Request::Regions),
         // For those who may write anything.
         Opcode::Register => (Needs::Write, Request::Register),
         Opcode::LeaseGrant => (

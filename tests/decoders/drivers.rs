@@ -131,7 +131,8 @@ pub fn batch(data: &[u8]) {
             | Op::Membership(_)
             | Op::Access(_)
             | Op::Floor(_)
-            | Op::Lease(_) => Ok(()),
+            | Op::Lease(_)
+            | Op::Keys(_) => Ok(()),
         }
         .expect("what was in a batch fits in one");
     }

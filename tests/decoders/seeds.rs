@@ -153,11 +153,11 @@ fn identities() -> Vec<Vec<u8>> {
         joining: false,
     };
     let joining = Identity { joining: true, ..member.clone() }.encode();
-    let newest = joining.replace("identity 1", "identity 2");
+    let newest = joining.replace("identity 1", "identity 3");
     let (lines, _) = newest.split_once("crc32c").unwrap();
     let under_way = format!(
         "{lines}moving damaged-7\nrecovering 0000000000000007\nrestoring yes\nbeginning yes\n\
-         crc32c 00000000\n"
+         splitting yes\nremoved yes\ncrc32c 00000000\n"
     );
     [member.encode(), joining, under_way].map(String::into_bytes).to_vec()
 }
@@ -229,8 +229,10 @@ fn internal_rows() -> Vec<Vec<u8>> {
         (b"a".to_vec(), vec![1]),
         (b"c".to_vec(), word(4).to_vec()),
         (b"f".to_vec(), word(beachdb_node::FEATURE_LEASES).to_vec()),
+        ([&b"g"[..], &word(2)].concat(), b"\x01\x02\x01\x05\x01m\x00\x00\x01\x03a:1".to_vec()),
         ([&b"l"[..], &word(7)].concat(), lease),
         ([&b"m"[..]].concat(), [&word(9), encoded].concat()),
+        (b"r".to_vec(), b"\x01\x02\x00\x01\x01\x00\x00\x01m\x00\x00".to_vec()),
         ([&b"s"[..], &word(3)].concat(), vec![1]),
         (
             [&b"s"[..], &word(3), &word(5)].concat(),
@@ -488,9 +490,9 @@ fn table_of_a_transaction() -> Vec<u8> {
             ValueKind::Delete
         } else {
             let version = KeyVersion::next(Some(before), seq, LeaseId(u64::from(i % 2) * 200));
-            let kind = version.encode(position, &mut stored);
+            version.encode(position, &mut stored);
             stored.extend_from_slice(b"value");
-            kind
+            ValueKind::Versioned
         };
         builder.add(format!("key{i:02}").as_bytes(), pack_trailer(seq, kind), &stored).unwrap();
     }

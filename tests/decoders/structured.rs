@@ -335,7 +335,8 @@ fn change(state: &mut State, seq: SequenceNumber, op: Op<'_>) {
         | Op::Membership(_)
         | Op::Access(_)
         | Op::Floor(_)
-        | Op::Lease(_) => {
+        | Op::Lease(_)
+        | Op::Keys(_) => {
             unreachable!("not written")
         }
     }

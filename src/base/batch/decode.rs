@@ -13,6 +13,7 @@ use crate::limits::{
     MAX_ACCESS_CHANGE_BYTES, MAX_BATCH_BYTES, MAX_BATCH_OPS, MAX_BATCH_RANGE_DELETES,
     MAX_MEMBERSHIP_BYTES,
 };
+use crate::region::KeysChange;
 use crate::txn::{self, Txn};
 use crate::varint;
 use byteorder::{BigEndian, ByteOrder};
@@ -56,6 +57,8 @@ pub enum Op<'a> {
     Floor(SequenceNumber),
     /// A change of leases, as [`LeaseChange::encode`] writes it. [`BatchRef::lease`] decodes it.
     Lease(&'a [u8]),
+    /// A change of regions, as [`KeysChange::encode`] writes it. [`BatchRef::keys`] decodes it.
+    Keys(&'a [u8]),
 }
 
 /// A validated batch, borrowed.
@@ -67,7 +70,7 @@ pub struct BatchRef<'a> {
 }
 
 impl<'a> BatchRef<'a> {
-    /// Validates all of `bytes` as one batch. Allocates nothing, except for a change of leases.
+    /// Validates all of `bytes` as one batch. Allocates nothing, except for a change of leases or regions.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, BatchError> {
         if bytes.len() > MAX_BATCH_BYTES {
             return Err(BatchError::TooLarge { ops: 0, bytes: bytes.len() as u64 });
@@ -104,6 +107,7 @@ impl<'a> BatchRef<'a> {
             // Only here, and not each time that the operations are walked.
             match op {
                 Op::Lease(encoded) => drop(LeaseChange::decode(encoded)?),
+                Op::Keys(encoded) => drop(KeysChange::decode(encoded)?),
                 Op::Txn(encoded) => txn::check_bytes(encoded)?,
                 _ => {}
             }
@@ -166,6 +170,7 @@ impl<'a> BatchRef<'a> {
                 Op::Access(_) => return Err(BatchError::InternalKind { kind: kind::ACCESS }),
                 Op::Floor(_) => return Err(BatchError::InternalKind { kind: kind::FLOOR }),
                 Op::Lease(_) => return Err(BatchError::InternalKind { kind: kind::LEASE }),
+                Op::Keys(_) => return Err(BatchError::InternalKind { kind: kind::KEYS }),
             }
         }
         Ok(())
@@ -186,6 +191,15 @@ impl<'a> BatchRef<'a> {
     pub fn lease(&self) -> Option<LeaseChange> {
         match self.internal()? {
             Op::Lease(encoded) => Some(LeaseChange::decode(encoded).expect("batch was validated")),
+            _ => None,
+        }
+    }
+
+    /// The change of regions that this batch contains; `None`: it contains something else.
+    #[must_use]
+    pub fn keys(&self) -> Option<KeysChange> {
+        match self.internal()? {
+            Op::Keys(encoded) => Some(KeysChange::decode(encoded).expect("batch was validated")),
             _ => None,
         }
     }
@@ -233,7 +247,7 @@ impl<'a> BatchRef<'a> {
             | Op::Floor(_) => true,
             Op::Txn(_) => self.txn().is_some_and(|txn| !txn.has_puts()),
             Op::Lease(_) => self.lease().is_some_and(|change| change.needs_no_space()),
-            Op::Put { .. } | Op::NoOp | Op::Membership(_) => false,
+            Op::Put { .. } | Op::NoOp | Op::Membership(_) | Op::Keys(_) => false,
         };
         !self.is_empty() && self.ops().all(helps)
     }
@@ -400,6 +414,10 @@ fn decode_op(bytes: &[u8], at: usize) -> Result<(Op<'_>, usize), BatchError> {
         kind::LEASE => {
             let (encoded, next) = decode_slice(bytes, at + 1, |_| Ok(()))?;
             Ok((Op::Lease(encoded), next))
+        }
+        kind::KEYS => {
+            let (encoded, next) = decode_slice(bytes, at + 1, |_| Ok(()))?;
+            Ok((Op::Keys(encoded), next))
         }
         other => Err(BatchError::UnknownKind { kind: other, offset: at }),
     }

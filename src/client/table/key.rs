@@ -154,7 +154,7 @@ impl Table {
     }
 
     /// What the keys with these first parts begin with.
-    pub(super) fn encode_first_parts(&self, parts: &[Part]) -> Result<Vec<u8>, TableError> {
+    pub fn encode_first_parts(&self, parts: &[Part]) -> Result<Vec<u8>, TableError> {
         if parts.len() > self.key().len() {
             return Err(self.wrong_count(parts.len()));
         }

@@ -4,8 +4,8 @@
 
 use super::description::{is_name, prefix};
 use super::key::after_prefix;
-use super::{Table, TableError};
-use crate::{Client, ScanOptions};
+use super::{Reader, Table, TableError};
+use crate::ScanOptions;
 use std::collections::VecDeque;
 
 /// Keys of a scan after a skipped prefix. Each scan that skips nothing doubles the number.
@@ -15,7 +15,7 @@ const LAST_SCAN_KEYS: u64 = 4_096;
 /// The iterator of [`Table::list`]. It continues after [`TableError::UnknownFormat`], and ends after any other error.
 #[derive(Debug)]
 pub struct Tables<'c> {
-    client: &'c mut Client,
+    client: &'c mut dyn Reader,
     /// Where the next scan starts; `None` after the last one.
     start: Option<Vec<u8>>,
     scan_keys: u64,
@@ -24,7 +24,7 @@ pub struct Tables<'c> {
 }
 
 impl<'c> Tables<'c> {
-    pub(super) const fn new(client: &'c mut Client) -> Self {
+    pub(super) const fn new(client: &'c mut dyn Reader) -> Self {
         Self { client, start: Some(Vec::new()), scan_keys: FIRST_SCAN_KEYS, names: VecDeque::new() }
     }
 

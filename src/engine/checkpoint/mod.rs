@@ -27,8 +27,10 @@
 //! A checkpoint contains no log, and therefore no data that is not flushed.
 
 mod description;
+mod pinned;
 
 pub use description::{DESCRIPTION_NAME, Description, Origin};
+pub use pinned::PinnedTables;
 
 use super::edit::{State, TableMeta};
 use super::error::EngineError;

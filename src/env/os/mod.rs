@@ -17,6 +17,7 @@ mod home;
 #[cfg(target_os = "linux")]
 mod in_place;
 mod jobs;
+mod lane_limit;
 #[cfg(target_os = "linux")]
 mod turns;
 mod usage;
@@ -26,6 +27,7 @@ pub use backlog::deepen_backlog;
 pub use disk::OsDisk;
 pub use home::{expand_home, path_parser};
 pub use jobs::OsJobs;
+pub use lane_limit::LaneLimit;
 #[cfg(target_os = "linux")]
 pub use turns::take_turns;
 pub use usage::{Usage, boot_id, usage, wall_clock};
@@ -157,6 +159,17 @@ pub fn abort_after(
     // If no thread can be created, there is no time limit.
     drop(std::thread::Builder::new().name("abort-after".into()).spawn(watch));
     done
+}
+
+/// Runs `work` in a new thread with this name. Nothing waits for the thread.
+pub fn spawn(name: String, work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
+    std::thread::Builder::new().name(name).spawn(work).map(drop)
+}
+
+/// The cores that this process may use.
+#[must_use]
+pub fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 /// The real world with nobody to wake: for the embedded `Db`, tools, and tests.

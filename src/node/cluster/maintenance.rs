@@ -22,6 +22,7 @@
 
 use crate::Action;
 use crate::cluster::Cluster;
+use crate::directory::regions::REGIONS_DIR;
 use crate::identity;
 use crate::replica::jobs::JobOwner;
 use crate::replica::state_machine::StateMachine;
@@ -44,7 +45,7 @@ use std::path::{Component, Path, PathBuf};
 /// When an operator should try again who found another one's work under way.
 const RETRY_MS: u32 = 1_000;
 /// The node's own files, which no checkpoint may be among.
-const OWN_NAMES: [&str; 4] = ["engine", "raft", identity::NAME, identity::LOCK_NAME];
+const OWN_NAMES: [&str; 5] = ["engine", "raft", REGIONS_DIR, identity::NAME, identity::LOCK_NAME];
 
 /// The last checkpoint, for STATUS.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
@@ -131,6 +132,10 @@ impl Maintenance {
         }
     }
 
+    pub const fn is_checkpointing(&self) -> bool {
+        self.checkpoint.is_some()
+    }
+
     pub fn checkpoint_status(&self) -> Option<CheckpointStatus> {
         self.last_checkpoint.clone()
     }
@@ -197,7 +202,7 @@ impl Cluster {
     ) -> Result<(), Response> {
         let not_applied = proto::Effect::NotApplied;
         let bad = |why| error_reply(ErrorCode::BadRequest, not_applied, why);
-        let dir = target(dir, &replica.config.dir).map_err(bad)?;
+        let dir = target(dir, replica.config.root()).map_err(bad)?;
         if let Some(other) = &self.maintenance.checkpoint {
             let message = format!("another checkpoint is in progress: {}", other.dir.display());
             return Err(requests.admission.busy(not_applied, BusyReason::Turn, RETRY_MS, message));

@@ -116,6 +116,13 @@ impl Cluster {
                 }
                 return;
             }
+            AdminRequest::Region(request) => {
+                if let Err(refused) = self.region_request(replica, requests, now, arrival, request)
+                {
+                    requests.admission.reply_unadmitted(now, arrival, refused, out);
+                }
+                return;
+            }
             AdminRequest::Promote(node) => Admin::Promote(node),
             AdminRequest::Remove(node) => Admin::Remove(node),
             AdminRequest::Transfer(to) => Admin::Transfer(to),

@@ -38,9 +38,11 @@ use crate::directory::rejoin::{DAMAGED, has_data};
 use crate::identity;
 use crate::identity::{IdentityFile, NAME};
 use crate::{Identity, IdentityError, Replicated};
+use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::{
     DEFAULT_SEGMENT_BYTES, MAX_SESSIONS, MAX_STORED_INDEX, RECOVERED_TERM_STEP,
 };
+use beachdb_base::region::KeysChange;
 use beachdb_base::{
     ClusterUid, LogIndex, Member, MemberRole, Membership, MembershipError, NodeId, ReplicaId, Term,
 };
@@ -50,6 +52,7 @@ use beachdb_raft::LogStore;
 use beachdb_raft::LogView;
 use beachdb_raft::{Entry, HardState, IoId, Persist};
 use beachdb_raft_log::{LogImage, RaftLog, RaftLogError};
+use bytes::Bytes;
 use std::path::{Path, PathBuf};
 
 /// The incarnation of a node without an IDENTITY that can be read, until its log has said it: none is 0.
@@ -153,6 +156,8 @@ pub struct NewCluster {
     pub peer_address: Option<String>,
     /// Where clients will reach the node; else as it was.
     pub client_address: Option<String>,
+    /// The region ends at this key, because another region has the keys from there on.
+    pub range_end: Option<Vec<u8>>,
 }
 
 /// What there is, and what will be.
@@ -184,6 +189,8 @@ pub struct RecoveryPlan {
     pub applied: (LogIndex, Term),
     /// The only member that there will be.
     pub member: Member,
+    /// The keys from this one on are deleted, because another region has them.
+    pub range_end: Option<Vec<u8>>,
 }
 
 /// A directory that is locked and was looked at. See the module.
@@ -292,6 +299,7 @@ impl Recovery {
             highest,
             applied,
             member,
+            range_end: wishes.range_end.clone(),
         };
         let reset = superseded;
         Ok(Self { env: env.clone(), dir: dir.into(), plan, reset, logged, _lock: lock })
@@ -345,33 +353,47 @@ fn write_log(
     let term = Term(plan.highest.0 + RECOVERED_TERM_STEP);
     let at = (plan.last.0.next(), term);
     let reset = reset.map(|membership| (plan.applied, membership));
-    Ok(append_alone(env, dir, plan.cluster, &plan.member, at, reset)?)
+    let shrink = plan.range_end.clone().map(KeysChange::Shrink);
+    Ok(append_alone(env, dir, plan.cluster, &plan.member, at, reset, shrink)?)
 }
 
 /// Appends to the log in `dir`, which restarts at `reset` if there is one, the entry that makes `member` the only one, at this
-/// index and in this term; the log is of `cluster` then. Durable when it returns.
+/// index and in this term; the log is of `cluster` then. `keys` follows that entry. Durable when it returns.
 pub(crate) fn append_alone(
     env: &Env,
     dir: &Path,
     cluster: ClusterUid,
     member: &Member,
-    (index, term): (LogIndex, Term),
+    at: (LogIndex, Term),
     reset: Option<((LogIndex, Term), (LogIndex, Membership))>,
+    keys: Option<KeysChange>,
 ) -> Result<(), RaftLogError> {
     let (mut log, _) = RaftLog::open(env, &dir.join("raft"), DEFAULT_SEGMENT_BYTES)?;
     if let Some((baseline, membership)) = reset {
         log.reset(baseline, membership);
     }
-    let payload = only(member).to_entry();
+    let keys = keys.map(|change| WriteBatch::keys(&change).into_bytes().into());
+    let payloads = std::iter::once(only(member).to_entry()).chain(keys).collect();
+    append_entries(&mut log, cluster, at, payloads);
+    log.close_blocking()
+}
+
+/// Submits the entries with which the history of `cluster` begins, from this index on and in this term.
+pub(super) fn append_entries(
+    log: &mut RaftLog,
+    cluster: ClusterUid,
+    (first, term): (LogIndex, Term),
+    payloads: Vec<Bytes>,
+) {
+    let entry = |(index, payload)| Entry { index: LogIndex(index), term, payload };
     log.use_reserve();
     log.set_cluster(cluster);
     log.submit(Persist {
         io: IoId(1),
         hard_state: Some(HardState { term, vote: None }),
         truncate_from: None,
-        entries: vec![Entry { index, term, payload }],
+        entries: (first.0..).zip(payloads).map(entry).collect(),
     });
-    log.close_blocking()
 }
 
 /// The log may restart only after a snapshot that survives every crash, and what was read of the engine may be in the page cache

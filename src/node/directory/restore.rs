@@ -25,6 +25,7 @@ use crate::identity;
 use crate::identity::{IdentityFile, NAME};
 use crate::{Identity, IdentityError};
 use beachdb_base::limits::{MAX_STORED_INDEX, RECOVERED_TERM_STEP};
+use beachdb_base::region::KeysChange;
 use beachdb_base::{ClusterUid, LogIndex, Member, MemberRole, MembershipError, NodeId, Term};
 use beachdb_engine::checkpoint::{CheckpointError, Description, ENGINE_DIR, Origin, Transfer};
 use beachdb_engine::manifest::table_file_name;
@@ -149,6 +150,8 @@ pub struct RestorePlan {
     pub peer_address: String,
     /// Where clients will reach the node.
     pub client_address: String,
+    /// The region ends at this key, because another region has the keys from there on.
+    pub range_end: Option<Vec<u8>>,
 }
 
 /// What was made.
@@ -230,7 +233,8 @@ pub fn restore(env: &Env, plan: &RestorePlan) -> Result<Restored, RestoreError> 
     checkpoint::write_manifest(&env.disk, &engine, &state).map_err(CheckpointError::from)?;
     let reset = (description.applied, origin.members.clone());
     let term = Term(term.0 + RECOVERED_TERM_STEP);
-    append_alone(env, dir, plan.cluster, &member, (index.next(), term), Some(reset))?;
+    let shrink = plan.range_end.clone().map(KeysChange::Shrink);
+    append_alone(env, dir, plan.cluster, &member, (index.next(), term), Some(reset), shrink)?;
     settled.write(disk, dir)?;
     let (linked, copied_bytes) = transfer.counts();
     Ok(Restored { description, origin, report, linked, copied_bytes })
@@ -265,7 +269,7 @@ fn check_target(disk: &dyn Disk, dir: &Path) -> Result<(), RestoreError> {
 }
 
 /// Removes what an interrupted run made in `dir`, durably.
-fn empty(disk: &dyn Disk, dir: &Path) -> IoResult<()> {
+pub(super) fn empty(disk: &dyn Disk, dir: &Path) -> IoResult<()> {
     if !disk.exists(dir)? {
         return Ok(());
     }

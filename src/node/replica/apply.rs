@@ -20,7 +20,7 @@ use crate::replica::txn_facts::Decision;
 use crate::replica::{Phase, Replica};
 use crate::{Action, FatalError};
 use beachdb_base::access::changes_users;
-use beachdb_base::batch::BatchRef;
+use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::lease::LeaseChange;
 use beachdb_base::limits::MAX_APPLIED_RANGE_DELETES;
 use beachdb_base::recorder::TraceEvent;
@@ -158,6 +158,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             self.shorten_history(now);
         }
         self.machine.maintain(now, flush);
+        self.tend_split(now);
         self.trace_machine(now);
         if !self.can_apply() {
             return None;
@@ -195,7 +196,15 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             })?;
             let at = (entry.index, entry.term);
             let depends_on_state = batch.has_conditions() || batch.is_txn() || batch.is_lease();
-            let judged = if !depends_on_state || !self.replicated.takes(entry.index, &batch) {
+            if batch.keys().is_some_and(|change| self.waits_for_child(now, at, change)) {
+                break;
+            }
+            let misplaced = self.replicated.misplaced(entry.index, &batch);
+            let misplaced =
+                misplaced.filter(|_| !beachdb_base::planted!(RangeCheckedAtAdmissionOnly));
+            let judged = if let Some(outcome) = misplaced {
+                Judged::Misplaced(outcome)
+            } else if !depends_on_state || !self.replicated.takes(entry.index, &batch) {
                 Judged::Apply
             } else if batch.is_txn() {
                 match self.judge_txn(&batch) {
@@ -240,6 +249,12 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             self.conditions.applied(entry.index, &batch, outcome);
             if changes_users(&entry.payload) {
                 self.user_changes.applied(now);
+            }
+            if matches!(batch.internal(), Some(Op::Keys(_))) {
+                // Watches that wait are judged again, and the history floor has to pass the range delete.
+                self.user_changes.applied(now);
+                self.history.changed(self.machine.last_seq());
+                self.apply.has_client_data = true;
             }
             let payload = self.config.observe.then(|| entry.payload.clone());
             let (index, term) = at;
@@ -298,6 +313,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
 
     fn keys_changed(&mut self, seq: SequenceNumber, changes: Vec<(Vec<u8>, Change)>) {
         self.conditions.txn_applied(&changes, seq);
+        self.split.txn_applied(&changes);
         if self.keeps_changes() && !changes.is_empty() {
             self.recent_changes.add_txn(seq, changes);
         }
@@ -394,7 +410,10 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
 
     /// Whether committed entries must wait. See the module.
     pub(crate) fn apply_is_paused(&self) -> bool {
-        if self.receiver.is_installing() || self.apply_stands_still_on_ranges() {
+        if self.receiver.is_installing()
+            || self.split.is_waiting()
+            || self.apply_stands_still_on_ranges()
+        {
             return true;
         }
         let leads = self.raft.role() == Role::Leader;
@@ -434,7 +453,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         }
         match self.recorded_commit() {
             Some(to) if self.machine.applied().0 < to => Some(ReplayLack::Entries(to)),
-            Some(_) if self.has_client_data() => None,
+            Some(_) if self.has_client_data() && self.knows_region() => None,
             _ => Some(ReplayLack::Leader),
         }
     }

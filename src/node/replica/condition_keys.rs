@@ -124,7 +124,8 @@ impl ConditionKeys {
                 | Op::Membership(_)
                 | Op::Access(_)
                 | Op::Floor(_)
-                | Op::Lease(_) => {
+                | Op::Lease(_)
+                | Op::Keys(_) => {
                     continue;
                 }
             };

@@ -9,7 +9,7 @@ use beachdb_base::batch::BatchRef;
 use beachdb_base::change::{Changes, ChangesOf};
 use beachdb_base::txn;
 use beachdb_base::{InternalOp, LogIndex, Membership, Nanos, SequenceNumber, Term};
-use beachdb_engine::checkpoint::{CheckpointWork, Origin};
+use beachdb_engine::checkpoint::{CheckpointWork, Origin, PinnedTables};
 use beachdb_engine::{
     AheadKey, Applied, ChangesRead, Engine, EngineError, EngineStats, FileSnapshot, FrozenSize,
     Get, GetJob, GetVersioned, InstallFault, JobOutcome, Pressure, Scan, ScanOptions, ScanSlice,
@@ -279,6 +279,14 @@ impl StateMachine for EngineMachine {
         Some(self.engine.checkpoint(dir, Some(origin)))
     }
 
+    fn pin_tables(&self) -> Option<PinnedTables> {
+        Some(self.engine.pin_tables())
+    }
+
+    fn set_memtable_bytes(&mut self, bytes: usize) {
+        self.engine.set_memtable_bytes(bytes);
+    }
+
     fn compact(&mut self, start: &[u8], end: &[u8]) -> bool {
         self.engine.compact(start, (!end.is_empty()).then_some(end));
         self.note_freeze();
@@ -461,6 +469,7 @@ impl From<Get> for Lookup<Option<Versioned>> {
 
 impl From<ScanSlice> for VersionedSlice {
     fn from(slice: ScanSlice) -> Self {
+        let has_txn_keys = slice.entries.iter().any(|entry| entry.is_of_txn);
         let entries = slice.entries.into_iter().map(|entry| txn::Entry {
             key: Bytes::from(entry.key),
             value: entry.value,
@@ -469,7 +478,7 @@ impl From<ScanSlice> for VersionedSlice {
             modified: entry.seq,
             lease: entry.lease,
         });
-        Self { entries: entries.collect(), resume: slice.resume }
+        Self { entries: entries.collect(), resume: slice.resume, has_txn_keys }
     }
 }
 

@@ -31,6 +31,12 @@ pub(crate) enum JobOwner {
     Watches,
     /// Makes a checkpoint, or checks all files.
     Maintenance,
+    /// Creates the directory of a child.
+    Split,
+    /// Checks whether a split is possible.
+    SplitCheck,
+    /// Creates an empty replica of another region, or marks this one as removed.
+    Hosting,
 }
 
 /// See the module.

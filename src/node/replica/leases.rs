@@ -310,6 +310,13 @@ impl Leases {
         rows.extend(keys.iter().chain(stale).map(|key| InternalOp::delete(&link_name(*id, key))));
     }
 
+    /// Removes all leases. Their links remain, but are only hints about keys that this region does not have.
+    pub fn clear(&mut self, rows: &mut Vec<InternalOp>) {
+        let ids = std::mem::take(&mut self.by_id).into_keys();
+        rows.extend(ids.map(|id| InternalOp::delete(&row_name(id))));
+        self.by_deadline.clear();
+    }
+
     /// Adds and removes the links of a transaction.
     pub fn link(&mut self, changes: &[LinkChange], rows: &mut Vec<InternalOp>) {
         let mut changed = BTreeSet::new();

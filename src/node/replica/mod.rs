@@ -23,6 +23,7 @@ use history::History;
 use jobs::OwnedJobs;
 use lease_clock::LeaseClock;
 use log_retention::LogRetention;
+use neighbors::Neighbors;
 use outbox::Outbox;
 use peers::Peers;
 use quorum_path::QuorumPath;
@@ -32,6 +33,7 @@ use replicated::Replicated;
 use snapshot_receive::Receiver;
 use snapshot_send::Sender;
 use space::Space;
+use split::Splitting;
 use std::collections::VecDeque;
 use txns::Txns;
 use user_changes::UserChanges;
@@ -51,6 +53,7 @@ pub mod jobs;
 pub mod lease_clock;
 pub mod leases;
 pub mod log_retention;
+pub mod neighbors;
 pub mod outbox;
 pub mod pace;
 pub mod peers;
@@ -58,11 +61,13 @@ pub mod quorum_path;
 pub mod raft_steps;
 pub mod rate_limited_events;
 pub mod read_faults;
+pub mod region_rows;
 pub mod replicated;
 pub mod sessions;
 pub mod snapshot_receive;
 pub mod snapshot_send;
 pub mod space;
+pub mod split;
 pub mod state_machine;
 pub mod txn_facts;
 pub mod txns;
@@ -122,6 +127,8 @@ pub(crate) struct Replica<L, S> {
     pub apply: apply::Progress,
     pub conditions: Conditions,
     pub txns: Txns,
+    pub split: Splitting,
+    pub neighbors: Neighbors,
     pub history: History,
     pub lease_clock: LeaseClock,
     /// The rounds of renewals in the entries that were just applied. Empty between two events of the node.
@@ -200,6 +207,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             apply: apply::Progress::new(applied, committed, has_many_segments),
             conditions: Conditions::default(),
             txns: Txns::default(),
+            split: Splitting::default(),
+            neighbors: Neighbors::default(),
             history: History::default(),
             lease_clock: LeaseClock::default(),
             applied_rounds: Vec::new(),
@@ -321,6 +330,9 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         self.config.idle_timeout_ms = tuning.idle_timeout_ms;
         self.config.snapshot_rate = tuning.snapshot_rate;
         self.config.history_ns = tuning.history_ns;
+        self.config.request_memory = tuning.request_memory;
+        self.config.memtable_bytes = tuning.memtable_bytes;
+        self.machine.set_memtable_bytes(tuning.memtable_bytes);
         self.sender.set_rate(now, tuning.snapshot_rate);
         if self.config.cache_bytes != tuning.cache_bytes {
             self.config.cache_bytes = tuning.cache_bytes;

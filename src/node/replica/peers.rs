@@ -5,10 +5,10 @@ use crate::replica::Replica;
 use crate::replica::state_machine::StateMachine;
 use crate::status::{MemberStatus, MembersStatus, ProgressStatus};
 use crate::types::{FEATURE_PRESSURE, FEATURE_PROPOSE, FEATURE_SESSIONS, PeerFacts, error_reply};
-use crate::{Action, Bootstrap};
+use crate::{Action, Bootstrap, Identity};
 use beachdb_base::limits::NEW_CLUSTER_MS;
 use beachdb_base::{
-    ClusterUid, LogIndex, Member, Membership, Nanos, NodeId, ReplicaId, Term, checksum,
+    ClusterUid, LogIndex, Member, Membership, Nanos, NodeId, RegionId, ReplicaId, Term, checksum,
 };
 use beachdb_proto as proto;
 use beachdb_proto::peer::LEASE_SHIFT;
@@ -275,6 +275,15 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         }
     }
 
+    /// Whether a client names region 1, which stands for the whole cluster, at the port of another region.
+    fn expects_first_region(&self, expected: &str) -> bool {
+        let regions = self.replicated.regions();
+        let (name, uid) =
+            (regions.own().id.first_name(&self.identity.cluster_id), regions.first_uid());
+        let has_uid = || [uid.to_string(), format!("{name}/{uid}")].contains(&expected.to_owned());
+        expected == name || !uid.is_none() && has_uid()
+    }
+
     /// Refuses a client that expects another cluster. It names one by `NAME`, `UID`, or `NAME/UID`.
     fn check_cluster(&self, now: Nanos, expected: &str) -> Result<(), Response> {
         let (name, uid) = (&self.identity.cluster_id, self.uid());
@@ -283,11 +292,14 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             Some(after_name.unwrap_or(expected)).filter(|text| ClusterUid::is_spelled(text));
         if expected.is_empty()
             || expected == name
+            || self.expects_first_region(expected)
             || uid.as_deref().is_some_and(|uid| expected_uid == Some(uid))
         {
             return Ok(());
         }
-        if expected_uid.is_some() && uid.is_none() && self.is_blank() {
+        // Nor can a new replica of a further region know the name of region 1.
+        let is_new_region = self.config.root.is_some() && !self.knows_region();
+        if is_new_region || expected_uid.is_some() && uid.is_none() && self.is_blank() {
             // After `BUSY`, the client tries its next endpoint.
             let message = "turn: this node does not belong to a cluster yet; ask another node";
             return Err(error_reply(ErrorCode::Busy, proto::Effect::None, message));
@@ -313,11 +325,16 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         if let Err(refusal) = self.check_cluster(now, hello.cluster) {
             return refusal;
         }
-        Response::Hello(HelloReply::with_limits(
-            self.identity.node_id,
-            &self.identity.cluster_id,
-            self.config.idle_timeout_ms,
-        ))
+        let Identity { node_id, cluster_id, .. } = &self.identity;
+        let reply = HelloReply::with_limits(*node_id, cluster_id, self.config.idle_timeout_ms);
+        let own = self.replicated.regions().own();
+        Response::Hello(match self.knows_region() {
+            true if own.epoch > 0 || self.is_beside_others() => reply.in_region(own.id),
+            false if self.config.root.is_some() || self.replicated.regions().id().is_some() => {
+                reply.in_region(RegionId::ZERO)
+            }
+            _ => reply,
+        })
     }
 
     /// Who belongs to the cluster.

@@ -12,6 +12,7 @@
 //! | the history floor | `\x00beach\x00c` | sequence number (8) |
 //! | sessions and outcomes | `\x00beach\x00s…` | [`sessions`](crate::replica::sessions) |
 //! | leases, their keys, and their clock | `\x00beach\x00l…`, `\x00beach\x00k…`, `\x00beach\x00t` | [`leases`](crate::replica::leases) |
+//! | this region, and the others | `\x00beach\x00r`, `\x00beach\x00g…` | [`region_rows`](crate::replica::region_rows) |
 //! | users, and whether authentication is required | `\x00beach\x00u…`, `\x00beach\x00a` | [`users`](crate::replica::users) |
 //!
 //! ```text
@@ -25,6 +26,7 @@
 //!           └─ of `beachd recover`, `restore`: another history ───► machine.skip_seqs()
 //!        ─► FLOOR ─► higher than before ──────────────────────────► machine.apply(floor row), machine.keep_history()
 //!        ─► LEASE ────────────────────────────────────────────────► machine.apply_txn(rows), continue_entry(keys) for each that ends
+//!        ─► KEYS ─────────────────────────────────────────────────► machine.apply(range delete, rows)
 //!        ─► ACCESS ─► change of users ────────────────────────────► machine.apply(rows, or nothing when it cannot be)
 //! ```
 //!
@@ -32,6 +34,7 @@
 //! leads, or at who waits for an answer.
 
 use crate::replica::leases::{CLOCK_ROW, Ending, LEASE_ROWS, LeaseRefusal, Leases};
+use crate::replica::region_rows::{OTHER_ROWS, OWN_ROW, RegionRefusal, RegionRows};
 use crate::replica::sessions::{
     KeptTxn, Refusal, RowError, SESSION_ROWS, SessionOutcome, SessionStats, SessionWrite, Sessions,
     Verdict,
@@ -50,7 +53,7 @@ use beachdb_base::lease::LeaseChange;
 use beachdb_base::limits::{MAX_SESSION_WINDOW, RECOVERED_SEQ_STEP, RECOVERED_TERM_STEP};
 use beachdb_base::txn::TxnRefusal;
 use beachdb_base::{
-    InternalOp, LeaseId, LogIndex, Membership, MembershipHistory, SequenceNumber, Term,
+    InternalOp, LeaseId, LogIndex, Membership, MembershipHistory, RegionId, SequenceNumber, Term,
 };
 use beachdb_engine::Applied;
 use beachdb_proto as proto;
@@ -59,6 +62,8 @@ use beachdb_proto::{
 };
 use bytes::Bytes;
 use std::borrow::Borrow;
+
+pub(crate) mod regions;
 
 /// The byte behind [`RESERVED_KEY_PREFIX`] in the key of the members.
 const MEMBERS_ROW: u8 = b'm';
@@ -79,13 +84,15 @@ pub(crate) enum Judged {
     Txn(TxnVerdict),
     /// The change, and the leases that it ends.
     Leases(LeaseChange, Vec<Ending>),
+    /// Its keys are not those of this region.
+    Misplaced(Outcome),
 }
 
 impl Judged {
     const fn failed(&self) -> Option<FailedCondition> {
         match self {
             Self::Failed(failed) => Some(*failed),
-            Self::Apply | Self::Txn(_) | Self::Leases(..) => None,
+            Self::Apply | Self::Txn(_) | Self::Leases(..) | Self::Misplaced(_) => None,
         }
     }
 }
@@ -113,6 +120,14 @@ pub(crate) enum Outcome {
     Granted { id: LeaseId, ttl_ms: u64, seq: SequenceNumber },
     /// No lease began or ended.
     LeaseRefused(LeaseRefusal),
+    /// The write belongs to this other region; 0 = to an unknown one.
+    Moved(RegionId),
+    /// The write begins in this region, and also uses keys of another one.
+    CrossRegion(RegionId),
+    /// A region number was issued.
+    Reserved { index: LogIndex, region: RegionId },
+    /// The regions did not change.
+    RegionRefused(RegionRefusal),
 }
 
 impl Outcome {
@@ -140,6 +155,15 @@ impl Outcome {
                 Response::Registered(Registered { client_id, applied, window })
             }
             Self::Refused(write, refusal) => refused(write, refusal),
+            Self::Moved(owner) => regions::unfinished_moved(owner),
+            Self::CrossRegion(own) => regions::cross_region(own, proto::Effect::NotApplied),
+            Self::Reserved { index, region } => {
+                let number = SequenceNumber(region.0);
+                Response::Written { index, first_seq: number, last_seq: number }
+            }
+            Self::RegionRefused(refusal) => {
+                error_reply(ErrorCode::BadRequest, proto::Effect::NotApplied, refusal.to_string())
+            }
             Self::UsersRefused(refusal) => {
                 let not_applied = proto::Effect::NotApplied;
                 error_reply(ErrorCode::BadRequest, not_applied, refusal.to_string())
@@ -178,7 +202,15 @@ impl Outcome {
             Self::Registered { client_id, evicted, .. } => {
                 EntryOutcome::Registered { client_id, evicted }
             }
-            Self::UsersRefused(_) => EntryOutcome::Refused(ErrorCode::BadRequest),
+            Self::UsersRefused(_) | Self::RegionRefused(_) => {
+                EntryOutcome::Refused(ErrorCode::BadRequest)
+            }
+            Self::Moved(_) => EntryOutcome::Refused(ErrorCode::Moved),
+            Self::CrossRegion(_) => EntryOutcome::Refused(ErrorCode::CrossRegion),
+            Self::Reserved { region, .. } => {
+                let number = SequenceNumber(region.0);
+                EntryOutcome::Written { first_seq: number, last_seq: number }
+            }
             Self::TxnRefused(refusal) => EntryOutcome::Refused(ErrorCode::of_txn(refusal)),
             Self::LeaseRefused(refusal) => EntryOutcome::Refused(refusal.code()),
             Self::Changed { seq, .. } | Self::Granted { seq, .. } | Self::Floor { seq, .. } => {
@@ -230,6 +262,7 @@ pub struct Replicated {
     members: MembershipHistory,
     users: Users,
     leases: Leases,
+    regions: RegionRows,
     /// What entries of the log have used that not every software knows.
     features: u64,
     /// The last sequence number that `beachd recover` or `restore` had left out; 0: neither made this cluster.
@@ -260,6 +293,7 @@ impl Replicated {
             all.take_row(key, value)?;
         }
         all.sessions.check_uses()?;
+        all.sessions.set_region(all.regions.id());
         Ok(all)
     }
 
@@ -271,6 +305,7 @@ impl Replicated {
                 self.users.take_row(key, name, value)?
             }
             Some([LEASE_ROWS, ..] | [CLOCK_ROW]) => self.leases.take_row(key, value)?,
+            Some([OTHER_ROWS, ..] | [OWN_ROW]) => self.regions.take_row(key, value)?,
             Some([FEATURES_ROW]) => self.features = decode_features(key, value)?,
             Some([HISTORY_ROW]) => self.history_from = SequenceNumber(decode_number(key, value)?),
             Some([FLOOR_ROW]) => self.floor = Some(SequenceNumber(decode_number(key, value)?)),
@@ -293,6 +328,16 @@ impl Replicated {
     /// The leases and their clock.
     pub(crate) const fn leases(&self) -> &Leases {
         &self.leases
+    }
+
+    /// The keys of this region, and the other regions.
+    pub(crate) const fn regions(&self) -> &RegionRows {
+        &self.regions
+    }
+
+    /// The entry of this log that begins a session; 0 if another region has issued the id.
+    pub(crate) fn session_begins_at(&self, id: u64) -> LogIndex {
+        self.sessions.begins_at(id)
     }
 
     /// The user whose session this is.
@@ -352,6 +397,13 @@ impl Replicated {
         batch: BatchRef<'_>,
         judged: &Judged,
     ) -> Result<Outcome, RowError> {
+        if let Judged::Misplaced(outcome) = judged {
+            self.apply_rows(machine, (index, term));
+            return Ok(*outcome);
+        }
+        if let Some(change) = batch.keys() {
+            return Ok(self.apply_keys(machine, (index, term), &change));
+        }
         if let Some(write) = SessionWrite::of(&batch) {
             return Ok(self.apply_session_write(machine, (index, term), batch, write, judged));
         }
@@ -370,6 +422,7 @@ impl Replicated {
                 let begins = gap >= RECOVERED_TERM_STEP;
                 if begins {
                     self.begin_history(machine.last_seq());
+                    self.regions.forget_addresses(&mut self.rows);
                 }
                 self.apply_rows(machine, (index, term));
                 if begins {
@@ -485,7 +538,9 @@ impl Replicated {
                 self.leases.link(links, &mut self.rows);
                 machine.apply_txn(index, term, changes, &self.rows)
             }
-            Judged::Leases(..) => unreachable!("an entry about leases is no user's batch"),
+            Judged::Leases(..) | Judged::Misplaced(_) => {
+                unreachable!("no user's batch of this region")
+            }
         };
         self.rows.clear();
         applied
@@ -507,7 +562,7 @@ impl Replicated {
     ) -> Outcome {
         let evicted = self.sessions.register(index, owner, &mut self.rows);
         let applied = self.apply_rows(machine, (index, term));
-        Outcome::Registered { client_id: index.0, evicted, applied }
+        Outcome::Registered { client_id: self.sessions.id_at(index), evicted, applied }
     }
 
     /// The first batch that needs a feature writes a row that says so. From then on, members are no longer checked for the feature.
@@ -549,7 +604,7 @@ impl Replicated {
                         (u64::from(!plan.changes.is_empty()), Some(Ok(&plan.summary)))
                     }
                     Judged::Txn(Err(refusal)) => (0, Some(Err(*refusal))),
-                    Judged::Failed(_) | Judged::Leases(..) => (0, None),
+                    Judged::Failed(_) | Judged::Leases(..) | Judged::Misplaced(_) => (0, None),
                 };
                 let outcome = SessionOutcome {
                     index,

@@ -25,6 +25,7 @@
 //!   *acked below* is the highest that an outcome's own write said: the outcome that said it is only dropped for a
 //!   later one that says more.
 //! - An id is known or it is not: an evicted one is never known again, since ids are log indexes.
+//! - Region n adds (n − 1) · 2^48 to the index. A split copies the sessions, so no two regions may issue the same id.
 //! - At most `max_sessions`, each with at most [`MAX_SESSION_WINDOW`] outcomes. To make room the session goes whose last
 //!   use (its registration, or the last write applied in its name) has the lowest log index. Two never have the same.
 //!
@@ -35,7 +36,7 @@ use beachdb_base::batch::{BatchRef, RESERVED_KEY_PREFIX};
 use beachdb_base::conditions::FailedCondition;
 use beachdb_base::limits::{MAX_BATCH_CONDITIONS, MAX_SESSION_WINDOW, MAX_SESSIONS};
 use beachdb_base::txn::{TxnRefusal, TxnSummary};
-use beachdb_base::{InternalOp, LogIndex, SequenceNumber};
+use beachdb_base::{InternalOp, LogIndex, RegionId, SequenceNumber};
 use byteorder::BigEndian;
 use byteorder::ByteOrder;
 use std::collections::BTreeMap;
@@ -56,6 +57,9 @@ const MAX_SUMMARY_BYTES: usize = 256;
 const SESSION_KEY_BYTES: usize = RESERVED_KEY_PREFIX.len() + 9;
 const OUTCOME_KEY_BYTES: usize = SESSION_KEY_BYTES + 8;
 const OUTCOME_BYTES: usize = 32;
+/// The bits of an id that are a log index.
+const INDEX_BITS: u32 = 48;
+const INDEX_MASK: u64 = (1 << INDEX_BITS) - 1;
 
 /// What a write of a session came to: the answer that every retry gets. When a condition failed there are no operations, and the
 /// first sequence number is one more than the last.
@@ -180,6 +184,8 @@ pub(crate) struct Sessions {
     by_use: BTreeMap<LogIndex, u64>,
     outcomes: usize,
     max_sessions: usize,
+    /// `None` if the cluster has never used regions.
+    region: Option<RegionId>,
 }
 
 impl Default for Sessions {
@@ -192,7 +198,39 @@ impl Sessions {
     /// None. `max_sessions` is the same on every replica, or they would evict different ones.
     pub fn new(max_sessions: usize) -> Self {
         assert!(max_sessions > 0, "a session that is registered must have room");
-        Self { by_id: BTreeMap::new(), by_use: BTreeMap::new(), outcomes: 0, max_sessions }
+        Self {
+            by_id: BTreeMap::new(),
+            by_use: BTreeMap::new(),
+            outcomes: 0,
+            max_sessions,
+            region: None,
+        }
+    }
+
+    /// Sets the region whose ids are issued from now on.
+    pub const fn set_region(&mut self, region: Option<RegionId>) {
+        self.region = region;
+    }
+
+    /// The id of a session that begins at `index`.
+    pub fn id_at(&self, index: LogIndex) -> u64 {
+        let region = self.region.filter(|_| !beachdb_base::planted!(SessionIdReused));
+        index.0 + region.map_or(0, |region| (region.0 - 1) << INDEX_BITS)
+    }
+
+    /// The entry of this log that begins a session; 0 if another region has issued the id.
+    pub fn begins_at(&self, id: u64) -> LogIndex {
+        match self.region {
+            None => LogIndex(id),
+            Some(region) if id >> INDEX_BITS == region.0 - 1 => LogIndex(id & INDEX_MASK),
+            Some(_) => LogIndex::ZERO,
+        }
+    }
+
+    /// For a planted bug.
+    pub fn forget_outcomes(&mut self) {
+        self.by_id.values_mut().for_each(|session| session.outcomes.clear());
+        self.outcomes = 0;
     }
 
     /// Takes the next row of sessions, in the order of the keys. [`Sessions::check_uses`] follows the last one.
@@ -214,7 +252,7 @@ impl Sessions {
                 if !self.by_id.contains_key(&id) {
                     return Err(RowError::new(key, "the outcome of a session without a row"));
                 }
-                if outcome.index.0 <= id {
+                if outcome.index.0 <= id & INDEX_MASK {
                     let problem = format!("written at {}, before the session", outcome.index);
                     return Err(RowError::new(key, problem));
                 }
@@ -229,7 +267,7 @@ impl Sessions {
     pub fn judge(&self, index: LogIndex, write: SessionWrite) -> Verdict {
         let SessionWrite { client_id, sequence, .. } = write;
         let Some(session) = self.by_id.get(&client_id) else {
-            let never = client_id >= index.0;
+            let never = self.begins_at(client_id) >= index;
             return Verdict::Refused(if never { Refusal::NeverIssued } else { Refusal::Unknown });
         };
         let acked_below = session.acked_below;
@@ -312,8 +350,9 @@ impl Sessions {
             None => vec![ROW_VERSION],
             Some(owner) => [&[OWNED], owner.as_bytes()].concat(),
         };
-        rows.push(InternalOp::put(&session_row(index.0), value));
-        self.insert(index.0, owner.map(Box::from));
+        let id = self.id_at(index);
+        rows.push(InternalOp::put(&session_row(id), value));
+        self.insert(id, owner.map(Box::from));
         evicted
     }
 
@@ -348,7 +387,7 @@ impl Sessions {
     }
 
     fn insert(&mut self, id: u64, owner: Option<Box<str>>) {
-        let last_used = LogIndex(id);
+        let last_used = LogIndex(id & INDEX_MASK);
         let session = Session { owner, last_used, acked_below: 0, outcomes: BTreeMap::new() };
         self.by_id.insert(id, session);
         self.by_use.insert(last_used, id);

@@ -39,6 +39,7 @@ const SNAPSHOT_QUEUE_BYTES: usize = 16 << 20;
 
 /// Election timeouts without a piece after which a transfer is forgotten, and its space given back.
 const FORGET_TIMEOUTS: u64 = 60;
+const SPLITTING: &str = "this node is creating a region from its present state";
 
 /// Transfers since start-up, for STATUS.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize)]
@@ -223,6 +224,10 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             installing.session = chunk.session;
             return Some(Word::Next(installing.bytes));
         }
+        if self.refuses_snapshots() {
+            self.receiver.abandon();
+            return Some(Word::Refused(SPLITTING.to_owned()));
+        }
         let newest = self.receiver.incoming.as_ref().map(|incoming| incoming.id);
         if newest.is_some_and(|(leader, transfer)| leader == from && chunk.transfer < transfer) {
             // Late: this leader has begun another one since.
@@ -393,9 +398,18 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             self.tell_installed(&meta, id, session);
             return;
         }
+        if self.refuses_snapshots() {
+            self.receiver.counters.abandoned += 1;
+            return self.reply_to_chunk(id, session, Word::Refused(SPLITTING.to_owned()));
+        }
         log::info!("snapshot: complete, installing entry={} from={}", meta.index, id.0);
         self.receiver.installing = Some(Installing { id, session, bytes: meta.bytes });
         self.machine.install(sink);
+    }
+
+    /// A split needs the state before its entry.
+    const fn refuses_snapshots(&self) -> bool {
+        self.split.is_waiting() && !beachdb_base::planted!(SnapshotDuringSplit)
     }
 
     fn tell_installed(&mut self, meta: &SnapshotMeta, (to, transfer): TransferId, session: u64) {

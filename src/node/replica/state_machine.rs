@@ -16,7 +16,7 @@ use beachdb_base::batch::BatchRef;
 use beachdb_base::change::{Changes, ChangesOf};
 use beachdb_base::txn;
 use beachdb_base::{InternalOp, LogIndex, Membership, Nanos, SequenceNumber, Term};
-use beachdb_engine::checkpoint::{CheckpointWork, Origin};
+use beachdb_engine::checkpoint::{CheckpointWork, Origin, PinnedTables};
 use beachdb_engine::{
     AheadKey, Applied, EngineStats, FrozenSize, Pressure, Scrub, StallReason, VersionedValue,
     WriteRoom,
@@ -179,6 +179,10 @@ pub trait StateMachine {
     fn freeze(&mut self);
     /// The work that makes a checkpoint of what is durable, in `dir`; `None`: this machine has no files.
     fn checkpoint(&mut self, dir: PathBuf, origin: Origin) -> Option<CheckpointWork>;
+    /// Pins what is durable, for the child of a split; `None`: this machine has no files.
+    fn pin_tables(&self) -> Option<PinnedTables> {
+        None
+    }
     /// Has what is applied now of a range of keys compacted, in the background; an empty end is past the last key. `false`: this machine has
     /// no files.
     fn compact(&mut self, start: &[u8], end: &[u8]) -> bool;
@@ -192,6 +196,8 @@ pub trait StateMachine {
 
     /// Changes the memory for what is read from the disk, in the background.
     fn set_cache_bytes(&mut self, bytes: u64);
+    /// Changes the size at which applied changes are flushed.
+    fn set_memtable_bytes(&mut self, _bytes: usize) {}
     /// Whether more may be applied now.
     fn room(&self) -> WriteRoom;
     /// How much writers should be slowed down by what waits to be flushed and compacted.
@@ -296,6 +302,8 @@ pub struct VersionedSlice {
     pub entries: Vec<txn::Entry>,
     /// As in [`Slice`].
     pub resume: Option<Vec<u8>>,
+    /// Whether a transaction has written one of the entries, as far as the machine records that.
+    pub has_txn_keys: bool,
 }
 
 impl Slice {

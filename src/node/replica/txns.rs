@@ -235,7 +235,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
 
     /// Why apply has stopped at an entry, for people; `None` if it has not.
     pub(crate) fn stuck(&self) -> Option<&str> {
-        self.conditions.stuck().or_else(|| self.txns.stuck())
+        self.conditions.stuck().or_else(|| self.txns.stuck()).or_else(|| self.split.stuck())
     }
 
     /// The log gets new entries. The keys of their transactions are read while the entries are synced and replicated, so that apply finds

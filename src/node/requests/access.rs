@@ -147,6 +147,8 @@ fn judge<'a>(user: Option<&User>, request: &Request<'a>) -> Result<(), Denied<'a
         | Request::Status
         | Request::Stats
         | Request::Members
+        // Every client must find the region of a key, so all users see the boundaries.
+        | Request::Regions
         // What one's own requests waited for.
         | Request::Trace(TraceRequest::Request(_)) => Ok(()),
         Request::Get { key, .. } | Request::StaleGet { key, .. } => may(user, READ, key),
@@ -199,6 +201,7 @@ fn may_write<'a>(user: &User, batch: &BatchRef<'a>) -> Result<(), Denied<'a>> {
         | Op::Membership(_)
         | Op::Access(_)
         | Op::Floor(_)
+        | Op::Keys(_)
         | Op::Lease(_) => Err(Denied::NotAdmin),
     })
 }
@@ -519,8 +522,9 @@ impl Requests {
             return Ok(());
         }
         let not_applied = proto::Effect::NotApplied;
-        if LogIndex(id) > replica.machine.applied().0 {
-            if LogIndex(id) >= self.next_place(replica) {
+        let begins_at = replica.replicated.session_begins_at(id);
+        if begins_at > replica.machine.applied().0 {
+            if begins_at >= self.next_place(replica) {
                 // No entry up to this one can have begun it, so applying refuses it for good, here as on a cluster without users. Until
                 // it is proposed its place may be another one.
                 replica.user_changes.applied(now);

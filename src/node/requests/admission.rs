@@ -276,6 +276,12 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
+    /// Changes the limit on the bytes of all requests.
+    pub const fn set_max_bytes(&mut self, max_bytes: usize) {
+        self.max_bytes = max_bytes;
+        self.shares.set_max_bytes(max_bytes);
+    }
+
     pub fn new(max_requests: usize, max_bytes: usize) -> Self {
         Self {
             throttle: Throttle::default(),

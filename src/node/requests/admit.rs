@@ -24,6 +24,7 @@ impl Requests {
         arrival: &Arrival,
         request: Request<'_>,
     ) -> Result<(), Response> {
+        self.check_region(replica, arrival, &request)?;
         match request {
             Request::Write { batch, .. } => {
                 // A node that does not lead says who does, also of sessions that it has not heard of yet.
@@ -89,6 +90,7 @@ impl Requests {
             | Request::Status
             | Request::Stats
             | Request::Members
+            | Request::Regions
             | Request::Auth(_)
             | Request::Users
             | Request::Trace(_)

@@ -9,6 +9,7 @@ use crate::types::Action;
 use access::ConnectionAuth;
 use admission::Admission;
 use beachdb_base::Nanos;
+use beachdb_base::limits::RequestMemory;
 use beachdb_base::trace::Stage;
 use beachdb_raft as raft;
 use beachdb_raft::LogStore;
@@ -19,6 +20,7 @@ use leases::listings::Listings;
 use leases::renewals::Rounds;
 use proposals::Proposals;
 use reads::Reads;
+use regions::Routers;
 use std::collections::BTreeMap;
 use txns::Txns;
 use watches::Watches;
@@ -35,6 +37,7 @@ pub mod freshness;
 pub mod leases;
 pub mod proposals;
 pub mod reads;
+pub mod regions;
 pub mod trim;
 pub mod txns;
 pub mod watches;
@@ -55,6 +58,7 @@ pub(crate) struct Requests {
     pub listings: Listings,
     pub freshness: Freshness,
     pub moving: Moving,
+    pub routers: Routers,
     /// When unanswered requests were last checked for passed deadlines.
     pub last_expiry_scan: Nanos,
 }
@@ -77,8 +81,15 @@ impl Requests {
             listings: Listings::default(),
             freshness: Freshness::default(),
             moving: Moving::default(),
+            routers: Routers::new(),
             last_expiry_scan: Nanos::ZERO,
         }
+    }
+
+    /// Changes the limits for new requests.
+    pub const fn set_memory(&mut self, memory: RequestMemory) {
+        self.admission.set_max_bytes(memory.queued_bytes);
+        self.reads.set_memory(memory);
     }
 
     /// One event for Raft, with its consequences for the requests.

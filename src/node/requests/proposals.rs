@@ -211,7 +211,7 @@ impl Requests {
             return None;
         }
         // Apply refuses a session that no earlier entry has begun.
-        let session = LogIndex(batch.client_id());
+        let session = replica.replicated.session_begins_at(batch.client_id());
         if applied < session && session < place {
             return Some(session.min(replica.log.last().0));
         }

@@ -144,6 +144,11 @@ impl Reads {
         Self { memory, disk: DiskReads::new(memory.untaken_bytes), ..Self::default() }
     }
 
+    pub const fn set_memory(&mut self, memory: RequestMemory) {
+        self.memory = memory;
+        self.disk.set_max_untaken(memory.untaken_bytes);
+    }
+
     pub fn add(&mut self, ticket: Ticket, work: ReadWork) {
         if self.turn.is_empty() && self.round.is_none() {
             self.next_leader = None;
@@ -445,7 +450,9 @@ impl Requests {
             self.expired_in_queue(replica, now, &ticket, out);
             return self.admission.finish(&ticket);
         }
-        if let Err(denied) = self.check_read_again(replica, &ticket, &work) {
+        let checked = self.check_read_again(replica, &ticket, &work);
+        if let Err(denied) = checked.and_then(|()| self.check_read_region(replica, &ticket, &work))
+        {
             return self.admission.end(now, &ticket, denied, out);
         }
         match work {

@@ -280,7 +280,7 @@ impl Reading {
             let key = start.clone();
             let slice = move |found: Option<VersionedValue>| {
                 let entry = found.map(|(version, value)| Entry::new(key.into(), version, value));
-                VersionedSlice { entries: entry.into_iter().collect(), resume: None }
+                VersionedSlice { entries: entry.into_iter().collect(), ..VersionedSlice::default() }
             };
             return Ok(match found {
                 Lookup::Ready(found) => Lookup::Ready(slice(found)),
@@ -435,6 +435,10 @@ impl Requests {
             return;
         }
         for (ticket, outcome, kept) in std::mem::take(&mut self.txns.applied) {
+            if let Err(refused) = replica.check_applied_txn(&ticket) {
+                self.admission.end(now, &ticket, refused, out);
+                continue;
+            }
             match TxnReply::begin(&mut replica.machine, &ticket, outcome, kept) {
                 Ok(reply) => self.txns.waiting.push(ticket.requester(), reply),
                 Err(answer) => self.admission.end(now, &ticket, answer, out),

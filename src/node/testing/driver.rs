@@ -84,7 +84,7 @@ impl<L: LogStore, S: StateMachine> SimDriver<L, S> {
                 Action::Drained => self.drained = true,
                 Action::Send(message) => self.sent.push(message),
                 Action::Begin { to, cluster, members } => self.begins.push((to, cluster, members)),
-                Action::Belongs(_) => {}
+                Action::Belongs(_) | Action::StartRegion(_) | Action::Removed => {}
                 Action::Observed(observed) => self.observed.push(observed),
                 Action::Introduce { token, node, address } => {
                     self.introductions.push((token, node, address));

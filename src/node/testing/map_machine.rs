@@ -360,7 +360,8 @@ impl StateMachine for MapMachine {
                 | Op::Membership(_)
                 | Op::Access(_)
                 | Op::Floor(_)
-                | Op::Lease(_) => self.content.last_seq = self.content.last_seq.next(),
+                | Op::Lease(_)
+                | Op::Keys(_) => self.content.last_seq = self.content.last_seq.next(),
             }
         }
         let applied = Applied { first_seq, last_seq: self.content.last_seq };
@@ -464,7 +465,7 @@ impl StateMachine for MapMachine {
 
     fn scan(&self, range: &SliceRange<'_>) -> Result<Lookup<Slice>, ReadFault> {
         self.check(range.at)?;
-        let (VersionedSlice { entries, resume }, looked) = self.slice(range);
+        let (VersionedSlice { entries, resume, .. }, looked) = self.slice(range);
         let entries = entries.into_iter().map(|entry| {
             let txn::Entry { key, value, modified: seq, .. } = entry;
             ScanEntry { key, seq, value }

@@ -14,6 +14,7 @@ use beachdb_base::access::{AccessChange, Secret};
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::conditions::{Condition, Expect};
 use beachdb_base::lease::LeaseChange;
+use beachdb_base::region::KeysChange;
 use beachdb_base::txn::Txn;
 use beachdb_base::{Member, Membership};
 use bytes::Bytes;
@@ -66,6 +67,7 @@ pub fn batch_json(batch: &BatchRef<'_>) -> Value {
             Op::Access(change) => json!({"op": "access", "change": access_text(change)}),
             Op::Floor(floor) => json!({"op": "floor", "seq": floor.0}),
             Op::Lease(encoded) => json!({"op": "lease", "change": lease_text(encoded)}),
+            Op::Keys(encoded) => json!({"op": "keys", "change": keys_text(encoded)}),
         })
         .collect();
     let mut out = json!({
@@ -76,6 +78,12 @@ pub fn batch_json(batch: &BatchRef<'_>) -> Value {
         out["conditions"] = conditions_json(batch);
     }
     out
+}
+
+/// A change of regions in words.
+#[must_use]
+pub fn keys_text(encoded: &[u8]) -> String {
+    KeysChange::decode(encoded).map_or_else(|error| error.to_string(), |change| change.to_string())
 }
 
 /// A change of who may do what in words, without secrets.

@@ -42,6 +42,7 @@ mod tests {
             ("status.md", include_str!("../../../proto-spec/status.md")),
             ("admin-and-users.md", include_str!("../../../proto-spec/admin-and-users.md")),
             ("leases.md", include_str!("../../../proto-spec/leases.md")),
+            ("regions.md", include_str!("../../../proto-spec/regions.md")),
             ("peer.md", include_str!("../../../proto-spec/peer.md")),
             ("batch.md", include_str!("../../../proto-spec/batch.md")),
         ];

@@ -20,7 +20,7 @@ pub struct Topic {
 }
 
 /// Every command, the ones that people begin with first.
-pub const TOPICS: [Topic; 17] = [
+pub const TOPICS: [Topic; 18] = [
     Topic {
         word: "PUT",
         alias: "SET",
@@ -131,6 +131,14 @@ pub const TOPICS: [Topic; 17] = [
         brief: "members of the cluster, as JSON",
         more: "Every member with its addresses, and whether it votes.",
         example: ("MEMBERS", "{\"node\":1,\"leader\":1,\"members\":[...]}"),
+    },
+    Topic {
+        word: "REGIONS",
+        alias: "",
+        usage: "REGIONS",
+        brief: "key ranges and their addresses, as JSON",
+        more: "Each region has a port of its own. After this command, a key of another region gets MOVED instead of NOT_LEADER.",
+        example: ("REGIONS", "{\"hosted\":[1,2],\"node\":1,\"region\":1,\"regions\":[...]}"),
     },
     Topic {
         word: "PING",

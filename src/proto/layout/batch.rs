@@ -24,6 +24,7 @@ pub(crate) const BATCH: &[Field] = &[
             (0x83, "operation {i}: change of users|users"),
             (0x84, "operation {i}: history floor|history floor"),
             (0x85, "operation {i}: leases|leases"),
+            (0x86, "operation {i}: keys of a region|KEYS"),
         ]).filter("op.kind", "Operation"),
         field("op", "", Kind::Case(&[
             (0x01, &[KEY_LEN, KEY, varint("value", "value of {} bytes"), bytes(Value, "value").filter("value", "Value")]),
@@ -41,6 +42,7 @@ pub(crate) const BATCH: &[Field] = &[
             (0x83, &[varint("change", " of {} bytes"), bytes(Access, "change").called("unexplained")]),
             (0x84, &[u64("seq", "the history starts at sequence {}").filter("watch.floor", "Start of the history")]),
             (0x85, &[varint("part", " of {} bytes"), field("part", "", Kind::Part(LEASE_CHANGE))]),
+            (0x86, &[varint("part", " of {} bytes"), field("part", "", Kind::Part(KEYS_CHANGE))]),
         ])),
     ])).filter("{op} {key}|{op} {start}..{end}|{op}", ""),
 ];
@@ -59,6 +61,40 @@ const LEASE_CHANGE: &[Field] = &[
             varint("ids", "{} leases are renewed"),
             field("ids", "", Kind::List(&[varint("step", "lease +{}")])),
         ]),
+    ])),
+];
+const KEYS_CHANGE: &[Field] = &[
+    u8("change", "{x}").words(&[(1, "reserve|reserve"), (2, "split|split"), (3, "begin|begin"), (4, "locate|locate"), (5, "shrink|shrink")])
+        .filter("region.change", "Change of regions"),
+    field("change", "", Kind::Case(&[
+        (1, &[varint("above", " above region {}")]),
+        (2, &[
+            field("", "", Kind::Object(BIRTH)), varint("uid", ", uid {}"),
+            varint("part", ", members of {} bytes"), field("part", "", Kind::Part(MEMBERS)),
+        ]),
+        (3, BIRTH),
+        (4, &[field("record", "", Kind::Object(REGION))]),
+        (5, &[varint("end", " to an end of {} bytes"), bytes(Key, "end").filter("scan.end", "End")]),
+    ])),
+];
+const BIRTH: &[Field] = &[
+    field("parent", "", Kind::Object(REGION)),
+    field("child", "", Kind::Object(REGION)),
+    varint("first_leader", "first leader {}"), varint("first_uid", ", uid of region 1: {}"),
+];
+/// The record of a region.
+pub(super) const REGION: &[Field] = &[
+    varint("region", " region {}").json(Json::Number), varint("epoch", ", epoch {}").json(Json::Number),
+    varint("members_at", ", members of entry {}").json(Json::Number), varint("start", ", start of {} bytes"),
+    bytes(Key, "start").filter("scan.start", "Start or prefix"),
+    varint("end", "end of {} bytes"),
+    bytes(Key, "end").filter("scan.end", "End"),
+    varint("leader", "leader's address of {} bytes"),
+    bytes(Text, "leader").called("leader's address").filter("error.leader", "Leader's address"),
+    varint("addresses", "{} addresses"),
+    field("addresses", "", Kind::List(&[
+        varint("length", "address {i}: {} bytes"),
+        bytes(Text, "length").named("").called("client address").filter("peer.client_address", "Client address"),
     ])),
 ];
 const USER_LEN: Field = varint("user", ", user of {} bytes").words(&[(0, ", no user")]);

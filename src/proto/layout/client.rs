@@ -1,6 +1,7 @@
 //! The bodies of requests and replies: `proto-spec/client.md`, `errors.md`, `sessions.md`, `admin-and-users.md`, and `status.md`.
 
 use super::Data::{Access, Batch, Document, Dump, Key, Secret, Text, Value};
+use super::batch::REGION;
 use super::{Field, Json, Kind, Layout, Nested, OTHERS, PADDING, Words};
 use super::{bytes, field, len, reply, request, rest, u8, u32, u64, varint, zero};
 use crate::Opcode;
@@ -20,6 +21,7 @@ const TRACE: &str = "proto-spec/status.md, \"What a request waited for\"";
 const MONITOR: &str = "proto-spec/status.md, \"MONITOR\"";
 const MEMBERS: &str = "proto-spec/admin-and-users.md, \"MEMBERS\"";
 const ADMIN: &str = "proto-spec/admin-and-users.md, \"ADMIN\"";
+const REGIONS: &str = "proto-spec/regions.md, \"REGIONS\"";
 const USERS: &str = "proto-spec/admin-and-users.md, \"Users\"";
 
 const SNAPSHOT: Field = u64("snapshot", "snapshot {}").words(&[(0, "snapshot 0: now")]).filter("snapshot", "Snapshot");
@@ -47,10 +49,14 @@ pub(crate) const ERROR: &[Field] = &[
     u8("effect", ", effect on the write: BAD").words(EFFECTS).json(Json::Text).filter("error.effect", "Effect on the write"),
         zero(1), len(2, "leader", ", leader's address of {}").words(&[(0, "")]),
     bytes(Text, "leader").called("leader's address").filter("error.leader", "Leader's address"),
-    field("status", "", Kind::Case(&[(29, &[field("condition", "", Kind::Object(CONDITION_FAILED))]), (OTHERS, &[])])),
+    field("status", "", Kind::Case(&[(29, &[field("condition", "", Kind::Object(CONDITION_FAILED))]), (46, MOVED), (OTHERS, &[])])),
     rest(Document, "message").filter("error.message", "Message"),
 ];
 
+const MOVED: &[Field] = &[
+    len(2, "part", "owner of {} bytes").words(&[(0, "the owner is unknown")]),
+    field("part", "", Kind::Case(&[(0, &[]), (OTHERS, &[field("part", "", Kind::Part(&[field("owner", "", Kind::Object(REGION))]))])])),
+];
 const EFFECTS: Words = &[
     (0, ", effect on the write: none|none"),
     (1, ", effect on the write: not_applied|not_applied"),
@@ -158,6 +164,16 @@ pub(super) const CLIENT: &[Layout] = &[
             (8, &[zero(8).called("0"), field("change", "unexplained", Kind::Bytes(Some("content"), Access))]),
             (9, &[u64("floor", "the history starts at sequence {}").filter("watch.floor", "Start of the history")]),
             (10, &[u64("by", "filter: unknown").words(FILTERS).json(Json::Text), CONTENT.named("client").called("client")]),
+            (11, &[u64("above", "above region {}").filter("region.id", "Region")]),
+            (12, &[zero(8).called("0"), rest(Key, "key").filter("key", "Key")]),
+            (13, &[
+                u64("child", "new region {}").filter("region.id", "Region"),
+                u64("leader", "first leader: node {}").words(&[(0, "first leader: this node")]).filter("hello.node", "Node"),
+                rest(Key, "key").filter("key", "Key"),
+            ]),
+            (14, &[u64("region", "region {}").filter("region.id", "Region")]),
+            (15, &[u64("incarnation", "incarnation {x}").json(Json::Hex).filter("peer.incarnation", "Incarnation")]),
+            (16, &[zero(8).called("0"), field("record", "", Kind::Object(REGION))]),
             (OTHERS, &[NODE]),
         ])),
     ]),
@@ -248,6 +264,8 @@ pub(super) const CLIENT: &[Layout] = &[
     reply(Opcode::LeaseGet, "LEASES", LEASES, LEASE_REPLY),
     request(Opcode::LeaseList, LEASES, &[u64("after", "leases after {}").filter("lease.id", "Lease")]),
     reply(Opcode::LeaseList, "LEASES", LEASES, LEASE_REPLY),
+    request(Opcode::Regions, REGIONS, &[]),
+    reply(Opcode::Regions, "REGIONS", REGIONS, DOCUMENT),
 ];
 
 const LEASE: Field = u64("id", "lease {}").filter("lease.id", "Lease");
@@ -279,6 +297,12 @@ const COMMANDS: Words = &[
     (8, "users, change|users"),
     (9, "trim history, address|trim history"),
     (10, "disconnect, text|disconnect"),
+    (11, "reserve a region, content|reserve region"),
+    (12, "check a split, key|check split"),
+    (13, "split, content|split"),
+    (14, "host a region, content|host region"),
+    (15, "drop this replica, content|drop replica"),
+    (16, "locate a region, record|locate region"),
 ];
 const NODE: Field = u64("node", "node {}").words(&[(0, "node 0: any")]).filter("hello.node", "Node");
 const CONTENT: Field = bytes(Text, "content");

@@ -19,9 +19,11 @@ use std::marker::PhantomData;
 use std::path::PathBuf;
 use std::time::Duration;
 
+/// The smallest memtable.
+pub(crate) const MIN_MEMTABLE_BYTES: u64 = 1 << 20;
 /// The smallest size of a log segment in `beachd`. A larger group gets a longer segment of its own. The log's reserve is never larger than a
 /// segment, and a full node needs all of it.
-const MIN_SEGMENT_BYTES: u64 = LOG_RESERVE_BYTES;
+pub(crate) const MIN_SEGMENT_BYTES: u64 = LOG_RESERVE_BYTES;
 /// The smallest rate limit for sent snapshots, in bytes per second.
 const MIN_SNAPSHOT_RATE: u64 = 64 << 10;
 
@@ -184,7 +186,7 @@ settings! {
     IO_URING: bool = { name: "io-uring", form: Switch, metavar: "IO_URING", default: Fixed("true"),
         help: "Receive from many clients, and send to them, with one system call, if the kernel allows it. Connections with TLS do not use this",
         ..TUNING }
-    MEMTABLE_SIZE: u64 = { name: "memtable-size", range: (1 << 20, 2 << 30, "1MiB to 2GiB"), default: Fixed("64MiB"),
+    MEMTABLE_SIZE: u64 = { name: "memtable-size", range: (MIN_MEMTABLE_BYTES, 2 << 30, "1MiB to 2GiB"), default: Fixed("64MiB"),
         help: "Size at which recent writes are flushed from memory to a table", ..SIZE }
     CACHE: u64 = { name: "cache", range: (0, 1 << 40, "0 to 1TiB"), is_live: true,
         default: Computed("1/16 of the memory of the machine or cgroup, from 64MiB to 1GiB"),
@@ -194,9 +196,9 @@ settings! {
                It begins to keep them with the first watch, transaction, or lease. The leader's value counts",
         manual: "How long the cluster keeps overwritten and deleted values, after the first watch, transaction, or lease. The leader's value counts",
         ..TIME }
-    REQUEST_MEMORY: u64 = { name: "request-memory", default: Computed("half the memory of the machine or cgroup"),
-        range: (limits::MIN_REQUEST_MEMORY_BYTES, limits::MAX_REQUEST_MEMORY_BYTES, "160MiB (enough for the largest requests) to 2GiB"),
-        help: "Memory for the requests and replies of all clients together, 160MiB to 2GiB; a smaller value admits fewer requests at once",
+    REQUEST_MEMORY: u64 = { name: "request-memory", default: Computed("half the memory of the machine or cgroup, at most 2GiB"),
+        range: (limits::MIN_REQUEST_MEMORY_BYTES, 64 << 30, "160MiB (enough for the largest requests) to 64GiB"),
+        help: "Memory for the requests and replies of all clients together, 160MiB to 64GiB; each region uses at most 2GiB of it, and a smaller value admits fewer requests at once",
         ..SIZE }
     COMPRESSION: Compression = { name: "compression", form: Choice(|name| name.parse::<Compression>().map(drop)), metavar: "KIND",
         default: Fixed("none"),

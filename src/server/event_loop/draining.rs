@@ -103,10 +103,14 @@ impl<S: Service> EventLoop<S> {
                 "drain: received a signal, finishing queued requests connections={}",
                 self.links.len()
             );
-            self.stopping.asked = Some(now);
-            self.service.step(now, Event::Drain, &mut self.effects);
+            self.begin_drain(now);
         }
         Ok(())
+    }
+
+    pub(super) fn begin_drain(&mut self, now: Nanos) {
+        self.stopping.asked.get_or_insert(now);
+        self.service.step(now, Event::Drain, &mut self.effects);
     }
 
     /// New clients are refused as soon as another node leads, or if no other node can.

@@ -52,4 +52,10 @@ impl Ports {
         };
         Ok(Self { listener, peer, http })
     }
+
+    /// Where they listen, with the ports that the system has picked.
+    pub fn addresses(&self) -> std::io::Result<Addresses> {
+        let http = self.http.as_ref().map(HttpPort::local_addr).transpose()?;
+        Ok(Addresses { listen: self.listener.local_addr()?, peer: self.peer.local_addr()?, http })
+    }
 }

@@ -1,24 +1,13 @@
 //! SIGHUP: what comes from files and may change while the daemon runs is read again. The one place for it.
 
 use super::EventLoop;
-use crate::config::{Config, settings};
+use crate::budget::Budget;
+use crate::config::settings;
 use crate::connection::Timeouts;
 use crate::service::Service;
 use crate::{connections_within, process};
 use beachdb_base::Nanos;
 use beachdb_env::{Completion, os};
-use beachdb_node::Tuning;
-
-/// The settings that the node can change at run time.
-pub(crate) fn tuning(config: &Config) -> Tuning {
-    let idle_timeout = config.get(&settings::IDLE_TIMEOUT);
-    Tuning {
-        snapshot_rate: Some(config.get(&settings::SNAPSHOT_RATE)).filter(|rate| *rate > 0),
-        idle_timeout_ms: u32::try_from(idle_timeout.as_millis()).unwrap_or(u32::MAX),
-        cache_bytes: config.get(&settings::CACHE),
-        history_ns: super::nanos(config.get(&settings::HISTORY)),
-    }
-}
 
 impl<S: Service> EventLoop<S> {
     /// Begins to read everything again; what comes of it arrives as a finished job.
@@ -48,21 +37,29 @@ impl<S: Service> EventLoop<S> {
         let Some(reloader) = &mut self.reloader else { return Some(done) };
         match reloader.job_done(done, &*self.jobs) {
             Err(other) => return Some(other),
-            Ok(false) => return None,
-            Ok(true) => {}
+            Ok(false) => {}
+            Ok(true) => self.take_settings(now),
         }
-        let config = reloader.config();
+        None
+    }
+
+    /// Puts the settings in force, with this region's share of the budget.
+    pub(super) fn take_settings(&mut self, now: Nanos) {
+        let Some(reloader) = &self.reloader else { return };
+        let (config, regions) =
+            (reloader.config(), self.link.as_ref().map_or(1, |link| link.count));
+        let budget = Budget::new(config, regions);
+        self.settings.memory = budget.request_memory();
         let descriptors = process::raise_descriptor_limit();
         self.settings.max_connections =
-            connections_within(config.get(&settings::MAX_CONNECTIONS), descriptors);
+            connections_within(config.get(&settings::MAX_CONNECTIONS), descriptors, regions);
         self.settings.timeouts = Timeouts::of(config);
         self.settings.drain_timeout = super::nanos(config.get(&settings::DRAIN_TIMEOUT));
         self.records.set_threshold(super::nanos(config.get(&settings::SLOW_LOG)));
         self.recorder.set_p99_bound(super::nanos(config.get(&settings::P99_BOUND)));
-        self.service.tune(now, tuning(config));
+        self.service.tune(now, budget.tuning());
         self.service.set_settings(reloader.shown());
         // A shorter timeout may be over before the next look.
         self.sweep_at = Some(now);
-        None
     }
 }

@@ -204,7 +204,7 @@ fn assemble(
         clock: Arc::clone(&clock),
     };
     let recorder = Recorder::new(dumper, u64::MAX);
-    let driven = Driven { service: Small::default(), peers, reloader: None, recorder };
+    let driven = Driven { service: Small::default(), peers, reloader: None, recorder, link: None };
     EventLoop::new(poll, sockets, signals, clock, jobs, driven, settings).unwrap()
 }
 

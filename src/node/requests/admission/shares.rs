@@ -43,6 +43,10 @@ impl Shares {
         }
     }
 
+    pub const fn set_max_bytes(&mut self, bytes: usize) {
+        self.heavy_above_bytes = bytes / HEAVY_FRACTION;
+    }
+
     fn held(&mut self, user: UserId) -> &mut Held {
         if user == UserId::default() {
             &mut self.anonymous

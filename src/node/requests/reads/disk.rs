@@ -98,6 +98,10 @@ pub(super) struct DiskReads {
 }
 
 impl DiskReads {
+    pub const fn set_max_untaken(&mut self, bytes: usize) {
+        self.max_untaken_bytes = bytes as u64;
+    }
+
     pub fn new(max_untaken_bytes: usize) -> Self {
         Self {
             window: MAX_SUBMITTED_READS,

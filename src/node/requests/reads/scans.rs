@@ -2,6 +2,8 @@
 //!
 //! Each reads one sequence number from its first slice to its last page. Only [`RequestMemory::scans`](beachdb_base::limits::RequestMemory::scans)
 //! of them hold entries or have a job; the others wait for one of these to end. Reserved keys are passed over, whatever the range.
+//!
+//! A scan stops at the boundary of the region, and names it as the place to resume. The request for the next page gets `MOVED`.
 
 use super::{Parked, aged};
 use crate::Action;
@@ -12,6 +14,7 @@ use crate::requests::admission::Ticket;
 use crate::requests::freshness::Seen;
 use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use beachdb_base::limits::{READ_TURN_BYTES, SCAN_SLICE_STEPS, SCAN_TURN_STEPS};
+use beachdb_base::region::{self, Region, RegionMap};
 use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_proto::{Response, ScanEntry, ScanReply, ScanRequest};
@@ -35,6 +38,8 @@ pub(crate) struct ScanPlan {
     max_bytes: usize,
     keys_only: bool,
     reverse: bool,
+    /// The boundary of the region, if the client's range continues beyond it.
+    boundary: Option<Vec<u8>>,
 }
 
 impl ScanPlan {
@@ -47,6 +52,43 @@ impl ScanPlan {
             max_bytes: request.effective_max_bytes(),
             keys_only: request.keys_only,
             reverse: request.reverse,
+            boundary: None,
+        }
+    }
+
+    /// The sequence number that the client named, or 0.
+    pub const fn snapshot(&self) -> SequenceNumber {
+        self.snapshot
+    }
+
+    /// Whether the first keys of the scan are in `range`. Every region can answer a scan without keys.
+    pub fn begins_in(&self, range: &region::KeyRange) -> bool {
+        match (&self.end, self.reverse) {
+            (Some(end), _) if *end <= self.start => true,
+            (end, true) => range.reaches(end.as_deref().unwrap_or_default()),
+            (_, false) => range.contains(&self.start),
+        }
+    }
+
+    /// The region that has the first keys of the scan.
+    pub fn owner<'m>(&self, map: &'m RegionMap) -> Option<&'m Region> {
+        match self.reverse {
+            true => map.owner_before(self.end.as_deref().unwrap_or_default()),
+            false => map.owner(&self.start),
+        }
+    }
+
+    /// Stops the scan where it would leave `range`.
+    fn clip(&mut self, range: &region::KeyRange) {
+        if self.end.as_ref().is_some_and(|end| *end <= self.start) {
+            return;
+        }
+        if self.reverse && self.start < range.start {
+            self.start.clone_from(&range.start);
+            self.boundary = Some(range.start.clone());
+        } else if !self.reverse && !range.reaches(self.end.as_deref().unwrap_or_default()) {
+            self.end = Some(range.end.clone());
+            self.boundary = Some(range.end.clone());
         }
     }
 
@@ -136,6 +178,7 @@ impl Requests {
         stale: Option<Seen>,
         out: &mut Vec<Action>,
     ) {
+        plan.clip(replica.replicated.regions().range());
         let pin = match self.check_snapshot(replica, plan.snapshot, stale) {
             Err(response) => return self.admission.end(now, &ticket, response, out),
             Ok(None) => {
@@ -210,6 +253,7 @@ impl Requests {
             }
             resume => {
                 let more = resume.is_some();
+                let resume = resume.or_else(|| scan.plan.boundary.take());
                 let reply = ScanReply {
                     snapshot: scan.plan.snapshot,
                     applied: scan.applied,

@@ -1,4 +1,4 @@
-//! Rights of watches: users may change while a watch waits.
+//! Rights of watches: users, and the range of the region, may change while a watch waits.
 
 use super::Watch;
 use super::ranges::KeyRange;
@@ -44,6 +44,8 @@ impl Requests {
         watch: &Watch,
     ) -> Result<(), Response> {
         let KeyRange { start, end } = &watch.range;
-        self.check_range_again(replica, &watch.ticket, start, end.as_deref().unwrap_or_default())
+        let end = end.as_deref().unwrap_or_default();
+        self.check_range_again(replica, &watch.ticket, start, end)?;
+        self.check_watch_region(replica, &watch.ticket, (start, end))
     }
 }

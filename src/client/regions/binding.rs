@@ -1,0 +1,68 @@
+//! [`Binding`]: keeps the connections of a router's client within one region.
+
+use crate::connection::{Broken, Connection, decode_reply};
+use beachdb_base::region::RegionMap;
+use beachdb_base::{Nanos, RegionId};
+use beachdb_env::os::OsClock;
+use beachdb_proto::{ErrorCode, RegionsReply, Request, Response};
+
+/// See the module. The default takes the region of its first connection.
+#[derive(Debug, Default)]
+pub(crate) struct Binding {
+    region: Option<RegionId>,
+    /// The map that came with the last new connection.
+    news: Option<RegionMap>,
+}
+
+impl Binding {
+    pub const fn to(region: RegionId) -> Self {
+        Self { region: Some(region), news: None }
+    }
+
+    pub const fn region(&self) -> Option<RegionId> {
+        self.region
+    }
+
+    pub const fn take_news(&mut self) -> Option<RegionMap> {
+        self.news.take()
+    }
+
+    /// Refuses a new connection to another region. After a split, it sends REGIONS, so that the connection gets `MOVED`.
+    pub fn accept(
+        &mut self,
+        mut connection: Connection,
+        clock: &OsClock,
+        deadline: Nanos,
+    ) -> Result<Connection, Broken> {
+        let named = connection.hello.region();
+        let found = named.unwrap_or(RegionId::FIRST);
+        if !found.is_valid() {
+            return Err(Broken::Io("this replica is new, and does not know its region yet".into()));
+        }
+        let wanted = *self.region.get_or_insert(found);
+        if found != wanted {
+            return Err(Broken::Io(format!(
+                "this port belongs to region {found}, not to region {wanted}"
+            )));
+        }
+        if named.is_none() {
+            return Ok(connection);
+        }
+        let mut frame = Vec::new();
+        connection.encode(&mut frame, &Request::Regions, clock, deadline)?;
+        connection.send(&frame, clock, deadline)?;
+        let (header, body) = connection.receive(clock, deadline)?;
+        match decode_reply(&header, &body)? {
+            Response::Regions(json) => {
+                self.news = RegionsReply::from_json(&json).map(|reply| reply.map)
+            }
+            // Each request with a key gets this error, too, and reports it.
+            Response::Error(error) if error.code == ErrorCode::Unauthenticated => {}
+            Response::Error(error) => return Err(Broken::Io(error.to_string())),
+            other => {
+                return Err(Broken::Protocol(format!("unexpected reply to REGIONS: {other:?}")));
+            }
+        }
+        Ok(connection)
+    }
+}

@@ -1,0 +1,52 @@
+//! [`PinnedTables`]: the flushed state of an engine, which becomes the state of another engine. A split starts its child from it.
+
+use super::{Transfer, write_manifest};
+use crate::edit::State;
+use crate::version::Version;
+use crate::{Engine, EngineError};
+use beachdb_env::Disk;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// See the module. The engine removes none of the tables while this value exists.
+pub struct PinnedTables {
+    disk: Arc<dyn Disk>,
+    from: PathBuf,
+    state: State,
+    _pin: Arc<Version>,
+}
+
+impl Engine {
+    /// Pins the tables of the last flush.
+    #[must_use]
+    pub fn pin_tables(&self) -> PinnedTables {
+        PinnedTables {
+            disk: Arc::clone(&self.env.disk),
+            from: self.options.dir.clone(),
+            state: State::clone(&self.durable),
+            _pin: Arc::clone(&self.version),
+        }
+    }
+}
+
+impl PinnedTables {
+    /// The bytes of the tables before `key`, and of all tables. A table with keys on both sides counts half.
+    #[must_use]
+    pub fn bytes_before(&self, key: &[u8]) -> (u64, u64) {
+        self.state.tables.values().fold((0, 0), |(before, all), table| {
+            let halves =
+                u64::from(*table.smallest_key < *key) + u64::from(*table.largest_key < *key);
+            (before + table.bytes * halves / 2, all + table.bytes)
+        })
+    }
+
+    /// Makes the empty or missing `dir` a durable engine directory with these tables. They are copied only if they cannot be linked. Blocks.
+    pub fn link_into(&self, dir: &Path) -> Result<(), EngineError> {
+        self.disk.create_dir_all(dir)?;
+        let tables = self.state.tables.values().cloned().collect();
+        let mut transfer =
+            Transfer::new(Arc::clone(&self.disk), self.from.clone(), dir.into(), tables);
+        while !transfer.step()? {}
+        write_manifest(&self.disk, dir, &self.state)
+    }
+}

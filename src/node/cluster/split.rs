@@ -1,0 +1,467 @@
+//! [`SplitRequest`]: the checks before a split, and its proposal. [`replica::split`](crate::replica::split) applies it.
+//!
+//! ```text
+//!  any node:    room in the process, free space ─▶ job: can tables be linked?
+//!  the leader:  the members ─▶ search the child's keys for those of transactions ─▶ flush ─▶ the members again ─▶ propose
+//! ```
+//!
+//! A check ends before the flush. The flush makes the one in the split short, and with it the pause of the writes.
+//!
+//! Invariant: no key of the child was last written by a transaction, because versions, leases, and etcd's revisions stay with the
+//! parent. The search reads a snapshot. Apply reports the transactions after it, and the leader reads the rest of its log.
+
+use crate::Action;
+use crate::cluster::Cluster;
+use crate::directory::regions::probe_links;
+use crate::identity::is_cluster_id;
+use crate::replica::jobs::JobOwner;
+use crate::replica::peers::NO_LEADER_RETRY_MS;
+use crate::replica::state_machine::{Lookup, ReadFault, SliceRange, StateMachine, VersionedSlice};
+use crate::replica::{Phase, Replica};
+use crate::requests::Requests;
+use crate::requests::admission::{Arrival, BusyReason, Ticket};
+use crate::types::{FEATURE_REGIONS, error_reply};
+use beachdb_base::batch::{BatchRef, WriteBatch};
+use beachdb_base::hash::key_hash;
+use beachdb_base::limits::{MAX_SCAN_BYTES, MAX_SCAN_ENTRIES};
+use beachdb_base::region::{Birth, KeyRange, KeysChange, Region, Split};
+use beachdb_base::{
+    ClusterUid, LogIndex, Member, MemberRole, Membership, Nanos, NodeId, RegionId, SequenceNumber,
+    Term,
+};
+use beachdb_env::{Completion, IoResult, JobId, Lane};
+use beachdb_proto::{Effect, ErrorCode, Opcode, Response};
+use beachdb_raft as raft;
+use beachdb_raft::{LogStore, Role};
+
+const TXN_KEYS: &str = "a transaction or the etcd API has written a key in the range that would move. The versions and leases of such keys \
+    belong to this region. Split at a later key, or delete these keys, or write them again with plain puts";
+
+/// A check or a split that an operator waits for.
+#[derive(Debug)]
+pub(crate) struct SplitRequest {
+    ticket: Ticket,
+    key: Vec<u8>,
+    /// The child and its first leader; `None` for a check.
+    child: Option<(RegionId, NodeId)>,
+    /// The term in which this node leads, and the snapshot that it searches.
+    leads: Option<(Term, SequenceNumber)>,
+    stage: Stage,
+}
+
+#[derive(Debug)]
+enum Stage {
+    Probing(JobId),
+    /// The search continues at this key.
+    Searching(Vec<u8>),
+    Reading(JobId),
+    /// Until everything up to this entry is durable.
+    Flushing(LogIndex),
+    Done,
+}
+
+impl SplitRequest {
+    /// When the next turn is wanted.
+    pub const fn next_wakeup(&self) -> Nanos {
+        match self.stage {
+            Stage::Searching(_) | Stage::Done => Nanos::ZERO,
+            Stage::Probing(_) | Stage::Reading(_) | Stage::Flushing(_) => self.ticket.deadline,
+        }
+    }
+
+    fn searched(
+        &mut self,
+        slice: Result<VersionedSlice, ReadFault>,
+    ) -> Result<Option<Vec<u8>>, Response> {
+        match slice {
+            Ok(slice) if slice.has_txn_keys => Err(refusal(TXN_KEYS)),
+            Ok(slice) => Ok(slice.resume),
+            Err(fault) => Err(self.ticket.refusal(ErrorCode::ReadError, fault.to_string())),
+        }
+    }
+
+    /// Goes on with the search at `resume`, or with what follows it.
+    fn go_on(&mut self, machine: &mut impl StateMachine, resume: Option<Vec<u8>>) {
+        self.stage = match resume {
+            Some(key) => Stage::Searching(key),
+            None if self.child.is_none() => Stage::Done,
+            None => {
+                machine.freeze();
+                Stage::Flushing(machine.applied().0)
+            }
+        };
+    }
+}
+
+fn refusal(message: impl Into<String>) -> Response {
+    error_reply(ErrorCode::BadRequest, Effect::NotApplied, message)
+}
+
+fn not_now(requests: &mut Requests, why: &str) -> Response {
+    let message = format!("the region cannot be split now: {why}");
+    requests.admission.busy(Effect::NotApplied, BusyReason::Turn, NO_LEADER_RETRY_MS, message)
+}
+
+impl Cluster {
+    /// ADMIN asks for a split, or without `child` for a check.
+    pub(super) fn begin_split<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        requests: &mut Requests,
+        now: Nanos,
+        arrival: &Arrival,
+        key: &[u8],
+        child: Option<(RegionId, NodeId)>,
+    ) -> Result<(), Response> {
+        let leads = replica.raft.role() == Role::Leader;
+        if child.is_some() && !leads {
+            return Err(replica.no_leader(arrival.opcode));
+        }
+        if self.split.is_some() || !replica.has_caught_up() {
+            return Err(not_now(
+                requests,
+                "this node is busy with another split, or with its replay",
+            ));
+        }
+        check_node(replica, key)?;
+        if leads {
+            self.check_members(replica, requests)?;
+            // A check does not know the number yet. The next one shows most problems with addresses, too.
+            let highest = replica.region_map().iter().map(|region| region.id).max();
+            let next = (highest.unwrap_or(RegionId::FIRST).next(), NodeId::ZERO);
+            describe(replica, key, child.unwrap_or(next))?;
+        }
+        let ticket = requests.admission.admit(now, arrival)?;
+        let leads = leads.then(|| (replica.raft.term(), replica.machine.snapshot()));
+        replica.split.watched = Some((key.to_vec(), false));
+        let (disk, own) = (replica.env.disk.clone(), replica.replicated.regions().own().id);
+        let (root, dir) = (replica.config.root().to_path_buf(), replica.config.dir.clone());
+        let probe = Box::new(move || Box::new(probe_links(&*disk, &root, &dir, own)) as _);
+        let stage =
+            Stage::Probing(replica.jobs.submit(JobOwner::SplitCheck, Lane::Maintenance, probe));
+        self.split = Some(SplitRequest { ticket, key: key.to_vec(), child, leads, stage });
+        Ok(())
+    }
+
+    /// Every member must be able to create its replica of the child soon.
+    fn check_members<L: LogStore, S: StateMachine>(
+        &self,
+        replica: &mut Replica<L, S>,
+        requests: &mut Requests,
+    ) -> Result<(), Response> {
+        requests.check_feature(replica, "regions", FEATURE_REGIONS)?;
+        let status = replica.raft.status();
+        if let Some(learner) =
+            replica.raft.membership().members().find(|m| m.role != MemberRole::Voter)
+        {
+            let node = learner.replica.node;
+            return Err(refusal(format!(
+                "node {node} is a learner; promote or remove it before a split"
+            )));
+        }
+        let why = if let Some(late) = status.followers.iter().find(|f| !f.recent || !f.caught_up) {
+            format!("node {} is not connected, or has not caught up", late.replica.node)
+        } else if status.membership_index > replica.machine.applied().0 {
+            "the members are changing".to_owned()
+        } else if status.transfer.is_some() || requests.holds_writes(replica) {
+            "the leader is changing".to_owned()
+        } else if !replica.sender.status(Nanos::ZERO).is_empty() {
+            "the leader is sending a snapshot".to_owned()
+        } else if self.maintenance.is_checkpointing() {
+            "the leader is making a checkpoint".to_owned()
+        } else {
+            return Ok(());
+        };
+        Err(not_now(requests, &why))
+    }
+
+    /// Takes the completion of the probe, or of a step of the search.
+    pub(crate) fn split_job_done<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        requests: &mut Requests,
+        now: Nanos,
+        done: Completion,
+        out: &mut Vec<Action>,
+    ) {
+        let Some(split) = &mut self.split else { return };
+        let resume = match split.stage {
+            Stage::Probing(job) if job == done.id => {
+                let probed = done.output.downcast::<IoResult<()>>().expect("a probe's output");
+                // Without a history there has been no transaction.
+                let searches = split.leads.is_some() && replica.replicated.floor().is_some();
+                probed.map(|()| searches.then(|| split.key.clone())).map_err(|error| {
+                    refusal(format!(
+                        "node {} cannot link its tables into the directory of a new region ({error}); engine/ and regions/ must be on one \
+                         file system with free space",
+                        replica.identity.node_id
+                    ))
+                })
+            }
+            Stage::Reading(job) if job == done.id => {
+                split.searched(*done.output.downcast().expect("a search's output"))
+            }
+            _ => return,
+        };
+        match resume {
+            Ok(resume) => split.go_on(&mut replica.machine, resume),
+            Err(refused) => self.end_split(replica, requests, now, refused, out),
+        }
+    }
+
+    /// Does the next step. Called at the end of every turn.
+    pub(crate) fn tend_split<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        requests: &mut Requests,
+        now: Nanos,
+        out: &mut Vec<Action>,
+    ) {
+        match self.step_split(replica, requests, now) {
+            Ok(None) => {}
+            Ok(Some(change)) => {
+                let Some(ticket) = self.take_split(replica) else { return };
+                requests.writes.offer(ticket);
+                let entry = WriteBatch::keys(&change).into_bytes().into();
+                requests.step_raft(replica, now, raft::Event::Propose(vec![entry]), out);
+                requests.refuse_offered(replica, now, out);
+                replica.kick_log(now);
+            }
+            Err(answer) => self.end_split(replica, requests, now, answer, out),
+        }
+    }
+
+    /// Returns the entry when it can be proposed. An error is the answer, which may also be the success of a check.
+    fn step_split<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        requests: &mut Requests,
+        now: Nanos,
+    ) -> Result<Option<KeysChange>, Response> {
+        let Some(split) = &mut self.split else { return Ok(None) };
+        let still_leads =
+            |(term, _)| replica.raft.role() == Role::Leader && replica.raft.term() == term;
+        if replica.phase != Phase::Running {
+            return Err(replica.refuse_stopping(Opcode::Admin));
+        } else if split.ticket.deadline <= now || !requests.admission.is_open(&split.ticket) {
+            return Err(split.ticket.expired(now, Effect::NotApplied));
+        } else if !split.leads.is_none_or(still_leads) {
+            return Err(replica.no_leader(Opcode::Admin));
+        }
+        match (&split.stage, split.leads, split.child) {
+            (Stage::Searching(start), Some((_, at)), _) => {
+                let end = Some(&replica.replicated.regions().range().end[..])
+                    .filter(|end| !end.is_empty());
+                let (limit, max_bytes) = (MAX_SCAN_ENTRIES, MAX_SCAN_BYTES);
+                let range = SliceRange {
+                    start,
+                    end,
+                    limit,
+                    max_bytes,
+                    keys_only: true,
+                    reverse: false,
+                    at,
+                    cached: 0,
+                };
+                let slice = match replica.machine.scan_versioned(&range) {
+                    Ok(Lookup::Disk(read)) => {
+                        let job = Box::new(move || Box::new(read()) as _);
+                        split.stage = Stage::Reading(replica.jobs.submit(
+                            JobOwner::SplitCheck,
+                            Lane::Read,
+                            job,
+                        ));
+                        return Ok(None);
+                    }
+                    Ok(Lookup::Ready(slice)) => Ok(slice),
+                    Err(fault) => Err(fault),
+                };
+                let resume = split.searched(slice)?;
+                split.go_on(&mut replica.machine, resume);
+            }
+            (Stage::Done, ..) => {
+                let (kept, all) = replica
+                    .machine
+                    .pin_tables()
+                    .map_or((0, 0), |tables| tables.bytes_before(&split.key));
+                let index = replica.machine.applied().0;
+                return Err(Response::Written {
+                    index,
+                    first_seq: SequenceNumber(kept),
+                    last_seq: SequenceNumber(all),
+                });
+            }
+            (Stage::Flushing(through), _, Some(child))
+                if *through <= replica.machine.durable_applied().0 =>
+            {
+                let key = split.key.clone();
+                requests.check_admin_again(replica, &split.ticket)?;
+                check_node(replica, &key)?;
+                self.check_members(replica, requests)?;
+                check_unapplied(replica, requests, &key)?;
+                return describe(replica, &key, child)
+                    .map(|split| Some(KeysChange::Split(Box::new(split))));
+            }
+            _ => {}
+        }
+        Ok(None)
+    }
+
+    fn end_split<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        requests: &mut Requests,
+        now: Nanos,
+        answer: Response,
+        out: &mut Vec<Action>,
+    ) {
+        if let Some(ticket) = self.take_split(replica) {
+            requests.admission.end(now, &ticket, answer, out);
+        }
+    }
+
+    fn take_split<L, S: StateMachine>(&mut self, replica: &mut Replica<L, S>) -> Option<Ticket> {
+        let SplitRequest { ticket, leads, .. } = self.split.take()?;
+        replica.split.watched = None;
+        if let Some((_, snapshot)) = leads {
+            replica.machine.release_snapshot(snapshot);
+        }
+        Some(ticket)
+    }
+}
+
+/// What every member checks.
+fn check_node<L: LogStore, S: StateMachine>(
+    replica: &Replica<L, S>,
+    key: &[u8],
+) -> Result<(), Response> {
+    let (node, Region { id, range, .. }) =
+        (replica.identity.node_id, replica.replicated.regions().own());
+    if !range.contains(key) || *key == *range.start {
+        return Err(refusal(format!(
+            "the key is not inside region {id}; see beachctl region list"
+        )));
+    }
+    match replica.read_only_reason().or_else(|| replica.neighbors.no_room.clone()) {
+        Some(why) => Err(refusal(format!("node {node} has no room for another region: {why}"))),
+        None => Ok(()),
+    }
+}
+
+/// Refuses if a transaction after the search has written a key from `key` on, or if an entry that is not applied yet may do so.
+fn check_unapplied<L: LogStore, S: StateMachine>(
+    replica: &Replica<L, S>,
+    requests: &mut Requests,
+    key: &[u8],
+) -> Result<(), Response> {
+    if replica.split.watched.as_ref().is_some_and(|(_, is_written)| *is_written) {
+        return Err(refusal(TXN_KEYS));
+    }
+    let kept = KeyRange::new(b"", key);
+    let (mut next, last) = (replica.machine.applied().0.next(), replica.log.last().0);
+    while next <= last {
+        let entries = replica.log.entries(next, last, usize::MAX).filter(|some| !some.is_empty());
+        let entries =
+            entries.ok_or_else(|| not_now(requests, "the leader has not applied its log"))?;
+        for batch in entries.iter().filter_map(|entry| BatchRef::parse(&entry.payload).ok()) {
+            if batch.is_txn() && kept.check_batch(&batch).is_err() {
+                return Err(not_now(requests, "a transaction uses a key that would move"));
+            }
+        }
+        next = LogIndex(next.0 + entries.len() as u64);
+    }
+    Ok(())
+}
+
+/// The entry of a split.
+fn describe<L: LogStore, S: StateMachine>(
+    replica: &Replica<L, S>,
+    key: &[u8],
+    (id, leader): (RegionId, NodeId),
+) -> Result<Split, Response> {
+    let before = replica.region().ok_or_else(|| replica.no_leader(Opcode::Admin))?;
+    let first_leader = if leader == NodeId::ZERO { replica.identity.node_id } else { leader };
+    if replica.region_map().get(id).is_some() || replica.neighbors.hosted.contains(&id) {
+        return Err(refusal(format!("region {id} exists already; see beachctl region list")));
+    }
+    if replica.raft.membership().member(first_leader).is_none() {
+        return Err(refusal(format!(
+            "node {first_leader} is not a member of region {}",
+            before.id
+        )));
+    }
+    if !is_cluster_id(&id.name(before.id.first_name(&replica.identity.cluster_id))) {
+        return Err(refusal("the name of the cluster is too long to add the number of a region"));
+    }
+    let mut members = Membership::new();
+    for member in replica.raft.membership().members() {
+        members.insert(child_member(replica, member, (before.id, id))?);
+    }
+    check_addresses(replica, &members, id)?;
+    let epoch = before.epoch + 1;
+    let addresses = members.members().map(|member| member.client_address.clone()).collect();
+    let child = Region {
+        id,
+        range: KeyRange::new(key, &before.range.end),
+        epoch,
+        addresses,
+        ..Region::default()
+    };
+    let first_uid = if before.id == RegionId::FIRST {
+        replica.cluster_uid
+    } else {
+        replica.replicated.regions().first_uid()
+    };
+    let range = KeyRange::new(&before.range.start, key);
+    let parent = Region { range, epoch, leader: String::new(), ..before };
+    let uid = key_hash([replica.cluster_uid.0, id.0].map(u64::to_be_bytes).as_flattened());
+    Ok(Split {
+        birth: Birth { parent, child, first_leader, first_uid },
+        uid: ClusterUid::drawn(uid),
+        members,
+    })
+}
+
+/// A child whose addresses belong to the cluster already could never start, as with nodes on one host whose ports are 100 apart.
+fn check_addresses<L: LogStore, S: StateMachine>(
+    replica: &Replica<L, S>,
+    child_members: &Membership,
+    child: RegionId,
+) -> Result<(), Response> {
+    let addresses = |members: &Membership| -> Vec<String> {
+        let both = |member: &Member| [member.client_address.clone(), member.peer_address.clone()];
+        members.members().flat_map(both).collect()
+    };
+    let mut taken = addresses(replica.raft.membership());
+    taken.extend(replica.region_map().iter().flat_map(|region| region.addresses.clone()));
+    addresses(child_members).into_iter().find(|new| taken.contains(new)).map_or(Ok(()), |address| {
+        Err(refusal(format!(
+            "region {child} needs the address {address}, which the cluster uses already; restart that node with another port"
+        )))
+    })
+}
+
+/// A member of the parent, with the addresses that its replica of the child will have.
+fn child_member<L: LogStore, S: StateMachine>(
+    replica: &Replica<L, S>,
+    member: &Member,
+    (parent, child): (RegionId, RegionId),
+) -> Result<Member, Response> {
+    let node = member.replica.node;
+    let peer = match replica.peers.linked.get(&node) {
+        _ if node == replica.identity.node_id => &replica.config.peer_address,
+        Some(facts) if !facts.peer_address.is_empty() => &facts.peer_address,
+        _ => &member.peer_address,
+    };
+    let moved = |address: &str, flag: &str| {
+        parent.address_of(child, address).ok_or_else(|| match address {
+            "" => refusal(format!("node {node} has no address at which others can find its regions; start it with {flag} HOST:PORT")),
+            _ => refusal(format!("region {child} needs a port that is too far above {address} on node {node}")),
+        })
+    };
+    Ok(Member {
+        client_address: moved(replica.client_address(node).unwrap_or_default(), "--advertise")?,
+        peer_address: moved(peer, "--advertise-peer")?,
+        ..member.clone()
+    })
+}

@@ -1,0 +1,257 @@
+//! The directories of a process's regions. Normative: `proto-spec/regions.md`.
+//!
+//! ```text
+//!  DATA/            the first region of this machine
+//!  DATA/regions/n/  IDENTITY, engine/, raft/
+//!
+//!  split:  (nothing) ─▶ IDENTITY "splitting" ─▶ engine/ ─▶ raft/ ─▶ IDENTITY ─┐
+//!  host:   (nothing, unfinished, or removed) ─▶ IDENTITY "joining" ───────────┴─▶ a replica ─ drop ─▶ IDENTITY "removed"
+//! ```
+//!
+//! Invariants:
+//! - Each change of IDENTITY is one rename. An unfinished directory is never opened, and whoever needs it next starts over.
+//! - A finished directory is never created again, because it holds votes.
+//! - A split never replaces a removed replica, because the new one would have the same incarnation without the votes. Only
+//!   [`host`] does, with a new incarnation.
+
+use crate::directory::recover::append_entries;
+use crate::identity::{self, IdentityFile, NAME, PARTS};
+use crate::{Identity, IdentityError};
+use beachdb_base::batch::WriteBatch;
+use beachdb_base::limits::RECOVERED_TERM_STEP;
+use beachdb_base::region::{KeysChange, Split};
+use beachdb_base::{LogIndex, Membership, RegionId, Term};
+use beachdb_engine::EngineError;
+use beachdb_engine::checkpoint::{ENGINE_DIR, PinnedTables};
+use beachdb_env::{Disk, Env, IoError, IoResult, LockGuard, OpenMode};
+use beachdb_raft::LogStore;
+use beachdb_raft_log::{RaftLog, RaftLogError};
+use std::path::{Path, PathBuf};
+
+/// The directory in `DATA` that has the further regions.
+pub(crate) const REGIONS_DIR: &str = "regions";
+/// The file with which [`probe_links`] tries a link.
+const PROBE_NAME: &str = "LINK-PROBE";
+
+/// Why the directory of a region cannot be created or read.
+#[derive(Debug, thiserror::Error)]
+pub enum HomeError {
+    /// The operating system failed.
+    #[error(transparent)]
+    Io(#[from] IoError),
+    /// IDENTITY cannot be read or written.
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    /// The tables cannot be linked.
+    #[error(transparent)]
+    Engine(#[from] EngineError),
+    /// The log cannot be written.
+    #[error(transparent)]
+    Log(#[from] RaftLogError),
+    /// Other work uses the directory.
+    #[error("{}: the directory is in use", path.display())]
+    Locked {
+        /// The lock file.
+        path: PathBuf,
+    },
+    /// The directory has its last name, but a power loss may take the name back.
+    #[error(transparent)]
+    NotDurable(IdentityError),
+}
+
+impl HomeError {
+    /// Whether a second attempt could succeed falsely, as after any failed sync.
+    pub(crate) fn is_fatal(&self) -> bool {
+        matches!(self, Self::NotDurable(IdentityError::Io(error)) if !error.is_disk_full())
+    }
+}
+
+/// What is in the directory of a region.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Home {
+    /// Nothing, or what an interrupted split has left.
+    Vacant,
+    /// A replica that can be opened.
+    Replica(Identity),
+    /// The replica was removed.
+    Removed,
+}
+
+impl Home {
+    /// Reads the IDENTITY of `dir`. Blocks.
+    pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Self, IdentityError> {
+        let path = dir.join(NAME);
+        if !disk.exists(dir)? {
+            return Ok(Self::Vacant);
+        }
+        if !disk.exists(&path)? {
+            return match identity::first_data(disk, dir)? {
+                None => Ok(Self::Vacant),
+                Some(entry) => Err(IdentityError::Missing { path: dir.to_path_buf(), entry }),
+            };
+        }
+        match IdentityFile::read(disk, &path)? {
+            file if file.splitting => Ok(Self::Vacant),
+            file if file.removed => Ok(Self::Removed),
+            file => file.into_settled(&path).map(Self::Replica),
+        }
+    }
+}
+
+/// The directory of a region that is not the first one of its machine.
+#[must_use]
+pub fn region_dir(root: &Path, region: RegionId) -> PathBuf {
+    root.join(REGIONS_DIR).join(region.to_string())
+}
+
+/// The regions that have a replica in `root/regions`. Also finishes the removals that a crash has interrupted. Blocks.
+pub fn hosted(disk: &dyn Disk, root: &Path) -> Result<Vec<RegionId>, HomeError> {
+    let parent = root.join(REGIONS_DIR);
+    if !disk.exists(root)? || !disk.exists(&parent)? {
+        return Ok(Vec::new());
+    }
+    let mut regions = Vec::new();
+    for entry in disk.list(&parent)? {
+        let region = RegionId(entry.name.parse().unwrap_or_default());
+        if !region.is_valid() || entry.name != region.to_string() {
+            continue;
+        }
+        let dir = region_dir(root, region);
+        match Home::read(disk, &dir)? {
+            Home::Vacant => {}
+            Home::Removed => clear_removed(disk, &dir)?,
+            Home::Replica(_) => {
+                // The process may have ended between the last rename and its sync.
+                disk.sync_dir(&dir)?;
+                regions.push(region);
+            }
+        }
+    }
+    regions.sort_unstable();
+    Ok(regions)
+}
+
+/// What a replica of a child is made of.
+pub(crate) struct NewChild {
+    pub identity: Identity,
+    pub split: Split,
+    /// The term of the split's entry.
+    pub term: Term,
+    /// The entry before the split, up to which `tables` have the parent's state.
+    pub baseline: (LogIndex, Term),
+    /// The parent's membership at `baseline`.
+    pub members: (LogIndex, Membership),
+    pub tables: PinnedTables,
+    pub segment_bytes: u64,
+}
+
+/// Creates the directory of a child, unless it is finished or removed. It is durable when this returns. Blocks.
+pub(crate) fn create_child(env: &Env, root: &Path, child: &NewChild) -> Result<(), HomeError> {
+    let (disk, dir) = (&*env.disk, region_dir(root, child.split.birth.child.id));
+    let is_due = |home| match home {
+        Home::Vacant => true,
+        Home::Replica(_) => beachdb_base::planted!(ChildOverwritten),
+        Home::Removed => beachdb_base::planted!(RemovedReplicaRecreated),
+    };
+    if !is_due(Home::read(disk, &dir)?) {
+        return disk.sync_dir(&dir).map_err(|error| HomeError::NotDurable(error.into()));
+    }
+    let _lock = if beachdb_base::planted!(ChildOverwritten) {
+        disk.create_dir_all(&dir).map(|()| None)?
+    } else {
+        Some(lock(disk, &dir)?)
+    };
+    if !is_due(Home::read(disk, &dir)?) {
+        return Ok(());
+    }
+    let finished = IdentityFile::settled(child.identity.clone());
+    IdentityFile { splitting: true, ..finished.clone() }.write(disk, &dir)?;
+    remove_parts(disk, &dir)?;
+    child.tables.link_into(&dir.join(ENGINE_DIR))?;
+    write_log(env, &dir, child)?;
+    finished.write(disk, &dir).map_err(HomeError::NotDurable)
+}
+
+/// All replicas of the child start with the same two entries, in a term in which no replica votes.
+fn write_log(env: &Env, dir: &Path, child: &NewChild) -> Result<(), RaftLogError> {
+    let begin = WriteBatch::keys(&KeysChange::Begin(Box::new(child.split.birth.clone())));
+    let payloads = vec![begin.into_bytes().into(), child.split.child_members().to_entry()];
+    let (mut log, _) = RaftLog::open(env, &dir.join("raft"), child.segment_bytes)?;
+    log.reset(child.baseline, child.members.clone());
+    let first = (child.baseline.0.next(), Term(child.term.0 + RECOVERED_TERM_STEP));
+    append_entries(&mut log, child.split.uid, first, payloads);
+    log.commit_all();
+    log.close_blocking()
+}
+
+/// Creates an empty replica of a region, which waits to be added, unless the machine has a replica. Returns whether that replica is in
+/// `root/regions`. Blocks.
+pub(crate) fn host(
+    disk: &dyn Disk,
+    root: &Path,
+    region: RegionId,
+    identity: Identity,
+) -> Result<bool, HomeError> {
+    let is_first = |first: &Identity| first.cluster_id == identity.cluster_id;
+    if matches!(Home::read(disk, root)?, Home::Replica(first) if is_first(&first)) {
+        return Ok(false);
+    }
+    let dir = region_dir(root, region);
+    let has_replica = || Home::read(disk, &dir).map(|home| matches!(home, Home::Replica(_)));
+    if has_replica()? {
+        return Ok(true);
+    }
+    let _lock = lock(disk, &dir)?;
+    if !has_replica()? {
+        remove_parts(disk, &dir)?;
+        let file = IdentityFile { beginning: true, ..IdentityFile::settled(identity) };
+        file.write(disk, &dir).map_err(HomeError::NotDurable)?;
+    }
+    Ok(true)
+}
+
+/// Marks the replica in `dir` as removed. Its node still runs, and holds the lock. Blocks.
+pub(crate) fn mark_removed(
+    disk: &dyn Disk,
+    dir: &Path,
+    identity: Identity,
+) -> Result<(), HomeError> {
+    let file = IdentityFile { removed: true, ..IdentityFile::settled(identity) };
+    file.write(disk, dir).map_err(HomeError::NotDurable)
+}
+
+/// Deletes the tables and the log in `dir`, if its replica was removed and no other work uses the directory. Blocks.
+pub fn clear_removed(disk: &dyn Disk, dir: &Path) -> Result<(), HomeError> {
+    let _lock = match lock(disk, dir) {
+        Err(HomeError::Locked { .. }) => return Ok(()),
+        other => other?,
+    };
+    if Home::read(disk, dir)? == Home::Removed {
+        // The files may go only if the mark survives a power loss.
+        disk.sync_dir(dir)?;
+        remove_parts(disk, dir)?;
+    }
+    Ok(())
+}
+
+/// Tries whether a file of the engine in `dir` can be linked to where a child would be. Blocks.
+pub(crate) fn probe_links(disk: &dyn Disk, root: &Path, dir: &Path, own: RegionId) -> IoResult<()> {
+    let parent = root.join(REGIONS_DIR);
+    let parent = if disk.exists(&parent)? { parent } else { root.to_path_buf() };
+    let (from, to) =
+        (dir.join(ENGINE_DIR).join(PROBE_NAME), parent.join(format!("{PROBE_NAME}-{own}")));
+    let remove = |path: &Path| if disk.exists(path)? { disk.remove(path) } else { Ok(()) };
+    remove(&from).and_then(|()| remove(&to))?;
+    let linked = disk.open(&from, OpenMode::CreateNew).and_then(|_| disk.hard_link(&from, &to));
+    remove(&from).and_then(|()| remove(&to)).and(linked)
+}
+
+fn lock(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn LockGuard>, HomeError> {
+    disk.create_dir_all(dir)?;
+    identity::lock(disk, dir, |path| HomeError::Locked { path })
+}
+
+/// Removes the files of the engine and the log, durably. Their directories remain, because they may be mounts.
+fn remove_parts(disk: &dyn Disk, dir: &Path) -> IoResult<()> {
+    PARTS.iter().try_for_each(|part| super::restore::empty(disk, &dir.join(part)))
+}
