@@ -46,6 +46,9 @@ pub struct Global {
     /// Fail unless the cluster has this NAME, UID, or NAME/UID
     #[arg(long, global = true, env = "BEACHCTL_CLUSTER", value_name = "NAME")]
     pub cluster: Option<String>,
+    /// Send requests without a key to this region [default: that of the endpoints]
+    #[arg(long, global = true, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    pub region: Option<u64>,
     /// Retry a write even if its reply is lost, but apply it only once
     #[arg(long, global = true)]
     pub exactly_once: bool,
@@ -127,6 +130,9 @@ pub enum Command {
     /// List, add, promote, remove, and replace members
     #[command(subcommand)]
     Member(Member),
+    /// List, split, move, and balance regions
+    #[command(subcommand)]
+    Region(crate::region::args::Region),
     /// Manage users and their access rights
     #[command(subcommand)]
     User(User),
@@ -194,6 +200,7 @@ impl Command {
             Self::Monitor(_) => "monitor",
             Self::Frame(_) => "frame",
             Self::Member(_) => "member",
+            Self::Region(_) => "region",
             Self::User(_) => "user",
             Self::Auth(_) => "auth",
             Self::TransferLeader(_) => "transfer-leader",

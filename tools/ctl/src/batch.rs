@@ -23,9 +23,8 @@ pub fn run(session: &mut Session, args: &Batch) -> Result<(), Failure> {
     }
     let parsed = BatchRef::parse(batch.as_bytes()).map_err(|e| Failure::Failed(e.to_string()))?;
     let conditions: Vec<&[u8]> = parsed.conditions().map(|condition| condition.key).collect();
-    let written = session
-        .write_once(|s| s.write(&batch), |c| c.write(&batch))
-        .map_err(|e| explain_condition(e.into(), &conditions))?;
+    let written =
+        session.regions()?.write(&batch).map_err(|e| explain_condition(e.into(), &conditions))?;
     report_written(session, written, batch.len())
 }
 

@@ -81,9 +81,13 @@ pub fn put(session: &mut Session, put: &Put) -> Result<(), Failure> {
         return lease::put(session, put, (key, value), expect);
     }
     let written = match expect {
-        None => session.write_once(|s| s.put(&key, &value), |c| c.put(&key, &value))?,
+        None => session.regions()?.put(&key, &value)?,
         Some(expect) => session
-            .write_once(|s| s.put_if(&key, &value, expect), |c| c.put_if(&key, &value, expect))
+            .write_once(
+                &key,
+                |s| s.put_if(&key, &value, expect),
+                |c| c.put_if(&key, &value, expect),
+            )
             .map_err(|e| explain_condition(e.into(), &[&key]))?,
     };
     report_written(session, written, 1)
@@ -104,9 +108,9 @@ pub fn del(session: &mut Session, del: &Del) -> Result<(), Failure> {
         }
     };
     let written = match expected(&del.conditions) {
-        None => session.write_once(|s| s.delete(&key), |c| c.delete(&key))?,
+        None => session.regions()?.delete(&key)?,
         Some(expect) => session
-            .write_once(|s| s.delete_if(&key, expect), |c| c.delete_if(&key, expect))
+            .write_once(&key, |s| s.delete_if(&key, expect), |c| c.delete_if(&key, expect))
             .map_err(|e| explain_condition(e.into(), &[&key]))?,
     };
     report_written(session, written, 1)
@@ -126,7 +130,7 @@ fn delete_prefix(session: &mut Session, prefix: &[u8]) -> Result<(), Failure> {
     let mut batch = WriteBatch::new();
     let end = prefix_end(prefix).unwrap_or_default();
     batch.delete_range(prefix, &end).map_err(|e| Failure::Usage(e.to_string()))?;
-    let written = session.write_once(|s| s.write(&batch), |c| c.write(&batch))?;
+    let written = session.regions()?.write(&batch)?;
     let (text, mut document) = describe(written, 1);
     if !session.out.json {
         // Many keys take long to count, and they are deleted already.
@@ -159,7 +163,7 @@ pub fn delete_range(session: &mut Session, args: &DeleteRange) -> Result<(), Fai
     let end = typed("END", &args.end, args.hex, args.raw)?;
     let mut batch = WriteBatch::new();
     batch.delete_range(&start, &end).map_err(|e| Failure::Usage(e.to_string()))?;
-    let written = session.write_once(|s| s.write(&batch), |c| c.write(&batch))?;
+    let written = session.regions()?.write(&batch)?;
     report_written(session, written, 1)
 }
 
@@ -173,11 +177,11 @@ pub fn get(session: &mut Session, get: &Get) -> Result<(), Failure> {
     };
     let snapshot = SequenceNumber(get.snapshot.unwrap_or(0));
     let (found, staleness) = if get.stale {
-        let (found, staleness) = session.client()?.get_stale(&key)?;
+        let (found, staleness) = session.regions()?.route(&key, |client| client.get_stale(&key))?;
         tell_staleness(session, staleness)?;
         (found, Some(staleness))
     } else {
-        (session.client()?.get_at(&key, snapshot)?, None)
+        (session.regions()?.route(&key, |client| client.get_at(&key, snapshot))?, None)
     };
     let Some(found) = found else {
         if session.out.json {
@@ -230,7 +234,8 @@ pub fn mget(session: &mut Session, mget: &Mget) -> Result<(), Failure> {
         .map(|key| typed("KEY", key, mget.hex, mget.raw))
         .collect::<Result<_, _>>()?;
     let snapshot = SequenceNumber(mget.snapshot.unwrap_or(0));
-    let reply = session.client()?.multi_get_at(keys.iter().map(|key| &key[..]), snapshot)?;
+    let wanted: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
+    let reply = session.regions()?.multi_get_at(&wanted, snapshot)?;
     let mut out = BufWriter::new(io::stdout().lock());
     let mut missing = 0;
     for (key, found) in keys.iter().zip(&reply.values) {

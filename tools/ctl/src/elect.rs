@@ -19,6 +19,7 @@ pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
         return lock::hold(session, &name, &typed("VALUE", value, false, args.raw)?, &args.holding);
     }
     let (election, out) = (Election::new(&name), session.out);
+    session.client_for(&[&name[..], b"/"].concat())?;
     if args.listen {
         return listen(session, &election);
     }

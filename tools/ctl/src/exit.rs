@@ -68,6 +68,7 @@ const fn is_answer(code: ErrorCode) -> bool {
         E::AuthFailed
             | E::UnknownOpcode
             | E::BadRequest
+            | E::CrossRegion
             | E::DuplicateRequestId
             | E::FrameTooLarge
             | E::KeyTooLarge

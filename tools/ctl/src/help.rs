@@ -31,7 +31,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
         ],
     ),
     ("Coordination", &["lease", "lock", "elect"]),
-    ("Cluster", &["status", "member", "transfer-leader"]),
+    ("Cluster", &["status", "member", "transfer-leader", "region"]),
     ("Diagnosis", &["doctor", "top", "ping", "stats", "clients", "slowlog", "monitor", "trace"]),
     ("Maintenance", &["compact", "checkpoint", "verify"]),
     ("Security", &["user", "auth"]),
@@ -735,7 +735,7 @@ const PAGES: &[Page] = &[
 ];
 
 fn pages() -> impl Iterator<Item = &'static Page> {
-    PAGES.iter().chain(super::table::help::PAGES)
+    PAGES.iter().chain(super::table::help::PAGES).chain(super::region::help::PAGES)
 }
 
 /// The help template of `beachctl` and of its prompt: clap has no groups for subcommands.

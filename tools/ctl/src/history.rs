@@ -27,7 +27,7 @@ pub fn run(session: &mut Session, args: &History) -> Result<(), Failure> {
 fn versions(session: &mut Session, args: &History, key: &[u8]) -> Result<(), Failure> {
     let as_json = session.out.json;
     let most = args.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
-    let client = session.client()?;
+    let client = session.client_for(key)?;
     let mut attempt = 1;
     let versions = loop {
         match read(client, key, most) {
@@ -86,6 +86,10 @@ fn read(client: &mut Client, key: &[u8], most: usize) -> Result<VecDeque<Change>
 
 /// `history trim`.
 fn trim(session: &mut Session, seq: SequenceNumber) -> Result<(), Failure> {
+    super::region::require_one(
+        session,
+        "choose the region of this sequence number with --region N",
+    )?;
     let (index, floor) = session.client()?.trim_history(seq)?;
     let text = format!("OK the history starts at sequence number {floor} (log index {index})");
     Ok(session.out.line(&text, &json!({"history_floor": floor.0, "index": index.0}))?)

@@ -6,11 +6,11 @@ use super::bytes::show;
 use super::data::unmet_condition;
 use super::document::{Line, add_key};
 use super::output::Failure;
-use beachdb_base::LeaseId;
 use beachdb_base::conditions::Expect;
 use beachdb_base::txn::{Compare, OpResult, Txn, TxnOp, TxnResult};
 use beachdb_base::units::show_duration;
-use beachdb_client::{ClientError, Effect, ErrorCode, ErrorReply, LeaseInfo, LeaseState};
+use beachdb_base::{LeaseId, RegionId};
+use beachdb_client::{ClientError, Effect, ErrorCode, ErrorReply, LeaseInfo, LeaseState, Regions};
 use serde_json::{Value, json};
 use std::io::{self, BufWriter, Write};
 use std::time::Duration;
@@ -40,6 +40,12 @@ pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
 fn grant(session: &mut Session, ttl: Duration) -> Result<LeaseInfo, ClientError> {
     let lease = session.client()?.grant_lease(ttl)?;
     note_raised_ttl(ttl, Duration::from_millis(lease.ttl_ms));
+    if let Some(region) = region_of(session) {
+        eprintln!(
+            "beachctl: lease {} belongs to region {region}; lease commands find it with --region {region}",
+            lease.id
+        );
+    }
     Ok(lease)
 }
 
@@ -101,6 +107,7 @@ pub(super) fn put(
     (key, value): (Vec<u8>, Vec<u8>),
     expect: Option<Expect>,
 ) -> Result<(), Failure> {
+    session.client_for(&key)?;
     let lease = match args.ttl {
         Some(ttl) => grant(session, ttl)?.id,
         None => args.lease.unwrap_or_default(),
@@ -112,7 +119,7 @@ pub(super) fn put(
         then_ops: vec![TxnOp::Put { key: key.clone(), value, lease }],
         else_ops: expect.map(|_| read).into_iter().collect(),
     };
-    let error = match session.write_once(|s| s.commit(&txn), |c| c.commit(&txn)) {
+    let error = match session.regions()?.commit(&txn) {
         Ok(TxnResult { succeeded: true, seq, .. }) => {
             let document =
                 json!({"first_seq": seq.0, "last_seq": seq.0, "ops": 1, "lease": lease.0});
@@ -139,13 +146,22 @@ fn failed_condition(key: &[u8], result: &TxnResult) -> ErrorReply {
 }
 
 fn not_found(session: &Session, id: LeaseId) -> Failure {
-    let message = format!("lease {id} has ended or was never granted");
+    let here = |region| format!(" in region {region}; --region N asks another region");
+    let message = format!(
+        "lease {id} has ended or was never granted{}",
+        region_of(session).map(here).unwrap_or_default()
+    );
     refused(session, ErrorReply::new(ErrorCode::LeaseNotFound, Effect::None, message)).into()
+}
+
+/// The region of the last request, if the cluster has several.
+fn region_of(session: &Session) -> Option<RegionId> {
+    session.regions.as_ref().filter(|regions| regions.is_split()).map(Regions::current)
 }
 
 /// A negative answer of the connected node, as an error with a code for `--json`.
 fn refused(session: &Session, reply: ErrorReply) -> ClientError {
-    let endpoint = session.client.as_ref().map_or("", |client| client.endpoint()).to_owned();
+    let endpoint = session.regions.as_ref().map_or("", Regions::endpoint).to_owned();
     ClientError::Refused { endpoint, reply }
 }
 

@@ -32,6 +32,7 @@
 //! | [`monitor`] | samples of the requests of others |
 //! | [`trace`], [`perfetto`] | the flight recorder's events, and as a timeline of several nodes |
 //! | [`members`] | member list, add, promote, remove, replace; transfer-leader |
+//! | [`region`] | region list, split, move, balance, repair; the other commands in all regions |
 //! | [`upkeep`] | checkpoint, verify |
 //! | [`users`] | user, auth: users and their rights |
 //! | [`frames`] | frame encode, decode, explain: no server needed |
@@ -71,6 +72,7 @@ pub mod nodes;
 pub mod output;
 pub mod perfetto;
 pub mod printable;
+pub mod region;
 pub mod repl;
 pub mod rows;
 pub mod scan;
@@ -89,14 +91,19 @@ pub mod watch;
 pub mod words;
 
 use args::{Args, Command};
-use beachdb_base::ignored_variables;
+use beachdb_base::{Nanos, RegionId, ignored_variables};
 use beachdb_client::{
-    self as client, Client, ClientError, ClientOptions, ClientTls, Endpoints, Login, SessionState,
+    self as client, Client, ClientError, ClientOptions, ClientTls, Endpoints, Login, Regions,
 };
+use beachdb_env::Clock;
+use beachdb_env::os::OsClock;
 use clap::CommandFactory;
 use output::{Failure, Output};
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
+
+/// How long a map of the regions counts as recent.
+const MAP_AGE_NS: u64 = 1_000_000_000;
 
 /// A session: the options that all commands share, and the connection once it is needed.
 pub struct Session {
@@ -104,9 +111,12 @@ pub struct Session {
     pub global: args::Global,
     /// Where results go.
     pub out: Output,
-    client: Option<Client>,
-    /// The cluster's memory of this program's writes, with `--exactly-once`.
-    numbers: Option<SessionState>,
+    regions: Option<Regions>,
+    /// When the router has last received a map for certain.
+    mapped_at: Nanos,
+    clock: OsClock,
+    /// `global.endpoints` are those of `--region` by now.
+    is_in_region: bool,
     tls: Option<ClientTls>,
     login: Option<Login>,
     /// A node was asked whether its cluster is new.
@@ -121,7 +131,18 @@ impl Session {
         (global.endpoints, global.tls.tls) = (endpoints.addresses, global.tls.tls || endpoints.tls);
         let tls = global.tls.load().map_err(|e| Failure::Usage(e.to_string()))?;
         let login = global.login.load().map_err(|e| Failure::Usage(e.to_string()))?;
-        Ok(Self { global, out, client: None, numbers: None, tls, login, knows_age: false })
+        let (mapped_at, clock) = (Nanos::ZERO, OsClock::new());
+        Ok(Self {
+            global,
+            out,
+            regions: None,
+            mapped_at,
+            clock,
+            is_in_region: false,
+            tls,
+            login,
+            knows_age: false,
+        })
     }
 
     /// The client's options for these endpoints.
@@ -137,43 +158,84 @@ impl Session {
         options
     }
 
-    /// The connection, made on first use and kept.
-    pub fn client(&mut self) -> Result<&mut Client, ClientError> {
-        if self.client.is_none() {
-            let mut client = Client::with_options(self.options(&self.global.endpoints))?;
-            client.explain(self.global.explain);
-            self.client = Some(client);
+    /// The router, connected on first use and kept.
+    ///
+    /// Without `--exactly-once`, a write whose answer is lost is unknown, and not sent again: a session costs a commit, and a shell
+    /// loop of short ones would drive the sessions of others out of the cluster's memory.
+    pub fn regions(&mut self) -> Result<&mut Regions, ClientError> {
+        if self.regions.is_none() {
+            self.regions = Some(Regions::with_options(self.options(&self.global.endpoints))?);
+            self.mapped_at = self.clock.now();
         }
-        Ok(self.client.as_mut().expect("made above"))
+        let regions = self.regions.as_mut().expect("made above");
+        regions.explain(self.global.explain);
+        regions.set_exactly_once(self.global.exactly_once);
+        Ok(regions)
     }
 
-    /// Writes as `--exactly-once` says. Without it a write whose answer is lost is unknown, and not sent again: a session
-    /// costs a commit, and a shell loop of short ones would drive the sessions of others out of the cluster's memory.
+    /// The connection to the region of the last request. A command begins with the region of the endpoints.
+    pub fn client(&mut self) -> Result<&mut Client, ClientError> {
+        Ok(self.regions()?.last_client())
+    }
+
+    /// The router with a recent map, for commands that cannot follow `MOVED`. A prompt may be older than a split.
+    fn mapped_regions(&mut self) -> Result<&mut Regions, ClientError> {
+        let now = self.clock.now();
+        if let Some(regions) =
+            self.regions.as_mut().filter(|_| now.since(self.mapped_at) > MAP_AGE_NS)
+        {
+            regions.reconnect();
+            self.mapped_at = now;
+        }
+        self.client()?;
+        self.regions()
+    }
+
+    /// The connection to the region that has `key`.
+    fn client_for(&mut self, key: &[u8]) -> Result<&mut Client, ClientError> {
+        let regions = self.mapped_regions()?;
+        let owner = regions.map().owner(key).map_or(regions.home(), |owner| owner.id);
+        regions.client(owner)
+    }
+
+    /// Writes in the region that has `key`, as `--exactly-once` says.
     fn write_once<T>(
         &mut self,
-        once: impl FnOnce(&mut client::Session<'_>) -> Result<T, ClientError>,
-        plainly: impl FnOnce(&mut Client) -> Result<T, ClientError>,
+        key: &[u8],
+        once: impl FnMut(&mut client::Session<'_>) -> Result<T, ClientError>,
+        plainly: impl FnMut(&mut Client) -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
-        if !self.global.exactly_once {
-            return plainly(self.client()?);
-        }
-        self.in_session(once)?
+        self.regions()?.change(key, once, plainly)
     }
 
-    /// Does it in this program's one session, which is registered on first use.
-    fn in_session<T>(
-        &mut self,
-        run: impl FnOnce(&mut client::Session<'_>) -> T,
-    ) -> Result<T, ClientError> {
-        let numbers = self.numbers.take();
-        let client = self.client()?;
-        let mut session = match numbers {
-            Some(numbers) => client.resume_session(numbers),
-            None => client.session()?,
-        };
-        let done = run(&mut session);
-        self.numbers = Some(session.suspend());
-        Ok(done)
+    /// A session like this one, for these endpoints of one region.
+    fn at(&self, region: RegionId, endpoints: Vec<String>) -> Self {
+        let global = args::Global { endpoints, region: Some(region.0), ..self.global.clone() };
+        let (tls, login) = (self.tls.clone(), self.login.clone());
+        Self {
+            global,
+            out: self.out,
+            regions: None,
+            mapped_at: Nanos::ZERO,
+            clock: OsClock::new(),
+            is_in_region: true,
+            tls,
+            login,
+            knows_age: true,
+        }
+    }
+
+    /// Before a command: changes to the region of `--region`, or back to that of the endpoints.
+    fn enter_region(&mut self) -> Result<(), Failure> {
+        if let Some(wanted) = self.global.region.filter(|_| !self.is_in_region) {
+            let region = region::find(self, RegionId(wanted))?;
+            let endpoints = region::ports_for(self, &region)?;
+            *self = Self { knows_age: false, ..self.at(region.id, endpoints) };
+        }
+        if let Some(regions) = &mut self.regions {
+            regions.client(regions.home())?;
+        }
+        Ok(())
     }
 }
 
@@ -202,6 +264,7 @@ pub fn main(others: &[clap::Command]) -> ExitCode {
 
 /// Runs one command, and explains it if that is wanted.
 pub fn run(session: &mut Session, command: &Command) -> Result<(), Failure> {
+    session.enter_region()?;
     let result = run_only(session, command);
     let answered = match &result {
         Ok(()) | Err(Failure::Silent) => true,
@@ -215,11 +278,11 @@ pub fn run(session: &mut Session, command: &Command) -> Result<(), Failure> {
     // The notice of a new cluster costs one request. It is looked for only if a key was not found, or if stderr is a terminal.
     let may_wonder =
         matches!(result, Err(Failure::Silent)) || result.is_ok() && std::io::stderr().is_terminal();
-    if let Some(client) =
-        session.client.as_mut().filter(|_| may_wonder && command.may_be_explained())
+    if let Some(regions) =
+        session.regions.as_mut().filter(|_| may_wonder && command.may_be_explained())
         && !std::mem::replace(&mut session.knows_age, true)
     {
-        new_cluster::tell(client);
+        new_cluster::tell(regions.last_client());
     }
     result
 }
@@ -252,6 +315,7 @@ fn run_only(session: &mut Session, command: &Command) -> Result<(), Failure> {
         Command::Monitor(monitor) => monitor::run(session, monitor),
         Command::Frame(frame) => frames::run(session, frame),
         Command::Member(member) => members::run(session, member),
+        Command::Region(region) => region::run(session, region),
         Command::TransferLeader(transfer) => members::transfer(session, transfer),
         Command::Checkpoint(checkpoint) => upkeep::checkpoint(session, checkpoint),
         Command::Verify(verify) => upkeep::verify(session, verify),

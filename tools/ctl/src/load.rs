@@ -16,7 +16,7 @@ use super::chunks::{Chunk, Chunks, Source};
 use super::exit::Exit;
 use super::output::{Failure, error_document};
 use super::rows::Rows;
-use beachdb_client::{self as client, Client, ClientError, Effect, Pipeline, Ticket, Written};
+use beachdb_client::{Client, ClientError, Effect, ErrorCode, Pipeline, Regions, Ticket, Written};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 use std::collections::VecDeque;
@@ -89,13 +89,21 @@ pub fn send(
         progress: Progress::new(file_bytes),
         input: Chunks::new(source, args),
         chunks: VecDeque::new(),
+        input_error: None,
         tally: Tally { acknowledged: args.resume_from - 1, ..Tally::default() },
         patience,
     };
     let begun = Instant::now();
-    let stop = match once {
-        true => session.in_session(|s| loader.run_once(s))?,
-        false => loader.run(session.client()?),
+    let regions = session.regions()?;
+    let stop = match once || regions.is_split() {
+        true => loader.run_serially(regions),
+        false => match loader.run(regions.last_client()) {
+            // The first split came during the load.
+            Err(Stop::Client(e)) if is_of_regions(&e) && !loader.tally.lost => {
+                loader.run_serially(regions)
+            }
+            stop => stop,
+        },
     };
     // Their replies were not awaited.
     loader.tally.lost |= loader.chunks.iter().any(|c| matches!(c.sent, Sent::InFlight(_)));
@@ -142,27 +150,33 @@ struct Loader<'a> {
     ack_log: Option<File>,
     progress: Progress,
     chunks: VecDeque<Chunk>,
+    /// Why the line after `chunks` cannot be read.
+    input_error: Option<Stop>,
     tally: Tally,
     patience: Duration,
 }
 
 impl Loader<'_> {
-    /// One batch after the other, each written once.
-    fn run_once(&mut self, session: &mut client::Session<'_>) -> Result<(), Stop> {
-        while let Some(chunk) = self.input.next_chunk().map_err(Stop::Input)? {
-            self.tally.sent = chunk.last_line;
-            let written = session.write(&chunk.batch).map_err(|e| {
+    /// One batch after the other, each divided among the regions of its keys.
+    fn run_serially(&mut self, regions: &mut Regions) -> Result<(), Stop> {
+        self.chunks.iter_mut().for_each(|chunk| chunk.sent = Sent::No);
+        loop {
+            let chunk = match (self.chunks.pop_front(), &self.input_error) {
+                (None, None) => self.input.next_chunk().map_err(Stop::Input)?,
+                (chunk, _) => chunk,
+            };
+            let Some(chunk) = chunk else { return self.input_error.take().map_or(Ok(()), Err) };
+            self.tally.sent = self.tally.sent.max(chunk.last_line);
+            let written = regions.write_each(&chunk.batch).map_err(|e| {
                 self.tally.lost |= Exit::of(&e) == Exit::Unknown;
                 Stop::Client(e)
             })?;
             self.note_acknowledged(&chunk, written)?;
         }
-        Ok(())
     }
 
     fn run(&mut self, client: &mut Client) -> Result<(), Stop> {
         let mut pipeline = client.pipeline(self.window);
-        let mut input_error = None;
         let mut more = true;
         let (mut last_progress, mut backoff) = (Instant::now(), FIRST_BACKOFF);
         loop {
@@ -172,7 +186,7 @@ impl Loader<'_> {
                     Ok(Some(chunk)) => self.chunks.push_back(chunk),
                     Ok(None) => more = false,
                     // The lines before the bad one are still worth finishing.
-                    Err(why) => (more, input_error) = (false, Some(Stop::Input(why))),
+                    Err(why) => (more, self.input_error) = (false, Some(Stop::Input(why))),
                 }
             }
             // The patience is for the server, not for the input.
@@ -183,7 +197,7 @@ impl Loader<'_> {
                 Some((ticket, Err(e))) => Err(self.note_failed(ticket, e)),
             });
             match outcome {
-                Ok(None) => return input_error.map_or(Ok(()), Err),
+                Ok(None) => return self.input_error.take().map_or(Ok(()), Err),
                 Ok(Some((ticket, written))) => {
                     if self.acknowledge(ticket, written)? {
                         (last_progress, backoff) = (Instant::now(), FIRST_BACKOFF);
@@ -287,6 +301,10 @@ impl Loader<'_> {
         }
         Ok(())
     }
+}
+
+const fn is_of_regions(e: &ClientError) -> bool {
+    matches!(e.code(), Some(ErrorCode::Moved | ErrorCode::CrossRegion))
 }
 
 fn retry_after(e: &ClientError) -> Duration {

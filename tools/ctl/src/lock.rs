@@ -84,7 +84,7 @@ fn acquire(
     (name, value): (&[u8], &[u8]),
     args: &Holding,
 ) -> Result<Lock, Failure> {
-    let client = session.client()?;
+    let client = session.client_for(&[name, b"/"].concat())?;
     let contender = client.contend(name, value, args.ttl)?;
     note_raised_ttl(args.ttl, contender.lease().ttl());
     let (lease, wait) = (contender.lease().id(), args.wait.unwrap_or(Duration::MAX));

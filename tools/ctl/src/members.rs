@@ -55,6 +55,12 @@ pub fn parse_address(text: &str) -> Result<String, AddressError> {
 
 /// `member …`.
 pub fn run(session: &mut Session, command: &Member) -> Result<(), Failure> {
+    if matches!(command, Member::Add(_) | Member::Promote(_) | Member::Remove(_)) {
+        super::region::require_one(
+            session,
+            "use beachctl region add or region move, or choose a region with --region N",
+        )?;
+    }
     match command {
         Member::List => list(session),
         Member::Add(add) => self::add(session, add),
@@ -66,15 +72,24 @@ pub fn run(session: &mut Session, command: &Member) -> Result<(), Failure> {
         Member::Remove(remove) => {
             let node = NodeId(remove.node);
             let index = change(session, node, &AdminRequest::Remove(node), None)?;
-            changed(session, node, index, "is no longer a member; stop it if it still runs")
+            let what = match session.global.region {
+                None => "is no longer a member; stop it if it still runs".to_owned(),
+                Some(region) => format!(
+                    "is no longer a member of region {region}; other regions may still need it"
+                ),
+            };
+            changed(session, node, index, &what)
         }
-        Member::Replace(replace) => self::replace(session, replace),
+        Member::Replace(replace) => {
+            self::replace(session, replace)?;
+            super::region::replace_in_others(session, NodeId(replace.node), replace.wait)
+        }
     }
 }
 
 /// Has a node added, or removed, so that it has this role, or none. If the reply is lost, because the connection fails or the leader
 /// hangs, the change is retried until the leader confirms it.
-fn change(
+pub(super) fn change(
     session: &mut Session,
     node: NodeId,
     request: &AdminRequest<'_>,
@@ -116,7 +131,7 @@ fn changed(session: &Session, node: NodeId, index: LogIndex, what: &str) -> Resu
 
 /// The MEMBERS document of the leader, or of another node if the leader does not reply. A node that waits to be added knows no members,
 /// so each endpoint is asked until one knows a leader.
-fn members(session: &mut Session) -> Result<Value, Failure> {
+pub(super) fn members(session: &mut Session) -> Result<Value, Failure> {
     let client = session.client()?;
     let (first, mut document) = (client.endpoint().to_owned(), ask(client)?);
     for endpoint in session.global.endpoints.iter().filter(|endpoint| **endpoint != first) {
@@ -162,11 +177,11 @@ fn leader_elsewhere(document: &Value) -> Option<String> {
 }
 
 /// Whether the document is from the leader. Other nodes may lag.
-fn is_of_leader(document: &Value) -> bool {
+pub(super) fn is_of_leader(document: &Value) -> bool {
     document["leader"].is_u64() && document["node"] == document["leader"]
 }
 
-fn member(document: &Value, node: NodeId) -> Option<&Value> {
+pub(super) fn member(document: &Value, node: NodeId) -> Option<&Value> {
     document["members"].as_array()?.iter().find(|member| member["node"].as_u64() == Some(node.0))
 }
 
@@ -324,6 +339,23 @@ fn find(document: &Value, node: NodeId) -> Found {
 }
 
 fn replace(session: &mut Session, args: &Replace) -> Result<(), Failure> {
+    let node = args.node;
+    let (LogIndex(index), is_replaced) = make_voter(session, args)?;
+    let text = match is_replaced {
+        true => format!("OK node {node} is replaced and votes (log index {index})"),
+        false => format!(
+            "node {node} is a voter and the leader can reach it: there is nothing to replace. (If the node was stopped only just now, wait a \
+             few seconds and try again. A node with a new disk cannot return under its old identity.)"
+        ),
+    };
+    Ok(session.out.line(&text, &json!({"node": node, "index": index, "replaced": is_replaced}))?)
+}
+
+/// Makes the node a voter that the leader hears, by the steps that are missing. Returns the last change, and whether any step was needed.
+pub(super) fn make_voter(
+    session: &mut Session,
+    args: &Replace,
+) -> Result<(LogIndex, bool), Failure> {
     let node = NodeId(args.node);
     let document = members(session)?;
     let step = |text: String| eprintln!("beachctl: {text}");
@@ -336,13 +368,7 @@ fn replace(session: &mut Session, args: &Replace) -> Result<(), Failure> {
             ));
         }
         Found::LiveVoter => {
-            let text = format!(
-                "node {node} is a voter and the leader can reach it: there is nothing to replace. (If the node was stopped only just now, wait a \
-                     few seconds and try again. A node with a new disk cannot return under its old identity.)"
-            );
-            let index = document["index"].as_u64().unwrap_or_default();
-            let answer = json!({"node": node.0, "index": index, "replaced": false});
-            return Ok(session.out.line(&text, &answer)?);
+            return Ok((LogIndex(document["index"].as_u64().unwrap_or_default()), false));
         }
         Found::LiveLearner => {
             step(format!("node {node} has already been added, and is catching up"));
@@ -368,8 +394,10 @@ fn replace(session: &mut Session, args: &Replace) -> Result<(), Failure> {
                     peer_address
                 }
             };
+            let region =
+                session.global.region.map_or_else(String::new, |n| format!(" --region {n}"));
             step(format!(
-                "removing node {node}, incarnation {incarnation}. If this is interrupted, continue with: beachctl member replace {node} --peer {peer}"
+                "removing node {node}, incarnation {incarnation}. If this is interrupted, continue with: beachctl member replace {node} --peer {peer}{region}"
             ));
             let index = change(session, node, &AdminRequest::Remove(node), None)?;
             step(format!("removed at log index {index}"));
@@ -382,10 +410,7 @@ fn replace(session: &mut Session, args: &Replace) -> Result<(), Failure> {
         let index = change(session, node, &request, Some("learner"))?;
         step(format!("added at log index {index}; waiting for it to catch up"));
     }
-    let index = promote(session, node, args.wait)?;
-    let text = format!("OK node {node} is replaced and votes (log index {index})");
-    let answer = json!({"node": node.0, "index": index.0, "replaced": true});
-    Ok(session.out.line(&text, &answer)?)
+    Ok((promote(session, node, args.wait)?, true))
 }
 
 /// Before a member is removed: that its replacement can be added at this address. The leader is asked to do that, and refuses the

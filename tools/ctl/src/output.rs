@@ -31,6 +31,8 @@ pub enum Failure {
     Failed(String),
     /// No node served the request, and nothing was written.
     NotServed(String),
+    /// Some steps were done, or some regions were changed, and the others were not.
+    Partial(String),
     /// A write was applied, but its result could not be printed.
     Applied(io::Error),
     /// The call failed.
@@ -58,7 +60,7 @@ impl Failure {
             Self::Silent | Self::Failed(_) | Self::Status(_) => Exit::Refused,
             Self::Usage(_) => Exit::Usage,
             Self::NotServed(_) => Exit::NotServed,
-            Self::Applied(_) | Self::LockLost(_) => Exit::Unknown,
+            Self::Applied(_) | Self::Partial(_) | Self::LockLost(_) => Exit::Unknown,
             Self::Client(e) | Self::Noted(e, _) => Exit::of(e),
             Self::Printed(exit) => *exit,
         })
@@ -97,6 +99,7 @@ impl Failure {
             Self::Usage(message)
             | Self::Failed(message)
             | Self::NotServed(message)
+            | Self::Partial(message)
             | Self::LockLost(message) => message.clone(),
             Self::Applied(e) => format!("cannot write the output: {e}; the write is applied"),
             Self::Noted(e, note) => format!("{e}; {note}"),
@@ -129,6 +132,9 @@ impl Failure {
             }
             Self::Applied(_) => {
                 json!({"code": "FAILED", "effect": "applied", "message": self.message()})
+            }
+            Self::Partial(message) => {
+                json!({"code": "PARTIAL", "effect": "unknown", "message": message})
             }
             Self::LockLost(message) => {
                 json!({"code": "LOCK_LOST", "effect": "unknown", "message": message})

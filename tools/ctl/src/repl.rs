@@ -87,20 +87,11 @@ impl Line {
         session.global.exactly_once |= self.flags.exactly_once;
         session.global.explain |= self.flags.explain;
         session.out.json |= self.flags.json;
-        let result = self.run_explained(session, global.explain);
-        let result = result.map_err(|failure| (failure, session.out));
-        (session.global, session.out) = (global, out);
-        result
-    }
-
-    /// Runs it on a connection that asks for explanations if this line is to be explained, and afterwards as it did `before`.
-    fn run_explained(&self, session: &mut Session, before: bool) -> Result<(), Failure> {
-        if before || !self.flags.explain || !self.command.may_be_explained() {
-            return run_command(session, &self.command);
-        }
-        session.client()?.explain(true);
         let result = run_command(session, &self.command);
-        session.client()?.explain(false);
+        let result = result.map_err(|failure| (failure, session.out));
+        (session.global.exactly_once, session.global.explain) =
+            (global.exactly_once, global.explain);
+        session.out = out;
         result
     }
 }

@@ -1,4 +1,4 @@
-//! scan, keys, and get --prefix: the entries of a range or prefix, at one moment.
+//! scan, keys, and get --prefix: the entries of a range or prefix, at one moment in each region.
 
 use super::Session;
 use super::args::{Get, Keys, Listing, Scan};
@@ -73,7 +73,7 @@ pub fn count(
     snapshot: SequenceNumber,
 ) -> Result<u64, ClientError> {
     let options = ScanOptions { keys_only: true, snapshot, ..ScanOptions::prefix(prefix) };
-    session.client()?.scan(options).try_fold(0, |count, entry| entry.map(|_| count + 1))
+    session.regions()?.scan(options).try_fold(0, |count, entry| entry.map(|_| count + 1))
 }
 
 fn options(listing: &Listing, keys_only: bool) -> ScanOptions {
@@ -91,7 +91,7 @@ fn options(listing: &Listing, keys_only: bool) -> ScanOptions {
 fn print(session: &mut Session, options: ScanOptions, how: &Listing) -> Result<u64, Failure> {
     let (json_lines, keys_only) = (session.out.json, options.keys_only);
     let mut out = BufWriter::new(io::stdout().lock());
-    let mut entries = session.client()?.scan(options);
+    let mut entries = session.regions()?.scan(options);
     let (mut count, mut line) = (0u64, Vec::new());
     for entry in entries.by_ref() {
         let entry = match entry {
@@ -128,9 +128,10 @@ fn print(session: &mut Session, options: ScanOptions, how: &Listing) -> Result<u
         out.write_all(&line)?;
     }
     let more = entries.resume_key().map(|key| show(key, how.hex));
-    let (snapshot, staleness) = (entries.snapshot(), entries.staleness());
+    let snapshot = entries.has_one_snapshot().then_some(entries.snapshot().0);
+    let staleness = entries.staleness();
     if json_lines {
-        let end = json!({"type": "end", "count": count, "snapshot": snapshot.0, "more": more});
+        let end = json!({"type": "end", "count": count, "snapshot": snapshot, "more": more});
         writeln!(out, "{}", aged(end, staleness))?;
     } else if how.count {
         writeln!(out, "{count}")?;
@@ -141,9 +142,10 @@ fn print(session: &mut Session, options: ScanOptions, how: &Listing) -> Result<u
     }
     if let Some(more) = more.filter(|_| !json_lines) {
         let direction = if how.reverse { format!("before {more}") } else { format!("from {more}") };
+        let at = snapshot.map_or_else(String::new, |snapshot| format!(" (snapshot {snapshot})"));
         let seen = if how.count { "counted" } else { "shown" };
         eprintln!(
-            "beachctl: {count} entries {seen}, which is the limit; there may be more {direction} (snapshot {snapshot})"
+            "beachctl: {count} entries {seen}, which is the limit; there may be more {direction}{at}"
         );
     }
     Ok(count)

@@ -86,8 +86,25 @@ pub fn run(session: &mut Session, command: &Command) -> Result<(), Failure> {
     }
 }
 
+/// The first key of the rows whose keys begin with these parts.
+pub(crate) fn first_parts(
+    session: &mut Session,
+    name: &str,
+    words: &[String],
+) -> Result<Vec<u8>, Failure> {
+    let table = open(session, name)?;
+    if words.len() > table.key().len() {
+        return Err(Failure::Usage(format!(
+            "expected at most one value for each part of the key ({})",
+            table.key_text()
+        )));
+    }
+    let parts = table.key().iter().zip(words).map(|(column, word)| parts::from_text(column, word));
+    Ok(table.encode_first_parts(&parts.collect::<Result<Vec<_>, _>>().map_err(Failure::Usage)?)?)
+}
+
 fn open(session: &mut Session, name: &str) -> Result<Table, Failure> {
-    Ok(Table::open(session.client()?, name)?)
+    Ok(Table::open(session.regions()?, name)?)
 }
 
 /// Makes one write, as `--exactly-once` says, and prints where it is in the log.
@@ -95,13 +112,13 @@ fn write(
     session: &mut Session,
     write: impl Fn(&mut dyn Writer) -> Result<Written, TableError>,
 ) -> Result<(), Failure> {
-    let written = session.write_once(|s| Ok(write(s)), |c| Ok(write(c)))??;
+    let written = write(session.regions()?)?;
     report_written(session, written, 1)
 }
 
 fn list(session: &mut Session) -> Result<(), Failure> {
     let (mut tables, mut outcome) = (Vec::new(), Ok(()));
-    for (count, table) in Table::list(session.client()?).enumerate() {
+    for (count, table) in Table::list(session.regions()?).enumerate() {
         match table {
             _ if count == MAX_LISTED_TABLES => {
                 outcome = Err(Failure::Failed(format!("the list stops after {count} tables")));
@@ -197,7 +214,7 @@ fn json_string(text: &str) -> Box<RawValue> {
 fn get(session: &mut Session, args: &args::RowKey) -> Result<(), Failure> {
     let table = open(session, &args.name)?;
     let key: Vec<Part> = parts::from_words(&table, &args.parts)?;
-    let stored = table.get(session.client()?, &key)?;
+    let stored = table.get(session.regions()?, &key)?;
     let mut out = io::stdout().lock();
     let Some(stored) = stored else {
         if session.out.json {

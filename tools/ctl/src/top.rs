@@ -9,8 +9,10 @@
 use super::Session;
 use super::args::Top;
 use super::output::Failure;
+use super::region::{Look, diagnosis};
 use super::screen::Screen;
 use super::survey::{Answer, Survey, grouped, list, number, time};
+use beachdb_base::region::Region;
 use beachdb_base::trace::Stage;
 use beachdb_terminal::text::{columns, size};
 use serde_json::{Value, json};
@@ -27,26 +29,41 @@ pub fn run(session: &mut Session, args: &Top) -> Result<(), Failure> {
         print!("querying the nodes; press q to quit");
         io::stdout().flush()?;
     }
-    let (mut before, mut at) = (Survey::take(session), Instant::now());
+    let first = Survey::take(session);
+    // The regions are those at the start.
+    let map = diagnosis::all_regions(session, &first);
+    let look = || match &map {
+        Some(map) => Look::at_all(session, map, Survey::take),
+        None => vec![Look { region: Region::whole(), survey: Survey::take(session) }],
+    };
+    let mut before =
+        if map.is_some() { look() } else { vec![Look { region: Region::whole(), survey: first }] };
+    let mut at = Instant::now();
     loop {
         match &screen {
             Some(screen) if screen.wait(args.interval) => return Ok(()),
             Some(_) => {}
             None => std::thread::sleep(args.interval),
         }
-        let (mut now, then) = (Survey::take(session), Instant::now());
-        now.compare(&before, then.duration_since(at).as_secs_f64());
+        let (mut now, then) = (look(), Instant::now());
+        Look::compare_all(&mut now, &before, then.duration_since(at).as_secs_f64());
         let mut out = io::stdout().lock();
         if session.out.json {
-            writeln!(out, "{}", document(&now))?;
+            for Look { region, survey } in &now {
+                let mut document = document(survey);
+                if map.is_some() {
+                    document["region"] = region.id.0.into();
+                }
+                writeln!(out, "{document}")?;
+            }
         } else if live {
-            write!(out, "{}", frame(&picture(&now)))?;
+            write!(out, "{}", frame(&picture_of_all(&now)))?;
             out.flush()?;
         } else {
-            write!(out, "{}", picture(&now))?;
+            write!(out, "{}", picture_of_all(&now))?;
         }
         if !live && (args.once || !session.out.json) {
-            return match now.answers().next() {
+            return match now.iter().find_map(|look| look.survey.answers().next()) {
                 Some(_) => Ok(()),
                 None => Err(Failure::NotServed("no node replied".into())),
             };
@@ -61,6 +78,28 @@ fn frame(picture: &str) -> String {
     let lines = picture.lines().enumerate();
     let lines = lines.map(|(at, line)| format!("\x1b[{};1H{line}\x1b[K", at + 1));
     format!("\x1b[?7l{}\x1b[J\x1b[?7h", lines.collect::<String>())
+}
+
+/// With several regions, only the table of the nodes, with the rows of all regions. `--region` shows all tables of one.
+fn picture_of_all(looks: &[Look]) -> String {
+    if let [only] = looks {
+        return picture(&only.survey);
+    }
+    let (mut rows, mut silent) = (Vec::new(), String::new());
+    for Look { region, survey } in looks {
+        let mut of_region = nodes(survey).into_iter();
+        let head = of_region.next().filter(|_| rows.is_empty());
+        rows.extend(head.map(|head| [vec!["REGION".to_owned()], head].concat()));
+        rows.extend(of_region.map(|row| [vec![region.id.to_string()], row].concat()));
+        let reasons = survey.nodes.iter().filter_map(|node| node.answer.as_ref().err());
+        silent.extend(reasons.map(|why| format!("{why}\n")));
+    }
+    let seconds = looks.first().map_or(0.0, |look| look.survey.seconds);
+    format!(
+        "{} regions   the last {seconds:.1} s   --region N shows more\n\n{}{silent}",
+        looks.len(),
+        columns(&rows, 3)
+    )
 }
 
 /// The three tables: nodes, requests by kind, time by stage.

@@ -20,7 +20,7 @@ const MAX_LINE_BYTES: usize = 4 * (MAX_KEY_BYTES + MAX_VALUE_BYTES) + 64;
 /// `txn`.
 pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
     let txn = read(args)?;
-    let result = session.write_once(|s| s.commit(&txn), |c| c.commit(&txn))?;
+    let result = session.regions()?.commit(&txn)?;
     let mut out = Vec::new();
     if session.out.json {
         out.extend_from_slice(Line(&document(&result, &txn)).to_string().as_bytes());

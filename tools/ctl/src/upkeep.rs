@@ -4,7 +4,7 @@
 use super::args::{Checkpoint, Compact, Verify};
 use super::bytes::parse;
 use super::output::Failure;
-use super::{Session, printable};
+use super::{Session, printable, region};
 use beachdb_client::{AdminRequest, Client};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ const TELL: Duration = Duration::from_secs(2);
 /// A client that stays with the session's current node, because another node would report its own files.
 fn this_node(session: &mut Session) -> Result<Client, Failure> {
     let endpoint = session.client()?.endpoint().to_owned();
-    session.client = None;
+    session.regions = None;
     Ok(Client::with_options(session.options(&[endpoint]))?)
 }
 
@@ -40,30 +40,45 @@ fn status_since(client: &mut Client, begun: Instant) -> Result<Value, Failure> {
     Ok(status)
 }
 
-/// `checkpoint`.
+/// `checkpoint`: one for each region.
 pub fn checkpoint(session: &mut Session, args: &Checkpoint) -> Result<(), Failure> {
+    let Some(regions) = region::on_this_node(session)? else {
+        return checkpoint_here(session, args, &args.dir);
+    };
+    eprintln!(
+        "beachctl: each region gets a checkpoint of its own, and they are of different moments"
+    );
+    let dir = args.dir.trim_end_matches('/');
+    regions
+        .into_iter()
+        .try_for_each(|(id, mut region)| checkpoint_here(&mut region, args, &id.name(dir)))
+}
+
+fn checkpoint_here(session: &mut Session, args: &Checkpoint, dir: &str) -> Result<(), Failure> {
     let timeout = session.global.timeout;
     let mut client = this_node(session)?;
     client.set_timeout(args.wait.max(timeout));
-    let result = client.admin(&AdminRequest::Checkpoint { dir: &args.dir });
+    let result = client.admin(&AdminRequest::Checkpoint { dir });
     client.set_timeout(timeout);
     let index = result?;
     let (status, endpoint) = (status(&mut client)?, client.endpoint());
-    let dir = status["checkpoint"]["dir"].as_str().unwrap_or(&args.dir).to_owned();
+    let dir = status["checkpoint"]["dir"].as_str().unwrap_or(dir).to_owned();
     let (node, seq) = (&status["node"], &status["checkpoint"]["last_seq"]);
     let text = format!(
         "OK {dir} on the machine of node {node} ({endpoint}) contains all data up to log index {index}, sequence number {seq}"
     );
     let bytes = &status["checkpoint"]["bytes"];
-    let answer = json!({
+    let mut answer = json!({
         "dir": dir, "node": node, "index": index.0, "last_seq": seq, "bytes": bytes,
     });
+    region::add_number(&mut answer, &status);
     Ok(session.out.line(&text, &answer)?)
 }
 
 /// `verify`: checks the node at each endpoint, one after the other, so that only one of them is slowed down.
 pub fn verify(session: &mut Session, args: &Verify) -> Result<(), Failure> {
-    let endpoints = session.global.endpoints.clone();
+    let ports = |endpoint: &String| region::ports_of_node(session, endpoint);
+    let endpoints: Vec<String> = session.global.endpoints.iter().flat_map(ports).collect();
     if let [endpoint] = &endpoints[..] {
         return verify_at(session, endpoint, args);
     }
@@ -94,7 +109,12 @@ fn verify_at(session: &Session, endpoint: &str, args: &Verify) -> Result<(), Fai
     loop {
         let mut status = status_since(&mut client, begun)?;
         status["verify"]["node"] = status["node"].clone();
-        let (node, verify) = (&status["node"], &status["verify"]);
+        if let Some(region) = status["region"].as_u64() {
+            status["verify"]["region"] = region.into();
+        }
+        let in_region =
+            status["region"].as_u64().map_or_else(String::new, |n| format!(" in region {n}"));
+        let (node, verify) = (format!("{}{in_region}", status["node"]), &status["verify"]);
         let (bytes, total) = (&verify["bytes"], &verify["total_bytes"]);
         if args.no_wait {
             let text = format!(
@@ -137,15 +157,30 @@ fn engine_stats(client: &mut Client) -> Result<Value, Failure> {
     printable::parse(&text).map_err(|e| Failure::NotServed(format!("STATS is not JSON: {e}")))
 }
 
-/// `compact`.
+/// `compact`: each region of the node, one after the other.
 pub fn compact(session: &mut Session, args: &Compact) -> Result<(), Failure> {
     let key = |name, text: &Option<String>| parse(name, text.as_deref().unwrap_or(""), args.hex);
     let (start, end) = (key("START", &args.start)?, key("END", &args.end)?);
     if !end.is_empty() && end <= start {
         return Err(Failure::Usage("END must be greater than START: this range is empty".into()));
     }
-    let mut client = this_node(session)?;
-    client.admin(&AdminRequest::Compact { start: &start, end: &end })?;
+    let (client, request) =
+        (this_node(session)?, AdminRequest::Compact { start: &start, end: &end });
+    if client.server().and_then(|server| server.region()).is_none() {
+        return compact_at(session, client, &request, args);
+    }
+    region::ports_of_node(session, client.endpoint()).into_iter().try_for_each(|port| {
+        compact_at(session, Client::with_options(session.options(&[port]))?, &request, args)
+    })
+}
+
+fn compact_at(
+    session: &Session,
+    mut client: Client,
+    request: &AdminRequest<'_>,
+    args: &Compact,
+) -> Result<(), Failure> {
+    client.admin(request)?;
     let (begun, mut told) = (Instant::now(), Instant::now());
     loop {
         let stats = engine_stats(&mut client)?;

@@ -66,7 +66,7 @@ pub fn auth(session: &mut Session, command: &Auth) -> Result<(), Failure> {
 fn change(session: &mut Session, change: &AccessChange) -> Result<LogIndex, Failure> {
     // What is over the limits is refused here, where the words are.
     AccessChange::decode(&change.encode()).map_err(|e| Failure::Usage(e.to_string()))?;
-    Ok(session.client()?.change_users(change)?)
+    super::region::change_users(session, change)
 }
 
 fn new_token() -> (Token, Verifier) {
@@ -110,6 +110,9 @@ fn give(session: &mut Session, change: &AccessChange, token: &Token) -> Result<(
         // It may be the user's only valid token from now on.
         Err(Failure::Client(e)) if e.effect() == Effect::Unknown => {
             (None, "valid only if the change was applied")
+        }
+        Err(Failure::Partial(_)) => {
+            (None, "valid only in the regions that have applied the change")
         }
         Err(_) => return outcome.map(drop),
     };

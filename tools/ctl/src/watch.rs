@@ -16,7 +16,7 @@ use std::io::{self, Write};
 /// `watch`.
 pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
     let (options, as_json) = (options(args)?, session.out.json);
-    let client = session.client()?;
+    let client = session.client_for(options.start())?;
     let from = match args.from {
         Some(from) => SequenceNumber(from),
         None if args.all => client.changes(&options)?.floor,

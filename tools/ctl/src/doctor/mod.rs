@@ -14,7 +14,9 @@ pub mod rules;
 use super::Session;
 use super::args::Doctor;
 use super::output::Failure;
+use super::region::{Look, diagnosis};
 use super::survey::Survey;
+use beachdb_base::region::RegionMap;
 use beachdb_terminal::text::folded;
 use serde_json::{Value, json};
 use std::io::{self, Write};
@@ -74,6 +76,13 @@ pub fn run(session: &mut Session, args: &Doctor) -> Result<(), Failure> {
         None => {
             let begun = Instant::now();
             let before = Survey::take(session);
+            match diagnosis::all_regions(session, &before) {
+                Some(map) if args.save.is_none() => return run_in_regions(session, args, &map),
+                Some(_) => eprintln!(
+                    "beachctl: --save covers only the region of the endpoints; choose another one with --region N"
+                ),
+                None => {}
+            }
             std::thread::sleep(args.window);
             let mut survey = Survey::take_with_clients(session);
             survey.ask_again_as_stranger(session);
@@ -95,6 +104,42 @@ pub fn run(session: &mut Session, args: &Doctor) -> Result<(), Failure> {
     if urgent { Err(Failure::Silent) } else { Ok(told?) }
 }
 
+/// One report for each region, and one for what is wrong between them.
+fn run_in_regions(session: &Session, args: &Doctor, map: &RegionMap) -> Result<(), Failure> {
+    let (begun, before) = (Instant::now(), Look::at_all(session, map, Survey::take));
+    std::thread::sleep(args.window);
+    let mut looks = Look::at_all(session, map, Survey::take_with_clients);
+    Look::compare_all(&mut looks, &before, begun.elapsed().as_secs_f64());
+    let (between, mut text) = (diagnosis::findings(session, &looks), String::new());
+    let (mut all, mut nodes, mut findings) = (between.clone(), Vec::new(), findings_json(&between));
+    for Look { region, survey } in &looks {
+        let found = rules::diagnose(survey);
+        text += &format!("region {}, {}\n", region.id, report(survey, &found));
+        let in_region = |mut item: Value| {
+            item["region"] = region.id.0.into();
+            item
+        };
+        nodes.extend(nodes_json(survey).into_iter().map(in_region));
+        findings.extend(findings_json(&found).into_iter().map(in_region));
+        all.extend(found);
+    }
+    let is_healthy = all.iter().all(|finding| finding.level != Level::Now);
+    let told = match session.out.json {
+        true => writeln!(
+            io::stdout(),
+            "{}",
+            json!({"healthy": is_healthy, "nodes": nodes, "findings": findings})
+        ),
+        false => write!(
+            io::stdout(),
+            "{text}all {} regions together:\n{}",
+            looks.len(),
+            findings_text(&between)
+        ),
+    };
+    if is_healthy { Ok(told?) } else { Err(Failure::Silent) }
+}
+
 /// For people.
 #[must_use]
 pub fn report(survey: &Survey, findings: &[Finding]) -> String {
@@ -105,7 +150,14 @@ pub fn report(survey: &Survey, findings: &[Finding]) -> String {
         None => "no leader answered".to_owned(),
     };
     let all = survey.nodes.len();
-    let mut out = format!("cluster {cluster}: {answered} of {all} nodes answered, {leader}\n");
+    format!(
+        "cluster {cluster}: {answered} of {all} nodes answered, {leader}\n{}",
+        findings_text(findings)
+    )
+}
+
+fn findings_text(findings: &[Finding]) -> String {
+    let mut out = String::new();
     for finding in findings {
         let level = finding.level.name().to_uppercase();
         out += &format!(
@@ -122,19 +174,27 @@ pub fn report(survey: &Survey, findings: &[Finding]) -> String {
 }
 
 fn document(survey: &Survey, findings: &[Finding]) -> Value {
+    json!({
+        "healthy": findings.iter().all(|finding| finding.level != Level::Now),
+        "nodes": nodes_json(survey),
+        "findings": findings_json(findings),
+    })
+}
+
+fn nodes_json(survey: &Survey) -> Vec<Value> {
     let nodes = survey.nodes.iter().map(|node| {
         let error = node.answer.as_ref().err();
         json!({"endpoint": node.endpoint, "node": node.number, "answered": error.is_none(), "error": error})
     });
-    let findings_json = findings.iter().map(|f| {
+    nodes.collect()
+}
+
+fn findings_json(findings: &[Finding]) -> Vec<Value> {
+    let findings = findings.iter().map(|f| {
         json!({"rule": f.rule, "level": f.level.name(), "nodes": f.nodes, "what": f.what,
-            "seen": f.seen, "do": f.todo})
+               "seen": f.seen, "do": f.todo})
     });
-    json!({
-        "healthy": findings.iter().all(|finding| finding.level != Level::Now),
-        "nodes": nodes.collect::<Vec<_>>(),
-        "findings": findings_json.collect::<Vec<_>>(),
-    })
+    findings.collect()
 }
 
 #[cfg(test)]

@@ -58,7 +58,7 @@ pub fn scan(session: &mut Session, args: &Scan) -> Result<(), Failure> {
     }
     let table = super::open(session, &args.name)?;
     let mut skipped = 0;
-    let rows = table.scan(session.client()?, &range(&table, args)?)?.filter_map(|row| match row {
+    let rows = table.scan(session.regions()?, &range(&table, args)?)?.filter_map(|row| match row {
         Ok(stored) => Some(Ok(selected(with_key(&table, &stored.key, &stored.row), &args.columns))),
         Err(error @ TableError::NotARow { .. }) => {
             skipped += 1;
