@@ -9,7 +9,9 @@ use beachdb_base::txn::{CompareTarget, Txn, TxnOp};
 use beachdb_base::{Member, Membership, ReplicaId};
 use beachdb_env::os::OsDisk;
 use beachdb_env::{Disk, OpenMode};
-use beachdb_proto::explain::{access_text, conditions_json, lease_text, membership_json};
+use beachdb_proto::explain::{
+    access_text, conditions_json, keys_text, lease_text, membership_json,
+};
 use beachdb_proto::text::txn::to_text;
 use beachdb_raft_log::{
     CommitRecord, SLOT_BASELINE, SLOT_CLUSTER, SLOT_COMMIT, SLOT_HARD_STATE, SLOT_MEMBERSHIP,
@@ -541,6 +543,7 @@ fn batch_lines(batch: &BatchRef<'_>) -> Vec<String> {
         Op::Access(change) => format!("users: {}", access_text(change)),
         Op::Floor(floor) => format!("history floor: {floor}"),
         Op::Lease(encoded) => format!("leases: {}", lease_text(encoded)),
+        Op::Keys(encoded) => format!("keys: {}", keys_text(encoded)),
     }));
     lines
 }
@@ -677,6 +680,7 @@ fn op_json(op: Op<'_>) -> Value {
         Op::Access(change) => json!({ "op": "access", "change": access_text(change) }),
         Op::Floor(floor) => json!({ "op": "floor", "seq": floor.0 }),
         Op::Lease(encoded) => json!({ "op": "lease", "change": lease_text(encoded) }),
+        Op::Keys(encoded) => json!({ "op": "keys", "change": keys_text(encoded) }),
     }
 }
 

@@ -32,6 +32,8 @@ pub fn digest(effect: &Action) -> u64 {
         },
         Action::Fatal(_) => 7,
         Action::Drained => 8,
+        Action::StartRegion(region) => mix(12, region.0),
+        Action::Removed => 13,
         Action::Introduce { token, node, .. } => mix(mix(9, *token), node.0),
         Action::Belongs(cluster) => mix(11, cluster.0),
         Action::Begin { to, .. } => mix(mix(10, to.node.0), to.incarnation),

@@ -87,6 +87,7 @@ impl World {
         let env = SimHandles { clock, disk: disk.clone(), jobs }.env();
         let replica = ReplicaId { node: NodeId(1), incarnation: random.next_u64() | 1 };
         let plan = RestorePlan {
+            range_end: None,
             from: from.clone(),
             data_dir: TARGET.into(),
             cluster_id: CLUSTER.into(),

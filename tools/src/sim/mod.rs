@@ -14,6 +14,7 @@
 //! | [`hooks`], [`check`] | the interfaces of observers and clients, and the real ones |
 //! | [`slow_disks`] | disks that are slow on all nodes |
 //! | [`ending`] | the end of a run: is the cluster available, and are all nodes equal? |
+//! | [`regions`] | a world of its own, in which machines have several regions |
 //! | [`mod@run`], [`trace`], [`api`] | one run, its report, its hash, and its text |
 //! | [`child`], [`swarm`], [`shrink`], [`artifact`] | many runs in processes of their own, and what is kept of a failure |
 //!
@@ -42,6 +43,7 @@ pub mod operator;
 #[cfg(beach_planted)]
 pub mod planted;
 pub mod recover;
+pub mod regions;
 pub mod rot;
 pub mod run;
 pub mod shape;

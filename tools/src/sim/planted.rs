@@ -6,7 +6,7 @@
 //! break none without the bug, or else it has found something else.
 
 use super::child::{Job, Worker, elapsed};
-use super::shape::RunOptions;
+use super::shape::{Begin, RunOptions};
 use super::swarm::{begin_of, nodes_of};
 use beachdb_base::planted::Bug;
 use beachdb_env::Clock;
@@ -106,8 +106,15 @@ fn hunt(bug: Bug, options: &HuntOptions) -> io::Result<Hunt> {
     while hunt.found_by.is_none() && elapsed(&clock, began) < options.time {
         let seed = options.start_seed + hunt.seeds;
         let nodes = nodes_of(seed);
-        let run =
-            RunOptions { seed, nodes, minutes: options.minutes, begin: begin_of(seed, nodes) };
+        let run = match super::regions::BUGS.contains(&bug) {
+            // Most of its faults are aimed at a few splits, so many short runs find more than a long one.
+            true => {
+                RunOptions { seed, nodes, minutes: options.minutes / 15.0, begin: Begin::Regions }
+            }
+            false => {
+                RunOptions { seed, nodes, minutes: options.minutes, begin: begin_of(seed, nodes) }
+            }
+        };
         let job = Job { options: run, plan: None };
         let report = worker.run(&job)?;
         hunt.seeds += 1;

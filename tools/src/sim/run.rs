@@ -2,7 +2,7 @@
 
 use super::faults::TimedFault;
 use super::hooks::{Harness, Marks, Setup, Violation};
-use super::shape::RunOptions;
+use super::shape::{Begin, RunOptions};
 use super::world::World;
 use beachdb_base::Nanos;
 
@@ -35,6 +35,9 @@ pub fn run(
     harness: impl FnOnce(&Setup) -> Harness,
     text: bool,
 ) -> RunReport {
+    if options.begin == Begin::Regions {
+        return super::regions::run(options, text);
+    }
     let mut world = World::new(options, plan, harness, text);
     let end = Nanos(options.duration_ns());
     let verdict = world.run_until(end).and_then(|()| world.finish());

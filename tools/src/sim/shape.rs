@@ -35,6 +35,8 @@ pub enum Begin {
     Forms,
     /// Like forms, but an operator also runs beachd recover on one or two nodes; the run is short and has no clients
     Recovers,
+    /// One or three members that split and move regions, with faults aimed at the splits; 0.07 minutes are enough
+    Regions,
 }
 
 impl Begin {
@@ -72,7 +74,7 @@ impl RunOptions {
     pub fn duration_ns(&self) -> u64 {
         let minutes = match self.begin {
             Begin::Recovers => self.minutes.min(RECOVERS_MINUTES),
-            Begin::Given | Begin::Forms => self.minutes,
+            Begin::Given | Begin::Forms | Begin::Regions => self.minutes,
         };
         (minutes * 60e9) as u64
     }

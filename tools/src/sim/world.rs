@@ -729,6 +729,9 @@ impl World {
                 Action::Belongs(cluster) => self.core.links_belong(slot, cluster),
                 // The simulated operator names members by their replicas, so no node must be asked for its identity.
                 Action::Observed(_) | Action::Introduce { .. } => {}
+                Action::StartRegion(_) | Action::Removed => {
+                    unreachable!("only `regions` splits and moves")
+                }
                 Action::Fatal(fatal) => stop = Some(Some(fatal)),
                 Action::Drained => stop = Some(None),
             }

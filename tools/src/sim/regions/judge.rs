@@ -1,0 +1,376 @@
+//! [`Judge`]: a model of each region, which follows its log, and the rules that the replicas must keep.
+//!
+//! The first replica that applies an entry adds it to the model, and all others must agree. A child's model begins as a copy of its
+//! parent's before the split. Each value is a number that was written once.
+
+use super::machine::ELECTION_TIMEOUT_MS;
+use super::{KEYS, Verdict, key};
+use crate::sim::hooks::SimNode;
+use beachdb_base::batch::{BatchRef, Op};
+use beachdb_base::hash::key_hash;
+use beachdb_base::region::{Birth, KeyRange, KeysChange, Region, RegionMap};
+use beachdb_base::{LogIndex, RegionId, ReplicaId, SequenceNumber, Term};
+use beachdb_node::{Action, EntryOutcome, Lookup, Observed, StateMachine};
+use beachdb_proto::{ErrorCode, Response};
+use beachdb_raft::Role;
+use beachdb_raft::message::Body;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A leader that was cut off believes in itself for a while, and so do the followers that still hear it.
+const AGE_SLACK_MS: u64 = 4 * ELECTION_TIMEOUT_MS;
+
+/// Where in a region's history something happened.
+type Moment = (LogIndex, SequenceNumber);
+
+#[derive(Clone, Default)]
+struct Model {
+    entries: BTreeMap<LogIndex, (Term, u64, EntryOutcome)>,
+    /// Each range of the region, from when it was in force, and the time of that moment.
+    ranges: Vec<(Moment, u64, KeyRange)>,
+    values: BTreeMap<Vec<u8>, Vec<(Moment, u64)>>,
+    /// The writes of sessions that were applied, by session and sequence.
+    writes: BTreeMap<(u64, u64), LogIndex>,
+}
+
+/// See the module.
+pub struct Judge {
+    models: BTreeMap<RegionId, Model>,
+    /// The newest range of each region.
+    map: RegionMap,
+    /// The entry that created each child.
+    born_at: BTreeMap<RegionId, LogIndex>,
+    sessions: BTreeSet<u64>,
+    leaders: BTreeMap<(RegionId, Term), ReplicaId>,
+    votes: BTreeMap<(RegionId, ReplicaId, Term), ReplicaId>,
+    /// The disk on which each replica has lived, and the highest term in which it has voted; `None` after its removal.
+    replicas: BTreeMap<(RegionId, ReplicaId), Option<(u64, Term)>>,
+}
+
+pub fn number_in(value: &[u8]) -> u64 {
+    value.first_chunk().map_or(0, |number| u64::from_be_bytes(*number))
+}
+
+impl Model {
+    fn range(&self, is_before: impl Fn(Moment) -> bool) -> Option<&KeyRange> {
+        self.ranges.iter().rfind(|(at, ..)| is_before(*at)).map(|(.., range)| range)
+    }
+
+    fn value(&self, key: &[u8], is_before: impl Fn(Moment) -> bool) -> Option<u64> {
+        self.values.get(key)?.iter().rfind(|(at, _)| is_before(*at)).map(|(_, value)| *value)
+    }
+
+    /// The model of a child that is born at `index`.
+    fn before(&self, index: LogIndex) -> Self {
+        let mut child = Self { entries: BTreeMap::new(), ranges: Vec::new(), ..self.clone() };
+        child.values.values_mut().for_each(|values| values.retain(|((at, _), _)| *at < index));
+        child.writes.retain(|_, at| *at < index);
+        child
+    }
+
+    fn write(&mut self, index: LogIndex, batch: &BatchRef<'_>, outcome: EntryOutcome) -> Verdict {
+        let checked = self.range(|_| true).map_or(Ok(()), |range| range.check_batch(batch));
+        let first_seq = match (outcome, checked) {
+            (EntryOutcome::Written { first_seq, .. }, Ok(())) => first_seq,
+            (EntryOutcome::Written { .. }, Err(why)) => {
+                return Err((
+                    "a region keeps to its range",
+                    format!("entry {index} was applied: {why:?}"),
+                ));
+            }
+            (EntryOutcome::Refused(ErrorCode::Moved | ErrorCode::CrossRegion), Ok(())) => {
+                return Err((
+                    "a region keeps to its range",
+                    format!("entry {index} was refused, but is in the range"),
+                ));
+            }
+            _ => return Ok(()),
+        };
+        if let Some(first) = self.writes.insert((batch.client_id(), batch.client_sequence()), index)
+        {
+            return Err((
+                "a write of a session is applied once",
+                format!("entries {first} and {index}"),
+            ));
+        }
+        for (seq, op) in (first_seq.0..).zip(batch.ops()) {
+            if let Op::Put { key, value } = op {
+                self.values
+                    .entry(key.to_vec())
+                    .or_default()
+                    .push(((index, SequenceNumber(seq)), number_in(value)));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Judge {
+    pub fn new() -> Self {
+        let first = Model { ranges: vec![Default::default()], ..Model::default() };
+        Self {
+            models: BTreeMap::from([(RegionId::FIRST, first)]),
+            map: [Region::whole()].iter().collect(),
+            born_at: BTreeMap::new(),
+            sessions: BTreeSet::new(),
+            leaders: BTreeMap::new(),
+            votes: BTreeMap::new(),
+            replicas: BTreeMap::new(),
+        }
+    }
+
+    /// The newest range of each region.
+    pub const fn map(&self) -> &RegionMap {
+        &self.map
+    }
+
+    /// The entries at which a region was split.
+    pub fn splits_of(&self, region: RegionId) -> impl Iterator<Item = LogIndex> {
+        self.models
+            .get(&region)
+            .into_iter()
+            .flat_map(|model| model.ranges.iter().skip(1).map(|((at, _), ..)| *at))
+    }
+
+    /// A replica has started on this disk of its machine.
+    pub fn opened(&mut self, region: RegionId, node: &SimNode, disk: u64) -> Verdict {
+        let (id, term) = (node.replica(), node.raft().term());
+        match *self.replicas.entry((region, id)).or_insert(Some((disk, Term::ZERO))) {
+            None => Err(("no removed replica returns", format!("{id} of region {region}"))),
+            Some((first, _)) if first != disk => Err((
+                "no replica is created twice",
+                format!("{id} of region {region}, on a new disk"),
+            )),
+            Some((_, voted)) if term < voted => Err((
+                "no replica is created twice",
+                format!("{id} of region {region} has voted in term {voted}, and starts in {term}"),
+            )),
+            Some(_) => self.check_state(region, node),
+        }
+    }
+
+    pub fn removed(&mut self, region: RegionId, replica: ReplicaId) {
+        self.replicas.insert((region, replica), None);
+    }
+
+    /// Takes what one step of a replica has led to. Returns the children that it must have started.
+    pub fn stepped(
+        &mut self,
+        now_ms: u64,
+        region: RegionId,
+        node: &SimNode,
+        actions: &[Action],
+    ) -> Verdict<Vec<RegionId>> {
+        let (id, mut children, mut is_new_state) = (node.replica(), Vec::new(), false);
+        for action in actions {
+            match action {
+                Action::Send(message) if message.body == (Body::VoteReply { granted: true }) => {
+                    self.voted(region, id, (message.term, message.to))?
+                }
+                Action::Observed(Observed::Installed { .. }) => is_new_state = true,
+                Action::Observed(Observed::Applied { index, term, payload, outcome }) => {
+                    let batch = BatchRef::of_valid(payload);
+                    self.applied(now_ms, region, (*index, *term), &batch, *outcome)?;
+                    is_new_state |= batch.keys().is_some();
+                    if let (Some(KeysChange::Split(split)), EntryOutcome::Written { .. }) =
+                        (batch.keys(), outcome)
+                    {
+                        children.extend(split.members.replica(id).map(|_| split.birth.child.id));
+                    }
+                }
+                _ => {}
+            }
+        }
+        let term = node.raft().term();
+        if node.role() == Role::Leader && *self.leaders.entry((region, term)).or_insert(id) != id {
+            return Err(("one leader in a term", format!("region {region}, term {term}")));
+        }
+        if is_new_state { self.check_state(region, node).map(|()| children) } else { Ok(children) }
+    }
+
+    fn voted(
+        &mut self,
+        region: RegionId,
+        voter: ReplicaId,
+        (term, candidate): (Term, ReplicaId),
+    ) -> Verdict {
+        if let Some(Some((_, voted))) = self.replicas.get_mut(&(region, voter)) {
+            *voted = term.max(*voted);
+        }
+        match *self.votes.entry((region, voter, term)).or_insert(candidate) == candidate {
+            true => Ok(()),
+            false => Err((
+                "no replica votes twice in a term",
+                format!("{voter} of region {region}, term {term}"),
+            )),
+        }
+    }
+
+    fn applied(
+        &mut self,
+        now_ms: u64,
+        region: RegionId,
+        (index, term): (LogIndex, Term),
+        batch: &BatchRef<'_>,
+        outcome: EntryOutcome,
+    ) -> Verdict {
+        let change = batch.keys().filter(|_| matches!(outcome, EntryOutcome::Written { .. }));
+        if let Some(KeysChange::Begin(birth)) = &change {
+            self.born(index, birth)?;
+        }
+        let unborn = || {
+            (
+                "a child begins with its KEYS entry",
+                format!("region {region} has applied entry {index} first"),
+            )
+        };
+        let model = self.models.get_mut(&region).ok_or_else(unborn)?;
+        let entry = (term, key_hash(batch.as_bytes()), outcome);
+        match model.entries.insert(index, entry) {
+            Some(known) if known == entry => return Ok(()),
+            Some(known) => {
+                return Err((
+                    "replicas agree",
+                    format!("entry {index} of region {region}: {known:?} and {entry:?}"),
+                ));
+            }
+            None => {}
+        }
+        match (change, outcome) {
+            (Some(KeysChange::Begin(birth)), EntryOutcome::Written { last_seq, .. }) => {
+                model.ranges.push(((index, last_seq), now_ms, birth.child.range));
+            }
+            (Some(KeysChange::Split(split)), EntryOutcome::Written { last_seq, .. }) => {
+                model.ranges.push(((index, last_seq), now_ms, split.birth.parent.range.clone()));
+                self.born(index, &split.birth)?;
+            }
+            (_, EntryOutcome::Registered { client_id, .. }) if !self.sessions.insert(client_id) => {
+                return Err((
+                    "a session id is issued once",
+                    format!("{client_id}, again by region {region}"),
+                ));
+            }
+            _ if batch.internal().is_none() => model.write(index, batch, outcome)?,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// The parent has applied a split, or the child its first entry. Either may come first.
+    fn born(&mut self, index: LogIndex, Birth { parent, child, .. }: &Birth) -> Verdict {
+        let born_at = *self.born_at.entry(child.id).or_insert(index);
+        if born_at != index {
+            return Err((
+                "a child starts with its parent's state",
+                format!("region {} begins at entries {born_at} and {index}", child.id),
+            ));
+        }
+        if !self.models.contains_key(&child.id) {
+            let model = self.models[&parent.id].before(index);
+            self.models.insert(child.id, model);
+            self.map.extend([parent, child]);
+        }
+        let bounds = self
+            .map
+            .by_key()
+            .into_iter()
+            .flat_map(|region| [&region.range.start, &region.range.end]);
+        let bounds: Vec<&Vec<u8>> = bounds.collect();
+        match bounds.iter().skip(1).step_by(2).eq(bounds
+            .iter()
+            .cycle()
+            .skip(2)
+            .step_by(2)
+            .take(bounds.len() / 2))
+        {
+            true => Ok(()),
+            false => Err(("the ranges cover all keys once", format!("{:?}", self.map))),
+        }
+    }
+
+    /// The range and the keys of a replica are those of the model at its last applied entry.
+    pub fn check_state(&self, region: RegionId, node: &SimNode) -> Verdict {
+        let (applied, who) = (node.applied(), format!("{} of region {region}", node.replica()));
+        let is_before = |(at, _): Moment| at <= applied;
+        let model = self.models.get(&region);
+        // A new child has its parent's state until it applies its first entry.
+        let Some((model, range)) = model.and_then(|model| Some((model, model.range(is_before)?)))
+        else {
+            return Ok(());
+        };
+        if let Some(own) =
+            node.region().filter(|own| applied > LogIndex::ZERO && own.range != *range)
+        {
+            return Err((
+                "a replica has the range of its log",
+                format!("{who} has {:?} at entry {applied}, not {range:?}", own.range),
+            ));
+        }
+        for key in (0..KEYS).map(key) {
+            let found = match node.machine().get(&key, None) {
+                Ok(Lookup::Ready(found)) => Ok(found),
+                Ok(Lookup::Disk(read)) => read(),
+                Err(fault) => Err(fault),
+            };
+            // The disk may have reached its planned crash.
+            let Ok(found) = found else { return Ok(()) };
+            let (found, expected) = (
+                found.map(|(_, value)| number_in(&value)),
+                model.value(&key, is_before).filter(|_| range.contains(&key)),
+            );
+            if found != expected {
+                let key = key.escape_ascii();
+                return Err((
+                    "a replica has the keys of its log",
+                    format!("{who} at entry {applied}: {key} is {found:?}, not {expected:?}"),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// A replica has answered a get.
+    pub fn read(&self, now_ms: u64, region: RegionId, key: &[u8], response: &Response) -> Verdict {
+        let (answer, age_ms) = match response {
+            Response::Stale { staleness, answer } => (&**answer, staleness.age_ms),
+            other => (other, None),
+        };
+        let (found, applied) = match answer {
+            Response::Value { value, applied, .. } => (Some(number_in(value)), *applied),
+            Response::NotFound { applied } => (None, *applied),
+            _ => return Ok(()),
+        };
+        let (is_before, shown) = (|(_, at): Moment| at <= applied, key.escape_ascii());
+        let model = self
+            .models
+            .get(&region)
+            .filter(|model| model.range(is_before).is_some_and(|range| range.contains(key)));
+        let Some(model) = model else {
+            return Err((
+                "a region keeps to its range",
+                format!("region {region} has read {shown} at sequence number {applied}"),
+            ));
+        };
+        if found != model.value(key, is_before) {
+            return Err((
+                "a read sees the log",
+                format!(
+                    "region {region} has read {found:?} for {shown} at sequence number {applied}"
+                ),
+            ));
+        }
+        let moved_at_ms = model
+            .ranges
+            .iter()
+            .find(|(.., range)| !range.contains(key))
+            .map(|(_, at_ms, _)| *at_ms);
+        match age_ms.zip(moved_at_ms) {
+            Some((age_ms, moved_at_ms)) if now_ms > moved_at_ms + age_ms + AGE_SLACK_MS => Err((
+                "a stale read reports its age",
+                format!(
+                    "region {region} lost {shown} at {moved_at_ms} ms, but a read of it is said to be {age_ms} ms old"
+                ),
+            )),
+            _ => Ok(()),
+        }
+    }
+}
