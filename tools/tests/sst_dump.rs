@@ -167,9 +167,9 @@ fn versions_leases_and_positions_are_shown() {
     let mut builder = TableBuilder::new(file, BuildOptions::default());
     let version = KeyVersion::next(Some(KeyVersion::first(SequenceNumber(4))), seq, LeaseId(7));
     let mut stored = Vec::new();
-    let kind = version.encode(2, &mut stored);
+    version.encode(2, &mut stored);
     stored.extend_from_slice(b"me");
-    builder.add(b"a", pack_trailer(seq, kind), &stored).unwrap();
+    builder.add(b"a", pack_trailer(seq, ValueKind::Versioned), &stored).unwrap();
     builder.add(b"b", pack_trailer(seq, ValueKind::Delete), &[1]).unwrap();
     builder.finish().unwrap();
     let table = disk.read_file(Path::new("/1.sst")).unwrap();

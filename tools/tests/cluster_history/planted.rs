@@ -164,7 +164,7 @@ fn provoke(bug: Bug) -> (u64, Vec<Fault>) {
 }
 
 /// Why no client can see a bug, whatever happens.
-const fn unseen(bug: Bug) -> Option<&'static str> {
+fn unseen(bug: Bug) -> Option<&'static str> {
     Some(match bug {
         Bug::SegmentDirNotSynced | Bug::TableDirNotSynced | Bug::CheckpointDirNotSynced => {
             "ext4 makes a name durable with the next commit of its journal, whose ever that is"
@@ -187,6 +187,7 @@ const fn unseen(bug: Bug) -> Option<&'static str> {
         Bug::HalfATxn | Bug::NestedPutTwice => {
             "these clients send no transaction that must be refused"
         }
+        _ if beach_tools::sim::regions::BUGS.contains(&bug) => "these rounds do not split",
         Bug::HeaderHasLastRevision => "the clients of these rounds do not use etcd's API",
         Bug::ProposalOfOldTerm => {
             "no fault delays a message until its receiver has won another election"

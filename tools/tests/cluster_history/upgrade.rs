@@ -10,6 +10,8 @@
 use crate::black_box::cluster::Cluster;
 use crate::black_box::skip;
 use crate::load::{Habits, any_seed, client, given_seed, run_seeded};
+use beachdb_base::{NodeId, RegionId};
+use beachdb_client::RegionRequest;
 use beachdb_client::table::{RowRange, Table};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -97,6 +99,7 @@ fn a_cluster_is_upgraded_node_by_node_under_load_and_one_goes_back() {
         // One goes back, and leads the new ones for a while.
         let back = cluster.follower();
         restart(cluster, back, Some(old.clone()));
+        assert_split_is_refused(&cluster.endpoints(), back);
         crate::faults::move_leader(cluster, back);
         load.goes_on();
         restart(cluster, back, None);
@@ -104,6 +107,15 @@ fn a_cluster_is_upgraded_node_by_node_under_load_and_one_goes_back() {
     // Only new programs are left, which have read what the old ones wrote.
     assert_eq!(notes.unhidden, Vec::<String>::new());
     assert_old_client_works(&old.with_file_name("beachctl"), &cluster);
+}
+
+/// The refusal names the member that runs the released version.
+fn assert_split_is_refused(endpoints: &[String], old: u64) {
+    let others = (1..).zip(endpoints).filter(|(node, _)| *node != old);
+    let mut client = client(&others.map(|(_, endpoint)| endpoint.clone()).collect::<Vec<_>>());
+    let split = RegionRequest::Split { key: b"m", child: RegionId(2), leader: NodeId::ZERO };
+    let refusal = client.change_regions(split).unwrap_err().to_string();
+    assert!(refusal.contains(&format!("node {old}")) && refusal.contains("regions"), "{refusal}");
 }
 
 /// The released servers serve tables.

@@ -1,0 +1,365 @@
+//! One node with several regions.
+
+use crate::common::{beachctl, beachd_program, program};
+use crate::harness::{Node, fails, router, until};
+use beachdb_base::batch::WriteBatch;
+use beachdb_base::region::{KeyRange, Region};
+use beachdb_base::{NodeId, RegionId, SequenceNumber};
+use beachdb_client::{Client, ClientOptions, ErrorCode, RegionRequest, Regions, Scan, ScanOptions};
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::time::Duration;
+use tempfile::TempDir;
+
+/// A node with the keys `a` to `z`.
+fn node(args: &[&str]) -> (TempDir, Node) {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = Node::new(directory.path(), 1);
+    node.start(args);
+    let lines: String = ('a'..='z').map(|key| format!("{key}\t{key}{key}\n")).collect();
+    node.ctl_with(&["load", "--tsv", "-"], lines.as_bytes()).ok();
+    (directory, node)
+}
+
+fn keys(scan: &mut Scan<'_>) -> (String, Option<ErrorCode>) {
+    let mut keys = String::new();
+    for entry in scan {
+        match entry {
+            Ok(entry) => keys += str::from_utf8(&entry.key).unwrap(),
+            Err(error) => return (keys, error.code()),
+        }
+    }
+    (keys, None)
+}
+
+fn exchange(address: &str, request: &str) -> String {
+    let (mut stream, mut reply) = (TcpStream::connect(address).unwrap(), String::new());
+    stream.write_all(request.as_bytes()).unwrap();
+    stream.read_to_string(&mut reply).unwrap();
+    reply
+}
+
+const ALPHABET: &str = "abcdefghijklmnopqrstuvwxyz";
+
+#[test]
+fn routers_and_older_clients_find_every_key_after_splits() {
+    let (_directory, mut node) = node(&[]);
+    let (mut early, mut plain) =
+        (router(&[node.address(1)]), Client::connect(&node.address(1)).unwrap());
+    let mut of_session = Client::connect(&node.address(1)).unwrap();
+    let mut session = of_session.session().unwrap();
+    early.put(b"a", b"1").unwrap();
+    assert!(!node.data.join("regions").exists() && plain.server().unwrap().region().is_none());
+    for key in ["m", "t", "g"] {
+        node.ctl(&["region", "split", key]).ok();
+    }
+    let bounds: Vec<String> =
+        node.regions().iter().map(|line| format!("{}{}", line["region"], line["start"])).collect();
+    assert_eq!(bounds, [r#"1"""#, r#"4"g""#, r#"2"m""#, r#"3"t""#]);
+
+    // A router that connected before the first split.
+    early.put(b"u", b"2").unwrap();
+    let mut scan = early.scan(ScanOptions { page_entries: 4, ..ScanOptions::default() });
+    assert_eq!(keys(&mut scan), (ALPHABET.into(), None));
+    assert_eq!(
+        scan.snapshots().iter().map(|(region, _)| region.0).collect::<Vec<_>>(),
+        [1, 4, 2, 3]
+    );
+    let reverse = ScanOptions { reverse: true, page_entries: 2, ..ScanOptions::range(b"f", b"u") };
+    assert_eq!(keys(&mut early.scan(reverse)), ("tsrqponmlkjihgf".into(), None));
+    let mut across = WriteBatch::new();
+    ["f", "g"].iter().for_each(|key| across.delete(key.as_bytes()).unwrap());
+    assert_eq!(early.write(&across).unwrap_err().code(), Some(ErrorCode::CrossRegion));
+
+    // A client without a router is redirected. Its scan ends at the boundary, with an error.
+    for key in [b"z", b"b", b"n", b"h"] {
+        plain.put(key, b"3").unwrap();
+        session.put(key, b"4").unwrap();
+        assert_eq!(plain.get(key).unwrap().unwrap().value, "4");
+    }
+    assert_eq!(
+        keys(&mut plain.scan(ScanOptions::range(b"c", b""))),
+        ("cdef".into(), Some(ErrorCode::Moved))
+    );
+    assert_eq!(plain.get_at(b"z", SequenceNumber(2)).unwrap_err().code(), Some(ErrorCode::Moved));
+    let text = exchange(&node.address(1), "GET z\nREGIONS\nGET z\nQUIT\n");
+    let refusal = format!("effect=none the key belongs to region 3 at {}", node.address(3));
+    assert!(
+        text.contains(&format!("NOT_LEADER {refusal}"))
+            && text.contains(&format!("MOVED {refusal}")),
+        "{text}"
+    );
+
+    node.kill();
+    node.start(&[]);
+    assert_eq!(node.ctl(&["keys"]).ok().replace('\n', ""), ALPHABET);
+    assert_eq!(node.ctl(&["--cluster", "beachdb", "get", "u"]).ok(), "2\n");
+    assert_eq!(node.stop(), Some(0));
+    let child = node.data.join("regions/2");
+    let tools = [env!("CARGO_BIN_EXE_wal_dump"), env!("CARGO_BIN_EXE_manifest_dump")];
+    for (tool, part) in tools.into_iter().zip(["raft", "engine"]) {
+        assert!(
+            program(std::path::Path::new(tool))
+                .arg(child.join(part))
+                .output()
+                .unwrap()
+                .status
+                .success(),
+            "{tool}"
+        );
+    }
+    assert!(
+        program(beachd_program())
+            .args(["verify", "--data-dir"])
+            .arg(&child)
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
+    recover(&child, &[]);
+    node.start(&[]);
+    assert_eq!(node.ctl(&["get", "n"]).ok(), "4\n");
+}
+
+#[test]
+fn tables_are_loaded_read_and_dropped_across_regions() {
+    let (_directory, node) = node(&[]);
+    node.ctl(&["table", "create", "readings", "--key", "station:text,at:int"]).ok();
+    node.ctl(&["region", "split", "--table", "readings", "oslo"]).ok();
+    let row = |n: usize| {
+        format!("{{\"station\":\"{}\",\"at\":{n},\"c\":1}}\n", ["rome", "bern", "oslo"][n % 3])
+    };
+    node.ctl_with(
+        &["table", "load", "readings"],
+        (0..3_000).map(row).collect::<String>().as_bytes(),
+    )
+    .ok();
+    node.ctl(&["table", "set", "readings", "rome", "0", "c=2"]).ok();
+    assert_eq!(node.ctl(&["table", "get", "readings", "rome", "0"]).ok(), "{\"c\": 2}\n");
+    assert_eq!(node.ctl(&["--json", "table", "scan", "readings"]).ok().lines().count(), 3_000);
+    let mut second = Client::connect(&node.address(2)).unwrap();
+    assert_eq!(second.scan(ScanOptions::range(b"readings/oslo\0\0", b"readings0")).count(), 2_000);
+    fails(&node.ctl(&["del", "--prefix", "readings/"]), 1, "CROSS_REGION");
+    node.ctl(&["table", "drop", "readings"]).ok();
+    assert_eq!(node.ctl(&["keys"]).ok().replace('\n', ""), ALPHABET);
+}
+
+#[test]
+fn transactions_watches_and_leases_belong_to_one_region() {
+    let (_directory, node) = node(&[]);
+    let etcd = |region, key: &str| {
+        let body = format!(r#"{{"key":"{key}","value":"eA=="}}"#);
+        let head = format!(
+            "POST /v3/kv/put HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {}",
+            body.len()
+        );
+        exchange(&node.address(region), &format!("{head}\r\n\r\n{body}"))
+    };
+    // The first version of the key "pp".
+    assert!(etcd(1, "cHA=").starts_with("HTTP/1.1 200"));
+    fails(&node.ctl(&["region", "split", "m"]), 1, "a transaction or the etcd API has written");
+    node.ctl(&["compact"]).ok();
+    fails(
+        &node.ctl(&["region", "split", "m", "--dry-run"]),
+        1,
+        "a transaction or the etcd API has written",
+    );
+    node.ctl(&["put", "pp", "plain"]).ok();
+    let mut plain = Client::connect(&node.address(1)).unwrap();
+    let lease = plain.grant_lease(Duration::from_secs(600)).unwrap().id;
+    node.ctl(&["put", "b", "leased", "--lease", &lease.to_string()]).ok();
+    let mut watching = TcpStream::connect(node.address(1)).unwrap();
+    watching.write_all(b"WATCH a z\n").unwrap();
+    node.ctl(&["region", "split", "m"]).ok();
+
+    watching.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+    let mut lines = std::io::BufRead::lines(std::io::BufReader::new(watching));
+    assert!(
+        lines
+            .find_map(|line| Some(line.unwrap()).filter(|line| line.starts_with("ERR")))
+            .unwrap()
+            .contains("CROSS_REGION")
+    );
+    assert!(etcd(1, "cHA=").contains("the key belongs to region 2"));
+    assert!(etcd(2, "cHA=").contains("this port belongs to region 2"));
+    // A get leads this client to region 2. Its renewal must still reach the lease, which the child does not have.
+    plain.get(b"z").unwrap();
+    assert_eq!(plain.endpoint(), node.address(2));
+    assert!(plain.renew_lease(lease).unwrap().is_some());
+    assert_eq!(node.ctl(&["--region", "2", "--json", "lease", "list"]).ok(), "");
+    node.ctl(&["put", "y", "leased", "--ttl", "10m"]).ok();
+    assert_eq!(node.ctl(&["--region", "2", "--json", "lease", "list"]).ok().lines().count(), 1);
+    fails(&node.ctl(&["region", "split", "x"]), 1, "a transaction or the etcd API has written");
+}
+
+#[test]
+fn splits_are_refused_without_room_and_a_child_waits_for_its_port() {
+    let (_directory, node) = node(&["--request-memory", "400MiB"]);
+    fails(&node.ctl(&["checkpoint", "regions/5"]), 1, "the node itself uses regions");
+    let taken = TcpListener::bind(node.address(2)).unwrap();
+    std::thread::scope(|scope| {
+        let split = scope
+            .spawn(|| beachctl(&["--endpoints", &node.address(1), "region", "split", "m"], b""));
+        until("the log names the port", || node.log().contains("a port is in use"));
+        drop(taken);
+        split.join().unwrap().ok();
+    });
+    fails(&node.ctl(&["region", "split", "m"]), 1, "region 2 begins at this key already");
+    fails(&node.ctl(&["region", "split", "t"]), 1, "3 regions need --request-memory 480MiB");
+}
+
+#[test]
+fn checkpoints_of_all_regions_restore_to_a_cluster_without_overlap() {
+    let (directory, mut old) = node(&[]);
+    let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
+    old.ctl(&["checkpoint", &path("before")]).ok();
+    old.ctl(&["region", "split", "m"]).ok();
+    old.ctl(&["put", "z", "new"]).ok();
+    assert_eq!(old.ctl(&["checkpoint", &path("after")]).ok().lines().count(), 2);
+    assert_eq!(old.ctl(&["verify"]).ok().lines().count(), 2);
+    old.kill();
+
+    let restored = |id, first: &str, flags: &[&str]| {
+        let mut node = Node::new(directory.path(), id);
+        for (region, from, flags) in
+            [(RegionId(1), first, flags), (RegionId(2), "after.2", &[][..])]
+        {
+            let dir = if region.0 == 1 { node.data.clone() } else { node.data.join("regions/2") };
+            let peer = RegionId::FIRST.address_of(region, &node.peer.to_string()).unwrap();
+            let ran = program(beachd_program())
+                .args([
+                    "restore",
+                    "--no-start",
+                    "--from",
+                    &path(from),
+                    "--cluster-id",
+                    &region.name("new"),
+                    "--node-id",
+                    &id.to_string(),
+                ])
+                .args([
+                    "--listen",
+                    &node.address(region.0),
+                    "--peer-listen",
+                    &peer,
+                    "--data-dir",
+                    dir.to_str().unwrap(),
+                ])
+                .args(flags)
+                .output();
+            assert!(ran.as_ref().unwrap().status.success(), "{ran:?}");
+        }
+        node.start(&["--cluster-id", "new"]);
+        node
+    };
+    for (id, first, flags) in [(2, "after", &[][..]), (3, "before", &["--range-end", "m"])] {
+        let node = restored(id, first, flags);
+        until("the child is found", || node.ctl(&["get", "z"]).stdout == "new\n");
+        assert_eq!(node.ctl(&["keys"]).ok().replace('\n', ""), ALPHABET);
+        assert_eq!(
+            node.ctl(&["--json", "doctor", "--window", "100ms"])
+                .stdout
+                .matches("regions_overlap")
+                .count(),
+            0
+        );
+    }
+    let mut node = restored(4, "before", &[]);
+    let doctor =
+        || beachctl(&["--endpoints", &node.address(2), "doctor", "--window", "100ms"], b"");
+    until("doctor reports the overlap", || doctor().stdout.contains("--range-end m"));
+    node.kill();
+    recover(&node.data, &["--range-end", "m"]);
+    node.start(&["--cluster-id", "new"]);
+    until("region 1 ends at the child", || {
+        node.ctl(&["--json", "region", "list"]).stdout.contains(r#""end":"m""#)
+    });
+}
+
+#[test]
+fn router_divides_the_keys_among_separate_clusters() {
+    let [(_one, low), (_other, high)] = [node(&[]), node(&[])];
+    let record = |id, start: &[u8], end: &[u8], node: &Node| Region {
+        id: RegionId(id),
+        range: KeyRange::new(start, end),
+        addresses: vec![node.address(1)],
+        ..Region::default()
+    };
+    let map = [record(1, b"", b"m", &low), record(2, b"m", b"", &high)].iter().collect();
+    let mut regions = Regions::over_clusters(ClientOptions::new([""; 0]), map);
+    regions.put(b"b", b"low").unwrap();
+    regions.put(b"y", b"high").unwrap();
+    assert_eq!([&low, &high].map(|node| node.ctl(&["get", "y"]).ok()), ["yy\n", "high\n"]);
+    assert_eq!(
+        keys(&mut regions.scan(ScanOptions { page_entries: 5, ..ScanOptions::default() })),
+        (ALPHABET.into(), None)
+    );
+    assert_eq!(
+        keys(&mut regions.scan(ScanOptions { reverse: true, ..ScanOptions::range(b"k", b"o") })),
+        ("nmlk".into(), None)
+    );
+    assert_eq!(
+        regions.multi_get_at(&[b"b", b"y"], SequenceNumber::ZERO).unwrap_err().code(),
+        Some(ErrorCode::CrossRegion)
+    );
+    regions.delete_range(b"c", b"x").unwrap();
+    assert_eq!(keys(&mut regions.scan(ScanOptions::default())), ("abxyz".into(), None));
+}
+
+#[test]
+fn recovery_in_the_middle_of_a_split_keeps_the_keys_of_the_child() {
+    let (_directory, mut node) = node(&[]);
+    let obstacle = node.data.join("regions/2");
+    std::fs::create_dir(node.data.join("regions")).unwrap();
+    std::fs::write(&obstacle, "").unwrap();
+    let mut client = Client::connect(&node.address(1)).unwrap();
+    let split = RegionRequest::Split { key: b"m", child: RegionId(2), leader: NodeId::ZERO };
+    until("the split is stuck", || {
+        client.change_regions(split).is_err() && node.log().contains("split: failed")
+    });
+    let refusal = client.change_regions(RegionRequest::Host(RegionId(2))).unwrap_err();
+    assert!(refusal.to_string().contains("creating a region by a split"), "{refusal}");
+    node.kill();
+    std::fs::remove_file(obstacle).unwrap();
+    recover(&node.data, &[]);
+    node.start(&[]);
+    until("all keys are back", || node.ctl(&["keys"]).stdout.replace('\n', "") == ALPHABET);
+}
+
+fn recover(dir: &std::path::Path, flags: &[&str]) {
+    let mut command = program(beachd_program());
+    let ran = command
+        .args(["recover", "--force-new-cluster", "--yes"])
+        .args(flags)
+        .arg("--data-dir")
+        .arg(dir)
+        .output();
+    assert!(ran.as_ref().unwrap().status.success(), "{ran:?}");
+}
+
+#[test]
+fn commands_for_one_region_say_so() {
+    let (_directory, node) = node(&[]);
+    node.ctl(&["region", "split", "m"]).ok();
+    fails(&node.ctl(&["member", "remove", "1"]), 2, "several regions");
+    fails(&node.ctl(&["lease", "show", "5"]), 1, "--region N asks another region");
+    assert_eq!(node.ctl(&["compact"]).ok().lines().count(), 2);
+    let shows_snapshot = |limit| node.ctl(&["keys", "--limit", limit]).stderr.contains("(snapshot");
+    assert_eq!(["11", "12", "13"].map(shows_snapshot), [true, false, false]);
+    // The first attempt has reached only region 1.
+    node.ctl(&["user", "add", "ada"]).ok();
+    node.ctl(&["--region", "1", "user", "delete", "ada"]).ok();
+    node.ctl(&["user", "delete", "ada"]);
+    assert!(!node.ctl(&["--region", "2", "user", "list"]).ok().contains("ada"));
+}
+
+#[test]
+fn split_is_refused_if_the_cluster_uses_an_address_of_the_child() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = Node::new(directory.path(), 1);
+    node.peer = node.address(2).parse().unwrap();
+    node.start(&[]);
+    node.ctl(&["put", "a", "1"]).ok();
+    fails(&node.ctl(&["region", "split", "m"]), 1, "which the cluster uses already");
+}
