@@ -4,7 +4,7 @@
 #   bash scripts/swarm.sh                          run for one hour, with a random seed
 #   SECONDS_TOTAL=600 START_SEED=1 bash scripts/swarm.sh
 #
-# There are three rounds with different lengths of a simulation: 1, 5, and 0.3 virtual minutes of faults. The output is also in $OUT/swarm.log
+# Three rounds have 1, 5, and 0.3 virtual minutes of faults, and a fourth one splits and moves regions. The output is also in $OUT/swarm.log
 # (target/swarm), and files about failures are in $OUT/artifacts. Exit code 1: a round failed.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -18,9 +18,10 @@ OUT=${OUT:-target/swarm}
 [ "${BUILD:-yes}" = no ] || cargo build --release --package beach-tools --bin beach-sim
 mkdir -p "$OUT"
 echo "start seed $START_SEED, $SECONDS_TOTAL s, $JOBS processes, log in $OUT/swarm.log" | tee "$OUT/swarm.log"
-verdict=0 seed=$START_SEED share=$((SECONDS_TOTAL / 3))
-for minutes in 1 5 0.3; do
-  target/release/beach-sim swarm --seconds "$share" --jobs "$JOBS" --start-seed "$seed" --minutes "$minutes" \
+verdict=0 seed=$START_SEED share=$((SECONDS_TOTAL / 4))
+for round in 1 5 0.3 "0.07 --begin regions"; do
+  read -ra flags <<< "--minutes $round"
+  target/release/beach-sim swarm --seconds "$share" --jobs "$JOBS" --start-seed "$seed" "${flags[@]}" \
     --artifacts "$OUT/artifacts" 2>&1 | tee -a "$OUT/swarm.log" || verdict=1
   seed=$((seed + 1000000))
 done
