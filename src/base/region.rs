@@ -110,6 +110,13 @@ impl RegionId {
         first.unwrap_or(own)
     }
 
+    /// The further region that a cluster name such as `shore.2` may stand for.
+    #[must_use]
+    pub fn in_name(name: &str) -> Option<Self> {
+        let region = Self(name.rsplit_once('.')?.1.parse().ok()?);
+        (region.is_valid() && region != Self::FIRST).then_some(region)
+    }
+
     /// The port of region `other` on a machine where this region listens on `port`; `None` if there is no such port.
     #[must_use]
     pub fn port_of(self, other: Self, port: u16) -> Option<u16> {

@@ -27,6 +27,11 @@ impl Reserve {
         Self { bytes, added: 0, free_bytes: None, is_low: false, few_inodes: None }
     }
 
+    /// Changes the size. It counts from the next measurement on.
+    pub const fn resize(&mut self, bytes: u64) {
+        self.bytes = bytes;
+    }
+
     /// Records that `free_bytes` are free on the disk.
     pub const fn measured(&mut self, free_bytes: u64) {
         let more = if self.is_low { self.bytes / 8 } else { 0 };

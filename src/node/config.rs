@@ -119,6 +119,8 @@ pub struct Tuning {
     pub memtable_bytes: usize,
     /// Most memory of requests.
     pub request_memory: RequestMemory,
+    /// Free space below which puts are refused.
+    pub reserve_bytes: u64,
 }
 
 impl NodeConfig {

@@ -594,8 +594,8 @@ mod tests {
 
     #[test]
     fn a_newer_version_says_what_to_do() {
-        let error = decode("beachdb-identity 3\nwhatever\n").unwrap_err();
-        assert!(matches!(error, IdentityError::NewerVersion { found: 3, .. }));
+        let error = decode("beachdb-identity 4\nwhatever\n").unwrap_err();
+        assert!(matches!(error, IdentityError::NewerVersion { found: 4, .. }));
         assert!(
             error.to_string().contains("use the newer beachd that wrote this directory"),
             "{error}"

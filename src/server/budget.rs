@@ -35,6 +35,7 @@ impl<'a> Budget<'a> {
             history_ns: crate::nanos(self.config.get(&settings::HISTORY)),
             memtable_bytes: usize::try_from(self.memtable_bytes()).unwrap_or(usize::MAX),
             request_memory: self.request_memory(),
+            reserve_bytes: self.reserve_bytes(),
         }
     }
 
@@ -57,7 +58,7 @@ impl<'a> Budget<'a> {
     }
 
     /// The free space that a restart of all regions may need: for each one a memtable, and a segment or the largest group and its table.
-    pub fn reserve_bytes(self) -> u64 {
+    fn reserve_bytes(self) -> u64 {
         self.regions
             * (self.segment_bytes().max(2 * MAX_GROUP_BYTES as u64) + self.memtable_bytes())
     }

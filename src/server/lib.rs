@@ -131,7 +131,9 @@ pub enum ServerError {
     #[error(transparent)]
     Home(#[from] HomeError),
     /// A configured port is too high or too low for a region.
-    #[error("region {region} has no port at its distance from {address}; choose other ports")]
+    #[error(
+        "the port of region {region}, derived from {address}, is out of range; choose other ports"
+    )]
     NoPort {
         /// The region.
         region: RegionId,
@@ -236,7 +238,7 @@ fn serve(reloader: Reloader, restore: Option<&RestoreArgs>) -> Result<(), Server
         beachdb_node::clear_removed(&*disk, &dir)?;
         started();
     }
-    regions.wait()
+    regions.wait(config.get(&settings::DRAIN_TIMEOUT))
 }
 
 fn warn_of_open_ports(config: &Config) {

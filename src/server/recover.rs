@@ -47,7 +47,7 @@ pub struct RecoverArgs {
     /// Address that other nodes connect to [default: unchanged]
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     pub advertise_peer: Option<String>,
-    /// For a region whose copy lacks a split: drop its keys from KEY on, which belong to another region now
+    /// Delete KEY and all later keys; use this if the replica missed a split that gave them to another region
     #[arg(long, value_name = "KEY", value_parser = crate::restore::range_end)]
     pub range_end: Option<Box<[u8]>>,
     /// Do not ask for confirmation

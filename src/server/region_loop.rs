@@ -178,6 +178,8 @@ impl Unopened {
             log::info!("regions: deleting the files of a removed replica dir={:?}", place.dir);
             return Ok(beachdb_node::clear_removed(&*disk, &place.dir)?);
         }
+        // A closed terminal ends the loops, too.
+        regions.stop();
         // Dropping it would wait for the helper threads: for a compaction of minutes whose result is no longer needed, or for a thread
         // that is stuck in the kernel or in a resolver. The end of the process ends them, and harms the data no more than a kill.
         std::mem::forget(event_loop);
@@ -291,8 +293,8 @@ fn open_node(
     node.logins = config.get(&settings::AUTH);
     node.boot_id = os::boot_id();
     node.segment_bytes = budget.segment_bytes();
-    node.reserve_bytes = budget.reserve_bytes();
     let tuning = budget.tuning();
+    node.reserve_bytes = tuning.reserve_bytes;
     node.memtable_bytes = tuning.memtable_bytes;
     node.request_memory = tuning.request_memory;
     node.snapshot_rate = tuning.snapshot_rate;

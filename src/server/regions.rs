@@ -17,7 +17,8 @@ use crate::region_loop::{self, Advertised, Process};
 use crate::reload::Reloader;
 use beachdb_base::RegionId;
 use beachdb_base::region::Region;
-use beachdb_env::os;
+use beachdb_env::Clock;
+use beachdb_env::os::{self, OsClock};
 use beachdb_node::Neighbors;
 use mio::{Events, Interest, Poll, Token, Waker};
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -27,6 +28,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
 
 /// See the module.
 pub(crate) struct Regions {
@@ -34,7 +36,7 @@ pub(crate) struct Regions {
     /// The configured addresses, with the ports that the system has picked.
     pub first_ports: Addresses,
     pub first_advertised: Advertised,
-    /// SIGTERM or SIGINT has come.
+    /// SIGTERM or SIGINT has come, or a loop has ended that was not removed.
     is_stopping: Arc<AtomicBool>,
     /// Counts the changes of `table`.
     version: AtomicU64,
@@ -101,6 +103,10 @@ impl Regions {
         self.is_stopping.load(Ordering::SeqCst)
     }
 
+    pub fn stop(&self) {
+        self.change(|_| self.is_stopping.store(true, Ordering::SeqCst));
+    }
+
     /// The number of regions in the process.
     pub fn count(&self) -> usize {
         let table = self.table();
@@ -165,7 +171,8 @@ impl Regions {
     }
 
     /// The main thread has no region, or no longer. Returns when the process was asked to stop and all other loops have ended.
-    pub fn wait(&self) -> Result<(), ServerError> {
+    /// They have `drain_timeout` for that, even if they are still opening their directories.
+    pub fn wait(&self, drain_timeout: Duration) -> Result<(), ServerError> {
         if self.table().threads.is_empty() && self.is_stopping() {
             return self.take_failure().map_or(Ok(()), Err);
         }
@@ -178,6 +185,7 @@ impl Regions {
             table.has_first = false;
             table.records.remove(&None);
         });
+        let (clock, mut stopping_since) = (OsClock::new(), None);
         loop {
             let mut table = self.table();
             if let Some(failure) = table.failure.take() {
@@ -187,7 +195,13 @@ impl Regions {
                 return Ok(());
             }
             drop(table);
-            match poll.poll(&mut events, None) {
+            let now = clock.now();
+            let waited = self.is_stopping().then(|| now.since(*stopping_since.get_or_insert(now)));
+            let left = waited.map(|ns| drain_timeout.saturating_sub(Duration::from_nanos(ns)));
+            if left.is_some_and(|left| left.is_zero()) {
+                return Err(ServerError::DrainTimeout(drain_timeout));
+            }
+            match poll.poll(&mut events, left) {
                 Err(error) if error.kind() != io::ErrorKind::Interrupted => {
                     return Err(error.into());
                 }

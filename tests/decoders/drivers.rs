@@ -101,6 +101,7 @@ pub fn batch(data: &[u8]) {
                 | Op::Access(_)
                 | Op::Floor(_)
                 | Op::Lease(_)
+                | Op::Keys(_)
         )
     });
     assert!(!internal || batch.check_user().is_err(), "internal kinds are refused from users");
@@ -109,6 +110,9 @@ pub fn batch(data: &[u8]) {
     }
     if let Some(change) = batch.lease() {
         assert_eq!(WriteBatch::lease(&change).as_bytes(), data, "one spelling of {change}");
+    }
+    if let Some(change) = batch.keys() {
+        assert_eq!(WriteBatch::keys(&change).as_bytes(), data, "one spelling of {change:?}");
     }
     if internal {
         return;

@@ -22,9 +22,9 @@
 
 use crate::Action;
 use crate::cluster::Cluster;
-use crate::directory::regions::REGIONS_DIR;
 use crate::identity;
 use crate::replica::jobs::JobOwner;
+use crate::replica::region_dirs::REGIONS_DIR;
 use crate::replica::state_machine::StateMachine;
 use crate::replica::{Phase, Replica};
 use crate::requests::Requests;

@@ -4,10 +4,10 @@
 //! itself, and has the other regions *locate* the new addresses. Each step can be repeated.
 
 use crate::cluster::Cluster;
-use crate::directory::regions::{self, HomeError};
 use crate::replica::Replica;
 use crate::replica::jobs::JobOwner;
 use crate::replica::peers::NO_LEADER_RETRY_MS;
+use crate::replica::region_dirs::{self, HomeError};
 use crate::replica::state_machine::StateMachine;
 use crate::requests::Requests;
 use crate::requests::admission::{Arrival, BusyReason, Ticket};
@@ -132,7 +132,7 @@ fn host<L: LogStore, S: StateMachine>(
     let Some(own) = replica.region().filter(|_| replica.is_member() && replica.has_caught_up())
     else {
         return Err(refusal(format!(
-            "this port of node {node_id} is not that of a working member; ask one of its other regions"
+            "this replica of node {node_id} is not a member, or has not caught up; use the port of another region on this node"
         )));
     };
     if let Some(why) =
@@ -149,7 +149,7 @@ fn host<L: LogStore, S: StateMachine>(
     identity.check_settings().map_err(|error| refusal(error.to_string()))?;
     let (disk, root) = (replica.env.disk.clone(), replica.config.root().to_path_buf());
     Ok(Box::new(move || {
-        let is_further = regions::host(&*disk, &root, region, identity);
+        let is_further = region_dirs::host(&*disk, &root, region, identity);
         let hosted: Hosted = is_further.map(|is| is.then_some(Action::StartRegion(region)));
         Box::new(hosted)
     }))
@@ -187,7 +187,7 @@ fn drop_replica<L: LogStore, S: StateMachine>(
     let (disk, dir) = (replica.env.disk.clone(), replica.config.dir.clone());
     Ok(Box::new(move || {
         let hosted: Hosted =
-            regions::mark_removed(&*disk, &dir, identity).map(|()| Some(Action::Removed));
+            region_dirs::mark_removed(&*disk, &dir, identity).map(|()| Some(Action::Removed));
         Box::new(hosted)
     }))
 }

@@ -5,17 +5,17 @@
 //!  the leader:  the members ─▶ search the child's keys for those of transactions ─▶ flush ─▶ the members again ─▶ propose
 //! ```
 //!
-//! A check ends before the flush. The flush makes the one in the split short, and with it the pause of the writes.
+//! A check ends before the flush. Flushing in advance shortens the flush during the split, so writes pause for less time.
 //!
 //! Invariant: no key of the child was last written by a transaction, because versions, leases, and etcd's revisions stay with the
 //! parent. The search reads a snapshot. Apply reports the transactions after it, and the leader reads the rest of its log.
 
 use crate::Action;
 use crate::cluster::Cluster;
-use crate::directory::regions::probe_links;
 use crate::identity::is_cluster_id;
 use crate::replica::jobs::JobOwner;
 use crate::replica::peers::NO_LEADER_RETRY_MS;
+use crate::replica::region_dirs::probe_links;
 use crate::replica::state_machine::{Lookup, ReadFault, SliceRange, StateMachine, VersionedSlice};
 use crate::replica::{Phase, Replica};
 use crate::requests::Requests;
@@ -456,7 +456,7 @@ fn child_member<L: LogStore, S: StateMachine>(
     let moved = |address: &str, flag: &str| {
         parent.address_of(child, address).ok_or_else(|| match address {
             "" => refusal(format!("node {node} has no address at which others can find its regions; start it with {flag} HOST:PORT")),
-            _ => refusal(format!("region {child} needs a port that is too far above {address} on node {node}")),
+            _ => refusal(format!("the port of region {child} on node {node}, derived from {address}, is out of range")),
         })
     };
     Ok(Member {

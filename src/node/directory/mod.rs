@@ -2,7 +2,6 @@
 
 pub mod open;
 pub mod recover;
-pub mod regions;
 pub mod rejoin;
 pub mod restore;
 pub mod verify;

@@ -37,6 +37,7 @@ use crate::directory::open::superseded;
 use crate::directory::rejoin::{DAMAGED, has_data};
 use crate::identity;
 use crate::identity::{IdentityFile, NAME};
+use crate::replica::region_dirs::append_entries;
 use crate::{Identity, IdentityError, Replicated};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::{
@@ -50,9 +51,7 @@ use beachdb_engine::{Engine, EngineOptions};
 use beachdb_env::{Disk, Env, IoError, LockGuard};
 use beachdb_raft::LogStore;
 use beachdb_raft::LogView;
-use beachdb_raft::{Entry, HardState, IoId, Persist};
 use beachdb_raft_log::{LogImage, RaftLog, RaftLogError};
-use bytes::Bytes;
 use std::path::{Path, PathBuf};
 
 /// The incarnation of a node without an IDENTITY that can be read, until its log has said it: none is 0.
@@ -376,24 +375,6 @@ pub(crate) fn append_alone(
     let payloads = std::iter::once(only(member).to_entry()).chain(keys).collect();
     append_entries(&mut log, cluster, at, payloads);
     log.close_blocking()
-}
-
-/// Submits the entries with which the history of `cluster` begins, from this index on and in this term.
-pub(super) fn append_entries(
-    log: &mut RaftLog,
-    cluster: ClusterUid,
-    (first, term): (LogIndex, Term),
-    payloads: Vec<Bytes>,
-) {
-    let entry = |(index, payload)| Entry { index: LogIndex(index), term, payload };
-    log.use_reserve();
-    log.set_cluster(cluster);
-    log.submit(Persist {
-        io: IoId(1),
-        hard_state: Some(HardState { term, vote: None }),
-        truncate_from: None,
-        entries: (first.0..).zip(payloads).map(entry).collect(),
-    });
 }
 
 /// The log may restart only after a snapshot that survives every crash, and what was read of the engine may be in the page cache

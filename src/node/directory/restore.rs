@@ -23,6 +23,7 @@
 use crate::directory::recover::append_alone;
 use crate::identity;
 use crate::identity::{IdentityFile, NAME};
+use crate::replica::region_dirs::empty;
 use crate::{Identity, IdentityError};
 use beachdb_base::limits::{MAX_STORED_INDEX, RECOVERED_TERM_STEP};
 use beachdb_base::region::KeysChange;
@@ -30,7 +31,7 @@ use beachdb_base::{ClusterUid, LogIndex, Member, MemberRole, MembershipError, No
 use beachdb_engine::checkpoint::{CheckpointError, Description, ENGINE_DIR, Origin, Transfer};
 use beachdb_engine::manifest::table_file_name;
 use beachdb_engine::{Scrub, ScrubReport, checkpoint};
-use beachdb_env::{Disk, Env, IoError, IoResult, OpenMode};
+use beachdb_env::{Disk, Env, IoError, OpenMode};
 use beachdb_raft_log::RaftLogError;
 use beachdb_wal as wal;
 use beachdb_wal::{LogKind, WalError};
@@ -266,15 +267,4 @@ fn check_target(disk: &dyn Disk, dir: &Path) -> Result<(), RestoreError> {
         None => Ok(()),
         Some(entry) => Err(RestoreError::NotEmpty { dir: dir.to_path_buf(), entry }),
     }
-}
-
-/// Removes what an interrupted run made in `dir`, durably.
-pub(super) fn empty(disk: &dyn Disk, dir: &Path) -> IoResult<()> {
-    if !disk.exists(dir)? {
-        return Ok(());
-    }
-    for entry in disk.list(dir)?.iter().filter(|entry| !entry.is_dir) {
-        disk.remove(&dir.join(&entry.name))?;
-    }
-    disk.sync_dir(dir)
 }

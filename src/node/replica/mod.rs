@@ -61,6 +61,7 @@ pub mod quorum_path;
 pub mod raft_steps;
 pub mod rate_limited_events;
 pub mod read_faults;
+pub mod region_dirs;
 pub mod region_rows;
 pub mod replicated;
 pub mod sessions;
@@ -333,6 +334,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         self.config.request_memory = tuning.request_memory;
         self.config.memtable_bytes = tuning.memtable_bytes;
         self.machine.set_memtable_bytes(tuning.memtable_bytes);
+        self.config.reserve_bytes = tuning.reserve_bytes;
+        self.space.set_reserve(tuning.reserve_bytes);
         self.sender.set_rate(now, tuning.snapshot_rate);
         if self.config.cache_bytes != tuning.cache_bytes {
             self.config.cache_bytes = tuning.cache_bytes;

@@ -328,9 +328,11 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         let Identity { node_id, cluster_id, .. } = &self.identity;
         let reply = HelloReply::with_limits(*node_id, cluster_id, self.config.idle_timeout_ms);
         let own = self.replicated.regions().own();
+        let joins_region = self.config.root.is_some()
+            || self.config.bootstrap == Bootstrap::Join && RegionId::in_name(cluster_id).is_some();
         Response::Hello(match self.knows_region() {
             true if own.epoch > 0 || self.is_beside_others() => reply.in_region(own.id),
-            false if self.config.root.is_some() || self.replicated.regions().id().is_some() => {
+            false if joins_region || self.replicated.regions().id().is_some() => {
                 reply.in_region(RegionId::ZERO)
             }
             _ => reply,

@@ -39,7 +39,7 @@ const SNAPSHOT_QUEUE_BYTES: usize = 16 << 20;
 
 /// Election timeouts without a piece after which a transfer is forgotten, and its space given back.
 const FORGET_TIMEOUTS: u64 = 60;
-const SPLITTING: &str = "this node is creating a region from its present state";
+const SPLITTING: &str = "this node is applying a split";
 
 /// Transfers since start-up, for STATUS.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize)]
@@ -408,7 +408,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
     }
 
     /// A split needs the state before its entry.
-    const fn refuses_snapshots(&self) -> bool {
+    fn refuses_snapshots(&self) -> bool {
         self.split.is_waiting() && !beachdb_base::planted!(SnapshotDuringSplit)
     }
 

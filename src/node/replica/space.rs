@@ -85,6 +85,10 @@ struct Check {
 }
 
 impl Space {
+    pub const fn set_reserve(&mut self, bytes: u64) {
+        self.reserve.resize(bytes);
+    }
+
     pub fn new(reserve_bytes: u64, data_dir: Option<DataDir>) -> Self {
         Self {
             reserve: Reserve::new(reserve_bytes),

@@ -13,8 +13,8 @@
 //!
 //! A failed job is repeated every second, and apply waits until it succeeds. The node reports that it is not ready.
 
-use crate::directory::regions::{self, HomeError, NewChild};
 use crate::replica::jobs::JobOwner;
+use crate::replica::region_dirs::{self, HomeError, NewChild};
 use crate::replica::state_machine::StateMachine;
 use crate::replica::{Phase, Replica};
 use crate::{Action, FatalError, Identity};
@@ -60,7 +60,7 @@ struct FirstCampaign {
 
 impl Splitting {
     /// Whether apply waits for a child.
-    pub const fn is_waiting(&self) -> bool {
+    pub fn is_waiting(&self) -> bool {
         self.waiting.is_some() && !beachdb_base::planted!(ChildFromLaterState)
     }
 
@@ -157,7 +157,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             segment_bytes: self.config.segment_bytes,
         };
         let (env, root) = (self.env.clone(), self.config.root().to_path_buf());
-        let job = Box::new(move || Box::new(regions::create_child(&env, &root, &child)) as _);
+        let job = Box::new(move || Box::new(region_dirs::create_child(&env, &root, &child)) as _);
         self.jobs.submit(JobOwner::Split, Lane::Flush, job);
         waiting.submit_at = None;
     }

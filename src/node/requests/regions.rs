@@ -76,7 +76,7 @@ impl Requests {
         );
         if needs_one_order && *id != RegionId::FIRST && !self.routers.contains(&conn) {
             let first = replica.region_map().get(RegionId::FIRST).cloned();
-            let why = "transactions, watches, and leases of clients without REGIONS belong to";
+            let why = "a client that has not sent REGIONS can use transactions, watches, and leases only in";
             return Err(self.moved(conn, opcode, first, why, true));
         }
         let (checked, snapshot) = match *request {

@@ -46,7 +46,7 @@ pub fn checkpoint(session: &mut Session, args: &Checkpoint) -> Result<(), Failur
         return checkpoint_here(session, args, &args.dir);
     };
     eprintln!(
-        "beachctl: each region gets a checkpoint of its own, and they are of different moments"
+        "beachctl: each region gets its own checkpoint, and the checkpoints are taken at different times"
     );
     let dir = args.dir.trim_end_matches('/');
     regions

@@ -11,7 +11,9 @@ fn three_nodes() -> (TempDir, Vec<Node>, Vec<String>) {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes: Vec<Node> = (1..=3).map(|id| Node::new(directory.path(), id)).collect();
     let list: Vec<String> = nodes.iter().map(|node| format!("{}={}", node.id, node.peer)).collect();
-    nodes.iter_mut().for_each(|node| node.start(&["--initial-cluster", &list.join(",")]));
+    nodes.iter_mut().for_each(|node| {
+        node.start(&["--initial-cluster", &list.join(","), "--election-timeout", "2s"])
+    });
     nodes[0].ctl(&["put", "first", "1"]).ok();
     let endpoints = nodes.iter().map(|node| node.address(1)).collect();
     (directory, nodes, endpoints)
@@ -36,9 +38,9 @@ fn rules(node: &Node) -> Vec<String> {
         .collect()
 }
 
-fn term(address: &str) -> Value {
-    let status = beachdb_client::Client::connect(address).unwrap().status().unwrap();
-    serde_json::from_str::<Value>(&status).unwrap()["term"].clone()
+fn status(address: &str) -> Value {
+    serde_json::from_str(&beachdb_client::Client::connect(address).unwrap().status().unwrap())
+        .unwrap()
 }
 
 #[test]
@@ -47,10 +49,9 @@ fn splits_under_load_survive_a_lost_node_and_a_wiped_disk() {
     let load = Counters::start(&endpoints, &KEYS);
     split(&nodes[0], &["h"]);
     split(&nodes[0], &["t"]);
-    let mut leaders = Vec::new();
     until("each node leads one region", || {
         nodes[0].ctl(&["region", "balance", "--yes"]);
-        leaders =
+        let leaders: Vec<u64> =
             nodes[0].regions().iter().map(|region| region["leader"].as_u64().unwrap()).collect();
         (1..=3).all(|node| leaders.contains(&node))
     });
@@ -60,13 +61,19 @@ fn splits_under_load_survive_a_lost_node_and_a_wiped_disk() {
     );
 
     // The loss of a node starts an election only in the region that it led.
-    let others = || (1..=3).filter(|region| leaders[*region as usize - 1] != 3);
-    let terms: Vec<Value> = others().map(|region| term(&nodes[0].address(region))).collect();
+    let status = |region| status(&nodes[0].address(region));
+    let others: Vec<_> = (1..=3)
+        .map(|region| (region, status(region)))
+        .filter(|(_, status)| status["leader"] != 3)
+        .collect();
     nodes[2].kill();
     for key in KEYS {
         router(&endpoints).put(format!("{key}2").as_bytes(), b"").unwrap();
     }
-    assert!(terms[0].is_u64() && others().map(|region| term(&nodes[0].address(region))).eq(terms));
+    for (region, before) in others {
+        assert!(before["term"].is_u64() && before["leader"].is_u64(), "{before}");
+        assert_eq!(self::status(&nodes[0].address(region))["term"], before["term"]);
+    }
     fails(&nodes[0].ctl(&["region", "split", "c"]), 3, "node 3 does not answer");
 
     std::fs::remove_dir_all(&nodes[2].data).unwrap();
@@ -140,12 +147,8 @@ fn six_nodes_move_every_replica_under_load() {
         let peer = new.peer.to_string();
         nodes.push(new);
         for region in [first_region, first_region % 3 + 1, (first_region + 1) % 3 + 1] {
-            let known: Vec<String> = nodes
-                .iter()
-                .rev()
-                .map(|node| node.listen.to_string())
-                .filter(|at| *at != nodes[from as usize + 2].listen.to_string())
-                .collect();
+            let known: Vec<String> =
+                nodes.iter().rev().map(|node| node.listen.to_string()).collect();
             let (known, words) =
                 (known.join(","), [region, from, from + 3].map(|number| number.to_string()));
             let mut args = vec![
@@ -175,7 +178,7 @@ fn six_nodes_move_every_replica_under_load() {
                 std::fs::read_dir(dir.join("raft")).unwrap().count() == 0
             });
         }
-        assert_eq!(old.stop(), Some(0));
+        assert_eq!(old.stop(libc::SIGTERM), Some(0));
     }
     nodes[4].kill();
     nodes[4].start(&["--cluster-id", "beachdb.3"]);
@@ -201,7 +204,7 @@ fn node_starts_after_its_first_region_has_moved_away_and_takes_it_back() {
         "--join --cluster-id beachdb",
     );
     ctl(&["region", "move", "1", "--from", "1", "--to", "2", "--peer", &two.peer.to_string()]).ok();
-    assert_eq!(one.stop(), Some(0));
+    assert_eq!(one.stop(libc::SIGTERM), Some(0));
     one.start(&[]);
     assert_eq!(ctl(&["get", "a"]).ok(), "1\n");
     ctl(&["region", "add", "1", "--to", "1"]).ok();

@@ -3,7 +3,7 @@
 use crate::common::{Ran, SMALL_SEGMENTS, beachctl, beachd_program, program, signal};
 use beachdb_base::RegionId;
 use beachdb_base::conditions::Expect;
-use beachdb_client::{ClientOptions, Regions};
+use beachdb_client::{Client, ClientOptions, Regions};
 use serde_json::Value;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -38,6 +38,10 @@ impl Node {
 
     /// Starts it, and waits until a port answers.
     pub fn start(&mut self, args: &[&str]) {
+        self.start_on(Stdio::null(), args);
+    }
+
+    pub fn start_on(&mut self, stdin: Stdio, args: &[&str]) {
         let log = std::fs::File::options()
             .create(true)
             .append(true)
@@ -49,16 +53,16 @@ impl Node {
             .args(["--listen", &self.listen.to_string(), "--peer-listen", &self.peer.to_string()])
             .args(["--http", "off", "--heartbeat", "50ms"])
             .args(args)
+            .stdin(stdin)
             .stdout(Stdio::null())
             .stderr(log)
             .spawn();
         self.process = Some(child.unwrap());
-        until("a port answers", || {
-            (1..=3).any(|n| {
-                beachctl(&["--endpoints", &self.address(n), "--timeout", "300ms", "ping"], b"").code
-                    == Some(0)
-            })
-        });
+        let options = |n| ClientOptions {
+            timeout: Duration::from_millis(100),
+            ..ClientOptions::new([self.address(n)])
+        };
+        until("a port answers", || (1..=3).any(|n| Client::with_options(options(n)).is_ok()));
     }
 
     pub fn address(&self, region: u64) -> String {
@@ -91,11 +95,12 @@ impl Node {
         }
     }
 
-    /// SIGTERM; returns the exit code.
-    pub fn stop(&mut self) -> Option<i32> {
-        let mut child = self.process.take().unwrap();
-        signal(&child, libc::SIGTERM);
-        child.wait().unwrap().code()
+    /// Sends the signal, and returns the exit code.
+    pub fn stop(&mut self, with: i32) -> Option<i32> {
+        let child = self.process.as_mut().unwrap();
+        signal(child, with);
+        until("the process ends", || child.try_wait().unwrap().is_some());
+        self.process.take().unwrap().wait().unwrap().code()
     }
 
     pub fn log(&self) -> String {

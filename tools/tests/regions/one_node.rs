@@ -8,6 +8,7 @@ use beachdb_base::{NodeId, RegionId, SequenceNumber};
 use beachdb_client::{Client, ClientOptions, ErrorCode, RegionRequest, Regions, Scan, ScanOptions};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -94,7 +95,7 @@ fn routers_and_older_clients_find_every_key_after_splits() {
     node.start(&[]);
     assert_eq!(node.ctl(&["keys"]).ok().replace('\n', ""), ALPHABET);
     assert_eq!(node.ctl(&["--cluster", "beachdb", "get", "u"]).ok(), "2\n");
-    assert_eq!(node.stop(), Some(0));
+    assert_eq!(node.stop(libc::SIGTERM), Some(0));
     let child = node.data.join("regions/2");
     let tools = [env!("CARGO_BIN_EXE_wal_dump"), env!("CARGO_BIN_EXE_manifest_dump")];
     for (tool, part) in tools.into_iter().zip(["raft", "engine"]) {
@@ -362,4 +363,31 @@ fn split_is_refused_if_the_cluster_uses_an_address_of_the_child() {
     node.start(&[]);
     node.ctl(&["put", "a", "1"]).ok();
     fails(&node.ctl(&["region", "split", "m"]), 1, "which the cluster uses already");
+}
+
+#[test]
+fn closed_terminal_ends_the_process() {
+    for is_split in [false, true] {
+        let directory = tempfile::tempdir().unwrap();
+        let mut node = Node::new(directory.path(), 1);
+        let master = std::fs::File::options().read(true).write(true).open("/dev/ptmx").unwrap();
+        // SAFETY: `master` is open, and the descriptor that the second call returns has no other owner.
+        let terminal = unsafe {
+            assert_eq!(libc::unlockpt(master.as_raw_fd()), 0);
+            let peer = libc::ioctl(
+                master.as_raw_fd(),
+                libc::TIOCGPTPEER,
+                libc::O_RDWR | libc::O_NOCTTY | libc::O_CLOEXEC,
+            );
+            assert!(peer >= 0);
+            OwnedFd::from_raw_fd(peer)
+        };
+        node.start_on(terminal.into(), &[]);
+        node.ctl(&["put", "a", "1"]).ok();
+        if is_split {
+            node.ctl(&["region", "split", "m"]).ok();
+        }
+        drop(master);
+        assert_eq!(node.stop(libc::SIGHUP), Some(0));
+    }
 }

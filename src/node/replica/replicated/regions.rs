@@ -48,6 +48,10 @@ impl Replicated {
     ) -> Outcome {
         self.uses(FEATURE_REGIONS | FEATURE_RANGE_DELETES);
         let changed = self.change_regions(machine, change);
+        if let (KeysChange::Shrink(_), Err(refusal)) = (change, &changed) {
+            // No client waits for this entry.
+            log::warn!("regions: --range-end has changed nothing reason={:?}", refusal.to_string());
+        }
         self.sessions.set_region(self.regions.id());
         let mut deletes = WriteBatch::new();
         if let Ok((_, Some(lost))) = &changed {

@@ -17,7 +17,7 @@ pub enum Region {
     Move(Move),
     /// Spread the leaders of the regions over the nodes
     Balance(Balance),
-    /// Give members the replicas that they lack, and store the present addresses in all regions
+    /// Rebuild missing replicas, and update the addresses in all regions
     Repair(Wait),
 }
 

@@ -9,7 +9,7 @@ pub(crate) const PAGES: &[Page] = &[
         notes: &[
             "A region has the keys from FROM up to but excluding TO. SIZE is that of the leader's tables and memtables. The command \
              counts the writes for one second.",
-            "A scan reads one region after the other. Each region's part is of one moment, but the whole scan is not.",
+            "A scan reads one region after the other. Each region's part is a consistent snapshot, but the whole scan is not.",
         ],
         json: &[
             "One line per region:",
@@ -25,8 +25,8 @@ pub(crate) const PAGES: &[Page] = &[
         ],
         notes: &[
             "Regions help only if the event loop of one leader is the bottleneck, and the nodes have idle cores. A split cannot be undone.",
-            "Region N listens 100 * (N - 1) above each configured port. All members must be connected voters.",
-            "Batches, range deletes, transactions, watches, and mget must each lie in one region afterwards. The split is refused if a \
+            "The ports of region N are those of region 1 plus 100 * (N - 1). All members must be connected voters.",
+            "Batches, range deletes, transactions, watches, and mget must each stay within one region afterwards. The split is refused if a \
              transaction or the etcd API has written one of the keys that would move.",
         ],
         json: &[r#"{"parent","child","kept_bytes","moved_bytes","leader"}"#],

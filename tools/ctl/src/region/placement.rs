@@ -54,7 +54,7 @@ impl Anchor {
             let moved = self.region.address_of(region, address);
             moved.ok_or_else(|| {
                 Failure::Failed(format!(
-                    "region {region} has no port at its distance from {address}"
+                    "the port of region {region}, derived from {address}, is out of range"
                 ))
             })
         };
@@ -229,7 +229,7 @@ fn drop_replica(
         status["incarnation"].as_str().and_then(|hex| u64::from_str_radix(hex, 16).ok());
     let Some(incarnation) = incarnation.filter(|_| is_of_region && member(members, node).is_none())
     else {
-        return Err(Failure::Failed(format!("{address} is not that replica")));
+        return Err(Failure::Failed(format!("the replica at {address} is not the expected one")));
     };
     let mut replica = Client::with_options(session.options(&[address.to_owned()]))?;
     replica.set_timeout(REPLICA_PATIENCE);
@@ -319,7 +319,7 @@ fn replace_lost(there: &mut Session, args: &Replace) -> Result<(), Failure> {
     let until = Instant::now() + REPLICA_PATIENCE;
     while !make_voter(there, args)?.1 {
         if Instant::now() >= until {
-            return Err(Failure::NotServed("the leader still hears the old replica".into()));
+            return Err(Failure::NotServed("the old replica still responds to the leader".into()));
         }
         std::thread::sleep(PAUSE);
     }

@@ -14,18 +14,18 @@
 //! - A split never replaces a removed replica, because the new one would have the same incarnation without the votes. Only
 //!   [`host`] does, with a new incarnation.
 
-use crate::directory::recover::append_entries;
 use crate::identity::{self, IdentityFile, NAME, PARTS};
 use crate::{Identity, IdentityError};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::RECOVERED_TERM_STEP;
 use beachdb_base::region::{KeysChange, Split};
-use beachdb_base::{LogIndex, Membership, RegionId, Term};
+use beachdb_base::{ClusterUid, LogIndex, Membership, RegionId, Term};
 use beachdb_engine::EngineError;
 use beachdb_engine::checkpoint::{ENGINE_DIR, PinnedTables};
 use beachdb_env::{Disk, Env, IoError, IoResult, LockGuard, OpenMode};
-use beachdb_raft::LogStore;
+use beachdb_raft::{Entry, HardState, IoId, LogStore, Persist};
 use beachdb_raft_log::{RaftLog, RaftLogError};
+use bytes::Bytes;
 use std::path::{Path, PathBuf};
 
 /// The directory in `DATA` that has the further regions.
@@ -184,6 +184,24 @@ fn write_log(env: &Env, dir: &Path, child: &NewChild) -> Result<(), RaftLogError
     log.close_blocking()
 }
 
+/// Submits the entries with which the history of `cluster` begins, from this index on and in this term.
+pub(crate) fn append_entries(
+    log: &mut RaftLog,
+    cluster: ClusterUid,
+    (first, term): (LogIndex, Term),
+    payloads: Vec<Bytes>,
+) {
+    let entry = |(index, payload)| Entry { index: LogIndex(index), term, payload };
+    log.use_reserve();
+    log.set_cluster(cluster);
+    log.submit(Persist {
+        io: IoId(1),
+        hard_state: Some(HardState { term, vote: None }),
+        truncate_from: None,
+        entries: (first.0..).zip(payloads).map(entry).collect(),
+    });
+}
+
 /// Creates an empty replica of a region, which waits to be added, unless the machine has a replica. Returns whether that replica is in
 /// `root/regions`. Blocks.
 pub(crate) fn host(
@@ -253,5 +271,16 @@ fn lock(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn LockGuard>, HomeError> {
 
 /// Removes the files of the engine and the log, durably. Their directories remain, because they may be mounts.
 fn remove_parts(disk: &dyn Disk, dir: &Path) -> IoResult<()> {
-    PARTS.iter().try_for_each(|part| super::restore::empty(disk, &dir.join(part)))
+    PARTS.iter().try_for_each(|part| empty(disk, &dir.join(part)))
+}
+
+/// Removes the files in `dir`, durably.
+pub(crate) fn empty(disk: &dyn Disk, dir: &Path) -> IoResult<()> {
+    if !disk.exists(dir)? {
+        return Ok(());
+    }
+    for entry in disk.list(dir)?.iter().filter(|entry| !entry.is_dir) {
+        disk.remove(&dir.join(&entry.name))?;
+    }
+    disk.sync_dir(dir)
 }
