@@ -104,7 +104,7 @@ impl Faults {
         }
     }
 
-    pub fn step(&mut self, world: &mut World, operator: &Operator) -> Verdict {
+    pub fn step(&mut self, world: &mut World, operator: &mut Operator) -> Verdict {
         let now_ms = world.now_ms;
         for machine in &mut world.machines {
             if machine.full_until_ms.is_some_and(|until| until <= now_ms) {
@@ -120,6 +120,11 @@ impl Faults {
             .aimed
             .extract_if(.., |(node, parent, _)| waits_at_split(world, *node, *parent).is_some());
         due.collect::<Vec<_>>().into_iter().for_each(|(node, _, fault)| strike(world, node, fault));
+        // The replay of the parent may then reach the split that created the dropped replica.
+        if let Some(node) = world.dropped_on.take().filter(|_| world.random.chance(1, 2)) {
+            let kind = any_kind(world);
+            world.crash(node, kind)?;
+        }
         let node = NodeId(1 + world.random.below(world.machines.len() as u64));
         match world.random.below(3_000) {
             _ if world.machine(node).down_until_ms.is_some() => {}
@@ -128,7 +133,7 @@ impl Faults {
                 world.crash(node, kind)?;
             }
             3 => world.machine(node).isolated_until_ms = now_ms + world.random.below(400),
-            4 if operator.may_wipe(node) => {
+            4 if operator.allow_wipe(node) => {
                 world.note("a disk is replaced");
                 world.crash(node, CrashKind::PowerLoss)?;
                 world.machine(node).wipe();

@@ -66,7 +66,7 @@ struct Run {
 impl Run {
     /// One millisecond.
     fn step(&mut self) -> Verdict {
-        self.faults.step(&mut self.world, &self.operator)?;
+        self.faults.step(&mut self.world, &mut self.operator)?;
         if let Some(parent) = self.operator.step(&mut self.world) {
             self.faults.aim(&mut self.world, parent);
         }

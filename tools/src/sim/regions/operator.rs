@@ -81,7 +81,7 @@ impl Operator {
                     world.now_ms + DEADLINE_MS,
                 ));
             }
-        } else if regions.len() > 1 && world.random.chance(1, 25) {
+        } else if regions.len() > 1 && world.random.chance(1, 8) {
             let nodes: Vec<NodeId> = world.machines.iter().map(|machine| machine.id).collect();
             let (Some(region), Some(from), Some(to)) =
                 (world.pick(regions), world.pick(&nodes), world.pick(&nodes))
@@ -204,10 +204,13 @@ impl Operator {
         Some((leader_place(world, *receiver)?, Ask::Locate(own.to_bytes())))
     }
 
-    /// Whether a node can lose its disk: every region keeps a majority, and region 1 takes the node back.
-    pub fn may_wipe(&self, node: NodeId) -> bool {
+    /// Whether a node may lose its disk now: every region keeps a majority, and region 1 takes the node back. No other node may then,
+    /// until the operator has repaired this one.
+    pub fn allow_wipe(&mut self, node: NodeId) -> bool {
         let is_in_first = self.goals.get(&RegionId::FIRST).is_some_and(|goal| goal.contains(&node));
-        self.is_content && is_in_first && self.goals.values().all(|goal| goal.len() == 3)
+        is_in_first
+            && self.goals.values().all(|goal| goal.len() == 3)
+            && std::mem::take(&mut self.is_content)
     }
 }
 

@@ -69,6 +69,8 @@ pub struct World {
     pub events: u64,
     /// Messages, requests, and replies that are lost, in a thousand.
     pub loss: u64,
+    /// The machine that has just dropped a replica.
+    pub dropped_on: Option<NodeId>,
     clock: SimClock,
     sizes: Sizes,
     /// By the time of arrival.
@@ -134,6 +136,7 @@ impl World {
             marks: Marks::default(),
             hash: 0,
             events: 0,
+            dropped_on: None,
             clock: SimClock::new(),
             sizes,
             parcels: BTreeMap::new(),
@@ -449,6 +452,7 @@ impl World {
             Action::StartRegion(started) => self.start((node, started))?,
             Action::Removed => {
                 self.note("a replica is dropped");
+                self.dropped_on = Some(node);
                 self.judge.removed(region, id);
                 self.disconnect(region, id)?;
                 if let Err(error) = self.machine(node).drop_replica(region) {
