@@ -93,10 +93,11 @@ impl Machine {
     /// A machine with an empty disk. It begins as one of `first`, if it is among them, and otherwise waits to be added.
     pub fn new(replica: ReplicaId, first: &Membership, random: &mut SimRandom) -> Self {
         let mut random = random.fork();
-        let bootstrap = if first.is_voter(replica) {
-            Bootstrap::Members(first.clone())
-        } else {
-            Bootstrap::Join
+        let bootstrap = match first.voter_count() {
+            _ if !first.is_voter(replica) => Bootstrap::Join,
+            // With given members the cluster has no uid, and an only voter would draw one at its next start.
+            1 => Bootstrap::Alone,
+            _ => Bootstrap::Members(first.clone()),
         };
         Self {
             id: replica.node,
