@@ -22,7 +22,7 @@ const CONTENT_AT: usize = 16;
 pub enum RegionRequest<'a> {
     /// Region 1 issues a new region number, which is greater than this one. The reply has it as its last sequence number.
     Reserve(RegionId),
-    /// The node checks whether it could take part in a split at this key. It changes nothing. The two sequence numbers of the
+    /// The node checks whether it could take part in a split at this key. It flushes its memtables. The two sequence numbers of the
     /// reply are the bytes of its tables before the key, and of all its tables.
     CheckSplit(&'a [u8]),
     /// The region gives its keys from `key` on to a new region.

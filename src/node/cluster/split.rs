@@ -5,7 +5,7 @@
 //!  the leader:  the members ─▶ search the child's keys for those of transactions ─▶ flush ─▶ the members again ─▶ propose
 //! ```
 //!
-//! A check ends before the flush. Flushing in advance shortens the flush during the split, so writes pause for less time.
+//! A check ends after the flush, also on a follower. Flushing in advance shortens the flush during the split, so writes pause for less time.
 //!
 //! Invariant: no key of the child was last written by a transaction, because versions, leases, and etcd's revisions stay with the
 //! parent. The search reads a snapshot. Apply reports the transactions after it, and the leader reads the rest of its log.
@@ -57,14 +57,13 @@ enum Stage {
     Reading(JobId),
     /// Until everything up to this entry is durable.
     Flushing(LogIndex),
-    Done,
 }
 
 impl SplitRequest {
     /// When the next turn is wanted.
     pub const fn next_wakeup(&self) -> Nanos {
         match self.stage {
-            Stage::Searching(_) | Stage::Done => Nanos::ZERO,
+            Stage::Searching(_) => Nanos::ZERO,
             Stage::Probing(_) | Stage::Reading(_) | Stage::Flushing(_) => self.ticket.deadline,
         }
     }
@@ -84,7 +83,6 @@ impl SplitRequest {
     fn go_on(&mut self, machine: &mut impl StateMachine, resume: Option<Vec<u8>>) {
         self.stage = match resume {
             Some(key) => Stage::Searching(key),
-            None if self.child.is_none() => Stage::Done,
             None => {
                 machine.freeze();
                 Stage::Flushing(machine.applied().0)
@@ -279,7 +277,8 @@ impl Cluster {
                 let resume = split.searched(slice)?;
                 split.go_on(&mut replica.machine, resume);
             }
-            (Stage::Done, ..) => {
+            (Stage::Flushing(through), ..) if replica.machine.durable_applied().0 < *through => {}
+            (Stage::Flushing(_), _, None) => {
                 let (kept, all) = replica
                     .machine
                     .pin_tables()
@@ -291,9 +290,7 @@ impl Cluster {
                     last_seq: SequenceNumber(all),
                 });
             }
-            (Stage::Flushing(through), _, Some(child))
-                if *through <= replica.machine.durable_applied().0 =>
-            {
+            (Stage::Flushing(_), _, Some(child)) => {
                 let key = split.key.clone();
                 requests.check_admin_again(replica, &split.ticket)?;
                 check_node(replica, &key)?;

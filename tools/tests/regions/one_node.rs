@@ -342,7 +342,11 @@ fn recover(dir: &std::path::Path, flags: &[&str]) {
 #[test]
 fn commands_for_one_region_say_so() {
     let (_directory, node) = node(&[]);
-    node.ctl(&["region", "split", "m"]).ok();
+    let sizes = node.ctl(&["--json", "region", "split", "m"]).ok();
+    assert!(
+        !sizes.contains(r#"_bytes":0"#),
+        "the check flushes, so the sizes include new keys: {sizes}"
+    );
     fails(&node.ctl(&["member", "remove", "1"]), 2, "several regions");
     fails(&node.ctl(&["lease", "show", "5"]), 1, "--region N asks another region");
     assert_eq!(node.ctl(&["compact"]).ok().lines().count(), 2);

@@ -122,7 +122,9 @@ fn check(session: &Session, look: &Look, key: &[u8]) -> Result<Written, Failure>
         client.regions().map_err(|error| Failure::Failed(format!("node {node}: {error}")))?;
         match client.change_regions(RegionRequest::CheckSplit(key)) {
             Err(error) if error.code() == Some(ErrorCode::DeadlineExceeded) => {
-                eprintln!("beachctl: node {node} is searching for keys of transactions");
+                eprintln!(
+                    "beachctl: node {node} is still flushing, or searching for keys of transactions"
+                );
                 Ok::<_, Failure>(slowly(&mut client, RegionRequest::CheckSplit(key))?)
             }
             checked => Ok(checked?),
