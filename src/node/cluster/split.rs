@@ -276,6 +276,10 @@ impl Cluster {
                 };
                 let resume = split.searched(slice)?;
                 split.go_on(&mut replica.machine, resume);
+                if matches!(split.stage, Stage::Flushing(_)) {
+                    // If there is nothing to flush, no job will cause another turn.
+                    return self.step_split(replica, requests, now);
+                }
             }
             (Stage::Flushing(through), ..) if replica.machine.durable_applied().0 < *through => {}
             (Stage::Flushing(_), _, None) => {
