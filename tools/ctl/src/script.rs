@@ -49,7 +49,7 @@ pub fn run(session: &mut Session) -> Result<(), Failure> {
         if reads_stdin(&entered.command) {
             return Err(refused("the script itself is stdin: name a file".into()));
         }
-        let result = entered.run(session);
+        let result = entered.run(session).map_err(|(failure, out)| (*failure, out));
         // The answer may be waited for.
         let flushed = std::io::stdout().flush().map_err(|e| (Failure::from(e), session.out));
         match (result.and(flushed), &entered.command) {
