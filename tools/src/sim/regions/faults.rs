@@ -133,7 +133,7 @@ impl Faults {
                 world.crash(node, kind)?;
             }
             3 => world.machine(node).isolated_until_ms = now_ms + world.random.below(400),
-            4 if operator.allow_wipe(node) => {
+            4 if operator.allow_wipe(node, now_ms) => {
                 world.note("a disk is replaced");
                 world.crash(node, CrashKind::PowerLoss)?;
                 world.machine(node).wipe();

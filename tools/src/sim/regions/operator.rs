@@ -22,6 +22,8 @@ pub struct Operator {
     reserving: Vec<(Origin, u64)>,
     /// The nodes that each region should be on.
     goals: BTreeMap<RegionId, BTreeSet<NodeId>>,
+    /// Until then a request to remove a member may be on its way.
+    removes_until_ms: u64,
     /// No further split or move begins.
     pub is_stopping: bool,
     /// The last look found nothing to do.
@@ -38,6 +40,7 @@ impl Operator {
             split_at_ms,
             reserving: Vec::new(),
             goals: BTreeMap::new(),
+            removes_until_ms: 0,
             is_stopping: false,
             is_content: false,
         }
@@ -58,7 +61,7 @@ impl Operator {
         let (origin, deadline_ms) = self.reserving.pop()?;
         match world.take_reply(origin) {
             Some(Response::Written { last_seq, .. }) if !self.is_stopping => {
-                return Self::split(world, RegionId(last_seq.0));
+                return self.split(world, RegionId(last_seq.0));
             }
             None if world.now_ms < deadline_ms => self.reserving.insert(0, (origin, deadline_ms)),
             _ => {}
@@ -100,7 +103,7 @@ impl Operator {
         }
     }
 
-    fn split(world: &mut World, child: RegionId) -> Option<RegionId> {
+    fn split(&mut self, world: &mut World, child: RegionId) -> Option<RegionId> {
         let key = key(1 + world.random.below(KEYS - 1));
         let parent = world.judge.map().owner(&key)?.id;
         let leader = leader_place(world, parent)?;
@@ -109,7 +112,8 @@ impl Operator {
         let rival = match world.random.below(10) {
             0 => Some(Ask::Admin(Admin::Transfer(None))),
             1 => Some(Ask::Checkpoint(format!("checkpoint-{child}"))),
-            2 if world.first_members.voter_count() > 1 && other != leader.0 => {
+            2 if world.first_members.voter_count() > 1 && other != leader.0 && self.is_content => {
+                self.removes_until_ms = world.now_ms + DEADLINE_MS;
                 Some(Ask::Admin(Admin::Remove(other)))
             }
             _ => None,
@@ -206,9 +210,10 @@ impl Operator {
 
     /// Whether a node may lose its disk now: every region keeps a majority, and region 1 takes the node back. No other node may then,
     /// until the operator has repaired this one.
-    pub fn allow_wipe(&mut self, node: NodeId) -> bool {
+    pub fn allow_wipe(&mut self, node: NodeId, now_ms: u64) -> bool {
         let is_in_first = self.goals.get(&RegionId::FIRST).is_some_and(|goal| goal.contains(&node));
         is_in_first
+            && self.removes_until_ms <= now_ms
             && self.goals.values().all(|goal| goal.len() == 3)
             && std::mem::take(&mut self.is_content)
     }
