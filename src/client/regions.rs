@@ -19,7 +19,7 @@
 //! - A client connects only to ports of its own region, so a session is used in one region only. There, `MOVED` proves that no attempt of
 //!   the write was applied.
 //!
-//! A batch, a transaction, and a MULTI_GET must each lie in one region. Sequence numbers, snapshots, and leases belong to one region.
+//! A batch, a transaction, and a MULTI_GET must each stay within one region. Sequence numbers, snapshots, and leases belong to one region.
 
 mod binding;
 mod spread;
