@@ -24,6 +24,7 @@ use serde_json::Value;
 
 /// `region`.
 pub fn run(session: &mut Session, command: &Command) -> Result<(), Failure> {
+    skip_new_nodes(session)?;
     match command {
         Command::List => list::run(session),
         Command::Split(args) => split::run(session, args),
@@ -32,6 +33,18 @@ pub fn run(session: &mut Session, command: &Command) -> Result<(), Failure> {
         Command::Balance(args) => balance::run(session, args),
         Command::Repair(wait) => placement::repair(session, *wait),
     }
+}
+
+/// A node that waits to be added to region 1 knows of no split. Continues at another endpoint if that one does.
+fn skip_new_nodes(session: &mut Session) -> Result<(), Failure> {
+    if !session.mapped_regions()?.is_split()
+        && let Some(at) =
+            session.global.endpoints.iter().position(|at| ask_node(session, at).is_some())
+    {
+        session.global.endpoints.rotate_left(at);
+        session.regions = None;
+    }
+    Ok(())
 }
 
 /// One region, and what its members say.

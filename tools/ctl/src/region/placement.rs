@@ -85,7 +85,7 @@ fn look_at_all(session: &mut Session) -> Result<Vec<Look>, Failure> {
 
 /// All regions, and a session for the one that is to change.
 fn enter(session: &mut Session, id: RegionId) -> Result<(Vec<Look>, Session), Failure> {
-    if !session.mapped_regions()?.is_split() {
+    if !session.regions()?.is_split() {
         return Err(Failure::Failed(
             "this cluster has one region; use beachctl member add, promote, and remove".into(),
         ));
