@@ -127,7 +127,7 @@ fn tables_without_versions_keep_their_format() {
         table.footer().format_version()
     };
     let mut rig = Rig::new(1);
-    rig.write(&[("k", Some("1")), ("l", Some("1"))]);
+    rig.write(&[("k", Some("1"))]);
     rig.flush();
     assert_eq!(version_of_table(&rig), 1);
     rig.txn(&[("k", Some("2"))]);
