@@ -79,7 +79,7 @@ pub trait Service: Standing {
     fn region_version(&self) -> Option<RegionVersion> {
         None
     }
-    /// Its region, for the other regions of the process.
+    /// The record that it shares with the other regions of the process.
     fn region(&self) -> Option<Region> {
         None
     }

@@ -4,6 +4,7 @@
 //! itself, and has the other regions *locate* the new addresses. Each step can be repeated.
 
 use crate::cluster::Cluster;
+use crate::cluster::split::refusal;
 use crate::replica::Replica;
 use crate::replica::jobs::JobOwner;
 use crate::replica::peers::NO_LEADER_RETRY_MS;
@@ -11,22 +12,18 @@ use crate::replica::region_dirs::{self, HomeError};
 use crate::replica::state_machine::StateMachine;
 use crate::requests::Requests;
 use crate::requests::admission::{Arrival, BusyReason, Ticket};
-use crate::types::{FEATURE_REGIONS, error_reply};
+use crate::types::FEATURE_REGIONS;
 use crate::{Action, FatalError, Identity};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::hash::key_hash;
 use beachdb_base::region::{KeysChange, Region};
 use beachdb_base::{Nanos, RegionId};
 use beachdb_env::{Completion, Job, Lane};
-use beachdb_proto::{Effect, ErrorCode, RegionRequest, Response};
+use beachdb_proto::{Effect, RegionRequest, Response};
 use beachdb_raft::LogStore;
 
 /// The output of a job: what the driver has to do next.
 type Hosted = Result<Option<Action>, HomeError>;
-
-fn refusal(message: String) -> Response {
-    error_reply(ErrorCode::BadRequest, Effect::NotApplied, message)
-}
 
 impl Cluster {
     /// Begins one of the commands. An error is the answer.

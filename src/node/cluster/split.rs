@@ -91,7 +91,7 @@ impl SplitRequest {
     }
 }
 
-fn refusal(message: impl Into<String>) -> Response {
+pub(super) fn refusal(message: impl Into<String>) -> Response {
     error_reply(ErrorCode::BadRequest, Effect::NotApplied, message)
 }
 

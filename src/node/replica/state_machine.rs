@@ -179,7 +179,7 @@ pub trait StateMachine {
     fn freeze(&mut self);
     /// The work that makes a checkpoint of what is durable, in `dir`; `None`: this machine has no files.
     fn checkpoint(&mut self, dir: PathBuf, origin: Origin) -> Option<CheckpointWork>;
-    /// Pins what is durable, for the child of a split; `None`: this machine has no files.
+    /// Pins the durable tables, from which a split creates its child; `None`: this machine has no files.
     fn pin_tables(&self) -> Option<PinnedTables> {
         None
     }

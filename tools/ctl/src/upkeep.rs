@@ -57,10 +57,8 @@ pub fn checkpoint(session: &mut Session, args: &Checkpoint) -> Result<(), Failur
 fn checkpoint_here(session: &mut Session, args: &Checkpoint, dir: &str) -> Result<(), Failure> {
     let timeout = session.global.timeout;
     let mut client = this_node(session)?;
-    client.set_timeout(args.wait.max(timeout));
-    let result = client.admin(&AdminRequest::Checkpoint { dir });
-    client.set_timeout(timeout);
-    let index = result?;
+    let request = AdminRequest::Checkpoint { dir };
+    let index = client.with_timeout(args.wait.max(timeout), |client| client.admin(&request))?;
     let (status, endpoint) = (status(&mut client)?, client.endpoint());
     let dir = status["checkpoint"]["dir"].as_str().unwrap_or(dir).to_owned();
     let (node, seq) = (&status["node"], &status["checkpoint"]["last_seq"]);
