@@ -3,12 +3,12 @@
 //! A task that waits leaves its id where the awaited thing arrives, and [`Calls`](crate::Calls) polls it then. A task may be polled without
 //! a reason, so every wait checks its condition.
 
-use crate::codec::Input;
+use crate::codec::{Input, error_json};
 use crate::login::Login;
 use crate::messages::{Message, ResponseHeader};
 use crate::range::CountCache;
 use crate::token::{Credentials, Seal};
-use crate::{CallId, Code, Codec, NodeView, Opening, Output, Status};
+use crate::{Code, Codec, NodeView, Opening, Output, Status};
 use beachdb_base::access::Secret;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::change::Change;
@@ -16,10 +16,10 @@ use beachdb_base::limits::{DEFAULT_DEADLINE_MS, MAX_BATCH_BYTES, MAX_BATCH_OPS};
 use beachdb_base::txn::{Txn, TxnResult};
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_proto::{AuthRequest, LeaseIds, LeaseRequest, Request, Response};
+use slotmap::SlotMap;
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
-use std::ops::RangeInclusive;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::Poll;
@@ -31,9 +31,23 @@ const BYTES_PER_S: usize = 64 << 10;
 /// What a request counts besides its keys and values.
 const REQUEST_BYTES: usize = 48;
 
-/// The call of a task, and a number that is unique on the connection.
-pub(crate) type TaskId = (CallId, u64);
-pub(crate) type Task = Pin<Box<dyn Future<Output = ()>>>;
+slotmap::new_key_type! {
+    /// A call of one connection. The default value is that of no call.
+    pub struct CallId;
+    pub(crate) struct TaskId;
+}
+
+/// If it fails, its call ends with this error.
+pub(crate) type Work = Pin<Box<dyn Future<Output = Result<(), Status>>>>;
+
+pub(crate) struct Task {
+    pub call: CallId,
+    /// `None` while it is polled.
+    pub work: Option<Work>,
+    pub reply: Option<Response>,
+    /// The id of the watch that it has at the node.
+    pub watching: Option<u64>,
+}
 
 /// A request that owns its bytes.
 pub(crate) enum Ask {
@@ -94,8 +108,11 @@ pub(crate) struct SealWanted {
 
 #[derive(Default)]
 pub(crate) struct CallState {
-    /// For ending the call from outside of its tasks.
-    pub handle: Option<Call>,
+    pub is_json: bool,
+    pub is_stream: bool,
+    /// The call ends with this task.
+    pub first_task: TaskId,
+    pub further_tasks: BTreeSet<TaskId>,
     pub input: Input,
     pub has_input_ended: bool,
     /// The task that waits for a message.
@@ -104,7 +121,7 @@ pub(crate) struct CallState {
     pub is_full: bool,
     /// The tasks that wait until it has.
     pub writers: Vec<TaskId>,
-    has_sent: bool,
+    pub has_sent: bool,
     /// The node has accepted one of its requests.
     pub is_served: bool,
     /// It has shown the login of the connection.
@@ -116,26 +133,25 @@ pub(crate) struct CallState {
 pub(crate) struct Shared {
     pub now: Nanos,
     pub view: NodeView,
-    pub calls: BTreeMap<CallId, CallState>,
+    /// `None`: the call has ended, but its id is still in use.
+    pub calls: SlotMap<CallId, Option<Box<CallState>>>,
+    pub tasks: SlotMap<TaskId, Box<Task>>,
     /// The task that is being polled.
     pub running: TaskId,
     pub ready: VecDeque<TaskId>,
     pub sleepers: BTreeSet<TaskId>,
-    pub spawned: Vec<(TaskId, Task)>,
     /// Tasks that are to be dropped.
-    pub ended: Vec<RangeInclusive<TaskId>>,
-    last_task: u64,
+    pub ended: Vec<TaskId>,
     /// Requests that wait for a place at the node, with their deadlines.
     pub unsent: VecDeque<(TaskId, Ask, Nanos)>,
     /// Watches need no place, and are sent at the end of the run.
     pub unsent_watches: VecDeque<(TaskId, Ask, Nanos)>,
     pub sent: BTreeMap<u64, Sent>,
     pub last_request: u64,
-    /// The watch that each task has at the node.
-    pub watching: BTreeMap<TaskId, u64>,
     /// Tasks whose watches shall be answered now.
     pub hurried: BTreeSet<TaskId>,
-    replies: BTreeMap<TaskId, Response>,
+    /// The watches of dropped tasks. They are answered at once, so that they leave the node.
+    pub abandoned: Vec<u64>,
     pub outputs: VecDeque<(CallId, Output)>,
     pub held_bytes: usize,
     pub reply_bytes: usize,
@@ -145,29 +161,72 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub fn keep_reply(&mut self, task: TaskId, response: Response) {
-        let bytes = found_bytes(&response);
-        (self.held_bytes, self.reply_bytes) = (self.held_bytes + bytes, self.reply_bytes + bytes);
-        self.watching.remove(&task);
-        let is_served = !matches!(response, Response::Error(_));
-        self.calls.entry(task.0).and_modify(|call| call.is_served |= is_served);
-        self.replies.insert(task, response);
-        self.ready.push_back(task);
+    /// `None` after its end.
+    pub fn call(&mut self, id: CallId) -> Option<&mut CallState> {
+        self.calls.get_mut(id)?.as_deref_mut()
     }
 
-    pub fn take_reply(&mut self, task: TaskId) -> Option<Response> {
-        let response = self.replies.remove(&task)?;
+    pub fn add_task(&mut self, call: CallId, work: Work) -> TaskId {
+        let task = Task { call, work: Some(work), reply: None, watching: None };
+        let id = self.tasks.insert(Box::new(task));
+        self.ready.push_back(id);
+        id
+    }
+
+    /// The caller drops the task after its borrow has ended, because a task may use the shared state when it is dropped.
+    pub fn remove_task(&mut self, id: TaskId) -> Option<Box<Task>> {
+        drop(self.take_reply(id));
+        let task = self.tasks.remove(id)?;
+        self.abandoned.extend(task.watching);
+        self.sleepers.remove(&id);
+        if let Some(call) = self.call(task.call) {
+            call.further_tasks.remove(&id);
+        }
+        Some(task)
+    }
+
+    pub fn keep_reply(&mut self, id: TaskId, response: &Response) {
+        let Some(task) = self.tasks.get_mut(id) else { return };
+        (task.reply, task.watching) = (Some(response.clone()), None);
+        let (call, bytes) = (task.call, found_bytes(response));
+        (self.held_bytes, self.reply_bytes) = (self.held_bytes + bytes, self.reply_bytes + bytes);
+        if let Some(call) = self.call(call) {
+            call.is_served |= !matches!(response, Response::Error(_));
+        }
+        self.ready.push_back(id);
+    }
+
+    fn take_reply(&mut self, id: TaskId) -> Option<Response> {
+        let response = self.tasks.get_mut(id)?.reply.take()?;
         let bytes = found_bytes(&response);
         (self.held_bytes, self.reply_bytes) = (self.held_bytes - bytes, self.reply_bytes - bytes);
         Some(response)
     }
 
-    /// Forgets a call, and has its tasks dropped. `false`: it had ended before.
-    pub fn end(&mut self, id: CallId) -> bool {
-        let Some(call) = self.calls.remove(&id) else { return false };
+    /// Ends a call without an output, and has its tasks dropped. `None`: it had ended before.
+    pub fn cancel(&mut self, id: CallId) -> Option<Box<CallState>> {
+        let call = self.calls.get_mut(id)?.take()?;
         self.held_bytes -= call.input.len();
-        self.ended.push((id, 0)..=(id, u64::MAX));
-        true
+        self.ended.push(call.first_task);
+        self.ended.extend(&call.further_tasks);
+        Some(call)
+    }
+
+    /// Ends a call and all of its tasks, unless it has ended already.
+    pub fn end(&mut self, id: CallId, status: Status) {
+        let Some(call) = self.cancel(id) else { return };
+        let mut output = |output| self.outputs.push_back((id, output));
+        match status.code {
+            _ if !call.is_json => output(Output::End(status)),
+            Code::Ok if call.is_stream => output(Output::End(status)),
+            // The response was whole.
+            Code::Ok => {}
+            _ if call.has_sent => {
+                output(Output::Message(error_json(&status, true)));
+                output(Output::End(status));
+            }
+            code => output(Output::Whole(code.http(), error_json(&status, call.is_stream))),
+        }
     }
 }
 
@@ -253,27 +312,17 @@ impl Call {
         self.header(self.view().last_seq)
     }
 
-    /// Starts a task of this call. If it fails, the call ends with its error.
-    pub fn spawn(self, work: impl Future<Output = Result<(), Status>> + 'static) -> TaskId {
-        let call = self.clone();
+    /// Starts another task of this call, which must not have ended. If the task fails, the call ends with its error.
+    pub fn spawn(&self, work: impl Future<Output = Result<(), Status>> + 'static) -> TaskId {
         let shared = &mut *self.shared();
-        shared.last_task += 1;
-        let id = (self.id, shared.last_task);
-        if let Some(state) = shared.calls.get_mut(&self.id) {
-            state.handle.get_or_insert_with(|| call.clone());
-        }
-        let task = async move {
-            if let Err(status) = work.await {
-                crate::calls::end(&call, status);
-            }
-        };
-        shared.spawned.push((id, Box::pin(task)));
-        id
+        let task = shared.add_task(self.id, Box::pin(work));
+        shared.call(self.id).expect("only its own tasks use a call").further_tasks.insert(task);
+        task
     }
 
     /// Stops a task before it runs again.
     pub fn stop_task(&self, task: TaskId) {
-        self.shared().ended.push(task..=task);
+        self.shared().ended.push(task);
     }
 
     /// Waits until `check` returns a value. It gets the state, and the id of this task to leave where it wants to be woken.
@@ -323,7 +372,7 @@ impl Call {
     /// Waits until the client has taken what was sent before.
     pub async fn room(&self) {
         self.wait(|shared, task| {
-            let call = shared.calls.get_mut(&self.id)?;
+            let call = shared.call(self.id)?;
             call.writers.extend(call.is_full.then_some(task));
             (!call.is_full).then_some(())
         })
@@ -336,13 +385,14 @@ impl Call {
     }
 
     fn take_message<M: Message>(&self, shared: &mut Shared) -> Result<Option<M>, Status> {
-        let Some(call) = shared.calls.get_mut(&self.id) else { return Ok(None) };
+        let Some(call) = shared.call(self.id) else { return Ok(None) };
         let before = call.input.len();
         let message = call.input.next(
             self.codec,
             if self.is_stream { MAX_STREAM_MESSAGE_BYTES } else { MAX_BATCH_BYTES },
         );
-        shared.held_bytes -= before - call.input.len();
+        let taken = before - call.input.len();
+        shared.held_bytes -= taken;
         message
     }
 
@@ -350,7 +400,7 @@ impl Call {
     pub async fn message<M: Message>(&self) -> Result<Option<M>, Status> {
         self.wait(|shared, task| {
             let message = self.take_message(shared);
-            let call = shared.calls.get_mut(&self.id)?;
+            let call = shared.call(self.id)?;
             match message {
                 Ok(None) if !call.has_input_ended => {
                     call.reader = Some(task);
@@ -394,7 +444,7 @@ impl Call {
 
     pub fn output(&self, output: Output) {
         let shared = &mut *self.shared();
-        if let Some(call) = shared.calls.get_mut(&self.id) {
+        if let Some(call) = shared.call(self.id) {
             (call.is_full, call.has_sent) = (true, true);
             shared.outputs.push_back((self.id, output));
         }
@@ -402,26 +452,14 @@ impl Call {
 
     /// The call carries the login of its connection.
     pub fn note_login(&self) {
-        self.shared().calls.entry(self.id).and_modify(|call| call.has_login = true);
-    }
-
-    pub fn has_sent(&self) -> bool {
-        self.shared().calls.get(&self.id).is_some_and(|call| call.has_sent)
-    }
-
-    /// Ends the call with these outputs, unless it has ended already.
-    pub fn finish(&self, last: Vec<Output>) {
-        let shared = &mut *self.shared();
-        if shared.end(self.id) {
-            shared.outputs.extend(last.into_iter().map(|output| (self.id, output)));
-        }
+        self.shared().call(self.id).into_iter().for_each(|call| call.has_login = true);
     }
 
     /// Sends a request to the node, and waits for the reply.
     pub async fn ask(&self, ask: Ask) -> Result<Response, Status> {
         {
             let shared = &mut *self.shared();
-            let has_login = shared.calls.get(&self.id).is_some_and(|call| call.has_login);
+            let has_login = shared.call(self.id).is_some_and(|call| call.has_login);
             if shared.login.is_bound() && shared.view.requires_login && !has_login {
                 return Err(Status::NO_USER);
             }

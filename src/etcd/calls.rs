@@ -1,16 +1,16 @@
 //! [`Calls`]: the calls of one connection, between its HTTP streams and the node.
 //!
 //! Invariants:
-//! - A call that is not [cancelled](Calls::cancel) gets exactly one [`Output::End`] or [`Output::Whole`], and nothing after it.
+//! - A call gets exactly one [`Output::End`] or [`Output::Whole`], and nothing after it, unless it is [closed](Calls::close) before.
+//! - The id of a call is valid until the call is closed.
 //! - A task runs only when something that it waits for has happened.
 //! - At most [`MAX_CONNECTION_IN_FLIGHT`] requests that are no watches are at the node. The others wait here.
 //! - [`Calls::held_bytes`] counts everything that a client can make grow.
 
-use crate::call::{Ask, Call, CallState, SealWanted, Sent, Shared, Task, TaskId};
-use crate::codec::error_json;
+use crate::call::{Ask, Call, CallId, CallState, SealWanted, Sent, Shared};
 use crate::route::Method;
 use crate::{
-    Code, Codec, Opening, Seal, Status, cluster, kv, lease, login, range, snapshot, watch,
+    Code, Codec, Opening, Refusal, Seal, Status, cluster, kv, lease, login, range, snapshot, watch,
 };
 use beachdb_base::access::Verifier;
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
@@ -18,7 +18,6 @@ use beachdb_base::{Nanos, RegionId, SequenceNumber};
 use beachdb_proto::{Request, Response};
 use bytes::Bytes;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
@@ -26,9 +25,6 @@ use std::task::{Context, Poll, Waker};
 const TASK_BYTES: usize = 2 << 10;
 /// Most tasks that one [`Calls::run`] polls, so that other connections have their turn.
 const TASKS_PER_RUN: usize = 1_024;
-
-/// The number of a call on its connection. The server chooses it, and never uses it again.
-pub type CallId = u64;
 
 /// What the node knows without a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -90,52 +86,63 @@ pub enum Output {
 #[derive(Default)]
 pub struct Calls {
     shared: Rc<RefCell<Shared>>,
-    /// In the order of their calls.
-    tasks: BTreeMap<TaskId, Task>,
     /// The requests at the node that are no watches.
     working: usize,
 }
 
 impl std::fmt::Debug for Calls {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Calls with {} tasks", self.tasks.len())
+        write!(f, "Calls with {} tasks", self.shared.borrow().tasks.len())
     }
 }
 
 impl Calls {
     /// A call begins.
-    pub fn open(&mut self, now: Nanos, id: CallId, opening: Opening) {
+    pub fn open(&mut self, now: Nanos, opening: Opening) -> CallId {
+        let shared = &mut *self.shared.borrow_mut();
+        let id = shared.calls.insert(None);
         let call = Call::new(Rc::clone(&self.shared), id, &opening, now);
-        self.shared.borrow_mut().calls.insert(id, CallState::default());
-        call.clone().spawn(async move {
-            let status = serve(&call, opening).await.err().unwrap_or(Status::OK);
-            end(&call, status);
-            Ok(())
-        });
+        let (is_json, is_stream) = (call.codec == Codec::Json, call.is_stream);
+        let first_task = shared.add_task(id, Box::pin(serve(call, opening)));
+        let state = CallState { is_json, is_stream, first_task, ..CallState::default() };
+        shared.calls[id] = Some(Box::new(state));
+        id
+    }
+
+    /// Begins a call whose only output is this refusal.
+    pub fn refuse(&mut self, Refusal { status, body }: Refusal) -> CallId {
+        let shared = &mut *self.shared.borrow_mut();
+        let id = shared.calls.insert(None);
+        shared.outputs.push_back((id, Output::Whole(status, body.into())));
+        id
     }
 
     /// Bytes of a call's body have arrived; `is_end`: they are the last ones.
     pub fn receive(&mut self, id: CallId, data: &[u8], is_end: bool) {
         let shared = &mut *self.shared.borrow_mut();
-        let Some(call) = shared.calls.get_mut(&id) else { return };
+        let Some(call) = shared.call(id) else { return };
         call.input.extend(data);
         call.has_input_ended |= is_end;
+        let reader = call.reader.take();
         shared.held_bytes += data.len();
-        shared.ready.extend(call.reader.take());
+        shared.ready.extend(reader);
     }
 
     /// Everything that a call has sent so far has left, so it may send more.
     pub fn has_room(&mut self, id: CallId) {
-        let shared = &mut *self.shared.borrow_mut();
-        if let Some(call) = shared.calls.get_mut(&id) {
-            call.is_full = false;
-            shared.ready.extend(std::mem::take(&mut call.writers));
+        let Shared { calls, ready, .. } = &mut *self.shared.borrow_mut();
+        if let Some(Some(call)) = calls.get_mut(id)
+            && std::mem::take(&mut call.is_full)
+        {
+            ready.extend(std::mem::take(&mut call.writers));
         }
     }
 
-    /// The client of a call has gone. Writes that are at the node continue.
-    pub fn cancel(&mut self, id: CallId) {
-        self.shared.borrow_mut().end(id);
+    /// Forgets a call, because its last output was taken, or because its client has gone. Writes that are at the node continue.
+    pub fn close(&mut self, id: CallId) {
+        let shared = &mut *self.shared.borrow_mut();
+        shared.cancel(id);
+        shared.calls.remove(id);
     }
 
     /// The reply to a request.
@@ -143,9 +150,7 @@ impl Calls {
         let shared = &mut *self.shared.borrow_mut();
         let Some(Sent { task, is_watch }) = shared.sent.remove(&id) else { return };
         self.working -= usize::from(!is_watch);
-        if self.tasks.contains_key(&task) {
-            shared.keep_reply(task, response.clone());
-        }
+        shared.keep_reply(task, response);
     }
 
     /// Time has passed: the tasks that wait to retry something continue.
@@ -159,10 +164,7 @@ impl Calls {
     pub fn is_runnable(&self) -> bool {
         let shared = self.shared.borrow();
         let may_send = !shared.unsent.is_empty() && self.working < MAX_CONNECTION_IN_FLIGHT;
-        may_send
-            || !shared.ready.is_empty()
-            || !shared.spawned.is_empty()
-            || !shared.ended.is_empty()
+        may_send || !shared.ready.is_empty() || !shared.ended.is_empty()
     }
 
     /// Lets the tasks continue, and passes their requests to the node.
@@ -184,14 +186,12 @@ impl Calls {
             .or_else(|| shared.unsent_watches.pop_front())
         {
             shared.held_bytes -= ask.bytes();
-            if self.tasks.contains_key(&task) {
+            if let Some(state) = shared.tasks.get_mut(task) {
                 shared.last_request += 1;
                 let (id, is_watch) = (shared.last_request, matches!(ask, Ask::Watch { .. }));
                 self.working += usize::from(!is_watch);
                 shared.sent.insert(id, Sent { task, is_watch });
-                if is_watch {
-                    shared.watching.insert(task, id);
-                }
+                state.watching = is_watch.then_some(id);
                 node.request(id, ask.request(), deadline, ask.bytes());
             }
         }
@@ -200,52 +200,48 @@ impl Calls {
             shared.ready.push_back(task);
         }
         for task in std::mem::take(&mut shared.hurried) {
-            shared.watching.remove(&task).into_iter().for_each(|id| node.end_wait(id));
+            shared
+                .abandoned
+                .extend(shared.tasks.get_mut(task).and_then(|task| task.watching.take()));
         }
+        shared.abandoned.drain(..).for_each(|id| node.end_wait(id));
     }
 
     /// Polls one task; `false` if none is ready.
     fn poll_next(&mut self) -> bool {
         self.drop_ended();
-        let id = {
+        let (id, mut work) = {
             let shared = &mut *self.shared.borrow_mut();
-            for (id, task) in shared.spawned.drain(..) {
-                self.tasks.insert(id, task);
-                shared.ready.push_back(id);
-            }
             let Some(id) = shared.ready.pop_front() else { return false };
+            let Some(work) = shared.tasks.get_mut(id).and_then(|task| task.work.take()) else {
+                return true;
+            };
             shared.running = id;
-            id
+            (id, work)
         };
-        let polled = self
-            .tasks
-            .get_mut(&id)
-            .map(|task| task.as_mut().poll(&mut Context::from_waker(Waker::noop())));
-        if polled == Some(Poll::Ready(())) {
-            self.tasks.remove(&id);
+        let polled = work.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        let shared = &mut *self.shared.borrow_mut();
+        let task = &mut shared.tasks[id];
+        task.work = Some(work);
+        if let Poll::Ready(result) = polled {
+            let call = task.call;
+            match result {
+                Ok(()) if shared.call(call).is_some_and(|call| call.first_task != id) => {
+                    shared.ended.push(id)
+                }
+                result => shared.end(call, result.err().unwrap_or(Status::OK)),
+            }
         }
         true
     }
 
-    /// Drops the tasks that were stopped. Their watches are answered at once, so that they leave the node.
+    /// Drops the tasks that have finished or were stopped.
     fn drop_ended(&mut self) {
-        let ended = std::mem::take(&mut self.shared.borrow_mut().ended);
-        for range in ended {
-            // A task may use the shared state when it is dropped.
-            let spawned: Vec<_> = self
-                .shared
-                .borrow_mut()
-                .spawned
-                .extract_if(.., |(id, _)| range.contains(id))
-                .collect();
-            drop(spawned);
-            for (id, task) in self.tasks.extract_if(range, |_, _| true) {
-                drop(task);
-                let mut shared = self.shared.borrow_mut();
-                shared.take_reply(id);
-                shared.hurried.insert(id);
-                shared.sleepers.remove(&id);
-            }
+        loop {
+            let mut shared = self.shared.borrow_mut();
+            let Some(id) = shared.ended.pop() else { return };
+            let _task = shared.remove_task(id);
+            drop(shared);
         }
     }
 
@@ -254,12 +250,16 @@ impl Calls {
         self.shared.borrow_mut().outputs.pop_front()
     }
 
+    /// The next output if it belongs to this call.
+    pub fn take_output_of(&mut self, id: CallId) -> Option<Output> {
+        self.shared.borrow_mut().outputs.pop_front_if(|(of, _)| *of == id).map(|(_, output)| output)
+    }
+
     /// The server stops. The calls whose replies have arrived are answered, and the others end with an error.
     pub fn stop(&mut self) {
         while self.poll_next() {}
-        let open: Vec<Call> =
-            self.shared.borrow().calls.values().filter_map(|call| call.handle.clone()).collect();
-        open.iter().for_each(|call| end(call, Status::STOPPED));
+        let open: Vec<CallId> = self.shared.borrow().calls.keys().collect();
+        open.into_iter().for_each(|id| self.shared.borrow_mut().end(id, Status::STOPPED));
         self.drop_ended();
     }
 
@@ -267,7 +267,7 @@ impl Calls {
     #[must_use]
     pub fn is_busy(&self) -> bool {
         let shared = self.shared.borrow();
-        !shared.sent.is_empty() || shared.calls.values().any(|call| call.is_served)
+        !shared.sent.is_empty() || shared.calls.values().flatten().any(|call| call.is_served)
     }
 
     /// Whether a request that is no watch is at the node.
@@ -291,7 +291,8 @@ impl Calls {
     /// The memory of bodies, requests, replies, and tasks.
     #[must_use]
     pub fn held_bytes(&self) -> usize {
-        self.shared.borrow().held_bytes + self.tasks.len() * TASK_BYTES
+        let shared = self.shared.borrow();
+        shared.held_bytes + shared.tasks.len() * TASK_BYTES
     }
 
     /// The part of it in replies that no task has taken yet.
@@ -303,31 +304,15 @@ impl Calls {
 
 impl Drop for Calls {
     fn drop(&mut self) {
-        // These refer to the shared state that holds them.
-        let cycles = {
-            let shared = &mut *self.shared.borrow_mut();
-            (std::mem::take(&mut shared.spawned), std::mem::take(&mut shared.calls))
-        };
-        drop(cycles);
+        // The tasks refer to the shared state that holds them.
+        let tasks = std::mem::take(&mut self.shared.borrow_mut().tasks);
+        drop(tasks);
     }
 }
 
-/// Ends a call and all of its tasks.
-pub(crate) fn end(call: &Call, status: Status) {
-    let last = match call.codec {
-        Codec::Grpc => vec![Output::End(status)],
-        Codec::Json if status.code == Code::Ok && call.is_stream => vec![Output::End(status)],
-        // The response was whole.
-        Codec::Json if status.code == Code::Ok => Vec::new(),
-        Codec::Json if call.has_sent() => {
-            vec![Output::Message(error_json(&status, true)), Output::End(status)]
-        }
-        Codec::Json => vec![Output::Whole(status.code.http(), error_json(&status, call.is_stream))],
-    };
-    call.finish(last);
-}
-
-async fn serve(call: &Call, opening: Opening) -> Result<(), Status> {
+/// The first task of a call.
+async fn serve(call: Call, opening: Opening) -> Result<(), Status> {
+    let call = &call;
     if opening.needs_leader && !call.view().has_leader {
         if !call.is_stream {
             return Err(Status::NO_LEADER);

@@ -45,7 +45,8 @@ mod status;
 mod token;
 mod watch;
 
-pub use calls::{Backend, CallId, Calls, NodeView, Output};
+pub use call::CallId;
+pub use calls::{Backend, Calls, NodeView, Output};
 pub use codec::Codec;
 pub use route::{Head, Opening, Refusal, is_etcd_path, route};
 pub use status::{Code, Status};

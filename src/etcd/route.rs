@@ -143,8 +143,8 @@ pub fn route(
     if head.method() != wanted {
         return refuse((405, "Method Not Allowed"), "Method Not Allowed\n");
     }
-    let name = head.header("host").and_then(host_name);
-    if !is_grpc && wanted == "POST" && name.is_some_and(|name| !accepts_name(name)) {
+    let name = || head.header("host").and_then(host_name);
+    if !is_grpc && wanted == "POST" && name().is_some_and(|name| !accepts_name(name)) {
         return refuse(
             (421, "Misdirected Request"),
             "Without TLS or logins, the Host header must be an IP address, localhost, or the name in --advertise.\n",

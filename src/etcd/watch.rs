@@ -188,7 +188,7 @@ async fn create_watch(
         sent_at,
         needs_leader,
     };
-    let task = call.clone().spawn(watch.run());
+    let task = call.spawn(watch.run());
     stream.borrow_mut().add(call, id, task, next);
     Ok(())
 }

@@ -186,8 +186,7 @@ impl Http1 {
             self.own.extend_from_slice(b"HTTP/1.1 100 Continue\r\n\r\n");
         }
         self.input.advance(used);
-        (self.call, self.reading, self.writing) = (self.call + 1, body, Writing::Head);
-        calls.open(now, self.call, opening);
+        (self.call, self.reading, self.writing) = (calls.open(now, opening), body, Writing::Head);
         Ok(true)
     }
 
@@ -241,7 +240,7 @@ impl Transport for Http1 {
                         self.whole(status, "text/plain; charset=utf-8", body.as_bytes(), &mut own);
                         self.own = own;
                     }
-                    calls.cancel(self.call);
+                    calls.close(self.call);
                     (self.reading, self.writing) = (Reading::Done, Writing::Done);
                 }
             }
@@ -266,6 +265,7 @@ impl Transport for Http1 {
                         self.whole(status, "application/json", &body, out)
                     }
                 }
+                calls.close(self.call);
                 (self.writing, self.is_stuck, self.waits_for_room) = (Writing::Done, false, false);
             }
         });

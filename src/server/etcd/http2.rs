@@ -13,18 +13,19 @@ use super::{Host, Transport};
 use crate::output::Output;
 use beachdb_base::Nanos;
 use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
-use beachdb_etcd::{self as etcd, CallId, Calls, Codec, Head, Status};
+use beachdb_etcd::{self as etcd, CallId, Calls, Codec, Head, Opening, Status};
 use bytes::{Buf, Bytes, BytesMut};
 use h2::server::{self, SendResponse};
 use h2::{Reason, RecvStream, SendStream};
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
+use slotmap::SecondaryMap;
 use std::cell::RefCell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -38,8 +39,6 @@ const WINDOW_BYTES: u32 = 1 << 20;
 /// Most calls that begin before the loop sends responses. A client often sends all its calls on one connection. If they were served together, the
 /// client, the loop, and the disk would wait for each other.
 const CALLS_PER_ROUND: usize = 32;
-/// The id under which the connection itself is woken. Streams have ids from 1 on.
-const CONNECTION: CallId = 0;
 
 /// The bytes between `h2` and the socket.
 #[derive(Debug, Default)]
@@ -102,24 +101,34 @@ impl AsyncWrite for Pipe {
 }
 
 /// What `h2` wants to be polled again. A waker must be `Sync`, although one thread uses it.
-#[derive(Clone, Debug, Default)]
-struct Woken(Arc<Mutex<Vec<CallId>>>);
-
-struct WakeId(Woken, CallId);
-
-impl Wake for WakeId {
-    fn wake(self: Arc<Self>) {
-        self.0.ids().push(self.1);
-    }
+#[derive(Debug, Default)]
+struct Woken {
+    connection: AtomicBool,
+    streams: Mutex<Vec<CallId>>,
 }
 
 impl Woken {
-    fn ids(&self) -> MutexGuard<'_, Vec<CallId>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn streams(&self) -> MutexGuard<'_, Vec<CallId>> {
+        self.streams.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn waker(&self, id: CallId) -> Waker {
-        Arc::new(WakeId(self.clone(), id)).into()
+    fn has_connection(&self) -> bool {
+        self.connection.load(Ordering::Relaxed)
+    }
+}
+
+/// The waker of the connection.
+impl Wake for Woken {
+    fn wake(self: Arc<Self>) {
+        self.connection.store(true, Ordering::Relaxed);
+    }
+}
+
+struct StreamWaker(Arc<Woken>, CallId);
+
+impl Wake for StreamWaker {
+    fn wake(self: Arc<Self>) {
+        self.0.streams().push(self.1);
     }
 }
 
@@ -154,7 +163,8 @@ enum State {
 
 #[derive(Debug)]
 struct Stream {
-    codec: Codec,
+    /// `None`: the request is refused, with a response in plain text.
+    codec: Option<Codec>,
     waker: Waker,
     /// `None` after the last byte of the request.
     request: Option<RecvStream>,
@@ -172,9 +182,9 @@ struct Stream {
 pub(super) struct Http2 {
     state: State,
     buffers: Rc<RefCell<Buffers>>,
-    woken: Woken,
+    woken: Arc<Woken>,
     waker: Waker,
-    streams: BTreeMap<CallId, Box<Stream>>,
+    streams: SecondaryMap<CallId, Box<Stream>>,
     /// Requests that `h2` has accepted, and that are no calls yet.
     accepted: VecDeque<(http::Request<RecvStream>, SendResponse<Bytes>)>,
     accepted_bytes: usize,
@@ -236,20 +246,10 @@ fn add_status(headers: &mut HeaderMap, status: &Status) {
 impl Stream {
     const fn content_type(&self) -> &'static str {
         match self.codec {
-            Codec::Grpc => "application/grpc",
-            Codec::Json => "application/json",
+            Some(Codec::Grpc) => "application/grpc",
+            Some(Codec::Json) => "application/json",
+            None => "text/plain",
         }
-    }
-
-    fn begin_body(
-        &mut self,
-        head: impl FnOnce(&Self) -> http::Response<()>,
-    ) -> Result<(), h2::Error> {
-        if self.body.is_none() {
-            let head = head(self);
-            self.body = Some(self.reply.send_response(head, false)?);
-        }
-        Ok(())
     }
 
     /// Takes an output of its call.
@@ -266,7 +266,10 @@ impl Stream {
             }
         };
         self.blocked.push_back(Counted::wrap(bytes, total));
-        self.begin_body(|stream| head(status, stream.content_type()))
+        if self.body.is_none() {
+            self.body = Some(self.reply.send_response(head(status, self.content_type()), false)?);
+        }
+        Ok(())
     }
 
     /// Passes what has arrived of the request to its call.
@@ -310,8 +313,8 @@ impl Stream {
         };
         let content_type = self.content_type();
         match (&mut self.body, self.codec) {
-            (Some(body), Codec::Json) => body.send_data(Bytes::new(), true)?,
-            (Some(body), Codec::Grpc) => {
+            (Some(body), Some(Codec::Json) | None) => body.send_data(Bytes::new(), true)?,
+            (Some(body), Some(Codec::Grpc)) => {
                 let mut trailers = HeaderMap::new();
                 add_status(&mut trailers, status);
                 body.send_trailers(trailers)?;
@@ -328,7 +331,7 @@ impl Stream {
 
 impl Http2 {
     pub fn new() -> Self {
-        let (buffers, woken) = (Rc::<RefCell<Buffers>>::default(), Woken::default());
+        let (buffers, woken) = (Rc::<RefCell<Buffers>>::default(), Arc::<Woken>::default());
         let handshake = server::Builder::new()
             .max_concurrent_streams(MAX_STREAMS)
             .max_header_list_size(MAX_HEADER_BYTES)
@@ -342,9 +345,9 @@ impl Http2 {
         Self {
             state: State::Handshake(Box::pin(handshake)),
             buffers,
-            waker: woken.waker(CONNECTION),
+            waker: Arc::clone(&woken).into(),
             woken,
-            streams: BTreeMap::new(),
+            streams: SecondaryMap::new(),
             accepted: VecDeque::new(),
             accepted_bytes: 0,
             accepted_at: Nanos::ZERO,
@@ -358,7 +361,7 @@ impl Http2 {
     fn poll(&mut self) {
         self.has_fresh_input = false;
         self.buffers.borrow_mut().is_full = false;
-        self.woken.ids().retain(|id| *id != CONNECTION);
+        self.woken.connection.store(false, Ordering::Relaxed);
         let cx = &mut Context::from_waker(&self.waker);
         loop {
             self.state = match &mut self.state {
@@ -400,43 +403,41 @@ impl Http2 {
         host: &dyn Host,
     ) {
         self.accepted_bytes -= head_bytes(&request);
-        let id = CallId::from(reply.stream_id().as_u32());
         let (parts, request) = request.into_parts();
-        let opening = etcd::route(&RequestHead(parts), |name| host.accepts_name(name));
-        let mut stream = Box::new(Stream {
-            codec: opening.as_ref().map_or(Codec::Json, |opening| opening.codec),
-            waker: self.woken.waker(id),
+        let (id, codec) = match etcd::route(&RequestHead(parts), |name| host.accepts_name(name)) {
+            Ok(opening @ Opening { codec, .. }) => {
+                (calls.open(self.accepted_at, opening), Some(codec))
+            }
+            Err(refusal) => (calls.refuse(refusal), None),
+        };
+        let stream = Stream {
+            codec,
+            waker: Arc::new(StreamWaker(Arc::clone(&self.woken), id)).into(),
             request: Some(request),
             reply,
             body: None,
             blocked: VecDeque::new(),
             end: None,
-        });
-        match opening {
-            Ok(opening) => calls.open(self.accepted_at, id, opening),
-            Err(refusal) if stream.begin_body(|_| head(refusal.status.0, "text/plain")).is_ok() => {
-                (stream.blocked, stream.end) = ([refusal.body.into()].into(), Some(Status::OK));
-            }
-            Err(_) => return,
-        }
-        self.streams.insert(id, stream);
-        self.advance(id, calls, None);
+        };
+        self.streams.insert(id, Box::new(stream));
+        self.advance(id, calls, |stream, calls| stream.read(id, calls));
     }
 
-    /// Reads and writes what a stream can, after it has taken `output`.
-    fn advance(&mut self, id: CallId, calls: &mut Calls, output: Option<etcd::Output>) {
-        let Some(stream) = self.streams.get_mut(&id) else { return };
-        let taken = match output {
-            Some(output) => stream.add(output, &self.blocked_bytes),
-            None => stream.read(id, calls),
-        };
-        match taken.and_then(|()| stream.write()) {
+    /// Writes what a stream can, after `first` has succeeded.
+    fn advance(
+        &mut self,
+        id: CallId,
+        calls: &mut Calls,
+        first: impl FnOnce(&mut Stream, &mut Calls) -> Result<(), h2::Error>,
+    ) {
+        let Some(stream) = self.streams.get_mut(id) else { return };
+        match first(stream, calls).and_then(|()| stream.write()) {
             Ok(false) if stream.blocked.is_empty() => calls.has_room(id),
             Ok(false) => {}
             // It is complete, or the client has cancelled it.
             Ok(true) | Err(_) => {
-                self.streams.remove(&id);
-                calls.cancel(id);
+                self.streams.remove(id);
+                calls.close(id);
             }
         }
     }
@@ -464,16 +465,24 @@ impl Transport for Http2 {
             let Some((request, reply)) = self.accepted.pop_front() else { break };
             self.open(request, reply, calls, host);
         }
-        let woken: Vec<CallId> = self.woken.ids().extract_if(.., |id| *id != CONNECTION).collect();
-        woken.into_iter().for_each(|id| self.advance(id, calls, None));
+        let woken = std::mem::take(&mut *self.woken.streams());
+        for id in woken {
+            self.advance(id, calls, |stream, calls| stream.read(id, calls));
+        }
     }
 
     fn send(&mut self, calls: &mut Calls, output: &mut Output) {
-        while let Some((id, next)) = calls.take_output() {
-            self.advance(id, calls, Some(next));
+        let total = Arc::clone(&self.blocked_bytes);
+        while let Some((id, first)) = calls.take_output() {
+            // Most calls end with their only message.
+            let end = calls.take_output_of(id);
+            let mut outputs = [Some(first), end].into_iter().flatten();
+            self.advance(id, calls, |stream, _| {
+                outputs.try_for_each(|next| stream.add(next, &total))
+            });
         }
         let is_over = self.is_closing && self.streams.is_empty();
-        if is_over || self.buffers.borrow().is_full || self.woken.ids().contains(&CONNECTION) {
+        if is_over || self.buffers.borrow().is_full || self.woken.has_connection() {
             self.poll();
         }
         while self.is_closing && !self.accepted.is_empty() {
@@ -499,13 +508,13 @@ impl Transport for Http2 {
             (std::mem::replace(&mut self.is_closing, true), &mut self.state)
         {
             open.graceful_shutdown();
-            self.woken.ids().push(CONNECTION);
+            self.waker.wake_by_ref();
         }
     }
 
     fn is_runnable(&self) -> bool {
-        let has_work =
-            self.has_fresh_input || !self.accepted.is_empty() || !self.woken.ids().is_empty();
+        let is_woken = self.woken.has_connection() || !self.woken.streams().is_empty();
+        let has_work = self.has_fresh_input || !self.accepted.is_empty() || is_woken;
         !self.is_finished() && (has_work || self.buffers.borrow().is_full)
     }
 

@@ -17,7 +17,6 @@ pub struct Connection {
     /// Its number in the world.
     pub conn: u64,
     calls: Calls,
-    last_call: CallId,
     /// The calls that may send nothing more until the client has taken their responses.
     full: Vec<CallId>,
 }
@@ -70,16 +69,14 @@ impl Backend for Node<'_> {
 
 impl Connection {
     pub fn new(conn: u64) -> Self {
-        Self { conn, calls: Calls::default(), last_call: 0, full: Vec::new() }
+        Self { conn, calls: Calls::default(), full: Vec::new() }
     }
 
     /// Begins a call of a method such as `KV/Put`.
     pub fn open(&mut self, now: Nanos, method: &str, timeout_ms: Option<u64>) -> CallId {
         let timeout = timeout_ms.map(|ms| format!("{ms}m"));
         let head = GrpcHead { path: format!("/etcdserverpb.{method}"), timeout };
-        self.last_call += 1;
-        self.calls.open(now, self.last_call, route(&head, |_| true).expect("a call of the API"));
-        self.last_call
+        self.calls.open(now, route(&head, |_| true).expect("a call of the API"))
     }
 
     pub fn send(&mut self, call: CallId, message: &impl Message, is_last: bool) {
@@ -113,7 +110,10 @@ impl Connection {
         while self.calls.is_runnable() {
             self.calls.run(now, &mut node);
             while let Some((call, output)) = self.calls.take_output() {
-                self.full.push(call);
+                match output {
+                    Output::Message(_) => self.full.push(call),
+                    Output::End(_) | Output::Whole(..) => self.calls.close(call),
+                }
                 outputs.push((call, output));
             }
             if !is_slow {
