@@ -543,11 +543,13 @@ impl WriteBatch {
     /// # Errors
     /// The transaction exceeds a limit, or has an empty key or range.
     pub fn txn(txn: &Txn) -> Result<Self, BatchError> {
-        let mut encoded = Vec::new();
+        let mut encoded = Vec::with_capacity(txn.size_hint());
         txn.encode(&mut encoded);
         txn::check_bytes(&encoded)?;
         let mut batch = Self::new();
-        batch.check_room(1 + varint::len_slice(&encoded))?;
+        let bytes = 1 + varint::len_slice(&encoded);
+        batch.check_room(bytes)?;
+        batch.bytes.reserve_exact(bytes);
         batch.bytes.push(kind::TXN);
         varint::put_slice(&mut batch.bytes, &encoded);
         batch.set_ops(1);

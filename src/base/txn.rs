@@ -181,9 +181,15 @@ impl Txn {
         }
     }
 
+    /// About the length of the encoding, so that one allocation is enough for most transactions.
+    pub(super) fn size_hint(&self) -> usize {
+        let compared = |compare: &Compare| CHANGE_BYTES + compare.start.len();
+        self.compares.iter().map(compared).sum::<usize>() + self.changed().0 + CHANGE_BYTES
+    }
+
     /// Decodes a transaction that fills `bytes`.
     pub fn decode(bytes: &[u8]) -> Result<Self, BatchError> {
-        Reader { bytes, at: 0, items: 0, keep: true }.read()
+        Reader::<true> { bytes, at: 0, items: 0 }.read()
     }
 
     /// Whether an operation of any branch can change data.
@@ -372,7 +378,7 @@ fn check_keys(start: &[u8], end: Option<&[u8]>) -> Result<(), BatchError> {
 
 /// Checks that `bytes` are one transaction. Allocates nothing.
 pub(super) fn check_bytes(bytes: &[u8]) -> Result<(), BatchError> {
-    Reader { bytes, at: 0, items: 0, keep: false }.read().map(|_| ())
+    Reader::<false> { bytes, at: 0, items: 0 }.read().map(|_| ())
 }
 
 impl TxnOp {
@@ -484,17 +490,15 @@ fn put_keys(out: &mut Vec<u8>, start: &[u8], end: Option<&[u8]>) {
     }
 }
 
-/// Reads a transaction.
-struct Reader<'a> {
+/// Reads a transaction. Without `KEEP` it is only checked: the result is empty, and nothing is allocated.
+struct Reader<'a, const KEEP: bool> {
     bytes: &'a [u8],
     at: usize,
     /// Compares and operations so far.
     items: usize,
-    /// Without it the transaction is only checked: the result is empty, and nothing is allocated.
-    keep: bool,
 }
 
-impl<'a> Reader<'a> {
+impl<'a, const KEEP: bool> Reader<'a, KEEP> {
     fn read(mut self) -> Result<Txn, BatchError> {
         let txn = self.txn(1)?;
         match self.bytes.len() - self.at {
@@ -520,14 +524,14 @@ impl<'a> Reader<'a> {
     ) -> Result<Vec<T>, BatchError> {
         let count = self.number()?;
         // The count is not checked yet.
-        let mut items = Vec::with_capacity(if self.keep { count.min(16) as usize } else { 0 });
+        let mut items = Vec::with_capacity(if KEEP { count.min(16) as usize } else { 0 });
         for _ in 0..count {
             self.items += 1;
             if self.items > MAX_BATCH_OPS {
                 return Err(BatchError::TooManyTxnOps { limit: MAX_BATCH_OPS });
             }
             let item = item(self)?;
-            if self.keep {
+            if KEEP {
                 items.push(item);
             }
         }
@@ -553,6 +557,7 @@ impl<'a> Reader<'a> {
         Ok(Compare { start, end, target, is })
     }
 
+    #[inline(always)]
     fn op(&mut self, depth: usize) -> Result<TxnOp, BatchError> {
         let offset = self.at;
         Ok(match self.byte()? {
@@ -609,21 +614,25 @@ impl<'a> Reader<'a> {
         Ok((self.own(start), Some(self.own(end))))
     }
 
+    #[inline(always)]
     fn own(&self, slice: &[u8]) -> Vec<u8> {
-        if self.keep { slice.to_vec() } else { Vec::new() }
+        if KEEP { slice.to_vec() } else { Vec::new() }
     }
 
+    #[inline(always)]
     fn bytes(&mut self, check: fn(u64) -> Result<(), BatchError>) -> Result<Vec<u8>, BatchError> {
         let slice = self.slice(check)?;
         Ok(self.own(slice))
     }
 
+    #[inline(always)]
     fn slice(&mut self, check: fn(u64) -> Result<(), BatchError>) -> Result<&'a [u8], BatchError> {
         let (slice, next) = decode_slice(self.bytes, self.at, check)?;
         self.at = next;
         Ok(slice)
     }
 
+    #[inline(always)]
     fn number(&mut self) -> Result<u64, BatchError> {
         let Some((number, n)) = varint::get_u64(&self.bytes[self.at..]) else {
             return Err(bad_length(self.bytes, self.at));
@@ -632,6 +641,7 @@ impl<'a> Reader<'a> {
         Ok(number)
     }
 
+    #[inline(always)]
     fn byte(&mut self) -> Result<u8, BatchError> {
         let byte = self.bytes.get(self.at).ok_or(BatchError::Truncated { offset: self.at })?;
         self.at += 1;
