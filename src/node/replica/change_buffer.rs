@@ -168,14 +168,11 @@ impl ChangeBuffer {
     pub fn read(&self, of: &ChangesOf<'_>, steps: &mut usize) -> Changes {
         debug_assert!(of.from >= self.from, "{} is not here any more", of.from);
         let (mut found, mut bytes) = (Changes::default(), 0);
-        // Adds the changes of one sequence number, unless they are too many.
-        let mut add = |changes: &mut Changes, more: &[Change]| {
-            let size = more.iter().map(Change::size).sum::<usize>();
-            let fits = changes.changes.is_empty() || bytes + size <= of.max_bytes;
-            if fits {
-                bytes += size;
-                changes.changes.extend_from_slice(more);
-            }
+        // Keeps the changes from `first` on, which have one sequence number, unless they are too many.
+        let mut keep = |changes: &mut Vec<Change>, first: usize| {
+            bytes += changes[first..].iter().map(Change::size).sum::<usize>();
+            let fits = first == 0 || first == changes.len() || bytes <= of.max_bytes;
+            changes.truncate(if fits { changes.len() } else { first });
             fits
         };
         found.through = of.from.prev();
@@ -188,8 +185,11 @@ impl ChangeBuffer {
                     let mut seq = entry.first;
                     for op in BatchRef::of_valid(batch).ops() {
                         *steps = steps.saturating_sub(1);
-                        let change = (seq >= of.from).then(|| change(batch, seq, op, of)).flatten();
-                        if change.is_some_and(|change| !add(&mut found, &[change])) {
+                        let first = found.changes.len();
+                        found
+                            .changes
+                            .extend((seq >= of.from).then(|| change(batch, seq, op, of)).flatten());
+                        if !keep(&mut found.changes, first) {
                             return found;
                         }
                         found.through = found.through.max(seq);
@@ -199,8 +199,9 @@ impl ChangeBuffer {
                 Source::Txn(changes) => {
                     *steps = steps.saturating_sub(changes.len());
                     let inside = changes.iter().filter(|change| is_inside(&change.key, of));
-                    let inside: Vec<Change> = inside.cloned().collect();
-                    if !inside.is_empty() && !add(&mut found, &inside) {
+                    let first = found.changes.len();
+                    found.changes.extend(inside.cloned());
+                    if !keep(&mut found.changes, first) {
                         return found;
                     }
                 }

@@ -3,7 +3,7 @@
 //! ```text
 //!  WATCH ─▶ ready ─┬─ older than the history ────────────────▶ SNAPSHOT_TOO_OLD
 //!            ▲  ▲  ├─ older than the buffer ─▶ search of the tables ─▶ ready, with what was found
-//!            │  │  ├─ changes in the buffer ───────────────────▶ reply
+//!            │  │  ├─ changes in the buffer ─▶ perhaps a delay ─▶ reply
 //!            │  │  └─ no change yet ─▶ waiting ─┬─ apply has one ──▶ ready
 //!            │  │                               └─ its time ends ──▶ reply: "no change up to M"
 //!            │  └ a turn looks at a bounded number of changes
@@ -13,6 +13,7 @@
 //! | file | what |
 //! |---|---|
 //! | `waiting`, `ranges` | the watches that wait for a change, by key and range |
+//! | `pacing` | the watches whose reply is delayed, so that it carries more changes |
 //! | `searches` | the watches that wait for a search, and which search is next |
 //! | `search` | runs the searches |
 //! | `found` | what the last searches have found |
@@ -48,6 +49,7 @@ use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_proto::{self as proto, ErrorCode, Response};
 use beachdb_raft::{LogStore, Role};
 use found::Found;
+use pacing::Pacing;
 use ranges::KeyRange;
 use searches::Searches;
 use std::collections::{BTreeSet, VecDeque};
@@ -55,6 +57,7 @@ use waiting::Waiting;
 
 mod found;
 mod leaving;
+mod pacing;
 mod ranges;
 mod rights;
 mod search;
@@ -70,6 +73,7 @@ struct Watch {
     next: SequenceNumber,
     /// Whether `next` was once in the history.
     has_begun: bool,
+    was_delayed: bool,
     max_bytes: usize,
     received_at: Nanos,
     /// It is answered at this time, even without changes.
@@ -103,6 +107,7 @@ pub(crate) struct Watches {
     searches: Searches,
     found: Found,
     waiting: Waiting,
+    pacing: Pacing,
     /// Those that do not wait yet, and shall not wait for a change.
     impatient: BTreeSet<crate::Origin>,
     /// There is no history yet.
@@ -128,7 +133,7 @@ impl Watches {
 
     /// Ends the time for which a watch waits.
     pub fn end_wait(&mut self, now: Nanos, origin: crate::Origin) {
-        match self.waiting.take_now(now, origin) {
+        match self.waiting.take_now(now, origin).or_else(|| self.pacing.take(now, origin)) {
             Some(watch) => self.ready.push_back(Watch { until: watch.received_at, ..watch }),
             None => drop(self.impatient.insert(origin)),
         }
@@ -136,7 +141,7 @@ impl Watches {
 
     /// When the first one stops waiting.
     pub fn next_end(&self) -> Option<Nanos> {
-        self.waiting.next_end()
+        self.waiting.next_end().into_iter().chain(self.pacing.next_due()).min()
     }
 }
 
@@ -210,7 +215,16 @@ impl Requests {
         // "From now on" means from its arrival on, even if there is no history yet.
         let has_begun = from == SequenceNumber::ZERO;
         let next = if has_begun { replica.machine.last_seq().next() } else { from };
-        let watch = Watch { ticket, range, next, has_begun, max_bytes, received_at, until };
+        let watch = Watch {
+            ticket,
+            range,
+            next,
+            has_begun,
+            was_delayed: false,
+            max_bytes,
+            received_at,
+            until,
+        };
         self.watches.ready.push_back(watch);
         Ok(())
     }
@@ -233,9 +247,12 @@ impl Requests {
         if is_stopping {
             watches.ready.extend(watches.waiting.take_rest(now));
             watches.ready.extend(watches.searches.take_rest());
+            watches.ready.extend(watches.pacing.take_rest());
         } else {
             watches.waiting.is_crowded = self.admission.has_many_watches();
             watches.ready.extend(watches.waiting.take_ended(now));
+            watches.pacing.applied(replica.machine.last_seq());
+            watches.ready.extend(std::iter::from_fn(|| watches.pacing.take_due(now)));
         }
         watches.found.forget_old(now);
         if !watches.early.is_empty() {
@@ -321,6 +338,11 @@ impl Requests {
         }
         if is_recent {
             let found = replica.recent_changes.read(&watch.question(last), steps);
+            // A delay would add nothing to a reply that is full.
+            if !found.changes.is_empty() && found.through >= last && !is_stopping {
+                let Some(admitted) = self.watches.pacing.admit(now, watch) else { return };
+                watch = admitted;
+            }
             return self.changes_found(replica, now, watch, found, out);
         }
         if let Some(found) = self.watches.found.read(&watch.range, watch.next, watch.max_bytes) {

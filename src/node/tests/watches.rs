@@ -6,6 +6,7 @@ use beachdb_base::txn::{Txn, TxnOp};
 use beachdb_proto::AdminRequest;
 use beachdb_raft::LogView;
 
+mod pacing;
 mod searches;
 
 /// A watch of one key.

@@ -17,7 +17,7 @@ impl Requests {
         let mut closed = watches.waiting.take_closed(conn);
         closed.extend(watches.searches.take_closed(conn));
         closed.extend(watches.early.extract_if(.., is_own));
-        // Those in `ready` are dropped in the next turns.
+        // Those that are ready or delayed are dropped in later turns.
         closed.iter().for_each(|watch| self.admission.forget(&watch.ticket));
     }
 

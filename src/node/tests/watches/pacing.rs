@@ -1,0 +1,76 @@
+//! The delay of replies while each change causes many of them.
+
+use super::*;
+
+/// Their replies cost half as much again as the budget that can be saved.
+const WATCHES: usize = 3_000;
+
+/// The watches are spread over several connections, because each one has a limit.
+fn send_watch(world: &mut World, n: usize, request: Request<'_>) -> Origin {
+    let origin = Origin { conn: 100 + n as u64 % 10, request_id: n as u64 };
+    world.driver.request(origin, request, 10_000);
+    origin
+}
+
+fn watch_all(world: &mut World, from: u64) -> Vec<Origin> {
+    let watches = (0..WATCHES).map(|n| send_watch(world, n, all(from, 5_000))).collect();
+    world.driver.settle();
+    watches
+}
+
+fn put(world: &mut World, key: &str) {
+    let put = world.put(key, "v");
+    assert!(is_written(Some(world.answer(put))));
+}
+
+/// Removes the watches that have a reply, and returns the numbers of their changes.
+fn answered(world: &mut World, watches: &mut Vec<Origin>) -> Vec<usize> {
+    let mut counts = Vec::new();
+    watches.retain(|watch| {
+        world.reply(*watch).map(|reply| counts.push(changes(Some(reply)).0.len())).is_none()
+    });
+    counts
+}
+
+#[test]
+fn busy_watches_get_later_changes_in_the_same_reply() {
+    let (mut world, last) = with_history();
+    let mut watches = watch_all(&mut world, last + 1);
+    put(&mut world, "a");
+    let first = answered(&mut world, &mut watches);
+    assert!((2_000..2_100).contains(&first.len()), "{}", first.len());
+    put(&mut world, "b");
+    let hurried = watches.pop().unwrap();
+    world.driver.event(Event::EndWait(hurried));
+    assert_eq!(changes(Some(world.answer(hurried))).0.len(), 2);
+    let delayed = watches.len();
+    world.driver.pass(100);
+    assert_eq!(answered(&mut world, &mut watches), vec![2; delayed]);
+}
+
+#[test]
+fn watches_that_have_waited_are_not_delayed() {
+    let (mut world, last) = with_history();
+    let mut watches = watch_all(&mut world, last + 1);
+    world.driver.pass(100);
+    put(&mut world, "a");
+    assert_eq!(answered(&mut world, &mut watches), vec![1; WATCHES]);
+}
+
+#[test]
+fn watches_of_different_keys_are_not_delayed() {
+    let (mut world, last) = with_history();
+    let keys: Vec<String> = (0..WATCHES).map(|n| n.to_string()).collect();
+    let watches = keys
+        .iter()
+        .enumerate()
+        .map(|(n, key)| send_watch(&mut world, n, Key::of(key).from(last + 1, 5_000)));
+    let mut watches: Vec<Origin> = watches.collect();
+    for part in keys.chunks(500) {
+        let mut batch = WriteBatch::new();
+        part.iter().for_each(|key| batch.put(key.as_bytes(), b"v").unwrap());
+        let written = world.send(write(&batch), 10_000);
+        assert!(is_written(Some(world.answer(written))));
+        assert_eq!(answered(&mut world, &mut watches), vec![1; part.len()]);
+    }
+}
