@@ -75,11 +75,10 @@ pub struct DriverOptions {
 struct Link {
     /// Its index in the list. It determines the endpoint if connections are spread.
     number: usize,
-    server: RefCell<Option<Server>>,
+    server: RefCell<Option<Rc<Server>>>,
 }
 
 /// An open connection, and the heads of the requests to it.
-#[derive(Clone)]
 struct Server {
     connection: SendRequest<Bytes>,
     put: Request<()>,
@@ -323,7 +322,7 @@ impl Shared {
         let (connection, io) = opened;
         let [put, range, txn] = [messages::PUT, messages::RANGE, messages::TXN]
             .map(|method| self.head(endpoint, method));
-        self.links[link].server.replace(Some(Server { connection, put, range, txn }));
+        self.links[link].server.replace(Some(Rc::new(Server { connection, put, range, txn })));
         io
     }
 

@@ -5,6 +5,7 @@ use beach_loadgen::outputs::say;
 use beach_loadgen::watch::Servers;
 use beach_loadgen::workload::Action;
 use beach_peers::driver::{Driver, DriverOptions};
+use beachdb_env::os::CachingAllocator;
 use clap::Parser;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -43,7 +44,12 @@ struct Args {
     target: String,
 }
 
+#[global_allocator]
+static ALLOCATOR: CachingAllocator = CachingAllocator;
+
 fn main() -> ExitCode {
+    // The driver runs in this thread.
+    CachingAllocator::cache_in_this_thread();
     let args = Args::parse();
     if let Err(message) = check_usage(&args) {
         say(format_args!("beach-loadgen-etcd: {message}"));
