@@ -12,11 +12,6 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/${0##*/}"; exit 0 ;; esac
 AETCD=1.0.0 ETCD3GW=2.8.0
-# The five tests of aetcd that need calls which BeachDB does not have.
-UNSUPPORTED=(
-  test_auth.py::test_auth # it adds a user through etcd's API
-  test_maintenance.py::test_{create_alarm_all_members,create_alarm_specific_member,list_alarms,disarm_alarm} # they raise an alarm by request
-)
 missing() { echo "etcd-clients.sh: $*; see --help" >&2; exit 3; }
 for program in python3 etcdctl curl ip unshare "${BEACHD:=target/release/beachd}"; do
   command -v "$program" > /dev/null || missing "$program is missing"
@@ -51,7 +46,7 @@ status=0
 for name; do
   # The suites skip tests if they find no server. So the number of passed tests is checked too.
   case $name in
-    aetcd) source=aetcd-$AETCD passes=56 arguments=(--no-cov tests/integration "${UNSUPPORTED[@]/#/--deselect=tests/integration/}") ;;
+    aetcd) source=aetcd-$AETCD passes=61 arguments=(--no-cov tests/integration) ;;
     etcd3gw) source=etcd3gw-$ETCD3GW passes=23 arguments=(etcd3gw/tests/test_etcd3gw.py) ;;
     *) echo "etcd-clients.sh: there is no suite $name; see --help" >&2; exit 2 ;;
   esac

@@ -111,6 +111,22 @@ def commands() -> Iterator[str]:
         yield from [f"del {keys}", "get '' --prefix --keys-only"]
     yield from ["put a again", "get a", "get a --user nobody:secret", "watch '' --prefix --rev @11 --prev-kv"]
     yield from (f"wait {number}" for number in range(1, len(background) + 1))
+    yield from auth_commands()
+
+
+def auth_commands() -> Iterator[str]:
+    yield from ["user list", "role list", "user add app:shell", "user add app:other", "user get app", "user get none", "user delete none"]
+    yield from ["role add r", "role add r", "role get r", "role get none", "role delete none", "role grant-permission none read a"]
+    yield from ["user grant-role app none", "user grant-role none r", "user revoke-role app r", "user grant-role app r", "user grant-role app r"]
+    for permission in ["read a", "readwrite a", "write b d", "readwrite p/ --prefix", "read x --from-key"]:
+        yield from [f"role grant-permission r {permission}", "role get r"]
+    yield from ["auth enable", "user add root:sand", "auth enable", "get a", "get a --user app:wrong", "user list --user app:shell"]
+    uses = ["get a", "put a 1", "get a0", "get b", "put c 1", "put d 1", "get p/ --prefix", "get p --prefix", "get y --from-key", "put y 1"]
+    yield from (f"{use} --user app:shell" for use in uses)
+    changes = ["user list", "role list", "user get root", "user delete root", "user revoke-role root root", "role delete root"]
+    changes += ["role revoke-permission r b", "role revoke-permission r b d", "role get r", "role delete r", "user get app"]
+    yield from (f"{change} --user root:sand" for change in changes)
+    yield from ["get a --user app:shell", "auth disable --user root:sand", "role delete root", "user get root", "user delete app", "get a"]
 
 
 def free_address() -> str:

@@ -3,25 +3,33 @@
 //! ```text
 //! OFFSET SIZE DESCRIPTION of a change (integers big-endian)
 //! 0      1    format version, 1
-//! 1      1    kind: 1 = add, 2 = delete, 3 = grant, 4 = token, 5 = require, 6 = session
-//! 2      1    flags: with add bit 0 = admin and bit 1 = has a token; with require bit 0 = on; else 0
-//! 3      1    length of the user's name; 0 with require
+//! 1      1    kind: 1 = add, 2 = delete, 3 = grant, 4 = token, 5 = require, 6 = session, 7 to 9 = see `role`,
+//!             10 = require for, 11 = alarm
+//! 2      1    flags: with add bit 0 = admin and bit 1 = has a token; with require and alarm bit 0 = on; else 0
+//! 3      1    length of the user's name; 0 with require and alarm
 //! 4      2    length of the name in his certificate; 0 = none; only with add
 //! 6      2    number of grants: with add 0 to 64, with grant 1, else 0
 //! 8      …    the user's name
 //!        48   with a token (add, token): salt (16), HMAC-SHA-256 of the token under the salt (32)
 //!        …    the name in his certificate
 //!        …    grants by prefix: rights (1: bit 0 = read, bit 1 = write), length of the prefix (2), prefix
+//!        8    with alarm: a member's number
 //! ```
 //!
 //! Normative: `proto-spec/batch.md`. A client sends the same bytes that the log contains. An *add* is also the value of the
 //! user's row.
 //!
 //! Invariants:
-//! - Tokens are never stored, only the data that verifies them ([`Verifier`]). One hash is enough: tokens are 256 random bits that no
-//!   person chose, so there is no list of likely ones to try.
+//! - Tokens are never stored, only the data that verifies them ([`Verifier`]). One fast hash is enough for a token of 256 random
+//!   bits. It does not protect a short password from someone who has the verifier.
 //! - Neither is ever shown: their `Debug` is a placeholder.
 //! - There is one spelling of each change.
+
+mod refusal;
+mod role;
+
+pub use refusal::AccessRefusal;
+pub use role::{ADMIN_ROLE, RoleChange, RoleStep};
 
 use super::batch::{BATCH_HEADER_BYTES, BatchRef, Op, RESERVED_KEY_PREFIX, kind};
 use crate::limits::{
@@ -45,6 +53,8 @@ const GRANT: u8 = 3;
 const TOKEN: u8 = 4;
 const REQUIRE: u8 = 5;
 const SESSION: u8 = 6;
+const REQUIRE_FOR: u8 = 10;
+const ALARM: u8 = 11;
 /// Of an add: the user may do everything. Of a require: on.
 const FLAG_ON: u8 = 0x01;
 const FLAG_TOKEN: u8 = 0x02;
@@ -115,10 +125,15 @@ impl Verifier {
     pub const NOBODY: Self = Self { salt: [0; SALT_BYTES], hash: [0; HASH_BYTES] };
 
     /// Of `token`, under a new salt.
-    pub fn new(token: &Token, mut random: impl FnMut() -> u64) -> Self {
+    pub fn new(token: &Token, random: impl FnMut() -> u64) -> Self {
+        Self::of_password(token.0.as_bytes(), random)
+    }
+
+    /// The same for a token that a person has chosen, and that may have any bytes.
+    pub fn of_password(password: &[u8], mut random: impl FnMut() -> u64) -> Self {
         let mut salt = [0; SALT_BYTES];
         salt.chunks_exact_mut(8).for_each(|part| part.copy_from_slice(&random().to_be_bytes()));
-        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &salt), token.0.as_bytes());
+        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &salt), password);
         let mut hash = [0; HASH_BYTES];
         hash.copy_from_slice(tag.as_ref());
         Self { salt, hash }
@@ -218,6 +233,17 @@ pub enum AccessChange {
     Require(bool),
     /// A session of this user begins; its id is the entry's index. A client gets there by REGISTER alone.
     Session(String),
+    /// A change of roles.
+    Role(RoleChange),
+    /// Clients must log in from now on, provided that this user is an admin. Its sender needs no login.
+    RequireFor(String),
+    /// Raises or clears an alarm. While one is raised, no client may store new data.
+    Alarm {
+        /// The member that the alarm names, or any other number. It only distinguishes the alarms.
+        member: u64,
+        /// Whether the alarm is raised.
+        on: bool,
+    },
 }
 
 /// Why bytes are not a change of who may do what.
@@ -236,6 +262,11 @@ const fn bad(field: &'static str, expected: &'static str, found: usize) -> Acces
     AccessError { field, expected, found: found as u64 }
 }
 
+/// A length of two bytes.
+fn short(len: usize) -> [u8; 2] {
+    u16::try_from(len).unwrap_or(u16::MAX).to_be_bytes()
+}
+
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -244,6 +275,10 @@ impl<'a> Reader<'a> {
             self.0.split_at_checked(len).ok_or(bad(field, "more bytes", self.0.len()))?;
         self.0 = rest;
         Ok(taken)
+    }
+
+    fn array<const N: usize>(&mut self, field: &'static str) -> Result<[u8; N], AccessError> {
+        Ok(self.take(N, field)?.try_into().expect("it has this length"))
     }
 
     fn text(&mut self, len: usize, field: &'static str) -> Result<String, AccessError> {
@@ -273,16 +308,18 @@ impl<'a> Reader<'a> {
 }
 
 impl AccessChange {
-    /// The user that it is about; empty with [`AccessChange::Require`].
+    /// The user that it is about; empty if there is none.
     #[must_use]
     pub fn user(&self) -> &str {
         match self {
             Self::Add(user) => &user.name,
             Self::Delete(user)
             | Self::Session(user)
+            | Self::RequireFor(user)
             | Self::Grant { user, .. }
             | Self::Token { user, .. } => user,
-            Self::Require(_) => "",
+            Self::Role(change) => change.user(),
+            Self::Require(_) | Self::Alarm { .. } => "",
         }
     }
 
@@ -320,8 +357,13 @@ impl AccessChange {
                 flags = u8::from(*on);
                 REQUIRE
             }
+            Self::Role(change) => return change.encode(),
+            Self::RequireFor(_) => REQUIRE_FOR,
+            Self::Alarm { on, .. } => {
+                flags = u8::from(*on);
+                ALARM
+            }
         };
-        let short = |len: usize| u16::try_from(len).unwrap_or(u16::MAX).to_be_bytes();
         let name = self.user();
         let mut out = vec![VERSION, kind, flags, u8::try_from(name.len()).unwrap_or(u8::MAX)];
         out.extend_from_slice(&short(certificate.len()));
@@ -337,6 +379,9 @@ impl AccessChange {
             out.extend_from_slice(&short(prefix.len()));
             out.extend_from_slice(prefix);
         }
+        if let Self::Alarm { member, .. } = self {
+            out.extend_from_slice(&member.to_be_bytes());
+        }
         out
     }
 
@@ -346,22 +391,32 @@ impl AccessChange {
     /// What is not as the module says, and bytes after the end.
     pub fn decode(bytes: &[u8]) -> Result<Self, AccessError> {
         let mut r = Reader(bytes);
-        let fixed = r.take(FIXED_BYTES, "header")?;
-        let &[version, kind, flags, name_len, ..] = fixed else {
-            return Err(bad("header", "8 bytes", fixed.len()));
+        let fixed: [u8; FIXED_BYTES] = r.array("header")?;
+        let change = match fixed {
+            [VERSION, role::ROLE..=role::ASSIGN, ..] => {
+                Self::Role(RoleChange::read(fixed, &mut r)?)
+            }
+            [VERSION, ..] => Self::read(fixed, &mut r)?,
+            [version, ..] => return Err(bad("version", "1", version.into())),
         };
+        match r.0.len() {
+            0 => Ok(change),
+            extra => Err(bad("length", "nothing after the end", extra)),
+        }
+    }
+
+    /// Reads what follows the fixed part.
+    fn read(fixed: [u8; FIXED_BYTES], r: &mut Reader<'_>) -> Result<Self, AccessError> {
+        let [_, kind, flags, name_len, ..] = fixed;
         let certificate_len = usize::from(BigEndian::read_u16(&fixed[4..6]));
         let count = usize::from(BigEndian::read_u16(&fixed[6..8]));
         let (flags_max, names, certificate_max, grants) = match kind {
             ADD => (3, 1..=MAX_USER_NAME_BYTES, MAX_CERTIFICATE_NAME_BYTES, 0..=MAX_GRANTS),
             GRANT => (0, 1..=MAX_USER_NAME_BYTES, 0, 1..=1),
-            DELETE | TOKEN | SESSION => (0, 1..=MAX_USER_NAME_BYTES, 0, 0..=0),
-            REQUIRE => (1, 0..=0, 0, 0..=0),
-            other => return Err(bad("kind", "1 to 6", other.into())),
+            DELETE | TOKEN | SESSION | REQUIRE_FOR => (0, 1..=MAX_USER_NAME_BYTES, 0, 0..=0),
+            REQUIRE | ALARM => (1, 0..=0, 0, 0..=0),
+            other => return Err(bad("kind", "1 to 11", other.into())),
         };
-        if version != VERSION {
-            return Err(bad("version", "1", version.into()));
-        }
         if flags > flags_max {
             return Err(bad("flags", "those of the kind", flags.into()));
         }
@@ -404,9 +459,6 @@ impl AccessChange {
             }
             grants.insert(prefix, rights);
         }
-        if !r.0.is_empty() {
-            return Err(bad("length", "nothing after the end", r.0.len()));
-        }
         Ok(match (kind, token, grants.pop_first()) {
             (ADD, None, _) if certificate.is_empty() => {
                 return Err(bad("a new user", "a token or a certificate", 0));
@@ -419,6 +471,11 @@ impl AccessChange {
             }
             (DELETE, ..) => Self::Delete(user),
             (SESSION, ..) => Self::Session(user),
+            (REQUIRE_FOR, ..) => Self::RequireFor(user),
+            (ALARM, ..) => Self::Alarm {
+                member: u64::from_be_bytes(r.array("member")?),
+                on: flags & FLAG_ON != 0,
+            },
             (_, Some(token), _) => Self::Token { user, token },
             (_, _, Some((prefix, rights))) => Self::Grant { user, prefix, rights },
             _ => Self::Require(flags & FLAG_ON != 0),
@@ -477,6 +534,11 @@ impl fmt::Display for AccessChange {
             Self::Require(on) => {
                 write!(f, "everybody {} log in", if *on { "must" } else { "need not" })
             }
+            Self::Role(change) => change.fmt(f),
+            Self::RequireFor(user) => write!(f, "everybody must log in if {user} is an admin"),
+            Self::Alarm { member, on } => {
+                write!(f, "{} the alarm of member {member}", if *on { "raise" } else { "clear" })
+            }
         }
     }
 }
@@ -508,7 +570,20 @@ mod tests {
         let token = Token::new(numbers());
         let user = "bob".to_owned();
         let prefix = b"b/\xff".to_vec();
+        let role = |step| AccessChange::Role(RoleChange { role: "app".into(), step });
+        let keys = |start: &str, end: &str| crate::region::KeyRange {
+            start: start.into(),
+            end: end.into(),
+        };
         vec![
+            role(RoleStep::Add),
+            role(RoleStep::Delete),
+            role(RoleStep::Permit(keys("a", "b"), Rights { read: true, write: false })),
+            role(RoleStep::Permit(keys("", ""), Rights::default())),
+            role(RoleStep::Assign(user.clone())),
+            role(RoleStep::Unassign(user.clone())),
+            AccessChange::RequireFor(user.clone()),
+            AccessChange::Alarm { member: 3, on: true },
             AccessChange::Add(alice(&token)),
             AccessChange::Add(User { token: None, admin: false, ..alice(&token) }),
             AccessChange::Add(User { certificate: None, grants: BTreeMap::new(), ..alice(&token) }),

@@ -5,17 +5,17 @@
 
 use crate::codec::{Input, error_json};
 use crate::login::Login;
-use crate::messages::{Message, ResponseHeader};
+use crate::messages::{HeaderResponse, Message, ResponseHeader};
 use crate::range::CountCache;
 use crate::token::{Credentials, Seal};
 use crate::{Code, Codec, NodeView, Opening, Output, Status};
-use beachdb_base::access::Secret;
+use beachdb_base::access::{AccessChange, Secret};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::change::Change;
 use beachdb_base::limits::{DEFAULT_DEADLINE_MS, MAX_BATCH_BYTES, MAX_BATCH_OPS};
 use beachdb_base::txn::{Txn, TxnResult};
 use beachdb_base::{Nanos, SequenceNumber};
-use beachdb_proto::{AuthRequest, LeaseIds, LeaseRequest, Request, Response};
+use beachdb_proto::{AdminRequest, AuthRequest, LeaseIds, LeaseRequest, Request, Response};
 use slotmap::SlotMap;
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -51,10 +51,20 @@ pub(crate) struct Task {
 
 /// A request that owns its bytes.
 pub(crate) enum Ask {
-    Txn { batch: WriteBatch, is_stale: bool },
-    Watch { from: SequenceNumber, wait_ms: u32, max_bytes: u32, range: Rc<(Vec<u8>, Vec<u8>)> },
+    Txn {
+        batch: WriteBatch,
+        is_stale: bool,
+    },
+    Watch {
+        from: SequenceNumber,
+        wait_ms: u32,
+        max_bytes: u32,
+        range: Rc<(Vec<u8>, Vec<u8>)>,
+    },
     Renew(Vec<[u8; 8]>),
     Auth(Credentials),
+    /// An encoded [`AccessChange`].
+    Access(Vec<u8>),
     Other(Request<'static>),
 }
 
@@ -78,6 +88,7 @@ impl Ask {
             Self::Auth(Credentials { user, password }) => {
                 Request::Auth(AuthRequest { user, token: Secret(password) })
             }
+            Self::Access(change) => Request::Admin(AdminRequest::Access(Secret(change))),
             Self::Other(request) => *request,
         }
     }
@@ -88,6 +99,7 @@ impl Ask {
                 Self::Txn { batch, .. } => batch.as_bytes().len(),
                 Self::Watch { range, .. } => range.0.len() + range.1.len(),
                 Self::Renew(ids) => ids.as_flattened().len(),
+                Self::Access(change) => change.len(),
                 Self::Auth(_) | Self::Other(_) => 0,
             }
     }
@@ -235,6 +247,7 @@ fn found_bytes(response: &Response) -> usize {
         Response::Txn(result) => result.entry_bytes(),
         Response::Changes { changes, .. } => changes.changes.iter().map(Change::size).sum(),
         Response::Leases(reply) => reply.bytes(),
+        Response::Users(json) => json.len(),
         Response::Stale { answer, .. } => found_bytes(answer),
         _ => 0,
     }
@@ -489,6 +502,42 @@ impl Call {
         let wanted = SealWanted { task, user: user.to_owned(), seal: Rc::clone(&seal) };
         self.shared().seals_wanted.push(wanted);
         self.wait(|_, _| seal.get()).await
+    }
+
+    /// The JSON document with which the node answers a request.
+    pub async fn document(&self, request: Request<'static>) -> Result<serde_json::Value, Status> {
+        match self.ask(Ask::Other(request)).await? {
+            Response::Status(json)
+            | Response::Stats(json)
+            | Response::Members(json)
+            | Response::Users(json) => serde_json::from_str(&json).map_err(|_| unexpected()),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// The same after this node has applied every change that was acknowledged before.
+    pub async fn current_document(
+        &self,
+        request: Request<'static>,
+    ) -> Result<serde_json::Value, Status> {
+        self.commit(Txn::default(), false).await?;
+        self.document(request).await
+    }
+
+    /// Changes users, roles, or alarms.
+    pub async fn change_access(&self, change: AccessChange) -> Result<HeaderResponse, Status> {
+        if self.view().floor.is_none() {
+            // The change uses revisions. If the history began after them, a watch from revision 1 would fail.
+            crate::watch::history_floor(self, Rc::default()).await?;
+        }
+        let encoded = change.encode();
+        // Otherwise a part that is too long could be taken for the next one, or exceed the limit of a request.
+        match AccessChange::decode(&encoded) {
+            Ok(decoded) if decoded == change => self.ask(Ask::Access(encoded)).await?,
+            Ok(_) => return Err(Status::TOO_LARGE),
+            Err(error) => return Err(Status::own(Code::InvalidArgument, error)),
+        };
+        Ok(HeaderResponse { header: self.last_header() })
     }
 
     /// Executes a transaction. `is_stale`: one without changes may read what this node has, without asking the leader.

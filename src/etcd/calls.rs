@@ -10,7 +10,8 @@
 use crate::call::{Ask, Call, CallId, CallState, SealWanted, Sent, Shared};
 use crate::route::Method;
 use crate::{
-    Code, Codec, Opening, Refusal, Seal, Status, cluster, kv, lease, login, range, snapshot, watch,
+    Code, Codec, Opening, Refusal, Seal, Status, alarm, cluster, kv, lease, login, range, roles,
+    snapshot, users, watch,
 };
 use beachdb_base::access::Verifier;
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
@@ -53,6 +54,8 @@ pub struct NodeView {
     pub max_held_bytes: usize,
     /// The region of this port, unless it is region 1. The API needs one order of revisions, so only region 1 serves it.
     pub further_region: Option<RegionId>,
+    /// Whether the keys are split into several regions.
+    pub has_other_regions: bool,
     /// Whether clients use TLS.
     pub is_tls: bool,
 }
@@ -67,7 +70,7 @@ pub trait Backend {
     fn end_wait(&mut self, id: u64);
     /// The user's verifier and the current time, which encrypt and check a login token. By default there are no users.
     fn seal(&self, _user: &str) -> Seal {
-        Seal { verifier: Verifier::NOBODY, unix_s: 0 }
+        Seal { verifier: Verifier::NOBODY, unix_s: 0, salt: [0; 2] }
     }
 }
 
@@ -325,8 +328,8 @@ async fn serve(call: Call, opening: Opening) -> Result<(), Status> {
         Method::Health => call.unary(cluster::health).await,
         Method::Authenticate => call.unary(login::authenticate).await,
         Method::AuthStatus => call.unary(login::status).await,
-        Method::ForBeachctl(command) => {
-            Err(Status::own(Code::Unimplemented, format!("use {command} for this")))
+        Method::MemberChange => {
+            Err(Status::own(Code::Unimplemented, "use beachctl member for this"))
         }
         Method::Unknown => {
             Err(Status::own(Code::Unimplemented, "this call of etcd's API is not supported"))
@@ -358,11 +361,26 @@ async fn serve_user(call: &Call, method: Method, needs_leader: bool) -> Result<(
         Method::LeaseLeases => call.unary(lease::list).await,
         Method::MemberList => call.unary(cluster::member_list).await,
         Method::Status => call.unary(cluster::status).await,
-        Method::Alarm => call.unary(cluster::alarm).await,
+        Method::Alarm => call.unary(alarm::alarm).await,
         Method::Defragment => call.unary(cluster::defragment).await,
         Method::Hash | Method::HashKv => call.unary(cluster::hash).await,
         Method::Snapshot => Box::pin(snapshot::stream(call)).await,
         Method::MoveLeader => call.unary(cluster::move_leader).await,
+        Method::AuthEnable => call.unary(users::enable).await,
+        Method::AuthDisable => call.unary(users::disable).await,
+        Method::UserAdd => call.unary(users::add).await,
+        Method::UserGet => call.unary(users::get).await,
+        Method::UserList => call.unary(users::list).await,
+        Method::UserDelete => call.unary(users::delete).await,
+        Method::UserChangePassword => call.unary(users::change_password).await,
+        Method::UserGrantRole => call.unary(roles::assign).await,
+        Method::UserRevokeRole => call.unary(roles::unassign).await,
+        Method::RoleAdd => call.unary(roles::add).await,
+        Method::RoleGet => call.unary(roles::get).await,
+        Method::RoleList => call.unary(roles::list).await,
+        Method::RoleDelete => call.unary(roles::delete).await,
+        Method::RoleGrantPermission => call.unary(roles::grant).await,
+        Method::RoleRevokePermission => call.unary(roles::revoke).await,
         _ => unreachable!("the other calls need no login"),
     }
 }

@@ -2,38 +2,25 @@
 
 use crate::call::{Ask, Call, unexpected};
 use crate::messages::{
-    AlarmMember, AlarmRequest, AlarmResponse, Empty, HashKvRequest, HashKvResponse, HeaderResponse,
-    HealthCheckResponse, Member, MemberListResponse, MoveLeaderRequest, StatusResponse,
+    Empty, HashKvRequest, HashKvResponse, HeaderResponse, HealthCheckResponse, Member,
+    MemberListResponse, MoveLeaderRequest, StatusResponse,
 };
 use crate::range::{Read, after, check_kept};
 use crate::{Code, ETCD_VERSION, Output, Status};
 use beachdb_base::txn::Txn;
 use beachdb_base::{NodeId, SequenceNumber, checksum};
-use beachdb_proto::{AdminRequest, Request, Response};
+use beachdb_proto::{AdminRequest, Request};
 use serde_json::Value;
 
-const ACTIVATE: i32 = 1;
-const DEACTIVATE: i32 = 2;
-/// The alarms, and the fields of STATUS that raise them.
-const ALARMS: [(i32, &str); 2] = [(1, "read_only"), (2, "read_fault")];
 const SERVING: i32 = 1;
 const NOT_SERVING: i32 = 2;
-
-async fn document(call: &Call, request: Request<'static>) -> Result<Value, Status> {
-    match call.ask(Ask::Other(request)).await? {
-        Response::Status(json) | Response::Stats(json) | Response::Members(json) => {
-            serde_json::from_str(&json).map_err(|_| unexpected())
-        }
-        _ => Err(unexpected()),
-    }
-}
 
 fn number(value: &Value) -> u64 {
     value.as_u64().unwrap_or_default()
 }
 
 pub(crate) async fn member_list(call: &Call, _: Empty) -> Result<MemberListResponse, Status> {
-    let members = document(call, Request::Members).await?;
+    let members = call.document(Request::Members).await?;
     let scheme = if call.view().is_tls { "https" } else { "http" };
     let urls = |address: &Value| {
         address
@@ -53,12 +40,11 @@ pub(crate) async fn member_list(call: &Call, _: Empty) -> Result<MemberListRespo
 }
 
 pub(crate) async fn status(call: &Call, _: Empty) -> Result<StatusResponse, Status> {
-    let stats = document(call, Request::Stats).await?;
-    let status = document(call, Request::Status).await?;
+    let stats = call.document(Request::Stats).await?;
+    let status = call.document(Request::Status).await?;
     let db_size = (number(&stats["engine"]["table_bytes"])
         + number(&status["memory"]["memtable_bytes"])) as i64;
-    let mut errors: Vec<String> =
-        ALARMS.iter().filter_map(|(_, field)| status[field].as_str().map(str::to_owned)).collect();
+    let mut errors = crate::alarm::errors(&status);
     errors.extend(status["leader"].is_null().then(|| Status::NO_LEADER.message.into_owned()));
     Ok(StatusResponse {
         header: call.last_header(),
@@ -72,20 +58,6 @@ pub(crate) async fn status(call: &Call, _: Empty) -> Result<StatusResponse, Stat
         db_size_in_use: db_size,
         is_learner: status["role"] == "learner",
     })
-}
-
-/// The alarms of this node. They end by themselves, so there is none to disarm.
-pub(crate) async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmResponse, Status> {
-    if request.action == ACTIVATE {
-        return Err(Status::own(Code::Unimplemented, "only a node raises its alarms"));
-    }
-    let status = document(call, Request::Status).await?;
-    let raised =
-        ALARMS.iter().filter(|(_, field)| request.action != DEACTIVATE && !status[field].is_null());
-    let alarms = raised
-        .map(|(alarm, _)| AlarmMember { member_id: call.view().member_id, alarm: *alarm })
-        .collect();
-    Ok(AlarmResponse { header: call.last_header(), alarms })
 }
 
 /// Starts a compaction of all tables.

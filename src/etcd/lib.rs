@@ -18,7 +18,8 @@
 //! | `kv`, `range` | Put, DeleteRange, Txn, Compact; Range |
 //! | `watch`, `events` | streams of watches; changes as events |
 //! | `login`, `token` | the user of a connection; the token that Authenticate returns |
-//! | `lease`, `cluster`, `snapshot` | the other services |
+//! | `users`, `roles` | the other calls of the service Auth |
+//! | `lease`, `cluster`, `alarm`, `snapshot` | the other services |
 //! | `bolt` | the file format of a snapshot |
 //!
 //! A *revision* is a sequence number, and every call of the service KV is one transaction. The node therefore applies its rights, limits,
@@ -27,6 +28,7 @@
 //! A task is an `async fn`, because one call may need several requests. [`Calls::run`] polls a task when its reply has arrived. There is
 //! no runtime and no thread, so the same inputs give the same outputs.
 
+mod alarm;
 mod bolt;
 mod call;
 mod calls;
@@ -39,10 +41,12 @@ mod lease;
 mod login;
 pub mod messages;
 mod range;
+mod roles;
 mod route;
 mod snapshot;
 mod status;
 mod token;
+mod users;
 mod watch;
 
 pub use call::CallId;

@@ -1,4 +1,4 @@
-//! The messages of etcd's API. Field numbers, types, and names are those of its `rpc.proto` and `kv.proto`.
+//! The messages of etcd's API. Field numbers, types, and names are those of its `rpc.proto`, `kv.proto`, and `auth.proto`.
 //!
 //! A `oneof` is written as several optional fields, which is the same in protobuf and in JSON. Messages with equal fields share a type.
 
@@ -14,6 +14,7 @@ const COMPARE_TARGETS: &[&str] = &["VERSION", "CREATE", "MOD", "VALUE", "LEASE"]
 const FILTERS: &[&str] = &["NOPUT", "NODELETE"];
 const ALARM_ACTIONS: &[&str] = &["GET", "ACTIVATE", "DEACTIVATE"];
 const ALARMS: &[&str] = &["NONE", "NOSPACE", "CORRUPT"];
+const PERMISSION_TYPES: &[&str] = &["READ", "WRITE", "READWRITE"];
 const SERVING_STATUSES: &[&str] = &["UNKNOWN", "SERVING", "NOT_SERVING"];
 
 /// A message: it has a form in protobuf and in JSON.
@@ -298,7 +299,7 @@ messages! {
     MoveLeaderRequest {
         [uint64, tag = "1"] target_id: u64 = "targetID",
     }
-    /// Auth.Authenticate.
+    /// Auth.Authenticate and Auth.UserChangePassword.
     AuthenticateRequest {
         [string, tag = "1"] name: String,
         [string, tag = "2"] password: String,
@@ -312,6 +313,66 @@ messages! {
     AuthStatusResponse {
         [message, optional, tag = "1"] header: Option<ResponseHeader>,
         [bool, tag = "2"] enabled: bool,
+    }
+    /// Auth.UserGet, Auth.UserDelete, and Auth.RoleAdd.
+    NameRequest {
+        [string, tag = "1"] name: String,
+    }
+    /// Auth.RoleGet and Auth.RoleDelete.
+    RoleRequest {
+        [string, tag = "1"] role: String,
+    }
+    /// The options of Auth.UserAdd.
+    UserAddOptions {
+        [bool, tag = "1"] no_password: bool,
+    }
+    /// Auth.UserAdd.
+    UserAddRequest {
+        [string, tag = "1"] name: String,
+        [string, tag = "2"] password: String,
+        [message, optional, tag = "3"] options: Option<UserAddOptions>,
+    }
+    /// Auth.UserGrantRole.
+    UserGrantRoleRequest {
+        [string, tag = "1"] user: String,
+        [string, tag = "2"] role: String,
+    }
+    /// Auth.UserRevokeRole.
+    UserRevokeRoleRequest {
+        [string, tag = "1"] name: String,
+        [string, tag = "2"] role: String,
+    }
+    /// The result of Auth.UserList.
+    UsersResponse {
+        [message, optional, tag = "1"] header: Option<ResponseHeader>,
+        [string, repeated, tag = "2"] users: Vec<String>,
+    }
+    /// The result of Auth.UserGet and Auth.RoleList.
+    RolesResponse {
+        [message, optional, tag = "1"] header: Option<ResponseHeader>,
+        [string, repeated, tag = "2"] roles: Vec<String>,
+    }
+    /// The rights of a role on a key or a range.
+    Permission {
+        [int32, tag = "1"] perm_type: i32 = "permType"; PERMISSION_TYPES,
+        [bytes = "bytes", tag = "2"] key: Bytes,
+        [bytes = "bytes", tag = "3"] range_end: Bytes,
+    }
+    /// The result of Auth.RoleGet.
+    RoleGetResponse {
+        [message, optional, tag = "1"] header: Option<ResponseHeader>,
+        [message, repeated, tag = "2"] perm: Vec<Permission>,
+    }
+    /// Auth.RoleGrantPermission.
+    RoleGrantPermissionRequest {
+        [string, tag = "1"] name: String,
+        [message, optional, tag = "2"] perm: Option<Permission>,
+    }
+    /// Auth.RoleRevokePermission.
+    RoleRevokePermissionRequest {
+        [string, tag = "1"] role: String,
+        [bytes = "bytes", tag = "2"] key: Bytes,
+        [bytes = "bytes", tag = "3"] range_end: Bytes,
     }
     /// The result of grpc.health.v1.Health.Check.
     HealthCheckResponse {

@@ -17,8 +17,8 @@ macro_rules! methods {
             Version,
             /// `GET /health`.
             HttpHealth,
-            /// A change of the members or of users: `beachctl` does these.
-            ForBeachctl(&'static str),
+            /// A change of the members. Only `beachctl` makes these.
+            MemberChange,
             Unknown,
         }
 
@@ -26,10 +26,8 @@ macro_rules! methods {
             fn find(codec: Codec, path: &str) -> Self {
                 match (codec, path) {
                     $((Codec::Grpc, $grpc) $(| (Codec::Json, $json))* => Self::$name,)*
-                    _ => {
-                        let found = FOR_BEACHCTL.iter().find(|(grpc, json, _)| path.starts_with(grpc) || path.starts_with(json));
-                        found.map_or(Self::Unknown, |(.., command)| Self::ForBeachctl(command))
-                    }
+                    _ if path.starts_with("/etcdserverpb.Cluster/") || path.starts_with("cluster/") => Self::MemberChange,
+                    _ => Self::Unknown,
                 }
             }
         }
@@ -58,14 +56,24 @@ methods! {
     MoveLeader "/etcdserverpb.Maintenance/MoveLeader" "maintenance/transfer-leadership";
     Authenticate "/etcdserverpb.Auth/Authenticate" "auth/authenticate";
     AuthStatus "/etcdserverpb.Auth/AuthStatus" "auth/status";
+    AuthEnable "/etcdserverpb.Auth/AuthEnable" "auth/enable";
+    AuthDisable "/etcdserverpb.Auth/AuthDisable" "auth/disable";
+    UserAdd "/etcdserverpb.Auth/UserAdd" "auth/user/add";
+    UserGet "/etcdserverpb.Auth/UserGet" "auth/user/get";
+    UserList "/etcdserverpb.Auth/UserList" "auth/user/list";
+    UserDelete "/etcdserverpb.Auth/UserDelete" "auth/user/delete";
+    UserChangePassword "/etcdserverpb.Auth/UserChangePassword" "auth/user/changepw";
+    UserGrantRole "/etcdserverpb.Auth/UserGrantRole" "auth/user/grant";
+    UserRevokeRole "/etcdserverpb.Auth/UserRevokeRole" "auth/user/revoke";
+    RoleAdd "/etcdserverpb.Auth/RoleAdd" "auth/role/add";
+    RoleGet "/etcdserverpb.Auth/RoleGet" "auth/role/get";
+    RoleList "/etcdserverpb.Auth/RoleList" "auth/role/list";
+    RoleDelete "/etcdserverpb.Auth/RoleDelete" "auth/role/delete";
+    RoleGrantPermission "/etcdserverpb.Auth/RoleGrantPermission" "auth/role/grant";
+    RoleRevokePermission "/etcdserverpb.Auth/RoleRevokePermission" "auth/role/revoke";
     Health "/grpc.health.v1.Health/Check";
 }
 
-/// The beginnings of paths in gRPC and JSON, and the command that does their job.
-const FOR_BEACHCTL: [(&str, &str, &str); 2] = [
-    ("/etcdserverpb.Cluster/", "cluster/", "beachctl member"),
-    ("/etcdserverpb.Auth/", "auth/", "beachctl user"),
-];
 /// The beginnings of JSON paths.
 const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
 

@@ -1,5 +1,6 @@
 //! [`Status`]: how a call ends. Clients compare the whole message of an error, so those of etcd are exact.
 
+use beachdb_base::access::AccessRefusal;
 use beachdb_base::batch::BatchError;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
 use std::borrow::Cow;
@@ -80,12 +81,23 @@ errors! {
     BAD_SORT InvalidArgument "invalid sort option"
     AUTH_FAILED InvalidArgument "authentication failed, invalid user ID or password"
     NO_USER InvalidArgument "user name is empty"
+    NO_ROLE_NAME InvalidArgument "role name is empty"
+    NO_PERMISSION InvalidArgument "permission not given"
+    BAD_AUTH_CHANGE InvalidArgument "invalid auth management"
     LEASE_NOT_FOUND NotFound "requested lease not found"
     PERMISSION_DENIED PermissionDenied "permission denied"
     TOO_MANY_REQUESTS ResourceExhausted "too many requests"
     NO_SPACE ResourceExhausted "mvcc: database space exceeded"
     AUTH_NOT_ENABLED FailedPrecondition "authentication is not enabled"
     LEASE_EXISTS FailedPrecondition "lease already exists"
+    NO_ROOT_USER FailedPrecondition "root user does not exist"
+    NO_ROOT_ROLE FailedPrecondition "root user does not have root role"
+    USER_EXISTS FailedPrecondition "user name already exists"
+    USER_NOT_FOUND FailedPrecondition "user name not found"
+    ROLE_EXISTS FailedPrecondition "role name already exists"
+    ROLE_NOT_FOUND FailedPrecondition "role name not found"
+    ROLE_NOT_GRANTED FailedPrecondition "role is not granted to the user"
+    PERMISSION_NOT_GRANTED FailedPrecondition "permission is not granted to the role"
     NOT_LEADER FailedPrecondition "not leader"
     COMPACTED OutOfRange "mvcc: required revision has been compacted"
     FUTURE_REVISION OutOfRange "mvcc: required revision is a future revision"
@@ -131,6 +143,17 @@ impl From<BatchError> for Status {
     }
 }
 
+/// The refusals of changes of access for which etcd has an error.
+const ACCESS_ERRORS: [(AccessRefusal, Status); 7] = [
+    (AccessRefusal::UserExists, Status::USER_EXISTS),
+    (AccessRefusal::NoUser, Status::USER_NOT_FOUND),
+    (AccessRefusal::LastAdmin, Status::BAD_AUTH_CHANGE),
+    (AccessRefusal::RoleExists, Status::ROLE_EXISTS),
+    (AccessRefusal::NoRole, Status::ROLE_NOT_FOUND),
+    (AccessRefusal::RoleNotAssigned, Status::ROLE_NOT_GRANTED),
+    (AccessRefusal::NoPermission, Status::PERMISSION_NOT_GRANTED),
+];
+
 impl From<ErrorReply> for Status {
     fn from(error: ErrorReply) -> Self {
         match error.code {
@@ -154,6 +177,13 @@ impl From<ErrorReply> for Status {
             ErrorCode::KeyNotFound => Self::KEY_NOT_FOUND,
             ErrorCode::BatchTooLarge | ErrorCode::LeaseLimit | ErrorCode::ReplyTooLarge => {
                 Self::own(Code::ResourceExhausted, error.message)
+            }
+            ErrorCode::BadRequest
+                if let Some((_, status)) = ACCESS_ERRORS
+                    .into_iter()
+                    .find(|(refusal, _)| refusal.to_string() == error.message) =>
+            {
+                status
             }
             ErrorCode::BadRequest
             | ErrorCode::ReservedKey

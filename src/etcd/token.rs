@@ -23,6 +23,8 @@ pub struct Seal {
     pub verifier: Verifier,
     /// The present time, in seconds since 1970.
     pub unix_s: u64,
+    /// Random bits for the verifier of a new password.
+    pub salt: [u64; 2],
 }
 
 /// A user's name and password. Neither has been checked by the node.
@@ -98,7 +100,7 @@ mod tests {
 
     fn issued() -> (String, Credentials, Seal) {
         let password = Token::new(|| 0x0123_4567_89ab_cdef);
-        let seal = Seal { verifier: Verifier::new(&password, || 7), unix_s: 1_000 };
+        let seal = Seal { verifier: Verifier::new(&password, || 7), unix_s: 1_000, salt: [0; 2] };
         let credentials = Credentials::new(b"app", password.reveal().as_bytes()).unwrap();
         (LoginToken::new(credentials.clone(), &seal).text(), credentials, seal)
     }

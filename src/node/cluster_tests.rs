@@ -22,6 +22,7 @@ mod ranges;
 mod reads;
 mod recover;
 mod restarts;
+mod roles;
 mod sessions;
 mod space;
 mod txns;

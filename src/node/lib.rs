@@ -119,11 +119,11 @@ pub use requests::admission::service_rate::ServiceRate;
 pub use requests::admission::{BusyCounts, BusyReason, QueueStatus, RequestCounters};
 pub use status::{
     CertificateExpiry, GrantStatus, LinkStatus, MemberStatus, MembersStatus, MemoryStatus,
-    ProgressStatus, ReadStats, ReceiveStatus, SnapshotStatus, StageDetail, Stages, Stats, Status,
-    UserStatus, UsersStatus,
+    PermissionStatus, ProgressStatus, ReadStats, ReceiveStatus, RoleStatus, SnapshotStatus,
+    StageDetail, Stages, Stats, Status, UserStatus, UsersStatus,
 };
 pub use types::{
     Action, Admin, EntryOutcome, Event, FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LEASES,
-    FEATURE_PROPOSE, FEATURE_RANGE_DELETES, FEATURE_REGIONS, FEATURE_SESSIONS, FEATURE_TXNS,
-    FEATURE_USERS, FEATURES, FatalError, LOG_FEATURES, Observed, Origin, PeerFacts,
+    FEATURE_PROPOSE, FEATURE_RANGE_DELETES, FEATURE_REGIONS, FEATURE_ROLES, FEATURE_SESSIONS,
+    FEATURE_TXNS, FEATURE_USERS, FEATURES, FatalError, LOG_FEATURES, Observed, Origin, PeerFacts,
 };

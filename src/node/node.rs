@@ -347,6 +347,12 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.replica.replicated.regions().own().id
     }
 
+    /// Whether this node knows of another region than its own.
+    #[must_use]
+    pub fn has_other_regions(&self) -> bool {
+        self.replica.replicated.regions().others().iter().next().is_some()
+    }
+
     /// Takes what the driver knows about the regions of its process.
     pub fn set_neighbors(&mut self, neighbors: Neighbors) {
         self.replica.neighbors = neighbors;
@@ -836,6 +842,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             history_floor: self.replica.replicated.floor().map(|floor| floor.0),
             history_ms: self.replica.history.length_ms(now),
             read_only: self.replica.read_only_reason(),
+            alarms: self.replica.replicated.alarms().members(),
             disk_free_bytes: self.replica.space.free_bytes(),
             disk_total_bytes: self.replica.space.total_bytes(),
             data_dir_lost: self.replica.space.data_dir.lost().map(str::to_owned),

@@ -78,6 +78,9 @@ pub struct Status {
     pub history_ms: Option<u64>,
     /// Why puts are refused; `null` when they are not.
     pub read_only: Option<String>,
+    /// The members that the alarms of clients name; absent if there are none. Puts are refused while there is one.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub alarms: Vec<u64>,
     /// Free disk space as last measured; `null` before.
     pub disk_free_bytes: Option<u64>,
     /// The size of the file system; `null` if it is not known.
@@ -336,6 +339,9 @@ pub struct UsersStatus {
     pub required_here: bool,
     /// By name.
     pub users: Vec<UserStatus>,
+    /// By name; absent if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub roles: Vec<RoleStatus>,
 }
 
 /// One user, for USERS.
@@ -351,6 +357,31 @@ pub struct UserStatus {
     pub certificate: Option<String>,
     /// The permissions of the user, by key prefix.
     pub grants: Vec<GrantStatus>,
+    /// The names of the user's roles, apart from that of the admins; absent if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub roles: Vec<String>,
+}
+
+/// One role, for USERS.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct RoleStatus {
+    /// Its name.
+    pub name: String,
+    /// Its permissions, by their first keys.
+    pub permissions: Vec<PermissionStatus>,
+}
+
+/// A permission of a role, for USERS.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct PermissionStatus {
+    /// The first key, as escaped text.
+    pub start: String,
+    /// The first key after the range, as escaped text; empty if there is none.
+    pub end: String,
+    /// Whether the role may read these keys.
+    pub read: bool,
+    /// Whether it may write them.
+    pub write: bool,
 }
 
 /// A grant, for USERS.

@@ -137,6 +137,8 @@ pub const FEATURE_LEASES: u64 = 256;
 pub const FEATURE_PROPOSE: u64 = 512;
 /// The feature of nodes that apply KEYS entries, and run several regions.
 pub const FEATURE_REGIONS: u64 = 1_024;
+/// The feature of nodes that apply changes of roles and alarms, and accept changes of users from other nodes while they lead.
+pub const FEATURE_ROLES: u64 = 2_048;
 
 /// The features that entries of the log may need: who lacks one cannot be a member.
 pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
@@ -147,7 +149,8 @@ pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
     | FEATURE_TXNS
     | FEATURE_HISTORY
     | FEATURE_LEASES
-    | FEATURE_REGIONS;
+    | FEATURE_REGIONS
+    | FEATURE_ROLES;
 /// All that this software can do; what HELLO says between nodes.
 pub const FEATURES: u64 = LOG_FEATURES | FEATURE_PRESSURE | FEATURE_PROPOSE;
 const _: () = assert!(FEATURES >> LEASE_SHIFT == 0, "a feature's bit is a part of that number");

@@ -283,5 +283,9 @@ fn explain_access(rows: &mut Rows<'_>) {
     if change.has_verifier() {
         rows.secret(VERIFIER_BYTES, "token verifier");
     }
-    rows.rest("certificate, grants");
+    rows.rest(match change {
+        AccessChange::Role(_) => "role, keys",
+        AccessChange::Alarm { .. } => "member",
+        _ => "certificate, grants",
+    });
 }

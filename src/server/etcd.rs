@@ -19,7 +19,8 @@ use super::connection::{Incoming, Sink};
 use super::output::Output;
 use beachdb_base::Nanos;
 use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
-use beachdb_env::os::wall_clock;
+use beachdb_env::Random;
+use beachdb_env::os::{OsRandom, wall_clock};
 use beachdb_etcd::{Backend, Calls, NodeView, Seal, is_etcd_path};
 use beachdb_proto::{Request, Response};
 use http1::Http1;
@@ -81,7 +82,9 @@ impl<S: Sink> Backend for Node<'_, S> {
     }
 
     fn seal(&self, user: &str) -> Seal {
-        Seal { verifier: self.sink.verifier(user), unix_s: wall_clock().as_secs() }
+        let mut random = OsRandom::new();
+        let salt = [random.next_u64(), random.next_u64()];
+        Seal { verifier: self.sink.verifier(user), unix_s: wall_clock().as_secs(), salt }
     }
 
     fn end_wait(&mut self, request_id: u64) {

@@ -144,6 +144,47 @@ fn etcdctl_logs_in_with_the_token_of_a_user() {
     }
 }
 
+/// Guarantee: E7
+#[test]
+fn etcdctl_manages_users_roles_and_alarms_through_a_follower() {
+    if !has_etcdctl("etcdctl_manages_users_roles_and_alarms_through_a_follower") {
+        return;
+    }
+    let cluster = Cluster::start_patient(3);
+    let follower = cluster.node(cluster.follower()).listen;
+    let run = |line: &str| etcdctl(follower, &line.split(' ').collect::<Vec<_>>());
+    let ok = |line: &str| run(line).unwrap_or_else(|error| panic!("{line}: {error}"));
+    let fails = |line: &str, error: &str| {
+        let refused = run(line).expect_err(line);
+        assert!(refused.contains(error), "{line}: {refused}");
+    };
+    let raise = serde_json::json!({"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": "7"});
+    json::Http::connect(follower).ok("maintenance/alarm", &raise);
+    fails("put a 1", "database space exceeded");
+    assert_eq!(ok("alarm disarm"), "memberID:7 alarm:NOSPACE \n");
+    assert_eq!(ok("alarm list"), "");
+
+    fails("auth enable", "root user does not exist");
+    for line in [
+        "user add root:sänd",
+        "user add app:shell",
+        "role add r",
+        "user grant-role app r",
+        "role grant-permission r readwrite --prefix a/",
+        "auth enable",
+    ] {
+        ok(line);
+    }
+    ok("--user=app:shell put a/1 v");
+    fails("--user=app:shell put b v", "permission denied");
+    fails("--user=app:shell user grant-role app root", "permission denied");
+    fails("user add eve:x", "user name is empty");
+    assert!(ok("--user=root:sänd role get r").contains("[a/, a0) (prefix a/)"));
+    fails("--user=root:sänd user delete root", "invalid auth management");
+    ok("--user=root:sänd user revoke-role app r");
+    fails("--user=app:shell put a/1 v", "permission denied");
+}
+
 #[test]
 fn etcd_page_is_shortened_at_the_memory_limit() {
     if !has_etcdctl("etcd_page_is_shortened_at_the_memory_limit") {

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 
 const NOW: Nanos = Nanos(1_000);
 /// The calls that have a message with fields, in gRPC and in JSON.
-const CALLS: [(&str, &str); 12] = [
+const CALLS: [(&str, &str); 17] = [
     ("KV/Range", "kv/range"),
     ("KV/Put", "kv/put"),
     ("KV/DeleteRange", "kv/deleterange"),
@@ -23,6 +23,11 @@ const CALLS: [(&str, &str); 12] = [
     ("Maintenance/HashKV", "maintenance/hashkv"),
     ("Maintenance/MoveLeader", "maintenance/transfer-leadership"),
     ("Auth/Authenticate", "auth/authenticate"),
+    ("Auth/UserAdd", "auth/user/add"),
+    ("Auth/UserGrantRole", "auth/user/grant"),
+    ("Auth/RoleGrantPermission", "auth/role/grant"),
+    ("Auth/RoleRevokePermission", "auth/role/revoke"),
+    ("Maintenance/Alarm", "maintenance/alarm"),
 ];
 
 /// The requests without a reply.

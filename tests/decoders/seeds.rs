@@ -232,6 +232,10 @@ fn internal_rows() -> Vec<Vec<u8>> {
         ([&b"g"[..], &word(2)].concat(), b"\x01\x02\x01\x05\x01m\x00\x00\x01\x03a:1".to_vec()),
         ([&b"l"[..], &word(7)].concat(), lease),
         ([&b"m"[..]].concat(), [&word(9), encoded].concat()),
+        ([&b"n"[..], &word(2)].concat(), vec![1]),
+        (b"o\x01\x07\x00\x00\x00\x01\x00\x00r".to_vec(), vec![1]),
+        (b"o\x01\x08\x00\x00\x00\x01\x00\x00r\x00\x01a\x00\x01b".to_vec(), vec![3]),
+        (b"o\x01\x09\x00\x03\x00\x01\x00\x00bobr".to_vec(), vec![1]),
         (b"r".to_vec(), b"\x01\x02\x00\x01\x01\x00\x00\x01m\x00\x00".to_vec()),
         ([&b"s"[..], &word(3)].concat(), vec![1]),
         (

@@ -41,6 +41,7 @@ use user_changes::UserChanges;
 /// Trace events kept in memory; the oldest is overwritten.
 const TRACE_EVENTS: usize = 4_096;
 
+pub(crate) mod alarms;
 pub mod apply;
 pub mod change_buffer;
 pub mod condition_keys;
@@ -64,6 +65,7 @@ pub mod read_faults;
 pub mod region_dirs;
 pub mod region_rows;
 pub mod replicated;
+pub(crate) mod roles;
 pub mod sessions;
 pub mod snapshot_receive;
 pub mod snapshot_send;

@@ -206,8 +206,13 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
 
     /// Whether a replica knows PROPOSE; `None`: it is not linked. The process that is linked next may run another version.
     pub(crate) fn knows_proposals(&self, replica: ReplicaId) -> Option<bool> {
+        self.has_feature(replica, FEATURE_PROPOSE)
+    }
+
+    /// Whether a node has a feature; `None` without a link to it.
+    pub(crate) fn has_feature(&self, replica: ReplicaId, feature: u64) -> Option<bool> {
         let facts = self.peers.linked.get(&replica.node).filter(|facts| facts.replica == replica);
-        facts.map(|facts| facts.features & FEATURE_PROPOSE != 0)
+        facts.map(|facts| facts.features & feature != 0)
     }
 
     /// Whether every other member is linked, and keeps to this node for as long as its lease may last. With a link the process at its end may

@@ -13,7 +13,8 @@
 //! | sessions and outcomes | `\x00beach\x00s…` | [`sessions`](crate::replica::sessions) |
 //! | leases, their keys, and their clock | `\x00beach\x00l…`, `\x00beach\x00k…`, `\x00beach\x00t` | [`leases`](crate::replica::leases) |
 //! | this region, and the others | `\x00beach\x00r`, `\x00beach\x00g…` | [`region_rows`](crate::replica::region_rows) |
-//! | users, and whether authentication is required | `\x00beach\x00u…`, `\x00beach\x00a` | [`users`](crate::replica::users) |
+//! | users, roles, and whether authentication is required | `\x00beach\x00u…`, `\x00beach\x00o…`, `\x00beach\x00a` | [`users`](crate::replica::users) |
+//! | alarms | `\x00beach\x00n…` | [`alarms`](crate::replica::alarms) |
 //!
 //! ```text
 //!  entry ─► user's write, no session ─────────────────────────────► machine.apply(batch, no rows)
@@ -33,20 +34,22 @@
 //! Invariant: what an entry comes to depends on the entries before it alone. Nothing here looks at a clock, at who
 //! leads, or at who waits for an answer.
 
+use crate::replica::alarms::{ALARM_ROWS, Alarms};
 use crate::replica::leases::{CLOCK_ROW, Ending, LEASE_ROWS, LeaseRefusal, Leases};
 use crate::replica::region_rows::{OTHER_ROWS, OWN_ROW, RegionRefusal, RegionRows};
+use crate::replica::roles::ROLE_ROWS;
 use crate::replica::sessions::{
     KeptTxn, Refusal, RowError, SESSION_ROWS, SessionOutcome, SessionStats, SessionWrite, Sessions,
     Verdict,
 };
 use crate::replica::state_machine::StateMachine;
 use crate::replica::txn_facts::{Decision, TxnVerdict};
-use crate::replica::users::{REQUIRED_ROW, UserRefusal, Users};
+use crate::replica::users::{REQUIRED_ROW, Users, features_of};
 use crate::types::{
     EntryOutcome, FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_RANGE_DELETES,
-    FEATURE_SEQ_STEP, FEATURE_TXNS, FEATURE_USERS, LOG_FEATURES, error_reply,
+    FEATURE_SEQ_STEP, FEATURE_TXNS, LOG_FEATURES, error_reply,
 };
-use beachdb_base::access::{AccessChange, Secret, USER_ROWS};
+use beachdb_base::access::{AccessChange, AccessRefusal, Secret, USER_ROWS};
 use beachdb_base::batch::{BatchRef, Op, RESERVED_KEY_PREFIX};
 use beachdb_base::conditions::FailedCondition;
 use beachdb_base::lease::LeaseChange;
@@ -113,7 +116,7 @@ pub(crate) enum Outcome {
     /// This history floor is in force. It may be higher than the entry asked for.
     Floor { index: LogIndex, seq: SequenceNumber, floor: SequenceNumber },
     /// The users did not.
-    UsersRefused(UserRefusal),
+    UsersRefused(AccessRefusal),
     /// The transaction changed nothing.
     TxnRefused(TxnRefusal),
     /// A lease began.
@@ -261,6 +264,7 @@ pub struct Replicated {
     /// In force from some applied entry on.
     members: MembershipHistory,
     users: Users,
+    alarms: Alarms,
     leases: Leases,
     regions: RegionRows,
     /// What entries of the log have used that not every software knows.
@@ -301,9 +305,10 @@ impl Replicated {
         match key.strip_prefix(RESERVED_KEY_PREFIX) {
             Some([MEMBERS_ROW]) => self.members.reset(decode_members(key, value)?),
             Some([SESSION_ROWS, ..]) => self.sessions.take_row(key, value)?,
-            Some(name @ ([USER_ROWS, ..] | [REQUIRED_ROW])) => {
+            Some(name @ ([USER_ROWS | ROLE_ROWS, ..] | [REQUIRED_ROW])) => {
                 self.users.take_row(key, name, value)?
             }
+            Some([ALARM_ROWS, member @ ..]) => self.alarms.take_row(key, member, value)?,
             Some([LEASE_ROWS, ..] | [CLOCK_ROW]) => self.leases.take_row(key, value)?,
             Some([OTHER_ROWS, ..] | [OWN_ROW]) => self.regions.take_row(key, value)?,
             Some([FEATURES_ROW]) => self.features = decode_features(key, value)?,
@@ -323,6 +328,11 @@ impl Replicated {
     /// The users and their permissions.
     pub(crate) const fn users(&self) -> &Users {
         &self.users
+    }
+
+    /// The alarms that clients have raised.
+    pub(crate) const fn alarms(&self) -> &Alarms {
+        &self.alarms
     }
 
     /// The leases and their clock.
@@ -435,11 +445,16 @@ impl Replicated {
             Some(Op::Access(Secret(encoded))) => {
                 let change = AccessChange::decode(encoded)
                     .map_err(|e| RowError::new(&[USER_ROWS], e.to_string()))?;
-                self.uses(FEATURE_USERS);
+                self.uses(features_of(&change));
                 if let AccessChange::Session(user) = &change {
                     return Ok(self.begin_session(machine, (index, term), Some(user)));
                 }
-                let refused = self.users.change(index, change, &mut self.rows).err();
+                let refused = match change {
+                    AccessChange::Alarm { member, on } => {
+                        self.alarms.change(member, on, &mut self.rows).err()
+                    }
+                    change => self.users.change(index, change, &mut self.rows).err(),
+                };
                 let seq = self.apply_rows(machine, (index, term));
                 Ok(refused.map_or(Outcome::Changed { index, seq }, Outcome::UsersRefused))
             }

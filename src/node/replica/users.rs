@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | a user | `\x00beach\x00u`, name | index of the entry that last changed the token or certificate (8), the user as in an *add* |
 //! | authentication is required | `\x00beach\x00a` | `01`; no row: it is not |
+//! | roles | `\x00beach\x00o…` | see [`roles`](crate::replica::roles) |
 //!
 //! Normative: `proto-spec/batch.md`, *Rows under the reserved prefix*.
 //!
@@ -18,10 +19,15 @@
 
 use crate::config::Logins;
 use crate::replica::Replica;
+use crate::replica::roles::{Permissions, ROLE_ROWS, Roles};
 use crate::replica::sessions::RowError;
 use crate::replica::state_machine::StateMachine;
-use crate::status::{GrantStatus, UserStatus, UsersStatus};
-use beachdb_base::access::{AccessChange, Rights, USER_ROWS, User, Verifier};
+use crate::status::{GrantStatus, PermissionStatus, RoleStatus, UserStatus, UsersStatus};
+use crate::types::{FEATURE_ROLES, FEATURE_USERS};
+use beachdb_base::access::{
+    ADMIN_ROLE, AccessChange, AccessRefusal, Rights, RoleChange, RoleStep, USER_ROWS, User,
+    Verifier,
+};
 use beachdb_base::limits::{MAX_GRANTS, MAX_USERS};
 use beachdb_base::{InternalOp, LogIndex};
 use beachdb_proto::text;
@@ -33,27 +39,6 @@ use std::collections::BTreeMap;
 /// authentication.
 pub(crate) const REQUIRED_ROW: u8 = b'a';
 const ON: &[u8] = &[1];
-
-/// Why a change of users is not made. Nothing of it is.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub(crate) enum UserRefusal {
-    #[error("a user with this name already exists")]
-    Exists,
-    #[error("there is no user with this name")]
-    Unknown,
-    #[error("another user already has this certificate name")]
-    CertificateTaken,
-    #[error("the cluster already has {MAX_USERS} users, which is the maximum")]
-    TooMany,
-    #[error("the user already has permissions on {MAX_GRANTS} prefixes, which is the maximum")]
-    TooManyGrants,
-    #[error(
-        "this user is the last admin, and the cluster requires authentication: add another admin first"
-    )]
-    LastAdmin,
-    #[error("no admin could log in: add one first")]
-    NoAdmin,
-}
 
 /// A user, as stored in the rows.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -70,11 +55,15 @@ pub(crate) struct Users {
     /// Names of certificates, and of the users who have them.
     certificates: BTreeMap<String, String>,
     required: bool,
+    roles: Roles,
 }
 
 impl Users {
     /// Takes one row of this module; `name` is its key without the prefix.
     pub fn take_row(&mut self, key: &[u8], name: &[u8], value: &Bytes) -> Result<(), RowError> {
+        if let [ROLE_ROWS, removal @ ..] = name {
+            return self.roles.take_row(key, removal, value);
+        }
         if name == [REQUIRED_ROW] {
             self.required = true;
             let sound = &value[..] == ON;
@@ -101,13 +90,13 @@ impl Users {
         index: LogIndex,
         change: AccessChange,
         rows: &mut Vec<InternalOp>,
-    ) -> Result<(), UserRefusal> {
+    ) -> Result<(), AccessRefusal> {
         let name = change.user().to_owned();
         let mut known = self.by_name.get(&name).cloned();
         match change {
             AccessChange::Require(on) => {
                 if on && self.admins() == 0 {
-                    return Err(UserRefusal::NoAdmin);
+                    return Err(AccessRefusal::NoAdmin);
                 }
                 if on != self.required {
                     let row = &[REQUIRED_ROW];
@@ -120,51 +109,104 @@ impl Users {
                 let taken =
                     user.certificate.as_ref().is_some_and(|c| self.certificates.contains_key(c));
                 match known {
-                    Some(_) => return Err(UserRefusal::Exists),
-                    None if self.by_name.len() >= MAX_USERS => return Err(UserRefusal::TooMany),
-                    None if taken => return Err(UserRefusal::CertificateTaken),
+                    Some(_) => return Err(AccessRefusal::UserExists),
+                    None if self.by_name.len() >= MAX_USERS => {
+                        return Err(AccessRefusal::TooManyUsers);
+                    }
+                    None if taken => return Err(AccessRefusal::CertificateTaken),
                     None => known = Some(Known { user, since: index }),
                 }
             }
-            // Not of the users: who applies entries takes it away before.
-            AccessChange::Session(_) => return Ok(()),
+            AccessChange::RequireFor(_) => {
+                if !known.ok_or(AccessRefusal::NoUser)?.user.admin {
+                    return Err(AccessRefusal::RoleNotAssigned);
+                }
+                return self.change(index, AccessChange::Require(true), rows);
+            }
+            AccessChange::Role(change) => return self.change_role(&change, rows),
+            // These are not about users. The caller applies them.
+            AccessChange::Session(_) | AccessChange::Alarm { .. } => return Ok(()),
             AccessChange::Delete(_) => {
-                let Known { user, .. } = known.take().ok_or(UserRefusal::Unknown)?;
+                let Known { user, .. } = known.take().ok_or(AccessRefusal::NoUser)?;
                 if self.required && user.admin && self.admins() == 1 {
-                    return Err(UserRefusal::LastAdmin);
+                    return Err(AccessRefusal::LastAdmin);
                 }
                 self.by_name.remove(&name);
+                self.roles.forget_user(&name, rows);
                 if let Some(certificate) = &user.certificate {
                     self.certificates.remove(certificate);
                 }
             }
             AccessChange::Grant { prefix, rights, .. } => {
-                let Known { user, .. } = known.as_mut().ok_or(UserRefusal::Unknown)?;
+                let Known { user, .. } = known.as_mut().ok_or(AccessRefusal::NoUser)?;
                 if rights == Rights::default() {
                     user.grants.remove(&prefix);
                 } else {
                     user.grants.insert(prefix, rights);
                 }
                 if user.grants.len() > MAX_GRANTS {
-                    return Err(UserRefusal::TooManyGrants);
+                    return Err(AccessRefusal::TooManyGrants);
                 }
             }
             AccessChange::Token { token, .. } => {
-                let known = known.as_mut().ok_or(UserRefusal::Unknown)?;
+                let known = known.as_mut().ok_or(AccessRefusal::NoUser)?;
                 (known.user.token, known.since) = (Some(token), index);
             }
         }
-        let row = [&[USER_ROWS], name.as_bytes()].concat();
         match known {
-            None => rows.push(InternalOp::delete(&row)),
-            Some(known) => {
-                let encoded = AccessChange::Add(known.user.clone()).encode();
-                let value = [&known.since.0.to_be_bytes(), &encoded[..]].concat();
-                rows.push(InternalOp::put(&row, value));
-                self.keep(known);
-            }
+            None => rows.push(InternalOp::delete(&row(&name))),
+            Some(known) => self.store(known, rows),
         }
         Ok(())
+    }
+
+    /// The users with [`ADMIN_ROLE`] are the admins.
+    fn change_role(
+        &mut self,
+        change: &RoleChange,
+        rows: &mut Vec<InternalOp>,
+    ) -> Result<(), AccessRefusal> {
+        let known = self.by_name.get(change.user()).cloned();
+        match (&change.step, known) {
+            (RoleStep::Assign(_) | RoleStep::Unassign(_), None) => {
+                return Err(AccessRefusal::NoUser);
+            }
+            _ if change.role != ADMIN_ROLE => self.roles.change(change, rows)?,
+            (RoleStep::Assign(_), Some(known)) => self.set_admin(known, true, rows),
+            (RoleStep::Unassign(_), Some(known)) => match known.user.admin {
+                false => return Err(AccessRefusal::RoleNotAssigned),
+                true if self.required && self.admins() == 1 => {
+                    return Err(AccessRefusal::LastAdmin);
+                }
+                true => self.set_admin(known, false, rows),
+            },
+            (RoleStep::Delete, _) if self.required => return Err(AccessRefusal::LastAdmin),
+            (RoleStep::Delete, _) => {
+                self.roles.change(change, rows)?;
+                let admins: Vec<Known> =
+                    self.all().filter(|known| known.user.admin).cloned().collect();
+                admins.into_iter().for_each(|known| self.set_admin(known, false, rows));
+            }
+            _ => self.roles.change(change, rows)?,
+        }
+        Ok(())
+    }
+
+    fn set_admin(&mut self, mut known: Known, admin: bool, rows: &mut Vec<InternalOp>) {
+        known.user.admin = admin;
+        self.store(known, rows);
+    }
+
+    /// Deletes all roles. The admins stay.
+    pub fn clear_roles(&mut self, rows: &mut Vec<InternalOp>) {
+        self.roles.clear(rows);
+    }
+
+    fn store(&mut self, known: Known, rows: &mut Vec<InternalOp>) {
+        let encoded = AccessChange::Add(known.user.clone()).encode();
+        let value = [&known.since.0.to_be_bytes(), &encoded[..]].concat();
+        rows.push(InternalOp::put(&row(&known.user.name), value));
+        self.keep(known);
     }
 
     fn keep(&mut self, known: Known) {
@@ -182,6 +224,10 @@ impl Users {
     /// Whether the cluster requires authentication.
     pub const fn required(&self) -> bool {
         self.required
+    }
+
+    pub const fn roles(&self) -> &Roles {
+        &self.roles
     }
 
     /// All of them, by name.
@@ -211,11 +257,38 @@ impl Users {
     }
 }
 
+/// The features that every member needs to apply a change.
+pub(crate) const fn features_of(change: &AccessChange) -> u64 {
+    match change {
+        AccessChange::Role(_) | AccessChange::RequireFor(_) | AccessChange::Alarm { .. } => {
+            FEATURE_USERS | FEATURE_ROLES
+        }
+        _ => FEATURE_USERS,
+    }
+}
+
+fn row(user: &str) -> Vec<u8> {
+    [&[USER_ROWS], user.as_bytes()].concat()
+}
+
+fn escaped(key: &[u8]) -> String {
+    let mut shown = Vec::new();
+    text::escape_into(&mut shown, key);
+    String::from_utf8_lossy(&shown).into_owned()
+}
+
 impl<L: LogStore, S: StateMachine> Replica<L, S> {
     /// Whether this node has applied every change of users that may have been acknowledged before it started, or became leader.
     pub(crate) fn knows_users(&self) -> bool {
         self.config.logins == Logins::Off
             || self.machine.applied().0 >= self.user_changes.known_from
+    }
+
+    /// Whether the leader accepts changes of users from other nodes.
+    pub(crate) fn may_forward_user_changes(&self) -> bool {
+        self.raft
+            .leader()
+            .is_some_and(|leader| self.has_feature(leader, FEATURE_ROLES) == Some(true))
     }
 
     pub(crate) fn requires_login(&self) -> bool {
@@ -228,11 +301,17 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
 
     /// USERS.
     pub(crate) fn users(&self) -> UsersStatus {
-        let grant = |(prefix, rights): (&Vec<u8>, &Rights)| {
-            let mut shown = Vec::new();
-            text::escape_into(&mut shown, prefix);
-            let prefix = String::from_utf8_lossy(&shown).into_owned();
-            GrantStatus { prefix, read: rights.read, write: rights.write }
+        let roles = self.replicated.users().roles();
+        let grant = |(prefix, &Rights { read, write }): (&Vec<u8>, &Rights)| GrantStatus {
+            prefix: escaped(prefix),
+            read,
+            write,
+        };
+        let role = |(name, permissions): (&String, &Permissions)| {
+            let permissions = permissions.iter().map(|((start, end), &Rights { read, write })| {
+                PermissionStatus { start: escaped(start), end: escaped(end), read, write }
+            });
+            RoleStatus { name: name.clone(), permissions: permissions.collect() }
         };
         let user = |Known { user, .. }: &Known| UserStatus {
             name: user.name.clone(),
@@ -240,6 +319,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             token: user.token.is_some(),
             certificate: user.certificate.clone(),
             grants: user.grants.iter().map(grant).collect(),
+            roles: roles.of_user(&user.name).map(|(name, _)| name.clone()).collect(),
         };
         UsersStatus {
             schema: 1,
@@ -247,6 +327,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             required: self.replicated.users().required(),
             required_here: self.requires_login(),
             users: self.replicated.users().all().map(user).collect(),
+            roles: roles.all().map(role).collect(),
         }
     }
 }

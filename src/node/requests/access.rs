@@ -21,16 +21,17 @@
 //! The node that has the connection judges a request, even if it forwards the write. The leader then checks that this node has applied
 //! every change of users ([`proposals`](crate::requests::proposals)).
 
-use crate::FEATURE_USERS;
 use crate::replica::Replica;
 use crate::replica::state_machine::StateMachine;
-use crate::replica::users::{Known, Users};
+use crate::replica::users::{Known, Users, features_of};
 use crate::requests::Requests;
 use crate::requests::admission::session_pace::Beginner;
 use crate::requests::admission::{Arrival, BusyReason, Ticket};
 use crate::requests::fair_queue::UserId;
 use crate::requests::reads::ReadWork;
 use crate::types::error_reply;
+use crate::{FEATURE_ROLES, FEATURE_USERS};
+use account::Account;
 use beachdb_base::access::{AccessChange, Rights, Secret, User};
 use beachdb_base::batch::{BatchRef, Op, WriteBatch, prefix_end};
 use beachdb_base::txn::{Compare, Txn, TxnOp};
@@ -42,6 +43,8 @@ use beachdb_proto::{
 use beachdb_raft::LogStore;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+
+mod account;
 
 /// Bytes of a key that a refusal shows.
 const KEY_SHOWN_BYTES: usize = 64;
@@ -103,8 +106,8 @@ impl ConnectionAuth {
     }
 
     /// The user of a connection, with the current permissions.
-    fn who<'u>(&self, conn: u64, users: &'u Users) -> Option<&'u User> {
-        self.known(conn, users).map(|known| &known.user)
+    fn who<'u>(&self, conn: u64, users: &'u Users) -> Option<Account<'u>> {
+        self.known(conn, users).map(|known| Account { user: &known.user, roles: users.roles() })
     }
 
     fn known<'u>(&self, conn: u64, users: &'u Users) -> Option<&'u Known> {
@@ -134,7 +137,7 @@ const READ: Rights = Rights { read: true, write: false };
 const WRITE: Rights = Rights { read: false, write: true };
 
 /// Whether `user` (`None`: no login) may send this request, if authentication is required.
-fn judge<'a>(user: Option<&User>, request: &Request<'a>) -> Result<(), Denied<'a>> {
+fn judge<'a>(user: Option<Account<'_>>, request: &Request<'a>) -> Result<(), Denied<'a>> {
     if matches!(request, Request::Hello(_) | Request::Ping | Request::Auth(_)) {
         return Ok(());
     }
@@ -176,17 +179,16 @@ fn judge<'a>(user: Option<&User>, request: &Request<'a>) -> Result<(), Denied<'a
 }
 
 /// The user, unless it is an admin, who may do everything.
-fn bounded<'a>(user: Option<&User>) -> Result<Option<&User>, Denied<'a>> {
-    user.ok_or(Denied::Stranger).map(|user| Some(user).filter(|user| !user.admin))
+fn bounded<'a>(user: Option<Account<'_>>) -> Result<Option<Account<'_>>, Denied<'a>> {
+    user.ok_or(Denied::Stranger).map(|user| Some(user).filter(|account| !account.user.admin))
 }
 
-fn may_register<'a>(user: &User) -> Result<(), Denied<'a>> {
-    let writes = user.grants.values().any(|rights| rights.write);
-    writes.then_some(()).ok_or(Denied::NoWriter)
+fn may_register<'a>(user: Account<'_>) -> Result<(), Denied<'a>> {
+    user.may_write_anything().then_some(()).ok_or(Denied::NoWriter)
 }
 
 /// Conditions tell what is there, so they are reads.
-fn may_write<'a>(user: &User, batch: &BatchRef<'a>) -> Result<(), Denied<'a>> {
+fn may_write<'a>(user: Account<'_>, batch: &BatchRef<'a>) -> Result<(), Denied<'a>> {
     batch.conditions().try_for_each(|condition| may(user, READ, condition.key))?;
     batch.ops().try_for_each(|op| match op {
         Op::Put { key, .. } | Op::Delete { key } => may(user, WRITE, key),
@@ -207,7 +209,7 @@ fn may_write<'a>(user: &User, batch: &BatchRef<'a>) -> Result<(), Denied<'a>> {
 }
 
 /// The user must be allowed every operation of every branch. Compares show what is there, so they are reads.
-fn may_txn<'a>(user: &User, txn: &'a Txn) -> Result<(), Denied<'a>> {
+fn may_txn<'a>(user: Account<'_>, txn: &'a Txn) -> Result<(), Denied<'a>> {
     let may_keys = |right, start: &'a [u8], end: Option<&[u8]>| match end {
         None => may(user, right, start),
         Some(end) => may_range(user, right, start, end),
@@ -244,32 +246,19 @@ const fn can_wait(request: &Request<'_>) -> bool {
     )
 }
 
-/// The prefixes on which a user has this right.
-fn granted(user: &User, right: Rights) -> impl Iterator<Item = &[u8]> {
-    let has = move |rights: &Rights| rights.read && right.read || rights.write && right.write;
-    user.grants.iter().filter(move |(_, rights)| has(rights)).map(|(prefix, _)| &prefix[..])
-}
-
-fn may<'a>(user: &User, right: Rights, key: &'a [u8]) -> Result<(), Denied<'a>> {
-    let allowed = granted(user, right).any(|prefix| key.starts_with(prefix));
+fn may<'a>(user: Account<'_>, right: Rights, key: &'a [u8]) -> Result<(), Denied<'a>> {
+    let allowed = user.may(right, key);
     let denied = Denied::Keys { right: right.name(), first: key.into(), is_range: false };
     allowed.then_some(()).ok_or(denied)
 }
 
-/// Whether all keys from `start` up to and without `end` (empty: to the last one) begin with one prefix on which the user has this right.
 fn may_range<'a>(
-    user: &User,
+    user: Account<'_>,
     right: Rights,
     start: &'a [u8],
     end: &[u8],
 ) -> Result<(), Denied<'a>> {
-    let allowed = granted(user, right).any(|prefix| {
-        let ends_within = || match prefix_end(prefix) {
-            None => true,
-            Some(last) => !end.is_empty() && end <= &last[..],
-        };
-        start.starts_with(prefix) && ends_within()
-    });
+    let allowed = user.may_range(right, start, end);
     let denied = Denied::Keys { right: right.name(), first: start.into(), is_range: true };
     allowed.then_some(()).ok_or(denied)
 }
@@ -286,8 +275,8 @@ impl Denied<'_> {
         }
     }
 
-    fn response(&self, user: Option<&User>, opcode: Opcode) -> Response {
-        let name = user.map_or("", |user| &user.name);
+    fn response(&self, user: Option<Account<'_>>, opcode: Opcode) -> Response {
+        let name = user.map_or("", Account::name);
         let (code, message) = match self {
             Self::Stranger => (
                 ErrorCode::Unauthenticated,
@@ -449,7 +438,7 @@ impl Requests {
         replica: &'a Replica<L, S>,
         conn: u64,
     ) -> Option<&'a User> {
-        self.auth.who(conn, replica.replicated.users())
+        self.auth.who(conn, replica.replicated.users()).map(|account| account.user)
     }
 
     /// The user whose share of the node this connection uses.
@@ -466,9 +455,9 @@ impl Requests {
         replica: &'a Replica<L, S>,
         conn: u64,
     ) -> Option<&'a str> {
-        match bounded(self.user_of(replica, conn)) {
+        match bounded(self.auth.who(conn, replica.replicated.users())) {
             _ if !replica.requires_login() => None,
-            Ok(user) => user.map(|user| &user.name[..]),
+            Ok(user) => user.map(Account::name),
             Err(_) => Some(""),
         }
     }
@@ -480,7 +469,7 @@ impl Requests {
         conn: u64,
         key: &[u8],
     ) -> bool {
-        let user = bounded(self.user_of(replica, conn));
+        let user = bounded(self.auth.who(conn, replica.replicated.users()));
         !replica.requires_login()
             || user.is_ok_and(|user| user.is_none_or(|user| may(user, READ, key).is_ok()))
     }
@@ -498,7 +487,7 @@ impl Requests {
         &self,
         replica: &Replica<L, S>,
         ticket: &Ticket,
-        judge: impl FnOnce(&User) -> Result<(), Denied<'a>>,
+        judge: impl FnOnce(Account<'_>) -> Result<(), Denied<'a>>,
     ) -> Result<(), Response> {
         if ticket.admitted_at > replica.user_changes.applied_at || !replica.requires_login() {
             return Ok(());
@@ -533,7 +522,7 @@ impl Requests {
             let message = format!("the owner of session {id} is not known on this node yet; retry");
             return Err(self.admission.busy(not_applied, BusyReason::Turn, 0, message));
         }
-        let user = self.auth.who(conn, replica.replicated.users()).map(|user| &user.name[..]);
+        let user = self.auth.who(conn, replica.replicated.users()).map(Account::name);
         match replica.replicated.session_owner(id) {
             Some(owner) if Some(owner) != user => {
                 let message = format!("session {id} belongs to another user");
@@ -552,7 +541,7 @@ impl Requests {
         match self.auth.who(conn, replica.replicated.users()) {
             None => WriteBatch::register(),
             Some(user) => {
-                let session = AccessChange::Session(user.name.clone());
+                let session = AccessChange::Session(user.name().to_owned());
                 WriteBatch::access(Secret(&session.encode()))
             }
         }
@@ -565,7 +554,7 @@ impl Requests {
         now: Nanos,
         conn: u64,
     ) -> Result<(), Response> {
-        let user = self.auth.who(conn, replica.replicated.users());
+        let user = self.user_of(replica, conn);
         let may_begin = self.admission.session_pace.check(now, Beginner::of(user, conn));
         may_begin.map_err(|wait_ns| {
             let ms = u32::try_from(wait_ns.div_ceil(1_000_000)).unwrap_or(u32::MAX);
@@ -582,7 +571,7 @@ impl Requests {
         now: Nanos,
         conn: u64,
     ) {
-        let user = self.auth.who(conn, replica.replicated.users());
+        let user = self.user_of(replica, conn);
         self.admission.session_pace.begin(now, Beginner::of(user, conn));
     }
 
@@ -628,20 +617,36 @@ impl Requests {
             return refused("use REGISTER to register a session".into());
         }
         // Without a login as an admin, this would lock out the sender, and perhaps every user.
-        let admin = self.auth.who(arrival.origin.conn, replica.replicated.users()).cloned();
+        let admin = self.user_of(replica, arrival.origin.conn).cloned();
         if decoded == AccessChange::Require(true) && !admin.as_ref().is_some_and(|user| user.admin)
         {
             return refused("authentication was not enabled. Log in as an admin first, so that you cannot lock yourself out".into());
         }
         let batch = WriteBatch::access(change);
         let batch = BatchRef::parse(batch.as_bytes()).expect("a WriteBatch is a valid batch");
-        self.check_writable(replica, now, arrival, &batch)?;
-        self.check_feature(replica, "users", FEATURE_USERS)?;
+        // etcd's clients send it to any node, so a follower forwards it like a write.
+        let opcode =
+            if replica.may_forward_user_changes() { Opcode::Write } else { arrival.opcode };
+        self.check_writable(replica, now, &Arrival { opcode, ..*arrival }, &batch)?;
+        self.check_access_features(replica, &decoded)?;
         let ticket = self.admission.admit(now, arrival)?;
         self.writes.add(ticket, batch);
         let by = admin.map_or_else(|| "\"no login\"".to_owned(), |user| user.name);
         log::info!("users: change requested by={by} change={:?}", decoded.to_string());
         Ok(())
+    }
+
+    /// Refuses a change that a member could not apply.
+    pub(super) fn check_access_features<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        change: &AccessChange,
+    ) -> Result<(), Response> {
+        self.check_feature(replica, "users", FEATURE_USERS)?;
+        match features_of(change) & FEATURE_ROLES {
+            0 => Ok(()),
+            feature => self.check_feature(replica, "roles and alarms", feature),
+        }
     }
 }
 

@@ -348,8 +348,15 @@ impl Requests {
         }
         for write in self.writes.take_pending() {
             let Ticket { origin, opcode, .. } = write.ticket;
-            let is_trim = write.batch.get(BATCH_HEADER_BYTES) == Some(&kind::FLOOR);
-            if self.forwarding.takes(origin.conn, if is_trim { Opcode::Write } else { opcode }) {
+            let is_like_write = match write.batch.get(BATCH_HEADER_BYTES) {
+                Some(&kind::FLOOR) => true,
+                Some(&kind::ACCESS) => replica.may_forward_user_changes(),
+                _ => false,
+            };
+            if self
+                .forwarding
+                .takes(origin.conn, if is_like_write { Opcode::Write } else { opcode })
+            {
                 self.forwarding.waiting.push_back(write);
             } else {
                 self.admission.end(now, &write.ticket, replica.no_leader(opcode), out);

@@ -27,7 +27,7 @@ use crate::{
     Action, FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_SESSIONS, FEATURE_TXNS,
     Origin,
 };
-use beachdb_base::access::AccessChange;
+use beachdb_base::access::{AccessChange, changes_users};
 use beachdb_base::batch::{BatchError, BatchRef, Op};
 use beachdb_base::lease::LeaseChange;
 use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
@@ -63,6 +63,8 @@ pub(crate) struct Proposals {
     /// Their sum, and those of the proposal that is being decided.
     load: Load,
     pub grants: RecentGrants,
+    /// The last entry of that term with a forwarded change of users.
+    last_user_change: LogIndex,
 }
 
 #[derive(Debug)]
@@ -106,6 +108,11 @@ impl Proposals {
         while let Some((_, load)) = self.unapplied.pop_front_if(|(last, _)| *last <= index) {
             self.load.remove(load);
         }
+    }
+
+    /// The leader holds all writes until it has applied this entry, and then checks their rights again.
+    pub const fn last_user_change(&self) -> LogIndex {
+        self.last_user_change
     }
 
     /// Range deletes of the appended batches that are not applied.
@@ -252,6 +259,7 @@ impl Requests {
         }
         reply.first = replica.log.last().0.next();
         replica.use_reserve_for_deletes();
+        let has_user_change = payloads.iter().any(|payload| changes_users(payload));
         self.step_raft(replica, now, raft::Event::Propose(payloads), out);
         let last = replica.log.last().0;
         if replica.refusal.take().is_some() || last < reply.first {
@@ -260,6 +268,9 @@ impl Requests {
         }
         replica.tally.proposals += load.batches as u64;
         self.proposals.unapplied.push_back((last, load));
+        if has_user_change {
+            self.proposals.last_user_change = last;
+        }
         reply
     }
 
@@ -360,11 +371,13 @@ impl Requests {
             Some(Op::Register) => {
                 return self.check_register(replica, now, Beginner::Connection(conn));
             }
-            Some(Op::Access(change)) => {
-                if let Ok(AccessChange::Session(user)) = AccessChange::decode(change.0) {
+            Some(Op::Access(change)) => match AccessChange::decode(change.0) {
+                Ok(AccessChange::Session(user)) => {
                     return self.check_register(replica, now, Beginner::User(&user));
                 }
-            }
+                Ok(change) => return self.check_access_features(replica, &change),
+                Err(_) => {}
+            },
             Some(Op::Lease(_)) if !matches!(batch.lease(), Some(LeaseChange::Clock { .. })) => {
                 return self.check_feature(replica, "leases", FEATURE_LEASES);
             }

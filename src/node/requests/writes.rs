@@ -413,6 +413,7 @@ impl Requests {
         batch: &BatchRef<'_>,
     ) -> Result<(), Response> {
         let reason = replica.read_only_reason().filter(|_| !batch.needs_no_space());
+        let reason = reason.or_else(|| replica.replicated.alarms().reason(batch));
         let Some(message) = reason else { return Ok(()) };
         self.admission.counters.no_space += 1;
         Err(Response::Error(ErrorReply {
@@ -565,7 +566,9 @@ impl Requests {
         replica: &Replica<L, S>,
     ) -> bool {
         let leads = replica.raft.role() == Role::Leader;
-        let is_sure = || replica.knows_users() && replica.is_member();
+        // Another node may already have answered the change of users that it has forwarded.
+        let has_applied = || replica.machine.applied().0 >= self.proposals.last_user_change();
+        let is_sure = || replica.knows_users() && replica.is_member() && has_applied();
         // A write of an earlier term may have to be proposed again, before the later ones of its connection.
         self.moving.is_on() || leads && (!is_sure() || self.forwarding.has_undecided())
     }

@@ -178,7 +178,9 @@ fn may(user: &Value) -> String {
         let rights = Rights { read: grant["read"] == true, write: grant["write"] == true };
         format!("{} \"{}\"", rights.name(), text(&grant["prefix"]))
     });
-    grants.collect::<Vec<_>>().join(", ")
+    let roles =
+        user["roles"].as_array().into_iter().flatten().map(|role| format!("role {}", text(role)));
+    grants.chain(roles).collect::<Vec<_>>().join(", ")
 }
 
 fn list(session: &mut Session) -> Result<(), Failure> {
@@ -197,7 +199,28 @@ fn list(session: &mut Session) -> Result<(), Failure> {
         let may = may(user);
         rows.push(vec![text(&user["name"]), ways, if may.is_empty() { "-".into() } else { may }]);
     }
+    table(&rows)?;
+    let Some(roles) = document["roles"].as_array() else { return Ok(()) };
+    let mut rows = vec![["ROLE", "MAY"].map(str::to_owned).to_vec()];
+    rows.extend(roles.iter().map(|role| vec![text(&role["name"]), role_may(role)]));
+    writeln!(std::io::stdout())?;
     Ok(table(&rows)?)
+}
+
+/// The permissions of a role of the USERS document, for people.
+fn role_may(role: &Value) -> String {
+    let permissions = role["permissions"].as_array().into_iter().flatten().map(|permission| {
+        let rights =
+            Rights { read: permission["read"] == true, write: permission["write"] == true }.name();
+        match (text(&permission["start"]), text(&permission["end"])) {
+            (start, end) if end.is_empty() => format!("{rights} from \"{start}\""),
+            (start, end) if end == format!("{start}\\x00") => format!("{rights} key \"{start}\""),
+            (start, end) => format!("{rights} from \"{start}\" to \"{end}\""),
+        }
+    });
+    Some(permissions.collect::<Vec<_>>().join(", "))
+        .filter(|may| !may.is_empty())
+        .unwrap_or_else(|| "-".into())
 }
 
 fn status(session: &mut Session) -> Result<(), Failure> {

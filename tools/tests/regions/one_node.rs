@@ -146,16 +146,44 @@ fn tables_are_loaded_read_and_dropped_across_regions() {
     assert_eq!(node.ctl(&["keys"]).ok().replace('\n', ""), ALPHABET);
 }
 
+/// A call of etcd's API at the port of a region.
+fn post(node: &Node, region: u64, call: &str, body: &str) -> String {
+    let head = format!(
+        "POST /v3/{call} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {}",
+        body.len()
+    );
+    exchange(&node.address(region), &format!("{head}\r\n\r\n{body}"))
+}
+
+#[test]
+fn roles_and_alarms_stay_in_the_first_region() {
+    let (_directory, node) = node(&[]);
+    let ok = |call, body| assert!(post(&node, 1, call, body).starts_with("HTTP/1.1 200"), "{call}");
+    ok("auth/user/add", r#"{"name":"app","password":"shell"}"#);
+    ok("auth/role/add", r#"{"name":"reader"}"#);
+    ok("auth/role/grant", r#"{"name":"reader","perm":{"key":"YQ==","range_end":"AA=="}}"#);
+    ok("auth/user/grant", r#"{"user":"app","role":"reader"}"#);
+    ok("maintenance/alarm", r#"{"action":"ACTIVATE","alarm":"NOSPACE"}"#);
+    assert!(node.ctl(&["doctor"]).stdout.contains("a client has raised an alarm"));
+    node.ctl(&["region", "split", "m"]).ok();
+    let [first, second] =
+        ["1", "2"].map(|region| node.ctl(&["--region", region, "user", "list"]).ok());
+    assert!(first.contains("role reader") && first.contains("read from \"a\""), "{first}");
+    assert!(second.contains("app") && !second.contains("reader"), "{second}");
+    fails(&node.ctl(&["--timeout", "500ms", "put", "a", "1"]), 3, "a client has raised the alarm");
+    node.ctl(&["put", "z", "1"]).ok();
+    assert!(
+        post(&node, 1, "auth/user/delete", r#"{"name":"app"}"#)
+            .contains("would reach only region 1")
+    );
+    ok("auth/user/revoke", r#"{"name":"app","role":"reader"}"#);
+}
+
 #[test]
 fn transactions_watches_and_leases_belong_to_one_region() {
     let (_directory, node) = node(&[]);
     let etcd = |region, key: &str| {
-        let body = format!(r#"{{"key":"{key}","value":"eA=="}}"#);
-        let head = format!(
-            "POST /v3/kv/put HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {}",
-            body.len()
-        );
-        exchange(&node.address(region), &format!("{head}\r\n\r\n{body}"))
+        post(&node, region, "kv/put", &format!(r#"{{"key":"{key}","value":"eA=="}}"#))
     };
     // The first version of the key "pp".
     assert!(etcd(1, "cHA=").starts_with("HTTP/1.1 200"));

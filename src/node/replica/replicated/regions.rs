@@ -98,6 +98,9 @@ impl Replicated {
                 let lost = regions.begin(birth, rows);
                 // The leases stay with the parent, like all keys that have one.
                 self.leases.clear(rows);
+                // Only etcd's API changes these, and it does not serve this region.
+                self.users.clear_roles(rows);
+                self.alarms.clear(rows);
                 if beachdb_base::planted!(SessionsNotCopied) {
                     self.sessions.forget_outcomes();
                 }

@@ -32,7 +32,7 @@ fn write(batch: &WriteBatch) -> Request<'_> {
 }
 
 fn is_allowed(user: &User, request: &Request<'_>) -> bool {
-    judge(Some(user), request).is_ok()
+    judge(Some(Account { user, roles: &Default::default() }), request).is_ok()
 }
 
 /// Guarantee: U1

@@ -50,6 +50,7 @@ const RULES: &[Rule] = &[
     lost_data_dir,
     damage,
     read_only,
+    alarms,
     clients::heavy_user,
     refused,
     clients::refused_logins,
@@ -454,6 +455,18 @@ fn read_only(survey: &Survey) -> Vec<Finding> {
             format!("{reason}; {free} free; the node's data takes {}", size(own_bytes(answer)));
         Some(finding("read_only", Level::Now, &[node], what).seen(seen).todo(todo))
     })
+}
+
+/// A client has stopped all puts.
+fn alarms(survey: &Survey) -> Vec<Finding> {
+    let members = survey.answers().find_map(|(_, answer)| answer.status["alarms"].as_array());
+    let found = members.map(|members| {
+        let members: Vec<String> = members.iter().map(Value::to_string).collect();
+        finding("alarm", Level::Now, &[], "the cluster refuses puts: a client has raised an alarm through etcd's API")
+            .seen(format!("NOSPACE for member {}", members.join(", ")))
+            .todo("find the reason with beachd's log, which has the time and the user. Then run etcdctl alarm disarm")
+    });
+    found.into_iter().collect()
 }
 
 /// The BUSY replies to requests that came too early, such as a login at a node that has just started. Clients that register sessions without

@@ -1,0 +1,136 @@
+//! The calls of the service Auth that manage roles. The users with the role `root` are BeachDB's admins.
+
+use crate::call::{Call, unexpected};
+use crate::messages::{
+    Empty, HeaderResponse, NameRequest, Permission, RoleGetResponse, RoleGrantPermissionRequest,
+    RoleRequest, RoleRevokePermissionRequest, RolesResponse, UserGrantRoleRequest,
+    UserRevokeRoleRequest,
+};
+use crate::users::{self, existing, items, names};
+use crate::{Code, Status};
+use beachdb_base::access::{ADMIN_ROLE, AccessChange, Rights, RoleChange, RoleStep};
+use beachdb_base::region::KeyRange;
+use beachdb_proto::{Request, text};
+use serde_json::Value;
+
+/// The rights of etcd's types of permissions, by number.
+const RIGHTS: [Rights; 3] = [
+    Rights { read: true, write: false },
+    Rights { read: false, write: true },
+    Rights { read: true, write: true },
+];
+/// As the first key of a range it is the first of all keys. As its end it means that there is none.
+const EDGE: &[u8] = b"\0";
+
+async fn change(call: &Call, role: String, step: RoleStep) -> Result<HeaderResponse, Status> {
+    if role.is_empty() {
+        return Err(if step == RoleStep::Add {
+            Status::NO_ROLE_NAME
+        } else {
+            Status::ROLE_NOT_FOUND
+        });
+    }
+    let changes_admins =
+        role == ADMIN_ROLE && !matches!(step, RoleStep::Add | RoleStep::Permit(..));
+    let change = AccessChange::Role(RoleChange { role, step });
+    if changes_admins {
+        users::change(call, change).await
+    } else {
+        call.change_access(change).await
+    }
+}
+
+fn range(key: &[u8], range_end: &[u8]) -> KeyRange {
+    let (start, end) = match range_end {
+        [] => (key, &[key, b"\0"].concat()[..]),
+        EDGE => (if key == EDGE { &[][..] } else { key }, &[][..]),
+        end => (if key == EDGE { &[][..] } else { key }, end),
+    };
+    KeyRange { start: start.to_vec(), end: end.to_vec() }
+}
+
+/// A permission of the node's document, in the form in which a client has granted it.
+fn permission(found: &Value) -> Option<Permission> {
+    let bound = |name: &str| text::unescape(found[name].as_str()?.as_bytes()).ok();
+    let (start, end) = (bound("start")?, bound("end")?);
+    let rights = Rights { read: found["read"] == true, write: found["write"] == true };
+    let range_end = match end.strip_prefix(&start[..]) {
+        Some(b"\0") => Vec::new(),
+        _ if end.is_empty() => EDGE.to_vec(),
+        _ => end,
+    };
+    let key = if start.is_empty() { EDGE.to_vec() } else { start };
+    let perm_type = RIGHTS.iter().position(|known| *known == rights)? as i32;
+    Some(Permission { perm_type, key: key.into(), range_end: range_end.into() })
+}
+
+pub(crate) async fn add(call: &Call, request: NameRequest) -> Result<HeaderResponse, Status> {
+    change(call, request.name, RoleStep::Add).await
+}
+
+pub(crate) async fn delete(call: &Call, request: RoleRequest) -> Result<HeaderResponse, Status> {
+    // The node checks only the setting of the cluster, but `--auth on` also requires logins.
+    if request.role == ADMIN_ROLE && call.view().requires_login {
+        // A caller who is no admin gets the usual error.
+        call.document(Request::Users).await?;
+        return Err(Status::BAD_AUTH_CHANGE);
+    }
+    change(call, request.role, RoleStep::Delete).await
+}
+
+pub(crate) async fn assign(
+    call: &Call,
+    request: UserGrantRoleRequest,
+) -> Result<HeaderResponse, Status> {
+    change(call, request.role, RoleStep::Assign(existing(request.user)?)).await
+}
+
+pub(crate) async fn unassign(
+    call: &Call,
+    request: UserRevokeRoleRequest,
+) -> Result<HeaderResponse, Status> {
+    change(call, request.role, RoleStep::Unassign(existing(request.name)?)).await
+}
+
+pub(crate) async fn grant(
+    call: &Call,
+    request: RoleGrantPermissionRequest,
+) -> Result<HeaderResponse, Status> {
+    let Permission { perm_type, key, range_end } = request.perm.ok_or(Status::NO_PERMISSION)?;
+    let rights = RIGHTS
+        .get(perm_type as usize)
+        .ok_or_else(|| Status::own(Code::InvalidArgument, "unknown type of permission"))?;
+    if key.is_empty() {
+        return Err(Status::EMPTY_KEY);
+    }
+    change(call, request.name, RoleStep::Permit(range(&key, &range_end), *rights)).await
+}
+
+pub(crate) async fn revoke(
+    call: &Call,
+    request: RoleRevokePermissionRequest,
+) -> Result<HeaderResponse, Status> {
+    change(
+        call,
+        request.role,
+        RoleStep::Permit(range(&request.key, &request.range_end), Rights::default()),
+    )
+    .await
+}
+
+pub(crate) async fn get(call: &Call, request: RoleRequest) -> Result<RoleGetResponse, Status> {
+    let all = call.current_document(Request::Users).await?;
+    let role = items(&all["roles"])
+        .find(|role| role["name"] == request.role)
+        .ok_or(Status::ROLE_NOT_FOUND)?;
+    let perm = items(&role["permissions"])
+        .map(permission)
+        .collect::<Option<_>>()
+        .ok_or_else(unexpected)?;
+    Ok(RoleGetResponse { header: call.last_header(), perm })
+}
+
+pub(crate) async fn list(call: &Call, _: Empty) -> Result<RolesResponse, Status> {
+    let roles = names(&call.current_document(Request::Users).await?["roles"]);
+    Ok(RolesResponse { header: call.last_header(), roles })
+}

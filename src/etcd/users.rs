@@ -1,0 +1,115 @@
+//! The calls of the service Auth that manage users. They are the users of `beachctl user`, and a password is a token that a person chose.
+
+use crate::call::Call;
+use crate::messages::{
+    AuthenticateRequest, Empty, HeaderResponse, NameRequest, RolesResponse, UserAddRequest,
+    UsersResponse,
+};
+use crate::{Code, Status};
+use beachdb_base::access::{ADMIN_ROLE, AccessChange, User, Verifier};
+use beachdb_base::limits::MAX_TOKEN_BYTES;
+use beachdb_proto::Request;
+use serde_json::Value;
+
+/// etcd enables authentication only if this user is an admin.
+const ROOT_USER: &str = "root";
+
+/// Makes a change that must be the same in all regions.
+pub(crate) async fn change(call: &Call, change: AccessChange) -> Result<HeaderResponse, Status> {
+    if call.view().has_other_regions {
+        return Err(Status::own(
+            Code::FailedPrecondition,
+            "this change would reach only region 1; use beachctl user or beachctl auth, which change all regions",
+        ));
+    }
+    call.change_access(change).await
+}
+
+/// The items of a list in the node's document.
+pub(crate) fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+/// The names of the users or roles in such a list.
+pub(crate) fn names(list: &Value) -> Vec<String> {
+    items(list).filter_map(|item| item["name"].as_str().map(str::to_owned)).collect()
+}
+
+/// The name of a user who must exist.
+pub(crate) fn existing(name: String) -> Result<String, Status> {
+    if name.is_empty() { Err(Status::USER_NOT_FOUND) } else { Ok(name) }
+}
+
+pub(crate) async fn enable(call: &Call, _: Empty) -> Result<HeaderResponse, Status> {
+    // After the second error, etcdctl creates the role and assigns it.
+    change(call, AccessChange::RequireFor(ROOT_USER.to_owned())).await.map_err(
+        |status| match status {
+            _ if status == Status::USER_NOT_FOUND => Status::NO_ROOT_USER,
+            _ if status == Status::ROLE_NOT_GRANTED => Status::NO_ROOT_ROLE,
+            _ => status,
+        },
+    )
+}
+
+pub(crate) async fn disable(call: &Call, _: Empty) -> Result<HeaderResponse, Status> {
+    change(call, AccessChange::Require(false)).await
+}
+
+async fn verifier(call: &Call, user: &str, password: &str) -> Result<Verifier, Status> {
+    if !(1..=MAX_TOKEN_BYTES).contains(&password.len()) {
+        return Err(Status::own(
+            Code::InvalidArgument,
+            format!("a password must have 1 to {MAX_TOKEN_BYTES} bytes"),
+        ));
+    }
+    let mut salt = call.seal(user).await.salt.into_iter();
+    Ok(Verifier::of_password(password.as_bytes(), || salt.next().expect("a salt has 16 bytes")))
+}
+
+/// A user without a password logs in with a certificate for the user's name.
+pub(crate) async fn add(call: &Call, request: UserAddRequest) -> Result<HeaderResponse, Status> {
+    let UserAddRequest { name, password, options } = request;
+    if name.is_empty() {
+        return Err(Status::NO_USER);
+    }
+    let (token, certificate) = match options.is_some_and(|options| options.no_password) {
+        true => (None, Some(name.to_ascii_lowercase())),
+        false => (Some(verifier(call, &name, &password).await?), None),
+    };
+    change(
+        call,
+        AccessChange::Add(User { name, admin: false, token, certificate, grants: [].into() }),
+    )
+    .await
+}
+
+pub(crate) async fn delete(call: &Call, request: NameRequest) -> Result<HeaderResponse, Status> {
+    change(call, AccessChange::Delete(existing(request.name)?)).await
+}
+
+pub(crate) async fn change_password(
+    call: &Call,
+    request: AuthenticateRequest,
+) -> Result<HeaderResponse, Status> {
+    let user = existing(request.name)?;
+    let token = verifier(call, &user, &request.password).await?;
+    change(call, AccessChange::Token { user, token }).await
+}
+
+pub(crate) async fn get(call: &Call, request: NameRequest) -> Result<RolesResponse, Status> {
+    let all = call.current_document(Request::Users).await?;
+    let user = items(&all["users"])
+        .find(|user| user["name"] == request.name)
+        .ok_or(Status::USER_NOT_FOUND)?;
+    let roles = items(&user["roles"])
+        .filter_map(Value::as_str)
+        .chain((user["admin"] == true).then_some(ADMIN_ROLE));
+    let mut roles: Vec<String> = roles.map(str::to_owned).collect();
+    roles.sort();
+    Ok(RolesResponse { header: call.last_header(), roles })
+}
+
+pub(crate) async fn list(call: &Call, _: Empty) -> Result<UsersResponse, Status> {
+    let users = names(&call.current_document(Request::Users).await?["users"]);
+    Ok(UsersResponse { header: call.last_header(), users })
+}
