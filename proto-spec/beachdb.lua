@@ -351,7 +351,8 @@ LAYOUTS[0x50] = {{8, "run", "propose.run"}, {8, "number", "propose.number"}, {8,
 -- End of the generated tables.
 
 local HEADER = 24
-local CHANGES = { [1] = "add", [2] = "delete", [3] = "grant", [4] = "token", [5] = "require", [6] = "session" }
+local CHANGES = { [1] = "add", [2] = "delete", [3] = "grant", [4] = "token", [5] = "require", [6] = "session",
+  [7] = "role", [8] = "permit", [9] = "assign", [10] = "require for", [11] = "alarm" }
 
 fields({
   {"uint32", "length", "Length"},

@@ -63,7 +63,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} refuses puts: its disk is full, or fails."
-          action: "/status says why (read_only). Free space on its disk, old checkpoints first, for they keep what is deleted, or delete data with beachctl delete-range; deletes are taken. It takes puts again by itself."
+          action: "/status says why (read_only, alarms). Free space on its disk, old checkpoints first, for they keep what is deleted, or delete data with beachctl delete-range; deletes are taken. It takes puts again by itself."
       - alert: BeachdDiskFillsUp
         # A day is foretold by six hours: before that, a node that was added and got its data would seem to go on like this.
         expr: beachd_disk_free_bytes < 4 * 2^30 or beachd_disk_free_bytes and beachd_disk_free_bytes offset 6h and predict_linear(beachd_disk_free_bytes[6h], 86400) < 0

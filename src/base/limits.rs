@@ -278,7 +278,7 @@ pub const MAX_TOKEN_BYTES: usize = 256;
 /// Most roles. Their names are as long as those of users at most.
 pub const MAX_ROLES: usize = 1_000;
 /// Most roles of one user.
-pub const MAX_USER_ROLES: usize = 32;
+pub const MAX_USER_ROLES: usize = 16;
 /// Most permissions of all roles together.
 pub const MAX_PERMISSIONS: usize = 4_096;
 /// The longest bound of a permission's range. The range of one key ends at the key with a zero byte after it.

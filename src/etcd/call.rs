@@ -30,6 +30,8 @@ const MAX_STREAM_MESSAGE_BYTES: usize = 64 << 10;
 const BYTES_PER_S: usize = 64 << 10;
 /// What a request counts besides its keys and values.
 const REQUEST_BYTES: usize = 48;
+/// An idle connection keeps the memory for this many tasks at most.
+const KEPT_TASKS: usize = 512;
 
 slotmap::new_key_type! {
     /// A call of one connection. The default value is that of no call.
@@ -195,6 +197,19 @@ impl Shared {
             call.further_tasks.remove(&id);
         }
         Some(task)
+    }
+
+    /// Frees the memory of an earlier burst of calls. The ids then begin again, so none may be in use.
+    pub fn shrink_if_idle(&mut self) {
+        let has_ids = !self.calls.is_empty()
+            || !self.tasks.is_empty()
+            || !self.sent.is_empty()
+            || !self.unsent.is_empty()
+            || !self.outputs.is_empty();
+        if !has_ids && self.tasks.capacity() > KEPT_TASKS {
+            (self.calls, self.tasks, self.ready, self.unsent, self.outputs) = Default::default();
+            (self.ended, self.abandoned, self.unsent_watches) = Default::default();
+        }
     }
 
     pub fn keep_reply(&mut self, id: TaskId, response: &Response) {
@@ -526,17 +541,18 @@ impl Call {
 
     /// Changes users, roles, or alarms.
     pub async fn change_access(&self, change: AccessChange) -> Result<HeaderResponse, Status> {
-        if self.view().floor.is_none() {
-            // The change uses revisions. If the history began after them, a watch from revision 1 would fail.
-            crate::watch::history_floor(self, Rc::default()).await?;
-        }
         let encoded = change.encode();
-        // Otherwise a part that is too long could be taken for the next one, or exceed the limit of a request.
+        // The encoder does not check the limits.
         match AccessChange::decode(&encoded) {
-            Ok(decoded) if decoded == change => self.ask(Ask::Access(encoded)).await?,
+            Ok(decoded) if decoded == change => {}
             Ok(_) => return Err(Status::TOO_LARGE),
             Err(error) => return Err(Status::own(Code::InvalidArgument, error)),
-        };
+        }
+        if self.view().floor.is_none() {
+            // The change uses revisions. If the history began after them, a watch from revision 1 would fail.
+            crate::watch::history_floor(self, Rc::new((Vec::new(), vec![0]))).await?;
+        }
+        self.ask(Ask::Access(encoded)).await?;
         Ok(HeaderResponse { header: self.last_header() })
     }
 

@@ -56,6 +56,8 @@ pub struct NodeView {
     pub further_region: Option<RegionId>,
     /// Whether the keys are split into several regions.
     pub has_other_regions: bool,
+    /// Whether a client has raised an alarm.
+    pub has_alarm: bool,
     /// Whether clients use TLS.
     pub is_tls: bool,
 }
@@ -183,12 +185,15 @@ impl Calls {
         }
         self.drop_ended();
         let shared = &mut *self.shared.borrow_mut();
+        // The node answers USERS immediately, with up to some megabytes. So there is only one in each run.
+        let mut has_asked_for_users = false;
         while let Some((task, ask, deadline)) = shared
             .unsent
-            .pop_front_if(|_| self.working < MAX_CONNECTION_IN_FLIGHT)
+            .pop_front_if(|_| self.working < MAX_CONNECTION_IN_FLIGHT && !has_asked_for_users)
             .or_else(|| shared.unsent_watches.pop_front())
         {
             shared.held_bytes -= ask.bytes();
+            has_asked_for_users |= matches!(ask, Ask::Other(Request::Users));
             if let Some(state) = shared.tasks.get_mut(task) {
                 shared.last_request += 1;
                 let (id, is_watch) = (shared.last_request, matches!(ask, Ask::Watch { .. }));
@@ -208,6 +213,7 @@ impl Calls {
                 .extend(shared.tasks.get_mut(task).and_then(|task| task.watching.take()));
         }
         shared.abandoned.drain(..).for_each(|id| node.end_wait(id));
+        shared.shrink_if_idle();
     }
 
     /// Polls one task; `false` if none is ready.

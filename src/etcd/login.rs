@@ -11,6 +11,7 @@ use crate::call::{Ask, Call};
 use crate::messages::{AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, Empty};
 use crate::token::{Credentials, LoginToken};
 use crate::{Code, Status};
+use beachdb_base::txn::Txn;
 
 /// The user of a connection.
 #[derive(Default)]
@@ -86,6 +87,10 @@ pub(crate) async fn authenticate(
     call: &Call,
     request: AuthenticateRequest,
 ) -> Result<AuthenticateResponse, Status> {
+    if !call.view().requires_login && call.view().has_leader {
+        // Another node may just have enabled logins. After a read, even a refused one, this node knows it.
+        drop(call.commit(Txn::default(), false).await);
+    }
     if !call.view().requires_login {
         return Err(Status::AUTH_NOT_ENABLED);
     }

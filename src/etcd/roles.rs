@@ -69,12 +69,6 @@ pub(crate) async fn add(call: &Call, request: NameRequest) -> Result<HeaderRespo
 }
 
 pub(crate) async fn delete(call: &Call, request: RoleRequest) -> Result<HeaderResponse, Status> {
-    // The node checks only the setting of the cluster, but `--auth on` also requires logins.
-    if request.role == ADMIN_ROLE && call.view().requires_login {
-        // A caller who is no admin gets the usual error.
-        call.document(Request::Users).await?;
-        return Err(Status::BAD_AUTH_CHANGE);
-    }
     change(call, request.role, RoleStep::Delete).await
 }
 

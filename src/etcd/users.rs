@@ -6,7 +6,7 @@ use crate::messages::{
     UsersResponse,
 };
 use crate::{Code, Status};
-use beachdb_base::access::{ADMIN_ROLE, AccessChange, User, Verifier};
+use beachdb_base::access::{ADMIN_ROLE, AccessChange, AccessRefusal, User, Verifier};
 use beachdb_base::limits::MAX_TOKEN_BYTES;
 use beachdb_proto::Request;
 use serde_json::Value;
@@ -22,7 +22,14 @@ pub(crate) async fn change(call: &Call, change: AccessChange) -> Result<HeaderRe
             "this change would reach only region 1; use beachctl user or beachctl auth, which change all regions",
         ));
     }
-    call.change_access(change).await
+    let response = call.change_access(change).await?;
+    if call.view().has_other_regions {
+        return Err(Status::own(
+            Code::Internal,
+            "the change was applied in region 1, but a new region may lack it; repeat it with beachctl user or beachctl auth",
+        ));
+    }
+    Ok(response)
 }
 
 /// The items of a list in the node's document.
@@ -41,14 +48,16 @@ pub(crate) fn existing(name: String) -> Result<String, Status> {
 }
 
 pub(crate) async fn enable(call: &Call, _: Empty) -> Result<HeaderResponse, Status> {
-    // After the second error, etcdctl creates the role and assigns it.
-    change(call, AccessChange::RequireFor(ROOT_USER.to_owned())).await.map_err(
-        |status| match status {
-            _ if status == Status::USER_NOT_FOUND => Status::NO_ROOT_USER,
-            _ if status == Status::ROLE_NOT_GRANTED => Status::NO_ROOT_ROLE,
-            _ => status,
-        },
-    )
+    match change(call, AccessChange::RequireFor(ROOT_USER.to_owned())).await {
+        Err(status) if status == Status::USER_NOT_FOUND => Err(Status::NO_ROOT_USER),
+        // etcdctl then creates the role, and assigns it.
+        Err(status) if status == Status::ROLE_NOT_GRANTED => Err(Status::NO_ROOT_ROLE),
+        // The node accepts this change only from an admin, who has thereby shown that the certificate works.
+        Err(status) if status == Status::own(Code::InvalidArgument, AccessRefusal::NoToken) => {
+            change(call, AccessChange::Require(true)).await
+        }
+        result => result,
+    }
 }
 
 pub(crate) async fn disable(call: &Call, _: Empty) -> Result<HeaderResponse, Status> {

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 pub struct Figures<'a> {
     /// Whether reads and writes are served.
     pub ready: bool,
-    /// Whether puts are refused for lack of space.
+    /// Whether puts are refused for lack of space, or because of an alarm.
     pub read_only: bool,
     /// Whether a table could not be read, and no check has found all files sound since.
     pub read_fault: bool,

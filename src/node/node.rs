@@ -347,10 +347,16 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.replica.replicated.regions().own().id
     }
 
-    /// Whether this node knows of another region than its own.
+    /// Whether other regions than that of this node have keys.
     #[must_use]
     pub fn has_other_regions(&self) -> bool {
-        self.replica.replicated.regions().others().iter().next().is_some()
+        !self.replica.replicated.regions().range().is_whole()
+    }
+
+    /// Whether a client has raised an alarm, so that puts are refused.
+    #[must_use]
+    pub fn has_alarm(&self) -> bool {
+        self.replica.replicated.alarms().is_raised()
     }
 
     /// Takes what the driver knows about the regions of its process.
@@ -378,7 +384,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         let engine = self.replica.machine.engine_stats();
         Figures {
             ready: self.replica.is_ready(),
-            read_only: self.replica.read_only_reason().is_some(),
+            read_only: self.replica.read_only_reason().is_some() || self.has_alarm(),
             read_fault: self.replica.read_faults.last().is_some(),
             data_dir_lost: self.replica.space.data_dir.lost().is_some(),
             disk_free_bytes: self.replica.space.free_bytes(),
@@ -897,6 +903,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
                 wire_snapshots: self.requests.reads.wire.len() as u64,
                 oldest_wire_snapshot: self.requests.reads.wire.oldest().map(|seq| seq.0),
                 watches: self.requests.watches.waiting() as u64,
+                delayed_watch_replies: self.requests.watches.delays(),
             },
             sessions: self.replica.replicated.session_stats(),
             leases: self.replica.replicated.leases().stats(),

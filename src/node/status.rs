@@ -319,6 +319,8 @@ pub struct ReadStats {
     pub oldest_wire_snapshot: Option<u64>,
     /// Watches that wait for a change.
     pub watches: u64,
+    /// Replies to watches that were delayed since the start, because their changes had many watchers.
+    pub delayed_watch_replies: u64,
 }
 
 /// The JSON text of a status document.

@@ -24,6 +24,8 @@ pub enum AccessRefusal {
     LastAdmin,
     #[error("no admin could log in: add one first")]
     NoAdmin,
+    #[error("this admin has no token, and might be unable to log in")]
+    NoToken,
     #[error("a role with this name already exists")]
     RoleExists,
     #[error("there is no role with this name")]
@@ -38,8 +40,6 @@ pub enum AccessRefusal {
     TooManyUserRoles,
     #[error("the roles already have {MAX_PERMISSIONS} permissions in total, which is the maximum")]
     TooManyPermissions,
-    #[error("this alarm is not raised")]
-    NoAlarm,
     #[error("{MAX_ALARMS} alarms are already raised, which is the maximum")]
     TooManyAlarms,
 }

@@ -280,6 +280,7 @@ impl Cluster {
         if replica.raft.role() != Role::Leader {
             return Err(replica.no_leader(Opcode::Admin));
         }
+        requests.check_forwarded_users(replica)?;
         if matches!(command, Admin::Transfer(_)) && self.handover.is_some() {
             let message = "a leadership transfer is already in progress".to_owned();
             return Err(requests.admission.busy(

@@ -178,6 +178,21 @@ fn role_of_the_admins_cannot_be_taken_from_the_last_one() {
     );
 }
 
+/// Guarantee: U3
+#[test]
+fn last_admin_stays_if_only_the_flag_of_a_node_requires_logins() {
+    let (mut cluster, leader, _) = with_follower();
+    apply(&mut cluster, leader, [AccessChange::Require(false)]);
+    cluster.driver(leader).node.replica.config.logins = crate::Logins::Required;
+    for removal in [
+        AccessChange::Delete("root".into()),
+        role("root", RoleStep::Unassign("root".into())),
+        role("root", RoleStep::Delete),
+    ] {
+        assert_refused(&mut cluster, leader, &removal, AccessRefusal::LastAdmin);
+    }
+}
+
 #[test]
 fn roles_of_a_user_are_limited() {
     let (mut cluster, leader, _) = with_follower();
@@ -213,6 +228,8 @@ fn lagging_leader_does_not_write_with_a_right_that_a_follower_has_revoked() {
     let origin = Origin { conn: BOB, request_id: cluster.next_request() };
     cluster.driver(leader).request(origin, write(&put("b/2")), 10_000);
     cluster.pass(300);
+    let remove = Request::Admin(AdminRequest::Remove(NodeId(follower)));
+    assert_eq!(code(&ask(&mut cluster, leader, ROOT, remove)), Some(ErrorCode::Busy));
     cluster.hold(leader, Lane::Replica, false);
     assert_eq!(code(&cluster.answer(leader, origin)), DENIED);
 }
@@ -253,8 +270,7 @@ fn alarm_stops_puts_on_every_node_until_the_last_one_is_cleared() {
     assert_eq!(code(&ask(&mut cluster, follower, BOB, write(&delete))), None);
     let third = cluster.others(leader).into_iter().find(|node| *node != follower).unwrap();
     assert_rows_are_complete(&mut cluster, third);
-    apply(&mut cluster, follower, [alarm(0, false)]);
-    assert_refused(&mut cluster, leader, &alarm(0, false), AccessRefusal::NoAlarm);
+    apply(&mut cluster, follower, [alarm(0, false), alarm(0, false)]);
     assert_eq!(access(&mut cluster, leader, "b/1"), full);
     apply(&mut cluster, leader, [alarm(2, false)]);
     assert_eq!(access(&mut cluster, follower, "b/1"), [None, None]);

@@ -35,7 +35,7 @@ impl Alarms {
         rows: &mut Vec<InternalOp>,
     ) -> Result<(), AccessRefusal> {
         match (on, self.0.contains(&member)) {
-            (true, true) => {}
+            (true, true) | (false, false) => {}
             (true, false) if self.0.len() >= MAX_ALARMS => {
                 return Err(AccessRefusal::TooManyAlarms);
             }
@@ -47,7 +47,6 @@ impl Alarms {
                 self.0.remove(&member);
                 rows.push(InternalOp::delete(&row(member)));
             }
-            (false, false) => return Err(AccessRefusal::NoAlarm),
         }
         Ok(())
     }
@@ -59,6 +58,10 @@ impl Alarms {
         );
     }
 
+    pub fn is_raised(&self) -> bool {
+        !self.0.is_empty()
+    }
+
     /// The members that they name.
     pub fn members(&self) -> Vec<u64> {
         self.0.iter().copied().collect()
@@ -67,7 +70,7 @@ impl Alarms {
     /// Why a batch is refused, if it is. An alarm stops only puts and new leases.
     pub fn reason(&self, batch: &BatchRef<'_>) -> Option<String> {
         let stores = || (batch.internal().is_none() || batch.is_lease()) && !batch.needs_no_space();
-        (!self.0.is_empty() && stores()).then(|| {
+        (self.is_raised() && stores()).then(|| {
             "a client has raised the alarm NOSPACE; reads and deletes still work. Clear it with etcdctl alarm disarm".to_owned()
         })
     }

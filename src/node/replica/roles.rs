@@ -14,13 +14,14 @@ use beachdb_base::limits::{MAX_PERMISSIONS, MAX_ROLES, MAX_USER_ROLES};
 use beachdb_base::region::KeyRange;
 use std::collections::{BTreeMap, BTreeSet};
 
+mod permissions;
+
+pub(crate) use permissions::{Permissions, ends_within};
+
 /// The byte after the reserved prefix in the keys of these rows.
 pub(crate) const ROLE_ROWS: u8 = b'o';
 /// The offset of the flags in a change.
 const FLAGS_AT: usize = 2;
-
-/// The rights of a role by the first key of a range and the first key after it, which is empty if there is none.
-pub(crate) type Permissions = BTreeMap<(Vec<u8>, Vec<u8>), Rights>;
 
 /// See the module.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -64,7 +65,9 @@ impl Roles {
         match (step, self.by_name.get_mut(role)) {
             (RoleStep::Add, Some(_)) => return Err(AccessRefusal::RoleExists),
             (RoleStep::Add, None) if roles >= MAX_ROLES => return Err(AccessRefusal::TooManyRoles),
-            (RoleStep::Add, None) => drop(self.by_name.insert(role.clone(), Permissions::new())),
+            (RoleStep::Add, None) => {
+                drop(self.by_name.insert(role.clone(), Permissions::default()))
+            }
             (RoleStep::Unassign(user), _) => {
                 if !self.unassign(user, role) {
                     return Err(AccessRefusal::RoleNotAssigned);
@@ -73,15 +76,17 @@ impl Roles {
             (_, None) => return Err(AccessRefusal::NoRole),
             (RoleStep::Delete, Some(_)) => self.delete(role, rows),
             (RoleStep::Permit(KeyRange { start, end }, rights), Some(permissions)) => {
-                let (range, before) = ((start.clone(), end.clone()), permissions.len());
-                if *rights == Rights::default() {
-                    permissions.remove(&range).ok_or(AccessRefusal::NoPermission)?;
-                } else if self.permissions < MAX_PERMISSIONS || permissions.contains_key(&range) {
-                    permissions.insert(range, *rights);
-                } else {
-                    return Err(AccessRefusal::TooManyPermissions);
+                let range = (start.clone(), end.clone());
+                match (permissions.granted().contains_key(&range), *rights != Rights::default()) {
+                    (false, false) => return Err(AccessRefusal::NoPermission),
+                    (false, true) if self.permissions >= MAX_PERMISSIONS => {
+                        return Err(AccessRefusal::TooManyPermissions);
+                    }
+                    (false, true) => self.permissions += 1,
+                    (true, false) => self.permissions -= 1,
+                    (true, true) => {}
                 }
-                self.permissions = self.permissions + permissions.len() - before;
+                permissions.set(range, *rights);
             }
             (RoleStep::Assign(user), Some(_)) => {
                 let own = self.by_user.entry(user.clone()).or_default();
@@ -107,7 +112,8 @@ impl Roles {
 
     /// Deletes a role with its permissions and assignments. The caller deletes the role's own row.
     fn delete(&mut self, role: &str, rows: &mut Vec<InternalOp>) {
-        for (start, end) in self.by_name.remove(role).unwrap_or_default().into_keys() {
+        for (start, end) in self.by_name.remove(role).unwrap_or_default().granted().keys().cloned()
+        {
             self.permissions -= 1;
             rows.push(row(role, RoleStep::Permit(KeyRange { start, end }, Rights::default())));
         }

@@ -91,6 +91,9 @@ impl Users {
         change: AccessChange,
         rows: &mut Vec<InternalOp>,
     ) -> Result<(), AccessRefusal> {
+        if self.required && self.removes_last_admin(&change) {
+            return Err(AccessRefusal::LastAdmin);
+        }
         let name = change.user().to_owned();
         let mut known = self.by_name.get(&name).cloned();
         match change {
@@ -117,20 +120,19 @@ impl Users {
                     None => known = Some(Known { user, since: index }),
                 }
             }
+            AccessChange::RequireFor(_) if self.required => return Ok(()),
             AccessChange::RequireFor(_) => {
-                if !known.ok_or(AccessRefusal::NoUser)?.user.admin {
-                    return Err(AccessRefusal::RoleNotAssigned);
-                }
-                return self.change(index, AccessChange::Require(true), rows);
+                return match known.ok_or(AccessRefusal::NoUser)?.user {
+                    User { admin: false, .. } => Err(AccessRefusal::RoleNotAssigned),
+                    User { token: None, .. } => Err(AccessRefusal::NoToken),
+                    _ => self.change(index, AccessChange::Require(true), rows),
+                };
             }
             AccessChange::Role(change) => return self.change_role(&change, rows),
             // These are not about users. The caller applies them.
             AccessChange::Session(_) | AccessChange::Alarm { .. } => return Ok(()),
             AccessChange::Delete(_) => {
                 let Known { user, .. } = known.take().ok_or(AccessRefusal::NoUser)?;
-                if self.required && user.admin && self.admins() == 1 {
-                    return Err(AccessRefusal::LastAdmin);
-                }
                 self.by_name.remove(&name);
                 self.roles.forget_user(&name, rows);
                 if let Some(certificate) = &user.certificate {
@@ -173,14 +175,10 @@ impl Users {
             }
             _ if change.role != ADMIN_ROLE => self.roles.change(change, rows)?,
             (RoleStep::Assign(_), Some(known)) => self.set_admin(known, true, rows),
-            (RoleStep::Unassign(_), Some(known)) => match known.user.admin {
-                false => return Err(AccessRefusal::RoleNotAssigned),
-                true if self.required && self.admins() == 1 => {
-                    return Err(AccessRefusal::LastAdmin);
-                }
-                true => self.set_admin(known, false, rows),
-            },
-            (RoleStep::Delete, _) if self.required => return Err(AccessRefusal::LastAdmin),
+            (RoleStep::Unassign(_), Some(known)) if known.user.admin => {
+                self.set_admin(known, false, rows)
+            }
+            (RoleStep::Unassign(_), Some(_)) => return Err(AccessRefusal::RoleNotAssigned),
             (RoleStep::Delete, _) => {
                 self.roles.change(change, rows)?;
                 let admins: Vec<Known> =
@@ -190,6 +188,21 @@ impl Users {
             _ => self.roles.change(change, rows)?,
         }
         Ok(())
+    }
+
+    /// Whether there is an admin, and none would be left after this change.
+    pub fn removes_last_admin(&self, change: &AccessChange) -> bool {
+        let is_last =
+            |name: &str| self.get(name).is_some_and(|known| known.user.admin) && self.admins() == 1;
+        match change {
+            AccessChange::Delete(name) => is_last(name),
+            AccessChange::Role(RoleChange { role, step }) if role == ADMIN_ROLE => match step {
+                RoleStep::Unassign(name) => is_last(name),
+                RoleStep::Delete => self.admins() > 0,
+                _ => false,
+            },
+            _ => false,
+        }
     }
 
     fn set_admin(&mut self, mut known: Known, admin: bool, rows: &mut Vec<InternalOp>) {
@@ -308,9 +321,10 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             write,
         };
         let role = |(name, permissions): (&String, &Permissions)| {
-            let permissions = permissions.iter().map(|((start, end), &Rights { read, write })| {
-                PermissionStatus { start: escaped(start), end: escaped(end), read, write }
-            });
+            let permissions =
+                permissions.granted().iter().map(|((start, end), &Rights { read, write })| {
+                    PermissionStatus { start: escaped(start), end: escaped(end), read, write }
+                });
             RoleStatus { name: name.clone(), permissions: permissions.collect() }
         };
         let user = |Known { user, .. }: &Known| UserStatus {

@@ -32,7 +32,7 @@ use crate::requests::reads::ReadWork;
 use crate::types::error_reply;
 use crate::{FEATURE_ROLES, FEATURE_USERS};
 use account::Account;
-use beachdb_base::access::{AccessChange, Rights, Secret, User};
+use beachdb_base::access::{AccessChange, AccessRefusal, Rights, Secret, User};
 use beachdb_base::batch::{BatchRef, Op, WriteBatch, prefix_end};
 use beachdb_base::txn::{Compare, Txn, TxnOp};
 use beachdb_base::{LogIndex, Nanos};
@@ -476,11 +476,23 @@ impl Requests {
 
     /// Judges an operator again whose wish waited for another node, likewise.
     pub(crate) fn check_admin_again<L: LogStore, S: StateMachine>(
-        &self,
+        &mut self,
         replica: &Replica<L, S>,
         ticket: &Ticket,
     ) -> Result<(), Response> {
+        self.check_forwarded_users(replica)?;
         self.check_again(replica, ticket, |_| Err(Denied::NotAdmin))
+    }
+
+    /// Refuses a command of an admin while another node may have acknowledged a change of users that this leader has not applied.
+    pub(crate) fn check_forwarded_users<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &Replica<L, S>,
+    ) -> Result<(), Response> {
+        match replica.requires_login() && self.proposals.awaits_user_change(replica) {
+            true => Err(self.users_unknown(Opcode::Admin)),
+            false => Ok(()),
+        }
     }
 
     fn check_again<'a, L: LogStore, S: StateMachine>(
@@ -621,6 +633,10 @@ impl Requests {
         if decoded == AccessChange::Require(true) && !admin.as_ref().is_some_and(|user| user.admin)
         {
             return refused("authentication was not enabled. Log in as an admin first, so that you cannot lock yourself out".into());
+        }
+        // Apply knows only the setting of the cluster, but `--auth on` also requires logins.
+        if replica.requires_login() && replica.replicated.users().removes_last_admin(&decoded) {
+            return refused(AccessRefusal::LastAdmin.to_string());
         }
         let batch = WriteBatch::access(change);
         let batch = BatchRef::parse(batch.as_bytes()).expect("a WriteBatch is a valid batch");

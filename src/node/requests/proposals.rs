@@ -110,9 +110,12 @@ impl Proposals {
         }
     }
 
-    /// The leader holds all writes until it has applied this entry, and then checks their rights again.
-    pub const fn last_user_change(&self) -> LogIndex {
-        self.last_user_change
+    /// Whether this node leads, and has not applied a forwarded change of users yet. Its origin may already have replied to the client.
+    pub fn awaits_user_change<L: LogStore, S: StateMachine>(
+        &self,
+        replica: &Replica<L, S>,
+    ) -> bool {
+        replica.raft.role() == Role::Leader && replica.machine.applied().0 < self.last_user_change
     }
 
     /// Range deletes of the appended batches that are not applied.

@@ -121,9 +121,14 @@ pub(crate) struct Watches {
 }
 
 impl Watches {
-    /// Those that wait for a change.
+    /// Those that wait for a change, or for the end of their delay.
     pub fn waiting(&self) -> usize {
-        self.waiting.len()
+        self.waiting.len() + self.pacing.len()
+    }
+
+    /// The number of replies that were delayed since the start.
+    pub const fn delays(&self) -> u64 {
+        self.pacing.delays
     }
 
     /// Whether a turn would find something to do without any event.
@@ -251,7 +256,6 @@ impl Requests {
         } else {
             watches.waiting.is_crowded = self.admission.has_many_watches();
             watches.ready.extend(watches.waiting.take_ended(now));
-            watches.pacing.applied(replica.machine.last_seq());
             watches.ready.extend(std::iter::from_fn(|| watches.pacing.take_due(now)));
         }
         watches.found.forget_old(now);
@@ -339,8 +343,10 @@ impl Requests {
         if is_recent {
             let found = replica.recent_changes.read(&watch.question(last), steps);
             // A delay would add nothing to a reply that is full.
-            if !found.changes.is_empty() && found.through >= last && !is_stopping {
-                let Some(admitted) = self.watches.pacing.admit(now, watch) else { return };
+            let has_room = found.through >= last
+                && found.changes.iter().map(Change::size).sum::<usize>() < watch.max_bytes;
+            if let Some(newest) = found.changes.last().filter(|_| has_room && !is_stopping) {
+                let Some(admitted) = self.watches.pacing.admit(now, watch, newest) else { return };
                 watch = admitted;
             }
             return self.changes_found(replica, now, watch, found, out);

@@ -528,13 +528,13 @@ impl Requests {
         }
     }
 
-    /// The log may have found the disk full after this turn's writes were admitted.
+    /// The log may have found the disk full after this turn's writes were admitted, or an alarm may have been raised.
     fn check_space_again<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
         batch: &[u8],
     ) -> Result<(), Response> {
-        if !replica.space.log_is_full() {
+        if !replica.space.log_is_full() && !replica.replicated.alarms().is_raised() {
             return Ok(());
         }
         self.check_space_for(
@@ -566,9 +566,11 @@ impl Requests {
         replica: &Replica<L, S>,
     ) -> bool {
         let leads = replica.raft.role() == Role::Leader;
-        // Another node may already have answered the change of users that it has forwarded.
-        let has_applied = || replica.machine.applied().0 >= self.proposals.last_user_change();
-        let is_sure = || replica.knows_users() && replica.is_member() && has_applied();
+        let is_sure = || {
+            replica.knows_users()
+                && replica.is_member()
+                && !self.proposals.awaits_user_change(replica)
+        };
         // A write of an earlier term may have to be proposed again, before the later ones of its connection.
         self.moving.is_on() || leads && (!is_sure() || self.forwarding.has_undecided())
     }

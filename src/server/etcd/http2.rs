@@ -32,6 +32,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Most streams of a connection.
 const MAX_STREAMS: u32 = 10_000;
+/// An idle connection keeps the memory for this many streams at most.
+const KEPT_STREAMS: usize = 512;
 /// Most bytes of the headers of a request.
 const MAX_HEADER_BYTES: u32 = 16 << 10;
 /// What a client may send without waiting, on a stream and on the connection.
@@ -480,6 +482,9 @@ impl Transport for Http2 {
             self.advance(id, calls, |stream, _| {
                 outputs.try_for_each(|next| stream.add(next, &total))
             });
+        }
+        if self.streams.is_empty() && self.streams.capacity() > KEPT_STREAMS {
+            (self.streams, *self.woken.streams()) = Default::default();
         }
         let is_over = self.is_closing && self.streams.is_empty();
         if is_over || self.buffers.borrow().is_full || self.woken.has_connection() {

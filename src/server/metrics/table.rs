@@ -84,7 +84,7 @@ table! {
     "Node" {
         Build = Gauge "beachd_build_info" ["version"] "Always 1; the label is the version of beachd.";
         Ready = Gauge "beachd_ready" [] "Whether reads and writes are served (1) or not (0).";
-        ReadOnly = Gauge "beachd_read_only" [] "Whether puts are refused for lack of disk space.";
+        ReadOnly = Gauge "beachd_read_only" [] "Whether puts are refused for lack of disk space, or because a client has raised an alarm.";
         ReadFault = Gauge "beachd_read_fault" [] "Whether a table could not be read, for a client or another node, since the last \
             beachctl verify that found no damage.";
         DataDirLost = Gauge "beachd_data_dir_lost" [] "Whether files of the data directory were removed, renamed, unmounted, or mounted read-only while the node ran.";

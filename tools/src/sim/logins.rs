@@ -30,7 +30,7 @@ fn user(number: u64) -> (String, String) {
 }
 
 impl Core {
-    /// The operator asks the leader for one more user.
+    /// The operator asks for one more user: the leader, or every other time any node, which forwards the change.
     pub(super) fn add_user(&mut self) {
         let Some(leader) = self.leader() else { return };
         self.operator.users += 1;
@@ -40,7 +40,9 @@ impl Core {
         let user = User { name, admin: false, token, certificate: None, grants: BTreeMap::new() };
         let change = AccessChange::Add(user).encode();
         let request = Request::Admin(AdminRequest::Access(Secret(&change)));
-        self.ask(leader, LOGIN_CONN, number, &request);
+        let slot =
+            if number.is_multiple_of(2) { number as usize / 2 % self.slots.len() } else { leader };
+        self.ask(slot, LOGIN_CONN, number, &request);
     }
 
     /// An answer on one of these connections.

@@ -180,6 +180,14 @@ fn roles_and_alarms_stay_in_the_first_region() {
 }
 
 #[test]
+fn first_role_can_be_added_after_a_split() {
+    let (_directory, node) = node(&[]);
+    node.ctl(&["region", "split", "m"]).ok();
+    let response = post(&node, 1, "auth/role/add", r#"{"name":"reader"}"#);
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+}
+
+#[test]
 fn transactions_watches_and_leases_belong_to_one_region() {
     let (_directory, node) = node(&[]);
     let etcd = |region, key: &str| {

@@ -1,6 +1,6 @@
 //! [`Account`]: the keys that a user may use, by the user's own grants and by those of the user's roles.
 
-use crate::replica::roles::Roles;
+use crate::replica::roles::{Permissions, Roles, ends_within};
 use beachdb_base::access::{Rights, User};
 use beachdb_base::batch::prefix_end;
 
@@ -15,11 +15,6 @@ const fn includes(rights: Rights, right: Rights) -> bool {
     rights.read && right.read || rights.write && right.write
 }
 
-/// Whether a range ends at `last` at the latest. An empty bound is after the last key.
-fn ends_within(end: &[u8], last: &[u8]) -> bool {
-    last.is_empty() || !end.is_empty() && end <= last
-}
-
 impl<'a> Account<'a> {
     pub fn name(self) -> &'a str {
         &self.user.name
@@ -27,23 +22,25 @@ impl<'a> Account<'a> {
 
     pub fn may_write_anything(self) -> bool {
         let write = Rights { read: false, write: true };
-        self.prefixes(write).next().is_some() || self.ranges(write).next().is_some()
+        self.prefixes(write).next().is_some()
+            || self.permissions().any(|role| !role.ranges(true).is_empty())
     }
 
     pub fn may(self, right: Rights, key: &[u8]) -> bool {
         self.prefixes(right).any(|prefix| key.starts_with(prefix))
-            || self
-                .ranges(right)
-                .any(|(first, last)| first <= key && (last.is_empty() || key < last))
+            || self.permissions().any(|role| role.end_around(right.write, key).is_some())
     }
 
-    /// Whether one grant or one permission covers all keys from `start` up to and without `end` (empty: to the last one).
+    /// Whether one grant or one role covers all keys from `start` up to and without `end` (empty: to the last one).
     pub fn may_range(self, right: Rights, start: &[u8], end: &[u8]) -> bool {
         let covers = |prefix: &[u8]| {
             start.starts_with(prefix) && ends_within(end, &prefix_end(prefix).unwrap_or_default())
         };
         self.prefixes(right).any(covers)
-            || self.ranges(right).any(|(first, last)| first <= start && ends_within(end, last))
+            || self
+                .permissions()
+                .filter_map(|role| role.end_around(right.write, start))
+                .any(|last| ends_within(end, last))
     }
 
     fn prefixes(self, right: Rights) -> impl Iterator<Item = &'a [u8]> {
@@ -54,9 +51,7 @@ impl<'a> Account<'a> {
             .map(|(prefix, _)| &prefix[..])
     }
 
-    fn ranges(self, right: Rights) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
-        let all = self.roles.of_user(&self.user.name).flat_map(|(_, permissions)| permissions);
-        all.filter(move |(_, rights)| includes(**rights, right))
-            .map(|((start, end), _)| (&start[..], &end[..]))
+    fn permissions(self) -> impl Iterator<Item = &'a Permissions> {
+        self.roles.of_user(&self.user.name).map(|(_, permissions)| permissions)
     }
 }

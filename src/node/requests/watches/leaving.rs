@@ -1,4 +1,4 @@
-//! Watches that leave without a change: their deadline passed, or their connection is closed. They give back their place at once.
+//! Watches that leave without a change: their deadline passed, or their connection is closed.
 
 use super::Watch;
 use crate::Action;

@@ -3,8 +3,8 @@
 //! A reply costs the node and its client much more than one further change in it. Without a delay, 1,000 watchers of one prefix would each
 //! get a reply for every log group, and the next group would wait for these replies. With it, a reply carries the changes of many groups.
 //!
-//! Each reply uses [`REPLY_NS`] of a budget that grows with time. Each applied change returns the cost of one reply, so watches of
-//! different keys are not delayed.
+//! The first [`FREE_REPLIES`] that end with the same change are never delayed, so the watcher of a lock does not wait for those of a busy
+//! prefix. Each further reply uses [`REPLY_NS`] of a budget that grows with time, or waits for it.
 //!
 //! Invariants:
 //! - A watch is delayed at most once, and only until [`MAX_DELAY_NS`] after its arrival. One that has waited longer for its change is
@@ -13,9 +13,13 @@
 
 use super::Watch;
 use crate::Origin;
-use beachdb_base::{Nanos, SequenceNumber};
+use beachdb_base::change::Change;
+use beachdb_base::{Nanos, SequenceNumber, checksum};
 use std::collections::{BTreeMap, BTreeSet};
 
+const FREE_REPLIES: u32 = 4;
+/// Most changes whose replies are counted. A change that is forgotten gets free replies again.
+const COUNTED_CHANGES: u64 = 64;
 /// What a reply costs. The budget is enough for 20,000 replies per second.
 const REPLY_NS: u64 = 50_000;
 /// The longest delay, and the largest budget that can be saved.
@@ -26,8 +30,10 @@ const MAX_DELAY_NS: u64 = 100_000_000;
 pub(super) struct Pacing {
     /// The budget is full again at this time.
     full_at: Nanos,
-    /// The changes up to here have been counted.
-    counted: SequenceNumber,
+    /// The fingerprint of a recent change and the number of its replies, by the remainder of the fingerprint.
+    replies: BTreeMap<u64, (u64, u32)>,
+    /// The number of delays since the start.
+    pub delays: u64,
     delayed: BTreeMap<Origin, Box<Watch>>,
     /// When each delay must end.
     ends: BTreeSet<(Nanos, Origin)>,
@@ -38,20 +44,29 @@ fn latest(watch: &Watch) -> Nanos {
 }
 
 impl Pacing {
-    /// Everything up to `last` is applied.
-    pub fn applied(&mut self, last: SequenceNumber) {
-        let changes = last.0.saturating_sub(std::mem::replace(&mut self.counted, last).0);
-        self.full_at = Nanos(self.full_at.0.saturating_sub(changes.saturating_mul(REPLY_NS)));
+    /// The number of watches that are delayed now.
+    pub fn len(&self) -> usize {
+        self.delayed.len()
     }
 
-    /// Returns a watch that has changes, if it may be answered now. Otherwise [`Pacing::take_due`] returns it later.
-    pub fn admit(&mut self, now: Nanos, watch: Watch) -> Option<Watch> {
-        if watch.was_delayed || latest(&watch) <= now {
+    /// Counts a reply that ends with this change, and returns whether it is free.
+    fn is_free(&mut self, change: &Change) -> bool {
+        let fingerprint = change.seq.0 ^ u64::from(checksum::crc32c(&change.key));
+        let (counted, replies) = self.replies.entry(fingerprint % COUNTED_CHANGES).or_default();
+        let earlier = if *counted == fingerprint { *replies } else { 0 };
+        (*counted, *replies) = (fingerprint, earlier.saturating_add(1));
+        earlier < FREE_REPLIES
+    }
+
+    /// Returns a watch if it may be answered now, with changes up to `newest`. Otherwise [`Pacing::take_due`] returns it later.
+    pub fn admit(&mut self, now: Nanos, watch: Watch, newest: &Change) -> Option<Watch> {
+        if self.is_free(newest) || watch.was_delayed || latest(&watch) <= now {
             return Some(watch);
         }
         if self.delayed.is_empty() && self.spend(now) {
             return Some(watch);
         }
+        self.delays += 1;
         self.ends.insert((latest(&watch), watch.ticket.origin));
         self.delayed.insert(watch.ticket.origin, Box::new(Watch { was_delayed: true, ..watch }));
         None
@@ -86,6 +101,7 @@ impl Pacing {
     pub fn take(&mut self, now: Nanos, owner: Origin) -> Option<Watch> {
         let watch = self.delayed.remove(&owner)?;
         self.ends.remove(&(latest(&watch), owner));
+        // An intended delay does not belong in the slow log.
         Some(watch.continued(now, SequenceNumber::ZERO))
     }
 

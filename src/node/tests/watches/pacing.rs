@@ -39,11 +39,15 @@ fn busy_watches_get_later_changes_in_the_same_reply() {
     put(&mut world, "a");
     let first = answered(&mut world, &mut watches);
     assert!((2_000..2_100).contains(&first.len()), "{}", first.len());
+    let lock = send_watch(&mut world, WATCHES, Key::of("b").from(last + 1, 5_000));
     put(&mut world, "b");
+    assert_eq!(changes(world.reply(lock)).0.len(), 1, "another watch does not wait for them");
     let hurried = watches.pop().unwrap();
     world.driver.event(Event::EndWait(hurried));
     assert_eq!(changes(Some(world.answer(hurried))).0.len(), 2);
     let delayed = watches.len();
+    let counted = world.driver.node.stats(Nanos(0)).reads.delayed_watch_replies;
+    assert_eq!(counted as usize, WATCHES - first.len());
     world.driver.pass(100);
     assert_eq!(answered(&mut world, &mut watches), vec![2; delayed]);
 }
@@ -66,11 +70,9 @@ fn watches_of_different_keys_are_not_delayed() {
         .enumerate()
         .map(|(n, key)| send_watch(&mut world, n, Key::of(key).from(last + 1, 5_000)));
     let mut watches: Vec<Origin> = watches.collect();
-    for part in keys.chunks(500) {
-        let mut batch = WriteBatch::new();
-        part.iter().for_each(|key| batch.put(key.as_bytes(), b"v").unwrap());
-        let written = world.send(write(&batch), 10_000);
-        assert!(is_written(Some(world.answer(written))));
-        assert_eq!(answered(&mut world, &mut watches), vec![1; part.len()]);
-    }
+    let mut batch = WriteBatch::new();
+    keys.iter().for_each(|key| batch.put(key.as_bytes(), b"v").unwrap());
+    let written = world.send(write(&batch), 10_000);
+    assert!(is_written(Some(world.answer(written))));
+    assert_eq!(answered(&mut world, &mut watches), vec![1; WATCHES]);
 }
