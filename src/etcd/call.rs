@@ -208,7 +208,7 @@ impl Shared {
             || !self.outputs.is_empty();
         if !has_ids && self.tasks.capacity() > KEPT_TASKS {
             (self.calls, self.tasks, self.ready, self.unsent, self.outputs) = Default::default();
-            (self.ended, self.abandoned, self.unsent_watches) = Default::default();
+            (self.ended, self.abandoned, self.hurried, self.unsent_watches) = Default::default();
         }
     }
 

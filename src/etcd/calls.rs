@@ -162,6 +162,7 @@ impl Calls {
     pub fn tick(&mut self) {
         let shared = &mut *self.shared.borrow_mut();
         shared.ready.extend(std::mem::take(&mut shared.sleepers));
+        shared.shrink_if_idle();
     }
 
     /// Whether [`Calls::run`] has something to do.
@@ -213,7 +214,6 @@ impl Calls {
                 .extend(shared.tasks.get_mut(task).and_then(|task| task.watching.take()));
         }
         shared.abandoned.drain(..).for_each(|id| node.end_wait(id));
-        shared.shrink_if_idle();
     }
 
     /// Polls one task; `false` if none is ready.
@@ -330,7 +330,9 @@ async fn serve(call: Call, opening: Opening) -> Result<(), Status> {
     }
     match opening.method {
         Method::Version => cluster::version(call),
-        Method::HttpHealth => Box::pin(cluster::http_health(call)).await,
+        Method::HttpHealth { ignores_alarm } => {
+            Box::pin(cluster::http_health(call, ignores_alarm)).await
+        }
         Method::Health => call.unary(cluster::health).await,
         Method::Authenticate => call.unary(login::authenticate).await,
         Method::AuthStatus => call.unary(login::status).await,

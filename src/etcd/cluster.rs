@@ -133,8 +133,10 @@ pub(crate) async fn health(call: &Call, _: Empty) -> Result<HealthCheckResponse,
     })
 }
 
-pub(crate) async fn http_health(call: &Call) -> Result<(), Status> {
-    let illness = illness(call).await.or_else(|| call.view().has_alarm.then_some("ALARM NOSPACE"));
+pub(crate) async fn http_health(call: &Call, ignores_alarm: bool) -> Result<(), Status> {
+    let illness = illness(call)
+        .await
+        .or_else(|| (call.view().has_alarm && !ignores_alarm).then_some("ALARM NOSPACE"));
     let body = format!(
         "{{\"health\":\"{}\",\"reason\":\"{}\"}}",
         illness.is_none(),

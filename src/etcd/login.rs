@@ -87,12 +87,14 @@ pub(crate) async fn authenticate(
     call: &Call,
     request: AuthenticateRequest,
 ) -> Result<AuthenticateResponse, Status> {
-    if !call.view().requires_login && call.view().has_leader {
-        // Another node may just have enabled logins. After a read, even a refused one, this node knows it.
-        drop(call.commit(Txn::default(), false).await);
-    }
     if !call.view().requires_login {
-        return Err(Status::AUTH_NOT_ENABLED);
+        // Another node may just have enabled logins. A read makes this node apply that change, which then refuses the read.
+        match call.commit(Txn::default(), false).await {
+            _ if call.view().requires_login => {}
+            Ok(_) => return Err(Status::AUTH_NOT_ENABLED),
+            // After the other error, a client would continue without a login.
+            Err(status) => return Err(Status { code: Code::Unavailable, ..status }),
+        }
     }
     let credentials = Credentials::new(request.name.as_bytes(), request.password.as_bytes());
     let credentials = credentials.ok_or(Status::AUTH_FAILED)?;

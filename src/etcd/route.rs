@@ -15,8 +15,8 @@ macro_rules! methods {
             $($name,)*
             /// `GET /version`.
             Version,
-            /// `GET /health`.
-            HttpHealth,
+            /// `GET /health`, and whether its query is `exclude=NOSPACE`.
+            HttpHealth { ignores_alarm: bool },
             /// A change of the members. Only `beachctl` makes these.
             MemberChange,
             Unknown,
@@ -89,6 +89,10 @@ pub trait Head {
     fn method(&self) -> &str;
     /// Its path, without the query.
     fn path(&self) -> &str;
+    /// Its query; empty if there is none.
+    fn query(&self) -> &str {
+        ""
+    }
     /// The value of a header, whose name is given in lower case. `host` is also HTTP/2's authority.
     fn header(&self, name: &str) -> Option<&str>;
 }
@@ -139,7 +143,10 @@ pub fn route(
     let (method, wanted) = match head.path() {
         path if is_grpc => (Method::find(codec, path), "POST"),
         "/version" => (Method::Version, "GET"),
-        "/health" => (Method::HttpHealth, "GET"),
+        "/health" => {
+            let ignores_alarm = head.query().split('&').any(|pair| pair == "exclude=NOSPACE");
+            (Method::HttpHealth { ignores_alarm }, "GET")
+        }
         path => match PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix)) {
             Some(rest) => (Method::find(codec, rest), "POST"),
             None => (Method::Unknown, "POST"),

@@ -11,8 +11,7 @@
 //! Invariants:
 //! - What is in memory is a function of the rows, and the rows change in the apply of the entry that says so: every replica comes to
 //!   the same, and a snapshot or checkpoint carries them.
-//! - The cluster cannot be locked out: while authentication is required there is an admin, and an admin has a token or a
-//!   certificate.
+//! - While the cluster requires authentication there is an admin, and an admin has a token or a certificate.
 //! - A certificate's name is that of one user.
 //! - A connection that logged in before its user got another token, or was deleted and added again, has no longer that user
 //!   ([`Known::since`]).

@@ -489,7 +489,7 @@ impl Requests {
         &mut self,
         replica: &Replica<L, S>,
     ) -> Result<(), Response> {
-        match replica.requires_login() && self.proposals.awaits_user_change(replica) {
+        match self.proposals.awaits_user_change(replica) {
             true => Err(self.users_unknown(Opcode::Admin)),
             false => Ok(()),
         }
@@ -634,13 +634,14 @@ impl Requests {
         {
             return refused("authentication was not enabled. Log in as an admin first, so that you cannot lock yourself out".into());
         }
-        // Apply knows only the setting of the cluster, but `--auth on` also requires logins.
-        if replica.requires_login() && replica.replicated.users().removes_last_admin(&decoded) {
+        // The apply step checks this only if the cluster requires logins. `--auth on` also requires them.
+        let users = replica.replicated.users();
+        if replica.requires_login() && !users.required() && users.removes_last_admin(&decoded) {
             return refused(AccessRefusal::LastAdmin.to_string());
         }
         let batch = WriteBatch::access(change);
         let batch = BatchRef::parse(batch.as_bytes()).expect("a WriteBatch is a valid batch");
-        // etcd's clients send it to any node, so a follower forwards it like a write.
+        // etcd's clients send such a change to any node, so a follower forwards it like a write.
         let opcode =
             if replica.may_forward_user_changes() { Opcode::Write } else { arrival.opcode };
         self.check_writable(replica, now, &Arrival { opcode, ..*arrival }, &batch)?;

@@ -346,7 +346,9 @@ impl Requests {
             let has_room = found.through >= last
                 && found.changes.iter().map(Change::size).sum::<usize>() < watch.max_bytes;
             if let Some(newest) = found.changes.last().filter(|_| has_room && !is_stopping) {
-                let Some(admitted) = self.watches.pacing.admit(now, watch, newest) else { return };
+                let Some(admitted) = self.watches.pacing.admit(now, watch, newest.seq) else {
+                    return;
+                };
                 watch = admitted;
             }
             return self.changes_found(replica, now, watch, found, out);

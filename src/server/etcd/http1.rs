@@ -81,6 +81,10 @@ impl Head for Parsed<'_, '_> {
         self.0.path.and_then(|target| target.split('?').next()).unwrap_or_default()
     }
 
+    fn query(&self) -> &str {
+        self.0.path.and_then(|target| target.split_once('?')).map_or("", |(_, query)| query)
+    }
+
     fn header(&self, name: &str) -> Option<&str> {
         let header = self.0.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name))?;
         // A value that is no text must not pass for a missing header.

@@ -210,6 +210,10 @@ impl Head for RequestHead {
         self.0.uri.path()
     }
 
+    fn query(&self) -> &str {
+        self.0.uri.query().unwrap_or_default()
+    }
+
     fn header(&self, name: &str) -> Option<&str> {
         let authority =
             || self.0.uri.authority().filter(|_| name == "host").map(|host| host.as_str());

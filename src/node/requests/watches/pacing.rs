@@ -3,17 +3,17 @@
 //! A reply costs the node and its client much more than one further change in it. Without a delay, 1,000 watchers of one prefix would each
 //! get a reply for every log group, and the next group would wait for these replies. With it, a reply carries the changes of many groups.
 //!
-//! The first [`FREE_REPLIES`] that end with the same change are never delayed, so the watcher of a lock does not wait for those of a busy
-//! prefix. Each further reply uses [`REPLY_NS`] of a budget that grows with time, or waits for it.
+//! The first [`FREE_REPLIES`] replies for the same range that end with the same change are never delayed. So the watcher of a lock
+//! does not wait for those of a busy prefix. Each further reply uses [`REPLY_NS`] of a budget that grows with time, or waits for it.
 //!
 //! Invariants:
 //! - A watch is delayed at most once, and only until [`MAX_DELAY_NS`] after its arrival. One that has waited longer for its change is
 //!   answered at once.
-//! - A delayed watch has changes to report. It leaves before the end of its waiting time.
+//! - A delayed watch has changes to report. Its delay never extends past its waiting time.
 
 use super::Watch;
+use super::ranges::KeyRange;
 use crate::Origin;
-use beachdb_base::change::Change;
 use beachdb_base::{Nanos, SequenceNumber, checksum};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,8 +50,10 @@ impl Pacing {
     }
 
     /// Counts a reply that ends with this change, and returns whether it is free.
-    fn is_free(&mut self, change: &Change) -> bool {
-        let fingerprint = change.seq.0 ^ u64::from(checksum::crc32c(&change.key));
+    fn is_free(&mut self, KeyRange { start, end }: &KeyRange, newest: SequenceNumber) -> bool {
+        let [start, end] =
+            [start, end.as_deref().unwrap_or_default()].map(|key| u64::from(checksum::crc32c(key)));
+        let fingerprint = newest.0 ^ start ^ end << 32;
         let (counted, replies) = self.replies.entry(fingerprint % COUNTED_CHANGES).or_default();
         let earlier = if *counted == fingerprint { *replies } else { 0 };
         (*counted, *replies) = (fingerprint, earlier.saturating_add(1));
@@ -59,8 +61,8 @@ impl Pacing {
     }
 
     /// Returns a watch if it may be answered now, with changes up to `newest`. Otherwise [`Pacing::take_due`] returns it later.
-    pub fn admit(&mut self, now: Nanos, watch: Watch, newest: &Change) -> Option<Watch> {
-        if self.is_free(newest) || watch.was_delayed || latest(&watch) <= now {
+    pub fn admit(&mut self, now: Nanos, watch: Watch, newest: SequenceNumber) -> Option<Watch> {
+        if self.is_free(&watch.range, newest) || watch.was_delayed || latest(&watch) <= now {
             return Some(watch);
         }
         if self.delayed.is_empty() && self.spend(now) {

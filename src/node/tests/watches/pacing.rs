@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Their replies cost half as much again as the budget that can be saved.
+/// The replies to this many watches cost 1.5 times the full budget.
 const WATCHES: usize = 3_000;
 
 /// The watches are spread over several connections, because each one has a limit.
@@ -36,12 +36,12 @@ fn answered(world: &mut World, watches: &mut Vec<Origin>) -> Vec<usize> {
 fn busy_watches_get_later_changes_in_the_same_reply() {
     let (mut world, last) = with_history();
     let mut watches = watch_all(&mut world, last + 1);
+    let lock = send_watch(&mut world, WATCHES, Key::of("a").from(last + 1, 5_000));
     put(&mut world, "a");
+    assert_eq!(changes(world.reply(lock)).0.len(), 1, "the watch of another range is not delayed");
     let first = answered(&mut world, &mut watches);
     assert!((2_000..2_100).contains(&first.len()), "{}", first.len());
-    let lock = send_watch(&mut world, WATCHES, Key::of("b").from(last + 1, 5_000));
     put(&mut world, "b");
-    assert_eq!(changes(world.reply(lock)).0.len(), 1, "another watch does not wait for them");
     let hurried = watches.pop().unwrap();
     world.driver.event(Event::EndWait(hurried));
     assert_eq!(changes(Some(world.answer(hurried))).0.len(), 2);
