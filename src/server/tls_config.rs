@@ -11,7 +11,7 @@ use beachdb_base::limits::MAX_TLS_HANDSHAKES;
 use beachdb_env::os::wall_clock;
 use beachdb_env::{Completion, Disk, JobId, JobOutput, Jobs, Lane};
 use beachdb_node::CertificateExpiry;
-use beachdb_tls::{ClientTls, Identity, ServerTls, Session, TlsError, check_dates};
+use beachdb_tls::{ClientTls, Clients, Identity, ServerTls, Session, TlsError, check_dates};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,6 +39,8 @@ pub struct ClientPort {
     pub identity: Identity,
     /// The CA that must have signed the certificates of clients; none: clients need no certificate.
     pub client_ca: Option<PathBuf>,
+    /// The revocation lists for these certificates.
+    pub client_crl: Option<PathBuf>,
 }
 
 /// See [`TlsFiles`].
@@ -121,13 +123,21 @@ impl TlsFiles {
     /// Reads all of them.
     pub fn load(&self, disk: &dyn Disk) -> Result<Certificates, TlsError> {
         let client = |port: &ClientPort| {
-            ServerTls::load(disk, &port.identity, port.client_ca.as_deref(), None)
+            let clients = port
+                .client_ca
+                .as_deref()
+                .map(|ca| Clients { crl: port.client_crl.as_deref(), ..Clients::of(ca) });
+            ServerTls::load(disk, &port.identity, clients)
                 .map(|tls| tls.with_protocols(&["h2", "http/1.1"]))
         };
         let peer = |port: &PeerPort| -> Result<PeerTls, TlsError> {
             let (identity, ca, name) = (&port.identity, port.ca.as_path(), port.name.as_str());
             Ok(PeerTls {
-                server: ServerTls::load(disk, identity, Some(ca), Some(name))?,
+                server: ServerTls::load(
+                    disk,
+                    identity,
+                    Some(Clients { name: Some(name), ..Clients::of(ca) }),
+                )?,
                 client: ClientTls::load(disk, Some(ca), Some(identity), Some(name))?,
             })
         };
@@ -226,7 +236,7 @@ mod tests {
     fn certificates_that_cannot_be_read_for_now_keep_no_other_work_waiting() {
         let (env, sim) = sim::env(1);
         let identity = Identity { cert: "cert.pem".into(), key: "key.pem".into() };
-        let client = Some(ClientPort { identity, client_ca: None });
+        let client = Some(ClientPort { identity, client_ca: None, client_crl: None });
         let mut config = TlsConfig::new(TlsFiles { client, peer: None }, env.disk, None);
         config.read_again(&*env.jobs);
         assert_eq!((env.jobs.outstanding(), sim.jobs.queued(Lane::Settings)), (1, 1));

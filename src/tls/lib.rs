@@ -28,7 +28,7 @@ pub use session::Session;
 
 use beachdb_env::{Disk, IoError};
 use names::ClientVerifier;
-use pem::{bad, read_certificates, read_key};
+use pem::{bad, read_certificates, read_key, read_revocations};
 use refusal::RefusedName;
 use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, ring};
@@ -82,6 +82,25 @@ pub struct Identity {
     pub key: PathBuf,
 }
 
+/// The certificates that a port accepts from its clients.
+#[derive(Clone, Copy, Debug)]
+pub struct Clients<'a> {
+    /// One of the authorities in this file must have signed them.
+    pub ca: &'a Path,
+    /// Their issuer must have a revocation list in this file, and must not have revoked them.
+    pub crl: Option<&'a Path>,
+    /// They must be for this name. The server's own certificate must then be one for both sides of a connection.
+    pub name: Option<&'a str>,
+}
+
+impl<'a> Clients<'a> {
+    /// All certificates of the authorities in this file.
+    #[must_use]
+    pub const fn of(ca: &'a Path) -> Self {
+        Self { ca, crl: None, name: None }
+    }
+}
+
 /// What a port needs to speak TLS.
 #[derive(Clone, Debug)]
 pub struct ServerTls {
@@ -91,15 +110,13 @@ pub struct ServerTls {
 }
 
 impl ServerTls {
-    /// Reads the files. With `client_ca`, a client must show a certificate that one of those in the file has signed, and with
-    /// `client_name` one for this name; the server's own certificate must then be one for both sides of a connection.
+    /// Reads the files. With `clients`, a client must show a certificate.
     pub fn load(
         disk: &dyn Disk,
         identity: &Identity,
-        client_ca: Option<&Path>,
-        client_name: Option<&str>,
+        clients: Option<Clients<'_>>,
     ) -> Result<Self, TlsError> {
-        assert!(client_ca.is_some() || client_name.is_none(), "a name that nobody vouches for");
+        let client_name = clients.and_then(|clients| clients.name);
         let (chain, key) = read_identity(disk, identity)?;
         // Nodes have one name, and show the same certificate when they connect to each other.
         check_usage(&chain[0], &identity.cert, client_name.is_some())?;
@@ -108,12 +125,15 @@ impl ServerTls {
             .with_protocol_versions(VERSIONS)
             .map_err(|e| bad(&identity.cert, &e))?;
         let refused = RefusedName::default();
-        let builder = match client_ca {
+        let builder = match clients {
             None => builder.with_no_client_auth(),
-            Some(path) => {
-                let roots = Arc::new(read_authorities(disk, path)?);
+            Some(Clients { ca, crl, .. }) => {
+                let roots = Arc::new(read_authorities(disk, ca)?);
+                let lists =
+                    crl.map(|path| read_revocations(disk, path)).transpose()?.unwrap_or_default();
                 let authority = WebPkiClientVerifier::builder_with_provider(roots, provider());
-                let authority = authority.build().map_err(|e| bad(path, &e))?;
+                let authority = authority.with_crls(lists).only_check_end_entity_revocation();
+                let authority = authority.build().map_err(|e| bad(crl.unwrap_or(ca), &e))?;
                 let (name, refused) = (client_name.map(server_name).transpose()?, refused.clone());
                 builder.with_client_cert_verifier(Arc::new(ClientVerifier {
                     authority,

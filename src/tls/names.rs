@@ -116,6 +116,10 @@ fn bad(why: &Bad) -> String {
             let names = if names.is_empty() { "no name".into() } else { names.join(", ") };
             format!("is for {names}, but {} was expected", expected.to_str())
         }
+        Bad::Revoked => "is revoked".into(),
+        Bad::UnknownRevocationStatus => {
+            "has an issuer without a revocation list in --tls-client-crl".into()
+        }
         Bad::NotValidForName => "is for another name".into(),
         Bad::InvalidPurposeContext { required: ExtendedKeyPurpose::ClientAuth, .. } => {
             "is for another purpose: its extendedKeyUsage lacks clientAuth".into()

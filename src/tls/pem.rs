@@ -6,7 +6,7 @@ use super::TlsError;
 use beachdb_base::text_reader::TextReader;
 use beachdb_env::{Disk, OpenMode};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use std::io::Read;
 use std::path::Path;
 
@@ -42,8 +42,24 @@ pub(super) fn read_key(disk: &dyn Disk, path: &Path) -> Result<PrivateKeyDer<'st
         .map_err(|_| bad(path, &format!("the file contains no private key ({})", expected(&text))))
 }
 
-/// Reads a file as text, in whatever encoding an editor saved it.
-fn read(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, TlsError> {
+/// The revocation lists in a file, at least one. Certificate authorities publish a single list in DER.
+pub(super) fn read_revocations(
+    disk: &dyn Disk,
+    path: &Path,
+) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
+    let bytes = read_bytes(disk, path)?;
+    if is_der(&bytes) {
+        return Ok(vec![bytes.into()]);
+    }
+    let found: Result<Vec<_>, _> =
+        CertificateRevocationListDer::pem_slice_iter(&as_text(path, &bytes)?).collect();
+    found
+        .ok()
+        .filter(|found| !found.is_empty())
+        .ok_or_else(|| bad(path, &"the file contains no intact revocation list in PEM or DER"))
+}
+
+fn read_bytes(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, TlsError> {
     let file = disk.open(path, OpenMode::Read)?;
     let len = file.len()?;
     if len > MAX_PEM_BYTES {
@@ -54,13 +70,27 @@ fn read(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, TlsError> {
     }
     let mut bytes = vec![0; len as usize];
     file.read_exact_at(0, &mut bytes)?;
-    if bytes.first() == Some(&DER_SEQUENCE) && !has(&bytes, "-----BEGIN ") {
+    Ok(bytes)
+}
+
+fn is_der(bytes: &[u8]) -> bool {
+    bytes.first() == Some(&DER_SEQUENCE) && !has(bytes, "-----BEGIN ")
+}
+
+fn read(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, TlsError> {
+    let bytes = read_bytes(disk, path)?;
+    if is_der(&bytes) {
         let why = "the file is binary, DER or PKCS #12, but PEM is expected: convert it with `openssl x509`, `openssl pkey`, or \
                    `openssl pkcs12 -nodes`";
         return Err(bad(path, &why));
     }
+    as_text(path, &bytes)
+}
+
+/// Decodes a file, in whatever encoding an editor saved it.
+fn as_text(path: &Path, bytes: &[u8]) -> Result<Vec<u8>, TlsError> {
     let mut text = Vec::new();
-    TextReader::new(&bytes[..]).read_to_end(&mut text).map_err(|e| bad(path, &e))?;
+    TextReader::new(bytes).read_to_end(&mut text).map_err(|e| bad(path, &e))?;
     Ok(text)
 }
 

@@ -74,16 +74,83 @@ fn pair(handles: &SimHandles, client_name: Option<&str>) -> (Session, Session) {
 /// The client shows the certificate of `client`.
 fn pair_of(handles: &SimHandles, client: &str, client_name: Option<&str>) -> (Session, Session) {
     let (disk, ca) = (&handles.disk, Path::new("/ca.pem"));
-    let server = ServerTls::load(disk, &identity("beach"), Some(ca), client_name).unwrap();
+    let server = ServerTls::load(
+        disk,
+        &identity("beach"),
+        Some(Clients { name: client_name, ..Clients::of(ca) }),
+    )
+    .unwrap();
     let client = ClientTls::load(disk, Some(ca), Some(&identity(client)), None).unwrap();
     (client.connect("beach.example:7400").unwrap(), server.accept().unwrap())
+}
+
+#[test]
+fn revoked_client_is_refused_and_others_are_accepted() {
+    let disk = files(&["beach"]).disk;
+    let authority = |name: &str| {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.distinguished_name.push(rcgen::DnType::CommonName, name);
+        rcgen::CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+    };
+    let (listed, unlisted, date) =
+        (authority("listed"), authority("unlisted"), rcgen::date_time_ymd(2020, 1, 1));
+    disk.write_file("/clients.pem", (listed.pem() + &unlisted.pem()).as_bytes());
+    let revoked = rcgen::RevokedCertParams {
+        serial_number: 2.into(),
+        revocation_time: date,
+        reason_code: None,
+        invalidity_date: None,
+    };
+    let list = rcgen::CertificateRevocationListParams {
+        this_update: date,
+        next_update: rcgen::date_time_ymd(2020, 2, 1),
+        crl_number: 1.into(),
+        issuing_distribution_point: None,
+        revoked_certs: vec![revoked],
+        key_identifier_method: rcgen::KeyIdMethod::Sha256,
+    };
+    let list = list.signed_by(&listed).unwrap();
+    let clients =
+        Clients { crl: Some(Path::new("/crl")), ..Clients::of(Path::new("/clients.pem")) };
+    for file in [list.der().to_vec(), list.pem().unwrap().into_bytes()] {
+        disk.write_file("/crl", &file);
+        let server = ServerTls::load(&disk, &identity("beach"), Some(clients)).unwrap();
+        for (serial, issuer, refusal) in [
+            (1, &listed, ""),
+            (2, &listed, "is revoked"),
+            (1, &unlisted, "without a revocation list"),
+        ] {
+            let (mut params, key, own) =
+                (CertificateParams::default(), KeyPair::generate().unwrap(), identity("own"));
+            params.serial_number = Some(serial.into());
+            disk.write_file(&own.cert, params.signed_by(&key, issuer).unwrap().pem().as_bytes());
+            disk.write_file(&own.key, key.serialize_pem().as_bytes());
+            let client =
+                ClientTls::load(&disk, Some(Path::new("/ca.pem")), Some(&own), None).unwrap();
+            let (mut client, mut server) =
+                (client.connect("beach.example:7400").unwrap(), server.accept().unwrap());
+            let error = shake(&mut client, &mut server, &mut Default::default())
+                .err()
+                .map(|e| e.to_string());
+            assert_eq!(error.is_some(), !refusal.is_empty(), "{error:?}");
+            assert!(error.as_ref().is_none_or(|error| error.contains(refusal)), "{error:?}");
+        }
+    }
+    disk.write_file("/crl", listed.pem().as_bytes());
+    assert!(
+        ServerTls::load(&disk, &identity("beach"), Some(clients))
+            .unwrap_err()
+            .to_string()
+            .starts_with("/crl: ")
+    );
 }
 
 /// A client that connects by address accepts a certificate for the server's name.
 #[test]
 fn who_is_dialed_by_his_address_shows_a_certificate_for_his_name() {
     let disk = files(&["beach"]).disk;
-    let server = ServerTls::load(&disk, &identity("beach"), None, None).unwrap();
+    let server = ServerTls::load(&disk, &identity("beach"), None).unwrap();
     let client = ClientTls::load(&disk, Some(Path::new("/ca.pem")), None, None).unwrap();
     let client = client.calling("10.0.0.1:7400".to_owned(), "beach.example:7400");
     let mut client = client.connect("10.0.0.1:7400").unwrap();
@@ -260,7 +327,7 @@ fn a_client_of_the_right_authority_is_refused_without_the_right_alternative_name
 fn of_a_chain_the_certificate_counts_that_expires_first_whatever_it_is_for() {
     let disk = files(&["beach"]).disk;
     let own = identity("beach");
-    let not_after_s = || ServerTls::load(&disk, &own, None, None).unwrap().not_after_s();
+    let not_after_s = || ServerTls::load(&disk, &own, None).unwrap().not_after_s();
     // The year 4096, if rcgen is told nothing else.
     assert_eq!(not_after_s(), Some(67_090_118_400));
     let mut params = CertificateParams::default();
@@ -281,7 +348,7 @@ fn files_that_are_wrong_are_named_and_never_quoted() {
         .write_file("/secret.key", b"-----BEGIN PRIVATE KEY-----\nc2VjcmV0\n-----BEGIN secret");
     let load = |cert: &str, key: &str| {
         let identity = Identity { cert: cert.into(), key: key.into() };
-        ServerTls::load(&handles.disk, &identity, None, None).map(|_| ()).unwrap_err().to_string()
+        ServerTls::load(&handles.disk, &identity, None).map(|_| ()).unwrap_err().to_string()
     };
     for (cert, key, why) in [
         ("/nowhere.pem", "/beach.key", "/nowhere.pem"),
@@ -322,7 +389,7 @@ fn pem_files_are_read_however_they_were_saved() {
     for [cert, key] in [marked, [&cert, &key].map(|text| utf16(text))] {
         disk.write_file(&own.cert, &cert);
         disk.write_file(&own.key, &key);
-        ServerTls::load(&disk, &own, None, None).unwrap();
+        ServerTls::load(&disk, &own, None).unwrap();
     }
 }
 
@@ -345,7 +412,7 @@ fn a_server_certificate_permits_what_it_is_used_for() {
         params.extended_key_usages = usages.to_vec();
         disk.write_file(&own.cert, params.self_signed(&key).unwrap().pem().as_bytes());
         for (name, why) in [(None, as_server), (Some("own.example"), as_node)] {
-            match ServerTls::load(&disk, &own, ca, name) {
+            match ServerTls::load(&disk, &own, ca.map(|ca| Clients { name, ..Clients::of(ca) })) {
                 Ok(_) => assert_eq!(why, "", "{usages:?}"),
                 Err(e) => {
                     let told = e.to_string();

@@ -1,7 +1,8 @@
 //! Which certificates the ports use, and on which addresses a port may listen without any.
 
 use super::settings::{
-    Key, PEER_TLS_CA, PEER_TLS_CERT, PEER_TLS_KEY, PEER_TLS_NAME, TLS_CERT, TLS_CLIENT_CA, TLS_KEY,
+    Key, PEER_TLS_CA, PEER_TLS_CERT, PEER_TLS_KEY, PEER_TLS_NAME, TLS_CERT, TLS_CLIENT_CA,
+    TLS_CLIENT_CRL, TLS_KEY,
 };
 use super::{ConfigError, Values};
 use crate::tls_config::{ClientPort, PeerPort, TlsFiles};
@@ -13,8 +14,12 @@ use std::path::{Path, PathBuf};
 /// The files that the settings name.
 pub(super) fn tls_files(s: &Values) -> Result<TlsFiles, ConfigError> {
     let client = identity(s, &TLS_CERT, &TLS_KEY)?;
-    let client = match (client, s.find(&TLS_CLIENT_CA)) {
-        (Some(identity), client_ca) => Some(ClientPort { identity, client_ca }),
+    let (client_ca, client_crl) = (s.find(&TLS_CLIENT_CA), s.find(&TLS_CLIENT_CRL));
+    if let (None, Some(crl)) = (&client_ca, &client_crl) {
+        return Err(lacks(&TLS_CLIENT_CRL, crl, "--tls-client-ca"));
+    }
+    let client = match (client, client_ca) {
+        (Some(identity), client_ca) => Some(ClientPort { identity, client_ca, client_crl }),
         (None, Some(ca)) => return Err(lacks(&TLS_CLIENT_CA, &ca, "--tls-cert and --tls-key")),
         (None, None) => None,
     };

@@ -143,6 +143,10 @@ settings! {
     TLS_KEY: PathBuf = { name: "tls-key", help: "Private key of --tls-cert", ..FILE }
     TLS_CLIENT_CA: PathBuf = { name: "tls-client-ca",
         help: "Accept only clients with a certificate from a certificate authority (CA) in this PEM file", ..FILE }
+    TLS_CLIENT_CRL: PathBuf = { name: "tls-client-crl",
+        help: "Refuse the client certificates that the revocation lists (CRLs) in this PEM or DER file name. Each CA that issues client \
+               certificates needs a list",
+        manual: "Refuse the client certificates that the [revocation lists](security.md#certificates) in this PEM or DER file name", ..FILE }
     PEER_TLS_CERT: PathBuf = { name: "peer-tls-cert",
         help: "Use TLS between nodes, with the certificate chain in this PEM file. Either all nodes use TLS, or none do. If the \
                certificate has an extendedKeyUsage, it must include serverAuth and clientAuth, because each node is both server and client",

@@ -49,6 +49,7 @@ fn every_value_can_be_shown() {
         "tls-cert",
         "tls-key",
         "tls-client-ca",
+        "tls-client-crl",
         "peer-tls-cert",
         "peer-tls-key",
         "peer-tls-ca",
@@ -430,7 +431,7 @@ fn a_port_that_others_reach_needs_certificates_or_the_word_insecure() {
     let peer = ["--peer-tls-cert", "c", "--peer-tls-key", "k", "--peer-tls-ca", "a"];
     let away = ["--listen", "192.0.2.1:7400"];
     let peer_away = ["--peer-listen", "[2001:db8::1]:7401"];
-    let cases: [(&[&[&str]], &str); 16] = [
+    let cases: [(&[&[&str]], &str); 17] = [
         (&[&["--listen", "127.0.0.9:1", "--peer-listen", "[::1]:2"]], ""),
         (&[&away], "--listen 192.0.2.1:7400: "),
         (&[&away, &client], "--tls-client-ca"),
@@ -446,6 +447,10 @@ fn a_port_that_others_reach_needs_certificates_or_the_word_insecure() {
         (&[&peer_away, &["--insecure"]], ""),
         (&[&["--tls-cert", "c"]], "--tls-cert c: this setting requires --tls-key"),
         (&[&["--tls-client-ca", "a"]], "--tls-client-ca a: this setting requires --tls-cert"),
+        (
+            &[&client, &["--tls-client-crl", "r"]],
+            "--tls-client-crl r: this setting requires --tls-client-ca",
+        ),
         (&[&peer[..4]], "--peer-tls-ca"),
     ];
     for (parts, refused) in cases {

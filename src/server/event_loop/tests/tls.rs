@@ -40,7 +40,12 @@ impl Turning {
         let ports = Ports::bind(&poll, Addresses { listen: any, peer: any, http: None }).unwrap();
         let (listen, peer) =
             (ports.listener.local_addr().unwrap(), ports.peer.local_addr().unwrap());
-        let tls = ServerTls::load(&disk, &identity("beach"), Some(Path::new(CA)), None).unwrap();
+        let tls = ServerTls::load(
+            &disk,
+            &identity("beach"),
+            Some(beachdb_tls::Clients::of(Path::new(CA))),
+        )
+        .unwrap();
         let settings = settings(10, timeouts, Some(tls));
         let clock = Arc::new(beachdb_env::os::OsClock::new());
         let it = assemble(poll, ports, Signals::new([0; 0]).unwrap(), clock, settings);
