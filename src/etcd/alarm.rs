@@ -19,7 +19,7 @@ const CORRUPT: i32 = 2;
 /// The alarms of a node, and the fields of STATUS that have their reasons.
 const OWN: [(i32, &str); 2] = [(NOSPACE, "read_only"), (CORRUPT, "read_fault")];
 
-/// The members that the alarms of clients name.
+/// The member numbers of the alarms that clients have raised.
 fn raised(status: &Value) -> impl Iterator<Item = u64> {
     status["alarms"].as_array().into_iter().flatten().filter_map(Value::as_u64)
 }
@@ -55,7 +55,7 @@ pub(crate) async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmRes
     Ok(AlarmResponse { header: call.last_header(), alarms })
 }
 
-/// It needs no leader, so that a node can always report its own alarms.
+/// Lists the alarms without asking the leader, so that a node can always report its own alarms.
 async fn list(call: &Call, wanted: i32) -> Result<AlarmResponse, Status> {
     let status = call.document(Request::Status).await?;
     let own = OWN.iter().filter(|(_, field)| !status[field].is_null());

@@ -16,7 +16,7 @@ use beachdb_base::limits::{DEFAULT_DEADLINE_MS, MAX_BATCH_BYTES, MAX_BATCH_OPS};
 use beachdb_base::txn::{Txn, TxnResult};
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_proto::{AdminRequest, AuthRequest, LeaseIds, LeaseRequest, Request, Response};
-use slotmap::SlotMap;
+use slotmap::{Key, SlotMap};
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
@@ -156,7 +156,7 @@ pub(crate) struct Shared {
     pub sleepers: BTreeSet<TaskId>,
     /// Tasks that are to be dropped.
     pub ended: Vec<TaskId>,
-    /// Requests that wait for a place at the node, with their deadlines.
+    /// Requests that wait for a place at the node, with their deadlines. A detached one has the null task.
     pub unsent: VecDeque<(TaskId, Ask, Nanos)>,
     /// Watches need no place, and are sent at the end of the run.
     pub unsent_watches: VecDeque<(TaskId, Ask, Nanos)>,
@@ -164,7 +164,7 @@ pub(crate) struct Shared {
     pub last_request: u64,
     /// Tasks whose watches shall be answered now.
     pub hurried: BTreeSet<TaskId>,
-    /// The watches of dropped tasks. They are answered at once, so that they leave the node.
+    /// The watches of dropped tasks. The node is asked to answer them immediately, which frees their places.
     pub abandoned: Vec<u64>,
     pub outputs: VecDeque<(CallId, Output)>,
     pub held_bytes: usize,
@@ -175,7 +175,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// `None` after its end.
+    /// The state of a call; `None` if the call has ended.
     pub fn call(&mut self, id: CallId) -> Option<&mut CallState> {
         self.calls.get_mut(id)?.as_deref_mut()
     }
@@ -187,7 +187,7 @@ impl Shared {
         id
     }
 
-    /// The caller drops the task after its borrow has ended, because a task may use the shared state when it is dropped.
+    /// The caller must release its borrow of `Shared` before it drops the task, because a task may use this state when it is dropped.
     pub fn remove_task(&mut self, id: TaskId) -> Option<Box<Task>> {
         drop(self.take_reply(id));
         let task = self.tasks.remove(id)?;
@@ -230,7 +230,7 @@ impl Shared {
         Some(response)
     }
 
-    /// Ends a call without an output, and has its tasks dropped. `None`: it had ended before.
+    /// Ends a call without an output, and marks its tasks to be dropped. Returns `None` if the call has already ended.
     pub fn cancel(&mut self, id: CallId) -> Option<Box<CallState>> {
         let call = self.calls.get_mut(id)?.take()?;
         self.held_bytes -= call.input.len();
@@ -246,7 +246,7 @@ impl Shared {
         match status.code {
             _ if !call.is_json => output(Output::End(status)),
             Code::Ok if call.is_stream => output(Output::End(status)),
-            // The response was whole.
+            // The complete response has already been sent.
             Code::Ok => {}
             _ if call.has_sent => {
                 output(Output::Message(error_json(&status, true)));
@@ -275,6 +275,8 @@ pub(crate) struct Call {
     id: CallId,
     pub codec: Codec,
     pub is_stream: bool,
+    /// Each of its requests to the node has its own deadline.
+    is_long: bool,
     /// Of a call that is no stream.
     deadline: Nanos,
 }
@@ -307,6 +309,7 @@ impl Call {
             id,
             codec: opening.codec,
             is_stream: opening.method.is_stream(),
+            is_long: opening.method.is_long(),
             deadline: now.plus(opening.timeout_ns),
         }
     }
@@ -491,7 +494,7 @@ impl Call {
             if shared.login.is_bound() && shared.view.requires_login && !has_login {
                 return Err(Status::NO_USER);
             }
-            let deadline = if self.is_stream {
+            let deadline = if self.is_long {
                 shared.now.plus(DEFAULT_DEADLINE_MS * 1_000_000)
             } else {
                 self.deadline
@@ -509,6 +512,17 @@ impl Call {
             Response::Stale { answer, .. } => Ok(*answer),
             response => Ok(response),
         }
+    }
+
+    /// Sends a transaction to the node, even if the call has ended, and does not wait for the reply.
+    pub fn commit_detached(&self, batch: WriteBatch) {
+        let (shared, ask) = (&mut *self.shared(), Ask::Txn { batch, is_stale: false });
+        shared.held_bytes += ask.bytes();
+        shared.unsent.push_back((
+            TaskId::null(),
+            ask,
+            shared.now.plus(DEFAULT_DEADLINE_MS * 1_000_000),
+        ));
     }
 
     /// What the node contributes to the tokens of a user.

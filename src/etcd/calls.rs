@@ -10,14 +10,15 @@
 use crate::call::{Ask, Call, CallId, CallState, SealWanted, Sent, Shared};
 use crate::route::Method;
 use crate::{
-    Code, Codec, Opening, Refusal, Seal, Status, alarm, cluster, kv, lease, login, range, roles,
-    snapshot, users, watch,
+    Code, Codec, Opening, Refusal, Seal, Status, alarm, cluster, election, kv, lease, login, range,
+    roles, snapshot, users, watch,
 };
 use beachdb_base::access::Verifier;
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
 use beachdb_base::{Nanos, RegionId, SequenceNumber};
 use beachdb_proto::{Request, Response};
 use bytes::Bytes;
+use slotmap::Key;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
@@ -150,6 +151,12 @@ impl Calls {
         shared.calls.remove(id);
     }
 
+    /// The client has gone. The next [`Calls::run`] sends what its calls must undo.
+    pub fn cancel_all(&mut self) {
+        let open: Vec<CallId> = self.shared.borrow().calls.keys().collect();
+        open.into_iter().for_each(|id| drop(self.shared.borrow_mut().cancel(id)));
+    }
+
     /// The reply to a request.
     pub fn reply(&mut self, id: u64, response: &Response) {
         let shared = &mut *self.shared.borrow_mut();
@@ -186,7 +193,7 @@ impl Calls {
         }
         self.drop_ended();
         let shared = &mut *self.shared.borrow_mut();
-        // The node answers USERS immediately, with up to some megabytes. So there is only one in each run.
+        // The node answers USERS immediately, and the reply can have several megabytes. Each run therefore sends at most one.
         let mut has_asked_for_users = false;
         while let Some((task, ask, deadline)) = shared
             .unsent
@@ -195,12 +202,14 @@ impl Calls {
         {
             shared.held_bytes -= ask.bytes();
             has_asked_for_users |= matches!(ask, Ask::Other(Request::Users));
-            if let Some(state) = shared.tasks.get_mut(task) {
+            if task.is_null() || shared.tasks.contains_key(task) {
                 shared.last_request += 1;
                 let (id, is_watch) = (shared.last_request, matches!(ask, Ask::Watch { .. }));
                 self.working += usize::from(!is_watch);
                 shared.sent.insert(id, Sent { task, is_watch });
-                state.watching = is_watch.then_some(id);
+                if is_watch {
+                    shared.tasks[task].watching = Some(id);
+                }
                 node.request(id, ask.request(), deadline, ask.bytes());
             }
         }
@@ -374,6 +383,13 @@ async fn serve_user(call: &Call, method: Method, needs_leader: bool) -> Result<(
         Method::Hash | Method::HashKv => call.unary(cluster::hash).await,
         Method::Snapshot => Box::pin(snapshot::stream(call)).await,
         Method::MoveLeader => call.unary(cluster::move_leader).await,
+        Method::Lock => call.unary(election::lock).await,
+        Method::Unlock => call.unary(election::unlock).await,
+        Method::Campaign => call.unary(election::campaign).await,
+        Method::Proclaim => call.unary(election::proclaim).await,
+        Method::Leader => call.unary(election::leader).await,
+        Method::Observe => Box::pin(election::observe(call)).await,
+        Method::Resign => call.unary(election::resign).await,
         Method::AuthEnable => call.unary(users::enable).await,
         Method::AuthDisable => call.unary(users::disable).await,
         Method::UserAdd => call.unary(users::add).await,

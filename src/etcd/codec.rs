@@ -177,7 +177,7 @@ pub(crate) fn error_json(status: &Status, in_stream: bool) -> Bytes {
             "{{\"error\":{{\"grpc_code\":{code},\"http_code\":{http},\"message\":{message},\"http_status\":\"{text}\"}}}}\n"
         )
     } else {
-        format!("{{\"error\":{message},\"code\":{code},\"message\":{message}}}")
+        format!("{{\"error\":{message},\"message\":{message},\"code\":{code}}}")
     };
     json.into()
 }

@@ -19,6 +19,7 @@
 //! | `watch`, `events` | streams of watches; changes as events |
 //! | `login`, `token` | the user of a connection; the token that Authenticate returns |
 //! | `users`, `roles` | the other calls of the service Auth |
+//! | `election` | the services Lock and Election |
 //! | `lease`, `cluster`, `alarm`, `snapshot` | the other services |
 //! | `bolt` | the file format of a snapshot |
 //!
@@ -34,6 +35,7 @@ mod call;
 mod calls;
 mod cluster;
 mod codec;
+mod election;
 mod events;
 mod json;
 mod kv;

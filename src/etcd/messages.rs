@@ -1,4 +1,4 @@
-//! The messages of etcd's API. Field numbers, types, and names are those of its `rpc.proto`, `kv.proto`, and `auth.proto`.
+//! The messages of etcd's API. Field numbers, types, and names are those of its `.proto` files.
 //!
 //! A `oneof` is written as several optional fields, which is the same in protobuf and in JSON. Messages with equal fields share a type.
 
@@ -373,6 +373,43 @@ messages! {
         [string, tag = "1"] role: String,
         [bytes = "bytes", tag = "2"] key: Bytes,
         [bytes = "bytes", tag = "3"] range_end: Bytes,
+    }
+    /// Lock.Lock, Election.Campaign, Election.Leader, and Election.Observe. Only a campaign has a value.
+    QueueRequest {
+        [bytes = "bytes", tag = "1"] name: Bytes,
+        [int64, tag = "2"] lease: i64,
+        [bytes = "bytes", tag = "3"] value: Bytes,
+    }
+    /// The result of Lock.Lock.
+    LockResponse {
+        [message, optional, tag = "1"] header: Option<ResponseHeader>,
+        [bytes = "bytes", tag = "2"] key: Bytes,
+    }
+    /// Lock.Unlock.
+    UnlockRequest {
+        [bytes = "bytes", tag = "1"] key: Bytes,
+    }
+    /// The key of the winner of an election, and the revision at which it was created.
+    LeaderKey {
+        [bytes = "bytes", tag = "1"] name: Bytes,
+        [bytes = "bytes", tag = "2"] key: Bytes,
+        [int64, tag = "3"] rev: i64,
+        [int64, tag = "4"] lease: i64,
+    }
+    /// The result of Election.Campaign.
+    CampaignResponse {
+        [message, optional, tag = "1"] header: Option<ResponseHeader>,
+        [message, optional, tag = "2"] leader: Option<LeaderKey>,
+    }
+    /// Election.Proclaim, and Election.Resign without a value.
+    ProclaimRequest {
+        [message, optional, tag = "1"] leader: Option<LeaderKey>,
+        [bytes = "bytes", tag = "2"] value: Bytes,
+    }
+    /// The result of Election.Leader, and one of Election.Observe.
+    LeaderResponse {
+        [message, optional, tag = "1"] header: Option<ResponseHeader>,
+        [message, optional, tag = "2"] kv: Option<KeyValue>,
     }
     /// The result of grpc.health.v1.Health.Check.
     HealthCheckResponse {

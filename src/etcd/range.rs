@@ -20,11 +20,11 @@ const ENTRY_BYTES: usize = 96;
 /// Paged lists whose counts are remembered.
 const CACHED_COUNTS: usize = 16;
 
-const NO_ORDER: i32 = 0;
-const DESCEND: i32 = 2;
+pub(crate) const NO_ORDER: i32 = 0;
+pub(crate) const DESCEND: i32 = 2;
 const BY_KEY: i32 = 0;
 const BY_VERSION: i32 = 1;
-const BY_CREATE: i32 = 2;
+pub(crate) const BY_CREATE: i32 = 2;
 const BY_MOD: i32 = 3;
 const BY_VALUE: i32 = 4;
 

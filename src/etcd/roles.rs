@@ -19,7 +19,7 @@ const RIGHTS: [Rights; 3] = [
     Rights { read: false, write: true },
     Rights { read: true, write: true },
 ];
-/// As the first key of a range it is the first of all keys. As its end it means that there is none.
+/// In etcd, this key means "no bound", both as the start and as the end of a range.
 const EDGE: &[u8] = b"\0";
 
 async fn change(call: &Call, role: String, step: RoleStep) -> Result<HeaderResponse, Status> {

@@ -71,6 +71,13 @@ methods! {
     RoleDelete "/etcdserverpb.Auth/RoleDelete" "auth/role/delete";
     RoleGrantPermission "/etcdserverpb.Auth/RoleGrantPermission" "auth/role/grant";
     RoleRevokePermission "/etcdserverpb.Auth/RoleRevokePermission" "auth/role/revoke";
+    Lock "/v3lockpb.Lock/Lock" "lock/lock";
+    Unlock "/v3lockpb.Lock/Unlock" "lock/unlock";
+    Campaign "/v3electionpb.Election/Campaign" "election/campaign";
+    Proclaim "/v3electionpb.Election/Proclaim" "election/proclaim";
+    Leader "/v3electionpb.Election/Leader" "election/leader";
+    Observe "/v3electionpb.Election/Observe" "election/observe";
+    Resign "/v3electionpb.Election/Resign" "election/resign";
     Health "/grpc.health.v1.Health/Check";
 }
 
@@ -79,7 +86,12 @@ const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
 
 impl Method {
     pub const fn is_stream(self) -> bool {
-        matches!(self, Self::Watch | Self::LeaseKeepAlive | Self::Snapshot)
+        matches!(self, Self::Watch | Self::LeaseKeepAlive | Self::Snapshot | Self::Observe)
+    }
+
+    /// Whether the call lasts until its client ends it, if need be.
+    pub const fn is_long(self) -> bool {
+        self.is_stream() || matches!(self, Self::Lock | Self::Campaign)
     }
 }
 

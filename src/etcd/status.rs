@@ -10,6 +10,8 @@ use std::borrow::Cow;
 pub enum Code {
     /// Success.
     Ok = 0,
+    /// An error of a lock or an election.
+    Unknown = 2,
     /// The request is wrong, whatever the state is.
     InvalidArgument = 3,
     /// The lease does not exist.
@@ -45,7 +47,7 @@ impl Code {
             Self::PermissionDenied => (403, "Forbidden"),
             Self::NotFound => (404, "Not Found"),
             Self::ResourceExhausted => (429, "Too Many Requests"),
-            Self::Internal => (500, "Internal Server Error"),
+            Self::Unknown | Self::Internal => (500, "Internal Server Error"),
             Self::Unimplemented => (501, "Not Implemented"),
             Self::Unavailable => (503, "Service Unavailable"),
         }

@@ -15,6 +15,8 @@ use beachdb_base::limits::{MAX_TOKEN_BYTES, MAX_USER_NAME_BYTES};
 
 /// How long a connection can log in with a token.
 const LIFETIME_S: u64 = 3_600;
+/// The node refuses it, because every password is text.
+const NO_PASSWORD: &[u8] = b"\xff";
 
 /// What the node contributes to the tokens of one user.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -82,12 +84,12 @@ impl LoginToken {
         &self.masked.user
     }
 
-    /// Decrypts the credentials; `None` if the token has expired. A wrong password is replaced by an empty one, which the node refuses.
+    /// Decrypts the credentials; `None` if the token has expired. A wrong password is replaced by [`NO_PASSWORD`].
     /// A truncated token decrypts to a prefix of the password, and the reply must not reveal anything about this prefix.
     pub fn open(self, seal: &Seal) -> Option<Credentials> {
         let mut credentials = self.masked.masked(seal, self.expiry_s);
         if !seal.verifier.fits(&credentials.password) {
-            credentials.password.clear();
+            credentials.password = NO_PASSWORD.to_vec();
         }
         (seal.unix_s < self.expiry_s).then_some(credentials)
     }
@@ -126,11 +128,11 @@ mod tests {
             let mut changed = bytes.clone();
             changed[bit / 8] ^= 1 << (bit % 8);
             let opened = open(&URL_SAFE_NO_PAD.encode(changed), seal);
-            assert!(opened.is_none_or(|opened| opened.password.is_empty()), "bit {bit}");
+            assert!(opened.is_none_or(|opened| opened.password == NO_PASSWORD), "bit {bit}");
         }
         for len in 0..bytes.len() {
             let opened = open(&URL_SAFE_NO_PAD.encode(&bytes[..len]), seal);
-            assert!(opened.is_none_or(|opened| opened.password.is_empty()), "{len} bytes");
+            assert!(opened.is_none_or(|opened| opened.password == NO_PASSWORD), "{len} bytes");
         }
     }
 }

@@ -52,7 +52,7 @@ pub(crate) async fn enable(call: &Call, _: Empty) -> Result<HeaderResponse, Stat
         Err(status) if status == Status::USER_NOT_FOUND => Err(Status::NO_ROOT_USER),
         // etcdctl then creates the role, and assigns it.
         Err(status) if status == Status::ROLE_NOT_GRANTED => Err(Status::NO_ROOT_ROLE),
-        // The node accepts this change only from an admin, who has thereby shown that the certificate works.
+        // `root` has no password. The node accepts `Require` only from a logged-in admin, so at least one admin can log in.
         Err(status) if status == Status::own(Code::InvalidArgument, AccessRefusal::NoToken) => {
             change(call, AccessChange::Require(true)).await
         }

@@ -30,7 +30,7 @@ const RESPONSE_BYTES: u32 = 256 << 10;
 /// The time between two progress notifications of an idle watch. Kubernetes needs 5 s. A missing leader is noticed after this time, too.
 const PROGRESS_MS: u32 = 5_000;
 /// How long a watch that needs neither waits at the node.
-const WAIT_MS: u32 = 60_000;
+pub(crate) const WAIT_MS: u32 = 60_000;
 /// The watch id of a response that concerns no single watch.
 const NO_WATCH: i64 = -1;
 /// The first revision that can have an event: a new cluster has revision 1.

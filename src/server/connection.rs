@@ -297,6 +297,7 @@ impl Connection {
         }
         etcd.drive(now, fresh, sink, &mut self.output);
         if etcd.is_finished() || self.input_ended && !etcd.has_work() {
+            etcd.abandon(now, sink);
             self.close_gently();
         }
     }

@@ -9,7 +9,7 @@
 //!
 //! Invariants:
 //! - Work happens only in [`EtcdPort::drive`], so the loop's budgets apply. A reply only makes the connection runnable.
-//! - [`EtcdPort::held_bytes`] changes only there, and in [`EtcdPort::reply`].
+//! - [`EtcdPort::held_bytes`] changes only there, in [`EtcdPort::abandon`], and in [`EtcdPort::reply`].
 
 mod authority;
 mod http1;
@@ -135,8 +135,7 @@ impl EtcdPort {
         self.blocked_since.take_if(|_| output.len() - unsent > 1 << 10);
         let is_blocked = self.transport.blocked_bytes() > MAX_BLOCKED_BYTES;
         self.blocked_since = is_blocked.then(|| self.blocked_since.unwrap_or(now));
-        self.held_bytes =
-            self.transport.input_bytes() + self.transport.blocked_bytes() + self.calls.held_bytes();
+        self.count_held_bytes();
     }
 
     /// The reply to a request. The next [`EtcdPort::drive`] uses it.
@@ -144,6 +143,18 @@ impl EtcdPort {
         let before = self.calls.held_bytes();
         self.calls.reply(request_id, response);
         self.held_bytes += self.calls.held_bytes() - before;
+    }
+
+    /// The client has gone. Its calls end, and leave the queues of locks.
+    pub fn abandon(&mut self, now: Nanos, sink: &mut impl Sink) {
+        self.calls.cancel_all();
+        self.calls.run(now, &mut Node { sink, now });
+        self.count_held_bytes();
+    }
+
+    fn count_held_bytes(&mut self) {
+        self.held_bytes =
+            self.transport.input_bytes() + self.transport.blocked_bytes() + self.calls.held_bytes();
     }
 
     /// Time has passed.

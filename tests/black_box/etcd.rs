@@ -1,11 +1,13 @@
 //! etcd's API on the client port: through `etcdctl`, as JSON, and with clients that misbehave. `scripts/etcd-e2e.sh` runs etcd's own tests.
 
+mod election;
 mod json;
 mod misbehaving;
 mod snapshot;
 
 use crate::common::cluster::Cluster;
 use crate::common::{Daemon, PATIENCE, skip};
+use beachdb::proto::{Request, TraceRequest};
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
@@ -161,6 +163,14 @@ fn etcdctl_manages_users_roles_and_alarms_through_a_follower() {
     let raise = serde_json::json!({"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": "7"});
     json::Http::connect(follower).ok("maintenance/alarm", &raise);
     fails("put a 1", "database space exceeded");
+    let health = |query: &str| {
+        let request = format!("GET /health{query} HTTP/1.1\r\nConnection: close\r\n\r\n");
+        String::from_utf8(crate::common::netcat(follower, request.as_bytes())).expect("text")
+    };
+    assert!(
+        health("").contains("ALARM NOSPACE")
+            && health("?exclude=NOSPACE").starts_with("HTTP/1.1 200")
+    );
     assert_eq!(ok("alarm disarm"), "memberID:7 alarm:NOSPACE \n");
     assert_eq!(ok("alarm list"), "");
 
@@ -187,6 +197,41 @@ fn etcdctl_manages_users_roles_and_alarms_through_a_follower() {
     fails("--user=root:sänd user delete root", "invalid auth management");
     ok("--user=root:sänd user revoke-role app r");
     fails("--user=app:shell put a/1 v", "permission denied");
+}
+
+#[test]
+fn etcd_calls_appear_in_the_slow_log_and_the_metrics() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = Daemon::start(dir.path(), &["--slow-log", "0ms"]);
+    json::Http::connect(daemon.listen).put("tide", "low");
+    assert_eq!(
+        crate::common::metric(&daemon, r#"beachd_requests_total{opcode="TXN",outcome="ok"}"#),
+        1.0
+    );
+    let log = format!("{:?}", daemon.connect().ask(&Request::Trace(TraceRequest::Slow)).response);
+    assert!(log.contains("TXN"), "{log}");
+}
+
+#[test]
+fn etcd_port_selects_http_2_by_alpn() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    let own = rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("a certificate");
+    std::fs::write(path("cert"), own.cert.pem()).expect("a file");
+    std::fs::write(path("key"), own.signing_key.serialize_pem()).expect("a file");
+    let daemon = Daemon::start(
+        &dir.path().join("data"),
+        &["--tls-cert", &path("cert"), "--tls-key", &path("key")],
+    );
+    let url = format!("https://{}/version", daemon.listen);
+    let Ok(curl) = Command::new("curl")
+        .args(["-sk", "--noproxy", "*", "--http2", "-w", " HTTP/%{http_version}", &url])
+        .output()
+    else {
+        return skip("etcd_port_selects_http_2_by_alpn", "curl is not installed");
+    };
+    let output = String::from_utf8_lossy(&curl.stdout);
+    assert!(output.contains("etcdserver") && output.ends_with(" HTTP/2"), "{output}");
 }
 
 #[test]

@@ -429,7 +429,7 @@ impl Http2 {
         self.advance(id, calls, |stream, calls| stream.read(id, calls));
     }
 
-    /// Writes what a stream can, after `first` has succeeded.
+    /// Runs `first` on a stream. If it succeeds, writes as much of the stream's output as possible.
     fn advance(
         &mut self,
         id: CallId,

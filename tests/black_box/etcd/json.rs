@@ -11,7 +11,7 @@ use std::net::{SocketAddr, TcpStream};
 /// One connection.
 pub struct Http(BufReader<TcpStream>);
 
-fn b64(text: &str) -> String {
+pub fn b64(text: &str) -> String {
     STANDARD.encode(text)
 }
 
@@ -19,7 +19,7 @@ fn number(value: &Value) -> u64 {
     value.as_str().map_or(0, |text| text.parse().expect("a number"))
 }
 
-fn text(value: &Value) -> String {
+pub fn text(value: &Value) -> String {
     String::from_utf8(STANDARD.decode(value.as_str().unwrap_or_default()).expect("base64"))
         .expect("text")
 }
@@ -49,7 +49,7 @@ impl Http {
     }
 
     /// The status, and the body unless it is chunked.
-    fn response(&mut self) -> (u16, String) {
+    pub fn response(&mut self) -> (u16, String) {
         let status =
             self.line().split(' ').nth(1).expect("a status line").parse().expect("a status");
         let headers: Vec<String> =
@@ -59,17 +59,30 @@ impl Http {
         (status, self.bytes(len.unwrap_or(0)))
     }
 
-    fn post_with(&mut self, path: &str, headers: &str, body: &str) -> (u16, String) {
+    fn send_post(&mut self, path: &str, headers: &str, body: &str) {
         self.send(&format!(
             "POST /v3/{path} HTTP/1.1\r\n{headers}Content-Length: {}\r\n\r\n{body}",
             body.len()
         ));
+    }
+
+    fn post_with(&mut self, path: &str, headers: &str, body: &str) -> (u16, String) {
+        self.send_post(path, headers, body);
         self.response()
     }
 
-    fn post(&mut self, path: &str, body: &Value) -> (u16, Value) {
-        let (status, body) = self.post_with(path, "Host: localhost\r\n", &body.to_string());
+    pub fn begin(&mut self, path: &str, body: &Value) {
+        self.send_post(path, "Host: localhost\r\n", &body.to_string());
+    }
+
+    pub fn finish(&mut self) -> (u16, Value) {
+        let (status, body) = self.response();
         (status, serde_json::from_str(&body).expect("JSON"))
+    }
+
+    pub fn post(&mut self, path: &str, body: &Value) -> (u16, Value) {
+        self.begin(path, body);
+        self.finish()
     }
 
     pub fn ok(&mut self, path: &str, body: &Value) -> Value {
@@ -103,14 +116,14 @@ impl Http {
     }
 
     /// The next message of a stream, which is one chunk.
-    fn next(&mut self) -> Value {
+    pub fn next(&mut self) -> Value {
         let len = usize::from_str_radix(&self.line(), 16).expect("the length of a chunk");
         let chunk = self.bytes(len + 2);
         serde_json::from_str::<Value>(&chunk).expect("one message")["result"].take()
     }
 }
 
-fn start() -> (tempfile::TempDir, Daemon, Http) {
+pub fn start() -> (tempfile::TempDir, Daemon, Http) {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let daemon = Daemon::start(dir.path(), &[]);
     let http = Http::connect(daemon.listen);
