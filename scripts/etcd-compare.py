@@ -2,7 +2,7 @@
 """etcd-compare.py: sends the same commands of etcdctl to etcd and to beachd, and compares the answers.
 
     python3 scripts/etcd-compare.py                                          with the etcdctl in PATH
-    ETCDCTL=etcdctl:etcd-3.5/usr/bin/etcdctl python3 scripts/etcd-compare.py  with each of these programs
+    ETCDCTL=etcdctl:other/bin/etcdctl python3 scripts/etcd-compare.py         with each of these programs
 
 Ids, terms, the time left of a lease, gaps between revisions, and the grouping of events into responses may differ. A few known differences are
 printed with their reasons. The script then copies keys with `etcdctl make-mirror` from etcd to beachd and back while they change, and compares
@@ -11,8 +11,7 @@ all keys and values.
 It needs etcd and etcdctl (Debian: etcd-server, etcd-client), and it exits with 3 without them. Variables: BEACHD (target/release/beachd),
 ETCD (etcd), ETCDCTL (etcdctl).
 
-Debian 12 has version 3.4.23, and Debian 13 has 3.5.16. The packages of Debian 13 also run on Debian 12: download them, and unpack each with
-`dpkg -x PACKAGE.deb etcd-3.5`.
+scripts/etcd-versions.sh runs it with etcdctl 3.4 and 3.5.
 """
 import base64
 import contextlib
@@ -42,7 +41,6 @@ HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 IGNORED_FIELDS = {"cluster_id", "member_id", "raft_term"}
 KNOWN_DIFFERENCES = {
     **{f"get '' --prefix --sort-by {target} --limit 2": "without an order, etcd sorts only the first keys" for target in ["MODIFY", "VERSION", "VALUE"]},
-    "alarm list": "the response of etcd 3.4 has no header",
 }
 WATCH_START_S, WATCH_SILENCE_S = 3, 0.5  # how long a watch may take for its first response, and for each later one
 MIRROR_KEYS, MIRROR_WRITES = 1_100, 300  # make-mirror reads pages of 1,000 keys
@@ -259,6 +257,12 @@ def revision_of(answer: dict[str, Any]) -> int:
     return int(output.get("header", output).get("revision", 0)) if isinstance(output, dict) else 0
 
 
+def without_headers(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {name: without_headers(field) for name, field in value.items() if name != "header"}
+    return [without_headers(item) for item in value] if isinstance(value, list) else value
+
+
 def compare(etcdctl: str) -> bool:
     different = known = refused = events = 0
     with contextlib.ExitStack() as stack:
@@ -272,7 +276,9 @@ def compare(etcdctl: str) -> bool:
             expected, actual = (server.normalized(answer) for server, answer in zip(servers, answers))
             refused += expected["exit"] != 0
             events += json.dumps(expected).count('"kv":')
-            if expected != actual and (reason := KNOWN_DIFFERENCES.get(" ".join(command.split()))):
+            if command == "alarm list":  # etcd 3.4 sends no header here
+                expected, actual = (without_headers(answer) for answer in (expected, actual))
+            if expected != actual and actual["exit"] == 0 and (reason := KNOWN_DIFFERENCES.get(" ".join(command.split()))):
                 known += 1
                 print(f"known: {command}: {reason}", flush=True)
             elif expected != actual:

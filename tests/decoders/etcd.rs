@@ -10,24 +10,34 @@ use std::collections::VecDeque;
 
 const NOW: Nanos = Nanos(1_000);
 /// The calls that have a message with fields, in gRPC and in JSON.
-const CALLS: [(&str, &str); 17] = [
-    ("KV/Range", "kv/range"),
-    ("KV/Put", "kv/put"),
-    ("KV/DeleteRange", "kv/deleterange"),
-    ("KV/Txn", "kv/txn"),
-    ("KV/Compact", "kv/compaction"),
-    ("Watch/Watch", "watch"),
-    ("Lease/LeaseGrant", "lease/grant"),
-    ("Lease/LeaseKeepAlive", "lease/keepalive"),
-    ("Lease/LeaseTimeToLive", "lease/timetolive"),
-    ("Maintenance/HashKV", "maintenance/hashkv"),
-    ("Maintenance/MoveLeader", "maintenance/transfer-leadership"),
-    ("Auth/Authenticate", "auth/authenticate"),
-    ("Auth/UserAdd", "auth/user/add"),
-    ("Auth/UserGrantRole", "auth/user/grant"),
-    ("Auth/RoleGrantPermission", "auth/role/grant"),
-    ("Auth/RoleRevokePermission", "auth/role/revoke"),
-    ("Maintenance/Alarm", "maintenance/alarm"),
+const CALLS: [(&str, &str); 27] = [
+    ("etcdserverpb.KV/Range", "kv/range"),
+    ("etcdserverpb.KV/Put", "kv/put"),
+    ("etcdserverpb.KV/DeleteRange", "kv/deleterange"),
+    ("etcdserverpb.KV/Txn", "kv/txn"),
+    ("etcdserverpb.KV/Compact", "kv/compaction"),
+    ("etcdserverpb.Watch/Watch", "watch"),
+    ("etcdserverpb.Lease/LeaseGrant", "lease/grant"),
+    ("etcdserverpb.Lease/LeaseKeepAlive", "lease/keepalive"),
+    ("etcdserverpb.Lease/LeaseTimeToLive", "lease/timetolive"),
+    ("etcdserverpb.Maintenance/HashKV", "maintenance/hashkv"),
+    ("etcdserverpb.Maintenance/MoveLeader", "maintenance/transfer-leadership"),
+    ("etcdserverpb.Auth/Authenticate", "auth/authenticate"),
+    ("etcdserverpb.Auth/UserAdd", "auth/user/add"),
+    ("etcdserverpb.Auth/UserGrantRole", "auth/user/grant"),
+    ("etcdserverpb.Auth/RoleGrantPermission", "auth/role/grant"),
+    ("etcdserverpb.Auth/RoleRevokePermission", "auth/role/revoke"),
+    ("etcdserverpb.Maintenance/Alarm", "maintenance/alarm"),
+    ("etcdserverpb.Lease/LeaseRevoke", "lease/revoke"),
+    ("etcdserverpb.Auth/UserRevokeRole", "auth/user/revoke"),
+    ("etcdserverpb.Auth/UserChangePassword", "auth/user/changepw"),
+    ("etcdserverpb.Auth/RoleAdd", "auth/role/add"),
+    ("etcdserverpb.Auth/RoleDelete", "auth/role/delete"),
+    ("v3lockpb.Lock/Lock", "lock/lock"),
+    ("v3lockpb.Lock/Unlock", "lock/unlock"),
+    ("v3electionpb.Election/Campaign", "election/campaign"),
+    ("v3electionpb.Election/Proclaim", "election/proclaim"),
+    ("v3electionpb.Election/Observe", "election/observe"),
 ];
 
 /// The requests without a reply.
@@ -55,6 +65,7 @@ impl Sink for Node {
         NodeView {
             requires_login: true,
             has_leader: true,
+            floor: Some(SequenceNumber(2)),
             max_txn_ops: 128,
             last_seq: SequenceNumber(9),
             ..NodeView::default()
@@ -77,7 +88,7 @@ fn conversation(call: usize, is_grpc: bool, message: &[u8]) -> Vec<u8> {
         ]
         .concat();
     }
-    let path = format!("/etcdserverpb.{grpc}");
+    let path = format!("/{grpc}");
     let head = [
         b"\x83\x86\x04",
         &[path.len() as u8][..],

@@ -53,7 +53,7 @@ pub fn of(target: &str) -> Vec<Vec<u8>> {
 /// The form, the call, and a message; or 0, a size of pieces, and the bytes of a connection.
 fn etcd_calls() -> Vec<Vec<u8>> {
     let txn = br#"{"compare":[{"key":"YQ==","target":"VALUE","value":"Yg=="}],"failure":[{"request_txn":{"success":[{"request_put":{"key":"YQ==","prev_kv":true}}]}}]}"#;
-    let messages: [(u8, u8, &[u8]); 11] = [
+    let messages: [(u8, u8, &[u8]); 18] = [
         (1, 0, b"\x0a\x01a\x12\x01z\x18\x05\x20\x03\x28\x02\x30\x02"),
         (1, 1, b"\x0a\x01a\x12\x01b\x18\x07\x20\x01"),
         (1, 3, b"\x0a\x05\x10\x02\x1a\x01a\x12\x05\x12\x03\x0a\x01a\x1a\x09\x22\x07\x12\x05\x1a\x03\x0a\x01b"),
@@ -65,14 +65,24 @@ fn etcd_calls() -> Vec<Vec<u8>> {
         (2, 7, br#"{"ID":"7"}{"ID":8}"#),
         (2, 9, br#"{"revision":"5"}"#),
         (2, 11, br#"{"name":"ann","password":"the-secret-token-of-ann"}"#),
+        (1, 12, b"\x0a\x03ann\x12\x02pw\x1a\x02\x08\x01"),
+        (2, 13, br#"{"user":"ann","role":"root"}"#),
+        (1, 14, b"\x0a\x01r\x12\x08\x08\x02\x12\x01a\x1a\x01b"),
+        (2, 15, br#"{"role":"r","key":"YQ==","range_end":"AA=="}"#),
+        (2, 16, br#"{"action":"ACTIVATE","alarm":"NOSPACE","memberID":"2"}"#),
+        (1, 24, b"\x0a\x01q\x10\x07\x1a\x01v"),
+        (2, 25, br#"{"leader":{"name":"cQ==","key":"cS83","rev":"5","lease":"7"},"value":"dg=="}"#),
     ];
     let http2 = b"\0\x07PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\0\0\x11\x01\x04\0\0\0\x01\x83\x86\x04\x0a/v3/kv/put\x41\x01#\
         \0\0\x0e\0\x01\0\0\0\x01{\"key\":\"YQ==\"}";
     let chunked =
         b"\0\x03POST /v3/watch HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n{}\r\n0\r\n\r\n";
+    // The token has an expiry, the name ann, and a password.
+    let login = b"\0\x50POST /v3/kv/range HTTP/1.1\r\nHost: localhost:1\r\nGrpc-Timeout: 250m\r\nAuthorization: AAAAAAAAEABhbm4gc2VjcmV0\r\n\
+        Content-Length: 14\r\n\r\n{\"key\":\"YQ==\"}GET /health?exclude=NOSPACE HTTP/1.1\r\n\r\n";
     let messages =
         messages.into_iter().map(|(form, call, message)| [&[form, call], message].concat());
-    messages.chain([http2.to_vec(), chunked.to_vec()]).collect()
+    messages.chain([http2.to_vec(), chunked.to_vec(), login.to_vec()]).collect()
 }
 
 /// Values that lengths and counts are wrong by.

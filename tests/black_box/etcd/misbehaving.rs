@@ -4,7 +4,7 @@ use super::json::Http;
 use crate::common::Daemon;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const DATA: u8 = 0;
@@ -26,10 +26,14 @@ fn header(name: &str, value: &str) -> Vec<u8> {
 }
 
 fn head(stream: u32, flags: u8) -> Vec<u8> {
+    head_of("/etcdserverpb.KV/Range", stream, flags)
+}
+
+fn head_of(path: &str, stream: u32, flags: u8) -> Vec<u8> {
     let headers = [
         (":method", "POST"),
         (":scheme", "http"),
-        (":path", "/etcdserverpb.KV/Range"),
+        (":path", path),
         ("content-type", "application/grpc"),
     ];
     frame(HEADERS, flags, stream, &headers.map(|(name, value)| header(name, value)).concat())
@@ -96,12 +100,48 @@ fn etcd_clients_that_misbehave_do_not_affect_others() {
         let mut puts = 0;
         while puts < 50 || !flooder.is_finished() {
             other.put("k", name);
+            // A read does not wait for the disk, which other tests keep busy.
+            let began = Instant::now();
+            other.ok("kv/range", &serde_json::json!({"key": "aw==", "serializable": true}));
+            assert!(
+                began.elapsed() < Duration::from_secs(3),
+                "{name}: a read took {:?}",
+                began.elapsed()
+            );
             puts += 1;
             // Without a bound, the replies to the reads would take 4 GB.
             assert!(daemon.rss_bytes() < 400 << 20, "{name}: {} bytes", daemon.rss_bytes());
         }
         daemon.assert_alive();
     }
+}
+
+#[test]
+fn etcd_health_service_reports_serving() {
+    let (_dir, daemon, _) = super::json::start();
+    let call = [
+        head_of("/grpc.health.v1.Health/Check", 1, END_HEADERS),
+        frame(DATA, END_STREAM, 1, &[0; 5]),
+    ]
+    .concat();
+    let mut socket = TcpStream::connect(daemon.listen).expect("beachd listens");
+    socket.set_read_timeout(Some(crate::common::PATIENCE)).expect("a timeout");
+    socket
+        .write_all(&[PREFACE.into(), frame(SETTINGS, 0, 0, b""), call].concat())
+        .expect("it is open");
+    let response =
+        std::iter::repeat_with(|| next_frame(&mut socket)).find(|(kind, ..)| *kind == DATA);
+    assert_eq!(response, Some((DATA, 1, b"\0\0\0\0\x02\x08\x01".to_vec())));
+}
+
+/// The kind, the stream, and the body.
+fn next_frame(socket: &mut TcpStream) -> (u8, u32, Vec<u8>) {
+    let mut head = [0; 9];
+    socket.read_exact(&mut head).expect("a frame");
+    let [a, b, c, kind, _, stream @ ..] = head;
+    let mut body = vec![0; u32::from_be_bytes([0, a, b, c]) as usize];
+    socket.read_exact(&mut body).expect("its body");
+    (kind, u32::from_be_bytes(stream), body)
 }
 
 #[test]
@@ -117,12 +157,7 @@ fn etcd_calls_of_one_burst_are_all_answered() {
         .write_all(&[PREFACE.into(), frame(SETTINGS, 0, 0, b""), calls].concat())
         .expect("it is open");
     while !open.is_empty() {
-        let mut head = [0; 9];
-        socket.read_exact(&mut head).expect("a frame");
-        let [a, b, c, kind, _, stream @ ..] = head;
-        socket
-            .read_exact(&mut vec![0; u32::from_be_bytes([0, a, b, c]) as usize])
-            .expect("its body");
-        assert!(kind != DATA || open.remove(&u32::from_be_bytes(stream)), "one response each");
+        let (kind, stream, _) = next_frame(&mut socket);
+        assert!(kind != DATA || open.remove(&stream), "one response each");
     }
 }

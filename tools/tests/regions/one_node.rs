@@ -170,7 +170,9 @@ fn roles_and_alarms_stay_in_the_first_region() {
         ["1", "2"].map(|region| node.ctl(&["--region", region, "user", "list"]).ok());
     assert!(first.contains("role reader") && first.contains("read from \"a\""), "{first}");
     assert!(second.contains("app") && !second.contains("reader"), "{second}");
-    fails(&node.ctl(&["--timeout", "500ms", "put", "a", "1"]), 3, "a client has raised the alarm");
+    assert!(
+        exchange(&node.address(1), "PUT a 1\nQUIT\n").contains("a client has raised the alarm")
+    );
     node.ctl(&["put", "z", "1"]).ok();
     assert!(
         post(&node, 1, "auth/user/delete", r#"{"name":"app"}"#)
