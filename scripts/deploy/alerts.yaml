@@ -62,8 +62,8 @@ groups:
         expr: beachd_read_only == 1 unless on (job, instance) beachd_data_dir_lost == 1
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.instance }} refuses puts: its disk is full, or fails."
-          action: "/status says why (read_only, alarms). Free space on its disk, old checkpoints first, for they keep what is deleted, or delete data with beachctl delete-range; deletes are taken. It takes puts again by itself."
+          summary: "{{ $labels.instance }} refuses puts: its disk is full or faulty, or a client has raised an alarm."
+          action: "/status shows the reason in read_only or alarms. Clear an alarm with etcdctl alarm disarm. If the disk is full, remove old checkpoints first, because they keep deleted data. beachctl delete-range also still works. Puts resume when there is space."
       - alert: BeachdDiskFillsUp
         # A day is foretold by six hours: before that, a node that was added and got its data would seem to go on like this.
         expr: beachd_disk_free_bytes < 4 * 2^30 or beachd_disk_free_bytes and beachd_disk_free_bytes offset 6h and predict_linear(beachd_disk_free_bytes[6h], 86400) < 0

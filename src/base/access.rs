@@ -235,7 +235,7 @@ pub enum AccessChange {
     Session(String),
     /// A change of roles.
     Role(RoleChange),
-    /// Clients must log in from now on, provided that this user is an admin with a token. Its sender needs no login.
+    /// Clients must log in from now on, provided that this user is an admin with a token. The sender of this change needs no login.
     RequireFor(String),
     /// Raises or clears an alarm. While one is raised, no client may store new data.
     Alarm {

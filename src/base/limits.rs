@@ -275,13 +275,13 @@ pub const MAX_GRANT_PREFIX_BYTES: usize = 256;
 pub const MAX_CERTIFICATE_NAME_BYTES: usize = 255;
 /// The longest token that is checked. Tokens from beachctl have 64 bytes.
 pub const MAX_TOKEN_BYTES: usize = 256;
-/// Most roles. Their names are as long as those of users at most.
+/// Most roles. Their names have the same length limit as those of users.
 pub const MAX_ROLES: usize = 1_000;
 /// Most roles of one user.
 pub const MAX_USER_ROLES: usize = 16;
 /// Most permissions of all roles together.
 pub const MAX_PERMISSIONS: usize = 4_096;
-/// The longest bound of a permission's range. The range of one key ends at the key with a zero byte after it.
+/// The longest bound of a permission's range. The range of a single key ends at this key plus a zero byte.
 pub const MAX_PERMISSION_BOUND_BYTES: usize = MAX_GRANT_PREFIX_BYTES + 1;
 /// Most alarms that clients have raised.
 pub const MAX_ALARMS: usize = 64;

@@ -347,7 +347,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.replica.replicated.regions().own().id
     }
 
-    /// Whether other regions than that of this node have keys.
+    /// Whether part of the key space belongs to other regions.
     #[must_use]
     pub fn has_other_regions(&self) -> bool {
         !self.replica.replicated.regions().range().is_whole()

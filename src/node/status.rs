@@ -76,9 +76,9 @@ pub struct Status {
     pub history_floor: Option<u64>,
     /// For how many milliseconds there have been changes above the floor; `null`: not known since the start of the node.
     pub history_ms: Option<u64>,
-    /// Why puts are refused; `null` when they are not.
+    /// Why this node cannot store puts; `null` if it can. The alarms of clients are only in `alarms`.
     pub read_only: Option<String>,
-    /// The members that the alarms of clients name; absent if there are none. Puts are refused while there is one.
+    /// The member numbers of the alarms that clients have raised; absent if there are none. Puts are refused while there is one.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub alarms: Vec<u64>,
     /// Free disk space as last measured; `null` before.
@@ -317,7 +317,7 @@ pub struct ReadStats {
     pub wire_snapshots: u64,
     /// The oldest of them; `null` when there is none.
     pub oldest_wire_snapshot: Option<u64>,
-    /// Watches that wait for a change.
+    /// Watches that wait for a change, or whose reply is delayed.
     pub watches: u64,
     /// Replies to watches that were delayed since the start, because their changes had many watchers.
     pub delayed_watch_replies: u64,

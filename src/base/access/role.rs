@@ -12,7 +12,7 @@
 //!        …    with permit: length (2), first key; length (2), the first key after the range
 //! ```
 //!
-//! Normative: `proto-spec/batch.md`. In every kind, the flags 0 remove what other flags add.
+//! Normative: `proto-spec/batch.md`. In every kind, a flags byte of 0 means a removal.
 
 use super::{AccessError, FIXED_BYTES, Reader, Rights, VERSION, bad, short};
 use crate::limits::{MAX_PERMISSION_BOUND_BYTES, MAX_USER_NAME_BYTES};

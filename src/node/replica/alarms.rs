@@ -71,7 +71,7 @@ impl Alarms {
     pub fn reason(&self, batch: &BatchRef<'_>) -> Option<String> {
         let stores = || (batch.internal().is_none() || batch.is_lease()) && !batch.needs_no_space();
         (self.is_raised() && stores()).then(|| {
-            "a client has raised the alarm NOSPACE; reads and deletes still work. Clear it with etcdctl alarm disarm".to_owned()
+            "a client has raised the alarm NOSPACE; reads and deletes still work. Clear the alarm with etcdctl alarm disarm".to_owned()
         })
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - Permissions and assignments belong to a role that exists. The rows of the roles come first in the order of keys.
-//! - Who has [`ADMIN_ROLE`](beachdb_base::access::ADMIN_ROLE) is not stored here, but in the rows of the users.
+//! - Assignments of [`ADMIN_ROLE`](beachdb_base::access::ADMIN_ROLE) are stored in the rows of the users, not here.
 
 use crate::replica::sessions::RowError;
 use beachdb_base::InternalOp;
@@ -152,7 +152,7 @@ impl Roles {
     }
 }
 
-/// The change of the row that a step adds or removes.
+/// The put or delete of the row for this step.
 fn row(role: &str, step: RoleStep) -> InternalOp {
     let mut change = RoleChange { role: role.to_owned(), step }.encode();
     let flags = std::mem::take(&mut change[FLAGS_AT]);

@@ -63,7 +63,7 @@ pub(crate) struct Proposals {
     /// Their sum, and those of the proposal that is being decided.
     load: Load,
     pub grants: RecentGrants,
-    /// The last entry of that term with a forwarded change of users.
+    /// The last index of the last proposal in `term` that changes users.
     last_user_change: LogIndex,
 }
 

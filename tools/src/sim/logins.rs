@@ -30,7 +30,7 @@ fn user(number: u64) -> (String, String) {
 }
 
 impl Core {
-    /// The operator asks for one more user: the leader, or every other time any node, which forwards the change.
+    /// The operator adds a user. Every second request may go to a follower, which forwards it.
     pub(super) fn add_user(&mut self) {
         let Some(leader) = self.leader() else { return };
         self.operator.users += 1;

@@ -98,7 +98,7 @@ impl Replicated {
                 let lost = regions.begin(birth, rows);
                 // The leases stay with the parent, like all keys that have one.
                 self.leases.clear(rows);
-                // Only etcd's API changes these, and it does not serve this region.
+                // Roles and alarms are managed through etcd's API, which does not serve this region.
                 self.users.clear_roles(rows);
                 self.alarms.clear(rows);
                 if beachdb_base::planted!(SessionsNotCopied) {

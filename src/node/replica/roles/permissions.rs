@@ -23,7 +23,7 @@ impl PartialEq for Permissions {
 
 impl Eq for Permissions {}
 
-/// Whether a range ends at `last` at the latest.
+/// Whether `end` is at or before `last`. An empty bound is after the last key.
 pub(crate) fn ends_within(end: &[u8], last: &[u8]) -> bool {
     last.is_empty() || !end.is_empty() && end <= last
 }
@@ -44,7 +44,7 @@ impl Permissions {
         }
     }
 
-    /// The ranges that may be written, or else those that may be read.
+    /// The writable ranges if `write` is set, and otherwise the readable ones.
     pub fn ranges(&self, write: bool) -> &[Bounds] {
         &self
             .merged

@@ -464,7 +464,7 @@ fn alarms(survey: &Survey) -> Vec<Finding> {
         let members: Vec<String> = members.iter().map(Value::to_string).collect();
         finding("alarm", Level::Now, &[], "the cluster refuses puts: a client has raised an alarm through etcd's API")
             .seen(format!("NOSPACE for member {}", members.join(", ")))
-            .todo("find the reason with beachd's log, which has the time and the user. Then run etcdctl alarm disarm")
+            .todo("search the logs of all nodes for 'raise the alarm'; this line has the time and the user. Then run etcdctl alarm disarm")
     });
     found.into_iter().collect()
 }
