@@ -123,6 +123,8 @@ pub struct Link {
     pub queued: Option<Nanos>,
     /// In `dirty`.
     pub dirty: bool,
+    /// Its last turn only sent responses.
+    pub skipped_read: bool,
     /// It has no place, or none any more, and is only told so; the node does not know it.
     pub refused: bool,
     /// Our end is closed since then; input is read and dropped.

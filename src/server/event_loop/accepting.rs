@@ -140,6 +140,7 @@ impl<S: Service> EventLoop<S> {
                 read_sizes: ReadSizes::default(),
                 queued: Some(now),
                 dirty: false,
+                skipped_read: false,
                 refused,
                 lingering: None,
             }

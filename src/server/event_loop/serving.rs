@@ -114,11 +114,17 @@ impl<S: Service> EventLoop<S> {
             has_new_user: false,
             is_tls: self.settings.tls.is_on_for_clients(),
         };
+        let written = link.connection.output().len();
         if link.connection.can_resume() {
             link.connection.resume(now, &mut front);
         }
+        // A gRPC client has all its calls on this connection. If it gets their responses first, it works on them while the loop reads the
+        // next calls. Every other turn reads in any case.
+        let has_responses =
+            link.connection.speaks_etcd() && link.connection.output().len() > written;
+        link.skipped_read = has_responses && !link.skipped_read;
         let (start, read) = match input {
-            Input::Socket if link.wants_read() => {
+            Input::Socket if link.wants_read() && !link.skipped_read => {
                 // If the server already holds many bytes, every connection continues in small steps.
                 let is_much = self.held_bytes > self.settings.memory.input_bytes / 2;
                 let budget = if is_much { SMALL_READ_BYTES } else { READ_BUDGET_BYTES };
