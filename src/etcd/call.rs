@@ -180,6 +180,11 @@ impl Shared {
         self.calls.get_mut(id)?.as_deref_mut()
     }
 
+    /// Whether a call without a login would get the rights of another call.
+    const fn needs_login(&self) -> bool {
+        self.login.is_bound() && self.view.requires_login
+    }
+
     pub fn add_task(&mut self, call: CallId, work: Work) -> TaskId {
         let task = Task { call, work: Some(work), reply: None, watching: None };
         let id = self.tasks.insert(Box::new(task));
@@ -275,7 +280,9 @@ pub(crate) struct Call {
     id: CallId,
     pub codec: Codec,
     pub is_stream: bool,
-    /// Each of its requests to the node has its own deadline.
+    /// The client wants an error instead of a wait while there is no leader.
+    pub needs_leader: bool,
+    /// Whether each request to the node gets a new deadline instead of `deadline`.
     is_long: bool,
     /// Of a call that is no stream.
     deadline: Nanos,
@@ -302,6 +309,34 @@ impl Drop for Held {
     }
 }
 
+/// A transaction that is sent to the node when this is dropped. It is *detached*: no task waits for its reply.
+pub(crate) struct Undo {
+    held: Held,
+    ask: Option<Ask>,
+    has_login: bool,
+}
+
+impl Undo {
+    /// The transaction is not needed.
+    pub fn dismiss(mut self) {
+        self.ask = None;
+    }
+}
+
+impl Drop for Undo {
+    fn drop(&mut self) {
+        let shared = &mut *self.held.shared.borrow_mut();
+        if let Some(ask) = self.ask.take().filter(|_| self.has_login || !shared.needs_login()) {
+            shared.held_bytes += ask.bytes();
+            shared.unsent.push_back((
+                TaskId::null(),
+                ask,
+                shared.now.plus(DEFAULT_DEADLINE_MS * 1_000_000),
+            ));
+        }
+    }
+}
+
 impl Call {
     pub fn new(shared: Rc<RefCell<Shared>>, id: CallId, opening: &Opening, now: Nanos) -> Self {
         Self {
@@ -309,6 +344,7 @@ impl Call {
             id,
             codec: opening.codec,
             is_stream: opening.method.is_stream(),
+            needs_leader: opening.needs_leader,
             is_long: opening.method.is_long(),
             deadline: now.plus(opening.timeout_ns),
         }
@@ -491,7 +527,7 @@ impl Call {
         {
             let shared = &mut *self.shared();
             let has_login = shared.call(self.id).is_some_and(|call| call.has_login);
-            if shared.login.is_bound() && shared.view.requires_login && !has_login {
+            if shared.needs_login() && !has_login {
                 return Err(Status::NO_USER);
             }
             let deadline = if self.is_long {
@@ -514,15 +550,11 @@ impl Call {
         }
     }
 
-    /// Sends a transaction to the node, even if the call has ended, and does not wait for the reply.
-    pub fn commit_detached(&self, batch: WriteBatch) {
-        let (shared, ask) = (&mut *self.shared(), Ask::Txn { batch, is_stale: false });
-        shared.held_bytes += ask.bytes();
-        shared.unsent.push_back((
-            TaskId::null(),
-            ask,
-            shared.now.plus(DEFAULT_DEADLINE_MS * 1_000_000),
-        ));
+    /// Arranges a transaction for the case that the task fails or is dropped.
+    pub fn undo_with(&self, batch: WriteBatch) -> Undo {
+        let has_login = self.shared().call(self.id).is_some_and(|call| call.has_login);
+        let ask = Ask::Txn { batch, is_stale: false };
+        Undo { held: self.hold(ask.bytes()), ask: Some(ask), has_login }
     }
 
     /// What the node contributes to the tokens of a user.

@@ -151,7 +151,7 @@ impl Calls {
         shared.calls.remove(id);
     }
 
-    /// The client has gone. The next [`Calls::run`] sends what its calls must undo.
+    /// Cancels all calls after a disconnect. The next [`Calls::run`] sends their detached requests.
     pub fn cancel_all(&mut self) {
         let open: Vec<CallId> = self.shared.borrow().calls.keys().collect();
         open.into_iter().for_each(|id| drop(self.shared.borrow_mut().cancel(id)));
@@ -357,20 +357,20 @@ async fn serve(call: Call, opening: Opening) -> Result<(), Status> {
         )),
         method => {
             login::use_token(call, opening.token).await?;
-            serve_user(call, method, opening.needs_leader).await
+            serve_user(call, method).await
         }
     }
 }
 
 /// The calls that need a login if the cluster requires one.
-async fn serve_user(call: &Call, method: Method, needs_leader: bool) -> Result<(), Status> {
+async fn serve_user(call: &Call, method: Method) -> Result<(), Status> {
     match method {
         Method::Range => call.unary(range::range).await,
         Method::Put => call.unary(kv::put).await,
         Method::DeleteRange => call.unary(kv::delete_range).await,
         Method::Txn => call.unary(kv::txn).await,
         Method::Compact => call.unary(kv::compact).await,
-        Method::Watch => Box::pin(watch::stream(call, needs_leader)).await,
+        Method::Watch => Box::pin(watch::stream(call)).await,
         Method::LeaseGrant => call.unary(lease::grant).await,
         Method::LeaseRevoke => call.unary(lease::revoke).await,
         Method::LeaseKeepAlive => Box::pin(lease::keep_alive(call)).await,

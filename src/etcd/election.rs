@@ -1,14 +1,15 @@
 //! The services Lock and Election. Both are a queue of keys, as in the package `concurrency` of etcd's Go client and in `beachctl lock`.
 //!
 //! ```text
-//!  put NAME/LEASE ─▶ read the newest key that is older ─┬─ none ─▶ the caller holds the lock, or leads
-//!                      ▲                                └─ watch this key ─┐
-//!                      └───────────────────────────────────────────────────┘
+//!  put NAME/LEASE ─▶ read the preceding key ─┬─ none ─▶ the caller holds the lock, or leads
+//!                      ▲                     └─ watch this key ─┐
+//!                      └────────────────────────────────────────┘
 //! ```
 //!
 //! Invariants:
 //! - A call succeeds only if one linearizable read has shown its key as the oldest one.
 //! - A call that ends while it waits tries to delete its key. If this fails, the key ends with its lease.
+//! - Such a call never deletes the oldest key, because another call with the same lease may have succeeded.
 
 use crate::call::{Ask, Call, unexpected};
 use crate::messages::{
@@ -17,7 +18,7 @@ use crate::messages::{
     UnlockRequest,
 };
 use crate::range::{self, BY_CREATE, DESCEND, Found, NO_ORDER, Read};
-use crate::watch::WAIT_MS;
+use crate::watch::{PROGRESS_MS, WAIT_MS};
 use crate::{Code, Status, kv, lease};
 use beachdb_base::batch::{WriteBatch, prefix_end};
 use beachdb_base::txn::{Compare, CompareIs, CompareTarget, Txn, TxnOp};
@@ -27,7 +28,7 @@ use bytes::Bytes;
 use std::borrow::Cow;
 use std::rc::Rc;
 
-/// The time to live of the lease that a call without one gets.
+/// The TTL of the lease that is granted if the request has none.
 const DEFAULT_TTL_S: i64 = 60;
 
 const fn error(message: &'static str) -> Status {
@@ -46,7 +47,7 @@ fn bounds(name: &[u8]) -> (Vec<u8>, Vec<u8>) {
     (prefix, end)
 }
 
-/// A read of a queue in the order of arrival.
+/// A read of the keys of a queue, in the order of their creation.
 fn by_arrival(name: &[u8], sort_order: i32, limit: i64) -> RangeRequest {
     let (key, end) = bounds(name);
     RangeRequest {
@@ -55,11 +56,12 @@ fn by_arrival(name: &[u8], sort_order: i32, limit: i64) -> RangeRequest {
         sort_target: BY_CREATE,
         sort_order,
         limit,
+        keys_only: true,
         ..RangeRequest::default()
     }
 }
 
-/// The operation `then` if the key was created at this revision; 0: if it does not exist.
+/// A transaction that runs `then` if the key was created at `revision`. Revision 0 means that the key does not exist.
 fn if_created(key: &[u8], revision: i64, then: TxnOp) -> Txn {
     let target = CompareTarget::Created(SequenceNumber(revision as u64));
     let compare = Compare { start: key.to_vec(), end: None, target, is: CompareIs::Equal };
@@ -70,52 +72,55 @@ fn put(key: &[u8], value: &[u8], lease: i64) -> TxnOp {
     TxnOp::Put { key: key.to_vec(), value: value.to_vec(), lease: LeaseId(lease as u64) }
 }
 
-fn removal(place: &LeaderKey) -> Txn {
-    if_created(&place.key, place.rev, TxnOp::Delete { key: place.key.to_vec() })
+/// Deletes the key of a waiter, unless it has become the oldest one.
+fn withdrawal(place: &LeaderKey) -> Txn {
+    let (start, end) = bounds(&place.name);
+    let target = CompareTarget::Created(SequenceNumber(place.rev as u64).prev());
+    let is_oldest = Compare { start, end: Some(end), target, is: CompareIs::Greater };
+    let delete = TxnOp::Delete { key: place.key.to_vec() };
+    if_created(
+        &place.key,
+        place.rev,
+        TxnOp::Txn(Txn { compares: vec![is_oldest], else_ops: vec![delete], ..Txn::default() }),
+    )
+}
+
+/// The range that has only this key.
+fn only(key: &[u8]) -> (Vec<u8>, Vec<u8>) {
+    (key.to_vec(), range::bound(&[key, b"\0"].concat()).unwrap_or_default())
 }
 
 fn revision(header: Option<&ResponseHeader>) -> Result<i64, Status> {
     header.map(|header| header.revision).ok_or_else(unexpected)
 }
 
-/// Removes the key of a call that ends while it waits.
-struct Waiter<'a> {
-    call: &'a Call,
-    removal: Option<WriteBatch>,
-}
-
-impl Drop for Waiter<'_> {
-    fn drop(&mut self) {
-        self.removal.take().into_iter().for_each(|batch| self.call.commit_detached(batch));
-    }
-}
-
-/// Waits after an error that may pass, and returns all others.
+/// Sleeps after a temporary error. Returns any other error.
 async fn pause(call: &Call, status: Status) -> Result<(), Status> {
-    let passing =
+    let temporary =
         [Status::NO_LEADER, Status::TIMED_OUT, Status::TOO_MANY_REQUESTS, Status::COMPACTED];
-    if !passing.contains(&status) {
-        return Err(status);
+    match status {
+        _ if status == Status::NO_LEADER && call.needs_leader => call.leader().await?,
+        _ if temporary.contains(&status) => call.sleep().await,
+        _ => return Err(status),
     }
-    call.sleep().await;
     Ok(())
 }
 
-/// Waits for the first change of a range after a revision, and returns its revision; `None` if there was none for a while.
-async fn next_change(
-    call: &Call,
-    range: (Vec<u8>, Vec<u8>),
-    after: i64,
-) -> Result<Option<i64>, Status> {
-    let from = SequenceNumber(after as u64).next();
-    match call
-        .ask(Ask::Watch { from, wait_ms: WAIT_MS, max_bytes: 1, range: Rc::new(range) })
-        .await?
-    {
-        Response::Changes { changes, .. } => {
-            Ok(changes.changes.first().map(|change| change.seq.0 as i64))
+/// Waits for the first change in `range` after the revision `after`, and returns its revision.
+async fn next_change(call: &Call, range: (Vec<u8>, Vec<u8>), after: i64) -> Result<i64, Status> {
+    let (range, mut from) = (Rc::new(range), SequenceNumber(after as u64).next());
+    let _held = call.hold(range.0.len() + range.1.len());
+    let wait_ms = if call.needs_leader { PROGRESS_MS } else { WAIT_MS };
+    loop {
+        match call.ask(Ask::Watch { from, wait_ms, max_bytes: 1, range: Rc::clone(&range) }).await {
+            Ok(Response::Changes { changes, .. }) => match changes.changes.first() {
+                Some(change) => return Ok(change.seq.0 as i64),
+                None => from = from.max(changes.through.next()),
+            },
+            Ok(_) => return Err(unexpected()),
+            Err(status) if status == Status::COMPACTED => return Err(status),
+            Err(status) => pause(call, status).await?,
         }
-        _ => Err(unexpected()),
     }
 }
 
@@ -144,38 +149,38 @@ async fn enqueue(
     Ok(LeaderKey { name, key: key.into(), rev: created.0 as i64, lease })
 }
 
-/// Returns the header of a read that has shown this key as the oldest one. Otherwise it waits for a change of the key before it.
-async fn try_first(call: &Call, place: &LeaderKey) -> Result<Option<ResponseHeader>, Status> {
-    let request = RangeRequest {
-        max_create_revision: place.rev,
-        keys_only: true,
-        ..by_arrival(&place.name, DESCEND, 2)
-    };
-    let found = range::range(call, request).await?;
+/// The key before this one, if there is any, and the revision of the read.
+async fn predecessor(call: &Call, place: &LeaderKey) -> Result<(Option<Vec<u8>>, i64), Status> {
+    let found = range::range(
+        call,
+        RangeRequest { max_create_revision: place.rev, ..by_arrival(&place.name, DESCEND, 2) },
+    )
+    .await?;
     let is_own = |kv: &KeyValue| kv.key == place.key && kv.create_revision == place.rev;
     if !found.kvs.iter().any(is_own) {
         return Err(EXPIRED);
     }
-    let Some(before) = found.kvs.iter().find(|kv| !is_own(kv)) else { return Ok(found.header) };
-    let range =
-        (before.key.to_vec(), range::bound(&[&before.key[..], b"\0"].concat()).unwrap_or_default());
-    next_change(call, range, revision(found.header.as_ref())?).await?;
-    Ok(None)
+    let before = found.kvs.iter().find(|kv| !is_own(kv)).map(|kv| kv.key.to_vec());
+    Ok((before, revision(found.header.as_ref())?))
 }
 
+/// Returns the header of the read that has shown this key as the oldest one.
 async fn wait_until_first(
     call: &Call,
     place: &LeaderKey,
 ) -> Result<Option<ResponseHeader>, Status> {
-    let mut waiter = Waiter { call, removal: Some(WriteBatch::txn(&removal(place))?) };
+    let undo = call.undo_with(WriteBatch::txn(&withdrawal(place))?);
     loop {
-        match try_first(call, place).await {
-            Ok(None) => {}
-            Ok(header) => {
-                waiter.removal = None;
-                return Ok(header);
+        let waited = match predecessor(call, place).await {
+            Ok((None, revision)) => {
+                undo.dismiss();
+                return Ok(call.header(SequenceNumber(revision as u64)));
             }
-            Err(status) => pause(call, status).await?,
+            Ok((Some(key), revision)) => next_change(call, only(&key), revision).await,
+            Err(status) => Err(status),
+        };
+        if let Err(status) = waited {
+            pause(call, status).await?;
         }
     }
 }
@@ -207,8 +212,10 @@ pub(crate) async fn proclaim(
     request: ProclaimRequest,
 ) -> Result<HeaderResponse, Status> {
     let LeaderKey { key, rev, lease, .. } = request.leader.ok_or(NO_LEADER_KEY)?;
-    let result =
-        call.commit(if_created(&key, rev, put(&key, &request.value, lease)), false).await?;
+    // Without a lease, the key would outlive its owner.
+    let lease = (lease != 0).then_some(LeaseId(lease as u64));
+    let update = TxnOp::Update { key: key.to_vec(), value: Some(request.value.to_vec()), lease };
+    let result = call.commit(if_created(&key, rev, update), false).await?;
     result.succeeded.then(|| HeaderResponse { header: call.header(result.seq) }).ok_or(NOT_LEADER)
 }
 
@@ -216,17 +223,27 @@ pub(crate) async fn resign(
     call: &Call,
     request: ProclaimRequest,
 ) -> Result<HeaderResponse, Status> {
-    let result = call.commit(removal(&request.leader.ok_or(NO_LEADER_KEY)?), false).await?;
+    let LeaderKey { key, rev, .. } = request.leader.ok_or(NO_LEADER_KEY)?;
+    let result =
+        call.commit(if_created(&key, rev, TxnOp::Delete { key: key.to_vec() }), false).await?;
     Ok(HeaderResponse { header: call.header(result.seq) })
 }
 
-/// The oldest key at a revision; 0: now.
-async fn leader_at(call: &Call, name: &[u8], revision: i64) -> Result<LeaderResponse, Status> {
-    let mut found =
-        range::range(call, RangeRequest { revision, ..by_arrival(name, NO_ORDER, 1) }).await?;
-    let header =
-        if revision == 0 { found.header } else { call.header(SequenceNumber(revision as u64)) };
-    Ok(LeaderResponse { header, kv: found.kvs.pop() })
+/// The oldest key at the revision `at`; 0: now.
+async fn leader_at(call: &Call, name: &[u8], at: i64) -> Result<LeaderResponse, Status> {
+    let (key, at) = {
+        let found =
+            range::range(call, RangeRequest { revision: at, ..by_arrival(name, NO_ORDER, 1) })
+                .await?;
+        (
+            found.kvs.first().map(|kv| kv.key.clone()),
+            if at == 0 { revision(found.header.as_ref())? } else { at },
+        )
+    };
+    let header = call.header(SequenceNumber(at as u64));
+    let Some(key) = key else { return Ok(LeaderResponse { header, kv: None }) };
+    let value = RangeRequest { key, revision: at, serializable: true, ..RangeRequest::default() };
+    Ok(LeaderResponse { header, kv: range::range(call, value).await?.kvs.pop() })
 }
 
 pub(crate) async fn leader(call: &Call, request: QueueRequest) -> Result<LeaderResponse, Status> {
@@ -235,7 +252,7 @@ pub(crate) async fn leader(call: &Call, request: QueueRequest) -> Result<LeaderR
         .ok_or(NO_LEADER)
 }
 
-/// Sends each leader and each of its values. After an error, it continues with the present one.
+/// Sends every new leader and every new value. After a temporary error, it skips to the current leader.
 pub(crate) async fn observe(call: &Call) -> Result<(), Status> {
     let QueueRequest { name, .. } = call.message().await?.unwrap_or_default();
     let _held = call.hold(name.len());
@@ -251,11 +268,11 @@ pub(crate) async fn observe(call: &Call) -> Result<(), Status> {
                 call.send(&found);
             }
             let after = revision(found.header.as_ref())?;
-            drop(found);
-            next_change(call, bounds(&name), after).await
+            let range = found.kv.map_or_else(|| bounds(&name), |kv| only(&kv.key));
+            next_change(call, range, after).await
         };
         at = match step.await {
-            Ok(changed) => changed.unwrap_or(0),
+            Ok(changed) => changed,
             Err(status) => pause(call, status).await.map(|()| 0)?,
         };
     }

@@ -92,7 +92,7 @@ pub(crate) async fn authenticate(
         match call.commit(Txn::default(), false).await {
             _ if call.view().requires_login => {}
             Ok(_) => return Err(Status::AUTH_NOT_ENABLED),
-            // After the other error, a client would continue without a login.
+            // The node cannot tell whether logins are required. After `AUTH_NOT_ENABLED`, the client would continue without a login.
             Err(status) => return Err(Status { code: Code::Unavailable, ..status }),
         }
     }

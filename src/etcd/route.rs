@@ -89,7 +89,7 @@ impl Method {
         matches!(self, Self::Watch | Self::LeaseKeepAlive | Self::Snapshot | Self::Observe)
     }
 
-    /// Whether the call lasts until its client ends it, if need be.
+    /// Whether the call may wait without a time limit.
     pub const fn is_long(self) -> bool {
         self.is_stream() || matches!(self, Self::Lock | Self::Campaign)
     }

@@ -15,7 +15,7 @@ use beachdb_base::limits::{MAX_TOKEN_BYTES, MAX_USER_NAME_BYTES};
 
 /// How long a connection can log in with a token.
 const LIFETIME_S: u64 = 3_600;
-/// The node refuses it, because every password is text.
+/// A password that never matches, because valid passwords are UTF-8.
 const NO_PASSWORD: &[u8] = b"\xff";
 
 /// What the node contributes to the tokens of one user.

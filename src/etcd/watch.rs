@@ -28,7 +28,7 @@ use std::rc::Rc;
 /// Bytes of changes that one response has, unless one revision has more.
 const RESPONSE_BYTES: u32 = 256 << 10;
 /// The time between two progress notifications of an idle watch. Kubernetes needs 5 s. A missing leader is noticed after this time, too.
-const PROGRESS_MS: u32 = 5_000;
+pub(crate) const PROGRESS_MS: u32 = 5_000;
 /// How long a watch that needs neither waits at the node.
 pub(crate) const WAIT_MS: u32 = 60_000;
 /// The watch id of a response that concerns no single watch.
@@ -62,14 +62,13 @@ struct Watch {
     wanted: Wanted,
     /// When it has last sent something, if it wants progress notifications.
     sent_at: Option<Nanos>,
-    needs_leader: bool,
 }
 
-pub(crate) async fn stream(call: &Call, needs_leader: bool) -> Result<(), Status> {
+pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
     let stream = Rc::new(RefCell::new(Stream::default()));
     while let Some(request) = call.message::<WatchRequest>().await? {
         if let Some(create) = request.create_request {
-            match create_watch(call, &stream, &create, needs_leader).await {
+            match create_watch(call, &stream, &create).await {
                 Err(status) if status.code == Code::Unavailable => return Err(status),
                 Err(status) => {
                     call.send(&WatchResponse { created: true, ..canceled(call, NO_WATCH, &status) })
@@ -150,7 +149,6 @@ async fn create_watch(
     call: &Call,
     stream: &Rc<RefCell<Stream>>,
     request: &WatchCreateRequest,
-    needs_leader: bool,
 ) -> Result<(), Status> {
     let range = Rc::new(bounds(request)?);
     let last = call.view().last_seq;
@@ -178,16 +176,8 @@ async fn create_watch(
         ..WatchResponse::default()
     });
     let (wanted, sent_at) = (Wanted::of(request), request.progress_notify.then(|| call.now()));
-    let watch = Watch {
-        call: call.clone(),
-        stream: Rc::clone(stream),
-        id,
-        range,
-        next,
-        wanted,
-        sent_at,
-        needs_leader,
-    };
+    let watch =
+        Watch { call: call.clone(), stream: Rc::clone(stream), id, range, next, wanted, sent_at };
     let task = call.spawn(watch.run());
     stream.borrow_mut().add(call, id, task, next);
     Ok(())
@@ -286,7 +276,7 @@ impl Watch {
                         ..canceled(&self.call, self.id, &Status::OK)
                     };
                 }
-                Err(status) if status == Status::NO_LEADER && self.needs_leader => {
+                Err(status) if status == Status::NO_LEADER && self.call.needs_leader => {
                     self.call.leader().await?
                 }
                 // The next step does not wait, so it moves the cursor even without a leader. Otherwise the floor could pass it.
@@ -312,7 +302,7 @@ impl Watch {
         let is_urgent = self.pause_for_progress().await;
         let wait_ms = match () {
             () if is_urgent || !may_wait => 0,
-            () if self.sent_at.is_some() || self.needs_leader => PROGRESS_MS,
+            () if self.sent_at.is_some() || self.call.needs_leader => PROGRESS_MS,
             () => WAIT_MS,
         };
         let ask = Ask::Watch {

@@ -145,7 +145,7 @@ impl EtcdPort {
         self.held_bytes += self.calls.held_bytes() - before;
     }
 
-    /// The client has gone. Its calls end, and leave the queues of locks.
+    /// Cancels all calls after a disconnect, and tries to delete the keys of waiting Lock and Campaign calls.
     pub fn abandon(&mut self, now: Nanos, sink: &mut impl Sink) {
         self.calls.cancel_all();
         self.calls.run(now, &mut Node { sink, now });

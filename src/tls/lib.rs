@@ -89,7 +89,7 @@ pub struct Clients<'a> {
     pub ca: &'a Path,
     /// Their issuer must have a revocation list in this file, and must not have revoked them.
     pub crl: Option<&'a Path>,
-    /// They must be for this name. The server's own certificate must then be one for both sides of a connection.
+    /// The name that they must contain. If it is set, the server's own certificate must allow both serverAuth and clientAuth.
     pub name: Option<&'a str>,
 }
 

@@ -118,7 +118,7 @@ fn bad(why: &Bad) -> String {
         }
         Bad::Revoked => "is revoked".into(),
         Bad::UnknownRevocationStatus => {
-            "has an issuer without a revocation list in --tls-client-crl".into()
+            "cannot be checked: --tls-client-crl has no revocation list from its CA".into()
         }
         Bad::NotValidForName => "is for another name".into(),
         Bad::InvalidPurposeContext { required: ExtendedKeyPurpose::ClientAuth, .. } => {

@@ -7,8 +7,10 @@ use beachdb_base::text_reader::TextReader;
 use beachdb_env::{Disk, OpenMode};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::Path;
+use webpki::{BorrowedCertRevocationList, CertRevocationList};
 
 /// Largest file of certificates or keys; the list of a system's authorities is about 220 KiB. A longer one is refused.
 const MAX_PEM_BYTES: u64 = 4 << 20;
@@ -53,10 +55,19 @@ pub(super) fn read_revocations(
     }
     let found: Result<Vec<_>, _> =
         CertificateRevocationListDer::pem_slice_iter(&as_text(path, &bytes)?).collect();
-    found
-        .ok()
-        .filter(|found| !found.is_empty())
-        .ok_or_else(|| bad(path, &"the file contains no intact revocation list in PEM or DER"))
+    let found = found.ok().filter(|found| !found.is_empty());
+    let found = found
+        .ok_or_else(|| bad(path, &"the file contains no intact revocation list in PEM or DER"))?;
+    // Only the first list of an issuer would count. A list that cannot be parsed is refused later.
+    let parsed = found.iter().filter_map(|list| BorrowedCertRevocationList::from_der(list).ok());
+    let mut issuers = BTreeSet::new();
+    if !parsed.map(CertRevocationList::from).all(|list| issuers.insert(list.issuer().to_vec())) {
+        return Err(bad(
+            path,
+            &"the file contains two lists of CAs with the same subject: keep only the newest one",
+        ));
+    }
+    Ok(found)
 }
 
 fn read_bytes(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, TlsError> {

@@ -116,11 +116,9 @@ fn revoked_client_is_refused_and_others_are_accepted() {
     for file in [list.der().to_vec(), list.pem().unwrap().into_bytes()] {
         disk.write_file("/crl", &file);
         let server = ServerTls::load(&disk, &identity("beach"), Some(clients)).unwrap();
-        for (serial, issuer, refusal) in [
-            (1, &listed, ""),
-            (2, &listed, "is revoked"),
-            (1, &unlisted, "without a revocation list"),
-        ] {
+        for (serial, issuer, refusal) in
+            [(1, &listed, ""), (2, &listed, "is revoked"), (1, &unlisted, "no revocation list")]
+        {
             let (mut params, key, own) =
                 (CertificateParams::default(), KeyPair::generate().unwrap(), identity("own"));
             params.serial_number = Some(serial.into());
@@ -137,6 +135,13 @@ fn revoked_client_is_refused_and_others_are_accepted() {
             assert!(error.as_ref().is_none_or(|error| error.contains(refusal)), "{error:?}");
         }
     }
+    disk.write_file("/crl", list.pem().unwrap().repeat(2).as_bytes());
+    assert!(
+        ServerTls::load(&disk, &identity("beach"), Some(clients))
+            .unwrap_err()
+            .to_string()
+            .contains("two lists")
+    );
     disk.write_file("/crl", listed.pem().as_bytes());
     assert!(
         ServerTls::load(&disk, &identity("beach"), Some(clients))

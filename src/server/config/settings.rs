@@ -144,9 +144,8 @@ settings! {
     TLS_CLIENT_CA: PathBuf = { name: "tls-client-ca",
         help: "Accept only clients with a certificate from a certificate authority (CA) in this PEM file", ..FILE }
     TLS_CLIENT_CRL: PathBuf = { name: "tls-client-crl",
-        help: "Refuse the client certificates that the revocation lists (CRLs) in this PEM or DER file name. Each CA that issues client \
-               certificates needs a list",
-        manual: "Refuse the client certificates that the [revocation lists](security.md#certificates) in this PEM or DER file name", ..FILE }
+        help: "Refuse revoked client certificates. This PEM or DER file contains one revocation list (CRL) from each CA that issues them",
+        manual: "Refuse [revoked client certificates](security.md#certificates). This PEM or DER file contains the revocation lists", ..FILE }
     PEER_TLS_CERT: PathBuf = { name: "peer-tls-cert",
         help: "Use TLS between nodes, with the certificate chain in this PEM file. Either all nodes use TLS, or none do. If the \
                certificate has an extendedKeyUsage, it must include serverAuth and clientAuth, because each node is both server and client",

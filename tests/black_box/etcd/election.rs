@@ -2,6 +2,7 @@
 
 use super::json::{Http, b64, start, text};
 use crate::common::wait_until;
+use beachdb::proto::{Request, Response};
 use serde_json::{Value, json};
 
 fn lease(http: &mut Http) -> Value {
@@ -11,7 +12,7 @@ fn lease(http: &mut Http) -> Value {
 fn wait_for_queue(http: &mut Http, length: u64) {
     let queue = json!({"key": b64("q/"), "range_end": b64("q0"), "count_only": true});
     wait_until("the queue has this length", || {
-        http.ok("kv/range", &queue)["count"] == length.to_string()
+        http.ok("kv/range", &queue)["count"].as_str() == Some(&length.to_string())
     });
 }
 
@@ -57,9 +58,11 @@ fn etcd_election_shows_each_leader_and_refuses_an_old_one() {
     let mut second = Http::connect(daemon.listen);
     second.begin("election/campaign", &json!({"name": b64("q"), "value": b64("four")}));
     wait_for_queue(&mut http, 2);
-    for value in ["two", "three"] {
-        http.ok("election/proclaim", &json!({"leader": first, "value": b64(value)}));
+    let without_lease = json!({"key": first["key"], "rev": first["rev"]});
+    for (leader, value) in [(&first, "two"), (&without_lease, "three")] {
+        http.ok("election/proclaim", &json!({"leader": leader, "value": b64(value)}));
     }
+    assert_eq!(http.ok("election/leader", &name)["kv"]["lease"], first["lease"]);
     assert_eq!(text(&http.ok("election/leader", &name)["kv"]["value"]), "three");
     http.ok("election/resign", &json!({"leader": first}));
     assert_eq!(second.finish().0, 200);
@@ -71,4 +74,33 @@ fn etcd_election_shows_each_leader_and_refuses_an_old_one() {
         [(); 4].map(|()| text(&observer.next()["kv"]["value"])),
         ["one", "two", "three", "four"]
     );
+}
+
+/// Guarantee: E8
+#[test]
+fn etcd_canceled_waiter_on_a_paused_node_does_not_release_the_lock_of_its_retry() {
+    let cluster = crate::common::cluster::Cluster::start_patient(3);
+    let (leader, paused) = (cluster.node(cluster.leader()), cluster.node(cluster.follower()));
+    let mut http = Http::connect(leader.listen);
+    let held = http.ok("lock/lock", &json!({"name": b64("q")}));
+    let request = json!({"name": b64("q"), "lease": lease(&mut http)});
+    let mut waiter = Http::connect(paused.listen);
+    waiter.begin("lock/lock", &request);
+    let daemon = paused.daemon.as_ref().expect("it runs");
+    let watches = || match paused.connect().ask(&Request::Stats).response {
+        Response::Stats(json) => {
+            serde_json::from_str::<Value>(&json).expect("JSON")["reads"]["watches"].take()
+        }
+        other => panic!("{other:?}"),
+    };
+    wait_until("it waits", || watches() == 1);
+    daemon.signal("STOP");
+    drop(waiter);
+    http.ok("lock/unlock", &json!({"key": held["key"]}));
+    let taken = http.ok("lock/lock", &request);
+    daemon.signal("CONT");
+    // Its write follows the withdrawal of the waiter.
+    wait_until("the waiter is gone", || watches() == 0);
+    Http::connect(paused.listen).put("other", "v");
+    assert_eq!(http.ok("kv/range", &json!({"key": taken["key"]}))["count"], "1");
 }

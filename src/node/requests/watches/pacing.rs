@@ -53,7 +53,7 @@ impl Pacing {
     fn is_free(&mut self, KeyRange { start, end }: &KeyRange, newest: SequenceNumber) -> bool {
         let [start, end] =
             [start, end.as_deref().unwrap_or_default()].map(|key| u64::from(checksum::crc32c(key)));
-        let fingerprint = newest.0 ^ start ^ end << 32;
+        let fingerprint = newest.0 ^ start ^ end.rotate_right(8);
         let (counted, replies) = self.replies.entry(fingerprint % COUNTED_CHANGES).or_default();
         let earlier = if *counted == fingerprint { *replies } else { 0 };
         (*counted, *replies) = (fingerprint, earlier.saturating_add(1));

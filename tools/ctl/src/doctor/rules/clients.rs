@@ -26,7 +26,7 @@ fn explain(cause: &str, user: &str) -> (&'static str, String) {
         "certificate_not_valid_yet" => ("its certificate is not valid yet", "compare the clock of the node with that of the CA".into()),
         "certificate_untrusted" => (
             "the node does not trust its certificate",
-            "give the client a certificate with the usage clientAuth, signed by a CA in the node's --tls-client-ca".into(),
+            "give the client a certificate with the usage clientAuth, signed by a CA in the node's --tls-client-ca, and not revoked".into(),
         ),
         "no_certificate" => ("it has sent no certificate", "give the client one (beachctl --tls-cert and --tls-key)".into()),
         "login_ended" => ("its user was deleted, or got a new token", "restart the client with the current token, or stop it".into()),
