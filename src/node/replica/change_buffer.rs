@@ -17,13 +17,15 @@
 use beachdb_base::batch::{BatchRef, Op, WriteBatch};
 use beachdb_base::change::{Change, ChangeKind, Changes, ChangesOf};
 use beachdb_base::{KeyVersion, SequenceNumber, txn};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
 /// A part ends when it has this many operations or bytes.
 const PART_OPS: usize = 128;
 const PART_BYTES: usize = 32 << 10;
+/// The keys and values of transactions are copied into shared blocks, up to this size.
+const SHARED_BYTES: usize = 1 << 10;
 /// What an entry counts in addition to its bytes.
 const ENTRY_BYTES: usize = 96;
 /// The limit until a watch has needed an older change. Watches that keep up need less.
@@ -43,7 +45,25 @@ enum Source {
     /// The i-th operation has the i-th sequence number.
     Batch(Bytes),
     /// All have the same sequence number.
-    Txn(Vec<Change>),
+    Txn(TxnChanges),
+}
+
+/// Most transactions have one change, which needs no allocation here.
+#[derive(Debug)]
+enum TxnChanges {
+    One(Change),
+    Many(Vec<Change>),
+}
+
+impl std::ops::Deref for TxnChanges {
+    type Target = [Change];
+
+    fn deref(&self) -> &[Change] {
+        match self {
+            Self::One(change) => std::slice::from_ref(change),
+            Self::Many(changes) => changes,
+        }
+    }
 }
 
 /// See the module.
@@ -59,6 +79,8 @@ pub(crate) struct ChangeBuffer {
     /// The part that is being filled, and the sequence number of its first operation. Readers do not see it yet.
     part: WriteBatch,
     part_from: SequenceNumber,
+    /// The unused rest of the last shared block.
+    block: BytesMut,
 }
 
 impl ChangeBuffer {
@@ -67,7 +89,17 @@ impl ChangeBuffer {
         let (from, through) = (SequenceNumber::ZERO, SequenceNumber::ZERO);
         let (entries, part) = (VecDeque::new(), WriteBatch::new());
         let limit_bytes = max_bytes.min(FIRST_LIMIT_BYTES);
-        Self { max_bytes, limit_bytes, entries, bytes: 0, from, through, part, part_from: from }
+        Self {
+            max_bytes,
+            limit_bytes,
+            entries,
+            bytes: 0,
+            from,
+            through,
+            part,
+            part_from: from,
+            block: BytesMut::new(),
+        }
     }
 
     /// From now on, the buffer keeps as many changes as it may.
@@ -129,15 +161,30 @@ impl ChangeBuffer {
     /// A transaction was applied, or a lease has ended.
     pub fn add_txn(&mut self, seq: SequenceNumber, changes: Vec<(Vec<u8>, txn::Change)>) {
         self.end_part();
-        let changes = changes.into_iter().map(|(key, change)| match change {
+        let mut changes = changes.into_iter().map(|(key, change)| match change {
             txn::Change::Put { value, before, lease } => {
-                Change::put(key.into(), KeyVersion::next(before, seq, lease), value.into())
+                Change::put(self.keep(key), KeyVersion::next(before, seq, lease), self.keep(value))
             }
-            txn::Change::Delete => Change { seq, key: key.into(), kind: ChangeKind::Delete },
+            txn::Change::Delete => Change { seq, key: self.keep(key), kind: ChangeKind::Delete },
         });
-        let changes: Vec<Change> = changes.collect();
+        let changes = match changes.len() {
+            1 => TxnChanges::One(changes.next().expect("there is one")),
+            _ => TxnChanges::Many(changes.collect()),
+        };
         let bytes = changes.iter().map(Change::size).sum();
         self.add(Entry { first: seq, last: seq, bytes, source: Source::Txn(changes) });
+    }
+
+    /// A small allocation that is freed now is reused while it is still in the processor's cache.
+    fn keep(&mut self, bytes: Vec<u8>) -> Bytes {
+        if bytes.len() > SHARED_BYTES {
+            return bytes.into();
+        }
+        if self.block.capacity() < bytes.len() {
+            self.block = BytesMut::with_capacity(PART_BYTES);
+        }
+        self.block.extend_from_slice(&bytes);
+        self.block.split().freeze()
     }
 
     fn add(&mut self, entry: Entry) {
@@ -236,7 +283,7 @@ impl ChangeBuffer {
                     }
                 }
                 Source::Txn(changes) => {
-                    for change in changes {
+                    for change in changes.iter() {
                         if each(entry.first, &change.key, None).is_break() {
                             return;
                         }
