@@ -216,6 +216,46 @@ fn the_members_are_changed_although_every_answer_is_lost() {
     wait("three members", || roles(&cluster.members()).len() == 3);
 }
 
+/// A relay to `to` that closes its first `lost` connections without a reply.
+fn closing_at_first(lost: usize, to: SocketAddr) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    std::thread::spawn(move || {
+        for (count, near) in listener.incoming().flatten().take(32).enumerate() {
+            if count < lost {
+                near.shutdown(std::net::Shutdown::Write).unwrap();
+                _ = io::copy(&mut &near, &mut io::sink());
+                continue;
+            }
+            let far = TcpStream::connect(to).unwrap();
+            let back = (far.try_clone().unwrap(), near.try_clone().unwrap());
+            for (mut from, mut to) in [(near, far), back] {
+                std::thread::spawn(move || io::copy(&mut from, &mut to));
+            }
+        }
+    });
+    address
+}
+
+#[test]
+fn a_node_is_added_although_the_first_probes_of_it_are_cut() {
+    let cluster = Cluster::start();
+    let mut fourth = Node::new(cluster.directory.path(), 4);
+    fourth.start(&["--join"]);
+    let at = fourth.listen.to_string();
+    wait("the new node", || {
+        Cluster::ctl_at(&at, &["--json", "status"]).stdout.contains("member add")
+    });
+    cluster.leader();
+    let add_behind = |lost| {
+        cluster.ctl(&["member", "add", &format!("4={}", closing_at_first(lost, fourth.peer))])
+    };
+    let never = add_behind(usize::MAX);
+    assert!(never.code == Some(1) && never.stderr.contains("closed the connection"), "{never:?}");
+    add_behind(2).ok();
+    assert!(roles(&cluster.members()).contains(&(4, "learner".to_owned())));
+}
+
 #[test]
 fn a_wiped_node_is_replaced_by_one_command_and_one_that_is_only_down_is_not() {
     let mut cluster = Cluster::start();
