@@ -2,12 +2,14 @@
 //! their users, and write on.
 
 use crate::common::cluster::Cluster;
-use crate::common::{Daemon, PATIENCE, program, refused};
+use crate::common::{Daemon, PATIENCE, program, refused, wait_until};
+use crate::etcd::json::{Http, b64};
 use beachdb::base::NodeId;
 use beachdb::base::access::Token;
 use beachdb::client::{AdminRequest, Client, ClientError, ClientOptions, Login, ScanOptions};
 use beachdb::engine::{Db, DbOptions};
 use beachdb::proto::{ErrorCode, text};
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
@@ -36,6 +38,14 @@ impl Release {
         let all: Vec<Self> = archives.map(|archive| Self::unpack(&archive)).collect();
         assert!(!all.is_empty(), "nothing is kept in {kept}");
         all
+    }
+
+    /// Copies of those that have this directory.
+    fn with(name: &str) -> Vec<Self> {
+        let some: Vec<Self> =
+            Self::all().into_iter().filter(|one| one.path(name).exists()).collect();
+        assert!(!some.is_empty(), "no release has {name}");
+        some
     }
 
     fn unpack(archive: &Path) -> Self {
@@ -67,6 +77,27 @@ impl Release {
         let mut all = self.contents();
         all.remove(LAST);
         all
+    }
+
+    /// Restores a checkpoint as the cluster `new`, and returns its data directory.
+    fn restore(&self, checkpoint: &str) -> PathBuf {
+        let data = self.path("restored");
+        let mut restore = program(env!("CARGO_BIN_EXE_beachd"));
+        restore.args(["restore", "--no-start", "--cluster-id", "new", "--data-dir"]).arg(&data);
+        let restored = restore.arg("--from").arg(self.path(checkpoint)).output().expect("it runs");
+        assert!(restored.status.success(), "{}", String::from_utf8_lossy(&restored.stderr));
+        data
+    }
+
+    /// The calls that the release answered on the node with a history: path, request, and response.
+    fn calls(&self) -> Vec<(String, Value, Value)> {
+        let calls = fs::read_to_string(self.path("history.calls")).expect("kept");
+        let json = |text| serde_json::from_str(text).expect("JSON");
+        let call = |line| match str::split(line, '\t').collect::<Vec<_>>()[..] {
+            [path, request, response] => (path.to_owned(), json(request), json(response)),
+            _ => panic!("{line}"),
+        };
+        calls.lines().map(call).collect()
     }
 
     fn login(&self, user: &str) -> Option<Login> {
@@ -125,13 +156,7 @@ fn released_node_serves_its_data_to_its_users() {
 #[test]
 fn released_checkpoint_becomes_a_node() {
     for release in Release::all() {
-        let data = release.path("restored");
-        let mut restore = program(env!("CARGO_BIN_EXE_beachd"));
-        restore.args(["restore", "--no-start", "--cluster-id", "new", "--data-dir"]).arg(&data);
-        let restored = restore.arg("--from").arg(release.path("checkpoint")).output();
-        let restored = restored.expect("it runs");
-        assert!(restored.status.success(), "{}", String::from_utf8_lossy(&restored.stderr));
-        let daemon = Daemon::start(&data, &["--cluster-id", "new"]);
+        let daemon = Daemon::start(&release.restore("checkpoint"), &["--cluster-id", "new"]);
         let mut client = client(daemon.listen, release.login("root")).expect("a user");
         assert_same(&dump(&mut client), &release.contents_before());
         client.put(b"after", b"it").expect("a put");
@@ -201,6 +226,82 @@ fn released_embedded_database_has_its_data() {
             expected.insert(b"visits".to_vec(), visit.into());
             assert_eq!(contents(&db), expected);
             db.close().expect("closed");
+        }
+    }
+}
+
+fn assert_same_response(http: &mut Http, (path, request, expected): &(String, Value, Value)) {
+    let [found, expected] = [http.ok(path, request), expected.clone()].map(|mut response| {
+        // The term and the remaining time of a lease change.
+        response
+            .as_object_mut()
+            .expect("an object")
+            .retain(|name, _| name != "header" && name != "TTL");
+        response
+    });
+    assert_eq!(found, expected, "{path} {request}");
+}
+
+/// Guarantee: B10
+#[test]
+fn released_history_leases_and_roles_are_kept() {
+    for release in Release::with("history") {
+        let calls = release.calls();
+        assert!(calls.len() > 20, "{} calls", calls.len());
+        let daemon = Daemon::start(&release.path("history"), &[]);
+        let mut http = Http::connect(daemon.listen);
+        calls.iter().for_each(|call| assert_same_response(&mut http, call));
+        for (lease, name) in [(1, "flushed"), (2, "logged")] {
+            let token = Token::parse(&format!("password-of-{name}")).expect("a token");
+            client(daemon.listen, Some(Login { user: name.to_owned(), token })).expect("a login");
+            http.ok("lease/revoke", &json!({"ID": lease}));
+            let leased = http.ok("kv/range", &json!({"key": b64(&format!("{name}/leased"))}));
+            assert_eq!(leased["kvs"], Value::Null, "the key ends with its lease");
+        }
+    }
+}
+
+/// Guarantee: B10
+#[test]
+fn released_checkpoint_has_leases_and_roles() {
+    for release in Release::with("history-checkpoint") {
+        let daemon =
+            Daemon::start(&release.restore("history-checkpoint"), &["--cluster-id", "new"]);
+        let mut calls = release.calls();
+        let last_range = calls.iter().rposition(|(path, ..)| path == "kv/range").expect("a range");
+        // A restored cluster has no older revisions.
+        calls[last_range].1["revision"] = 0.into();
+        let mut http = Http::connect(daemon.listen);
+        calls[last_range..].iter().for_each(|call| assert_same_response(&mut http, call));
+    }
+}
+
+/// Guarantee: B10
+#[test]
+fn released_split_node_serves_its_regions() {
+    for release in Release::with("split") {
+        let data = release.path("split");
+        let moved = fs::read_to_string(data.join("regions/2/IDENTITY")).expect("kept");
+        assert!(moved.starts_with("beachdb-identity 3\n"), "{moved}");
+        let daemon = Daemon::start(&data, &["--cluster-id", "shore"]);
+        // The stored map has the addresses of the release's run, so the log names the child's.
+        let mut child = None;
+        wait_until("the child", || {
+            let log = daemon.log();
+            let line = log.lines().find(|line| line.contains("regions: ready"));
+            child =
+                line.and_then(|line| line.split("listen=").nth(1)?.split(' ').next()?.parse().ok());
+            child.is_some()
+        });
+        for (at, keys) in
+            [(daemon.listen, ["anchor", "buoy"]), (child.expect("ready"), ["mast", "net"])]
+        {
+            let mut client = client(at, None).expect("it listens");
+            for (key, value) in keys.into_iter().zip(["before the split", "after the split"]) {
+                let found = client.get(key.as_bytes()).expect("a get");
+                assert_eq!(found.expect("it exists").value, value.as_bytes(), "{key}");
+                client.put(key.as_bytes(), b"again").expect("a put");
+            }
         }
     }
 }

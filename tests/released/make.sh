@@ -24,7 +24,7 @@ declare -a pids
 start() { # DIR PORT SETTING…: waits until the node answers
   local dir=$1 port=$2; shift 2
   "$BIN/beachd" --data-dir "$dir" --listen "127.0.0.1:$port" --peer-listen "127.0.0.1:$((port + 1))" --http "127.0.0.1:$((port + 2))" \
-    --memtable-size 1MiB --segment-size 32MiB "$@" > "${dir##*/}.out" 2>> "${dir##*/}.log" &
+    --memtable-size "${memtable:-1MiB}" --segment-size 32MiB "$@" > "${dir##*/}.out" 2>> "${dir##*/}.log" &
   pids[port]=$!
 }
 ready() { # PORT…
@@ -92,6 +92,48 @@ rm -r kept/member-3/damaged-*
 "$BIN/embedded" kept/embedded >> said
 "$BIN/embedded" kept/embedded >> said
 strace -f -o /dev/null -e inject=sync_file_range:signal=SIGKILL:when=1 "$BIN/embedded" kept/embedded >> said || true
+
+# One node with old versions, leases, roles, and an alarm. The first half is in tables, and the second half only in the log.
+call() { curl -sf "127.0.0.1:7400/v3/$1" -d "$2"; } # PATH REQUEST
+keep() { printf '%s\t%s\t%s\n' "$1" "$2" "$(call "$1" "$2")" >> kept/history.calls; }
+etcd() { etcdctl --endpoints 127.0.0.1:7400 "$@" >> said; }
+features() { # NAME LEASE
+  call lease/grant "{\"ID\": $2, \"TTL\": 86400}" >> said
+  etcd put "$1/changed" first; etcd put "$1/changed" second
+  etcd put "$1/deleted" first; etcd del "$1/deleted"
+  etcd put "$1/leased" held --lease "$2"
+  etcd user add "$1:password-of-$1"; etcd role add "$1"; etcd user grant-role "$1" "$1"
+  etcd role grant-permission "$1" readwrite --prefix "$1/"
+}
+at=127.0.0.1:7400
+start kept/history 7400; ready 7400
+features flushed 1
+ctl compact
+until "$BIN/beachctl" --json stats | grep -q '"compaction_asked_for":false'; do sleep 0.1; done
+features logged 2
+call maintenance/alarm '{"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": 7}' >> said
+last=$(call kv/range '{"key": "AA=="}' | grep -oP '"revision":"\K[0-9]+')
+for revision in $(seq 2 "$last"); do keep kv/range "{\"key\": \"AA==\", \"range_end\": \"AA==\", \"revision\": $revision}"; done
+for lease in 1 2; do keep lease/timetolive "{\"ID\": $lease, \"keys\": true}"; done
+for name in flushed logged; do keep auth/user/get "{\"name\": \"$name\"}"; keep auth/role/get "{\"role\": \"$name\"}"; done
+keep maintenance/alarm '{}'
+crash 7400
+cp -r --sparse=always kept/history copy # a checkpoint flushes the log
+start copy 7400; ready 7400
+ctl checkpoint "$WORK/kept/history-checkpoint"
+crash 7400
+rm -r copy
+
+# One node after two splits. Region 2 has moved to another node, and region 3 is still here.
+memtable=4MiB start kept/split 7400 --cluster-id shore; ready 7400
+ctl put anchor 'before the split'; ctl put mast 'before the split'
+ctl region split y
+start other 8500 --node-id 2 --cluster-id shore.2 --join
+until curl -s 127.0.0.1:8502/readyz > /dev/null; do sleep 0.1; done
+ctl region move 2 --from 1 --to 2 --peer 127.0.0.1:8501
+ctl region split m
+ctl put buoy 'after the split'; ctl put net 'after the split'
+crash 7400 8500
 
 for current in kept/*/engine/CURRENT; do
   echo "$current"; "$BIN/manifest_dump" "${current%/*}" | sed -n '/^  state after/,$p' | cut -c1-150
