@@ -13,6 +13,10 @@
 //! # Ok::<(), beachdb::engine::DbError>(())
 //! ```
 //!
+//! The other modules are the parts of the server. [`wal`] and [`sstable`] read and write the files,
+//! [`raft`] and [`raft_log`] replicate the log, [`node`] executes requests, and [`server`] and
+//! [`tls`] serve the connections.
+//!
 //! Each module is a crate of its own (`beachdb-engine`, `beachdb-client`, …). A program that needs only one of them builds
 //! faster if it depends on that crate.
 
@@ -20,4 +24,11 @@ pub use beachdb_base::{self as base, VERSION, limits};
 pub use beachdb_client as client;
 pub use beachdb_engine as engine;
 pub use beachdb_env as env;
+pub use beachdb_node as node;
 pub use beachdb_proto as proto;
+pub use beachdb_raft as raft;
+pub use beachdb_raft_log as raft_log;
+pub use beachdb_server as server;
+pub use beachdb_sstable as sstable;
+pub use beachdb_tls as tls;
+pub use beachdb_wal as wal;

@@ -7,8 +7,8 @@ use std::path::Path;
 /// The machine and the program.
 #[derive(Clone, Debug, Serialize)]
 pub struct Environment {
-    /// The commit that this program was built from, with `-dirty` if its sources had changes. `unknown` if it was built outside a repository or
-    /// without optimization.
+    /// The commit that this program was built from, with `-dirty` if the sources of a release build
+    /// had changes. `unknown` if it was built outside a repository.
     pub commit: String,
     /// The processor.
     pub cpu: String,
@@ -42,7 +42,7 @@ impl Environment {
         let kib: u64 =
             meminfo.split_ascii_whitespace().next().and_then(|n| n.parse().ok()).unwrap_or(0);
         Self {
-            commit: env!("BEACH_COMMIT").to_owned(),
+            commit: beachdb_version::COMMIT.unwrap_or("unknown").to_owned(),
             cpu: field(&cpuinfo, "model name"),
             cores: cpuinfo.lines().filter(|l| l.starts_with("processor")).count(),
             kernel: file("/proc/sys/kernel/osrelease").trim().to_owned(),

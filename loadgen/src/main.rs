@@ -104,7 +104,7 @@ and no invalid or interrupted run. The runs must also have the same settings: wo
 #[derive(Parser)]
 #[command(
     name = "beach-loadgen",
-    version,
+    version = beachdb_version::TEXT,
     about = "Benchmark BeachDB, Redis, or etcd over the network",
     long_about = ABOUT,
     after_help = format!("{NOTES}\n\n{NOTATION}"),

@@ -85,7 +85,7 @@ Exit codes: 0 stopped by SIGTERM or SIGINT, 1 failed, 2 usage error.";
 #[derive(clap::Parser, Debug, Default)]
 #[command(
     name = "beachd",
-    version,
+    version = beachdb_version::TEXT,
     about = "The BeachDB daemon: a durable key-value database over TCP",
     after_help = format!("{EXAMPLES}\n\n{}", beachdb_base::units::NOTATION),
     args_conflicts_with_subcommands = true

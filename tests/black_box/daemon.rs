@@ -408,7 +408,14 @@ fn help_and_version_exit_0_and_help_has_examples_and_honest_words() {
     for part in ["Examples:", "--data-dir", "BEACHD_DATA_DIR", "--initial-cluster", "Exit codes"] {
         assert!(help.contains(part), "{part} in\n{help}");
     }
-    assert!(run("--version").starts_with("beachd "));
+    let mut git = std::process::Command::new("git");
+    git.args(["rev-parse", "--short=12", "HEAD"]).current_dir(env!("CARGO_MANIFEST_DIR"));
+    let commit = match git.output().ok().filter(|head| head.status.success()) {
+        Some(head) => format!(" ({}", String::from_utf8_lossy(&head.stdout).trim()),
+        None => "\n".to_owned(),
+    };
+    let version = run("--version");
+    assert!(version.starts_with(&format!("beachd {}{commit}", beachdb::VERSION)), "{version}");
 }
 
 #[test]

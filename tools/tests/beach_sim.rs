@@ -53,7 +53,7 @@ fn help_has_examples_and_version_says_one() {
     }
     assert!(sim(&["--help"]).stdout.contains("beach-sim run --seed 7"));
     let version = sim(&["--version"]);
-    assert_eq!(version.stdout, format!("beach-sim {}\n", beachdb_base::VERSION));
+    assert_eq!(version.stdout, format!("beach-sim {}\n", beachdb_version::TEXT));
 }
 
 #[test]

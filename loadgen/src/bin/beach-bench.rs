@@ -56,7 +56,7 @@ const FILES: &str = "Files";
 #[derive(Parser)]
 #[command(
     name = "beach-bench",
-    version,
+    version = beachdb_version::TEXT,
     about = "Benchmark the storage engine without a server, and measure the limits of this machine",
     long_about = ABOUT,
     after_help = NOTES,

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// Command-line client for BeachDB.
 #[derive(Parser, Debug)]
-#[command(name = "beachctl", version = beachdb_base::VERSION, help_template = help::template(), after_help = help::overview())]
+#[command(name = "beachctl", version = beachdb_version::TEXT, help_template = help::template(), after_help = help::overview())]
 pub struct Args {
     /// Options of all commands.
     #[command(flatten)]

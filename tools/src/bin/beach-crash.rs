@@ -50,7 +50,7 @@ Exit codes:
 
 /// Kill BeachDB during writes, restart it, and check that no acknowledged write is lost.
 #[derive(Parser)]
-#[command(name = "beach-crash", version = beachdb_base::VERSION, after_help = EXAMPLES)]
+#[command(name = "beach-crash", version = beachdb_version::TEXT, after_help = EXAMPLES)]
 struct Cli {
     /// Enable this planted bug in the database
     #[cfg(beach_planted)]

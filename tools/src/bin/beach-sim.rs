@@ -37,7 +37,7 @@ Exit codes:
 
 /// Test BeachDB clusters in a deterministic simulation with injected faults.
 #[derive(Parser)]
-#[command(name = "beach-sim", version = beachdb_base::VERSION, after_help = EXAMPLES)]
+#[command(name = "beach-sim", version = beachdb_version::TEXT, after_help = EXAMPLES)]
 struct Cli {
     #[command(subcommand)]
     command: Command,

@@ -22,7 +22,7 @@ use std::process::ExitCode;
 
 /// Print and verify a BeachDB manifest: its version edits, and the resulting tables.
 #[derive(Parser)]
-#[command(name = "manifest_dump", version = beachdb_base::VERSION, after_help = "\
+#[command(name = "manifest_dump", version = beachdb_version::TEXT, after_help = "\
 Examples:
   manifest_dump beachd-data                    print the current manifest of a node
   manifest_dump --tree beachd-data             print how the levels changed over time

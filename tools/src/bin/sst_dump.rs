@@ -23,7 +23,7 @@ const VALUE_SHOWN_BYTES: usize = 64;
 
 /// Print and verify BeachDB's sorted tables (*.sst).
 #[derive(Parser)]
-#[command(name = "sst_dump", version = beachdb_base::VERSION, after_help = "\
+#[command(name = "sst_dump", version = beachdb_version::TEXT, after_help = "\
 Examples:
   sst_dump beachd-data/engine/0000000000000001.sst
   sst_dump --entries beachd-data/engine/*.sst

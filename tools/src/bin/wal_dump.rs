@@ -32,7 +32,7 @@ const VALUE_SHOWN_BYTES: usize = 64;
 
 /// Print and verify BeachDB's write-ahead logs (*.wal) and Raft logs (*.rlog).
 #[derive(Parser)]
-#[command(name = "wal_dump", version = beachdb_base::VERSION, after_help = "\
+#[command(name = "wal_dump", version = beachdb_version::TEXT, after_help = "\
 Examples:
   wal_dump beachd-data                    print the Raft log of a node
   wal_dump --decode beachd-data/raft/0000000000000001.rlog

@@ -1,0 +1,12 @@
+//! The version and the commit of the programs.
+//!
+//! Each commit changes this crate, so cargo compiles all crates that use it again. Only the crates
+//! that define a command line depend on it. The others use `beachdb_base::VERSION`.
+
+/// The commit of this build, if it was built in a git checkout. In a release build, it ends with
+/// `-dirty` if a source file has uncommitted changes.
+pub const COMMIT: Option<&str> = option_env!("BEACH_COMMIT");
+
+/// What `--version` prints after the program's name: `0.2.0 (1f0c2d9e8a7b)`, or only `0.2.0` if the
+/// commit is unknown.
+pub const TEXT: &str = env!("BEACH_VERSION_TEXT");
