@@ -92,6 +92,11 @@ pub(crate) async fn move_leader(
 
 /// A checksum of all keys, values, and versions at a revision. It is equal on all nodes, and differs from etcd's.
 pub(crate) async fn hash(call: &Call, request: HashKvRequest) -> Result<HashKvResponse, Status> {
+    if call.view().has_other_regions {
+        let message = "the keys are split into regions, and a hash would cover only those of \
+            region 1; use beachctl verify, which checks the files of all regions";
+        return Err(Status::own(Code::FailedPrecondition, message));
+    }
     check_kept(call, request.revision)?;
     let at = if request.revision > 0 {
         SequenceNumber(request.revision as u64)

@@ -296,6 +296,15 @@ pub(crate) async fn range(call: &Call, request: RangeRequest) -> Result<RangeRes
         Err(status) if status == Status::COMPACTED && call.view().floor == Some(FIRST_CHANGE) => {
             read.page(call, true).await?
         }
+        // `etcdctl endpoint health` reads this key, which a split has moved. It takes a denial for
+        // health, so the quorum is checked first.
+        Err(status)
+            if status.code == Code::FailedPrecondition
+                && read.keys == (b"health".to_vec(), None) =>
+        {
+            call.commit(Txn::default(), request.serializable).await?;
+            return Err(Status::PERMISSION_DENIED);
+        }
         result => result?,
     };
     found.count = found.count.or(known);

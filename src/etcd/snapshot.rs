@@ -49,6 +49,11 @@ struct Download {
 pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
     // Only an admin may list the users, and only an admin sees all leases.
     call.ask(Ask::Other(Request::Users)).await?;
+    if call.view().has_other_regions {
+        let message = "the keys are split into regions, and a snapshot would contain only those \
+            of region 1; use beachctl checkpoint, which saves all regions";
+        return Err(Status::own(Code::FailedPrecondition, message));
+    }
     // Without a history, the node would drop this revision during the download.
     watch::history_floor(call, Rc::default()).await?;
     let revision = call.commit(Txn::default(), false).await?.seq;
