@@ -9,6 +9,9 @@
 //!
 //! Invariant: no key of the child was last written by a transaction, because versions, leases, and etcd's revisions stay with the
 //! parent. The search reads a snapshot. Apply reports the transactions after it, and the leader reads the rest of its log.
+//!
+//! The search runs backwards, so that a refusal names the last such key: a split after it passes.
+//! Only admins can split, and they may read all keys.
 
 use crate::Action;
 use crate::cluster::Cluster;
@@ -30,12 +33,12 @@ use beachdb_base::{
     Term,
 };
 use beachdb_env::{Completion, IoResult, JobId, Lane};
-use beachdb_proto::{Effect, ErrorCode, Opcode, Response};
+use beachdb_proto::{Effect, ErrorCode, Opcode, Response, text};
 use beachdb_raft as raft;
 use beachdb_raft::{LogStore, Role};
 
-const TXN_KEYS: &str = "a transaction or the etcd API has written a key in the range that would move. The versions and leases of such keys \
-    belong to this region. Split at a later key, or delete these keys, or write them again with plain puts";
+/// A refusal shows so many bytes of a key. Their escapes fit into an error message.
+const SHOWN_KEY_BYTES: usize = 180;
 
 /// A check or a split that an operator waits for.
 #[derive(Debug)]
@@ -46,15 +49,18 @@ pub(crate) struct SplitRequest {
     child: Option<(RegionId, NodeId)>,
     /// The term in which this node leads, and the snapshot that it searches.
     leads: Option<(Term, SequenceNumber)>,
+    /// Most keys in the next slice of the search.
+    slice_keys: usize,
     stage: Stage,
 }
 
 #[derive(Debug)]
 enum Stage {
     Probing(JobId),
-    /// The search continues at this key.
+    /// The search continues before this key. An empty one is after all keys.
     Searching(Vec<u8>),
-    Reading(JobId),
+    /// A job reads the slice before this key.
+    Reading(JobId, Vec<u8>),
     /// Until everything up to this entry is durable.
     Flushing(LogIndex),
 }
@@ -64,16 +70,24 @@ impl SplitRequest {
     pub const fn next_wakeup(&self) -> Nanos {
         match self.stage {
             Stage::Searching(_) => Nanos::ZERO,
-            Stage::Probing(_) | Stage::Reading(_) | Stage::Flushing(_) => self.ticket.deadline,
+            Stage::Probing(_) | Stage::Reading(..) | Stage::Flushing(_) => self.ticket.deadline,
         }
     }
 
+    /// Takes a slice of the search. Returns the end of the next one, if the search continues.
     fn searched(
         &mut self,
         slice: Result<VersionedSlice, ReadFault>,
     ) -> Result<Option<Vec<u8>>, Response> {
         match slice {
-            Ok(slice) if slice.has_txn_keys => Err(refusal(TXN_KEYS)),
+            Ok(slice) if slice.has_txn_keys => match (&slice.entries[..], &self.stage) {
+                // A slice does not record which of its keys it is, so half of it is read again.
+                ([_, _, ..], Stage::Searching(end) | Stage::Reading(_, end)) => {
+                    self.slice_keys = slice.entries.len() / 2;
+                    Ok(Some(end.clone()))
+                }
+                (entries, _) => Err(written_by_txn(&entries[0].key)),
+            },
             Ok(slice) => Ok(slice.resume),
             Err(fault) => Err(self.ticket.refusal(ErrorCode::ReadError, fault.to_string())),
         }
@@ -93,6 +107,16 @@ impl SplitRequest {
 
 pub(super) fn refusal(message: impl Into<String>) -> Response {
     error_reply(ErrorCode::BadRequest, Effect::NotApplied, message)
+}
+
+fn written_by_txn(key: &[u8]) -> Response {
+    let shown = text::quote(&key[..key.len().min(SHOWN_KEY_BYTES)]);
+    let which = if key.len() > SHOWN_KEY_BYTES { "a key that begins with" } else { "the key" };
+    refusal(format!(
+        "a transaction or the etcd API has written {which} {shown}, which would move. Its version \
+         and lease belong to this region. Split after it, or delete it, or write it again with a \
+         plain put. Earlier keys may need the same"
+    ))
 }
 
 fn not_now(requests: &mut Requests, why: &str) -> Response {
@@ -131,13 +155,14 @@ impl Cluster {
         }
         let ticket = requests.admission.admit(now, arrival)?;
         let leads = leads.then(|| (replica.raft.term(), replica.machine.snapshot()));
-        replica.split.watched = Some((key.to_vec(), false));
+        replica.split.watched = Some((key.to_vec(), None));
         let (disk, own) = (replica.env.disk.clone(), replica.replicated.regions().own().id);
         let (root, dir) = (replica.config.root().to_path_buf(), replica.config.dir.clone());
         let probe = Box::new(move || Box::new(probe_links(&*disk, &root, &dir, own)) as _);
         let stage =
             Stage::Probing(replica.jobs.submit(JobOwner::SplitCheck, Lane::Maintenance, probe));
-        self.split = Some(SplitRequest { ticket, key: key.to_vec(), child, leads, stage });
+        let (key, slice_keys) = (key.to_vec(), MAX_SCAN_ENTRIES);
+        self.split = Some(SplitRequest { ticket, key, child, leads, slice_keys, stage });
         Ok(())
     }
 
@@ -188,7 +213,8 @@ impl Cluster {
                 let probed = done.output.downcast::<IoResult<()>>().expect("a probe's output");
                 // Without a history there has been no transaction.
                 let searches = split.leads.is_some() && replica.replicated.floor().is_some();
-                probed.map(|()| searches.then(|| split.key.clone())).map_err(|error| {
+                let end = &replica.replicated.regions().range().end;
+                probed.map(|()| searches.then(|| end.clone())).map_err(|error| {
                     refusal(format!(
                         "node {} cannot link its tables into the directory of a new region ({error}); engine/ and regions/ must be on one \
                          file system with free space",
@@ -196,7 +222,7 @@ impl Cluster {
                     ))
                 })
             }
-            Stage::Reading(job) if job == done.id => {
+            Stage::Reading(job, _) if job == done.id => {
                 split.searched(*done.output.downcast().expect("a search's output"))
             }
             _ => return,
@@ -247,28 +273,22 @@ impl Cluster {
             return Err(replica.no_leader(Opcode::Admin));
         }
         match (&split.stage, split.leads, split.child) {
-            (Stage::Searching(start), Some((_, at)), _) => {
-                let end = Some(&replica.replicated.regions().range().end[..])
-                    .filter(|end| !end.is_empty());
-                let (limit, max_bytes) = (MAX_SCAN_ENTRIES, MAX_SCAN_BYTES);
+            (Stage::Searching(end), Some((_, at)), _) => {
                 let range = SliceRange {
-                    start,
-                    end,
-                    limit,
-                    max_bytes,
+                    start: &split.key,
+                    end: Some(&end[..]).filter(|end| !end.is_empty()),
+                    limit: split.slice_keys,
+                    max_bytes: MAX_SCAN_BYTES,
                     keys_only: true,
-                    reverse: false,
+                    reverse: true,
                     at,
                     cached: 0,
                 };
                 let slice = match replica.machine.scan_versioned(&range) {
                     Ok(Lookup::Disk(read)) => {
                         let job = Box::new(move || Box::new(read()) as _);
-                        split.stage = Stage::Reading(replica.jobs.submit(
-                            JobOwner::SplitCheck,
-                            Lane::Read,
-                            job,
-                        ));
+                        let job = replica.jobs.submit(JobOwner::SplitCheck, Lane::Read, job);
+                        split.stage = Stage::Reading(job, end.clone());
                         return Ok(None);
                     }
                     Ok(Lookup::Ready(slice)) => Ok(slice),
@@ -355,8 +375,8 @@ fn check_unapplied<L: LogStore, S: StateMachine>(
     requests: &mut Requests,
     key: &[u8],
 ) -> Result<(), Response> {
-    if replica.split.watched.as_ref().is_some_and(|(_, is_written)| *is_written) {
-        return Err(refusal(TXN_KEYS));
+    if let Some((_, Some(written))) = &replica.split.watched {
+        return Err(written_by_txn(written));
     }
     let kept = KeyRange::new(b"", key);
     let (mut next, last) = (replica.machine.applied().0.next(), replica.log.last().0);

@@ -38,8 +38,9 @@ pub(crate) struct Splitting {
     /// Why the last job failed.
     fault: Option<String>,
     first_campaign: Option<FirstCampaign>,
-    /// While a leader checks a split: its key, and whether a transaction has written this key or a later one since.
-    pub watched: Option<(Vec<u8>, bool)>,
+    /// While a leader checks a split: its key, and the last key from there on that a transaction
+    /// has written since.
+    pub watched: Option<(Vec<u8>, Option<Vec<u8>>)>,
 }
 
 #[derive(Debug)]
@@ -78,8 +79,9 @@ impl Splitting {
 
     /// A transaction has made these changes.
     pub fn txn_applied(&mut self, changes: &[(Vec<u8>, Change)]) {
-        if let Some((from, is_written)) = &mut self.watched {
-            *is_written |= changes.iter().any(|(key, _)| *key >= *from);
+        if let Some((from, written)) = &mut self.watched {
+            let last = changes.iter().map(|(key, _)| key).filter(|key| *key >= from).max();
+            *written = written.take().max(last.cloned());
         }
     }
 }
