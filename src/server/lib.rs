@@ -44,6 +44,7 @@ mod last_look;
 mod link;
 mod logging;
 pub mod metrics;
+mod next_steps;
 mod output;
 mod peer_link;
 mod peers;

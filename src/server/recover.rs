@@ -4,11 +4,12 @@
 //! The plan and one question go to stdout; errors go to stderr. Without `--yes` it continues only after the cluster's name on
 //! stdin. Exit codes: 0 done, 1 failed or not confirmed, 2 wrong usage.
 
+use super::next_steps::Host;
 use super::rejoin::is_confirmed;
 use beachdb_base::address::{Address, AddressError};
 use beachdb_base::{ClusterUid, Member, NodeId};
 use beachdb_env::os::path_parser;
-use beachdb_env::{Env, Random};
+use beachdb_env::{Disk, Env, Random};
 use beachdb_node::{
     CLUSTER_ID_RULE, NewCluster, RecoverError, Recovery, RecoveryPlan, is_cluster_id,
 };
@@ -99,7 +100,7 @@ pub fn run(
         return Err(RecoverCommandError::NotConfirmed);
     }
     let plan = recovery.carry_out()?;
-    report(&args.data_dir, &plan, out)?;
+    report(&*env.disk, &args.data_dir, &plan, out)?;
     Ok(())
 }
 
@@ -157,25 +158,40 @@ RISKS FOR YOUR DATA
     )
 }
 
-fn report(dir: &Path, plan: &RecoveryPlan, out: &mut dyn Write) -> io::Result<()> {
-    let dir = dir.display();
+fn report(disk: &dyn Disk, dir: &Path, plan: &RecoveryPlan, out: &mut dyn Write) -> io::Result<()> {
     let (node, incarnation) = (plan.identity.node_id, plan.identity.incarnation);
     let cluster = &plan.identity.cluster_id;
-    writeln!(
-        out,
-        "Node {node} of cluster {cluster} is now incarnation {incarnation:016x}, and the only voter. The cluster's uid is {}.
-
-Next:
-  beachd --data-dir {dir} --node-id {node} --cluster-id {cluster} …
-      start the node with its other settings as before; it becomes leader immediately
-  beachctl scan
-      check the data
-  beachd rejoin --data-dir …
+    let Host { root, region, flags, warning } = Host::of(disk, dir, &plan.identity);
+    let steps = match region {
+        None => format!(
+            "  beachd rejoin --data-dir …
       run this on each of the other old members, or start them with an empty directory and --join. If the cluster has a new
       name, use an empty directory and --cluster-id {cluster}
   beachctl member add N=HOST:PEERPORT
-      add each of them again, and promote each after it has caught up",
-        plan.cluster
+      add each of them again, and promote each after it has caught up"
+        ),
+        Some(region) => format!(
+            "  beachctl doctor
+      each region has its own majority; recover the others that have lost theirs
+  beachd rejoin --data-dir …
+      run this on the directory of region {region} on each of its other old members, or start them
+      with an empty data directory and --join
+  beachctl region add {region} --to N
+      add each of them again; for the first region of an empty node, add --peer HOST:PEERPORT"
+        ),
+    };
+    writeln!(
+        out,
+        "Node {node} of cluster {cluster} is now incarnation {incarnation:016x}, and the only voter. The cluster's uid is {}.
+{warning}
+Next:
+  beachd --data-dir {}{flags} …
+      start the node with its other settings as before; it becomes leader immediately
+  beachctl scan
+      check the data
+{steps}",
+        plan.cluster,
+        root.display()
     )
 }
 

@@ -4,12 +4,13 @@
 //! The plan and one question go to stdout; errors go to stderr. Without `--yes` it continues only after `yes` on stdin. Exit codes:
 //! 0 done, 1 failed or not confirmed, 2 wrong usage.
 
+use super::next_steps::Host;
 use beachdb_base::NodeId;
 use beachdb_env::os::path_parser;
 use beachdb_env::{Disk, Random};
 use beachdb_node::{self as node, RejoinError, Rejoined, Stated};
 use std::io::{self, BufRead, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Longest answer that is read: a cluster's name and a line end fit.
 const MAX_ANSWER_BYTES: u64 = 260;
@@ -81,7 +82,7 @@ pub fn run(
     }
     let stated = Stated { cluster_id: args.cluster_id.clone(), node_id: args.node_id.map(NodeId) };
     let done = node::rejoin(disk, &args.data_dir, random.next_u64(), &stated)?;
-    report(args, &done, out)?;
+    report(&Host::of(disk, &args.data_dir, &done.identity).root, &done, out)?;
     Ok(())
 }
 
@@ -100,8 +101,9 @@ The node in {dir} gives up its copy of the data and returns to its cluster as a 
     )
 }
 
-fn report(args: &RejoinArgs, done: &Rejoined, out: &mut dyn Write) -> io::Result<()> {
-    let (dir, identity) = (args.data_dir.display(), &done.identity);
+/// `root` is the data directory of the node.
+fn report(root: &Path, done: &Rejoined, out: &mut dyn Write) -> io::Result<()> {
+    let (dir, identity) = (root.display(), &done.identity);
     let (node, incarnation) = (identity.node_id, identity.incarnation);
     match &done.moved_to {
         Some(to) => {

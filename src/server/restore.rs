@@ -7,13 +7,16 @@
 
 use super::config::settings::{CLUSTER_ID, DATA_DIR, NODE_ID};
 use super::config::{Config, Values};
+use super::next_steps::Host;
 use super::{Advertised, advertised};
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::limits::MAX_SPLIT_KEY_BYTES;
-use beachdb_base::{ClusterUid, NodeId};
+use beachdb_base::{ClusterUid, NodeId, RegionId};
 use beachdb_env::os::{self, OsRandom, path_parser};
 use beachdb_env::{Disk, Env, Random};
-use beachdb_node::{self as node, DirKind, RestoreError, RestorePlan, Restored, VerifyError};
+use beachdb_node::{
+    self as node, DirKind, Identity, RestoreError, RestorePlan, Restored, VerifyError,
+};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -120,7 +123,7 @@ pub fn run(
     };
     let plan = plan(args, config, &at, random);
     let done = node::restore(env, &plan)?;
-    report(&plan, &done, out)?;
+    report(&*env.disk, &plan, &done, out)?;
     Ok(())
 }
 
@@ -169,24 +172,48 @@ fn plan(
     }
 }
 
-fn report(plan: &RestorePlan, done: &Restored, out: &mut dyn Write) -> io::Result<()> {
+fn report(
+    disk: &dyn Disk,
+    plan: &RestorePlan,
+    done: &Restored,
+    out: &mut dyn Write,
+) -> io::Result<()> {
     let Restored { description, origin, report, linked, copied_bytes } = done;
     let (from, dir) = (plan.from.display(), plan.data_dir.display());
     let (index, seq) = (description.applied.0, description.last_seq);
     let (node, cluster) = (plan.node_id, &plan.cluster_id);
+    let (cluster_id, incarnation) = (cluster.clone(), plan.incarnation);
+    let own = Identity { cluster_id, node_id: node, incarnation, joining: false };
+    let Host { root, region, flags, warning } = Host::of(disk, &plan.data_dir, &own);
+    let (root, steps) = (root.display(), steps_after_start(region));
     writeln!(
         out,
         "Checked {from}: {} tables, {} bytes, no damage.
 The checkpoint is from node {} of cluster {} and ends at entry {index} and sequence number {seq}.
 {dir} now belongs to node {node}, the only member of the new cluster {cluster}, uid {}. Linked tables: {linked}. Copied bytes: \
          {copied_bytes}.
-
+{warning}
 Next:
-  beachd --data-dir {dir} --node-id {node} --cluster-id {cluster} …
-      start the node; it becomes leader immediately
-  beachctl member add N=HOST:PEERPORT
-      add another node, started with an empty directory and --join; then run member promote N",
+  beachd --data-dir {root}{flags} …
+{steps}",
         report.tables, report.bytes, origin.replica.node, origin.cluster_id, plan.cluster
+    )
+}
+
+fn steps_after_start(region: Option<RegionId>) -> String {
+    let Some(region) = region else {
+        return "      start the node; it becomes leader immediately
+  beachctl member add N=HOST:PEERPORT
+      add another node, started with an empty directory and --join; then run member promote N"
+            .to_owned();
+    };
+    format!(
+        "      start the node after you have restored all regions, or restart it; it runs all of them
+  beachctl doctor
+      check that no region is missing
+  beachctl region add {region} --to N
+      give another node a replica. Start a new node with an empty directory and --join, and add
+      region 1 first, with --peer HOST:PEERPORT"
     )
 }
 
