@@ -1,4 +1,5 @@
-//! Characters that editors, chat programs, and spreadsheets put into settings: how an error shows one, and what to write instead.
+//! Which characters a reader can see. Also the characters that editors, chat programs, and
+//! spreadsheets put into settings: how an error shows one, and what to write instead.
 
 /// The character as an error message contains it: `;`, or its code if it looks like another character.
 #[must_use]
@@ -6,7 +7,7 @@ pub fn show_character(found: char) -> String {
     match found {
         ' ' => "a space".to_owned(),
         _ if found.is_ascii_graphic() => format!("`{found}`"),
-        _ if found.is_control() || found.is_whitespace() || is_invisible(found) => {
+        _ if !is_visible(found) => {
             format!("an invisible character, U+{:04X},", u32::from(found))
         }
         _ => format!("`{found}` (U+{:04X})", u32::from(found)),
@@ -37,14 +38,33 @@ pub const fn advice(found: char) -> &'static str {
     }
 }
 
-/// Characters without a width that `char` counts neither as control characters nor as whitespace.
-const fn is_invisible(found: char) -> bool {
-    matches!(found, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}' | '\u{feff}')
+/// Whether a terminal shows the character as itself. That excludes control characters, the marks
+/// that change the direction of text, unassigned characters, and every blank except the space.
+#[must_use]
+pub fn is_visible(found: char) -> bool {
+    // Unicode classifies these as letters, marks, or symbols, but they have no shape.
+    let is_blank = matches!(found,
+        '\u{34f}' | '\u{115f}' | '\u{1160}' | '\u{17b4}' | '\u{17b5}' | '\u{180b}'..='\u{180f}'
+        | '\u{2800}' | '\u{3164}' | '\u{fe00}'..='\u{fe0f}' | '\u{ffa0}' | '\u{1d159}'
+        | '\u{e0100}'..='\u{e01ef}');
+    if found.is_ascii() || is_blank {
+        return matches!(found, ' '..='~');
+    }
+    // The standard library has the tables. It accepts an accent only after another character.
+    String::from_iter(['a', found]).escape_debug().count() == 2
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn visible_characters() {
+        assert!("a \\\"ü東🏖ש\u{301}\u{94d}".chars().all(is_visible));
+        let hidden = "\t\u{7f}\u{9b}\u{a0}\u{ad}\u{61c}\u{200b}\u{200d}\u{2028}\u{202e}\u{2066}\
+            \u{3164}\u{e000}\u{fe0f}\u{feff}\u{e0041}\u{10ffff}";
+        assert_eq!(hidden.chars().find(|found| is_visible(*found)), None);
+    }
 
     #[test]
     fn invisible_characters_are_shown_by_their_code() {

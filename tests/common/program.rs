@@ -13,6 +13,8 @@ pub fn program(path: impl AsRef<OsStr>) -> Command {
             command.env_remove(name);
         }
     }
+    // The prompt of beachctl saves its history there.
+    command.env("XDG_STATE_HOME", env!("CARGO_TARGET_TMPDIR"));
     command.current_dir(env!("CARGO_TARGET_TMPDIR"));
     command
 }

@@ -152,6 +152,11 @@ fn a_node_is_added_promoted_made_the_leader_and_removed() {
         let voters = roles(&cluster.members());
         voters.len() == 4 && voters.iter().all(|(_, role)| role == "voter")
     });
+    let two = format!("{},{}", cluster.nodes[0].listen, cluster.nodes[1].listen);
+    wait("status to list each member once", || {
+        let listed = Cluster::ctl_at(&two, &["status"]).stdout;
+        cluster.nodes.iter().all(|node| listed.matches(&format!("{} ", node.listen)).count() == 1)
+    });
     // On a slow machine it may come too late for the command, which says so.
     wait("the transfer", || {
         cluster.ctl(&["transfer-leader", "4"]).code == Some(0) || cluster.leader() == 4
@@ -351,6 +356,14 @@ fn status_of_one_endpoint_shows_every_member_and_marks_who_does_not_answer() {
     assert_eq!(stale.stdout, "sand\n", "{stale:?}");
     let fresh = beachctl(&["--endpoints", &at, "--timeout", "1s", "get", "beach"], b"");
     assert_eq!(fresh.code, Some(3), "{fresh:?}");
+}
+
+#[test]
+fn new_cluster_notice_only_in_status_and_doctor() {
+    let cluster = Cluster::start();
+    assert_eq!(cluster.ctl(&["get", "nothing"]).stderr, "beachctl: key nothing not found\n");
+    assert!(cluster.ctl(&["status"]).stderr.contains("was formed"));
+    assert!(cluster.ctl(&["doctor", "--window", "100ms"]).stdout.contains("formed a new cluster"));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_methods, reason = "a tool reads the user's files")]
 
 use super::output::Failure;
+use beachdb_base::character::is_visible;
 use beachdb_proto::text;
 use std::fs::File;
 use std::io::{self, Read};
@@ -30,11 +31,13 @@ pub fn typed(what: &str, argument: &str, hex: bool, raw: bool) -> Result<Vec<u8>
     })
 }
 
-/// Whether a terminal shows these bytes as the text that they are: UTF-8, without control characters but tabs and line ends.
+/// Whether a terminal shows these bytes as the text that they are: visible UTF-8, tabs, and line ends.
 #[must_use]
 pub fn is_printable(bytes: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(bytes) else { return false };
-    let is_plain = |line: &str| !line.contains(|c: char| c.is_control() && c != '\t');
+    // Prose and emoji need the other spaces, the joiners, and the selector for color.
+    let is_ordinary = |c| "\t\u{a0}\u{200c}\u{200d}\u{202f}\u{3000}\u{fe0f}".contains(c);
+    let is_plain = |line: &str| line.chars().all(|c| is_visible(c) || is_ordinary(c));
     text.split('\n').all(|line| is_plain(line.strip_suffix('\r').unwrap_or(line)))
 }
 
@@ -108,6 +111,7 @@ mod tests {
         }
         let binary = [&b"a\x1b[31m"[..], b"\xff", b"over\rwritten", b"\0", "\u{9b}31m".as_bytes()];
         assert!(!binary.into_iter().any(is_printable));
+        assert!(!is_printable("a\u{202e}b".as_bytes()) && is_printable("❤\u{fe0f}".as_bytes()));
     }
 
     #[test]

@@ -3,9 +3,10 @@
 
 use super::Session;
 use super::args::{Conditions, Del, DeleteRange, Get, Mget, Put, Target};
-use super::bytes::{is_printable, read_all, show, typed};
+use super::bytes::{is_printable, read_all, typed};
 use super::document::{Line, add_key, add_value};
 use super::output::Failure;
+use super::readable::{quote, show};
 use super::{lease, scan};
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::{WriteBatch, prefix_end};
@@ -37,7 +38,7 @@ pub(super) fn explain_condition(error: Failure, keys: &[&[u8]]) -> Failure {
 
 /// Why a write with a condition on `key` was not applied. `present`: the sequence number of its value.
 pub(super) fn unmet_condition(key: &[u8], present: Option<SequenceNumber>) -> String {
-    let key = text::quote(key);
+    let key = quote(key);
     match present {
         Some(seq) => format!("key {key} has sequence number {seq}: nothing was written"),
         None => format!("key {key} is absent: nothing was written"),
@@ -189,7 +190,7 @@ pub fn get(session: &mut Session, get: &Get) -> Result<(), Failure> {
             add_key(&mut document, &key, get.hex);
             drop(writeln!(io::stdout(), "{}", Line(&document)));
         }
-        eprintln!("beachctl: key {} not found", text::quote(&key));
+        eprintln!("beachctl: key {} not found", quote(&key));
         return Err(Failure::Silent);
     };
     if let Some(file) = get.file.as_ref().filter(|f| f.as_os_str() != "-") {
@@ -214,7 +215,7 @@ pub fn get(session: &mut Session, get: &Get) -> Result<(), Failure> {
     } else if get.file.is_none() && out.is_terminal() && !is_printable(&found.value) {
         writeln!(out, "{}", show(&found.value, false))?;
         eprintln!(
-            "beachctl: the value is binary and is shown with escapes; use --file to get its bytes"
+            "beachctl: the value is binary or has invisible characters, and is shown with escapes; use --file to get its bytes"
         );
         return Ok(());
     } else {
@@ -251,7 +252,7 @@ pub fn mget(session: &mut Session, mget: &Mget) -> Result<(), Failure> {
             continue;
         }
         match found {
-            None => eprintln!("beachctl: key {} not found", text::quote(key)),
+            None => eprintln!("beachctl: key {} not found", quote(key)),
             Some((_, value)) => {
                 writeln!(out, "{}\t{}", show(key, mget.hex), show(value, mget.hex))?;
             }

@@ -7,8 +7,10 @@
 //! | the bytes | `base64` | `key_base64` |
 
 use super::bytes::show;
+use super::readable;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use beachdb_base::character::is_visible;
 use serde_json::Value;
 use std::fmt;
 
@@ -43,18 +45,21 @@ fn add_exact(document: &mut Value, [text, base64]: [&str; 2], bytes: &[u8]) {
 }
 
 /// A document as one line that is safe on a terminal: control characters that JSON allows are escaped, too.
+/// If stdout is a terminal, so are all invisible characters.
 pub struct Line<'a>(pub &'a Value);
 
 impl fmt::Display for Line<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = self.0.to_string();
         // They are only in strings, because everything else in JSON is ASCII.
-        for piece in text.split_inclusive(is_control) {
-            match piece.chars().next_back().filter(|c| is_control(*c)) {
+        for piece in text.split_inclusive(needs_escape) {
+            match piece.chars().next_back().filter(|c| needs_escape(*c)) {
                 None => f.write_str(piece)?,
                 Some(control) => {
                     f.write_str(&piece[..piece.len() - control.len_utf8()])?;
-                    write!(f, "\\u{:04x}", u32::from(control))?;
+                    for unit in control.encode_utf16(&mut [0; 2]) {
+                        write!(f, "\\u{unit:04x}")?;
+                    }
                 }
             }
         }
@@ -62,8 +67,8 @@ impl fmt::Display for Line<'_> {
     }
 }
 
-const fn is_control(c: char) -> bool {
-    matches!(c, '\u{7f}'..='\u{9f}')
+fn needs_escape(c: char) -> bool {
+    matches!(c, '\u{7f}'..='\u{9f}') || !c.is_ascii() && readable::is_terminal() && !is_visible(c)
 }
 
 #[cfg(test)]

@@ -2,10 +2,11 @@
 
 use super::Session;
 use super::args::Elect as Args;
-use super::bytes::{show, typed};
+use super::bytes::typed;
 use super::document::{Line, add_key, add_value};
 use super::lock;
 use super::output::{Failure, Output};
+use super::readable::show;
 use super::watch::end_if_unread;
 use beachdb_base::txn::Entry;
 use beachdb_client::Election;

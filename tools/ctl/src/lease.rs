@@ -1,11 +1,10 @@
 //! lease grant, renew, revoke, list, show; and put with a lease.
 
-use super::Session;
 use super::args::{Lease as Args, Put};
-use super::bytes::show;
 use super::data::unmet_condition;
 use super::document::{Line, add_key};
 use super::output::Failure;
+use super::{Session, readable};
 use beachdb_base::conditions::Expect;
 use beachdb_base::txn::{Compare, OpResult, Txn, TxnOp, TxnResult};
 use beachdb_base::units::show_duration;
@@ -95,7 +94,7 @@ fn show_one(session: &mut Session, id: LeaseId, hex: bool) -> Result<(), Failure
         writeln!(out, "{}", Line(&document))?;
     } else {
         writeln!(out, "{} keys={}", text(lease), keys.len())?;
-        keys.iter().try_for_each(|key| writeln!(out, "{}", show(key, hex)))?;
+        keys.iter().try_for_each(|key| writeln!(out, "{}", readable::show(key, hex)))?;
     }
     Ok(out.flush()?)
 }

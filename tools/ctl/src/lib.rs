@@ -39,6 +39,7 @@
 //! | [`repl`], [`completion`] | the prompt, and Tab there |
 //! | [`script`] | commands on stdin that is no terminal |
 //! | [`printable`] | a server's documents without control characters |
+//! | [`readable`] | keys and values as text on a terminal |
 //! | [`words`] | the words of their lines, and of batch files |
 //!
 //! Data goes to stdout, messages to stderr.
@@ -72,6 +73,7 @@ pub mod nodes;
 pub mod output;
 pub mod perfetto;
 pub mod printable;
+pub mod readable;
 pub mod region;
 pub mod repl;
 pub mod rows;
@@ -119,8 +121,6 @@ pub struct Session {
     is_in_region: bool,
     tls: Option<ClientTls>,
     login: Option<Login>,
-    /// A node was asked whether its cluster is new.
-    knows_age: bool,
 }
 
 impl Session {
@@ -132,17 +132,7 @@ impl Session {
         let tls = global.tls.load().map_err(|e| Failure::Usage(e.to_string()))?;
         let login = global.login.load().map_err(|e| Failure::Usage(e.to_string()))?;
         let (mapped_at, clock) = (Nanos::ZERO, OsClock::new());
-        Ok(Self {
-            global,
-            out,
-            regions: None,
-            mapped_at,
-            clock,
-            is_in_region: false,
-            tls,
-            login,
-            knows_age: false,
-        })
+        Ok(Self { global, out, regions: None, mapped_at, clock, is_in_region: false, tls, login })
     }
 
     /// The client's options for these endpoints.
@@ -221,7 +211,6 @@ impl Session {
             is_in_region: true,
             tls,
             login,
-            knows_age: true,
         }
     }
 
@@ -230,7 +219,7 @@ impl Session {
         if let Some(wanted) = self.global.region.filter(|_| !self.is_in_region) {
             let region = region::find(self, RegionId(wanted))?;
             let endpoints = region::ports_for(self, &region)?;
-            *self = Self { knows_age: false, ..self.at(region.id, endpoints) };
+            *self = self.at(region.id, endpoints);
         }
         if let Some(regions) = &mut self.regions {
             regions.client(regions.home())?;
@@ -274,15 +263,6 @@ pub fn run(session: &mut Session, command: &Command) -> Result<(), Failure> {
     };
     if session.global.explain && command.may_be_explained() && answered {
         explained::explain(session);
-    }
-    // The notice of a new cluster costs one request. It is looked for only if a key was not found, or if stderr is a terminal.
-    let may_wonder =
-        matches!(result, Err(Failure::Silent)) || result.is_ok() && std::io::stderr().is_terminal();
-    if let Some(regions) =
-        session.regions.as_mut().filter(|_| may_wonder && command.may_be_explained())
-        && !std::mem::replace(&mut session.knows_age, true)
-    {
-        new_cluster::tell(regions.last_client());
     }
     result
 }

@@ -17,14 +17,14 @@ mod signals;
 
 use super::Session;
 use super::args::{Holding, Lock as Args};
-use super::bytes::{show, typed};
+use super::bytes::{self, typed};
 use super::document::{Line, add_key};
 use super::lease::note_raised_ttl;
 use super::output::Failure;
+use super::readable::{quote, show};
 use beachdb_base::SequenceNumber;
 use beachdb_base::change::{Change, ChangeKind};
 use beachdb_client::{Client, ErrorCode, LeaseState, Lock, WatchOptions};
-use beachdb_proto::text;
 use job::Job;
 use serde_json::json;
 use signals::Signals;
@@ -96,7 +96,7 @@ fn acquire(
     })?;
     loop {
         if let Ok(acquired) = is_done.try_recv() {
-            let busy = || format!("{} is held by another client", text::quote(name));
+            let busy = || format!("{} is held by another client", quote(name));
             return acquired?.ok_or_else(|| Failure::Failed(busy()));
         }
         if let Some(signal) = signals.wait(Duration::MAX) {
@@ -152,7 +152,7 @@ impl<'a> Held<'a> {
     }
 
     fn lost(&self, consequence: &str) -> Failure {
-        let key = text::quote(self.lock.key());
+        let key = quote(self.lock.key());
         let why = match self.lock.lease().renewal_error() {
             _ if self.is_gone() => {
                 "is lost, because its lease has ended or its key was deleted".into()
@@ -200,7 +200,7 @@ impl<'a> Held<'a> {
         let variables = [
             ("BEACH_FENCE", self.lock.fence().to_string()),
             ("BEACH_LEASE", lease.id().to_string()),
-            ("BEACH_LOCK_KEY", show(self.lock.key(), false)),
+            ("BEACH_LOCK_KEY", bytes::show(self.lock.key(), false)),
         ];
         let mut job = Job::start(&args.command, &variables, || lease.time_left())?;
         while !self.is_gone() {

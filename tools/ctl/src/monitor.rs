@@ -8,7 +8,7 @@ use super::clients::caller;
 use super::document::{Line, add_exact_key};
 use super::output::Failure;
 use super::survey::time;
-use super::{Session, printable};
+use super::{Session, printable, readable};
 use beachdb_env::os::pause;
 use beachdb_proto::{MonitorRequest, text};
 use serde_json::{Value, json};
@@ -46,7 +46,7 @@ pub fn run(session: &mut Session, args: &Monitor) -> Result<(), Failure> {
                 add_key(request);
                 writeln!(out, "{}", Line(request))?;
             } else {
-                writeln!(out, "{}", line(request))?;
+                writeln!(out, "{}", readable::for_stdout(line(request)))?;
             }
         }
         match document["dropped"].as_u64() {

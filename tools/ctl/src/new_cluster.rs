@@ -1,10 +1,8 @@
 //! The notice that a cluster was formed minutes ago. Nodes that were started on the wrong directories form a new, empty cluster, and look
 //! healthy.
 
-use super::printable;
 use super::survey::time;
 use beachdb_base::limits::NEW_CLUSTER_MS;
-use beachdb_client::Client;
 use serde_json::Value;
 
 /// How long ago the node with this STATUS has formed its cluster, for people; `None` unless that was recently.
@@ -20,12 +18,4 @@ pub(super) fn notice(status: &Value) -> Option<String> {
     Some(format!(
         "cluster {name}/{uid} was formed {age} ago on empty data directories. If it should have older data, run beachctl doctor"
     ))
-}
-
-/// Prints the notice if the client is connected to a new cluster.
-pub(super) fn tell(client: &mut Client) {
-    let status = client.server().is_some().then(|| printable::parse(&client.status().ok()?).ok());
-    if let Some(notice) = status.flatten().as_ref().and_then(notice) {
-        eprintln!("beachctl: {notice}");
-    }
 }

@@ -1,15 +1,17 @@
 //! status and stats: all endpoints are queried in parallel, for `PATIENCE` at most, or two fifths of a long `--timeout`.
 //!
-//! With one endpoint, status also asks the other members of its cluster, at the addresses that it names. One of them that does not
-//! answer is a row of the table and no failure of the command; a given endpoint that does not answer is.
+//! status also asks the other members, at the addresses that the endpoints name. If such a member
+//! does not reply, it gets a row in the table. The command fails only if an endpoint does not reply.
 
 use super::exit::Exit;
 use super::output::{Failure, error_document};
+use super::survey::{list, number};
 use super::tree::picture;
 use super::{Session, new_cluster, printable};
 use beachdb_client::{Client, ClientError, ClientOptions, ErrorCode};
 use beachdb_terminal::text::{columns, size};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::time::Duration;
 
@@ -20,15 +22,15 @@ const PATIENCE: Duration = Duration::from_millis(800);
 pub fn status(session: &mut Session) -> Result<(), Failure> {
     let mut answers = ask(session, &session.global.endpoints, Client::status);
     let given = answers.len();
-    if let [answer] = answers.as_slice()
-        && let Ok(document) = &answer.document
-    {
-        let others = other_members(document);
-        let addresses: Vec<String> = others.iter().map(|(_, address)| address.clone()).collect();
-        answers.extend(ask(session, &addresses, Client::status));
-        for (answer, (node, _)) in answers[given..].iter_mut().zip(others) {
-            answer.node = Some(node);
-        }
+    let (unknown, others): (Vec<_>, Vec<_>) =
+        other_members(&answers).into_iter().partition(|(_, address)| address.is_empty());
+    let addresses: Vec<String> = others.iter().map(|(_, address)| address.clone()).collect();
+    answers.extend(ask(session, &addresses, Client::status));
+    for (answer, (node, _)) in answers[given..].iter_mut().zip(others) {
+        answer.node = Some(node);
+    }
+    for (node, _) in unknown {
+        eprintln!("beachctl: node {node} is a member, too, but its client address is unknown");
     }
     if session.out.json {
         return finish_json(&answers, given, "status");
@@ -83,15 +85,25 @@ pub fn status(session: &mut Session) -> Result<(), Failure> {
     Ok(told?)
 }
 
-/// The other members in a node's document, with their client addresses.
-fn other_members(document: &Value) -> Vec<(u64, String)> {
-    let members = document["members"].as_array().into_iter().flatten();
-    let others = members.filter_map(|member| {
-        let (node, address) = (member["node"].as_u64()?, member["client_address"].as_str()?);
-        (member["node"] != document["node"] && !address.is_empty())
-            .then(|| (node, address.to_owned()))
-    });
-    others.collect()
+/// The members that the answers name and that were not asked, with their client addresses. An
+/// address is empty if no answer has it.
+fn other_members(answers: &[Answer]) -> Vec<(u64, String)> {
+    let documents = || answers.iter().filter_map(|answer| answer.document.as_ref().ok());
+    // The endpoints may belong to several clusters or regions, which repeat the numbers.
+    let mut seen: BTreeSet<(String, u64)> =
+        documents().filter_map(|own| Some((cluster(own), own["node"].as_u64()?))).collect();
+    let mut members: Vec<((String, u64), &str)> = documents()
+        .flat_map(|document| {
+            list(&document["members"]).map(move |member| {
+                let address = member["client_address"].as_str().unwrap_or_default();
+                ((cluster(document), number(member, &["node"])), address)
+            })
+        })
+        .collect();
+    let is_given = |address: &str| answers.iter().any(|answer| answer.endpoint == address);
+    members.sort_by_key(|(id, address)| (id.clone(), !is_given(address), address.is_empty()));
+    members.retain(|(id, address)| seen.insert(id.clone()) && !is_given(address));
+    members.into_iter().map(|((_, node), address)| (node, address.to_owned())).collect()
 }
 
 fn status_row(endpoint: &str, document: &Value) -> Vec<String> {

@@ -1,6 +1,7 @@
 //! Text and JSON on stdout, errors on stderr, and exit codes.
 
 use super::exit::Exit;
+use super::readable;
 use beachdb_client::ClientError;
 use beachdb_proto::ErrorCode;
 use serde_json::{Value, json};
@@ -109,7 +110,7 @@ impl Failure {
             Self::Client(e) if !e.retry_after().is_zero() => {
                 format!("{e}; try again in {} ms", e.retry_after().as_millis())
             }
-            Self::Client(e) => e.to_string(),
+            Self::Client(e) => readable::for_stderr(e.to_string()),
         })
     }
 

@@ -1,5 +1,8 @@
 //! The prompt: the same commands, one connection kept. Words may be 'in single quotes' or "quoted with \xNN".
 
+mod saved_lines;
+mod worker;
+
 use super::args::Command;
 use super::completion::Completion;
 use super::output::{Failure, Output};
@@ -8,7 +11,13 @@ use beachdb_proto::text::Token;
 use clap::{Args as ClapArgs, CommandFactory, Parser};
 use rustyline::Editor;
 use rustyline::error::ReadlineError;
-use rustyline::history::DefaultHistory;
+use saved_lines::SavedLines;
+use std::os::unix::process::ExitStatusExt;
+use worker::Worker;
+
+/// The line that makes the worker connect and name the server. No command is empty.
+const GREETING: &str = "";
+const MAY_BE_APPLIED: &str = "writes that it has already sent may have been applied";
 
 /// Commands of the prompt; enter quit to leave
 #[derive(Parser, Debug)]
@@ -47,14 +56,26 @@ pub(super) enum Entered {
 
 /// Reads and runs lines until end of input, `quit`, or `exit`.
 pub fn run(session: &mut Session) -> Result<(), Failure> {
-    let mut editor = Editor::<Completion, DefaultHistory>::new()
-        .map_err(|e| Failure::Failed(format!("no line editor: {e}")))?;
+    let no_editor = |e| Failure::Failed(format!("no line editor: {e}"));
+    let config = SavedLines::config().map_err(no_editor)?;
+    let (mut saved, history) = SavedLines::load(config.clone());
+    let mut editor = Editor::with_history(config, history).map_err(no_editor)?;
     editor.set_helper(Some(Completion::new(Line::command())));
-    let endpoints = session.global.endpoints.join(",");
-    match session.client().map(|c| c.server().map(|h| h.server.clone()).unwrap_or_default()) {
-        Ok(server) => println!("{server} at {endpoints}; help lists the commands, quit leaves"),
-        Err(e) => eprintln!("beachctl: {e}; trying again with each command"),
-    }
+    let mut worker = Worker::new(|line: &str| execute(session, line));
+    let mut run = |line: &str, only_reads: bool| {
+        let ended = worker.run(line);
+        match ended.map_err(|e| Failure::Failed(format!("cannot start a process: {e}")))? {
+            None => {}
+            Some(status) if status.signal() != Some(libc::SIGINT) => {
+                eprintln!("beachctl: the command has ended with {status}; {MAY_BE_APPLIED}");
+            }
+            // The terminal has printed `^C` without a line end.
+            Some(_) if only_reads => eprintln!(""),
+            Some(_) => eprintln!("\nbeachctl: interrupted; {MAY_BE_APPLIED}"),
+        }
+        Ok::<_, Failure>(())
+    };
+    run(GREETING, true)?;
     loop {
         let entered = match editor.readline("beachdb> ") {
             Ok(entered) => entered,
@@ -66,17 +87,40 @@ pub fn run(session: &mut Session) -> Result<(), Failure> {
             // A line that is not remembered is no reason to stop.
             drop(editor.add_history_entry(line));
             match parse(line.as_bytes()) {
+                // Such a line is not saved, because it may be a login or a pasted secret.
                 Err(message) => eprintln!("{message}"),
                 Ok(Entered::Help(help)) => print!("{help}"),
                 Ok(Entered::Quit) => return Ok(()),
-                Ok(Entered::Line(line)) => {
-                    if let Err((failure, out)) = line.run(session) {
-                        // The prompt has no exit code.
-                        let _code: std::process::ExitCode = failure.report(out);
+                Ok(Entered::Line(parsed)) => {
+                    use Command as C;
+                    // A frame may be that of AUTH.
+                    if !entered.starts_with(' ') && !matches!(parsed.command, C::Frame(_)) {
+                        saved.add(line);
                     }
+                    let only_reads = matches!(
+                        parsed.command,
+                        C::Watch(_) | C::Monitor(_) | C::Top(_) | C::Scan(_) | C::Keys(_)
+                    );
+                    run(line, only_reads)?;
                 }
             }
         }
+    }
+}
+
+/// Runs a line that the prompt has checked, in the worker.
+fn execute(session: &mut Session, line: &str) {
+    if line == GREETING {
+        let endpoints = session.global.endpoints.join(",");
+        match session.client().map(|c| c.server().map(|h| h.server.clone()).unwrap_or_default()) {
+            Ok(server) => println!("{server} at {endpoints}; help lists the commands, quit leaves"),
+            Err(e) => eprintln!("beachctl: {e}; trying again with each command"),
+        }
+    } else if let Ok(Entered::Line(line)) = parse(line.as_bytes())
+        && let Err((failure, out)) = line.run(session)
+    {
+        // The prompt has no exit code.
+        let _code: std::process::ExitCode = failure.report(out);
     }
 }
 

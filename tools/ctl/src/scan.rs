@@ -6,6 +6,7 @@ use super::bytes::{show, show_into, typed};
 use super::data::{aged, tell_staleness};
 use super::document::{Line, add_key, add_value};
 use super::output::Failure;
+use super::readable::{self, quote};
 use beachdb_base::SequenceNumber;
 use beachdb_client::{ClientError, ScanOptions};
 use beachdb_proto::text;
@@ -44,7 +45,7 @@ pub fn keys(session: &mut Session, args: &Keys) -> Result<(), Failure> {
     let listing = &args.listing;
     let prefix = args.prefix.as_ref().or(args.prefix_option.as_ref()).map_or("", |p| p);
     let prefix = typed("PREFIX", prefix, listing.hex, listing.raw)?;
-    let pattern = prefix.ends_with(b"*").then(|| text::quote(&prefix));
+    let pattern = prefix.ends_with(b"*").then(|| quote(&prefix));
     let options = ScanOptions { prefix: Some(prefix), ..options(listing, true) };
     if print(session, options, listing)? == 0
         && let Some(pattern) = pattern
@@ -60,7 +61,7 @@ pub fn get_prefix(session: &mut Session, get: &Get, prefix: &[u8]) -> Result<(),
         Listing { snapshot: get.snapshot, stale: get.stale, hex: get.hex, ..Listing::default() };
     let options = ScanOptions { prefix: Some(prefix.to_vec()), ..options(&listing, false) };
     if print(session, options, &listing)? == 0 {
-        eprintln!("beachctl: no key begins with {}", text::quote(prefix));
+        eprintln!("beachctl: no key begins with {}", quote(prefix));
         return Err(Failure::Silent);
     }
     Ok(())
@@ -117,6 +118,7 @@ fn print(session: &mut Session, options: ScanOptions, how: &Listing) -> Result<u
         line.clear();
         let put = |line: &mut Vec<u8>, bytes: &[u8]| match how.hex {
             true => line.extend_from_slice(text::to_hex(bytes).as_bytes()),
+            false if readable::is_terminal() => line.extend(readable::show(bytes, false).bytes()),
             false => show_into(line, bytes),
         };
         put(&mut line, &entry.key);
@@ -140,7 +142,7 @@ fn print(session: &mut Session, options: ScanOptions, how: &Listing) -> Result<u
     if let Some(staleness) = staleness {
         tell_staleness(session, staleness)?;
     }
-    if let Some(more) = more.filter(|_| !json_lines) {
+    if let Some(more) = more.filter(|_| !json_lines).map(readable::for_stderr) {
         let direction = if how.reverse { format!("before {more}") } else { format!("from {more}") };
         let at = snapshot.map_or_else(String::new, |snapshot| format!(" (snapshot {snapshot})"));
         let seen = if how.count { "counted" } else { "shown" };

@@ -6,7 +6,7 @@ use super::args::{Auth, User, UserAdd, UserGrant};
 use super::bytes;
 use super::nodes::table;
 use super::output::Failure;
-use super::{Session, printable};
+use super::{Session, printable, readable};
 use beachdb_base::LogIndex;
 use beachdb_base::access::{self, AccessChange, Rights, Token, Verifier};
 use beachdb_client::{Effect, ErrorCode};
@@ -176,7 +176,7 @@ fn may(user: &Value) -> String {
     }
     let grants = user["grants"].as_array().into_iter().flatten().map(|grant| {
         let rights = Rights { read: grant["read"] == true, write: grant["write"] == true };
-        format!("{} \"{}\"", rights.name(), text(&grant["prefix"]))
+        format!("{} \"{}\"", rights.name(), readable::for_stdout(text(&grant["prefix"])))
     });
     let roles =
         user["roles"].as_array().into_iter().flatten().map(|role| format!("role {}", text(role)));

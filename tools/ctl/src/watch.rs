@@ -2,14 +2,14 @@
 
 use super::Session;
 use super::args::Watch as Args;
-use super::bytes::{show, typed};
+use super::bytes::typed;
 use super::document::{Line, add_end, add_key, add_value};
 use super::output::Failure;
+use super::readable::{quote, show};
 use beachdb_base::change::{Change, ChangeKind};
 use beachdb_base::{LeaseId, SequenceNumber};
 use beachdb_client::WatchOptions;
 use beachdb_proto::inline::deletes_one_key;
-use beachdb_proto::text;
 use serde_json::json;
 use std::io::{self, Write};
 
@@ -70,7 +70,7 @@ fn options(args: &Args) -> Result<WatchOptions, Failure> {
     let Some(end) = &args.end else {
         let key = bytes("KEY", key)?;
         if let Some(prefix) = key.strip_suffix(b"*") {
-            let (key, prefix) = (text::quote(&key), text::quote(prefix));
+            let (key, prefix) = (quote(&key), quote(prefix));
             eprintln!(
                 "beachctl: {key} is one key; for all keys with a prefix, use --prefix {prefix}"
             );

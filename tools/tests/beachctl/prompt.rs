@@ -1,8 +1,98 @@
 //! The prompt on a terminal, and a script of commands on standard input.
 
 use super::{Beachd, common, on_terminal, write};
-use std::io::{BufRead, BufReader, Write};
-use std::process::Stdio;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::process::{Child, Stdio};
+
+const PROMPT: &str = "beachdb> ";
+const UP: &str = "\x1b[A";
+
+/// A prompt on a terminal, whose history is in the scratch directory of the daemon.
+struct Dialog(Child);
+
+impl Dialog {
+    /// `None` where there is no `script`.
+    fn open(daemon: &Beachd) -> Option<Self> {
+        let beachctl = common::beachctl_program().display();
+        let command = format!("exec {beachctl} --timeout 20s --endpoints {}", daemon.listen);
+        common::program("script").arg("--version").output().ok()?;
+        let mut script = common::program("timeout");
+        script.args(["120", "script", "-q", "-e", "-c", &command, "/dev/null"]);
+        script.env("TERM", "xterm").env_remove("XDG_STATE_HOME").env("HOME", daemon.scratch());
+        let mut dialog = Self(script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().ok()?);
+        dialog.press("", &[PROMPT]);
+        Some(dialog)
+    }
+
+    /// Types the keys, and reads until each of these texts has appeared, in this order.
+    #[track_caller]
+    fn press(&mut self, keys: &str, expected: &[&str]) {
+        self.0.stdin.as_mut().unwrap().write_all(keys.as_bytes()).unwrap();
+        let mut shown = Vec::new();
+        for text in expected {
+            while !shown.ends_with(text.as_bytes()) {
+                let mut byte = [0];
+                let read = self.0.stdout.as_mut().unwrap().read(&mut byte).unwrap();
+                assert_eq!(read, 1, "no {text:?} in {:?}", String::from_utf8_lossy(&shown));
+                shown.extend(byte);
+            }
+        }
+    }
+
+    fn quit(mut self) {
+        self.press("quit\r", &[]);
+        assert!(self.0.wait().unwrap().success());
+    }
+}
+
+#[test]
+fn ctrl_c_ends_only_the_command() {
+    let daemon = Beachd::start();
+    daemon.ctl(&["put", "tide", "high"]).ok();
+    let renew =
+        format!("lease renew {} --keep-alive", daemon.ctl(&["lease", "grant", "10m"]).ok().trim());
+    let Some(mut dialog) = Dialog::open(&daemon) else { return };
+    for (command, running) in [
+        ("watch tide", "watching from"),
+        ("top --interval 50ms", "STALL"),
+        ("elect mayor --listen", "none"),
+        ("lock pier", "OK fence="),
+        (&renew, "lease="),
+    ] {
+        dialog.press(&format!("{command}\r"), &[running]);
+        dialog.press("\x03", &[PROMPT]);
+        dialog.press("get tide\r", &["high", PROMPT]);
+    }
+    assert_eq!(daemon.ctl(&["keys"]).ok(), "tide\n", "the lock is released");
+    dialog.press(&UP.repeat(2), &["--keep-alive"]);
+    dialog.press("\r", &["lease="]);
+    dialog.press("\x03", &["may have been applied", PROMPT]);
+    dialog.quit();
+}
+
+#[test]
+fn history_is_saved_without_secrets() {
+    let daemon = Beachd::start();
+    let token = daemon.ctl(&["user", "add", "ada"]).ok();
+    let Some(mut dialog) = Dialog::open(&daemon) else { return };
+    dialog.press("put tide high\r", &["OK seq=", PROMPT]);
+    for secret in ["put db/Password sesame", " put k sesame", &format!("put k {}", token.trim())] {
+        dialog.press(&format!("{secret}\r"), &["OK seq=", PROMPT]);
+    }
+    dialog.press("auth ada sesame\r", &["unrecognized", PROMPT]);
+    dialog.press("frame encode AUTH ada sesame\r", &["\n", PROMPT]);
+    dialog.quit();
+    let file = daemon.scratch().join(".local/state/beachctl/history");
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), "#V2\nput tide high\n");
+    assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+
+    daemon.ctl(&["del", "tide"]).ok();
+    let mut dialog = Dialog::open(&daemon).unwrap();
+    dialog.press(&format!("{UP}\r"), &["OK seq=", PROMPT]);
+    dialog.quit();
+    assert_eq!(daemon.ctl(&["get", "tide"]).ok(), "high\n");
+}
 
 #[test]
 fn prompt_runs_the_same_commands_and_outlives_failures() {

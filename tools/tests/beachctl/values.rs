@@ -120,3 +120,33 @@ fn range_without_keys_is_explained() {
     assert!(ran.code == Some(0) && ran.stderr.contains("START and END are equal"), "{ran:?}");
     daemon.ctl(&["delete", "m"]).ok();
 }
+
+#[test]
+fn terminal_shows_letters_as_text() {
+    let daemon = Beachd::start();
+    daemon.ctl(&["put", "Zürich", "東京\u{202e}\u{1b}", "--ttl", "10m"]).ok();
+    let value = r"東京\xe2\x80\xae\x1b";
+    let leases = json_lines(daemon.ctl(&["--json", "lease", "list"]));
+    let lease = format!("lease show {}", leases[0]["lease"]);
+    daemon.ctl(&["user", "add", "ada", "--read", "Zürich"]).ok();
+    let entry = format!("Zürich\t{value}");
+    for (command, expected) in [
+        ("scan", &*entry),
+        ("get --prefix Z", &entry),
+        ("mget Zürich", &entry),
+        ("history Zürich", &entry),
+        ("watch Zürich --all --count 1", &entry),
+        ("get Zürich", value),
+        ("keys", "Zürich\n"),
+        (&lease, "Zürich\n"),
+        ("user list", "read \"Zürich\""),
+        ("--json scan", r"東京\u202e\u001b"),
+        ("keys Köln*", "no key begins with \"Köln*\""),
+    ] {
+        let Some(shown) = on_terminal(&daemon, command, "xterm", "") else { return };
+        assert!(shown.contains(expected), "{command}: {shown:?}");
+        assert!(!shown.contains(['\u{202e}', '\u{1b}']), "{command}: {shown:?}");
+    }
+    let piped = "Z\\xc3\\xbcrich\t\\xe6\\x9d\\xb1\\xe4\\xba\\xac\\xe2\\x80\\xae\\x1b\n";
+    assert_eq!(daemon.ctl(&["scan"]).ok(), piped);
+}

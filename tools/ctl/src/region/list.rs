@@ -4,9 +4,9 @@
 
 use super::{Look, discover};
 use crate::Session;
-use crate::bytes::show;
 use crate::nodes::table;
 use crate::output::Failure;
+use crate::readable::show;
 use crate::survey::{Survey, grouped, number};
 use beachdb_proto::regions::region_json;
 use beachdb_terminal::text::size;

@@ -1,0 +1,106 @@
+//! Keys and values for people: a terminal shows `Zürich` where a pipe gets `Z\xc3\xbcrich`.
+//!
+//! Invariant: both forms stand for the same bytes when they are typed again. A character that a
+//! reader could not [see](is_visible) keeps its escapes.
+
+use super::bytes;
+use beachdb_base::character::is_visible;
+use beachdb_proto::text;
+use std::io::{self, IsTerminal};
+use std::sync::LazyLock;
+
+static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
+
+/// The length of `\xNN`.
+const ESCAPE_LEN: usize = 4;
+
+/// Whether stdout is a terminal.
+#[must_use]
+pub fn is_terminal() -> bool {
+    *IS_TERMINAL
+}
+
+/// A key or a value for stdout.
+#[must_use]
+pub fn show(bytes: &[u8], hex: bool) -> String {
+    for_stdout(bytes::show(bytes, hex))
+}
+
+/// A key as one word of a message on stderr.
+#[must_use]
+pub fn quote(key: &[u8]) -> String {
+    for_stderr(text::quote(key))
+}
+
+/// Adapts text that contains escaped keys or values to stdout.
+#[must_use]
+pub fn for_stdout(escaped: String) -> String {
+    if is_terminal() { with_letters(&escaped) } else { escaped }
+}
+
+/// Adapts a message that contains escaped keys to stderr.
+#[must_use]
+pub fn for_stderr(escaped: String) -> String {
+    if io::stderr().is_terminal() { with_letters(&escaped) } else { escaped }
+}
+
+/// Replaces the escapes of each visible character with the character.
+fn with_letters(escaped: &str) -> String {
+    let (mut out, mut rest) = (String::with_capacity(escaped.len()), escaped);
+    // An accent needs a letter. Otherwise it would merge with a separator or with an escape.
+    let mut follows_letter = false;
+    while let Some(first) = rest.chars().next() {
+        let fits = |found: &char| {
+            !found.is_ascii()
+                && is_visible(*found)
+                && (follows_letter || found.escape_debug().len() == 1)
+        };
+        if let Some(found) = escaped_char(rest).filter(fits) {
+            out.push(found);
+            rest = &rest[ESCAPE_LEN * found.len_utf8()..];
+            follows_letter = true;
+            continue;
+        }
+        let len = match escaped_byte(rest) {
+            Some(_) => ESCAPE_LEN,
+            None if rest.starts_with(r"\\") => 2,
+            None => first.len_utf8(),
+        };
+        out.push_str(&rest[..len]);
+        rest = &rest[len..];
+        follows_letter = first.is_alphanumeric();
+    }
+    out
+}
+
+/// The character whose bytes are escaped at the start of `text`.
+fn escaped_char(text: &str) -> Option<char> {
+    let bytes = (0..4).map_while(|n| escaped_byte(text.get(ESCAPE_LEN * n..)?));
+    bytes.collect::<Vec<u8>>().utf8_chunks().next()?.valid().chars().next()
+}
+
+fn escaped_byte(text: &str) -> Option<u8> {
+    u8::from_str_radix(text.strip_prefix(r"\x")?.get(..2)?, 16).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_visible_text_is_unescaped() {
+        let cases: [(&[u8], &str); 7] = [
+            ("Zürich 東京 🏖 हिन्दी".as_bytes(), "Zürich 東京 🏖 हिन्दी"),
+            ("u\u{308}\t\u{308}".as_bytes(), "u\u{308}\\x09\\xcc\\x88"),
+            ("é\u{202e}é\u{200b}".as_bytes(), r"é\xe2\x80\xaeé\xe2\x80\x8b"),
+            ("\u{1b}[2J\u{9b}\n".as_bytes(), r"\x1b[2J\xc2\x9b\x0a"),
+            (b"\xc3\xc3\xbc\xbc\xe6\x9d", r"\xc3ü\xbc\xe6\x9d"),
+            (b"\\xc3\xbc", r"\\xc3\xbc"),
+            ("\\ü".as_bytes(), r"\\ü"),
+        ];
+        for (bytes, expected) in cases {
+            assert_eq!(with_letters(&bytes::show(bytes, false)), expected);
+            assert_eq!(text::unescape(expected.as_bytes()).unwrap(), bytes);
+        }
+    }
+}
