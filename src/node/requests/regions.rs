@@ -200,11 +200,11 @@ impl Requests {
         let message = match (&owner, &address) {
             (Some(owner), Some(address)) => format!("{why} region {} at {address}", owner.id),
             (Some(owner), None) => format!(
-                "{why} region {}, whose address is unknown here; run beachctl region repair",
+                "{why} region {}, whose address is unknown here; run beachctl doctor",
                 owner.id
             ),
             (None, _) => {
-                format!("{why} another region, which is unknown here; run beachctl region repair")
+                format!("{why} another region, which is unknown here; run beachctl doctor")
             }
         };
         Response::Error(match address.filter(|_| may_redirect && !self.routers.contains(&conn)) {

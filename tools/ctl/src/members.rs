@@ -254,12 +254,9 @@ fn add(session: &mut Session, add: &MemberAdd) -> Result<(), Failure> {
     let (node, peer_address) = (NodeId(add.member.node), add.member.address.as_str());
     let request = AdminRequest::Add { node, peer_address };
     let index = change(session, node, &request, Some("learner"))?;
-    changed(
-        session,
-        node,
-        index,
-        "is a learner now; to make it a voter, run beachctl member promote",
-    )
+    let region = session.global.region.map_or_else(String::new, |n| format!(" --region {n}"));
+    let what = format!("is a learner now; to make it a voter, run beachctl member promote{region}");
+    changed(session, node, index, &what)
 }
 
 /// Makes a learner vote as soon as it has caught up.
@@ -363,7 +360,7 @@ fn find(document: &Value, node: NodeId) -> Found {
 
 fn replace(session: &mut Session, args: &Replace) -> Result<(), Failure> {
     let node = args.node;
-    let (LogIndex(index), is_replaced) = make_voter(session, args)?;
+    let (LogIndex(index), is_replaced) = super::region::first_replica(session, args)?;
     let text = match is_replaced {
         true => format!("OK node {node} is replaced and votes (log index {index})"),
         false => format!(

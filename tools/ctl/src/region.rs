@@ -8,9 +8,11 @@ pub(crate) mod diagnosis;
 pub(crate) mod help;
 mod list;
 mod placement;
+mod replace;
 mod split;
 
 pub(crate) use placement::replace_in_others;
+pub(crate) use replace::first_replica;
 
 use super::Session;
 use super::output::Failure;

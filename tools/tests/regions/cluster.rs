@@ -7,7 +7,7 @@ use tempfile::TempDir;
 
 const KEYS: [&str; 3] = ["b", "k", "x"];
 
-fn three_nodes() -> (TempDir, Vec<Node>, Vec<String>) {
+pub fn three_nodes() -> (TempDir, Vec<Node>, Vec<String>) {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes: Vec<Node> = (1..=3).map(|id| Node::new(directory.path(), id)).collect();
     let list: Vec<String> = nodes.iter().map(|node| format!("{}={}", node.id, node.peer)).collect();
@@ -19,7 +19,7 @@ fn three_nodes() -> (TempDir, Vec<Node>, Vec<String>) {
     (directory, nodes, endpoints)
 }
 
-fn split(node: &Node, args: &[&str]) {
+pub fn split(node: &Node, args: &[&str]) {
     // A member may not have caught up yet, on a busy machine.
     until("the split is accepted", || {
         node.ctl(&[&["region", "split", "--dry-run"], args].concat()).code == Some(0)
@@ -27,7 +27,7 @@ fn split(node: &Node, args: &[&str]) {
     node.ctl(&[&["region", "split"], args].concat()).ok();
 }
 
-fn rules(node: &Node) -> Vec<String> {
+pub fn rules(node: &Node) -> Vec<String> {
     let report: Value =
         serde_json::from_str(&node.ctl(&["--json", "doctor", "--window", "100ms"]).stdout).unwrap();
     report["findings"]
@@ -44,7 +44,7 @@ fn status(address: &str) -> Value {
 }
 
 #[test]
-fn splits_under_load_survive_a_lost_node_and_a_wiped_disk() {
+pub fn splits_under_load_survive_a_lost_node_and_a_wiped_disk() {
     let (_directory, mut nodes, endpoints) = three_nodes();
     let load = Counters::start(&endpoints, &KEYS);
     split(&nodes[0], &["h"]);

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 /// A node with the keys `a` to `z`.
-fn node(args: &[&str]) -> (TempDir, Node) {
+pub fn node(args: &[&str]) -> (TempDir, Node) {
     let directory = tempfile::tempdir().unwrap();
     let mut node = Node::new(directory.path(), 1);
     node.start(args);

@@ -64,6 +64,7 @@ pub struct Finding {
 
 /// `doctor`.
 pub fn run(session: &mut Session, args: &Doctor) -> Result<(), Failure> {
+    let mut regions = None;
     let survey = match &args.from {
         Some(file) => {
             let text = std::fs::read(file)
@@ -76,12 +77,9 @@ pub fn run(session: &mut Session, args: &Doctor) -> Result<(), Failure> {
         None => {
             let begun = Instant::now();
             let before = Survey::take(session);
-            match diagnosis::all_regions(session, &before) {
-                Some(map) if args.save.is_none() => return run_in_regions(session, args, &map),
-                Some(_) => eprintln!(
-                    "beachctl: --save covers only the region of the endpoints; choose another one with --region N"
-                ),
-                None => {}
+            regions = diagnosis::all_regions(session, &before);
+            if let (Some(map), None) = (&regions, &args.save) {
+                return run_in_regions(session, args, map);
             }
             std::thread::sleep(args.window);
             let mut survey = Survey::take_with_clients(session);
@@ -93,6 +91,12 @@ pub fn run(session: &mut Session, args: &Doctor) -> Result<(), Failure> {
     if let Some(file) = &args.save {
         std::fs::write(file, format!("{}\n", survey.to_json()))
             .map_err(|e| Failure::Failed(format!("cannot write {}: {e}", file.display())))?;
+    }
+    if let Some(map) = &regions {
+        eprintln!(
+            "beachctl: --save covers only the region of the endpoints; choose another one with --region N"
+        );
+        return run_in_regions(session, args, map);
     }
     let findings = rules::diagnose(&survey);
     let told = if session.out.json {
@@ -111,9 +115,13 @@ fn run_in_regions(session: &Session, args: &Doctor, map: &RegionMap) -> Result<(
     let mut looks = Look::at_all(session, map, Survey::take_with_clients);
     Look::compare_all(&mut looks, &before, begun.elapsed().as_secs_f64());
     let (between, mut text) = (diagnosis::findings(session, &looks), String::new());
-    let (mut all, mut nodes, mut findings) = (between.clone(), Vec::new(), findings_json(&between));
+    let (mut nodes, mut findings) = (Vec::new(), findings_json(&between));
+    // Where the findings are, with the level of each.
+    let mut places: Vec<(Level, String)> =
+        between.iter().map(|finding| (finding.level, "all regions together".to_owned())).collect();
     for Look { region, survey } in &looks {
-        let found = rules::diagnose(survey);
+        let mut found = rules::diagnose(survey);
+        diagnosis::explain_silence(region, &mut found);
         text += &format!("region {}, {}\n", region.id, report(survey, &found));
         let in_region = |mut item: Value| {
             item["region"] = region.id.0.into();
@@ -121,9 +129,9 @@ fn run_in_regions(session: &Session, args: &Doctor, map: &RegionMap) -> Result<(
         };
         nodes.extend(nodes_json(survey).into_iter().map(in_region));
         findings.extend(findings_json(&found).into_iter().map(in_region));
-        all.extend(found);
+        places.extend(found.iter().map(|finding| (finding.level, format!("region {}", region.id))));
     }
-    let is_healthy = all.iter().all(|finding| finding.level != Level::Now);
+    let is_healthy = places.iter().all(|(level, _)| *level != Level::Now);
     let told = match session.out.json {
         true => writeln!(
             io::stdout(),
@@ -132,12 +140,25 @@ fn run_in_regions(session: &Session, args: &Doctor, map: &RegionMap) -> Result<(
         ),
         false => write!(
             io::stdout(),
-            "{text}all {} regions together:\n{}",
+            "{text}all {} regions together:\n{}{}",
             looks.len(),
-            findings_text(&between)
+            if between.is_empty() { String::new() } else { findings_text(&between) + "\n" },
+            verdict(&places)
         ),
     };
     if is_healthy { Ok(told?) } else { Err(Failure::Silent) }
+}
+
+/// The last line for several regions. It names the places of the most urgent findings.
+fn verdict(places: &[(Level, String)]) -> String {
+    let Some(worst) = places.iter().map(|(level, _)| *level).min() else {
+        return findings_text(&[]);
+    };
+    let mut names: Vec<&str> =
+        places.iter().filter(|(level, _)| *level == worst).map(|(_, name)| &**name).collect();
+    names.dedup();
+    let state = if worst == Level::Now { "something is wrong now" } else { "nothing is urgent" };
+    format!("{state}: see the findings of {}\n", names.join(", "))
 }
 
 /// For people.

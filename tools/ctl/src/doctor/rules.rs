@@ -96,7 +96,19 @@ pub fn diagnose(survey: &Survey) -> Vec<Finding> {
         if is_foreign { &[directories::new_cluster, clients::refused_operator] } else { RULES };
     let mut findings: Vec<Finding> = rules.iter().flat_map(|rule| rule(survey)).collect();
     findings.sort_by_key(|finding| finding.level);
+    if let Some(region) = survey.best().and_then(|best| best.status["region"].as_u64()) {
+        findings.iter_mut().for_each(|finding| name_region(&mut finding.todo, region));
+    }
     findings
+}
+
+/// Adds `--region` to the commands in `todo` that would be refused, or reach another region.
+fn name_region(todo: &mut String, region: u64) {
+    let of_members = ["member add", "member promote", "member remove", "transfer-leader"];
+    for command in of_members.into_iter().chain(["status", "top", "clients"]) {
+        let chosen = format!("beachctl --region {region} {command}");
+        *todo = todo.replace(&format!("beachctl {command}"), &chosen);
+    }
 }
 
 fn why(error: Option<&String>) -> String {

@@ -2,15 +2,16 @@
 
 use super::{Look, ask_node};
 use crate::Session;
-use crate::bytes::show;
 use crate::doctor::{Finding, Level};
+use crate::readable::for_stdout;
 use crate::survey::Survey;
 use beachdb_base::RegionId;
 use beachdb_base::region::{Region, RegionMap};
 use beachdb_client::RegionsReply;
+use beachdb_proto::text::quote;
 use std::collections::BTreeSet;
 
-/// All regions, starting from the nodes of `survey`; `None` if there is only one, or if `--region` has chosen one.
+/// All regions, starting from the nodes of `survey`; `None` if one region has all keys, or if `--region` has chosen one.
 pub(crate) fn all_regions(session: &Session, survey: &Survey) -> Option<RegionMap> {
     let split = survey
         .answers()
@@ -19,7 +20,7 @@ pub(crate) fn all_regions(session: &Session, survey: &Survey) -> Option<RegionMa
     for reply in split.filter_map(|(node, _)| ask_node(session, survey.endpoint(node))) {
         map.extend(reply.map.iter());
     }
-    Some(map).filter(|map| map.iter().nth(1).is_some())
+    Some(map).filter(|map| map.iter().nth(1).is_some() || !gaps(map).is_empty())
 }
 
 /// What is wrong between the regions.
@@ -35,15 +36,87 @@ pub(crate) fn findings(session: &Session, looks: &[Look]) -> Vec<Finding> {
     let own = replies.iter().filter_map(|reply| reply.map.get(reply.region?));
     let truth: RegionMap = own.collect();
     let mut found = overlaps(&truth);
+    found.extend(gaps(&looks.iter().map(|look| &look.region).collect()));
     found.extend(old_addresses(&truth, &replies));
     found.extend(misplaced_replicas(looks, &replies));
     found
 }
 
+/// Replaces the advice for a region of which no replica replies. The endpoints are not the cause.
+pub(crate) fn explain_silence(region: &Region, findings: &mut [Finding]) {
+    let id = region.id;
+    let restore = format!(
+        "restore its checkpoint with beachd restore --no-start --data-dir DATA/regions/{id} \
+         --cluster-id {} --node-id N, and restart node N. DATA is its data directory, and NAME \
+         the cluster name of region 1",
+        id.name("NAME")
+    );
+    for finding in findings.iter_mut().filter(|finding| finding.rule == "unreachable") {
+        let keys = keys(&region.range.start, &region.range.end);
+        finding.what = format!("no replica of region {id} replies, so {keys} are unavailable");
+        finding.todo = if region.addresses.is_empty() {
+            finding.seen = "no region knows its address, as after a restore or a recovery".into();
+            format!(
+                "if it runs on other nodes, run beachctl region repair with one of its addresses \
+                 in --endpoints, too. Otherwise {restore}"
+            )
+        } else {
+            format!(
+                "start its nodes, and check their logs and the firewall for its ports. If all its \
+                 replicas are lost, {restore}"
+            )
+        };
+    }
+}
+
+/// A range of keys, in words.
+fn keys(start: &[u8], end: &[u8]) -> String {
+    for_stdout(match (start, end) {
+        ([], _) => format!("the keys before {}", quote(end)),
+        (_, []) => format!("the keys from {} on", quote(start)),
+        _ => format!("the keys from {} up to {}", quote(start), quote(end)),
+    })
+}
+
+/// A key as an argument that a shell passes on unchanged.
+fn shell_word(key: &[u8]) -> String {
+    let shown = crate::readable::show(key, false);
+    match shown.chars().all(|c| c.is_alphanumeric() || "/._:".contains(c)) {
+        true => shown,
+        // The report is folded at spaces, and a leading dash would begin an option.
+        false => {
+            let escape = |text: String, c: char| text.replace(c, &format!("\\x{:02x}", c as u8));
+            format!("'{}'", [' ', '\'', '-'].into_iter().fold(shown, escape))
+        }
+    }
+}
+
+/// Keys that belong to no known region, as after `--range-end` without a restore of the child.
+fn gaps(map: &RegionMap) -> Vec<Finding> {
+    let regions = map.by_key();
+    let gap = |(at, region): (usize, &&Region)| {
+        let end = &region.range.end;
+        let next = regions.get(at + 1).map(|next| &next.range.start[..]);
+        (!end.is_empty() && next.is_none_or(|next| &end[..] < next)).then(|| Finding {
+            rule: "keys_without_region",
+            level: Level::Now,
+            nodes: Vec::new(),
+            what: format!("no region has {}", keys(end, next.unwrap_or_default())),
+            seen: format!("region {} ends there, and knows no region that follows", region.id),
+            todo: "if that region runs on other nodes, run beachctl region repair with one of its \
+                   addresses in --endpoints, too. Otherwise restore its checkpoint with beachd \
+                   restore --no-start --data-dir DATA/regions/N --cluster-id NAME.N and the \
+                   --node-id of the node in DATA, and restart that node"
+                .to_owned(),
+        })
+    };
+    regions.iter().enumerate().filter_map(gap).collect()
+}
+
 /// `truth` has what each region says of itself.
 fn overlaps(truth: &RegionMap) -> Vec<Finding> {
     let overlap = |pair: &[&Region]| {
-        let (id, other, end) = (pair[0].id, pair[1].id, show(&pair[1].range.start, false));
+        let (id, other, end) = (pair[0].id, pair[1].id, shell_word(&pair[1].range.start));
         let (epoch, other_epoch) = (pair[0].epoch, pair[1].epoch);
         pair[0].range.overlap(&pair[1].range).map(|_| Finding {
             rule: "regions_overlap",
@@ -103,11 +176,12 @@ fn misplaced_replicas(looks: &[Look], replies: &[RegionsReply]) -> Vec<Finding> 
             (true, false) => {
                 ("replica_missing", "is a member of", "run beachctl region repair".to_owned())
             }
-            (false, true) if look.survey.leader().is_some() => (
+            (false, true) if let Some((leader, _)) = look.survey.leader() => (
                 "replica_stray",
                 "is not a member of",
                 format!(
-                    "run the interrupted beachctl region move again, or make the node a member with beachctl region add {id} --to {node}"
+                    "delete the replica with beachctl region move {id} --from {node} --to {leader}, or \
+                     make the node a member with beachctl region add {id} --to {node}"
                 ),
             ),
             _ => continue,

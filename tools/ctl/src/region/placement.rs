@@ -15,25 +15,25 @@ use crate::members::{change, is_of_leader, make_voter, member, members};
 use crate::output::Failure;
 use crate::survey::{Survey, number};
 use crate::{Session, nodes, printable};
-use beachdb_base::{NodeId, RegionId};
+use beachdb_base::{LogIndex, NodeId, RegionId};
 use beachdb_client::{AdminRequest, Client, RegionRequest};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 /// How long a new replica has to open its ports, and a removed one to notice that it has no leader.
-const REPLICA_PATIENCE: Duration = Duration::from_secs(20);
-const PAUSE: Duration = Duration::from_millis(50);
+pub(super) const REPLICA_PATIENCE: Duration = Duration::from_secs(20);
+pub(super) const PAUSE: Duration = Duration::from_millis(50);
 
 /// A working replica on a node, from whose addresses those of the node's other regions follow.
-struct Anchor {
-    region: RegionId,
-    client_address: String,
-    peer_address: String,
+pub(super) struct Anchor {
+    pub region: RegionId,
+    pub client_address: String,
+    pub peer_address: String,
 }
 
 impl Anchor {
     /// One on `node`, of another region than `except`.
-    fn find(looks: &[Look], node: NodeId, except: RegionId) -> Option<Self> {
+    pub fn find(looks: &[Look], node: NodeId, except: RegionId) -> Option<Self> {
         looks.iter().filter(|look| look.region.id != except).find_map(|look| {
             let member = look
                 .members()
@@ -49,7 +49,7 @@ impl Anchor {
     }
 
     /// Has the node start a replica of `region`. Returns its peer address and its STATUS.
-    fn host(&self, session: &Session, region: RegionId) -> Result<(String, Value), Failure> {
+    pub fn host(&self, session: &Session, region: RegionId) -> Result<(String, Value), Failure> {
         let moved = |address: &str| {
             let moved = self.region.address_of(region, address);
             moved.ok_or_else(|| {
@@ -73,13 +73,13 @@ impl Anchor {
     }
 }
 
-fn status_at(session: &Session, address: &str) -> Result<Value, Failure> {
+pub(super) fn status_at(session: &Session, address: &str) -> Result<Value, Failure> {
     let text = nodes::ask_node(session.options(&[address.to_owned()]), Client::status)?;
     printable::parse(&text)
         .map_err(|error| Failure::NotServed(format!("STATUS is not JSON: {error}")))
 }
 
-fn look_at_all(session: &mut Session) -> Result<Vec<Look>, Failure> {
+pub(super) fn look_at_all(session: &mut Session) -> Result<Vec<Look>, Failure> {
     discover(session).map(|map| Look::at_all(session, &map, Survey::take))
 }
 
@@ -200,7 +200,7 @@ pub(super) fn relocate(session: &mut Session, args: &Move) -> Result<(), Failure
 }
 
 /// The committed members of a region, from its leader.
-fn members_of_leader(there: &mut Session, region: RegionId) -> Result<Value, Failure> {
+pub(super) fn members_of_leader(there: &mut Session, region: RegionId) -> Result<Value, Failure> {
     let until = Instant::now() + REPLICA_PATIENCE;
     loop {
         let document = members(there)?;
@@ -217,7 +217,7 @@ fn members_of_leader(there: &mut Session, region: RegionId) -> Result<Value, Fai
 }
 
 /// Has a replica delete itself, unless it is among the `members`.
-fn drop_replica(
+pub(super) fn drop_replica(
     session: &Session,
     members: &Value,
     node: NodeId,
@@ -238,8 +238,9 @@ fn drop_replica(
 
 /// `region repair`.
 pub(super) fn repair(session: &mut Session, wait: Wait) -> Result<(), Failure> {
+    introduce_endpoints(session)?;
     let looks = look_at_all(session)?;
-    let (replicas, mut failed) = rebuild(session, &looks, |_| true, wait);
+    let (replicas, mut failed) = rebuild(session, &looks, None, wait);
     let all: Vec<RegionId> = looks.iter().map(|look| look.region.id).collect();
     failed.extend(announce(session, &all)?);
     let text = format!("OK replicas rebuilt: {replicas}; regions: {}", all.len());
@@ -248,6 +249,28 @@ pub(super) fn repair(session: &mut Session, wait: Wait) -> Result<(), Failure> {
         .line(&text, &json!({"replicas": replicas, "regions": all.len()}))
         .map_err(Failure::after_write)?;
     finish(&failed, "run the command again when the cause is gone")
+}
+
+/// A restored or recovered region knows only the regions in its own process. Gives the region of
+/// each endpoint the addresses of the others, if it has none and they belong to the same cluster.
+fn introduce_endpoints(session: &Session) -> Result<(), Failure> {
+    let describe = |endpoint| {
+        let (reply, status) = (ask_node(session, endpoint)?, status_at(session, endpoint).ok()?);
+        let own = reply.map.get(reply.region?)?.clone();
+        let cluster = own.id.first_name(status["cluster"].as_str()?).to_owned();
+        Some((endpoint, cluster, own, reply.map))
+    };
+    let nodes: Vec<_> = session.global.endpoints.iter().filter_map(|at| describe(at)).collect();
+    for (endpoint, cluster, _, map) in &nodes {
+        for (_, other_cluster, other, _) in &nodes {
+            let is_known = map.get(other.id).is_some_and(|known| !known.addresses.is_empty());
+            if cluster == other_cluster && !is_known {
+                let mut client = Client::with_options(session.options(&[endpoint.to_string()]))?;
+                client.change_regions(RegionRequest::Locate(&other.to_bytes()))?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// `member replace` has replaced a node in one region. Gives it a replica of each other region that has it as a member.
@@ -260,23 +283,31 @@ pub(crate) fn replace_in_others(
         return Ok(());
     }
     let looks = look_at_all(session)?;
-    let (_, mut failed) = rebuild(session, &looks, |member| member == node, wait);
+    let (_, mut failed) = rebuild(session, &looks, Some(node), wait);
     failed.extend(announce(session, &looks.iter().map(|look| look.region.id).collect::<Vec<_>>())?);
     finish(&failed, "run beachctl region repair when the cause is gone")
 }
 
-/// Replaces the `wanted` members whose replicas are missing. Returns their number, and what has failed.
+/// Replaces the members whose replicas are missing. Returns their number, and what has failed.
+/// With `only`, it looks at that node alone, and also finishes its interrupted replacements.
 fn rebuild(
     session: &Session,
     looks: &[Look],
-    wanted: impl Fn(NodeId) -> bool,
+    only: Option<NodeId>,
     wait: Wait,
 ) -> (usize, Vec<String>) {
     let (mut rebuilt, mut failed) = (0, Vec::new());
     for look in looks {
         for member in look.members() {
             let (id, node) = (look.region.id, NodeId(number(member, &["node"])));
-            if !wanted(node) || look.has_replica(member) && member["role"] == "voter" {
+            let is_well = look.has_replica(member) && member["role"] == "voter";
+            if is_well || only.is_some_and(|only| only != node) {
+                continue;
+            } else if look.has_replica(member) && only.is_some() {
+                let there = &mut session.at(id, look.region.endpoints());
+                let error = make_voter(there, &Replace { node: node.0, peer: None, wait }).err();
+                let why = error.map(|failure| failure.message().unwrap_or_default());
+                failed.extend(why.map(|why| format!("region {id}, node {node}: {why}")));
                 continue;
             } else if look.has_replica(member) {
                 failed.push(format!("region {id}: node {node} is still a learner; run beachctl region add {id} --to {node}"));
@@ -289,7 +320,11 @@ fn rebuild(
                 continue;
             }
             let Some(anchor) = Anchor::find(looks, node, id) else {
-                failed.push(format!("region {id}: no replica on node {node} answers; start the node, or run beachctl member replace {node}"));
+                failed.push(format!(
+                    "region {id}: no replica on node {node} answers; start the node. If its disk \
+                     is lost, start it on an empty one with --join, and run beachctl member \
+                     replace {node}"
+                ));
                 continue;
             };
             let replaced = anchor.host(session, id).and_then(|(peer, status)| {
@@ -299,8 +334,7 @@ fn rebuild(
                 }
                 eprintln!("beachctl: region {id}: rebuilding the replica on node {node}");
                 let there = &mut session.at(id, look.region.endpoints());
-                replace_lost(there, &Replace { node: node.0, peer: Some(peer), wait })
-                    .map(|()| true)
+                replace_lost(there, &Replace { node: node.0, peer: Some(peer), wait }).map(|_| true)
             });
             match replaced {
                 Ok(is_replaced) => rebuilt += usize::from(is_replaced),
@@ -315,13 +349,15 @@ fn rebuild(
 }
 
 /// Replaces a member that is known to have lost its replica. The leader may need a moment to miss it.
-fn replace_lost(there: &mut Session, args: &Replace) -> Result<(), Failure> {
+pub(super) fn replace_lost(there: &mut Session, args: &Replace) -> Result<LogIndex, Failure> {
     let until = Instant::now() + REPLICA_PATIENCE;
-    while !make_voter(there, args)?.1 {
+    loop {
+        if let (index, true) = make_voter(there, args)? {
+            return Ok(index);
+        }
         if Instant::now() >= until {
             return Err(Failure::NotServed("the old replica still responds to the leader".into()));
         }
         std::thread::sleep(PAUSE);
     }
-    Ok(())
 }

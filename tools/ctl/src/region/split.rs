@@ -5,8 +5,9 @@
 use super::args::Split;
 use super::{Look, announce, discover, finish};
 use crate::Session;
-use crate::bytes::{parse, show};
+use crate::bytes::parse;
 use crate::output::Failure;
+use crate::readable::{quote, show};
 use crate::survey::{Survey, time};
 use beachdb_base::limits::{MAX_DEADLINE_MS, MAX_SPLIT_KEY_BYTES};
 use beachdb_base::{NodeId, RegionId};
@@ -44,6 +45,9 @@ pub(super) fn run(session: &mut Session, args: &Split) -> Result<(), Failure> {
     let Written { first_seq: kept, last_seq: all, .. } = check(session, &look, &key)?;
     let (kept, moved) = (kept.0, all.0.saturating_sub(kept.0));
     tell_cost(&look, (kept, moved));
+    if parent == RegionId::FIRST {
+        warn_of_etcd(&key);
+    }
     let mut result = json!({"parent": parent, "child": null, "kept_bytes": kept, "moved_bytes": moved, "leader": null});
     if args.dry_run {
         return Ok(session.out.line(
@@ -159,6 +163,16 @@ fn tell_cost(look: &Look, (kept, moved): (u64, u64)) {
             "beachctl: warning: the disk is slow already, and each region syncs a log of its own"
         );
     }
+}
+
+/// Only region 1 serves etcd's API, so a split of it takes keys and calls away from that API.
+fn warn_of_etcd(key: &[u8]) {
+    eprintln!(
+        "beachctl: warning: after the split, etcd's API refuses the keys from {} on, and ranges \
+         and watches that include them. It also refuses etcdctl snapshot save, endpoint hashkv, \
+         and changes of users. Use beachctl checkpoint for backups",
+        quote(key)
+    );
 }
 
 /// The node that leads the child, as soon as one does.
