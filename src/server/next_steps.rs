@@ -1,6 +1,6 @@
 //! [`Host`]: the node that runs a directory, for the advice of `restore`, `recover`, and `rejoin`.
 //!
-//! `DATA/regions/N` is not a data directory. The node in `DATA` runs it, under its own cluster name.
+//! `DATA/regions/N` is not a data directory. The node in `DATA` runs it, under its own name.
 
 use beachdb_base::RegionId;
 use beachdb_env::Disk;

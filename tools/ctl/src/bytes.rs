@@ -31,7 +31,7 @@ pub fn typed(what: &str, argument: &str, hex: bool, raw: bool) -> Result<Vec<u8>
     })
 }
 
-/// Whether a terminal shows these bytes as the text that they are: visible UTF-8, tabs, and line ends.
+/// Whether a terminal shows these bytes as they are: visible UTF-8, tabs, and line ends.
 #[must_use]
 pub fn is_printable(bytes: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(bytes) else { return false };

@@ -11,7 +11,8 @@ use beachdb_client::RegionsReply;
 use beachdb_proto::text::quote;
 use std::collections::BTreeSet;
 
-/// All regions, starting from the nodes of `survey`; `None` if one region has all keys, or if `--region` has chosen one.
+/// All regions, starting from the nodes of `survey`; `None` if one region has all keys, or if
+/// `--region` has chosen one.
 pub(crate) fn all_regions(session: &Session, survey: &Survey) -> Option<RegionMap> {
     let split = survey
         .answers()
