@@ -502,6 +502,9 @@ pub struct Txn {
     /// Do not decode escapes in keys and values; useful for JSON and Windows paths
     #[arg(long)]
     pub raw: bool,
+    /// Exit with code 1 if a condition does not hold; the operations after else are still executed
+    #[arg(long)]
+    pub check: bool,
 }
 
 /// `watch`.

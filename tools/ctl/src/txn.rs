@@ -29,6 +29,14 @@ pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
     }
     out.push(b'\n');
     let printed = std::io::stdout().write_all(&out);
+    if args.check && !result.succeeded {
+        let executed = match txn.else_ops.is_empty() {
+            true => "nothing was written",
+            false => "only the operations after else were executed",
+        };
+        eprintln!("beachctl: txn: a condition does not hold; {executed}");
+        return Err(Failure::Silent);
+    }
     printed.map_err(if txn.has_changes() { Failure::after_write } else { Failure::from })
 }
 

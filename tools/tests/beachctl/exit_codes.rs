@@ -48,6 +48,20 @@ fn exit_codes_of_answers_and_of_an_outage() {
 }
 
 #[test]
+fn exit_code_of_a_checked_transaction() {
+    let daemon = Beachd::start();
+    let txn = b"if lock absent; put lock me; else; get lock";
+    assert!(daemon.ctl_with(&["txn", "--check", "-"], txn).ok().contains("END then"));
+    assert!(daemon.ctl_with(&["txn", "-"], txn).ok().contains("END else"));
+    let ran = daemon.ctl_with(&["txn", "--check", "-"], txn);
+    assert!(ran.code == Some(1) && ran.stdout.contains("END else"), "{ran:?}");
+    assert!(ran.stderr.contains("a condition does not hold"), "{ran:?}");
+    let ran = daemon.ctl_with(&["--json", "txn", "--check", "-"], txn);
+    let document: Value = serde_json::from_str(&ran.stdout).unwrap();
+    assert_eq!((ran.code, &document["succeeded"]), (Some(1), &false.into()));
+}
+
+#[test]
 fn exit_codes_of_each_refusal() {
     let refusals = [
         (ErrorCode::PermissionDenied, Effect::NotApplied, 1),
