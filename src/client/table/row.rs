@@ -77,7 +77,11 @@ impl fmt::Display for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("{")?;
         for (at, (name, value)) in self.columns().enumerate() {
-            write!(f, "{}{}: ", if at == 0 { "" } else { ", " }, Value::from(name))?;
+            f.write_str(if at == 0 { "" } else { ", " })?;
+            match name.bytes().any(|byte| byte < b' ' || byte == b'"' || byte == b'\\') {
+                true => write!(f, "{}: ", Value::from(name))?,
+                false => ["\"", name, "\": "].into_iter().try_for_each(|text| f.write_str(text))?,
+            }
             // A line end can only be between the tokens of an array or object.
             value.get().split(['\n', '\r']).try_for_each(|line| f.write_str(line.trim_start()))?;
         }

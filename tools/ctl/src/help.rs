@@ -77,7 +77,7 @@ const HOLDING: [&str; 2] = [
 
 const FENCE: &str = "\
 Each holder has a greater fencing number than those before it. A request of an old holder can arrive late, so the protected resource must \
-refuse a number that is smaller than one that it has seen. In a transaction, use: if $BEACH_LOCK_KEY created = $BEACH_FENCE.";
+refuse a number that is smaller than one that it has seen. With txn --check, use: if $BEACH_LOCK_KEY created = $BEACH_FENCE.";
 
 const JSON_LEASE: &str = "{\"lease\",\"ttl_ms\",\"remaining_ms\"}";
 
@@ -253,6 +253,7 @@ const PAGES: &[Page] = &[
         examples: &[
             "beachctl txn change.txt",
             "beachctl txn change.txt --json",
+            "beachctl txn change.txt --check",
         ],
         notes: &[
             "Statements of the file, each on its own line or separated by ;
@@ -275,7 +276,7 @@ const PAGES: &[Page] = &[
              otherwise those after it. A range is PREFIX* or START END. A transaction cannot put a key twice, or put and delete it. \
              A value condition on a missing key does not hold. Words may be 'in single quotes' or \"quoted with \\xNN\".",
             "The output has a line for each executed operation, as in the text protocol. The last line is END then or END else. The exit \
-             code is 0 in both cases.",
+             code is 0 in both cases. With --check, it is 1 after END else.",
             "A transaction on the command line:
   echo 'if tide = high; put tide low; else; get tide' | beachctl txn -",
             TEXT,
@@ -288,7 +289,7 @@ const PAGES: &[Page] = &[
              \"more\",\"total\"?}, {\"op\":\"txn\",\"succeeded\",\"ops\"}",
             JSON_ENTRY,
         ],
-        no: "the file is not a transaction",
+        no: "the file is not a transaction, a condition does not hold and --check is given",
     },
     Page {
         command: "watch",
@@ -339,7 +340,9 @@ const PAGES: &[Page] = &[
         examples: &["beachctl load --tsv data.tsv", "beachctl load --tsv --skip-header --quoted -"],
         notes: &[
             "Each line is KEY<TAB>VALUE; the value is everything after the first tab. Line endings, a byte-order mark, and blank \
-             lines are ignored, and UTF-16 is converted. Everything else is stored unchanged.",
+             lines are ignored, and UTF-16 is converted. Everything else is stored unchanged. To load the output of scan, use --escapes.",
+            "Repeated keys, further columns, and escapes or quotes that are not decoded cause a warning with an example. For a \
+             regular file, all warnings precede the first write. For a pipe, each warning precedes the write of its line.",
             "Lines are sent in order, in batches, with several batches in flight. Each batch is atomic. After a failure, load reports \
              which lines are durable, which lines have an unknown outcome, and which value of --resume-from continues the \
              load. It is safe to load lines again: the same writes are applied in the same order.",

@@ -7,21 +7,30 @@
 //!   a later line of the same key always wins. A batch with an unknown outcome ends the load.
 //! - With `--exactly-once` the client's session sends a batch again even if its reply was lost, and it is applied once.
 //!   One batch is in flight at a time: a retry then overtakes nothing, and the order is kept.
-//! - Memory is bounded by the window: each batch has a bounded size.
+//! - Memory is bounded: each batch has a bounded size, and only so many keys are remembered.
+//! - A [remark](remarks) is printed before its row is sent. A regular file is read twice, so that
+//!   all remarks precede the first write.
 #![allow(clippy::disallowed_methods, reason = "a tool reads the user's files and times itself")]
+
+mod pairs;
+pub(crate) mod progress;
+pub(crate) mod record;
+pub(crate) mod remarks;
+pub(crate) mod repeats;
 
 use super::Session;
 use super::args::{Load, Sending};
 use super::chunks::{Chunk, Chunks, Source};
 use super::exit::Exit;
 use super::output::{Failure, error_document};
-use super::rows::Rows;
+use super::text_lines::TextLines;
 use beachdb_client::{Client, ClientError, Effect, ErrorCode, Pipeline, Regions, Ticket, Written};
-use indicatif::{ProgressBar, ProgressStyle};
+use pairs::{MAX_ROW_BYTES, Pairs};
+use progress::Progress;
 use serde_json::{Value, json};
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
-use std::io::{IsTerminal, Write};
+use std::io::Write;
 use std::time::{Duration, Instant};
 
 /// Batches in flight, unless `--pipeline` says otherwise.
@@ -53,8 +62,15 @@ impl std::fmt::Display for Stop {
 /// `load`.
 pub fn run(session: &mut Session, args: &Load) -> Result<(), Failure> {
     check_usage(session, &args.sending)?;
-    let bytes = std::fs::metadata(&args.file).ok().filter(|m| m.is_file()).map(|m| m.len());
-    send(session, &mut Rows::open(args)?, bytes, &args.sending)
+    let open = || TextLines::open(&args.file, MAX_ROW_BYTES).map(|lines| Pairs::new(lines, args));
+    let about = std::fs::metadata(&args.file).ok().filter(|_| args.file.as_os_str() != "-");
+    let bytes = about.filter(|about| about.is_file()).map(|about| about.len());
+    let mut pairs = open()?;
+    if bytes.is_some() {
+        remarks::print(&pairs.check(Progress::new("checked", bytes)));
+        pairs = open()?.without_remarks();
+    }
+    send(session, &mut pairs, bytes, &args.sending)
 }
 
 /// Refuses options that [`send`] cannot combine.
@@ -86,7 +102,8 @@ pub fn send(
     let mut loader = Loader {
         window: args.pipeline.unwrap_or(PIPELINE) as usize,
         ack_log: ack_log.transpose()?,
-        progress: Progress::new(file_bytes),
+        progress: Progress::new("acknowledged", file_bytes),
+        printed_remarks: 0,
         input: Chunks::new(source, args),
         chunks: VecDeque::new(),
         input_error: None,
@@ -107,12 +124,8 @@ pub fn send(
     };
     // Their replies were not awaited.
     loader.tally.lost |= loader.chunks.iter().any(|c| matches!(c.sent, Sent::InFlight(_)));
-    loader.progress.finish();
-    let Loader { tally, .. } = loader;
-    for remark in source.remarks() {
-        eprintln!("beachctl: load: {remark}");
-    }
-    report(&tally, args, stop.err(), begun.elapsed(), json)
+    drop(loader.progress);
+    report(&loader.tally, args, stop.err(), begun.elapsed(), json)
 }
 
 /// What is known so far.
@@ -149,6 +162,7 @@ struct Loader<'a> {
     input: Chunks<'a>,
     ack_log: Option<File>,
     progress: Progress,
+    printed_remarks: usize,
     chunks: VecDeque<Chunk>,
     /// Why the line after `chunks` cannot be read.
     input_error: Option<Stop>,
@@ -157,12 +171,23 @@ struct Loader<'a> {
 }
 
 impl Loader<'_> {
+    /// Reads the next chunk, and prints the remarks about its rows.
+    fn next_chunk(&mut self) -> Result<Option<Chunk>, String> {
+        let chunk = self.input.next_chunk();
+        let remarks = self.input.remarks();
+        if remarks.len() > self.printed_remarks {
+            self.progress.suspend(|| remarks::print(&remarks[self.printed_remarks..]));
+            self.printed_remarks = remarks.len();
+        }
+        chunk
+    }
+
     /// One batch after the other, each divided among the regions of its keys.
     fn run_serially(&mut self, regions: &mut Regions) -> Result<(), Stop> {
         self.chunks.iter_mut().for_each(|chunk| chunk.sent = Sent::No);
         loop {
             let chunk = match (self.chunks.pop_front(), &self.input_error) {
-                (None, None) => self.input.next_chunk().map_err(Stop::Input)?,
+                (None, None) => self.next_chunk().map_err(Stop::Input)?,
                 (chunk, _) => chunk,
             };
             let Some(chunk) = chunk else { return self.input_error.take().map_or(Ok(()), Err) };
@@ -182,7 +207,7 @@ impl Loader<'_> {
         loop {
             let reading = Instant::now();
             while more && self.chunks.len() < self.window {
-                match self.input.next_chunk() {
+                match self.next_chunk() {
                     Ok(Some(chunk)) => self.chunks.push_back(chunk),
                     Ok(None) => more = false,
                     // The lines before the bad one are still worth finishing.
@@ -311,49 +336,6 @@ fn retry_after(e: &ClientError) -> Duration {
     match e {
         ClientError::Refused { reply, .. } => Duration::from_millis(reply.retry_after_ms.into()),
         _ => Duration::ZERO,
-    }
-}
-
-/// A bar on a terminal, a line a second elsewhere; on stderr.
-struct Progress {
-    bar: ProgressBar,
-    plain: bool,
-    total: Option<u64>,
-    shown: Instant,
-}
-
-impl Progress {
-    fn new(total: Option<u64>) -> Self {
-        let bar = match total {
-            Some(total) => ProgressBar::new(total),
-            None => ProgressBar::new_spinner(),
-        };
-        let template = match total {
-            Some(_) => "{bar:30} {percent}% {bytes}/{total_bytes} {msg} {eta} left",
-            None => "{spinner} {bytes} {msg}",
-        };
-        if let Ok(style) = ProgressStyle::with_template(template) {
-            bar.set_style(style);
-        }
-        Self { bar, plain: !std::io::stderr().is_terminal(), total, shown: Instant::now() }
-    }
-
-    fn advance(&mut self, byte: u64, line: u64) {
-        self.bar.set_position(byte);
-        self.bar.set_message(format!("line {line}"));
-        if self.plain && self.shown.elapsed() >= Duration::from_secs(1) {
-            self.shown = Instant::now();
-            match self.total.filter(|t| *t > 0) {
-                Some(total) => {
-                    eprintln!("beachctl: load: line {line} acknowledged, {} %", byte * 100 / total);
-                }
-                None => eprintln!("beachctl: load: line {line} acknowledged"),
-            }
-        }
-    }
-
-    fn finish(&self) {
-        self.bar.finish_and_clear();
     }
 }
 

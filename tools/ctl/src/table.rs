@@ -1,8 +1,9 @@
 //! table create, list, describe, drop; and the commands for one row: put, set, get, del.
 //!
 //! ```text
-//!   file ─► input ─► csv ─► layout, cells ─► sheet ─┐
-//!             └────► ndjson ────────────────────────┴─► load ─► batches        rows ─► print ─► columns, CSV, NDJSON
+//!   file ─► input ─► layout ─► survey ─► sheet ─┬─► load ─► batches
+//!             └──────────────► ndjson ──────────┘
+//!   rows ─► print ─► columns, CSV, NDJSON
 //! ```
 
 pub mod args;
@@ -17,8 +18,10 @@ mod ndjson;
 mod parts;
 mod print;
 mod sheet;
+mod survey;
 #[cfg(test)]
 mod tests;
+mod visible;
 
 use super::Session;
 use super::bytes::read_all;
@@ -30,11 +33,11 @@ use beachdb_base::limits::MAX_VALUE_BYTES;
 use beachdb_base::text_reader::TextReader;
 use beachdb_client::table::{Part, Row, Table, TableError, Writer};
 use beachdb_client::{ClientError, Written};
-use beachdb_proto::text;
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 use std::io::{self, Read, Write};
 use std::path::Path;
+use visible::{visible, visible_failure, visible_json};
 
 /// `table list` makes requests for each table, so it stops after this many.
 const MAX_LISTED_TABLES: usize = 10_000;
@@ -58,6 +61,10 @@ impl From<TableError> for Failure {
 
 /// `table`.
 pub fn run(session: &mut Session, command: &Command) -> Result<(), Failure> {
+    dispatch(session, command).map_err(visible_failure)
+}
+
+fn dispatch(session: &mut Session, command: &Command) -> Result<(), Failure> {
     match command {
         Command::Create(args) => {
             let table = Table::new(&args.name, args.key.clone())?;
@@ -96,7 +103,7 @@ pub(crate) fn first_parts(
     if words.len() > table.key().len() {
         return Err(Failure::Usage(format!(
             "expected at most one value for each part of the key ({})",
-            table.key_text()
+            visible(&table.key_text())
         )));
     }
     let parts = table.key().iter().zip(words).map(|(column, word)| parts::from_text(column, word));
@@ -138,8 +145,11 @@ fn describe(session: &Session, table: &Table) -> Result<(), Failure> {
         .iter()
         .map(|column| json!({"name": column.name, "type": column.part_type.to_string()}))
         .collect();
-    let text = format!("{}\t{}", table.name(), table.key_text());
-    Ok(session.out.line(&text, &json!({"table": table.name(), "key": key}))?)
+    let line = match session.out.json {
+        true => visible_json(&json!({"table": table.name(), "key": key})),
+        false => format!("{}\t{}", table.name(), visible(&table.key_text())),
+    };
+    Ok(writeln!(io::stdout(), "{line}")?)
 }
 
 fn put(session: &mut Session, args: &args::Put) -> Result<(), Failure> {
@@ -221,10 +231,10 @@ fn get(session: &mut Session, args: &args::RowKey) -> Result<(), Failure> {
             drop(writeln!(out, "{}", json!({"found": false})));
         }
         let words = args.parts.join(" ");
-        eprintln!("beachctl: table {} has no row {}", args.name, text::without_controls(&words));
+        eprintln!("beachctl: table {} has no row {}", args.name, visible(&words));
         return Err(Failure::Silent);
     };
-    let row = print::json_line(&stored.row);
+    let row = visible_json(&stored.row);
     match session.out.json {
         true => writeln!(out, r#"{{"found":true,"seq":{},"row":{row}}}"#, stored.seq)?,
         false => writeln!(out, "{row}")?,

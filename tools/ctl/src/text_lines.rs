@@ -144,15 +144,18 @@ impl TextLines {
         }
         if self.number == 1 {
             self.first = self.last;
-        } else if self.first == LineEnd::LineFeed
-            && matches!(self.last, LineEnd::Windows | LineEnd::Return)
-        {
+        } else if self.first == LineEnd::LineFeed && self.ends_with_return() {
             self.mixed_at = self.mixed_at.or(Some(self.number));
         }
         if self.binary_at.is_none() && std::str::from_utf8(line).is_err() {
             self.binary_at = Some(self.number);
         }
         Ok(true)
+    }
+
+    /// The name of the file in messages.
+    pub fn name(&self) -> &str {
+        &self.name
     }
 
     /// The number of the last line read.
@@ -200,6 +203,16 @@ impl TextLines {
             "line {line} is not UTF-8, and its bytes are stored unchanged; \
              to convert a Windows text file, run iconv -f WINDOWS-1252 -t UTF-8"
         ))
+    }
+
+    /// Whether the last line read has ended with `\r\n` or `\r`.
+    pub const fn ends_with_return(&self) -> bool {
+        matches!(self.last, LineEnd::Windows | LineEnd::Return)
+    }
+
+    /// The bytes of the lines that were read, after conversion to UTF-8.
+    pub const fn text_bytes(&self) -> u64 {
+        self.converted
     }
 
     /// Where the last line read ends in the file, in bytes. In UTF-16 it is an estimate by what is in the buffer.

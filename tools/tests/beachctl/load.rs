@@ -45,6 +45,24 @@ fn load_keeps_the_order_names_bad_lines_and_resumes() {
     assert!(daemon.ctl_with(&["load", "--tsv", "-"], b"").ok().starts_with("loaded 0 lines"));
 }
 
+#[test]
+fn load_warns_before_it_writes() {
+    let dir = tempfile::tempdir().unwrap();
+    let text = "a\t1\nb\t2\tx\na\tZ\\xc3\\xbcrich\n";
+    let file = write(&dir.path().join("rows.tsv"), text);
+    // A file is checked as a whole, even if the load ends at its first line. The lines of a pipe
+    // are checked with their batch.
+    for (input, lines, stdin) in [(file.as_str(), "1", ""), ("-", "3", text)] {
+        let denied = ErrorReply::new(ErrorCode::PermissionDenied, Effect::NotApplied, "scripted");
+        let endpoint = serve(move |_| Some(Response::Error(denied.clone())));
+        let load = ["--endpoints", &endpoint, "load", "--tsv", "--pipeline", "1", "--batch-lines"];
+        let ran = super::beachctl(&[&load[..], &[lines, input]].concat(), stdin.as_bytes());
+        for remark in ["line 2 has more than two", "line 3 has the same key", "use --escapes"] {
+            assert_eq!(ran.stderr.matches(remark).count(), 1, "{ran:?}");
+        }
+    }
+}
+
 /// A load retries after a refusal, however long it has waited for its input.
 #[test]
 fn a_load_tries_again_however_long_its_input_took() {

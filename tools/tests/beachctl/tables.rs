@@ -1,6 +1,6 @@
 //! `beachctl table`, and the library's tables.
 
-use super::{Beachd, Ran, write};
+use super::{Beachd, Ran, on_terminal, write};
 use beachdb_base::batch::WriteBatch;
 use beachdb_client::table::{Part, Row, Table};
 use beachdb_client::{Client, ClientOptions};
@@ -217,4 +217,50 @@ fn prefix_grant_gives_access_to_one_table() {
     }
     app("table drop readings").ok();
     app("table create readings --key k").ok();
+}
+
+#[test]
+fn hidden_characters_are_escaped_in_every_output() {
+    let daemon = Beachd::start();
+    let hidden = ['\u{202e}', '\u{2066}', '\u{200b}', '\u{2028}', '\u{e0041}'];
+    let text = String::from_iter(hidden);
+    table(&daemon, &format!("create t --key k{text}")).ok();
+    let csv = format!("k{text},c{text}\nr{text},ü{text}\nr{text}, ü{text}\n");
+    let file = write(&daemon.scratch().join("rows.csv"), &csv);
+    for words in [
+        &format!("load t {file} --dry-run"),
+        &format!("load t {file} --dry-run --json"),
+        &format!("load t {file}"),
+        &format!("load t {file} --columns a,b"),
+        &format!("get t r{text}"),
+        &format!("get t r{text} --json"),
+        &format!("get t missing{text}"),
+        "get t too many",
+        "put t {}",
+        "scan t",
+        "scan t --ndjson",
+        "list",
+        "describe t --json",
+    ] {
+        let Ran { stdout, stderr, .. } = table(&daemon, words);
+        let shown = stdout + &stderr;
+        assert!(shown.contains("202e") && !shown.contains(hidden), "{words}: {shown:?}");
+    }
+    let row = Row::parse(table(&daemon, "scan t --ndjson").ok().as_bytes()).unwrap();
+    assert_eq!(row.get(&format!("c{text}")), Ok(Some(format!("ü{text}"))));
+    assert!(table(&daemon, "scan t --csv").ok().contains(&text), "a pipe gets the data");
+    if let Some(shown) = on_terminal(&daemon, "table scan t --csv", "xterm", "") {
+        assert!(shown.contains("ü\\u{202e}") && !shown.contains(hidden), "{shown:?}");
+    }
+}
+
+#[test]
+fn load_shows_progress_while_it_checks() {
+    let daemon = with_readings();
+    let rows: String = (0..10_000).map(|at| format!("oslo,{at},17.5\n")).collect();
+    let file = write(&daemon.scratch().join("rows.csv"), &format!("station,at,c\n{rows}"));
+    let load = format!("table load readings {file} --dry-run");
+    if let Some(shown) = on_terminal(&daemon, &load, "xterm", "") {
+        assert!(shown.contains(" checked ") && shown.contains("valid rows: 10000"), "{shown}");
+    }
 }

@@ -164,7 +164,10 @@ pub struct Csv {
     /// The character between cells, or the word tab [default: comma, semicolon, tab, or |]
     #[arg(long, value_name = "CHAR", value_parser = parse_separator)]
     pub separator: Option<char>,
-    /// The line of the header [default: the row that names all parts of the key and has the most cells, within the first 50 lines]
+    /// Whether quotes around a cell are removed [default: remove, unless a file with tabs or | uses them as text]
+    #[arg(long, value_name = "ACTION")]
+    pub quotes: Option<Quotes>,
+    /// The line of the header [default: the first row that names all parts of the key and is no title, within the first 50 lines]
     #[arg(long, value_name = "LINE", value_parser = clap::value_parser!(u32).range(1..=HEAD_LINES as i64))]
     pub header_line: Option<u32>,
     /// Name the columns of a file without a header; - skips a column. To replace a header's names, add --header-line
@@ -179,6 +182,15 @@ pub struct Csv {
     /// Treat cells with this text as empty, such as n/a. Repeatable
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     pub null: Vec<String>,
+}
+
+/// What a quote at the beginning of a cell means.
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Quotes {
+    /// Quotes enclose a cell, as spreadsheets write it
+    Remove,
+    /// Quotes are ordinary characters, and each line is a row
+    Keep,
 }
 
 /// The mark before the fraction of a number.

@@ -6,9 +6,8 @@
 //! - `1,234` is ambiguous. `--decimal`, the file's other numbers, or the separator must determine the mark; otherwise the file is refused.
 
 use super::args::Decimal;
-use super::json_string;
-use super::parts::excerpt;
-use serde_json::value::RawValue;
+use crate::load::remarks::{Remarks, excerpt};
+use std::borrow::Cow;
 
 /// Marks between thousands that are never a decimal mark. A plain space is not one, because phone numbers have it.
 const GROUP_MARKS: [char; 4] = ['\u{a0}', '\u{202f}', '\'', '’'];
@@ -24,65 +23,109 @@ pub enum ColumnType {
 }
 
 impl ColumnType {
-    /// The value of a cell; `None` if it is not of this type.
-    pub fn value(self, cell: &str) -> Option<Box<RawValue>> {
-        let json = match self {
-            Self::Text => return Some(json_string(cell)),
-            Self::Boolean => boolean(cell)?.to_string(),
-            Self::Number(decimal) => number(cell, decimal)?,
-        };
-        RawValue::from_string(json).ok()
+    /// Appends the value of a cell as JSON; `None` if the cell is not of this type.
+    pub fn write(self, cell: &str, json: &mut Vec<u8>) -> Option<()> {
+        match self {
+            Self::Text => serde_json::to_writer(json, cell).expect("every text has a JSON form"),
+            Self::Boolean => json.extend_from_slice(boolean(cell)?.as_bytes()),
+            Self::Number(decimal) => json.extend_from_slice(number(cell, decimal)?.as_bytes()),
+        }
+        Some(())
+    }
+
+    /// Its name in a dry run.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Text => "text",
+            Self::Boolean => "boolean",
+            Self::Number(_) => "number",
+        }
     }
 }
 
-fn boolean(cell: &str) -> Option<bool> {
-    [true, false].into_iter().find(|value| cell.eq_ignore_ascii_case(&value.to_string()))
+/// A boolean as JSON.
+fn boolean(cell: &str) -> Option<&'static str> {
+    ["true", "false"].into_iter().find(|value| cell.eq_ignore_ascii_case(value))
 }
 
 /// A number with this decimal mark, as JSON.
-pub fn number(cell: &str, decimal: Decimal) -> Option<String> {
+pub fn number(cell: &str, decimal: Decimal) -> Option<Cow<'_, str>> {
     let (mark, group_mark) = if decimal == Decimal::Point { ('.', ',') } else { (',', '.') };
+    let is_group_mark = |c| c == group_mark || GROUP_MARKS.contains(&c);
     let (sign, unsigned) = cell.strip_prefix(['-', '−']).map_or(("", cell), |rest| ("-", rest));
-    let (digits, exponent) = unsigned.split_at(unsigned.find(['e', 'E']).unwrap_or(unsigned.len()));
-    let (whole, fraction) = digits.split_once(mark).map_or((digits, None), |(w, f)| (w, Some(f)));
-    let groups: Vec<&str> = whole.split(|c| c == group_mark || GROUP_MARKS.contains(&c)).collect();
-    let is_whole = match groups[..] {
-        [""] => fraction.is_some(),
-        [only] => is_digits(only) && (only == "0" || !only.starts_with('0')),
-        // An IPv4 address.
-        [_, _, _, _] if fraction.is_none() && whole.contains('.') => false,
-        [first, ref later @ ..] => {
-            is_digits(first)
-                && first.len() <= 3
-                && !first.starts_with('0')
-                && exponent.is_empty()
-                && later.iter().all(|group| group.len() == 3 && is_digits(group))
+
+    // 1. The whole part: digits, and perhaps groups of three more.
+    let (first, mut rest) = split_digits(unsigned);
+    let mut groups = 0;
+    while let Some((group, after)) = rest.strip_prefix(is_group_mark).map(split_digits) {
+        if group.len() != 3 || !(1..=3).contains(&first.len()) {
+            return None;
         }
-        [] => false,
-    };
-    // Codes such as `1E10` have an exponent without a sign.
-    let is_exponent = exponent.is_empty()
-        || exponent[1..]
-            .strip_prefix(['+', '-'])
-            .map_or(fraction.is_some() && is_digits(&exponent[1..]), is_digits);
-    if !is_whole || !is_exponent || !fraction.is_none_or(is_digits) {
+        groups += 1;
+        rest = after;
+    }
+    let whole = &unsigned[..unsigned.len() - rest.len()];
+    if whole.starts_with('0') && whole != "0" {
         return None;
     }
-    let whole = if whole.is_empty() { "0".to_owned() } else { groups.concat() };
-    match fraction {
-        Some(fraction) => Some(format!("{sign}{whole}.{fraction}{exponent}")),
-        // A longer one is an identifier.
-        None if format!("{sign}{whole}").parse::<i64>().is_err() => None,
-        None => Some(format!("{sign}{whole}{exponent}")),
+
+    // 2. The fraction. Four groups with points and no fraction are an IPv4 address.
+    let (fraction, exponent) = match rest.strip_prefix(mark).map(split_digits) {
+        Some(("", _)) => return None,
+        Some(fraction_and_rest) => fraction_and_rest,
+        None if whole.is_empty() || groups == 3 && whole.contains('.') => return None,
+        None => ("", rest),
+    };
+
+    // 3. The exponent. Codes such as `1E10` have neither a fraction nor a sign.
+    if !exponent.is_empty() {
+        let signed = exponent.strip_prefix(['e', 'E']).filter(|_| groups == 0)?;
+        let digits = signed.strip_prefix(['+', '-']).or((!fraction.is_empty()).then_some(signed))?;
+        if digits.is_empty() || !split_digits(digits).1.is_empty() {
+            return None;
+        }
     }
+
+    let is_json = cell.is_ascii() && groups == 0 && !whole.is_empty() && !rest.starts_with(',');
+    let json = if is_json {
+        Cow::Borrowed(cell)
+    } else {
+        let mut json = String::with_capacity(cell.len() + 1);
+        json += sign;
+        json += if whole.is_empty() { "0" } else { "" };
+        json.extend(whole.chars().filter(char::is_ascii_digit));
+        json += if fraction.is_empty() { "" } else { "." };
+        Cow::Owned(json + fraction + exponent)
+    };
+    // A whole number of more than 64 bits is an identifier.
+    let fits = || json[..json.len() - exponent.len()].parse::<i64>().is_ok();
+    (!fraction.is_empty() || fits()).then_some(json)
 }
 
-fn is_digits(text: &str) -> bool {
-    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
+/// The digits at the beginning of a text, and its rest.
+fn split_digits(text: &str) -> (&str, &str) {
+    text.split_at(text.bytes().take_while(u8::is_ascii_digit).count())
 }
 
 /// A cell for a message: its line, and the beginning of its text.
 type Example = (u64, String);
+
+/// The cells of a column that one type would not store as they are written.
+#[derive(Clone, Default)]
+struct Changes {
+    count: u64,
+    /// The first one, and its value.
+    first: Option<(Example, String)>,
+}
+
+impl Changes {
+    fn add(&mut self, line: u64, cell: &str, value: Option<&str>) {
+        if let Some(value) = value.filter(|value| *value != cell) {
+            self.count += 1;
+            self.first.get_or_insert_with(|| ((line, excerpt(cell)), format!("{value:.60}")));
+        }
+    }
+}
 
 /// What the cells of one column have shown so far.
 #[derive(Clone, Default)]
@@ -97,8 +140,9 @@ pub struct Evidence {
     not_any_number: Option<Example>,
     /// The first cell that is a different number with each mark.
     ambiguous: Option<Example>,
-    /// The first cell that is a number only with a decimal comma.
-    comma: Option<Example>,
+    /// As numbers with a decimal point, and with a comma.
+    number_changes: [Changes; 2],
+    boolean_changes: Changes,
 }
 
 impl Evidence {
@@ -108,18 +152,50 @@ impl Evidence {
         let readings = DECIMALS.map(|decimal| number(cell, decimal));
         self.cells += 1;
         self.booleans += u64::from(boolean(cell).is_some());
+        self.boolean_changes.add(line, cell, boolean(cell));
+        for (changes, number) in self.number_changes.iter_mut().zip(&readings) {
+            changes.add(line, cell, number.as_deref());
+        }
         self.numbers += u64::from(readings.iter().any(Option::is_some));
         for (first, _) in self.not_number.iter_mut().zip(&readings).filter(|(_, n)| n.is_none()) {
             first.get_or_insert_with(example);
         }
         match readings {
             [None, None] => drop(self.not_any_number.get_or_insert_with(example)),
-            [None, Some(_)] => drop(self.comma.get_or_insert_with(example)),
             [Some(point), Some(comma)] if point != comma => {
                 self.ambiguous.get_or_insert_with(example);
             }
             _ => {}
         }
+    }
+
+    /// Whether the column has no values.
+    pub const fn is_empty(&self) -> bool {
+        self.cells == 0
+    }
+
+    /// Reports the cells that a type changes, and returns whether there are any.
+    pub fn note_changes(
+        &self,
+        column_type: ColumnType,
+        at: usize,
+        name: &str,
+        remarks: &mut Remarks,
+    ) -> bool {
+        let (changes, advice) = match column_type {
+            ColumnType::Text => return false,
+            ColumnType::Boolean => (&self.boolean_changes, "to keep the text, use --text"),
+            ColumnType::Number(decimal) => (
+                &self.number_changes[decimal as usize],
+                "if that is wrong, use --text or --decimal",
+            ),
+        };
+        let Some(((line, cell), value)) = &changes.first else { return false };
+        remarks.add_many(advice, at, changes.count, || {
+            let type_name = column_type.name();
+            format!("column {name:?}: {cell} in line {line} is stored as the {type_name} {value}")
+        });
+        true
     }
 
     fn allows(&self, decimal: Decimal) -> bool {
@@ -152,14 +228,10 @@ impl Evidence {
         Ok(if self.allows(decimal) { ColumnType::Number(decimal) } else { ColumnType::Text })
     }
 
-    /// A cell that this mark may misread, because the column itself does not prove the mark.
-    pub fn doubt(&self, mark: Decimal, separator: char) -> Option<&Example> {
-        match (mark, separator) {
-            (Decimal::Comma, ',') => self.comma.as_ref(),
-            _ if self.decimal().is_some() => None,
-            (Decimal::Point, ',') => self.ambiguous.as_ref().filter(|(_, cell)| cell.contains(',')),
-            _ => self.ambiguous.as_ref(),
-        }
+    /// A cell such as `1.234` in a column that does not prove its mark itself. A file with commas
+    /// between its cells leaves no doubt.
+    pub fn doubt(&self, separator: char) -> Option<&Example> {
+        self.ambiguous.as_ref().filter(|_| self.decimal().is_none() && separator != ',')
     }
 
     /// The cell that makes a column text, although at least half of its cells are numbers.

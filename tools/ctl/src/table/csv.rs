@@ -1,79 +1,75 @@
-//! The records of CSV, read and written.
+//! The cells of CSV, read and written.
 //!
-//! The reader differs from RFC 4180 in two ways. It ignores spaces around a cell and its quotes, and a quote within an unquoted cell is a
-//! character. An open quote is an error, because it would silently join all later rows to one cell.
+//! Unlike RFC 4180, the reader ignores spaces around a cell and its quotes. An open quote is an
+//! error, because it would silently join all later rows to one cell.
 //!
-//! A spreadsheet runs a cell that begins with `=`, `+`, `-`, or `@` as a formula. The writer puts an apostrophe before such text, and the reader
-//! removes it.
+//! A spreadsheet runs a cell that begins with `=`, `+`, `-`, or `@` as a formula. The writer puts
+//! an apostrophe before such text, and the reader removes it.
 
-use super::input::MAX_ROW_BYTES;
+use crate::load::record::{Dialect, Field, Record};
 use std::borrow::Cow;
 
 /// Most cells of a record, as in Excel.
 const MAX_CELLS: usize = 16_384;
+/// The advice for an error that quotes have caused.
+pub const KEEP_QUOTES: &str = "if the quotes are a part of the text, use --quotes keep";
 
-/// The text of a cell; `None` if it has neither text nor quotes.
-pub type Cell = Option<String>;
+/// A cell of a record.
+#[derive(Clone, Copy)]
+pub struct Cell<'a> {
+    /// Its text, without the spaces around it and the apostrophe before a formula.
+    pub text: &'a str,
+    /// Its text with both of them, but without its quotes.
+    pub written: &'a str,
+    /// It was in quotes.
+    pub is_quoted: bool,
+}
 
-/// Reads the record that begins with `line`. `next_line` returns its further lines. The error does not name the line.
-pub fn record(
-    mut line: String,
-    separator: char,
-    mut next_line: impl FnMut() -> Result<Option<String>, String>,
-) -> Result<Vec<Cell>, String> {
-    let (mut cells, mut at, mut bytes) = (Vec::new(), 0, line.len());
-    loop {
-        let rest = line[at..].trim_start_matches(' ');
-        let mut quoted = None;
-        if rest.starts_with('"') {
-            at = line.len() - rest.len() + 1;
-            let text = quoted.insert(String::new());
-            while !take_quoted(&line, &mut at, text) {
-                let open = || format!("the quote of cell {} is not closed", cells.len() + 1);
-                line = next_line()?.ok_or_else(open)?;
-                (at, bytes) = (0, bytes + 1 + line.len());
-                if bytes > MAX_ROW_BYTES {
-                    return Err(format!("the row is too long, or {}", open()));
-                }
-                text.push('\n');
-            }
-        }
-        let end = line[at..].find(separator).map(|length| at + length);
-        let plain = line[at..end.unwrap_or(line.len())].trim_matches(' ');
-        if quoted.is_some() && !plain.is_empty() {
-            return Err(format!(
-                "cell {} continues after its closing quote; a quote within quotes is written as \"\"",
-                cells.len() + 1
-            ));
-        }
-        if plain.contains(['\r', '\n']) {
-            return Err(
-                "the file has different kinds of line ends; save it again with one kind".into()
-            );
-        }
-        if cells.len() == MAX_CELLS {
-            return Err(format!("the row has more than {MAX_CELLS} cells"));
-        }
-        let cell = quoted.or_else(|| (!plain.is_empty()).then(|| plain.to_owned()));
-        cells.push(cell.map(without_guard));
-        let Some(end) = end else { return Ok(cells) };
-        at = end + separator.len_utf8();
+impl AsRef<str> for Cell<'_> {
+    fn as_ref(&self) -> &str {
+        self.text
     }
 }
 
-/// Adds the text from `at` to the closing quote, and advances `at`. Returns `false` if the line ends before it.
-fn take_quoted(line: &str, at: &mut usize, text: &mut String) -> bool {
-    while let Some(length) = line[*at..].find('"') {
-        text.push_str(&line[*at..*at + length]);
-        *at += length + 1;
-        if !line[*at..].starts_with('"') {
-            return true;
-        }
-        text.push('"');
-        *at += 1;
+/// An empty record for the lines of a CSV file.
+pub const fn record(separator: char, has_quotes: bool) -> Record {
+    Record::new(Dialect { separator, has_quotes, skips_spaces: true, max_fields: MAX_CELLS + 1 })
+}
+
+/// The cells of a record of text. The error does not name the line.
+pub fn cells(record: &Record) -> Result<Vec<Cell<'_>>, String> {
+    let count = record.fields().len();
+    if record.is_open() {
+        return Err(format!("the quote of cell {} is not closed; {KEEP_QUOTES}", count + 1));
     }
-    text.push_str(&line[*at..]);
-    false
+    if count > MAX_CELLS {
+        return Err(format!("the row has more than {MAX_CELLS} cells"));
+    }
+    let all = str::from_utf8(record.text()).expect("the lines of the record were text");
+    let is_line_end = |byte| matches!(byte, b'\r' | b'\n');
+    let has_line_end = all.bytes().fold(false, |found, byte| found | is_line_end(byte));
+    let mut cells = Vec::with_capacity(count);
+    for Field { start, quoted_end, end } in record.fields().iter().copied() {
+        let unquoted = &all[quoted_end.unwrap_or(start)..end];
+        let plain = unquoted.trim_matches(' ');
+        if quoted_end.is_some() && !plain.is_empty() {
+            return Err(format!(
+                "cell {} continues after its closing quote; a quote within quotes is written as \"\", and {KEEP_QUOTES}",
+                cells.len() + 1
+            ));
+        }
+        if has_line_end && plain.bytes().any(is_line_end) {
+            let why = "the file has different kinds of line ends; save it again with one kind";
+            return Err(why.into());
+        }
+        let quoted = quoted_end.map(|quoted_end| &all[start..quoted_end]);
+        cells.push(Cell {
+            text: without_guard(quoted.unwrap_or(plain)),
+            written: quoted.unwrap_or(unquoted),
+            is_quoted: quoted.is_some(),
+        });
+    }
+    Ok(cells)
 }
 
 /// Text that begins with apostrophes is included, so that the reader can tell them from a guard.
@@ -82,8 +78,8 @@ fn needs_guard(text: &str) -> bool {
         .starts_with(['=', '+', '-', '@'])
 }
 
-fn without_guard(text: String) -> String {
-    text.strip_prefix('\'').filter(|rest| needs_guard(rest)).map(str::to_owned).unwrap_or(text)
+fn without_guard(text: &str) -> &str {
+    text.strip_prefix('\'').filter(|rest| needs_guard(rest)).unwrap_or(text)
 }
 
 /// Text as a cell of comma-separated values.

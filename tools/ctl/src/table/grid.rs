@@ -1,8 +1,8 @@
 //! [`Grid`]: rows under a header, as aligned columns or as CSV.
 
 use super::csv;
+use super::visible::visible;
 use beachdb_client::table::Row;
-use beachdb_proto::text::without_controls;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -14,9 +14,9 @@ const MAX_ALIGNED_WIDTH: usize = 80;
 /// How the cells are separated.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Style {
-    /// By spaces. Control characters become escapes.
+    /// By spaces. Control and invisible characters become escapes.
     Aligned,
-    /// By commas. Control characters become escapes only on a terminal.
+    /// By commas. Control and invisible characters become escapes only on a terminal.
     Csv { is_terminal: bool },
 }
 
@@ -31,7 +31,7 @@ pub struct Grid<'a> {
 impl<'a> Grid<'a> {
     /// A grid with these columns.
     pub fn new(style: Style, names: &'a [String]) -> Self {
-        let widths = names.iter().map(|name| without_controls(name).width()).collect();
+        let widths = names.iter().map(|name| visible(name).width()).collect();
         Self { style, names, widths }
     }
 
@@ -87,10 +87,8 @@ impl<'a> Grid<'a> {
 
     fn text(&self, text: &str) -> String {
         match self.style {
-            Style::Aligned => without_controls(text).into_owned(),
-            Style::Csv { is_terminal: true } => {
-                csv::text_cell(&without_controls(text)).into_owned()
-            }
+            Style::Aligned => visible(text).into_owned(),
+            Style::Csv { is_terminal: true } => csv::text_cell(&visible(text)).into_owned(),
             Style::Csv { is_terminal: false } => csv::text_cell(text).into_owned(),
         }
     }

@@ -101,6 +101,8 @@ pub const PAGES: &[Page] = &[
             "The whole file is checked first. If a row is invalid, nothing is written. Each row replaces any row with the same key.",
             "The header of a CSV file must name the parts of the table's key. Lines above it are skipped. A column becomes numbers or \
              booleans only if all its non-empty cells have that type; otherwise it is text. Empty cells are omitted.",
+            "Before the first write, a warning shows an example of each way in which cells are changed, or rows are skipped or \
+             replaced. Use --dry-run to read the warnings first.",
             "Rows are sent in batches, as by beachctl load. After a failure, the command reports which lines are durable, and which value of \
              --resume-from continues the load.",
         ],

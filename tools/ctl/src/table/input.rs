@@ -2,7 +2,8 @@
 
 #![allow(clippy::disallowed_methods, reason = "a tool reads the user's files")]
 
-use super::parts::excerpt;
+use crate::load::progress::Progress;
+use crate::load::remarks::excerpt;
 use crate::text_lines::TextLines;
 use beachdb_base::limits::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use beachdb_base::text_reader::TextReader;
@@ -18,18 +19,18 @@ const HEAD_BYTES: u64 = 64 << 10;
 /// Characters of windows-1252 that Western text has besides its letters.
 const WESTERN_SIGNS: &str = "€£§°±²´·«»©®×–—‘’‚“”„…•™¿¡\u{a0}";
 
-/// See the module. Only one reader at a time is valid, because all share the file's position.
+/// A file that can be read again. Only one reader at a time is valid, because all share the
+/// file's position.
 pub struct Input {
     file: File,
     /// For messages.
     pub name: String,
     /// Its length.
     pub bytes: u64,
-    /// UTF-8 if the file has a byte-order mark, because [`TextLines`] converts such files.
-    encoding: &'static Encoding,
+    /// `None` if the lines must show it. It is UTF-8 if the file has a byte-order mark, because
+    /// [`TextLines`] converts such files.
+    encoding: Option<&'static Encoding>,
     has_lone_returns: bool,
-    /// What the user should know about its encoding.
-    pub remarks: Vec<String>,
 }
 
 impl Input {
@@ -38,16 +39,26 @@ impl Input {
         if path.as_os_str() == "-" {
             if io::stdin().is_terminal() {
                 eprintln!("beachctl: reading rows from the terminal; end them with Ctrl-D");
+                return Self::copy_of(&mut io::stdin().lock(), "stdin".into(), encoding);
             }
-            return Self::copy_of(&mut io::stdin().lock(), "stdin".into(), encoding);
+            return Self::copy_of_pipe(io::stdin().lock(), "stdin".into(), encoding);
         }
         let name = path.display().to_string();
-        let mut file = File::open(path).map_err(|e| format!("cannot open {name}: {e}"))?;
+        let file = File::open(path).map_err(|e| format!("cannot open {name}: {e}"))?;
         match file.metadata() {
             Ok(about) if about.is_file() => Self::new(file, name, encoding),
             Ok(about) if about.is_dir() => Err(format!("{name} is a directory")),
-            _ => Self::copy_of(&mut file, name, encoding),
+            _ => Self::copy_of_pipe(file, name, encoding),
         }
+    }
+
+    fn copy_of_pipe(
+        pipe: impl Read,
+        name: String,
+        encoding: Option<&'static Encoding>,
+    ) -> Result<Self, String> {
+        let progress = Progress::new("read", None);
+        Self::copy_of(&mut progress.count(pipe), name, encoding)
     }
 
     /// Reads `from` to its end.
@@ -62,20 +73,10 @@ impl Input {
         Self::new(copy.map_err(failed)?, name, encoding)
     }
 
-    fn new(file: File, name: String, given: Option<&'static Encoding>) -> Result<Self, String> {
-        let mut input = Self {
-            file,
-            name,
-            bytes: 0,
-            encoding: UTF_8,
-            has_lone_returns: false,
-            remarks: vec![],
-        };
-        let has_mark = input.read_head().map_err(|e| format!("{}: {e}", input.name))?;
-        match given {
-            _ if has_mark => {}
-            Some(encoding) => input.encoding = encoding,
-            None => input.find_encoding()?,
+    fn new(file: File, name: String, encoding: Option<&'static Encoding>) -> Result<Self, String> {
+        let mut input = Self { file, name, bytes: 0, encoding, has_lone_returns: false };
+        if input.read_head().map_err(|e| format!("{}: {e}", input.name))? {
+            input.encoding = Some(UTF_8);
         }
         Ok(input)
     }
@@ -93,36 +94,6 @@ impl Input {
         Ok(Encoding::for_bom(&mark).is_some())
     }
 
-    /// Chooses windows-1252 if the file is not UTF-8, and all of it looks like Western text.
-    fn find_encoding(&mut self) -> Result<(), String> {
-        let (mut lines, mut line) = (self.lines()?.lines, Vec::new());
-        let (mut first_other, mut is_western) = (None, true);
-        while lines.next(&mut line)? {
-            if line.is_ascii() {
-                continue;
-            }
-            if str::from_utf8(&line).is_ok() {
-                is_western = false;
-                continue;
-            }
-            let (text, _) = WINDOWS_1252.decode_without_bom_handling(&line);
-            is_western &= looks_western(&text);
-            first_other.get_or_insert_with(|| (lines.number(), around_first_sign(&text)));
-        }
-        let Some((number, sample)) = first_other else { return Ok(()) };
-        if !is_western {
-            return Err(format!(
-                "{} line {number} is not UTF-8; name the encoding with --encoding. As windows-1252, the line contains {sample}",
-                self.name
-            ));
-        }
-        self.encoding = WINDOWS_1252;
-        self.remarks.push(format!(
-            "the file is not UTF-8, and is read as windows-1252; if {sample} in line {number} is wrong, use --encoding"
-        ));
-        Ok(())
-    }
-
     fn rewound(&self) -> io::Result<File> {
         let mut file = self.file.try_clone()?;
         file.rewind()?;
@@ -134,7 +105,14 @@ impl Input {
         let file = self.rewound().map_err(|e| format!("cannot read {}: {e}", self.name))?;
         let lines = TextLines::new(Box::new(file), self.name.clone(), MAX_ROW_BYTES);
         let lines = if self.has_lone_returns { lines.with_lone_returns() } else { lines };
-        Ok(Lines { lines, encoding: self.encoding, bytes: Vec::new() })
+        Ok(Lines {
+            lines,
+            encoding: self.encoding,
+            bytes: Vec::new(),
+            text: String::new(),
+            has_utf8: false,
+            first_other: None,
+        })
     }
 }
 
@@ -155,20 +133,63 @@ fn around_first_sign(text: &str) -> String {
 pub struct Lines {
     /// Where the reader is.
     pub lines: TextLines,
-    encoding: &'static Encoding,
+    encoding: Option<&'static Encoding>,
     bytes: Vec<u8>,
+    /// The last line that was read.
+    text: String,
+    /// A line was UTF-8, and not ASCII.
+    has_utf8: bool,
+    /// The first line that was not UTF-8, and a sample of it as windows-1252.
+    first_other: Option<(u64, String)>,
 }
 
 impl Lines {
-    /// The next line, without its end.
-    pub fn next_line(&mut self) -> Result<Option<String>, String> {
+    /// Reads the next line; `false` at the end of the file.
+    pub fn advance(&mut self) -> Result<bool, String> {
         if !self.lines.next(&mut self.bytes)? {
-            return Ok(None);
+            return Ok(false);
         }
-        match self.encoding.decode_without_bom_handling_and_without_replacement(&self.bytes) {
-            // A line may end with `\r\r\n`, or one line of a file with lone returns with `\r\n`.
-            Some(text) => Ok(Some(text.trim_start_matches('\n').trim_end_matches('\r').to_owned())),
-            None => Err(self.lines.at(&format!("the text is not valid {}", self.encoding.name()))),
+        let text = match (self.encoding, str::from_utf8(&self.bytes)) {
+            (Some(encoding), _) => encoding
+                .decode_without_bom_handling_and_without_replacement(&self.bytes)
+                .ok_or_else(|| {
+                    self.lines.at(&format!("the text is not valid {}", encoding.name()))
+                })?,
+            (None, Ok(text)) => {
+                self.has_utf8 |= !text.is_ascii();
+                text.into()
+            }
+            (None, Err(_)) => WINDOWS_1252.decode_without_bom_handling(&self.bytes).0,
+        };
+        // Without a known encoding, the file must be all UTF-8, or all Western text.
+        let is_other = self.encoding.is_none() && text.len() != self.bytes.len();
+        if is_other && self.first_other.is_none() {
+            self.first_other = Some((self.lines.number(), around_first_sign(&text)));
         }
+        if let Some((number, sample)) = &self.first_other
+            && (self.has_utf8 || is_other && !looks_western(&text))
+        {
+            return Err(format!(
+                "{} line {number} is not UTF-8; name the encoding with --encoding. As windows-1252, the line contains {sample}",
+                self.lines.name()
+            ));
+        }
+        self.text.clear();
+        // A line may end with `\r\r\n`, or one line of a file with lone returns with `\r\n`.
+        self.text.push_str(text.trim_start_matches('\n').trim_end_matches('\r'));
+        Ok(true)
+    }
+
+    /// The last line that was read, without its end.
+    pub fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// The remark about a file whose encoding was guessed.
+    pub fn encoding_remark(&self) -> Option<String> {
+        let (number, sample) = self.first_other.as_ref()?;
+        Some(format!(
+            "the file is not UTF-8, and is read as windows-1252; if {sample} in line {number} is wrong, use --encoding"
+        ))
     }
 }

@@ -1,128 +1,99 @@
 //! [`Layout`]: the separator, the header, and the column names of a CSV file.
 //!
-//! The header is the record that names every part of the table's key. This also shows the separator, and which lines above it are a title.
+//! The header is the first record that names every part of the table's key, unless that record is
+//! a line of details above a wider table. The header also shows the separator.
 
-use super::args::Csv;
+use super::args::{Csv, Quotes};
+use super::cells;
 use super::csv::{self, Cell};
 use super::input::Input;
-use super::parts::excerpt;
+use crate::load::remarks::{Remarks, excerpt};
 use beachdb_client::table::Table;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
+/// Databases and shell tools write these separators, and no quotes around cells.
+const SEPARATORS_WITHOUT_QUOTES: [char; 2] = ['\t', '|'];
 /// The header begins within so many lines, and so many bytes.
 pub const HEAD_LINES: usize = 50;
 const HEAD_BYTES: usize = 1 << 20;
-/// The name of a column that is not loaded.
+/// The name in `--columns` of a column that is not loaded.
 const SKIPPED: &str = "-";
 
-/// See the module.
+/// What the first lines of a file show about its rows.
+#[derive(Clone)]
 pub struct Layout {
     /// The character between cells.
     pub separator: char,
-    /// Lines above the header, or above the first row.
-    pub title_lines: usize,
-    /// Its cells, if the file has a header.
-    pub header: Option<Vec<Cell>>,
-    /// The name of each column; `None` if the column is skipped. Columns of the key are spelled as in the table's description.
+    /// What a quote means; `None` if the rows must show it.
+    pub quotes: Option<Quotes>,
+    /// The line and the cells of the header, if the file has one.
+    header: Option<(usize, Vec<String>)>,
+    /// The lines before this one are the title and the header.
+    pub first_row_line: u64,
+    /// The name of each column; `None` if the column is skipped. Columns of the key are spelled as
+    /// in the table's description.
     pub names: Vec<Option<String>>,
     /// The cells that each row must have. Columns after them have no name in the header.
     pub width: usize,
+    /// The lines that are skipped, and doubts about the header.
+    pub remarks: Remarks,
 }
 
 /// A record near the top of the file, as one separator splits it.
 struct Candidate {
+    /// The index of its first line, and of the line after its last one.
     line: usize,
+    end: usize,
     separator: char,
-    cells: Vec<Cell>,
+    /// `None` if no cell begins with a quote.
+    quotes: Option<Quotes>,
+    cells: Vec<String>,
+}
+
+/// The first lines of a file.
+struct Head<'a> {
+    lines: Vec<String>,
+    args: &'a Csv,
+    table: &'a Table,
 }
 
 impl Layout {
     /// Reads the first lines of the file.
     pub fn find(input: &Input, table: &Table, args: &Csv) -> Result<Self, String> {
-        let head = head(input)?;
-        let Some(first) = head.iter().position(|line| !line.trim().is_empty()) else {
+        let head = Head { lines: first_lines(input)?, args, table };
+        let Some(first) = head.lines.iter().position(|line| !line.trim().is_empty()) else {
             return Err(format!("{} is empty", input.name));
         };
-        let separators = args.separator.map_or(SEPARATORS.to_vec(), |given| vec![given]);
         let lines = match args.header_line {
-            Some(line) if line as usize > head.len() => {
+            Some(line) if line as usize > head.lines.len() => {
                 return Err(format!("{} has no header in line {line}", input.name));
             }
             Some(line) => line as usize - 1..line as usize,
-            None if args.columns.is_empty() => first..head.len(),
+            None if args.columns.is_empty() => first..head.lines.len(),
             None => first..first + 1,
         };
-        let records: Vec<Candidate> =
-            lines.flat_map(|line| candidates(&head, line, &separators)).collect();
+        let records: Vec<Candidate> = lines.flat_map(|line| head.candidates(line)).collect();
         let found = match args.columns.is_empty() {
-            true => Self::by_header(records, &head[first], table),
-            false => Self::by_columns(records, args, table),
+            true => head.layout_by_header(&records, first),
+            false => head.layout_by_columns(&records),
         };
         found.map_err(|why| format!("{}: {why}", input.name))
     }
 
-    fn by_header(mut records: Vec<Candidate>, first: &str, table: &Table) -> Result<Self, String> {
-        // A line of details above the table may also name the key, but it has fewer cells.
-        records.sort_by_key(|row| Reverse(width(&row.cells)));
-        let mut headers = records.iter().filter(|row| names_key(&row.cells, table));
-        let Some(header) = headers.next() else {
-            let widest = records.first().map(|row| row.cells.iter().flatten().cloned().collect());
-            let cells: Vec<String> = widest.unwrap_or_else(|| vec![first.to_owned()]);
-            return Err(format!(
-                "no header names the key's parts ({}); the widest of the first rows is {}. For a file without a header, use --columns; \
-                 for an unusual separator, use --separator",
-                table.key_text(),
-                excerpt(&cells.join(", "))
-            ));
-        };
-        let is_rival = |row: &&Candidate| {
-            width(&row.cells) == width(&header.cells) && !same_names(&row.cells, &header.cells)
-        };
-        if let Some(rival) = headers.find(is_rival) {
-            let (one, other) = (header.line + 1, rival.line + 1);
-            return Err(format!(
-                "both line {one} and line {other} could be the header; use --header-line"
-            ));
-        }
-        Self::new(header.line, header.separator, Some(header.cells.clone()), &header.cells, table)
+    /// The line where the header begins.
+    pub fn header_line(&self) -> Option<usize> {
+        self.header.as_ref().map(|(line, _)| *line)
     }
 
-    /// `records` are the first line, as each separator splits it.
-    fn by_columns(records: Vec<Candidate>, args: &Csv, table: &Table) -> Result<Self, String> {
-        let count = args.columns.len();
-        let most = records.iter().map(|row| row.cells.len()).max().unwrap_or(0);
-        let fits = |row: &Candidate| row.cells.len() >= count && width(&row.cells) <= count;
-        let mut fitting = records.into_iter().filter(fits);
-        let row = fitting.next();
-        let row = row.ok_or_else(|| {
-            format!("the first row has {most} cells, but --columns names {count}")
-        })?;
-        if let Some(rival) = fitting.next().filter(|_| count > 1) {
-            let (one, other) = (row.separator, rival.separator);
-            return Err(format!(
-                "both {one:?} and {other:?} could be the separator; use --separator"
-            ));
-        }
-        let is_named = |(name, cell): (&String, &Cell)| {
-            name == SKIPPED || same_name(name, cell.as_deref().unwrap_or_default())
-        };
-        let has_header =
-            args.header_line.is_some() || args.columns.iter().zip(&row.cells).all(is_named);
-        let names: Vec<Cell> = args.columns.iter().cloned().map(Some).collect();
-        let header = has_header.then_some(row.cells);
-        let mut layout = Self::new(row.line, row.separator, header, &names, table)?;
-        layout.names.iter_mut().for_each(|name| drop(name.take_if(|name| name == SKIPPED)));
-        Ok(layout)
-    }
-
-    /// Whether a record below the header repeats it, as in files that were joined. If the header has only one name, the record is a row.
+    /// Whether a record below the header repeats it, as in files that were joined. If the header
+    /// has only one name, the record is a row.
     pub fn repeats_header(&self, cells: &[Cell]) -> Result<bool, &'static str> {
-        let header = self.header.as_deref().unwrap_or_default();
-        let mut names = header.iter().flatten().filter(|name| !name.is_empty());
-        let is_there = |name: &String| cells.iter().flatten().any(|cell| same_name(cell, name));
-        match names.clone().nth(1).is_some() && names.all(is_there) {
+        let Some((_, header)) = &self.header else { return Ok(false) };
+        let names = || header.iter().filter(|name| !name.is_empty());
+        let is_there = |name: &String| cells.iter().any(|cell| same_name(cell.text, name));
+        match names().all(is_there) && names().nth(1).is_some() {
             true if same_names(header, cells) => Ok(true),
             true => Err(
                 "the header is repeated with different columns; split the file here, and load each file separately",
@@ -137,7 +108,7 @@ impl Layout {
             count if count < self.width => Err(format!(
                 "expected {} cells, but found {count}; the row begins with {}",
                 self.width,
-                excerpt(cells[0].as_deref().unwrap_or_default())
+                excerpt(cells[0].text)
             )),
             count if width(cells) > self.names.len() => Err(self.too_wide(count)),
             _ => Ok(()),
@@ -151,84 +122,229 @@ impl Layout {
             "expected {expected} cells, but found {count}; a cell that contains {separator:?} needs quotes"
         )
     }
+}
 
-    fn new(
-        title_lines: usize,
-        separator: char,
-        header: Option<Vec<Cell>>,
-        cells: &[Cell],
-        table: &Table,
-    ) -> Result<Self, String> {
-        let mut names: Vec<String> = Vec::new();
-        for (at, cell) in cells.iter().enumerate() {
-            let name = cell.as_deref().map(str::trim).filter(|name| !name.is_empty());
-            names.push(name.map_or_else(|| format!("column_{}", at + 1), str::to_owned));
+impl Head<'_> {
+    /// The record that begins in a line, with each separator and each meaning of quotes.
+    fn candidates(&self, line: usize) -> Vec<Candidate> {
+        let mut candidates = Vec::new();
+        for separator in self.args.separator.map_or(SEPARATORS.to_vec(), |given| vec![given]) {
+            let quotes = self.quotes(separator);
+            candidates.extend(self.record(line, separator, quotes.unwrap_or(Quotes::Remove)));
+            if quotes.is_none() && self.lines[line].contains('"') {
+                candidates.extend(self.record(line, separator, Quotes::Keep));
+            }
         }
-        for part in table.key() {
-            let is_free = |name: &String| table.key().iter().all(|other| other.name != *name);
-            let exact = names.iter().position(|name| *name == part.name);
-            let at = exact.or_else(|| {
-                names.iter().position(|name| is_free(name) && same_name(name, &part.name))
+        candidates
+    }
+
+    /// What a quote means in every file with this separator.
+    fn quotes(&self, separator: char) -> Option<Quotes> {
+        let is_always_quoted = !SEPARATORS_WITHOUT_QUOTES.contains(&separator);
+        self.args.quotes.or(is_always_quoted.then_some(Quotes::Remove))
+    }
+
+    fn record(&self, line: usize, separator: char, quotes: Quotes) -> Option<Candidate> {
+        let mut record = csv::record(separator, quotes == Quotes::Remove);
+        let more_lines = self.lines.get(line..)?.iter().position(|text| {
+            record.add_line(text.as_bytes());
+            !record.is_open()
+        })?;
+        let cells = csv::cells(&record).ok()?;
+        let has_quotes = cells.iter().any(|cell| cell.is_quoted || cell.text.starts_with('"'));
+        let quotes = has_quotes.then_some(quotes);
+        let cells = cells.iter().map(|cell| cell.text.to_owned()).collect();
+        Some(Candidate { line, end: line + more_lines + 1, separator, quotes, cells })
+    }
+
+    /// `records` are sorted by their lines. `first` is the first line that is not blank.
+    fn layout_by_header(&self, records: &[Candidate], first: usize) -> Result<Layout, String> {
+        let key = self.table.key();
+        let names_key = |row: &&Candidate| {
+            key.iter().all(|part| row.cells.iter().any(|cell| same_name(cell, &part.name)))
+        };
+        let lines = records.chunk_by(|one, other| one.line == other.line);
+        let mut headers = lines.filter_map(|readings| widest(readings.iter().filter(names_key)));
+        let Some(mut header) = headers.next() else {
+            let cells = widest(records.iter()).map(|row| {
+                Vec::from_iter(row.cells.iter().map(String::as_str).filter(|cell| !cell.is_empty()))
             });
+            return Err(format!(
+                "no header names the key's parts ({}); the widest of the first rows is {}. For a file without a header, use --columns; \
+                 for an unusual separator, use --separator",
+                self.table.key_text(),
+                excerpt(&cells.map_or_else(|| self.lines[first].clone(), |cells| cells.join(", ")))
+            ));
+        };
+        let mut doubt = None;
+        for rival in headers {
+            if same_names(&header.cells, &rival.cells) || self.is_row(header, rival, records) {
+                continue;
+            }
+            let width_at = |line| {
+                let is_it = |row: &&Candidate| row.line == line && row.separator == rival.separator;
+                records.iter().find(is_it).map(|row| width(&row.cells))
+            };
+            let (own, other) = (width(&header.cells), width(&rival.cells));
+            let above = width_at(rival.line - 1).unwrap_or(own);
+            // A spreadsheet pads a line of details with empty cells, so the wider table fits below.
+            let begins_wider_rows = above <= own && width_at(rival.end).is_none_or(|w| w > own);
+            if other > own && (above == 0 || begins_wider_rows || !fits(header, rival)) {
+                header = rival;
+                doubt = None;
+            } else if other == own && above == 0 {
+                let (one, other) = (header.line + 1, rival.line + 1);
+                return Err(format!(
+                    "both line {one} and line {other} could be the header; use --header-line"
+                ));
+            } else if other >= own {
+                doubt.get_or_insert(rival.line + 1);
+            }
+        }
+        let mut layout = self.layout(header, true, &header.cells)?;
+        if let Some(line) = doubt {
+            layout.remarks.push(format!(
+                "line {line} also names the key, and is loaded as a row; if it is the header, use --header-line {line}"
+            ));
+        }
+        Ok(layout)
+    }
+
+    /// Whether a record that names the key is clearly data below `header`, such as `2,ID,Boise`.
+    fn is_row(&self, header: &Candidate, rival: &Candidate, records: &[Candidate]) -> bool {
+        let is_within_quotes = records.iter().any(|row| {
+            let is_read = row.separator == header.separator && row.quotes == Some(Quotes::Remove);
+            is_read && (header.line..rival.line).contains(&row.line) && row.end > rival.line
+        });
+        let key = self.table.key();
+        let has_number_as_key = header.cells.iter().zip(&rival.cells).any(|(name, cell)| {
+            key.iter().any(|part| same_name(name, &part.name))
+                && cells::DECIMALS.iter().any(|mark| cells::number(cell, *mark).is_some())
+        });
+        let is_exact = |row: &Candidate| key.iter().all(|part| row.cells.contains(&part.name));
+        let is_spelled_worse = is_exact(header) && !is_exact(rival) && fits(header, rival);
+        let is_blank = |line: &String| line.trim_matches([rival.separator, ' ']).is_empty();
+        let begins_wider_table =
+            width(&rival.cells) > width(&header.cells) && is_blank(&self.lines[rival.line - 1]);
+        is_within_quotes || has_number_as_key || is_spelled_worse && !begins_wider_table
+    }
+
+    /// `records` are the readings of the first line.
+    fn layout_by_columns(&self, records: &[Candidate]) -> Result<Layout, String> {
+        let Csv { columns, header_line, .. } = self.args;
+        let count = columns.len();
+        let most = records.iter().map(|row| row.cells.len()).max().unwrap_or(0);
+        let fits = |row: &&Candidate| row.cells.len() >= count && width(&row.cells) <= count;
+        let mut fitting = records.iter().filter(fits);
+        let row = fitting.next();
+        let row = row.ok_or_else(|| {
+            format!("the first row has {most} cells, but --columns names {count}")
+        })?;
+        if let Some(rival) = fitting.find(|rival| rival.separator != row.separator && count > 1) {
+            let (one, other) = (row.separator, rival.separator);
+            return Err(format!(
+                "both {one:?} and {other:?} could be the separator; use --separator"
+            ));
+        }
+        let is_named = |(name, cell): (&String, &String)| name == SKIPPED || same_name(name, cell);
+        let has_names = columns.iter().zip(&row.cells).all(is_named);
+        let mut layout = self.layout(row, has_names || header_line.is_some(), columns)?;
+        if has_names && header_line.is_none() {
+            let (line, text) = (row.line + 1, excerpt(&self.lines[row.line]));
+            let remark = format!("line {line}, {text}, has the names of --columns");
+            layout.remarks.push(format!("{remark}; it is skipped as the header"));
+        }
+        Ok(layout)
+    }
+
+    /// The layout of a file whose header, or whose first row, is `top`.
+    fn layout(&self, top: &Candidate, is_header: bool, names: &[String]) -> Result<Layout, String> {
+        let mut remarks = Remarks::default();
+        let title = self.lines[..top.line].iter();
+        for line in title.filter(|line| !line.trim_matches([top.separator, ' ']).is_empty()) {
+            remarks.add("if that is wrong, use --header-line", 0, || {
+                let (header, line) = (top.line + 1, excerpt(line));
+                format!("the lines above line {header} are skipped, such as {line}")
+            });
+        }
+        Ok(Layout {
+            separator: top.separator,
+            quotes: self.quotes(top.separator).or(top.quotes.filter(|_| is_header)),
+            header: is_header.then(|| (top.line + 1, top.cells.clone())),
+            first_row_line: 1 + if is_header { top.end } else { top.line } as u64,
+            names: self.column_names(names)?,
+            width: width(names),
+            remarks,
+        })
+    }
+
+    fn column_names(&self, written: &[String]) -> Result<Vec<Option<String>>, String> {
+        let name = |(at, name): (usize, &String)| match name.trim() {
+            "" => Some(format!("column_{}", at + 1)),
+            SKIPPED if !self.args.columns.is_empty() => None,
+            name => Some(name.to_owned()),
+        };
+        let mut names: Vec<Option<String>> = written.iter().enumerate().map(name).collect();
+        let key = self.table.key();
+        for part in key {
+            if names.iter().flatten().any(|name| *name == part.name) {
+                continue;
+            }
+            let is_free = |name: &String| key.iter().all(|other| other.name != *name);
+            let similar = names
+                .iter_mut()
+                .flatten()
+                .find(|name| is_free(name) && same_name(name, &part.name));
             let missing = || format!("no column has the name of the key's part {:?}", part.name);
-            names[at.ok_or_else(missing)?].clone_from(&part.name);
+            similar.ok_or_else(missing)?.clone_from(&part.name);
         }
         let mut seen = BTreeSet::new();
-        if let Some(twice) = names.iter().find(|name| *name != SKIPPED && !seen.insert(*name)) {
+        if let Some(twice) = names.iter().flatten().find(|name| !seen.insert(*name)) {
             return Err(format!("two columns have the name {twice:?}; rename one of them"));
         }
-        let names = names.into_iter().map(Some).collect();
-        Ok(Self { separator, title_lines, header, names, width: width(cells) })
+        Ok(names)
     }
 }
 
-fn head(input: &Input) -> Result<Vec<String>, String> {
+fn first_lines(input: &Input) -> Result<Vec<String>, String> {
     let (mut lines, mut head, mut bytes) = (input.lines()?, Vec::new(), 0);
-    while head.len() < HEAD_LINES
-        && bytes < HEAD_BYTES
-        && let Some(line) = lines.next_line()?
-    {
-        bytes += line.len();
-        head.push(line);
+    while head.len() < HEAD_LINES && bytes < HEAD_BYTES && lines.advance()? {
+        bytes += lines.text().len();
+        head.push(lines.text().to_owned());
     }
     Ok(head)
 }
 
-fn candidates(
-    head: &[String],
-    line: usize,
-    separators: &[char],
-) -> impl Iterator<Item = Candidate> {
-    separators.iter().filter_map(move |&separator| {
-        let mut later = head[line + 1..].iter().cloned();
-        let cells = csv::record(head[line].clone(), separator, || Ok(later.next())).ok()?;
-        Some(Candidate { line, separator, cells })
-    })
+/// The first of the records with the most cells.
+fn widest<'a>(records: impl Iterator<Item = &'a Candidate>) -> Option<&'a Candidate> {
+    records.min_by_key(|row| Reverse(width(&row.cells)))
 }
 
-fn names_key(cells: &[Cell], table: &Table) -> bool {
-    table.key().iter().all(|part| cells.iter().flatten().any(|cell| same_name(cell, &part.name)))
+/// Whether the header has a column for each cell of a record.
+fn fits(header: &Candidate, row: &Candidate) -> bool {
+    row.separator == header.separator && width(&row.cells) <= header.cells.len()
 }
 
-fn same_names(one: &[Cell], other: &[Cell]) -> bool {
-    let is_same = |(one, other): (&Cell, &Cell)| {
-        same_name(one.as_deref().unwrap_or_default(), other.as_deref().unwrap_or_default())
-    };
-    width(one) == width(other) && one.iter().zip(other).all(is_same)
+fn same_names(one: &[String], other: &[impl AsRef<str>]) -> bool {
+    width(one) == width(other)
+        && one.iter().zip(other).all(|(one, other)| same_name(one, other.as_ref()))
 }
 
 /// Compares names without their case and their outer spaces.
 pub fn same_name(one: &str, other: &str) -> bool {
+    // This runs for each cell of a file, and the first letters usually decide.
+    if let (Some(one), Some(other)) = (one.bytes().next(), other.bytes().next())
+        && one.is_ascii_graphic()
+        && other.is_ascii_graphic()
+        && !one.eq_ignore_ascii_case(&other)
+    {
+        return false;
+    }
     let [one, other] = [one, other].map(|name| name.trim().chars().flat_map(char::to_lowercase));
     one.eq(other)
 }
 
-/// Whether a cell has no text.
-pub fn is_empty(cell: &Cell) -> bool {
-    cell.as_ref().is_none_or(String::is_empty)
-}
-
 /// The number of cells, without the empty ones at the end.
-fn width(cells: &[Cell]) -> usize {
-    cells.iter().rposition(|cell| !is_empty(cell)).map_or(0, |last| last + 1)
+fn width(cells: &[impl AsRef<str>]) -> usize {
+    cells.iter().rposition(|cell| !cell.as_ref().is_empty()).map_or(0, |last| last + 1)
 }

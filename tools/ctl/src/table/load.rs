@@ -1,48 +1,56 @@
 //! table load: checks every row of a file, and then writes them as `load` does.
 //!
-//! Invariant: nothing is written if any row is invalid, unless the file changes between the two readings.
+//! Invariants:
+//! - The file is read twice, apart from its first lines. The first reading finds the encoding, the
+//!   types, the errors, and the remarks. The second one only encodes and sends the rows.
+//! - Nothing is written if any row is invalid, unless the file changes between the two readings.
 
 use super::args::{Csv, Load};
 use super::grid::{Grid, Style};
 use super::input::{Input, Lines};
-use super::ndjson::{self, Ndjson};
-use super::print::{self, ColumnNames};
-use super::sheet::Sheet;
+use super::layout::Layout;
+use super::visible::{visible, visible_json};
+use super::{ndjson, parts, print, survey};
 use crate::Session;
 use crate::chunks::Source;
+use crate::load::progress::Progress;
+use crate::load::remarks::{self, Remarks};
+use crate::load::repeats::RepeatedKeys;
 use crate::output::Failure;
 use beachdb_base::batch::WriteBatch;
-use beachdb_client::table::{Part, Row, Table};
-use beachdb_proto::text::without_controls;
-use serde_json::value::RawValue;
+use beachdb_base::limits::MAX_VALUE_BYTES;
+use beachdb_client::table::{Part, Row, Table, TableError};
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::{self, Write};
 
 /// Rows that a dry run prints.
-const SAMPLE_ROWS: usize = 5;
-/// Keys that are remembered to find repeated ones. Each takes about 30 bytes.
-const MAX_REMEMBERED_KEYS: usize = 1_000_000;
+const SAMPLE_ROWS: u64 = 5;
 
-/// A row of a file.
+/// A row of a file, as it is stored.
+#[derive(Clone, Default)]
 pub struct FileRow {
     /// Where it begins.
     pub line: u64,
-    /// The parts of its key.
-    pub key: Vec<Part>,
-    /// Its other columns.
-    pub row: Row,
+    /// Its encoded key.
+    pub key: Vec<u8>,
+    /// Its other columns, as the text form of a [`Row`].
+    pub value: Vec<u8>,
 }
 
-/// A kind of file.
+impl FileRow {
+    /// Fails if the value is too long to be stored.
+    pub fn check_length(&self) -> Result<(), String> {
+        match self.value.len() {
+            ..=MAX_VALUE_BYTES => Ok(()),
+            bytes => Err(format!("the row has {bytes} bytes, and the limit is {MAX_VALUE_BYTES}")),
+        }
+    }
+}
+
+/// The reader of a kind of file, after the check has understood the file.
 pub trait Format {
-    /// Reads the next row. An error names the line.
-    fn next_row(&self, lines: &mut Lines) -> Result<Option<FileRow>, String>;
-    /// How the file was understood.
-    fn describe(&self) -> String;
-    /// What the user may not expect.
-    fn remarks(&self) -> Vec<String>;
+    /// Replaces `row` with the next one; `false` at the end of the file. An error names the line.
+    fn next_row(&mut self, lines: &mut Lines, row: &mut FileRow) -> Result<bool, String>;
 }
 
 /// `table load`.
@@ -51,50 +59,33 @@ pub fn run(session: &mut Session, args: &Load) -> Result<(), Failure> {
     let table = super::open(session, &args.name)?;
     let refused = |why: String| Failure::Failed(format!("{why}; nothing was written"));
     let input = Input::open(&args.file, args.encoding).map_err(refused)?;
-    let format = format_of(&input, &table, args).map_err(refused)?;
-    let summary = Summary::of(&input, &table, &*format).map_err(refused)?;
-    for remark in input.remarks.iter().chain(&format.remarks()).chain(&summary.remarks) {
-        eprintln!("beachctl: load: {remark}");
-    }
+    let checked = Checked::of(&input, &table, args).map_err(refused)?;
+    remarks::print(&checked.summary.remarks.lines(true));
     if args.dry_run {
-        return summary.print(&table, &format.describe(), session.out.json);
+        return checked.print(&table, session.out.json);
     }
     let lines = input.lines().map_err(refused)?;
-    let mut rows = Puts { table: &table, format: &*format, lines, last: None };
-    crate::load::send(session, &mut rows, Some(input.bytes), &args.sending)
-}
-
-/// Recognizes the file.
-pub fn format_of<'a>(
-    input: &Input,
-    table: &'a Table,
-    args: &'a Load,
-) -> Result<Box<dyn Format + 'a>, String> {
-    if args.ndjson || args.csv == Csv::default() && ndjson::is_json(input)? {
-        return Ok(Box::new(Ndjson(table)));
-    }
-    Ok(Box::new(Sheet::survey(input, table, &args.csv)?))
+    // The remembered keys are no longer needed.
+    drop(checked.summary);
+    let mut puts = Puts { format: checked.format, lines, last: FileRow::default() };
+    crate::load::send(session, &mut puts, Some(input.bytes), &args.sending)
 }
 
 /// The rows of a file as puts.
 struct Puts<'a> {
-    table: &'a Table,
-    format: &'a dyn Format,
+    format: Box<dyn Format + 'a>,
     lines: Lines,
-    last: Option<FileRow>,
+    last: FileRow,
 }
 
 impl Source for Puts<'_> {
     fn next_row(&mut self) -> Result<Option<u64>, String> {
-        self.last = self.format.next_row(&mut self.lines)?;
-        Ok(self.last.as_ref().map(|last| last.line))
+        Ok(self.format.next_row(&mut self.lines, &mut self.last)?.then_some(self.last.line))
     }
 
     fn add_to(&mut self, batch: &mut WriteBatch) -> Result<(), String> {
-        let FileRow { line, key, row } = self.last.as_ref().expect("a row was read");
-        self.table
-            .put_in(batch, key, row)
-            .map_err(|e| self.lines.lines.at_line(*line, &e.to_string()))
+        let FileRow { line, key, value } = &self.last;
+        batch.put(key, value).map_err(|e| self.lines.lines.at_line(*line, &e.to_string()))
     }
 
     fn row_end(&self) -> (u64, u64) {
@@ -106,120 +97,96 @@ impl Source for Puts<'_> {
     }
 }
 
-/// What the check of a whole file has found.
-#[derive(Default)]
+/// What the check of any kind of file has found so far.
+#[derive(Clone, Default)]
 pub struct Summary {
     rows: u64,
-    /// The first rows, with the parts of their keys.
-    pub sample: Vec<Row>,
-    columns: ColumnNames,
-    /// The JSON types of each column's values.
-    types: BTreeMap<String, BTreeSet<&'static str>>,
+    keys: RepeatedKeys,
     /// What the user may not expect.
-    pub remarks: Vec<String>,
+    pub remarks: Remarks,
 }
 
 impl Summary {
-    /// Checks every row, as the load would.
-    pub fn of(input: &Input, table: &Table, format: &dyn Format) -> Result<Self, String> {
-        let mut puts = Puts { table, format, lines: input.lines()?, last: None };
-        let (mut summary, mut batch) = (Self::default(), WriteBatch::new());
-        let mut repeated = RepeatedKeys::default();
-        while puts.next_row()?.is_some() {
-            batch.clear();
-            puts.add_to(&mut batch)?;
-            let FileRow { line, key, row } = puts.last.take().expect("a row was read");
-            repeated.add(line, &table.encode_key(&key).unwrap_or_default());
-            summary.add(table, &key, &row);
-        }
-        summary.remarks.extend(repeated.remark());
-        summary.remarks.extend((summary.rows == 0).then(|| "the file has no rows".to_owned()));
-        Ok(summary)
-    }
-
-    fn add(&mut self, table: &Table, key: &[Part], row: &Row) {
+    /// Counts a valid row, and returns whether it belongs to the sample.
+    pub fn add(&mut self, line: u64, encoded_key: &[u8], key: &[Part]) -> bool {
+        let shown = || key.iter().map(parts::shown).collect::<Vec<_>>().join(" ");
+        self.keys.add(line, encoded_key, &mut self.remarks, shown);
         self.rows += 1;
-        if self.sample.len() < SAMPLE_ROWS {
-            self.sample.push(print::with_key(table, key, row));
-        }
-        if !self.columns.add(row) {
-            return;
-        }
-        for (name, value) in row.columns() {
-            match self.types.get_mut(name) {
-                Some(types) => drop(types.insert(type_name(value))),
-                None => drop(self.types.insert(name.to_owned(), [type_name(value)].into())),
-            }
-        }
+        self.rows <= SAMPLE_ROWS
     }
 
-    fn print(&self, table: &Table, format: &str, is_json: bool) -> Result<(), Failure> {
-        let key = table.key().iter().map(|part| (&part.name, format!("key, {}", part.part_type)));
-        let types =
-            |name: &str| Vec::from_iter(self.types.get(name).into_iter().flatten().copied());
-        let others = self.columns.names().iter().map(|name| (name, types(name).join(" or ")));
-        let columns: Vec<(&String, String)> = key.chain(others).collect();
-        let (mut out, rows) = (io::stdout().lock(), self.rows);
+    /// The number of valid rows.
+    pub const fn rows(&self) -> u64 {
+        self.rows
+    }
+}
+
+/// A file whose rows are all valid.
+pub struct Checked<'a> {
+    /// Reads the rows again.
+    pub format: Box<dyn Format + 'a>,
+    /// How the file was understood.
+    pub description: String,
+    /// The name and type of each column that has values and is not a part of the key.
+    pub columns: Vec<(String, String)>,
+    /// The first rows.
+    pub sample: Vec<FileRow>,
+    /// The number of rows, and the remarks.
+    pub summary: Summary,
+}
+
+impl<'a> Checked<'a> {
+    /// Recognizes the file, and reads all of it once.
+    pub fn of(input: &Input, table: &'a Table, args: &'a Load) -> Result<Self, String> {
+        let is_json = args.ndjson || args.csv == Csv::default() && ndjson::is_json(input)?;
+        let layout = (!is_json).then(|| Layout::find(input, table, &args.csv)).transpose()?;
+        let mut progress = Progress::new("checked", Some(input.bytes));
+        let mut lines = input.lines()?;
+        let mut checked = match layout {
+            Some(layout) => survey::check(&mut lines, layout, table, &args.csv, &mut progress)?,
+            None => ndjson::check(&mut lines, table, &mut progress)?,
+        };
+        let no_rows = (checked.summary.rows == 0).then(|| "the file has no rows".to_owned());
+        for remark in lines.encoding_remark().into_iter().chain(no_rows) {
+            checked.summary.remarks.push(remark);
+        }
+        Ok(checked)
+    }
+
+    /// The first rows, with the parts of their keys.
+    pub fn sample_rows(&self, table: &Table) -> Result<Vec<Row>, TableError> {
+        let decoded = |row: &FileRow| {
+            Ok(print::with_key(table, &table.decode_key(&row.key)?, &Row::parse(&row.value)?))
+        };
+        self.sample.iter().map(decoded).collect()
+    }
+
+    fn print(&self, table: &Table, is_json: bool) -> Result<(), Failure> {
+        let key = table.key().iter();
+        let key = key.map(|part| (part.name.clone(), format!("key, {}", part.part_type)));
+        let columns: Vec<(String, String)> = key.chain(self.columns.iter().cloned()).collect();
+        let (sample, rows) = (self.sample_rows(table)?, self.summary.rows);
+        let mut out = io::stdout().lock();
         if is_json {
             let columns: Value =
                 columns.iter().map(|(name, t)| json!({"name": name, "type": t})).collect();
-            let sample = self.sample.iter().map(print::json_line).collect::<Vec<_>>().join(",");
-            let format = Value::from(format);
+            let sample = sample.iter().map(Row::to_string).collect::<Vec<_>>().join(",");
+            let format = Value::from(self.description.as_str());
             let document = format!(
                 r#"{{"format":{format},"rows":{rows},"columns":{columns},"sample":[{sample}]}}"#
             );
-            return Ok(writeln!(out, "{document}")?);
+            return Ok(writeln!(out, "{}", visible_json(&document))?);
         }
-        writeln!(out, "format: {format}\ncolumns:")?;
+        writeln!(out, "format: {}\ncolumns:", self.description)?;
         for (name, types) in &columns {
-            writeln!(out, "  {}: {types}", without_controls(name))?;
+            writeln!(out, "  {}: {types}", visible(name))?;
         }
         writeln!(out, "first rows:")?;
-        let names: Vec<String> = columns.iter().map(|(name, _)| (*name).clone()).collect();
+        let names: Vec<String> = columns.into_iter().map(|(name, _)| name).collect();
         let mut grid = Grid::new(Style::Aligned, &names);
-        self.sample.iter().for_each(|row| grid.measure(row));
+        sample.iter().for_each(|row| grid.measure(row));
         grid.write_header(&mut out)?;
-        self.sample.iter().try_for_each(|row| grid.write_row(&mut out, row))?;
+        sample.iter().try_for_each(|row| grid.write_row(&mut out, row))?;
         Ok(writeln!(out, "valid rows: {rows}; this is a dry run, so nothing was written")?)
-    }
-}
-
-fn type_name(value: &RawValue) -> &'static str {
-    match value.get().as_bytes().first() {
-        Some(b'"') => "text",
-        Some(b'{') => "object",
-        Some(b'[') => "array",
-        Some(b't' | b'f') => "boolean",
-        Some(b'n') => "null",
-        _ => "number",
-    }
-}
-
-/// Finds rows that replace earlier ones, which often means that the key has too few parts.
-#[derive(Default)]
-struct RepeatedKeys {
-    /// The line of each key, by its hash.
-    lines: BTreeMap<u64, u64>,
-    count: u64,
-    /// The lines of the first pair.
-    first: Option<(u64, u64)>,
-}
-
-impl RepeatedKeys {
-    fn add(&mut self, line: u64, key: &[u8]) {
-        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
-        if let Some(earlier) = self.lines.get(&hash) {
-            self.count += 1;
-            self.first.get_or_insert((*earlier, line));
-        } else if self.lines.len() < MAX_REMEMBERED_KEYS {
-            self.lines.insert(hash, line);
-        }
-    }
-
-    fn remark(&self) -> Option<String> {
-        let ((earlier, later), count) = (self.first?, self.count);
-        Some(format!(
-            "line {later} has the same key as line {earlier}, and replaces it; rows with a repeated key: {count}"
-        ))
     }
 }

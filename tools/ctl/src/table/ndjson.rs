@@ -1,18 +1,24 @@
 //! [`Ndjson`]: the rows of a file with one JSON object per line. The parts of the key are members of each object.
 
 use super::input::{Input, Lines};
-use super::load::{FileRow, Format};
-use super::parts::{self, excerpt};
+use super::load::{Checked, FileRow, Format, Summary};
+use super::parts;
+use super::print::ColumnNames;
+use crate::load::progress::Progress;
+use crate::load::remarks::{Remarks, excerpt};
 use beachdb_client::table::{KeyColumn, Part, Row, Table};
+use serde_json::value::RawValue;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
 
-/// See the module.
-pub struct Ndjson<'a>(pub &'a Table);
+/// Reads the rows of one table from NDJSON.
+struct Ndjson<'a>(&'a Table);
 
 /// Whether the file begins like JSON, perhaps after a comment or a Markdown fence. The title of a CSV file may begin with a bracket.
 pub fn is_json(input: &Input) -> Result<bool, String> {
     let mut lines = input.lines()?;
-    while let Some(line) = lines.next_line()? {
-        let line = line.trim();
+    while lines.advance()? {
+        let line = lines.text().trim();
         if !line.is_empty() && !line.starts_with("//") && !line.starts_with("```") {
             let element = line.strip_prefix('[').map_or(line, str::trim_start);
             return Ok(element.is_empty() || element.starts_with('{'));
@@ -21,28 +27,100 @@ pub fn is_json(input: &Input) -> Result<bool, String> {
     Ok(false)
 }
 
-impl Ndjson<'_> {
-    fn row(&self, line: &str) -> Result<(Vec<Part>, Row), String> {
-        let mut row: Row =
-            serde_json::from_str(line).map_err(|error| not_an_object(line, &error))?;
-        let key = self.0.key().iter().map(|column| take_part(&mut row, column));
-        Ok((key.collect::<Result<_, _>>()?, row))
+/// Reads the whole file, and checks each row.
+pub fn check<'a>(
+    lines: &mut Lines,
+    table: &'a Table,
+    progress: &mut Progress,
+) -> Result<Checked<'a>, String> {
+    let (format, mut summary, mut encoded) =
+        (Ndjson(table), Summary::default(), FileRow::default());
+    let (mut names, mut sample) = (ColumnNames::default(), Vec::new());
+    let mut types: BTreeMap<String, BTreeSet<&'static str>> = BTreeMap::new();
+    while let Some((key, row)) = format.read(lines, &mut encoded, &mut summary.remarks)? {
+        encoded.check_length().map_err(|why| lines.lines.at(&why))?;
+        if summary.add(encoded.line, &encoded.key, &key) {
+            sample.push(encoded.clone());
+        }
+        if names.add(&row) {
+            for (name, value) in row.columns() {
+                match types.get_mut(name) {
+                    Some(types) => drop(types.insert(type_name(value))),
+                    None => drop(types.insert(name.to_owned(), [type_name(value)].into())),
+                }
+            }
+        }
+        progress.follow(&lines.lines);
+    }
+    let column = |name: &String| {
+        let types = Vec::from_iter(types.get(name).into_iter().flatten().copied());
+        (name.clone(), types.join(" or "))
+    };
+    let columns = names.names().iter().map(column).collect();
+    Ok(Checked { format: Box::new(format), description: "NDJSON".into(), columns, sample, summary })
+}
+
+fn type_name(value: &RawValue) -> &'static str {
+    match value.get().as_bytes().first() {
+        Some(b'"') => "text",
+        Some(b'{') => "object",
+        Some(b'[') => "array",
+        Some(b't' | b'f') => "boolean",
+        Some(b'n') => "null",
+        _ => "number",
     }
 }
 
-fn take_part(row: &mut Row, column: &KeyColumn) -> Result<Part, String> {
+impl Ndjson<'_> {
+    /// Reads the next row into `encoded`, and returns its key and its other columns.
+    fn read(
+        &self,
+        lines: &mut Lines,
+        encoded: &mut FileRow,
+        remarks: &mut Remarks,
+    ) -> Result<Option<(Vec<Part>, Row)>, String> {
+        while lines.advance()? {
+            if !lines.text().trim().is_empty() {
+                encoded.line = lines.lines.number();
+                let row = self.encode(lines.text(), encoded, remarks);
+                return row.map(Some).map_err(|why| lines.lines.at(&why));
+            }
+        }
+        Ok(None)
+    }
+
+    fn encode(
+        &self,
+        line: &str,
+        encoded: &mut FileRow,
+        remarks: &mut Remarks,
+    ) -> Result<(Vec<Part>, Row), String> {
+        let mut row: Row =
+            serde_json::from_str(line).map_err(|error| not_an_object(line, &error))?;
+        let mut key = Vec::new();
+        for (at, column) in self.0.key().iter().enumerate() {
+            let written = take_part(&mut row, column)?;
+            key.push(parts::from_text(column, &written)?);
+            parts::note_change(remarks, encoded.line, column, at, &written, &key[at]);
+        }
+        encoded.key = self.0.encode_key(&key).map_err(|e| e.to_string())?;
+        encoded.value.clear();
+        write!(encoded.value, "{row}").expect("memory accepts every write");
+        Ok((key, row))
+    }
+}
+
+/// Removes a part of the key from a row, and returns its text.
+fn take_part(row: &mut Row, column: &KeyColumn) -> Result<String, String> {
     let name = &column.name;
     let value = row.remove(name).ok_or_else(|| format!("the key's part {name:?} is missing"))?;
-    match serde_json::from_str::<String>(value.get()) {
-        Ok(text) => parts::from_text(column, &text),
-        Err(_) if value.get().starts_with(|c: char| c == '-' || c.is_ascii_digit()) => {
-            parts::from_text(column, value.get())
-        }
-        Err(_) => Err(format!(
-            "the key's part {name:?} must be a string or a number, but is {}",
-            excerpt(value.get())
-        )),
+    if value.get().starts_with(|c: char| c == '-' || c.is_ascii_digit()) {
+        return Ok(value.get().to_owned());
     }
+    serde_json::from_str(value.get()).map_err(|_| {
+        let value = excerpt(value.get());
+        format!("the key's part {name:?} must be a string or a number, but is {value}")
+    })
 }
 
 fn not_an_object(line: &str, error: &serde_json::Error) -> String {
@@ -57,21 +135,7 @@ fn not_an_object(line: &str, error: &serde_json::Error) -> String {
 }
 
 impl Format for Ndjson<'_> {
-    fn next_row(&self, lines: &mut Lines) -> Result<Option<FileRow>, String> {
-        while let Some(line) = lines.next_line()? {
-            if !line.trim().is_empty() {
-                let (key, row) = self.row(&line).map_err(|why| lines.lines.at(&why))?;
-                return Ok(Some(FileRow { line: lines.lines.number(), key, row }));
-            }
-        }
-        Ok(None)
-    }
-
-    fn describe(&self) -> String {
-        "NDJSON".to_owned()
-    }
-
-    fn remarks(&self) -> Vec<String> {
-        Vec::new()
+    fn next_row(&mut self, lines: &mut Lines, row: &mut FileRow) -> Result<bool, String> {
+        Ok(self.read(lines, row, &mut Remarks::default())?.is_some())
     }
 }

@@ -2,6 +2,7 @@
 
 use super::json_string;
 use crate::bytes::show;
+use crate::load::remarks::{Remarks, excerpt};
 use crate::output::Failure;
 use beachdb_client::table::{KeyColumn, Part, PartType, Table};
 use beachdb_proto::text;
@@ -45,10 +46,39 @@ pub fn to_json(part: &Part) -> Box<RawValue> {
     }
 }
 
-/// Quotes the beginning of a text, so that a message can show it.
-pub fn excerpt(text: &str) -> String {
-    match text.char_indices().nth(60) {
-        Some((end, _)) => format!("{:?}…", &text[..end]),
-        None => format!("{text:?}"),
+/// Reports a part of a key that is not stored as the file has written it.
+pub fn note_change(
+    remarks: &mut Remarks,
+    line: u64,
+    column: &KeyColumn,
+    at: usize,
+    written: &str,
+    part: &Part,
+) {
+    let advice = match part {
+        Part::Int(_) if !is_plain_int(written) => "to keep the text, use a key of the type text",
+        Part::Bytes(bytes) if written.contains('\\') && show(bytes, false) != written => {
+            "a backslash in a part of the type bytes begins an escape"
+        }
+        _ => return,
+    };
+    remarks.add(advice, at, || {
+        let (name, written) = (&column.name, excerpt(written));
+        format!("the key's part {name:?}: {written} in line {line} is stored as {}", shown(part))
+    });
+}
+
+/// Whether an integer is written as it is printed.
+fn is_plain_int(text: &str) -> bool {
+    let digits = text.strip_prefix('-').unwrap_or(text);
+    text == "0" || !digits.starts_with('0') && digits.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// A part for a message.
+pub fn shown(part: &Part) -> String {
+    match part {
+        Part::Text(text) => excerpt(text),
+        Part::Bytes(bytes) => excerpt(&String::from_utf8_lossy(bytes)),
+        Part::Int(number) => number.to_string(),
     }
 }

@@ -5,10 +5,10 @@
 use super::args::Scan;
 use super::grid::{Grid, Style};
 use super::parts;
+use super::visible::{visible, visible_json};
 use crate::Session;
 use crate::output::Failure;
 use beachdb_client::table::{Part, Row, RowRange, Table, TableError};
-use beachdb_proto::text::without_controls;
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, BufWriter, IsTerminal, Seek, Write};
 
@@ -63,7 +63,7 @@ pub fn scan(session: &mut Session, args: &Scan) -> Result<(), Failure> {
         Err(error @ TableError::NotARow { .. }) => {
             skipped += 1;
             if skipped <= MAX_REPORTED_KEYS {
-                eprintln!("beachctl: {}", without_controls(&error.to_string()));
+                eprintln!("beachctl: {}", visible(&error.to_string()));
             }
             None
         }
@@ -75,7 +75,7 @@ pub fn scan(session: &mut Session, args: &Scan) -> Result<(), Failure> {
         writeln!(out, "{count}")?;
     } else if is_json || args.ndjson {
         for row in rows {
-            writeln!(out, "{}", json_line(&row?))?;
+            writeln!(out, "{}", visible_json(&row?))?;
         }
     } else {
         with_header(&mut out, &table, args, rows)?;
@@ -113,18 +113,6 @@ pub fn with_key(table: &Table, key: &[Part], row: &Row) -> Row {
 fn selected(row: Row, names: &[String]) -> Row {
     let column = |name: &String| Some((name.clone(), row.json(name)?.to_owned()));
     if names.is_empty() { row } else { names.iter().filter_map(column).collect() }
-}
-
-/// A row as JSON. Strings may contain the control characters from DEL on, which a terminal would obey.
-pub fn json_line(row: &Row) -> String {
-    let mut line = String::new();
-    for c in row.to_string().chars() {
-        match c {
-            '\u{7f}'..='\u{9f}' => line += &format!("\\u{:04x}", u32::from(c)),
-            c => line.push(c),
-        }
-    }
-    line
 }
 
 fn with_header(

@@ -2,9 +2,9 @@
 
 use super::args::{Decimal, Load};
 use super::input::Input;
-use super::load::{Summary, format_of};
+use super::load::{Checked, FileRow};
 use super::{cells, csv};
-use beachdb_client::table::Table;
+use beachdb_client::table::{Row, Table};
 use clap::Parser;
 
 #[derive(Parser)]
@@ -18,10 +18,18 @@ fn read_with(key: &str, file: &[u8], options: &str) -> Result<(Vec<String>, Stri
     let table = Table::new("t", key.split(',').map(|part| part.parse().unwrap())).unwrap();
     let args = Line::parse_from(["load", "t"].into_iter().chain(options.split_whitespace())).load;
     let input = Input::copy_of(&mut &file[..], "f".into(), args.encoding)?;
-    let format = format_of(&input, &table, &args)?;
-    let summary = Summary::of(&input, &table, &*format)?;
-    let remarks = [input.remarks, format.remarks(), summary.remarks].concat().join("\n");
-    Ok((summary.sample.iter().map(ToString::to_string).collect(), remarks))
+    let checked = Checked::of(&input, &table, &args)?;
+    let rows = checked.sample_rows(&table).unwrap().iter().map(ToString::to_string).collect();
+    // The second reading must find the rows of the first one, in the library's form.
+    let Checked { mut format, sample, summary, .. } = checked;
+    let (mut lines, mut row, mut count) = (input.lines()?, FileRow::default(), 0);
+    while format.next_row(&mut lines, &mut row).unwrap() {
+        assert_eq!(Row::parse(&row.value).unwrap().to_string().as_bytes(), row.value);
+        assert!(sample.get(count).is_none_or(|s| (&s.key, &s.value) == (&row.key, &row.value)));
+        count += 1;
+    }
+    assert_eq!(count as u64, summary.rows());
+    Ok((rows, summary.remarks.lines(true).join("\n")))
 }
 
 /// The values of column `v` in a file with semicolons, and all remarks.
@@ -174,6 +182,10 @@ fn invalid_file_is_refused_with_line_and_cause() {
             "(station:text,at:int); the widest of the first rows is \"station, time\"",
         ),
         ("station,at,c,c\n", "two columns have the name \"c\""),
+        ("station,at,-,-\na,1,2,3\n", "two columns have the name \"-\""),
+        (&format!("station,at,c\na,1,{}\n", "\x01".repeat(1_400_000)), "line 2: the row has"),
+        ("station\tat\n\"a\t1\nb\tx\n", "line 3: the key's part \"at\""),
+        ("station;at;c\na;1.000;0.5\n", "line 2: the key's part \"at\": \"1.000\" is ambiguous"),
         ("station,at\na,1\n\"b,2\nc,3\n", "line 3: the quote of cell 1 is not closed"),
         ("station,at\n\"a\"b,1\n", "line 2: cell 1 continues after its closing quote"),
         ("station,at,c\na,1\n", "line 2: expected 3 cells, but found 2; the row begins with \"a\""),
@@ -231,13 +243,6 @@ fn doubtful_layout_needs_an_option() {
             r#"{"k": "a", "c": 1}"#,
         ),
         (
-            ",k\n0,a\n1,k\n",
-            "",
-            "line 1 and line 3",
-            "--header-line 1",
-            r#"{"k": "a", "column_1": 0}"#,
-        ),
-        (
             "x,y\na,1\n",
             "",
             "use --columns",
@@ -267,7 +272,11 @@ fn surprises_are_reported() {
         ("k,v,\na,17,5,\n", "line 2 has data after the last named column"),
         ("k,v\n", "the file has no rows"),
         ("k;v;w\na;1.234;2.1\n", "column \"v\" is read with a decimal point"),
-        ("k,v\na,\"1,2\"\n", "column \"v\" is read with a decimal comma"),
+        ("k,v\na,\"1,2\"\n", "\"1,2\" in line 2 is stored as the number 1.2"),
+        ("k,v\na,\"\nb,\"\n", "a quote in line 2 joins several lines to \"\\nb,\""),
+        ("Sales 2024\n\nk,v\na,1\n", "are skipped, such as \"Sales 2024\""),
+        ("k,v\na,1\na,2\na,3\n", "as line 2, \"a\", and replaces it (2 such cases)"),
+        ("k,v\na,1\nb,k\n", "line 3 also names the key, and is loaded as a row"),
     ] {
         let (_, remarks) = read_with("k", file.as_bytes(), "").unwrap();
         assert!(remarks.contains(remark), "{file}: {remarks}");
@@ -275,6 +284,97 @@ fn surprises_are_reported() {
     assert_eq!(read_with(KEY, FILE.as_bytes(), "").unwrap().1, "");
     let (rows, _) = read_with("k", b"k,price,sizes\na,1.234,\"1,2\"\n", "").unwrap();
     assert!(rows[0].contains("\"price\": 1.234"), "{rows:?}");
+}
+
+#[test]
+fn changed_cells_are_reported_with_an_example() {
+    for (key, file, remark) in [
+        ("k", "k,v\na,\"443,993,995\"\nb,\"110,143\"\n", "number 443993995 (2 such cases)"),
+        ("k", "k\tv\na\t80,443\nb\t22,8080\n", r#""v": "80,443" in line 2 is stored as"#),
+        ("k", "k\tv\na\t1.100.200\n", r#""1.100.200" in line 2 is stored as the number 1100200"#),
+        ("k", "k,v\na,1\nb,.5\n", r#"".5" in line 3 is stored as the number 0.5"#),
+        ("k", "k,v\na,1'000\n", "stored as the number 1000"),
+        ("k", "k,v\na,−1\n", "stored as the number -1"),
+        ("k", "k,v\na,true\nb,False\n", r#""False" in line 3 is stored as the boolean false"#),
+        ("k", "k,v\na, x\n", r#""v": " x" in line 2 is read as "x"; spaces"#),
+        ("k", "k,v\na ,x\n", r#""k": "a " in line 2 is read as "a"; spaces"#),
+        ("k", "k,v\na,'=1\n", r#""'=1" in line 2 is read as "=1"; to keep the apostrophe"#),
+        ("k", "k,v\r\na,\"x\r\ny\"\r\n", "in line 2 loses its carriage return"),
+        ("k", "k,v\na,\"\"\nb,\n", r#""v": "" in line 2 is left out; only"#),
+        ("k:int", "k\n1\n007\n", r#"part "k": "007" in line 3 is stored as 7; to keep"#),
+        ("k:int", "k\n+47\n-0\n1.0\n1'000\n", "is stored as 47 (4 such cases)"),
+        ("k:int", "{\"k\": \"007\"}\n", r#""007" in line 1 is stored as 7"#),
+        ("k:bytes", "k\nC:\\temp\n", "begins an escape"),
+    ] {
+        let (_, remarks) = read_with(key, file.as_bytes(), "").unwrap();
+        assert!(remarks.contains(remark) && !remarks.contains('\n'), "{file}: {remarks}");
+    }
+    let unchanged = "k,n,id,day,t\n0,1.10,123456789012345678901,01/02/2024,\" x\"\n\
+                     -10,9007199254740993,007,NULL,TRUE?\n";
+    let rows = [
+        r#"{"k": 0, "n": 1.10, "id": "123456789012345678901", "day": "01/02/2024", "t": " x"}"#,
+        r#"{"k": -10, "n": 9007199254740993, "id": "007", "day": "NULL", "t": "TRUE?"}"#,
+    ];
+    let read = read_with("k:int", unchanged.as_bytes(), "");
+    assert_eq!(read, Ok((rows.map(String::from).into(), String::new())));
+    assert_eq!(column(&["80,443", "TRUE"], "--text v").unwrap().1, "");
+    let (rows, remarks) = read_with("id", b"ID,Idaho\nIL,x\n", "--columns id,-").unwrap();
+    assert!(rows.len() == 1 && remarks.contains(r#"line 1, "ID,Idaho", has the"#), "{remarks}");
+}
+
+#[test]
+fn quotes_between_tabs_are_read_as_the_file_uses_them() {
+    let (kept, removed) = ("are stored as text", "are removed");
+    let late = format!("0\t\"a\"\n{}", "1\tx\n".repeat(60));
+    for (rows, options, values, remark) in [
+        ("1\t\"Open\n2\tLow\n3\t12\"\n", "", &["\"Open", "Low", "12\""][..], kept),
+        ("1\t\"\n2\t\"\n", "", &["\"", "\""], kept),
+        ("1\t\"Open\n2\tLow\n", "", &["\"Open", "Low"], kept),
+        ("1\t\"Heroes\"\n2\t\"Al\" Y\n", "", &["\"Heroes\"", "\"Al\" Y"], kept),
+        (&format!("{late}2\t12\"\n"), "", &["\"a\"", "x", "x", "x", "x"], kept),
+        ("1\t12\"\n", "", &["12\""], ""),
+        ("1\t\"a, \"\"b\"\"\"\n", "", &["a, \"b\""], removed),
+        ("1\t\"Heroes\"\n", "--quotes keep", &["\"Heroes\""], ""),
+        ("1\t\"one\ntwo\"\n2\t\"a\tb\"\n", "", &["one\ntwo", "a\tb"], ""),
+        ("1\t\"a\n2\tb\"\n", "--quotes remove", &["a\n2\tb"], "joins several lines"),
+    ] {
+        for separator in ["\t", "|"] {
+            let file = format!("k\tv\n{rows}").replace('\t', separator);
+            let (rows, remarks) = read_with("k", file.as_bytes(), options).unwrap();
+            let value = |row: &String| Row::parse(row.as_bytes()).unwrap().get("v").unwrap();
+            let found: Vec<String> = rows.iter().filter_map(value).collect();
+            assert_eq!(found, Vec::from_iter(values.iter().map(|v| v.replace('\t', separator))));
+            assert!(
+                remarks.contains(remark) && remark.is_empty() == remarks.is_empty(),
+                "{remarks}"
+            );
+        }
+    }
+    let (rows, _) = read_with("k", b"1\t\"x\n2\ty\"\n", "--columns k,v").unwrap();
+    assert_eq!(rows.len(), 2, "without a header");
+    let quoted_header = read_with("k", b"\"k\"\t\"v\"\n1\t\"x\"\n", "").unwrap();
+    assert_eq!(quoted_header, (vec![r#"{"k": "1", "v": "x"}"#.into()], String::new()));
+}
+
+#[test]
+fn header_is_not_confused_with_a_row_that_names_the_key() {
+    for (file, rows) in [
+        ("id,state,city\n1,HI,Hilo\n2,ID,Boise\n3,IL,Peoria\n", 3),
+        ("id,state,\n1,HI,\n2,ID,check this\n3,IL,\n", 3),
+        ("ID,state,\n2,ID,check this\n3,IL,and this\n", 2),
+        ("id,state,\nb,ID,check this\nc,IL,and this\n", 2),
+        ("ID,name\nDE,Germany\nID,Indonesia\n", 2),
+        ("id,name\nDE,Germany\n\nID,Indonesia\n", 2),
+        (",id\n0,a\n1,id\n", 2),
+        ("id,note\na,\"x\nid,b,c\n\"\n", 1),
+        // Details above the table.
+        ("id;A7\nid;name;size\na;b;c\n", 1),
+        ("id;A7;\nday;Monday;\nid;name;size\na;b;c\n", 1),
+        ("id;A7;\n;;\nID;name;size\na;b;c\n", 1),
+    ] {
+        let (found, _) = read_with("id", file.as_bytes(), "").unwrap();
+        assert_eq!(found.len(), rows, "{file}: {found:?}");
+    }
 }
 
 #[test]
@@ -287,8 +387,9 @@ fn written_cell_is_no_formula_and_reads_back() {
         let shown = cell.strip_prefix('"').unwrap_or(&cell).trim_start();
         assert!(!shown.starts_with(['=', '+', '-', '@']), "{cell}");
         let line = format!("{cell},x");
-        let mut lines = line.split('\n').map(str::to_owned);
-        let cells = csv::record(lines.next().unwrap(), ',', || Ok(lines.next()));
-        assert_eq!(cells, Ok(vec![Some(text), Some("x".into())]));
+        let mut record = csv::record(',', true);
+        line.split('\n').for_each(|line| record.add_line(line.as_bytes()));
+        let cells = Vec::from_iter(csv::cells(&record).unwrap().iter().map(|cell| cell.text));
+        assert_eq!(cells, [&text, "x"]);
     }
 }

@@ -1,0 +1,80 @@
+//! [`Progress`]: how far a load has come, on stderr. It is a bar on a terminal, and otherwise one
+//! line per second.
+
+use crate::text_lines::TextLines;
+use indicatif::{ProgressBar, ProgressStyle};
+use std::io::{IsTerminal, Read};
+use std::time::{Duration, Instant};
+
+/// [`Progress::follow`] reads the clock once in so many bytes.
+const STEP_BYTES: u64 = 64 << 10;
+
+/// The progress of one reading of a file. The bar disappears when the value is dropped.
+pub struct Progress {
+    bar: ProgressBar,
+    /// What has happened to the lines so far, such as `checked`.
+    verb: &'static str,
+    is_plain: bool,
+    total: Option<u64>,
+    shown: Instant,
+    next_step: u64,
+}
+
+impl Progress {
+    /// `total` is the length of the file, if that is known.
+    pub fn new(verb: &'static str, total: Option<u64>) -> Self {
+        let (bar, template) = match total {
+            Some(total) => (
+                ProgressBar::new(total),
+                "{bar:30} {percent}% {bytes}/{total_bytes} {msg} {eta} left",
+            ),
+            None => (ProgressBar::new_spinner(), "{spinner} {bytes} {msg}"),
+        };
+        if let Ok(style) = ProgressStyle::with_template(template) {
+            bar.set_style(style);
+        }
+        let is_plain = !std::io::stderr().is_terminal();
+        Self { bar, verb, is_plain, total, shown: Instant::now(), next_step: STEP_BYTES }
+    }
+
+    /// Shows that the file is done up to this byte and line.
+    pub fn advance(&mut self, byte: u64, line: u64) {
+        let verb = self.verb;
+        self.bar.set_position(byte);
+        self.bar.set_message(format!("line {line} {verb}"));
+        if self.is_plain && self.shown.elapsed() >= Duration::from_secs(1) {
+            self.shown = Instant::now();
+            match self.total.filter(|total| *total > 0) {
+                Some(total) => {
+                    eprintln!("beachctl: load: line {line} {verb}, {} %", byte * 100 / total);
+                }
+                None => eprintln!("beachctl: load: line {line} {verb}"),
+            }
+        }
+    }
+
+    /// Shows where a reader is. It is cheap enough to be called for each line.
+    pub fn follow(&mut self, lines: &TextLines) {
+        if lines.text_bytes() >= self.next_step {
+            self.next_step = lines.text_bytes() + STEP_BYTES;
+            self.advance(lines.position(), lines.number());
+        }
+    }
+
+    /// Returns a reader that shows how many bytes were read from `input`.
+    pub fn count(&self, input: impl Read) -> impl Read {
+        self.bar.set_message(self.verb);
+        self.bar.wrap_read(input)
+    }
+
+    /// Hides the bar while `print` writes to stderr.
+    pub fn suspend(&self, print: impl FnOnce()) {
+        self.bar.suspend(print);
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        self.bar.finish_and_clear();
+    }
+}

@@ -1,0 +1,71 @@
+//! [`Remarks`]: what a loader reports about a file before it writes.
+//!
+//! The rule for all loaders: each cell that is not stored as it is written, and each row that is
+//! dropped or replaced, is counted here. The first case of each kind and column is the example.
+
+use std::collections::BTreeMap;
+
+/// The remarks about one file, in the order in which they were found.
+#[derive(Clone, Default)]
+pub struct Remarks {
+    remarks: Vec<Remark>,
+    /// The position in `remarks` of each kind and column.
+    positions: BTreeMap<(usize, &'static str), usize>,
+}
+
+#[derive(Clone)]
+struct Remark {
+    example: String,
+    advice: &'static str,
+    count: u64,
+}
+
+impl Remarks {
+    /// Counts one case. Cases with the same `advice` are of one kind; `column` is 0 for whole rows.
+    pub fn add(&mut self, advice: &'static str, column: usize, example: impl FnOnce() -> String) {
+        self.add_many(advice, column, 1, example);
+    }
+
+    /// Counts several cases.
+    pub fn add_many(
+        &mut self,
+        advice: &'static str,
+        column: usize,
+        count: u64,
+        example: impl FnOnce() -> String,
+    ) {
+        let position = *self.positions.entry((column, advice)).or_insert_with(|| {
+            self.remarks.push(Remark { example: example(), advice, count: 0 });
+            self.remarks.len() - 1
+        });
+        self.remarks[position].count += count;
+    }
+
+    /// Adds a remark that occurs once and contains its own advice.
+    pub fn push(&mut self, remark: String) {
+        self.remarks.push(Remark { example: remark, advice: "", count: 1 });
+    }
+
+    /// One line for each remark. The counts are shown only if the whole file was read.
+    pub fn lines(&self, is_whole_file: bool) -> Vec<String> {
+        let line = |Remark { example, advice, count }: &Remark| match count {
+            _ if advice.is_empty() => example.clone(),
+            2.. if is_whole_file => format!("{example} ({count} such cases); {advice}"),
+            _ => format!("{example}; {advice}"),
+        };
+        self.remarks.iter().map(line).collect()
+    }
+}
+
+/// Prints remarks on stderr.
+pub fn print(lines: &[String]) {
+    lines.iter().for_each(|line| eprintln!("beachctl: load: {line}"));
+}
+
+/// Quotes the beginning of a text, so that a message can show it.
+pub fn excerpt(text: &str) -> String {
+    match text.char_indices().nth(60) {
+        Some((end, _)) => format!("{:?}…", &text[..end]),
+        None => format!("{text:?}"),
+    }
+}
