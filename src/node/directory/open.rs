@@ -295,6 +295,11 @@ impl Node<RaftLog, EngineMachine> {
         options.cache_bytes = config.cache_bytes;
         options.compression = config.compression;
         options.compaction = config.compaction;
+        if config.reserve_bytes > 0 {
+            // A full node must be able to rewrite any table within its reserve.
+            let table_bytes = &mut options.compaction.table_bytes;
+            *table_bytes = (*table_bytes).min(config.reserve_bytes / 2);
+        }
         let damaged = |part, fault| OpenError::Damaged { dir: dir.clone(), part, fault };
         let of_engine = |error: EngineError| match error.is_corruption() {
             true => damaged("engine", Box::new(error)),
