@@ -146,6 +146,7 @@ bugs! {
     LeaseEndsByOwnClock: "a node ends leases by its own clock, not by the clock in the log",
     LeaseEndDeletesMovedKey: "the end of a lease deletes a key that was put again with another lease, or without one",
     KeepsLogForNobody: "a leader keeps the log that slow followers needed until its next flush",
+    NeedsRoomForGarbage: "a compaction needs room for all of its input, even if nearly all of it is hidden",
     HeaderHasLastRevision: "the header of a write through etcd's API has the last applied revision, not the write's own",
     SnapshotDuringSplit: "a snapshot of the parent from after a split is installed while the child is being created",
     RemovedReplicaRecreated: "the replay of a split creates a removed replica again",

@@ -180,6 +180,7 @@ enum EngineOutput {
     Built(Result<Built, EngineError>),
     Installed(Box<Installed>),
     Compacted(Result<compaction::Compacted, compaction::Fault>),
+    Surveyed(Result<compaction::Survey, compaction::Fault>),
     Snapshot(snapshot::Step),
     /// Unused memory or files were released.
     Dropped,
@@ -194,7 +195,7 @@ impl EngineOutput {
             }
             Self::Installed(done) => done.result.as_ref().err().filter(|e| !e.is_disk_full()),
             Self::Snapshot(step) => step.final_error(),
-            Self::Built(Ok(_)) | Self::Compacted(_) | Self::Dropped => None,
+            Self::Built(Ok(_)) | Self::Compacted(_) | Self::Surveyed(_) | Self::Dropped => None,
         }
     }
 }

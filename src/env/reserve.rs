@@ -54,6 +54,11 @@ impl Reserve {
         self.added = self.added.saturating_add(bytes);
     }
 
+    /// The owner does without the space that it has freed. The reserve has its usual size again.
+    pub const fn forget_added(&mut self) {
+        self.added = 0;
+    }
+
     /// Whether only deletes should be accepted.
     #[must_use]
     pub const fn is_low(&self) -> bool {

@@ -24,12 +24,36 @@ impl Engine {
         match (output, std::mem::replace(&mut self.compaction.stage, Stage::Failed)) {
             (
                 EngineOutput::Compacted(result),
-                Stage::Running { job, pick, horizon, numbers, progress, wanted },
+                Stage::Running { job, pick, horizon, numbers, progress, wanted, live_bytes },
             ) if job == id => {
                 let unused = numbers.start + progress.numbers_used.load(Ordering::Relaxed);
                 self.compaction.spare_numbers = unused..numbers.end;
                 let ns = finished_at.since(started_at);
+                if let (Some(live_bytes), Err(fault)) = (live_bytes, &result) {
+                    self.limit_rewrites(live_bytes, fault);
+                    if matches!(fault, Fault::NoRoom { .. }) {
+                        self.compaction.stage = Stage::Idle;
+                        return Ok(Ok(JobOutcome::Nothing));
+                    }
+                }
                 self.compacted(result, *pick, horizon, wanted, (ns, finished_at))?;
+                Ok(Ok(JobOutcome::Nothing))
+            }
+            (
+                EngineOutput::Surveyed(result),
+                Stage::Running { job, pick, horizon, numbers, wanted, .. },
+            ) if job == id => {
+                self.compaction.spare_numbers = numbers;
+                self.compaction.stage = Stage::Idle;
+                match result {
+                    Ok(survey) if wanted => {
+                        self.compaction.reclaim.surveyed(pick.upper[0].meta.number, survey);
+                    }
+                    Ok(_) => {}
+                    Err(fault) => {
+                        self.compacted(Err(fault), *pick, horizon, wanted, (0, finished_at))?;
+                    }
+                }
                 Ok(Ok(JobOutcome::Nothing))
             }
             (EngineOutput::Installed(done), Stage::Installing { job, ready, change })
@@ -45,6 +69,19 @@ impl Engine {
                 Ok(Err(output))
             }
         }
+    }
+
+    /// A rewrite of `live_bytes` has failed. Only smaller ones are tried until there is more room.
+    fn limit_rewrites(&mut self, live_bytes: u64, fault: &Fault) {
+        let room = match fault {
+            Fault::NoRoom { free, .. } => {
+                let spare = self.spare_bytes(Some(free / 2));
+                (free - spare).min(live_bytes - 1)
+            }
+            Fault::Output(_) => 0,
+            Fault::Input(_) | Fault::Cancelled => return,
+        };
+        self.compaction.reclaim.limit_room(room);
     }
 
     fn compacted(
@@ -122,12 +159,11 @@ impl Engine {
         let until = (!error.is_corruption()).then(|| now.plus(AVOID_NS));
         let named =
             error.path().and_then(|path| parse_table_file_name(path.file_name()?.to_str()?));
-        let all = pick.inputs().map(|t| t.meta.number);
-        let all: Vec<u64> = all.collect();
         let numbers = match named {
-            Some(number) if all.contains(&number) => vec![number],
+            // It may be one of the newer tables that a rewrite reads.
+            Some(number) if self.durable.tables.contains_key(&number) => vec![number],
             // The inputs contradict each other.
-            _ => all,
+            _ => pick.inputs().map(|t| t.meta.number).collect(),
         };
         log::error!(
             "compaction: failed and changed nothing, its input tables are not compacted for now, verify the database \
@@ -237,6 +273,7 @@ impl Engine {
             ms: ns / 1_000_000,
         };
         self.counters.note(work);
+        self.compaction.reclaim.forget_room();
         self.put_version(self.version.with(&edit.removed, tables));
         if !pick.moves {
             for table in pick.inputs() {
@@ -258,7 +295,10 @@ impl Engine {
                 self.renumber(&mut change);
                 self.submit_compaction(ready, change);
             }
-            Stage::Waiting { then: None, .. } => self.compaction.settled = false,
+            Stage::Waiting { then: None, .. } => {
+                self.compaction.reclaim.forget_room();
+                self.compaction.settled = false;
+            }
             stage => self.compaction.stage = stage,
         }
     }

@@ -4,6 +4,9 @@
 //! two user keys, when it is large enough; at the border of a table of the level below (a *grandparent*) once it is half as large;
 //! or when it overlaps with too many grandparents: then its own compaction would be too large.
 //!
+//! It begins only if the disk has room for its outputs, and stops if other writers take this room
+//! meanwhile. So the last free space remains for the log.
+//!
 //! Same inputs, same bytes. Nothing that was there is changed: the inputs stay as they are, and when the job does not succeed
 //! its outputs are removed, or, if that is not possible any more, by the next open.
 
@@ -17,8 +20,10 @@ use super::super::merge::{Merge, Source};
 use super::super::range_delete::RangeDeletes;
 use super::super::version::{LiveTable, Tables, Version};
 use super::policy::Pick;
-use beachdb_base::SequenceNumber;
+use super::reclaim::Survey;
+use beachdb_base::{SequenceNumber, internal_key};
 use beachdb_env::{Disk, OpenMode};
+use beachdb_sstable::builder::WRITE_CHUNK_BYTES;
 use beachdb_sstable::{BuildOptions, Fetch, TableBuilder, TableCache, TableError};
 use std::ops::Range;
 use std::path::PathBuf;
@@ -27,6 +32,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// After this many versions the job checks whether it was cancelled, and reports its progress.
 const STEP: u64 = 1_024;
+/// The free space is measured after at least this many bytes of output.
+const MEASURE_BYTES_MIN: u64 = 4_096;
+/// The newer tables are read entry by entry for this long before they are searched for a key.
+const STEPS_BEFORE_SEEK: usize = 8;
 
 /// What owner and job tell each other while it runs.
 #[derive(Debug, Default)]
@@ -56,8 +65,10 @@ pub(crate) struct CompactJob {
     pub table_bytes: u64,
     /// The space that must remain free in addition to its outputs.
     pub spare_bytes: u64,
-    /// The disk has not enough space for the size of the inputs. The job fails if its outputs become larger than this.
-    pub most_bytes: Option<u64>,
+    /// The expected size of its outputs.
+    pub output_bytes: u64,
+    /// Sorted runs of tables that are newer than the inputs. Versions that they hide are omitted.
+    pub newer: Vec<Tables>,
     /// Outputs end when they overlap with more bytes of the level below than this.
     pub most_overlap: u64,
     pub progress: Arc<Progress>,
@@ -94,21 +105,18 @@ pub(crate) enum Fault {
 impl CompactJob {
     /// Does it. Blocks on the disk.
     pub fn run(self) -> Result<Compacted, Fault> {
-        let needed = self.most_bytes.unwrap_or_else(|| self.pick.bytes()) + self.spare_bytes;
-        if let Ok(free) = self.disk.free_bytes(&self.dir)
-            && free < needed
-        {
-            return Err(Fault::NoRoom { needed, free });
-        }
+        self.check_room(self.output_bytes)?;
         let mut outputs = Outputs {
             job: &self,
             next: self.numbers.start,
             open: None,
             done: Vec::new(),
             done_bytes: 0,
+            measure_at: MEASURE_BYTES_MIN,
+            last_key: Vec::new(),
             grandparents: Grandparents::new(&self),
         };
-        let merged = merge(&self, &mut outputs);
+        let merged = merge(&self, |key, trailer, value| outputs.add(key, trailer, value));
         let written = self.numbers.start..outputs.next;
         self.progress.numbers_used.store(written.end - written.start, Ordering::Relaxed);
         let result = match merged {
@@ -141,16 +149,47 @@ impl CompactJob {
         }
         result
     }
+
+    /// Reads the only input, and writes nothing. Blocks on the disk.
+    pub fn survey(self) -> Result<Survey, Fault> {
+        let mut kept_bytes = 0;
+        merge(&self, |key, _, value| {
+            kept_bytes += entry_bytes(key, value);
+            Ok(())
+        })?;
+        let merged_bytes = self.progress.merged_bytes.load(Ordering::Relaxed).max(1);
+        let live = (u128::from(self.pick.bytes()) * u128::from(kept_bytes))
+            .div_ceil(u128::from(merged_bytes));
+        Ok(Survey { horizon: self.horizon, live_bytes: live as u64 })
+    }
+
+    /// Fails unless `bytes` and the spare room are free. If that is unknown, the writes will tell.
+    fn check_room(&self, bytes: u64) -> Result<(), Fault> {
+        let needed = bytes + self.spare_bytes;
+        match self.disk.free_bytes(&self.dir) {
+            Ok(free) if free < needed => Err(Fault::NoRoom { needed, free }),
+            _ => Ok(()),
+        }
+    }
 }
 
-/// Merges the inputs into `outputs`; returns how many versions and tombstones were left out.
-fn merge(job: &CompactJob, outputs: &mut Outputs<'_>) -> Result<(u64, u64), Fault> {
+const fn entry_bytes(key: &[u8], value: &[u8]) -> u64 {
+    (key.len() + 8 + value.len()) as u64
+}
+
+/// Merges the inputs, and passes each version that stays to `add`. Returns how many versions and
+/// tombstones were left out.
+fn merge(
+    job: &CompactJob,
+    mut add: impl FnMut(&[u8], u64, &[u8]) -> Result<(), Fault>,
+) -> Result<(u64, u64), Fault> {
     let mut merge = Merge::new(sources(&job.pick));
     merge.seek(&[0], u64::MAX).map_err(Fault::Input)?;
+    let first_key = merge.key().map_or(&[0][..], |(key, _)| key);
+    let mut newer = Newer::new(job, first_key).map_err(Fault::Input)?;
     let mut keep = Keep::new(job.horizon, &job.deletes);
     let mut below = Below::new(job);
     let (mut hidden, mut spent, mut merged_bytes) = (0, 0, 0);
-    let mut last_key: Vec<u8> = Vec::new();
     for step in 0_u64.. {
         if step.is_multiple_of(STEP) {
             if job.progress.cancelled.load(Ordering::Relaxed) {
@@ -159,26 +198,54 @@ fn merge(job: &CompactJob, outputs: &mut Outputs<'_>) -> Result<(u64, u64), Faul
             job.progress.merged_bytes.store(merged_bytes, Ordering::Relaxed);
         }
         let Some((key, trailer)) = merge.key() else { break };
-        merged_bytes += (key.len() + 8 + merge.value_slice().len()) as u64;
-        match keep.judge(key, trailer, || below.may_hold(key)) {
+        merged_bytes += entry_bytes(key, merge.value_slice());
+        let verdict = if newer.hides(key).map_err(Fault::Input)? {
+            Verdict::Hidden
+        } else {
+            keep.judge(key, trailer, || below.may_hold(key))
+        };
+        match verdict {
             Verdict::Hidden => hidden += 1,
             Verdict::Spent => spent += 1,
-            Verdict::Keep => {
-                let new_key = last_key != key;
-                if new_key {
-                    last_key.clear();
-                    last_key.extend_from_slice(key);
-                }
-                outputs.add(key, trailer, merge.value_slice(), new_key).map_err(fault_of_output)?;
-                if let Some(free) = job.most_bytes.filter(|most| outputs.bytes() > *most) {
-                    return Err(Fault::NoRoom { needed: job.pick.bytes(), free });
-                }
-            }
+            Verdict::Keep => add(key, trailer, merge.value_slice())?,
         }
         merge.next().map_err(Fault::Input)?;
     }
     job.progress.merged_bytes.store(merged_bytes, Ordering::Relaxed);
     Ok((hidden, spent))
+}
+
+/// The tables that are newer than the inputs. Keys are asked for in ascending order.
+struct Newer {
+    merge: Merge<'static>,
+    /// The greatest trailer of a version at the horizon.
+    horizon: u64,
+}
+
+impl Newer {
+    fn new(job: &CompactJob, first_key: &[u8]) -> Result<Self, EngineError> {
+        let mut merge = Merge::new(job.newer.iter().map(|run| source(run)).collect());
+        merge.seek(first_key, u64::MAX)?;
+        Ok(Self { merge, horizon: job.horizon.0 << 8 | 0xff })
+    }
+
+    /// Whether they have a version of `key` at or below the horizon, which hides all in the inputs.
+    #[inline]
+    fn hides(&mut self, key: &[u8]) -> Result<bool, EngineError> {
+        let mut steps = 0;
+        while let Some(at) = self.merge.key() {
+            if internal_key::compare(at, (key, self.horizon)).is_ge() {
+                return Ok(at.0 == key);
+            }
+            steps += 1;
+            if steps <= STEPS_BEFORE_SEEK {
+                self.merge.next()?;
+            } else {
+                self.merge.seek_forward(key, self.horizon)?;
+            }
+        }
+        Ok(false)
+    }
 }
 
 /// What the builder refuses came from inputs that contradict each other: that is not the disk's fault.
@@ -198,8 +265,7 @@ fn sources(pick: &Pick) -> Vec<Source<'static>> {
     let mut sources = Vec::new();
     let mut level = |tables: &[Arc<LiveTable>]| {
         if !tables.is_empty() {
-            let all: Tables = tables.into();
-            sources.push(Source::Level(LevelIter::new(all, 0..tables.len(), Fetch::Once)));
+            sources.push(source(tables));
         }
     };
     if pick.level > 0 {
@@ -213,21 +279,32 @@ fn sources(pick: &Pick) -> Vec<Source<'static>> {
     sources
 }
 
+/// Reads tables that are sorted by key.
+fn source(run: &[Arc<LiveTable>]) -> Source<'static> {
+    Source::Level(LevelIter::new(run.into(), 0..run.len(), Fetch::Once))
+}
+
 /// Whether a key may have a version below the output level. Keys are asked for in ascending order.
 struct Below<'a> {
     /// The levels below, each with the first table that may hold what comes.
     levels: Vec<(&'a Tables, usize)>,
+    /// It is the survey of a table in level 0, where older tables may have any key.
+    is_in_level_0: bool,
 }
 
 impl<'a> Below<'a> {
     fn new(job: &'a CompactJob) -> Self {
         let levels = (job.pick.output + 1..MAX_LEVELS).map(|l| (job.version.level(l), 0));
-        Self { levels: levels.filter(|(tables, _)| !tables.is_empty()).collect() }
+        let levels = levels.filter(|(tables, _)| !tables.is_empty()).collect();
+        Self { levels, is_in_level_0: job.pick.output == 0 }
     }
 
     fn may_hold(&mut self, key: &[u8]) -> bool {
         if beachdb_base::planted!(TombstoneDroppedEarly) {
             return false;
+        }
+        if self.is_in_level_0 {
+            return true;
         }
         self.levels.iter_mut().any(|(tables, at)| {
             while tables.get(*at).is_some_and(|t| t.meta.largest_key.as_slice() < key) {
@@ -275,18 +352,27 @@ struct Outputs<'a> {
     open: Option<(u64, TableBuilder)>,
     done: Vec<TableMeta>,
     done_bytes: u64,
+    /// The size of the outputs at which the free space is measured again.
+    measure_at: u64,
+    last_key: Vec<u8>,
     grandparents: Grandparents<'a>,
 }
 
 impl Outputs<'_> {
-    fn add(
-        &mut self,
-        key: &[u8],
-        trailer: u64,
-        value: &[u8],
-        new_key: bool,
-    ) -> Result<(), EngineError> {
-        if new_key {
+    fn add(&mut self, key: &[u8], trailer: u64, value: &[u8]) -> Result<(), Fault> {
+        if self.bytes() >= self.measure_at {
+            // The end of the open table is still in the builder's buffer.
+            let buffered = (self.bytes() - self.done_bytes).min(WRITE_CHUNK_BYTES as u64);
+            self.job.check_room(buffered)?;
+            self.measure_at = self.bytes() + (self.job.spare_bytes / 8).max(MEASURE_BYTES_MIN);
+        }
+        self.write(key, trailer, value).map_err(fault_of_output)
+    }
+
+    fn write(&mut self, key: &[u8], trailer: u64, value: &[u8]) -> Result<(), EngineError> {
+        if self.last_key != key {
+            self.last_key.clear();
+            self.last_key.extend_from_slice(key);
             self.grandparents.go_to(key);
             if self.is_full() {
                 self.end()?;

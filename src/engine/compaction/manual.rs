@@ -7,8 +7,8 @@
 //! - There is one at a time; a request that meets another one is joined to it.
 //! - What is due by itself has every other turn, so that writers go on.
 
-use super::Reason;
 use super::policy::{BOTTOM, Pick};
+use super::{Reason, Stage};
 use crate::Engine;
 use crate::version::LiveTable;
 use beachdb_base::{LogIndex, SequenceNumber};
@@ -56,6 +56,10 @@ impl Engine {
             first_number: None,
             level: 0,
         });
+        // The caller may have just made room, or raised the history floor.
+        if matches!(self.compaction.stage, Stage::Waiting { then: None, .. }) {
+            self.retry_compaction();
+        }
         self.compaction.settled = false;
     }
 

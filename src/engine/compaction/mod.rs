@@ -14,6 +14,7 @@
 //! | `job` | the merge |
 //! | `install` | what becomes of a merge that is done, or failed |
 //! | `manual` | the compaction of a range that somebody asked for |
+//! | `reclaim` | what to rewrite on a nearly full disk, by the live data of each table |
 //! | `pressure` | how much writers are slowed down by what waits to be done |
 //! | here | one compaction at a time: where it is, and when the next one starts |
 //!
@@ -26,8 +27,8 @@
 //!   has for itself.
 //! - A table that cannot be read remains in its level, together with every table that must not pass it. The log and the stats
 //!   list it, and other compactions continue. A read error is retried after a minute, damage after the next open.
-//! - If the disk has not enough space for a compaction, a smaller one is selected ([`policy`]). If there is none, compaction waits as after a
-//!   full disk.
+//! - If the disk has not enough space for a compaction, a smaller one is selected ([`policy`], `reclaim`). If there is none,
+//!   compaction waits as after a full disk.
 //! - After a full disk, or if an output cannot be created or read back, the outputs are removed, and the compaction is retried after 1 s, 2
 //!   s, … 64 s. Any other failed write, and any failed sync of an output or of the manifest, is final.
 //! - The install of another replica's snapshot replaces all tables. A running compaction is then cancelled, and its outputs
@@ -38,10 +39,12 @@ mod job;
 mod manual;
 pub mod policy;
 mod pressure;
+mod reclaim;
 
 pub(crate) use job::{CompactJob, Compacted, Fault, Progress};
 pub use policy::{CompactionOptions, CompactionPolicy, Leveled, Pick, Reason, Shape};
 pub use pressure::{MAX_WRITE_STALL_NS, Pressure, StallReason};
+pub(crate) use reclaim::Survey;
 
 use super::version::{LiveTable, Version};
 use super::{Change, Engine, EngineOutput, Flush, RETRY_NS};
@@ -49,6 +52,7 @@ use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_env::{JobId, Lane};
 use manual::Manual;
 use policy::View;
+use reclaim::{Reclaim, Task};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -84,6 +88,8 @@ pub(super) enum Stage {
         numbers: Range<u64>,
         progress: Arc<Progress>,
         wanted: bool,
+        /// What a rewrite that frees space is expected to write.
+        live_bytes: Option<u64>,
     },
     /// Its tables are complete, and another job holds the manifest.
     Built(Box<Ready>),
@@ -131,6 +137,11 @@ pub(super) struct Compaction {
     fulls: u32,
     /// What the next one may write, after the disk had no room for the one before.
     room: Option<u64>,
+    /// The owner refuses writes for lack of space.
+    is_short: bool,
+    reclaim: Reclaim,
+    /// The last task was one of `reclaim`.
+    reclaim_was_last: bool,
     writers: Writers,
     /// Tables of level 0 and debt that were there at the start, or when nothing could be done about them, beyond what would be felt: writers
     /// are not held up for them.
@@ -160,6 +171,9 @@ impl Compaction {
             spare_numbers: 0..0,
             fulls: 0,
             room: None,
+            is_short: false,
+            reclaim: Reclaim::default(),
+            reclaim_was_last: false,
             writers: Writers::default(),
             old: (0, 0),
         }
@@ -215,6 +229,17 @@ impl Engine {
         self.compaction.settled = false;
     }
 
+    /// Reports whether the owner refuses writes for lack of disk space. The owner calls it after
+    /// each measurement. While space is short, tables are rewritten without their hidden versions,
+    /// even if no compaction is due.
+    pub const fn set_short_of_space(&mut self, is_short: bool) {
+        self.compaction.is_short = is_short;
+        if is_short {
+            self.compaction.reclaim.forget_room();
+            self.look_for_compactions();
+        }
+    }
+
     /// Whether a job of a compaction is under way.
     #[must_use]
     pub const fn is_compacting(&self) -> bool {
@@ -245,21 +270,22 @@ impl Engine {
             return false;
         }
         let horizon = self.compaction_horizon();
-        let pick = match self.pick_covered(horizon) {
-            None if waits => {
-                self.compaction.settled = true;
-                return false;
-            }
-            None => self.pick(horizon),
-            covered => covered,
-        };
-        let Some(pick) = pick else {
-            if self.compaction.room.take().is_some() {
+        let Some(task) = self.next_task(horizon, waits) else {
+            self.compaction.settled = true;
+            if self.compaction.room.take().is_some() && !waits {
                 self.wait_for_room(self.env.clock.now());
             }
             return false;
         };
-        self.dropped_at = self.dropped_at.max(horizon);
+        self.compaction.settled = false;
+        let is_survey = matches!(task, Task::Survey(_));
+        let (pick, live_bytes) = match task {
+            Task::Compact(pick) | Task::Survey(pick) => (pick, None),
+            Task::Rewrite { pick, live_bytes } => (pick, Some(live_bytes)),
+        };
+        if !is_survey {
+            self.dropped_at = self.dropped_at.max(horizon);
+        }
         if pick.is_edit() {
             let tables = pick.upper.iter().filter(|_| pick.moves);
             let tables = tables.map(|t| Arc::new(t.moved_to(pick.output))).collect();
@@ -275,8 +301,8 @@ impl Engine {
             Some(room) => (room / 4).max(1),
             None => policy::MAX_GRANDPARENT_TABLES * table_bytes,
         };
-        let spare_bytes = self.spare_bytes();
-        let most_bytes = self.compaction.room.filter(|room| pick.bytes() > *room);
+        let reads_newer = is_survey || live_bytes.is_some();
+        let newer = if reads_newer { self.view(horizon).newer_than(&pick) } else { Vec::new() };
         // More than come about when outputs end at the borders of grandparents as well.
         let most = 16 + 4 * (pick.bytes() / table_bytes + pick.inputs().count() as u64);
         let numbers = self.take_numbers(most);
@@ -292,16 +318,56 @@ impl Engine {
             deletes: Arc::clone(&self.range_deletes),
             numbers: numbers.clone(),
             table_bytes,
-            spare_bytes,
-            most_bytes,
+            spare_bytes: self.spare_bytes(live_bytes),
+            output_bytes: live_bytes.unwrap_or_else(|| pick.bytes()),
+            newer,
             most_overlap,
             progress: Arc::clone(&progress),
         };
-        let job = self.submit(Lane::Compact, move || EngineOutput::Compacted(work.run()));
+        let job = self.submit(Lane::Compact, move || {
+            if is_survey {
+                EngineOutput::Surveyed(work.survey())
+            } else {
+                EngineOutput::Compacted(work.run())
+            }
+        });
         let pick = Box::new(pick);
         self.compaction.stage =
-            Stage::Running { job, pick, horizon, numbers, progress, wanted: true };
+            Stage::Running { job, pick, horizon, numbers, progress, wanted: true, live_bytes };
         true
+    }
+
+    /// The next task. `waits`: compactions that need room for their inputs wait for space.
+    fn next_task(&mut self, horizon: SequenceNumber, waits: bool) -> Option<Task> {
+        if let Some(pick) = self.pick_covered(horizon) {
+            return Some(Task::Compact(pick));
+        }
+        // While writes are refused, freeing space has every other turn. Otherwise it comes last.
+        let was_last = std::mem::take(&mut self.compaction.reclaim_was_last);
+        let is_first = self.compaction.is_short && !was_last;
+        if is_first && let Some(task) = self.pick_reclaim(horizon) {
+            return Some(task);
+        }
+        if !waits && let Some(pick) = self.pick(horizon) {
+            return Some(Task::Compact(pick));
+        }
+        if is_first { None } else { self.pick_reclaim(horizon) }
+    }
+
+    fn pick_reclaim(&mut self, horizon: SequenceNumber) -> Option<Task> {
+        let lacks_room = self.compaction.is_short || self.compaction.room.is_some();
+        if !lacks_room || !self.may_compact() || beachdb_base::planted!(NeedsRoomForGarbage) {
+            return None;
+        }
+        let mut reclaim = std::mem::take(&mut self.compaction.reclaim);
+        let task = reclaim.next_task(&self.view(horizon));
+        self.compaction.reclaim = reclaim;
+        self.compaction.reclaim_was_last = task.is_some();
+        task
+    }
+
+    const fn may_compact(&self) -> bool {
+        self.options.compaction.automatic || self.compaction.is_manual()
     }
 
     /// Reserves at least this many unused file numbers.
@@ -324,10 +390,15 @@ impl Engine {
         self.horizon(last)
     }
 
-    /// The space that must remain free in addition to a compaction's outputs; smaller if space is short.
-    fn spare_bytes(&self) -> u64 {
+    /// The space that must remain free in addition to a compaction's outputs; smaller if space is
+    /// short. A small rewrite that frees space may take half of what is left.
+    fn spare_bytes(&self, live_bytes: Option<u64>) -> u64 {
         let table_bytes = self.options.compaction.table_bytes.max(1);
-        if self.compaction.room.is_some() { table_bytes / 16 } else { table_bytes }
+        match (live_bytes, self.compaction.room) {
+            (Some(live_bytes), _) => live_bytes.min(table_bytes / 16),
+            (None, Some(_)) => table_bytes / 16,
+            (None, None) => table_bytes,
+        }
     }
 
     /// There is no room on the disk for any compaction.
@@ -348,8 +419,7 @@ impl Engine {
 
     /// Tables that go without being read, if there is to be any compaction.
     fn pick_covered(&self, horizon: SequenceNumber) -> Option<Pick> {
-        let wanted = self.options.compaction.automatic || self.compaction.is_manual();
-        wanted.then(|| self.view(horizon).covered())?
+        self.may_compact().then(|| self.view(horizon).covered())?
     }
 
     fn pick(&mut self, horizon: SequenceNumber) -> Option<Pick> {
@@ -363,7 +433,7 @@ impl Engine {
         if self.compaction.room.is_none()
             && let Some(pick) = self.pick_manual(horizon)
         {
-            (self.compaction.manual_was_last, self.compaction.settled) = (true, false);
+            self.compaction.manual_was_last = true;
             return Some(pick);
         }
         self.pick_due(horizon)
@@ -373,7 +443,6 @@ impl Engine {
     fn pick_due(&mut self, horizon: SequenceNumber) -> Option<Pick> {
         let automatic = self.options.compaction.automatic;
         let pick = automatic.then(|| self.compaction.policy.pick(&self.view(horizon))).flatten();
-        self.compaction.settled = pick.is_none();
         if pick.is_none() {
             self.forgive_debt();
         }
@@ -465,11 +534,19 @@ impl Engine {
         self.forgive_debt();
         self.compaction.manual = None;
         self.compaction.avoided.clear();
+        self.compaction.reclaim = Reclaim::default();
         match std::mem::replace(&mut self.compaction.stage, Stage::Idle) {
-            Stage::Running { job, pick, horizon, numbers, progress, .. } => {
+            Stage::Running { job, pick, horizon, numbers, progress, live_bytes, .. } => {
                 progress.cancelled.store(true, Ordering::Relaxed);
-                self.compaction.stage =
-                    Stage::Running { job, pick, horizon, numbers, progress, wanted: false };
+                self.compaction.stage = Stage::Running {
+                    job,
+                    pick,
+                    horizon,
+                    numbers,
+                    progress,
+                    wanted: false,
+                    live_bytes,
+                };
             }
             Stage::Built(ready) | Stage::Waiting { then: Some((ready, _)), .. } => {
                 if !ready.pick.moves {

@@ -38,8 +38,8 @@
 //! above, when that is empty: it costs only the room of level 0, and its outputs end where a few tables below end, so that each can
 //! go down on its own.
 //!
-//! If no compaction fits by the size of its inputs, the one with the most deleted data is tried, because deleted data is not
-//! written. The job fails if its outputs exceed the available space, and another compaction is tried next.
+//! If no compaction fits by the size of its inputs, the engine measures how much of each table is
+//! live, and rewrites only that (`reclaim`).
 //!
 //! Tables that overlap with no table of the next level are *moved* with an edit, and without I/O. Tables in which range deletes hide all
 //! entries from all readers are *dropped* in the same way. This comes before all other picks, and needs almost no space.
@@ -48,7 +48,7 @@
 
 use super::super::edit::MAX_LEVELS;
 use super::super::range_delete::RangeDeletes;
-use super::super::version::{LiveTable, Version};
+use super::super::version::{LiveTable, Tables, Version};
 use beachdb_base::SequenceNumber;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -112,7 +112,7 @@ pub enum Reason {
     Tombstones,
     /// Old tombstones.
     Age,
-    /// Versions that stayed for snapshots, which are released.
+    /// Versions that no snapshot and no history needs any more.
     Released,
     /// A range delete may hide something in it.
     RangeDelete,
@@ -273,8 +273,7 @@ impl CompactionPolicy for Leveled {
                 .tombstones()
                 .or_else(|| view.released())
                 .or_else(|| view.clearing())
-                .or_else(|| self.pick_by_score(view))
-                .or_else(|| view.shrinking());
+                .or_else(|| self.pick_by_score(view));
         }
         self.pick_by_score(view)
             .or_else(|| view.tombstones())
@@ -329,7 +328,7 @@ pub(super) fn debt(shape: &Shape) -> u64 {
 }
 
 impl View<'_> {
-    fn is_avoided(&self, table: &LiveTable) -> bool {
+    pub(super) fn is_avoided(&self, table: &LiveTable) -> bool {
         self.avoided.contains_key(&table.meta.number)
     }
 
@@ -588,35 +587,6 @@ impl View<'_> {
         (bytes(&pick.lower) <= FAN_OUT * bytes(&pick.upper)).then_some(pick)
     }
 
-    /// A compaction that takes more than the disk has room for, and makes so much less of it that there may be room for that.
-    fn shrinking(&self) -> Option<Pick> {
-        let (room, reason) = (self.room?, Reason::Tombstones);
-        let mut found: Vec<(u64, Pick)> = Vec::new();
-        for level in 1..=BOTTOM {
-            for (at, table) in self.version.level(level).iter().enumerate() {
-                let meta = &table.meta;
-                let may = meta.deletes > 0 && meta.largest_seq <= self.horizon.0;
-                if !may || self.is_avoided(table) || !self.can_go_down(level, at) {
-                    continue;
-                }
-                let pick = match level {
-                    BOTTOM => self.rewrite(level, at, reason),
-                    _ => Pick { moves: false, ..self.down(level, at, reason) },
-                };
-                let sum = |of: fn(&LiveTable) -> u64| pick.inputs().map(|t| of(t)).sum::<u64>();
-                let (entries, deletes) = (sum(|t| t.meta.entries), sum(|t| t.meta.deletes));
-                // A tombstone goes, and takes a version with it.
-                let left = entries.saturating_sub(2 * deletes) as f64 / entries as f64;
-                if pick.bytes() as f64 * left <= room as f64 {
-                    found.push(((left * 1_000.0) as u64, pick));
-                }
-            }
-        }
-        found.sort_by_key(|(left, _)| *left);
-        let at = (self.tries as usize).checked_rem(found.len())?;
-        Some(found.swap_remove(at).1)
-    }
-
     /// Whether the disk has enough space to rewrite this table.
     fn fits(&self, level: u8, at: usize, reason: Reason) -> bool {
         if self.room.is_none() {
@@ -628,6 +598,24 @@ impl View<'_> {
             _ => Pick { moves: false, ..self.down(level, at, reason) },
         };
         self.has_room(&pick)
+    }
+
+    /// The readable tables that may hide versions in the inputs of `pick`, as runs sorted by key.
+    pub(super) fn newer_than(&self, pick: &Pick) -> Vec<Tables> {
+        let from = pick.inputs().map(|t| &t.meta.smallest_key).min().expect("a pick has tables");
+        let to = pick.inputs().map(|t| &t.meta.largest_key).max().expect("a pick has tables");
+        let may_hide = |table: &&Arc<LiveTable>| {
+            let meta = &table.meta;
+            meta.smallest_key <= *to
+                && *from <= meta.largest_key
+                && meta.smallest_seq <= self.horizon.0
+                && !self.is_avoided(table)
+        };
+        let newest_input = pick.upper[0].meta.number;
+        let top = self.version.level(0).iter().take_while(|t| t.meta.number != newest_input);
+        let top = top.filter(may_hide).map(|table| Tables::from([Arc::clone(table)]));
+        let run = |level| self.version.level(level).iter().filter(may_hide).cloned().collect();
+        top.chain((1..pick.level).map(run)).filter(|run| !run.is_empty()).collect()
     }
 
     /// Whether nothing that cannot be read is in the way.

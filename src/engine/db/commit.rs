@@ -549,6 +549,7 @@ impl Lead<'_> {
         // Who waits for space does not write. It may be what makes some, when it is flushed; and while a flush runs, it could take the last
         // of it away.
         drop(self.write_what_was_left(&mut self.log()));
+        inner.engine_mut().set_short_of_space(low.is_some());
         if low.is_some() {
             let mut engine = inner.engine_mut();
             if !engine.is_flushing() && !engine.is_flushed() {

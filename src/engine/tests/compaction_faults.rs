@@ -383,7 +383,7 @@ fn a_compaction_that_cannot_create_or_read_back_its_output_is_tried_again() {
 fn compactions_that_find_no_room_use_up_no_file_numbers() {
     let mut rig = tiny_rig(1);
     for value in ["1", "2"] {
-        rig.write(&[("a", Some(value)), ("b", Some(value))]);
+        rig.write(&[(value, Some(value)), ("b", Some(value))]);
         rig.flush();
     }
     rig.sim.disk.set_capacity(Some(rig.sim.disk.used_bytes()));
@@ -459,7 +459,7 @@ fn a_compaction_that_was_asked_for_leaves_out_nothing_when_a_snapshot_is_not_ins
     assert_range_is_compacted(&mut rig, &before);
 }
 
-fn flush_all(rig: &mut Rig) {
+pub(super) fn flush_all(rig: &mut Rig) {
     rig.engine.freeze();
     while rig.engine.start_flush() {
         rig.settle();
@@ -541,7 +541,7 @@ fn a_table_that_is_larger_than_the_room_there_is_is_compacted_when_most_of_it_is
 }
 
 /// Time passes until there is nothing to compact.
-fn wait_out(rig: &mut Rig) {
+pub(super) fn wait_out(rig: &mut Rig) {
     for _ in 0..400 {
         rig.settle();
         if let Some(at) = rig.engine.next_wakeup() {
@@ -567,7 +567,8 @@ fn a_disk_without_room_for_any_compaction_makes_it_wait_and_not_spin() {
         rig.engine.start_flush();
         rig.settle();
     }
-    rig.sim.disk.set_capacity(Some(rig.sim.disk.used_bytes()));
+    // Not even the tables that are dropped make room.
+    rig.sim.disk.set_capacity(Some(0));
     let mut started = 0;
     while rig.engine.start_compaction() {
         started += 1;

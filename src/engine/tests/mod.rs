@@ -13,6 +13,7 @@ mod manifests;
 mod open_crash;
 mod opening;
 mod ranges;
+mod reclaim;
 mod snapshot;
 mod txns;
 mod versions;

@@ -545,6 +545,12 @@ impl Cluster {
         disk.set_capacity(full.then(|| disk.used_bytes()));
     }
 
+    /// The node's disk has room for this many more bytes.
+    pub fn shrink_disk(&mut self, node: u64, free_bytes: u64) {
+        let disk = &self.slots[&node].sim.disk;
+        disk.set_capacity(Some(disk.used_bytes() + free_bytes));
+    }
+
     /// Somebody renames the node's data directory.
     pub fn lose_data_dir(&mut self, node: u64) {
         let disk = &self.slots[&node].env.disk;

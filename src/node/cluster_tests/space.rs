@@ -6,15 +6,16 @@ use beachdb_base::access::{AccessChange, Secret};
 use beachdb_base::batch::BatchRef;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::conditions::Expect;
+use beachdb_base::txn::{Txn, TxnOp};
 use beachdb_env::Lane;
 use beachdb_proto::ErrorCode;
 use beachdb_proto::Request;
 use beachdb_proto::Response;
 use beachdb_raft::LogStore;
 
-/// Anything less than this is low.
+/// Anything less than this is low. It is more than the log can give up.
 pub fn with_reserve(config: &mut NodeConfig) {
-    config.reserve_bytes = 64 << 10;
+    config.reserve_bytes = 8 << 20;
 }
 
 fn is_read_only(cluster: &Cluster, node: u64) -> bool {
@@ -113,6 +114,100 @@ fn nodes_whose_logs_are_full_elect_one_of_them_when_the_leader_is_lost() {
     let delete = cluster.send_delete(new, "a");
     let deleted = cluster.answer(new, delete);
     assert!(matches!(deleted, Response::Written { .. }), "{deleted:?}");
+}
+
+/// A disk of 2.5 MiB holds as many memtables as one of 160 MiB with memtables of 4 MiB.
+const SMALL_DISK_BYTES: u64 = 2_560 << 10;
+
+/// A cluster with a history, whose sizes are in proportion to [`SMALL_DISK_BYTES`].
+fn with_history(nodes: u64) -> (Cluster, u64) {
+    let (mut cluster, leader) = Cluster::with_leader(nodes, |config| {
+        config.memtable_bytes = 64 << 10;
+        config.segment_bytes = 64 << 10;
+        config.reserve_bytes = 512 << 10;
+    });
+    let put = TxnOp::put(b"first".to_vec(), b"1".to_vec());
+    cluster.txn(leader, &Txn { then_ops: vec![put], ..Txn::default() }).unwrap();
+    (cluster, leader)
+}
+
+/// Puts a value through whichever node leads. Fails if that is refused for 20 s.
+fn put_patiently(cluster: &mut Cluster, key: &str, value: &str) {
+    for _ in 0..200 {
+        let leader = cluster.elect();
+        let put = cluster.send_put(leader, key, value);
+        if matches!(cluster.answer(leader, put), Response::Written { .. }) {
+            return cluster.pass(10);
+        }
+        cluster.pass(100);
+    }
+    panic!("puts stay refused: {:#?}", cluster.node(1).status(cluster.now()));
+}
+
+/// Guarantee: F6
+#[test]
+fn history_never_fills_a_disk_for_good() {
+    for (nodes, keys, value_bytes) in
+        [(1, 10, 8_000), (1, 1, 30_000), (1, 250, 3_000), (3, 10, 8_000)]
+    {
+        let (mut cluster, _) = with_history(nodes);
+        (1..=nodes).for_each(|node| cluster.shrink_disk(node, SMALL_DISK_BYTES));
+        let value = "x".repeat(value_bytes);
+        for n in 0..3 * SMALL_DISK_BYTES as usize / value_bytes {
+            put_patiently(&mut cluster, &format!("key-{}", n % keys), &value);
+        }
+        cluster.run_until(20_000, |c| (1..=nodes).all(|node| !is_read_only(c, node)));
+        cluster.same_state();
+    }
+}
+
+/// Guarantee: F6
+#[test]
+fn full_follower_drops_its_own_history() {
+    let (mut cluster, leader) = with_history(3);
+    let (follower, first) = (cluster.another(leader), cluster.node(leader).last_seq());
+    cluster.shrink_disk(follower, SMALL_DISK_BYTES);
+    for n in 0..1_000 {
+        put_patiently(&mut cluster, &format!("key-{}", n % 10), &"x".repeat(8_000));
+    }
+    cluster.run_until(20_000, |c| !is_read_only(c, follower));
+    cluster.same_state();
+    let [kept, dropped] = [leader, follower]
+        .map(|node| cluster.ask(node, Request::Get { key: b"first", snapshot: first }));
+    assert!(matches!(kept, Response::Value { .. }), "{kept:?}");
+    assert_eq!(error(Some(dropped)).code, ErrorCode::SnapshotTooOld);
+}
+
+/// The history floor cannot pass the last write.
+/// Guarantee: F6
+#[test]
+fn last_write_may_be_the_delete_that_frees_the_disk() {
+    let mut by_range = WriteBatch::new();
+    by_range.delete_range(b"key-", b"key.").unwrap();
+    let each = TxnOp::DeleteEach { start: b"key-".to_vec(), end: b"key.".to_vec() };
+    let each = Txn { then_ops: vec![each], ..Txn::default() };
+    for is_txn in [false, true] {
+        let (mut cluster, node) = with_history(1);
+        cluster.shrink_disk(node, SMALL_DISK_BYTES);
+        let mut keys = 0..;
+        // Until the node has nothing more to give up.
+        while !is_read_only(&cluster, node) {
+            while !is_read_only(&cluster, node) {
+                let key = format!("key-{}", keys.next().unwrap());
+                cluster.send_put(node, &key, &"x".repeat(8_000));
+            }
+            cluster.pass(10_000);
+        }
+        if is_txn {
+            cluster.txn(node, &each).unwrap();
+        } else {
+            cluster.send_batch(node, &by_range);
+        }
+        cluster.run_until(20_000, |c| !is_read_only(c, node));
+        let snapshot = cluster.node(node).last_seq();
+        let present = cluster.ask(node, Request::Get { key: b"first", snapshot });
+        assert!(matches!(present, Response::Value { .. }), "{present:?}");
+    }
 }
 
 /// A leader that has flushed all it has, and keeps log for a slow follower.

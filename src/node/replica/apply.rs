@@ -154,8 +154,13 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         let is_replayed = self.has_caught_up() && std::mem::take(&mut self.apply.flushes_replay);
         let flush = is_short || log_is_large || is_replayed || self.sender.wants_flush;
         let is_behind = self.machine.applied().0 < self.apply.commit;
-        if is_behind && self.apply_stands_still_on_ranges() {
-            self.shorten_history(now);
+        if is_behind
+            && self.apply_stands_still_on_ranges()
+            && let Some(to) = self.shorten_history(now)
+        {
+            log::warn!(
+                "history: range deletes hold up the log, so this node drops its history before sequence={to}"
+            );
         }
         self.machine.maintain(now, flush);
         self.tend_split(now);

@@ -287,6 +287,10 @@ impl StateMachine for EngineMachine {
         self.engine.set_memtable_bytes(bytes);
     }
 
+    fn set_short_of_space(&mut self, is_short: bool) {
+        self.engine.set_short_of_space(is_short);
+    }
+
     fn compact(&mut self, start: &[u8], end: &[u8]) -> bool {
         self.engine.compact(start, (!end.is_empty()).then_some(end));
         self.note_freeze();

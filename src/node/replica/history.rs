@@ -17,8 +17,11 @@
 //! - Apply alone sets the floor. The clock only decides when the leader proposes it.
 //! - Nothing is proposed if nothing was written since the last floor. A FLOOR entry itself does not count.
 //!
-//! Apply stops at a limit of live range deletes, and the floor that would release them may be a later entry. The replica then drops a part of
-//! its history alone ([`Replica::shorten_history`]), and refuses to read it.
+//! A replica drops a part of its history alone ([`Replica::shorten_history`]), and refuses to read
+//! it, if no floor can help:
+//! - Apply stops at a limit of live range deletes, and the floor that releases them is a later entry.
+//! - The disk is full, and this node does not lead, or cannot log a floor.
+//! - The disk is full, and the floor has reached the last write. This write may be a large delete.
 //!
 //! Every node keeps marks, so a new leader continues where the old one stopped. After a restart the marks begin again, and versions live
 //! longer by this.
@@ -41,7 +44,7 @@ const MARK_NS_MIN: u64 = 10_000_000_000;
 const MAX_MARKS: usize = 256;
 /// The shortest time between two proposals.
 const RETRY_NS: u64 = 1_000_000_000;
-/// A shorter history than this many sequence numbers is dropped whole by [`Replica::shorten_history`].
+/// Of a history with fewer sequence numbers, [`Replica::shorten_history`] keeps only the last second.
 const SHORTEST: u64 = 1_024;
 
 /// See the module.
@@ -61,6 +64,8 @@ pub(crate) struct History {
     next_try: Nanos,
     /// This replica drops nothing more of its own history before this time.
     next_shortening: Nanos,
+    /// The last sequence number when this replica last tried to drop a part of its history.
+    shortened_at: SequenceNumber,
 }
 
 impl History {
@@ -124,20 +129,27 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         self.replicated.floor().is_some() || self.recent_changes.from() > SequenceNumber::ZERO
     }
 
-    /// Drops the older half of this replica's history, once in a while. Called while range deletes of the history hold up apply.
-    pub(crate) fn shorten_history(&mut self, now: Nanos) {
-        let Some(floor) = self.replicated.local_floor() else { return };
+    /// Drops the older half of this replica's history, once in a while. Returns where the history
+    /// begins if something was dropped.
+    pub(crate) fn shorten_history(&mut self, now: Nanos) -> Option<SequenceNumber> {
+        let floor = self.replicated.local_floor()?;
         let last = self.machine.last_seq();
-        if now < self.history.next_shortening || floor >= last {
-            return;
+        if now < self.history.next_shortening || floor > last {
+            return None;
         }
         self.history.next_shortening = now.plus(RETRY_NS);
         let half = (last.0 - floor.0) / 2;
-        let to = if half < SHORTEST { last } else { SequenceNumber(floor.0 + half) };
-        log::warn!(
-            "history: range deletes hold up the log, so this node drops its history before sequence={to}"
-        );
+        let mut to = SequenceNumber(floor.0 + half);
+        // Watches need a moment to get the newest changes.
+        let aged = std::mem::replace(&mut self.history.shortened_at, last);
+        if half < SHORTEST {
+            to = to.max(aged.next());
+        }
+        if to <= floor {
+            return None;
+        }
         self.replicated.shorten_history(&mut self.machine, to);
+        Some(to)
     }
 
     /// Proposes a floor if one is due. The caller passes on what Raft answers.
@@ -151,6 +163,15 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             self.history.mark(now, keep_ns, floor, is_short);
         }
         let leads = self.raft.role() == Role::Leader && self.phase == Phase::Running;
+        let floor_helps = leads && !self.space.log_is_full() && floor < Some(self.history.changed);
+        if self.is_read_only()
+            && !floor_helps
+            && let Some(to) = self.shorten_history(now)
+        {
+            log::warn!(
+                "history: disk space is short, so this node drops its history before sequence={to}"
+            );
+        }
         if !leads || now < self.history.next_try {
             return;
         }

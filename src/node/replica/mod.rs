@@ -285,7 +285,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
 
     /// Reads below this sequence number are refused.
     pub(crate) fn oldest_readable_seq(&self) -> SequenceNumber {
-        let floor = self.replicated.local_floor().unwrap_or_default();
+        // The present state is readable, even if this replica has dropped the last change.
+        let floor = self.replicated.local_floor().unwrap_or_default().min(self.machine.last_seq());
         self.machine.oldest_readable_seq().max(self.replicated.history_from()).max(floor)
     }
 

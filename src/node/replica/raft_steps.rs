@@ -181,7 +181,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         stages: &mut StageStats,
         out: &mut Vec<Action>,
     ) {
-        self.space.log_has_space(group.through);
+        self.space.log_has_space(group.through, group.bytes);
         self.log.kick();
         let sync_ns = group.finished_at.since(group.started_at);
         stages.span(Stage::Append, group.submitted_at, group.started_at);

@@ -11,6 +11,11 @@
 //! While it is low, what is applied is flushed every second: the deletes of a full node free nothing before. And the log has no segments
 //! ready that it does not need yet: their space is for flushes and compactions, and counts as part of the reserve until the log has them again.
 //!
+//! A node whose live data fits gets out of these states by itself. It drops its
+//! [`history`](crate::replica::history), its engine rewrites the tables without the hidden versions,
+//! and it releases its [log](crate::replica::log_retention). If that has not been enough after a
+//! few seconds, the log does without its ready segments, and is no longer kept for followers.
+//!
 //! A file system may run out of inodes before it runs out of space: then it is *low*, too.
 //!
 //! Reads go on in all of them, and all end by themselves. What was proposed when the log found no space stays pending
@@ -35,6 +40,8 @@ use std::path::Path;
 pub(crate) const RETRY_AFTER_MS: u32 = 1_000;
 const CHECK_EVERY_NS: u64 = 1_000_000_000;
 const LOG_RETRY_NS: u64 = 100_000_000;
+/// After space has been low for this long, the node gives up all space that it can do without.
+const LOW_FOR_LONG_NS: u64 = 5_000_000_000;
 
 /// See the module.
 #[derive(Debug)]
@@ -50,6 +57,11 @@ pub(crate) struct Space {
     hard_state: Option<IoId>,
     check: Option<JobId>,
     next_check: Nanos,
+    /// Bytes that the log has written since the last measurement began.
+    logged_bytes: u64,
+    /// The first of the measurements that have found the space low, up to the last one.
+    low_since: Option<Nanos>,
+    is_low_for_long: bool,
     /// What the trace last said.
     noted_read_only: bool,
     /// The size of the file system, as last measured.
@@ -99,6 +111,9 @@ impl Space {
             hard_state: None,
             check: None,
             next_check: Nanos::ZERO,
+            logged_bytes: 0,
+            low_since: None,
+            is_low_for_long: false,
             noted_read_only: false,
             total_bytes: None,
             has_data_dir: data_dir.is_some(),
@@ -113,8 +128,45 @@ impl Space {
 
     /// When a tick is wanted. `log_writes`: the log tries already, and says how it went.
     pub fn next_check(&self, log_writes: bool) -> Nanos {
-        let check = if self.check.is_some() { Nanos::MAX } else { self.next_check };
+        let check = self.check_at();
         if self.log_full && !log_writes { check.min(self.log_retry_at) } else { check }
+    }
+
+    /// When the next measurement is due. Fast writers could use up the reserve within a second, so
+    /// it is due at once when the log has taken a good part of the room that was left.
+    fn check_at(&self) -> Nanos {
+        let reserve = self.reserve.bytes();
+        let room = self.free_bytes().map_or(u64::MAX, |free| free.saturating_sub(reserve));
+        if self.check.is_some() {
+            Nanos::MAX
+        } else if reserve > 0 && self.logged_bytes > (room / 4).max(reserve / 8) {
+            Nanos::ZERO
+        } else {
+            self.next_check
+        }
+    }
+
+    /// Takes a measurement.
+    fn measured(&mut self, now: Nanos, Free { bytes, inodes, total_bytes }: Free) {
+        self.total_bytes = total_bytes;
+        if self.is_low_for_long {
+            self.reserve.forget_added();
+        }
+        self.reserve.measured(bytes);
+        self.reserve.measured_inodes(inodes);
+        self.flush = self.is_low();
+        self.low_since = self.is_low().then(|| self.low_since.unwrap_or(now));
+        self.is_low_for_long = self.low_since.is_some_and(|at| now.since(at) >= LOW_FOR_LONG_NS);
+    }
+
+    /// Whether less than the reserve was free at the last measurement.
+    pub const fn is_low(&self) -> bool {
+        self.reserve.is_low()
+    }
+
+    /// Whether that has been so for several seconds.
+    pub const fn is_low_for_long(&self) -> bool {
+        self.is_low_for_long
     }
 
     pub const fn log_is_full(&self) -> bool {
@@ -130,8 +182,9 @@ impl Space {
         self.has_data_dir
     }
 
-    /// The log wrote a group, which completes everything up to `through`.
-    pub fn log_has_space(&mut self, through: Option<IoId>) {
+    /// The log wrote a group of `bytes`, which completes everything up to `through`.
+    pub fn log_has_space(&mut self, through: Option<IoId>, bytes: u64) {
+        self.logged_bytes += bytes;
         self.log_full = false;
         self.hard_state.take_if(|io| Some(*io) <= through);
     }
@@ -207,14 +260,14 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
     /// Called every tick: measures the free space once a second.
     pub(crate) fn check_space(&mut self, now: Nanos) {
         self.note_read_only(now);
-        if self.space.check.is_some() || now < self.space.next_check {
-            return;
+        if now >= self.space.check_at() {
+            self.look_at_space();
         }
-        self.look_at_space();
     }
 
     /// Submits the job that measures the free space and looks at the data directory.
     pub(crate) fn look_at_space(&mut self) {
+        self.space.logged_bytes = 0;
         let (disk, dir) = (self.env.disk.clone(), self.config.dir.clone());
         let look = self.space.has_data_dir.then(|| {
             let live = self.live_files();
@@ -258,13 +311,10 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             return true;
         }
         match check.free {
-            Ok(Free { bytes: free, inodes, total_bytes }) => {
-                self.space.total_bytes = total_bytes;
-                self.space.reserve.measured(free);
-                self.space.reserve.measured_inodes(inodes);
-                self.space.flush = self.space.reserve.is_low();
+            Ok(free) => {
+                self.space.measured(now, free);
                 // Or what the log takes ahead of time would make it low again, and again.
-                let room = free.saturating_sub(self.config.reserve_bytes);
+                let room = free.bytes.saturating_sub(self.config.reserve_bytes);
                 let room = (!self.space.reserve.is_low()).then_some(room);
                 let segments = self.log.allow_spares(room);
                 self.space.reserve.add(segments * self.config.segment_bytes);
@@ -277,6 +327,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
                 }
             }
         }
+        let is_short = self.is_read_only();
+        self.machine.set_short_of_space(is_short);
         self.note_read_only(now);
         true
     }

@@ -198,6 +198,8 @@ pub trait StateMachine {
     fn set_cache_bytes(&mut self, bytes: u64);
     /// Changes the size at which applied changes are flushed.
     fn set_memtable_bytes(&mut self, _bytes: usize) {}
+    /// Reports after each measurement whether writes are refused for lack of disk space.
+    fn set_short_of_space(&mut self, _is_short: bool) {}
     /// Whether more may be applied now.
     fn room(&self) -> WriteRoom;
     /// How much writers should be slowed down by what waits to be flushed and compacted.

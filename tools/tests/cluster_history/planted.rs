@@ -193,6 +193,7 @@ fn unseen(bug: Bug) -> Option<&'static str> {
             "no fault delays a message until its receiver has won another election"
         }
         Bug::KeepsLogForNobody => "it costs space, and changes no answer",
+        Bug::NeedsRoomForGarbage => "other files fill the disks of these rounds, not the history",
         Bug::SlowDisksDepose => "it costs writes their time, and changes no answer",
         _ => return None,
     })

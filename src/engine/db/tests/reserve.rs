@@ -92,6 +92,23 @@ fn a_database_that_filled_its_disk_opens_and_deletes_its_way_out() {
     }
 }
 
+/// Guarantee: F3
+#[test]
+fn released_snapshot_frees_a_full_disk() {
+    let (env, sim) = sim::env(1);
+    let db = Db::open("db", with_reserve(&env)).unwrap();
+    sim.disk.set_capacity(Some(4 << 20));
+    let snapshot = db.snapshot();
+    let is_full = |i: u32| {
+        sim.jobs.run_all();
+        db.put(&key(i % 2), &VALUE).is_err()
+    };
+    assert!((0..10_000).any(is_full));
+    drop(snapshot);
+    wait_for_space(&sim, &db);
+    assert!(fill(&sim, &db, 0..) > 1_000, "most of the space is back");
+}
+
 /// Guarantee: F2
 #[test]
 fn a_disk_that_others_filled_to_the_last_block_is_opened_and_read_and_takes_deletes() {

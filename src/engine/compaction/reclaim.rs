@@ -1,0 +1,180 @@
+//! [`Reclaim`]: frees the space of hidden versions when the disk is nearly full.
+//!
+//! The [policy](super::policy) knows only the sizes of tables. It needs room for all inputs of a
+//! compaction, and does not know which of their versions are hidden. So the engine measures this:
+//!
+//! ```text
+//!  survey: read a table beside the newer ones ─┬─ nothing is live ──▶ an edit drops it
+//!                                              ├─ a part is hidden ─▶ it is written without it
+//!                                              └─ nearly all is live ▶ it stays
+//! ```
+//!
+//! A rewrite needs room only for the live part of one table. A table of level 0 cannot be
+//! rewritten in place, because its file number is its age. The oldest ones move down instead.
+//!
+//! Invariants:
+//! - A version that is hidden at a horizon is hidden at every later one. So a survey stays valid
+//!   while other tables change, and never reports too little live data.
+//! - A *round* surveys each table once. The next round begins only after the horizon has risen, so
+//!   a full database without writes reads nothing.
+
+use super::policy::{Pick, Reason, View};
+use crate::version::LiveTable;
+use beachdb_base::SequenceNumber;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// A rewrite must free at least one byte of this many.
+const GAIN_SHARE: u64 = 16;
+
+/// The result of reading one table beside the newer ones.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Survey {
+    pub horizon: SequenceNumber,
+    /// The estimated size of the table without its hidden versions; 0 only if all are hidden.
+    pub live_bytes: u64,
+}
+
+/// The next piece of work in the compaction lane.
+pub(super) enum Task {
+    /// A compaction that may write as much as it reads.
+    Compact(Pick),
+    /// The survey of the pick's only table.
+    Survey(Pick),
+    /// A compaction that also omits what newer tables hide, and writes about `live_bytes`.
+    Rewrite { pick: Pick, live_bytes: u64 },
+}
+
+/// The surveys of the tables, and the choice of the next task that frees space.
+#[derive(Debug, Default)]
+pub(super) struct Reclaim {
+    /// By file number.
+    surveys: BTreeMap<u64, Survey>,
+    /// The horizon at which the present round began.
+    round: SequenceNumber,
+    /// The most that a rewrite may write, after one has found no room.
+    room: Option<u64>,
+}
+
+impl Reclaim {
+    pub fn surveyed(&mut self, table: u64, survey: Survey) {
+        self.surveys.insert(table, survey);
+    }
+
+    /// A rewrite has failed. The next ones write at most `bytes`.
+    pub const fn limit_room(&mut self, bytes: u64) {
+        self.room = Some(bytes);
+    }
+
+    /// The free space may have grown.
+    pub const fn forget_room(&mut self) {
+        self.room = None;
+    }
+
+    /// The next task; `None` if no space can be freed at this horizon with the room there is.
+    pub fn next_task(&mut self, view: &View<'_>) -> Option<Task> {
+        if let Some(task) = self.in_place(view) {
+            return Some(task);
+        }
+        // Level 0 waits for all of its surveys, so that one step takes many tables.
+        let due = self.due(view);
+        if due.is_none_or(|table| table.meta.level > 0)
+            && let Some(task) = self.level_0(view)
+        {
+            return Some(task);
+        }
+        let due = due.or_else(|| {
+            self.begin_round(view);
+            self.due(view)
+        });
+        due.map(|table| Task::Survey(alone(table)))
+    }
+
+    fn begin_round(&mut self, view: &View<'_>) {
+        self.round = view.horizon;
+        let numbers = view.version.tables().map(|table| table.meta.number);
+        self.surveys = numbers.filter_map(|n| Some((n, *self.surveys.get(&n)?))).collect();
+    }
+
+    /// The next table to survey in this round, newest first.
+    fn due<'a>(&self, view: &View<'a>) -> Option<&'a Arc<LiveTable>> {
+        let round = self.round.min(view.horizon);
+        view.version.tables().find(|table| {
+            table.meta.smallest_seq <= view.horizon.0
+                && !view.is_avoided(table)
+                && self.survey(view, table).is_none_or(|survey| survey.horizon < round)
+        })
+    }
+
+    /// The last survey of a table, unless a new snapshot has lowered the horizon since then.
+    fn survey(&self, view: &View<'_>, table: &LiveTable) -> Option<&Survey> {
+        self.surveys.get(&table.meta.number).filter(|survey| survey.horizon <= view.horizon)
+    }
+
+    fn live_bytes(&self, view: &View<'_>, table: &LiveTable) -> u64 {
+        self.survey(view, table).map_or(table.meta.bytes, |survey| survey.live_bytes)
+    }
+
+    fn fits(&self, bytes: u64) -> bool {
+        self.room.is_none_or(|room| bytes <= room)
+    }
+
+    /// Drops a table, or rewrites it in its level: the one with the least live data.
+    fn in_place(&self, view: &View<'_>) -> Option<Task> {
+        let readable = view.version.tables().filter(|table| !view.is_avoided(table));
+        let sized = readable.map(|table| (self.live_bytes(view, table), table));
+        let worthwhile = sized.filter(|(live, table)| {
+            *live == 0 || (table.meta.level > 0 && is_gain(table.meta.bytes, *live))
+        });
+        match worthwhile.min_by_key(|(live, _)| *live)? {
+            (0, table) => Some(Task::Compact(Pick { drops: true, ..alone(table) })),
+            (live_bytes, table) => {
+                self.fits(live_bytes).then(|| Task::Rewrite { pick: alone(table), live_bytes })
+            }
+        }
+    }
+
+    /// Moves the oldest tables of level 0 down, as many as there is room for.
+    fn level_0(&self, view: &View<'_>) -> Option<Task> {
+        let live_of = |tables: &[Arc<LiveTable>]| -> u64 {
+            tables.iter().map(|table| self.live_bytes(view, table)).sum()
+        };
+        let (bytes, live) = (view.shape.levels[0].bytes, live_of(view.version.level(0)));
+        // A few small tables are not worth a rewrite of the level below.
+        if !is_gain(bytes, live) || bytes - live < view.options.table_bytes / GAIN_SHARE {
+            return None;
+        }
+        let mut pick = View { room: None, ..*view }.level_0(Reason::Released, false)?;
+        if pick.output > 1 && !self.fits(live_of(&pick.upper) + live_of(&pick.lower)) {
+            // The level above the base level is empty.
+            pick.output -= 1;
+            pick.lower.clear();
+        }
+        while !pick.upper.is_empty() {
+            let live_bytes = live_of(&pick.upper) + live_of(&pick.lower);
+            if self.fits(live_bytes) {
+                return Some(Task::Rewrite { pick, live_bytes });
+            }
+            pick.upper.remove(0);
+        }
+        None
+    }
+}
+
+const fn is_gain(bytes: u64, live_bytes: u64) -> bool {
+    (bytes - live_bytes) * GAIN_SHARE >= bytes
+}
+
+/// The pick of one table that stays in its level.
+fn alone(table: &Arc<LiveTable>) -> Pick {
+    let level = table.meta.level;
+    Pick {
+        reason: Reason::Released,
+        level,
+        output: level,
+        upper: vec![Arc::clone(table)],
+        lower: Vec::new(),
+        moves: false,
+        drops: false,
+    }
+}
