@@ -7,10 +7,12 @@ use beachdb_base::LeaseId;
 use beachdb_base::access::AccessChange;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::change::ChangeKind;
+use beachdb_base::conditions::Expect;
 use beachdb_base::limits::{MAX_KEY_BYTES, MAX_LEASE_KEY_BYTES};
 use beachdb_base::txn::{OpResult, Txn, TxnOp};
 use beachdb_env::Lane;
 use beachdb_proto::{LeaseIds, LeaseReply, LeaseRequest};
+use std::ops::Range;
 
 fn leased(key: &str, lease: LeaseId) -> TxnOp {
     TxnOp::Put { key: key.into(), value: b"v".to_vec(), lease }
@@ -251,20 +253,106 @@ fn lease_comes_with_a_snapshot_and_ends_there() {
 #[test]
 fn lease_limit_counts_only_keys_that_have_the_lease() {
     let (mut cluster, leader) = Cluster::with_leader(1, |_| {});
-    let id = cluster.grant(leader, 600_000);
-    let key = |n: usize| format!("k{n:0>width$}", width = MAX_KEY_BYTES - 1);
-    let most = MAX_LEASE_KEY_BYTES / MAX_KEY_BYTES;
-    for first in (0..most).step_by(128) {
-        cluster
-            .txn(leader, &then((first..first + 128).map(|n| leased(&key(n), id)).collect()))
-            .unwrap();
+    let id = cluster.full_lease(leader);
+    assert_eq!(cluster.attach(leader, id, FULL..FULL + 1), Err(ErrorCode::LeaseLimit));
+    cluster.attach(leader, id, 0..1).expect("it has the lease already");
+    cluster.put(leader, &long_key(7), "without a lease");
+    cluster.attach(leader, id, FULL..FULL + 1).expect("the stale link makes room");
+    assert_eq!(cluster.lease_keys(leader, id).unwrap().len(), FULL);
+}
+
+fn long_key(n: usize) -> String {
+    format!("k{n:0>width$}", width = MAX_KEY_BYTES - 1)
+}
+
+/// The number of long keys that fill a lease.
+const FULL: usize = MAX_LEASE_KEY_BYTES / MAX_KEY_BYTES;
+
+impl Cluster {
+    /// Attaches the long keys with these numbers.
+    fn attach(&mut self, node: u64, id: LeaseId, keys: Range<usize>) -> Result<(), ErrorCode> {
+        let txn = then(keys.map(|n| leased(&long_key(n), id)).collect());
+        self.txn(node, &txn).map(drop).map_err(|error| error.code)
     }
-    let one_more = then(vec![leased(&key(most), id)]);
-    assert_eq!(cluster.txn(leader, &one_more).unwrap_err().code, ErrorCode::LeaseLimit);
-    cluster.txn(leader, &then(vec![leased(&key(0), id)])).expect("it has the lease already");
-    cluster.put(leader, &key(7), "without a lease");
-    cluster.txn(leader, &one_more).expect("the stale link makes room");
-    assert_eq!(cluster.lease_keys(leader, id).unwrap().len(), most);
+
+    fn full_lease(&mut self, node: u64) -> LeaseId {
+        let id = self.grant(node, 600_000);
+        for first in (0..FULL).step_by(128) {
+            self.attach(node, id, first..first + 128).unwrap();
+        }
+        id
+    }
+
+    /// The keys that a node looks up to refuse one more key of a full lease.
+    fn lookups_of_refusal(&mut self, node: u64, id: LeaseId) -> u64 {
+        // Only lookups in tables are counted.
+        self.driver(node).node.replica.machine.freeze();
+        self.settle();
+        let lookups = |cluster: &Self| {
+            let lookups = cluster.node(node).machine().engine().stats().lookups;
+            lookups.found + lookups.missing
+        };
+        let before = lookups(self);
+        assert_eq!(self.attach(node, id, 9_000..9_001), Err(ErrorCode::LeaseLimit));
+        lookups(self) - before
+    }
+}
+
+#[test]
+fn full_lease_is_searched_at_most_once() {
+    let (mut cluster, node) = Cluster::with_leader(1, |_| {});
+    let id = cluster.full_lease(node);
+    assert!(cluster.lookups_of_refusal(node, id) < 10, "there was no plain write");
+    cluster.put(node, "other", "1");
+    assert!(cluster.lookups_of_refusal(node, id) >= FULL as u64);
+    let mut empty_range = WriteBatch::new();
+    empty_range.delete_range(b"k00", b"k000").unwrap();
+    for n in 0..3 {
+        cluster.put(node, "other", "2");
+        cluster.send_batch(node, &empty_range);
+        cluster.put(node, &long_key(n), "without a lease");
+        cluster.attach(node, id, FULL + n..FULL + n + 1).unwrap();
+        assert!(cluster.lookups_of_refusal(node, id) < 10);
+    }
+}
+
+/// One follower restarts all the time, so it searches while the others answer from memory.
+#[test]
+fn full_lease_is_judged_alike_after_restarts() {
+    let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
+    let (id, follower) = (cluster.full_lease(leader), cluster.another(leader));
+    let mut next = FULL;
+    // Checks that the lease has room for exactly this many keys, and fills it.
+    let mut fill = |cluster: &mut Cluster, room: usize| {
+        cluster.driver(follower).node.replica.machine.freeze();
+        cluster.pass(300);
+        cluster.restart(follower);
+        let too_many = cluster.attach(leader, id, next..next + room + 1);
+        assert_eq!(too_many, Err(ErrorCode::LeaseLimit));
+        cluster.attach(leader, id, next..next + room).unwrap();
+        next += room;
+    };
+    cluster.send_delete(leader, &long_key(0));
+    fill(&mut cluster, 1);
+    // A range delete, and a key that was attached after the search.
+    let mut batch = WriteBatch::new();
+    batch.delete_range(long_key(10).as_bytes(), long_key(13).as_bytes()).unwrap();
+    batch.put(long_key(FULL).as_bytes(), b"without a lease").unwrap();
+    cluster.send_batch(leader, &batch);
+    // A stale link becomes valid again.
+    cluster.attach(leader, id, 11..12).unwrap();
+    fill(&mut cluster, 3);
+    // A write whose condition fails detaches nothing, and a transaction leaves no link behind.
+    let mut batch = WriteBatch::new();
+    batch.require(b"missing", Expect::Exists).unwrap();
+    batch.delete(long_key(20).as_bytes()).unwrap();
+    cluster.send_batch(leader, &batch);
+    cluster.txn(leader, &then(vec![leased(&long_key(21), LeaseId::ZERO)])).unwrap();
+    cluster.send_delete(leader, &long_key(21));
+    fill(&mut cluster, 1);
+    cluster.same_state();
+    let links = |node| cluster.node(node).replica.replicated.leases().get(id).unwrap().links;
+    assert_eq!(links(follower), links(leader));
 }
 
 #[test]

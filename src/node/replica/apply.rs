@@ -243,6 +243,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
                 // The entry has begun the history.
                 self.recent_changes.reset(before);
             }
+            self.follow_links(&batch, &judged, outcome);
             let txn = self.judged_applied(&batch, judged, outcome);
             if batch.internal().is_none() && outcome.has_operations() {
                 self.apply.has_client_data = true;

@@ -16,7 +16,7 @@
 //!   values. With more it is refused, on every node, because apply waits until all of them are read. Nothing is read after the limit is
 //!   exceeded.
 
-use crate::replica::leases::Leases;
+use crate::replica::leases::{Ending, Leases};
 use crate::replica::state_machine::{Lookup, ReadFault, SliceRange, StateMachine, VersionedSlice};
 use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use beachdb_base::limits::{MAX_BATCH_BYTES, MAX_SCAN_BYTES, MAX_SCAN_ENTRIES, MAX_TXN_RANGE_KEYS};
@@ -24,10 +24,12 @@ use beachdb_base::txn::{Compare, CompareTarget, Plan, State, Txn, TxnOp, TxnRefu
 use beachdb_base::{KeyVersion, LeaseId, SequenceNumber};
 use beachdb_engine::VersionedValue;
 use links::LinkChange;
+use stale_links::StaleLinks;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 pub mod links;
+pub mod stale_links;
 
 /// Keys of a range that are read without a job, if the tables with them are cached.
 const CACHED_KEYS: usize = 256;
@@ -62,6 +64,8 @@ pub(crate) struct TxnFacts {
     values: BTreeMap<Vec<u8>, Vec<u8>>,
     ranges: BTreeMap<RangeId, Seen>,
     links: BTreeMap<LeaseId, links::Listed>,
+    /// The only facts that outlast an entry. The apply step keeps them up to date.
+    stale_links: StaleLinks,
 }
 
 /// A question about all keys of a range, or about the value of a key: a compare in its encoding, or the bounds of a delete.
@@ -129,7 +133,7 @@ pub(crate) enum Step<T> {
 
 impl TxnFacts {
     /// Judges `txn`.
-    pub fn plan<S: StateMachine>(&self, txn: &Txn, before: &Before<'_, S>) -> Step<TxnVerdict> {
+    pub fn plan<S: StateMachine>(&mut self, txn: &Txn, before: &Before<'_, S>) -> Step<TxnVerdict> {
         let (mut state, uses_leases) = (self.ask(before), txn.uses_leases());
         let verdict = Plan::new(txn, &mut state).and_then(|plan| match plan {
             Ok(plan) => {
@@ -137,7 +141,8 @@ impl TxnFacts {
             }
             Err(refusal) => Ok(Err(refusal)),
         });
-        match verdict {
+        let searched = state.searched.take();
+        let step = match verdict {
             _ if state.size.is_too_large() => Step::Decided(Err(TxnRefusal::TooManyKeys)),
             Ok(verdict) => Step::Decided(verdict),
             Err(Missing) => {
@@ -147,7 +152,20 @@ impl TxnFacts {
                 let reads = state.reads;
                 Step::Read(Box::new(move || read_all(reads, needed)))
             }
+        };
+        if let Some(lease) = searched {
+            self.stale_links.searched(lease);
         }
+        step
+    }
+
+    /// Drops the answers for an entry that is decided.
+    pub fn forget_answers(&mut self) {
+        *self = Self { stale_links: std::mem::take(&mut self.stale_links), ..Self::default() };
+    }
+
+    pub const fn stale_links(&mut self) -> &mut StaleLinks {
+        &mut self.stale_links
     }
 
     fn ask<'a, S>(&'a self, before: &Before<'a, S>) -> Asked<'a, S> {
@@ -161,6 +179,7 @@ impl TxnFacts {
             last_version: None,
             reads: Vec::new(),
             size: RangeSize::default(),
+            searched: None,
         }
     }
 
@@ -216,6 +235,8 @@ struct Asked<'a, S> {
     reads: Vec<ReadAnswer>,
     /// Of all ranges so far.
     size: RangeSize,
+    /// The full lease whose links were searched.
+    searched: Option<Ending>,
 }
 
 impl<S: StateMachine> Asked<'_, S> {

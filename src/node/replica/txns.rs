@@ -20,12 +20,14 @@
 use crate::ReadFault;
 use crate::replica::jobs::JobOwner;
 use crate::replica::leases::Ending;
+use crate::replica::replicated::{Judged, Outcome};
 use crate::replica::state_machine::StateMachine;
+use crate::replica::txn_facts::stale_links::StaleLinks;
 use crate::replica::txn_facts::{
     Answers, Before, Decision, ReadAnswers, Step, TxnFacts, TxnVerdict,
 };
 use crate::replica::{Phase, Replica};
-use beachdb_base::batch::{BATCH_HEADER_BYTES, BatchRef, kind};
+use beachdb_base::batch::{BATCH_HEADER_BYTES, BatchRef, Op, kind};
 use beachdb_base::lease::LeaseChange;
 use beachdb_base::txn::{Compare, CompareIs, CompareTarget, Txn, TxnOp};
 use beachdb_base::{LogIndex, Nanos};
@@ -134,7 +136,8 @@ impl Txns {
     fn decided<T>(&mut self, step: Step<T>) -> Result<T, ReadAnswers> {
         match step {
             Step::Decided(result) => {
-                (self.facts, self.fault) = (TxnFacts::default(), None);
+                self.facts.forget_answers();
+                self.fault = None;
                 Ok(result)
             }
             Step::Read(read) => Err(read),
@@ -151,7 +154,9 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
     /// What the transaction of the entry that is applied next comes to; or the read without which memory cannot tell.
     pub(crate) fn judge_txn(&mut self, batch: &BatchRef<'_>) -> Result<TxnVerdict, ReadAnswers> {
         let txn = batch.txn().expect("the caller has looked");
-        let step = self.txns.facts.plan(&txn, &self.state_before_entry());
+        let mut facts = std::mem::take(&mut self.txns.facts);
+        let step = facts.plan(&txn, &self.state_before_entry());
+        self.txns.facts = facts;
         self.txns.decided(step)
     }
 
@@ -164,6 +169,26 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         let ids = self.replicated.leases().ended_by(change, self.lease_clock.now_ms(now));
         let step = self.txns.facts.keys_of(&ids, &self.state_before_entry());
         self.txns.decided(step)
+    }
+
+    /// Keeps the knowledge of stale links up to date with an entry that was applied.
+    pub(crate) fn follow_links(&mut self, batch: &BatchRef<'_>, judged: &Judged, outcome: Outcome) {
+        let links = self.txns.facts.stale_links();
+        match (judged, outcome) {
+            // A split leaves links behind, which a new lease with the same id would inherit.
+            (_, Outcome::Granted { id, .. }) if self.replicated.regions().id().is_none() => {
+                links.granted(id);
+            }
+            (Judged::Leases(_, endings), _) => {
+                endings.iter().for_each(|lease| links.ended(lease.id))
+            }
+            (Judged::Txn(Ok(decision)), Outcome::Written(_)) => links.txn_applied(decision),
+            (Judged::Apply, Outcome::Written(_)) if batch.internal().is_none() => {
+                links.batch_applied(batch);
+            }
+            _ if matches!(batch.internal(), Some(Op::Keys(_))) => *links = StaleLinks::default(),
+            _ => {}
+        }
     }
 
     /// All nodes must judge alike, so only the replicated floor counts, and not what this node can still read.

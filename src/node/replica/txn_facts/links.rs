@@ -6,7 +6,8 @@
 //! Invariants:
 //! - Every key with a lease has its link.
 //! - A lease has at most [`MAX_LEASE_KEYS`] links with [`MAX_LEASE_KEY_BYTES`]. The transaction that would exceed this removes the stale
-//!   links first, so only keys that have the lease count against a client.
+//!   links first, so only keys that have the lease count against a client. The search for
+//!   them is [not repeated](super::stale_links).
 
 use super::{Answer, Asked, Before, CACHED_KEYS, Missing, Step, TxnFacts, read_all};
 use crate::replica::leases::{Ending, LinkCount};
@@ -96,7 +97,7 @@ impl<S: StateMachine> Asked<'_, S> {
         // One lease at most is searched, so that the work of one entry is bounded. A second full one is searched by a later transaction.
         let mut full = counts.into_iter().filter(|(_, count)| count.is_too_large());
         if let Some((lease, mut count)) = full.next() {
-            let stale = self.ending(lease)?.stale;
+            let stale = self.stale_links(lease)?;
             for key in stale.iter().filter(|key| !attached[&lease].contains(&key[..])) {
                 let removed = change(lease, key, false);
                 count.change(&removed);
@@ -107,6 +108,15 @@ impl<S: StateMachine> Asked<'_, S> {
             }
         }
         Ok(full.next().map_or(Ok(changes), |(lease, _)| Err(TxnRefusal::LeaseFull(lease))))
+    }
+
+    /// The keys of the stale links of a lease, from memory or from a search.
+    fn stale_links(&mut self, id: LeaseId) -> Result<Vec<Bytes>, Missing> {
+        if let Some(stale) = self.facts.stale_links.of(id) {
+            return Ok(stale);
+        }
+        let ending = self.ending(id)?;
+        Ok(self.searched.insert(ending).stale.clone())
     }
 
     fn ending(&mut self, id: LeaseId) -> Result<Ending, Missing> {

@@ -1,0 +1,142 @@
+//! [`StaleLinks`]: which [links](super::links) of a lease are stale, as far as memory can tell.
+//!
+//! A transaction that meets a full lease needs its stale links. A search for them reads every key
+//! of the lease, while all other writes wait. So the node remembers what it has learned:
+//!
+//! | lease | what is known | until |
+//! |---|---|---|
+//! | granted since the last plain write | it has no stale link | the next plain write |
+//! | searched | its keys; a plain write to one of them makes its link stale | newer searches need the memory |
+//!
+//! A *plain write* is one outside of a transaction. Nothing else makes a link stale.
+//!
+//! Invariant: an answer equals the result of a search. So a node that has just started decides
+//! like the others.
+
+use crate::replica::leases::Ending;
+use crate::replica::txn_facts::Decision;
+use beachdb_base::LeaseId;
+use beachdb_base::batch::{BatchRef, Op};
+use bytes::Bytes;
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Bound;
+
+/// The memory for the keys of searched leases.
+const MAX_BYTES: usize = 32 << 20;
+/// The memory of a key in a set, in addition to its bytes.
+const KEY_OVERHEAD_BYTES: usize = 40;
+
+/// What this node knows of stale links, as of the last applied entry.
+#[derive(Debug, Default)]
+pub(crate) struct StaleLinks {
+    /// Leases without a stale link, whose keys are not in memory.
+    clean: BTreeSet<LeaseId>,
+    /// The oldest search first.
+    searched: VecDeque<SearchedLease>,
+}
+
+/// The key of each link of a lease is in one of the two sets.
+#[derive(Debug)]
+struct SearchedLease {
+    id: LeaseId,
+    attached: BTreeSet<Box<[u8]>>,
+    stale: BTreeSet<Box<[u8]>>,
+    /// The memory of both sets at the search, when the lease was full.
+    bytes: usize,
+}
+
+impl StaleLinks {
+    /// The keys of the stale links of a lease; `None` if it must be searched.
+    pub fn of(&self, id: LeaseId) -> Option<Vec<Bytes>> {
+        match self.searched.iter().find(|lease| lease.id == id) {
+            Some(lease) => {
+                Some(lease.stale.iter().map(|key| Bytes::copy_from_slice(key)).collect())
+            }
+            None => self.clean.contains(&id).then(Vec::new),
+        }
+    }
+
+    /// Keeps the result of a search.
+    pub fn searched(&mut self, Ending { id, keys, stale }: Ending) {
+        let bytes = keys.iter().chain(&stale).map(|key| key.len() + KEY_OVERHEAD_BYTES).sum();
+        while self.searched.iter().map(|lease| lease.bytes).sum::<usize>() + bytes > MAX_BYTES
+            && let Some(oldest) = self.searched.pop_front()
+        {
+            self.clean.extend(oldest.stale.is_empty().then_some(oldest.id));
+        }
+        let set = |keys: Vec<Bytes>| keys.into_iter().map(|key| Box::from(&key[..])).collect();
+        let (attached, stale) = (set(keys), set(stale));
+        self.searched.push_back(SearchedLease { id, attached, stale, bytes });
+    }
+
+    /// A lease without links has begun.
+    pub fn granted(&mut self, id: LeaseId) {
+        self.clean.insert(id);
+    }
+
+    pub fn ended(&mut self, id: LeaseId) {
+        self.clean.remove(&id);
+        self.searched.retain(|lease| lease.id != id);
+    }
+
+    /// A transaction was applied.
+    pub fn txn_applied(&mut self, decision: &Decision) {
+        for lease in &mut self.searched {
+            for link in decision.links.iter().filter(|link| link.lease == lease.id) {
+                lease.attached.remove(&link.key[..]);
+                lease.stale.remove(&link.key[..]);
+            }
+            for (key, _) in decision.plan.attached().filter(|(_, id)| *id == lease.id) {
+                lease.stale.remove(key);
+                lease.attached.insert(key.into());
+            }
+        }
+    }
+
+    /// The operations of a plain write were applied.
+    pub fn batch_applied(&mut self, batch: &BatchRef<'_>) {
+        self.clean.clear();
+        for lease in &mut self.searched {
+            batch.ops().for_each(|op| lease.detach(op));
+        }
+    }
+}
+
+impl SearchedLease {
+    fn detach(&mut self, op: Op<'_>) {
+        match op {
+            Op::Put { key, .. } | Op::Delete { key } => self.stale.extend(self.attached.take(key)),
+            Op::DeleteRange { start, end } => {
+                let from =
+                    self.attached.range::<[u8], _>((Bound::Included(start), Bound::Unbounded));
+                let deleted = from.take_while(|key| end.is_empty() || key[..] < *end);
+                for key in deleted.cloned().collect::<Vec<_>>() {
+                    self.attached.remove(&key);
+                    self.stale.insert(key);
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use beachdb_base::batch::WriteBatch;
+
+    #[test]
+    fn old_searches_make_room() {
+        let mut links = StaleLinks::default();
+        let key = Bytes::from(vec![b'k'; MAX_BYTES / 3]);
+        for id in [1, 2, 3].map(LeaseId) {
+            links.searched(Ending { id, keys: vec![key.clone()], stale: Vec::new() });
+        }
+        let are_known = |links: &StaleLinks| [1, 2, 3].map(|id| links.of(LeaseId(id)).is_some());
+        assert_eq!((links.searched.len(), are_known(&links)), (2, [true; 3]));
+        let mut batch = WriteBatch::new();
+        batch.delete(b"any").unwrap();
+        links.batch_applied(&BatchRef::parse(batch.as_bytes()).unwrap());
+        assert_eq!(are_known(&links), [false, true, true]);
+    }
+}
