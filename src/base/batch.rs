@@ -60,6 +60,8 @@ pub const BATCH_VERSION: u8 = 1;
 pub const FLAG_CONDITIONS: u8 = 0x01;
 /// Flag: at least one operation deletes a range.
 pub const FLAG_RANGE_DELETES: u8 = 0x02;
+/// Flag of a no-op: from this entry on, users have equal shares of the sessions.
+pub const FLAG_SESSION_SHARES: u8 = 0x04;
 /// Keys with this prefix hold replicated internal state (sessions, membership); user requests cannot name them.
 pub const RESERVED_KEY_PREFIX: &[u8] = b"\x00beach\x00";
 /// The first key after all keys with [`RESERVED_KEY_PREFIX`].
@@ -363,6 +365,14 @@ impl WriteBatch {
     #[must_use]
     pub fn no_op() -> Self {
         Self::internal(kind::NO_OP)
+    }
+
+    /// The batch from which on users have equal shares of the sessions.
+    #[must_use]
+    pub fn session_shares() -> Self {
+        let mut batch = Self::no_op();
+        batch.bytes[1] = FLAG_SESSION_SHARES;
+        batch
     }
 
     /// The batch that begins a client's session.

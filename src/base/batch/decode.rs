@@ -2,8 +2,8 @@
 
 use super::{
     BATCH_HEADER_BYTES, BATCH_VERSION, BatchError, FLAG_CONDITIONS, FLAG_RANGE_DELETES,
-    RESERVED_KEY_PREFIX, check_bound_len, check_key_len, check_range, check_session,
-    check_value_len, kind, range_delete_cost,
+    FLAG_SESSION_SHARES, RESERVED_KEY_PREFIX, check_bound_len, check_key_len, check_range,
+    check_session, check_value_len, kind, range_delete_cost,
 };
 use crate::SequenceNumber;
 use crate::access::Secret;
@@ -86,7 +86,9 @@ impl<'a> BatchRef<'a> {
             }
         };
         expect("version", bytes[0].into(), BATCH_VERSION.into())?;
-        expect("flags", (bytes[1] & !(FLAG_CONDITIONS | FLAG_RANGE_DELETES)).into(), 0)?;
+        let is_no_op = bytes[BATCH_HEADER_BYTES..] == [kind::NO_OP];
+        let optional = FLAG_CONDITIONS | if is_no_op { FLAG_SESSION_SHARES } else { 0 };
+        expect("flags", (bytes[1] & !(optional | FLAG_RANGE_DELETES)).into(), 0)?;
         let ops = BigEndian::read_u32(&bytes[4..8]);
         if ops as usize > MAX_BATCH_OPS {
             return Err(BatchError::TooLarge { ops: ops.into(), bytes: bytes.len() as u64 });
@@ -124,7 +126,7 @@ impl<'a> BatchRef<'a> {
             return Err(BatchError::TooManyRangeDeletes { found: range_deletes });
         }
         let flag = if range_deletes > 0 { FLAG_RANGE_DELETES } else { 0 };
-        expect("flags", bytes[1].into(), (bytes[1] & FLAG_CONDITIONS | flag).into())?;
+        expect("flags", bytes[1].into(), (bytes[1] & optional | flag).into())?;
         Ok(batch)
     }
 
@@ -250,6 +252,12 @@ impl<'a> BatchRef<'a> {
             Op::Put { .. } | Op::NoOp | Op::Membership(_) | Op::Keys(_) => false,
         };
         !self.is_empty() && self.ops().all(helps)
+    }
+
+    /// Whether users have equal shares of the sessions from this entry on.
+    #[must_use]
+    pub const fn begins_session_shares(&self) -> bool {
+        self.bytes[1] & FLAG_SESSION_SHARES != 0
     }
 
     /// Whether an operation deletes a range.
