@@ -732,6 +732,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.cluster.offer_lead(&mut self.replica, &mut self.requests, now, out);
         self.cluster.tend_maintenance(&mut self.replica, &mut self.requests, now, out);
         self.replica.tend_snapshots(now, out);
+        self.replica.propose_session_shares(now, out);
         self.replica.tend_history(now, out);
         self.requests.take_events(&mut self.replica, now);
         self.replica.tend_receiver(now);

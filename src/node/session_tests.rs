@@ -120,7 +120,7 @@ fn sessions_behave_like_a_model_that_forgets_nothing_and_rows_alone_rebuild_them
         let (mut duplicates, mut refused, mut evicted) = (0, 0, 0);
         for index in 1..600 {
             if random.chance(1, 20) || next.is_empty() {
-                let gone = sessions.register(LogIndex(index), None, &mut ops);
+                let gone = sessions.register(LogIndex(index), None, None, &mut ops);
                 assert_eq!(gone, model.register(index, max), "evicted at {index}");
                 evicted += usize::from(gone.is_some());
                 next.insert(index, 1);
@@ -161,7 +161,7 @@ fn sessions_behave_like_a_model_that_forgets_nothing_and_rows_alone_rebuild_them
 #[test]
 fn a_window_of_outcomes_is_bounded_by_what_the_client_says_it_has() {
     let (mut sessions, mut rows, mut ops) = (Sessions::new(4), Rows::new(), Vec::new());
-    sessions.register(LogIndex(1), None, &mut ops);
+    sessions.register(LogIndex(1), None, None, &mut ops);
     let mut write = |sequence: u64, acked_below: u64, index: u64| {
         let write = SessionWrite { client_id: 1, sequence, acked_below };
         assert_eq!(sessions.judge(LogIndex(index), write), Verdict::Apply, "{write:?}");
@@ -182,7 +182,7 @@ fn a_window_of_outcomes_is_bounded_by_what_the_client_says_it_has() {
 fn rows_that_make_no_sense_are_refused_by_name() {
     let (mut rows, mut ops) = (Rows::new(), Vec::new());
     let mut sessions = Sessions::new(4);
-    sessions.register(LogIndex(3), None, &mut ops);
+    sessions.register(LogIndex(3), None, None, &mut ops);
     let write = SessionWrite { client_id: 3, sequence: 1, acked_below: 1 };
     sessions.written(write, outcome_at(4), None, &mut ops);
     change(&mut rows, &mut ops);
@@ -246,11 +246,11 @@ fn features_in_use_that_this_version_does_not_know_are_refused() {
 #[test]
 fn rows_have_the_bytes_of_the_page() {
     let (mut sessions, mut ops) = (Sessions::new(1), Vec::new());
-    sessions.register(LogIndex(3), None, &mut ops);
+    sessions.register(LogIndex(3), None, None, &mut ops);
     let write = |sequence, acked_below| SessionWrite { client_id: 3, sequence, acked_below };
     sessions.written(write(1, 1), outcome_at(4), None, &mut ops);
     sessions.written(write(5, 2), outcome_at(0x105), None, &mut ops);
-    sessions.register(LogIndex(0x106), Some("bob"), &mut ops);
+    sessions.register(LogIndex(0x106), Some("bob"), None, &mut ops);
     let hex = beachdb_proto::text::to_hex;
     let name = |op: &InternalOp| hex(&op.key()[RESERVED_KEY_PREFIX.len()..]);
     let found: Vec<(String, Option<String>)> =

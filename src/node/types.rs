@@ -139,6 +139,8 @@ pub const FEATURE_PROPOSE: u64 = 512;
 pub const FEATURE_REGIONS: u64 = 1_024;
 /// The feature of nodes that apply changes of roles and alarms, and accept changes of users from other nodes while they lead.
 pub const FEATURE_ROLES: u64 = 2_048;
+/// The feature of nodes that give users equal shares of the sessions.
+pub const FEATURE_SESSION_SHARES: u64 = 4_096;
 
 /// The features that entries of the log may need: who lacks one cannot be a member.
 pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
@@ -150,7 +152,8 @@ pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
     | FEATURE_HISTORY
     | FEATURE_LEASES
     | FEATURE_REGIONS
-    | FEATURE_ROLES;
+    | FEATURE_ROLES
+    | FEATURE_SESSION_SHARES;
 /// All that this software can do; what HELLO says between nodes.
 pub const FEATURES: u64 = LOG_FEATURES | FEATURE_PRESSURE | FEATURE_PROPOSE;
 const _: () = assert!(FEATURES >> LEASE_SHIFT == 0, "a feature's bit is a part of that number");

@@ -1,6 +1,8 @@
 //! Sessions among three nodes: a retry goes to another leader than the first try.
 
+use super::users::{BOB, ROOT, ask, code, guarded};
 use super::*;
+use crate::{FEATURE_SESSION_SHARES, FEATURES};
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::BatchRef;
 use beachdb_base::batch::WriteBatch;
@@ -115,4 +117,58 @@ fn sessions_begin_when_every_member_has_said_that_it_knows_them_and_then_for_eve
     }
     let leader = cluster.elect();
     cluster.register(leader);
+}
+
+fn register_as(cluster: &mut Cluster, node: u64, conn: u64) -> u64 {
+    let response = ask(cluster, node, conn, Request::Register);
+    let Response::Registered(registered) = response else { panic!("{response:?}") };
+    cluster.pass(100);
+    registered.client_id
+}
+
+fn has_shares(cluster: &Cluster, node: u64) -> bool {
+    cluster.node(node).replica.replicated.features() & FEATURE_SESSION_SHARES != 0
+}
+
+/// Guarantee: S6
+#[test]
+fn sessions_of_other_users_are_not_displaced() {
+    let (mut cluster, leader) = guarded(|config| config.max_sessions = 8);
+    let follower = cluster.another(leader);
+    let idle: Vec<u64> = (0..4).map(|_| register_as(&mut cluster, leader, ROOT)).collect();
+    assert!(!has_shares(&cluster, leader), "one user needs no shares");
+    for n in 0..30 {
+        if n == 15 {
+            // It counts the sessions in its tables.
+            cluster.driver(follower).node.replica.machine.freeze();
+            cluster.settle();
+            cluster.restart(follower);
+        }
+        register_as(&mut cluster, leader, BOB);
+    }
+    for id in idle {
+        let written = ask(&mut cluster, leader, ROOT, write(&session_put(id, 1, "v")));
+        assert_eq!(code(&written), None, "session {id}");
+    }
+    cluster.same_state();
+    assert_eq!(cluster.node(follower).replica.replicated.session_stats().outcomes, 4);
+}
+
+/// Guarantee: N8
+#[test]
+fn session_shares_wait_for_their_feature() {
+    let (mut cluster, leader) = guarded(|config| config.max_sessions = 4);
+    let old = cluster.another(leader);
+    cluster.link(leader, old, FEATURES & !FEATURE_SESSION_SHARES);
+    let idle = register_as(&mut cluster, leader, ROOT);
+    for _ in 0..4 {
+        register_as(&mut cluster, leader, BOB);
+    }
+    let evicted = ask(&mut cluster, leader, ROOT, write(&session_put(idle, 1, "v")));
+    assert_eq!(code(&evicted), Some(ErrorCode::UnknownSession), "as in the older version");
+    register_as(&mut cluster, leader, ROOT);
+    cluster.pass(2_000);
+    assert!(!has_shares(&cluster, leader));
+    cluster.link(leader, old, FEATURES);
+    cluster.run_until(2_000, |c| has_shares(c, old));
 }

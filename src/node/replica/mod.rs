@@ -30,6 +30,7 @@ use quorum_path::QuorumPath;
 use rate_limited_events::RateLimitedEvents;
 use read_faults::ReadFaults;
 use replicated::Replicated;
+use session_shares::SharesProposal;
 use snapshot_receive::Receiver;
 use snapshot_send::Sender;
 use space::Space;
@@ -66,6 +67,7 @@ pub mod region_dirs;
 pub mod region_rows;
 pub mod replicated;
 pub(crate) mod roles;
+pub(crate) mod session_shares;
 pub mod sessions;
 pub mod snapshot_receive;
 pub mod snapshot_send;
@@ -133,6 +135,8 @@ pub(crate) struct Replica<L, S> {
     pub split: Splitting,
     pub neighbors: Neighbors,
     pub history: History,
+    /// When this node may propose shares of the sessions.
+    pub(crate) shares_proposal: SharesProposal,
     pub lease_clock: LeaseClock,
     /// The rounds of renewals in the entries that were just applied. Empty between two events of the node.
     pub applied_rounds: Vec<u64>,
@@ -213,6 +217,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             split: Splitting::default(),
             neighbors: Neighbors::default(),
             history: History::default(),
+            shares_proposal: SharesProposal::default(),
             lease_clock: LeaseClock::default(),
             applied_rounds: Vec::new(),
             recent_changes: ChangeBuffer::new(config.change_buffer_bytes),

@@ -47,7 +47,7 @@ use crate::replica::txn_facts::{Decision, TxnVerdict};
 use crate::replica::users::{REQUIRED_ROW, Users, features_of};
 use crate::types::{
     EntryOutcome, FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_RANGE_DELETES,
-    FEATURE_SEQ_STEP, FEATURE_TXNS, LOG_FEATURES, error_reply,
+    FEATURE_SEQ_STEP, FEATURE_SESSION_SHARES, FEATURE_TXNS, LOG_FEATURES, error_reply,
 };
 use beachdb_base::access::{AccessChange, AccessRefusal, Secret, USER_ROWS};
 use beachdb_base::batch::{BatchRef, Op, RESERVED_KEY_PREFIX};
@@ -355,6 +355,11 @@ impl Replicated {
         self.sessions.owner(id)
     }
 
+    /// Whether one user could soon displace the sessions of another, because they have no shares.
+    pub(crate) fn needs_session_shares(&self) -> bool {
+        self.features & FEATURE_SESSION_SHARES == 0 && self.sessions.are_contested()
+    }
+
     /// What the log has used that not every software knows.
     pub(crate) const fn features(&self) -> u64 {
         self.features
@@ -575,7 +580,8 @@ impl Replicated {
         (index, term): (LogIndex, Term),
         owner: Option<&str>,
     ) -> Outcome {
-        let evicted = self.sessions.register(index, owner, &mut self.rows);
+        let shares = (self.features & FEATURE_SESSION_SHARES != 0).then_some(&self.users);
+        let evicted = self.sessions.register(index, owner, shares, &mut self.rows);
         let applied = self.apply_rows(machine, (index, term));
         Outcome::Registered { client_id: self.sessions.id_at(index), evicted, applied }
     }
@@ -587,6 +593,9 @@ impl Replicated {
         }
         if batch.has_range_deletes() {
             self.uses(FEATURE_RANGE_DELETES);
+        }
+        if batch.begins_session_shares() {
+            self.uses(FEATURE_SESSION_SHARES);
         }
         if batch.is_txn() {
             self.uses(FEATURE_TXNS);

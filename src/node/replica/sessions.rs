@@ -28,10 +28,13 @@
 //! - Region n adds (n − 1) · 2^48 to the index. A split copies the sessions, so no two regions may issue the same id.
 //! - At most `max_sessions`, each with at most [`MAX_SESSION_WINDOW`] outcomes. To make room the session goes whose last
 //!   use (its registration, or the last write applied in its name) has the lowest log index. Two never have the same.
+//!   Once users have [shares](crate::replica::session_shares), only the sessions of some owners are candidates.
 //!
 //! What it does not do: look at clocks (a session does not expire by time), or compare the operations of a retry with
 //! those of the write it repeats (a client that uses a sequence twice gets the first one's outcome).
 
+use crate::replica::session_shares::SessionCounts;
+use crate::replica::users::Users;
 use beachdb_base::batch::{BatchRef, RESERVED_KEY_PREFIX};
 use beachdb_base::conditions::FailedCondition;
 use beachdb_base::limits::{MAX_BATCH_CONDITIONS, MAX_SESSION_WINDOW, MAX_SESSIONS};
@@ -182,6 +185,7 @@ pub(crate) struct Sessions {
     by_id: BTreeMap<u64, Session>,
     /// Ids by last use.
     by_use: BTreeMap<LogIndex, u64>,
+    counts: SessionCounts,
     outcomes: usize,
     max_sessions: usize,
     /// `None` if the cluster has never used regions.
@@ -201,6 +205,7 @@ impl Sessions {
         Self {
             by_id: BTreeMap::new(),
             by_use: BTreeMap::new(),
+            counts: SessionCounts::default(),
             outcomes: 0,
             max_sessions,
             region: None,
@@ -327,19 +332,20 @@ impl Sessions {
     }
 
     /// Begins the session whose REGISTER is at `index`, for `owner` if there was a login, and returns the id of the session that
-    /// was evicted for it.
+    /// was evicted for it. `shares`: the users, if they have equal shares of the sessions.
     pub fn register(
         &mut self,
         index: LogIndex,
         owner: Option<&str>,
+        shares: Option<&Users>,
         rows: &mut Vec<InternalOp>,
     ) -> Option<u64> {
         let mut evicted = None;
         while self.by_id.len() >= self.max_sessions {
-            let wrong = beachdb_base::planted!(EvictsTheWrongSession);
-            let used = if wrong { self.by_use.pop_last() } else { self.by_use.pop_first() };
-            let (_, id) = used.expect("each session has a last use");
+            let id = self.choose_evicted(owner, shares);
             let session = self.by_id.remove(&id).expect("by_use names sessions");
+            self.by_use.remove(&session.last_used);
+            self.counts.remove(session.owner.as_deref());
             self.outcomes -= session.outcomes.len();
             rows.push(InternalOp::delete(&session_row(id)));
             let outcomes = session.outcomes.into_keys();
@@ -354,6 +360,23 @@ impl Sessions {
         rows.push(InternalOp::put(&session_row(id), value));
         self.insert(id, owner.map(Box::from));
         evicted
+    }
+
+    /// The session that makes room for a new one of `owner`.
+    fn choose_evicted(&self, owner: Option<&str>, shares: Option<&Users>) -> u64 {
+        let exists = |name: &str| shares.is_some_and(|users| users.get(name).is_some());
+        let losers = shares.map(|_| self.counts.losers(owner, exists));
+        let may_lose =
+            |id: &&u64| losers.as_ref().is_none_or(|losers| losers.contains(&self.owner(**id)));
+        let mut candidates = self.by_use.values().filter(may_lose);
+        let wrong = beachdb_base::planted!(EvictsTheWrongSession);
+        let chosen = if wrong { candidates.next_back() } else { candidates.next() };
+        *chosen.expect("each loser has a session")
+    }
+
+    /// Whether several owners have sessions, and half of the places are taken.
+    pub fn are_contested(&self) -> bool {
+        self.counts.owners() > 1 && 2 * self.by_id.len() >= self.max_sessions
     }
 
     /// The user who owns this session, if it exists and has an owner.
@@ -388,6 +411,7 @@ impl Sessions {
 
     fn insert(&mut self, id: u64, owner: Option<Box<str>>) {
         let last_used = LogIndex(id & INDEX_MASK);
+        self.counts.add(owner.as_deref());
         let session = Session { owner, last_used, acked_below: 0, outcomes: BTreeMap::new() };
         self.by_id.insert(id, session);
         self.by_use.insert(last_used, id);
@@ -531,7 +555,7 @@ mod tests {
     #[test]
     fn txn_results_are_kept_encoded_and_up_to_a_limit() {
         let (mut sessions, mut rows) = (Sessions::new(1), Vec::new());
-        sessions.register(LogIndex(1), None, &mut rows);
+        sessions.register(LogIndex(1), None, None, &mut rows);
         // The number of transactions, one transaction, and the deletes have a byte each.
         for (sequence, deletes) in [(1, MAX_SUMMARY_BYTES - 2), (2, MAX_SUMMARY_BYTES - 1)] {
             let write = SessionWrite { client_id: 1, sequence, acked_below: 1 };
