@@ -7,6 +7,7 @@
 //!    acknowledged, and every one of the quorum must have applied what that leader had applied then. Where a snapshot has to be
 //!    sent in tiny chunks, or large entries on slow links, their way is added to the time.
 //!    In one run of four all disks are slow then, and writes must go on ([`super::slow_disks`]).
+//!    In some runs the history then fills the disks, and writes must resume ([`super::small_disks`]).
 //! 2. **A damaged leader.** In one run of four the leader's tables become unreadable, after all of its data is in them. It may
 //!    continue to serve. If it cannot read the key of a condition, or cannot flush, it transfers the leadership. After a while
 //!    the conditions of 1 must hold for the other nodes.
@@ -76,6 +77,7 @@ impl World {
             return Err(Violation::new("liveness", what));
         }
         self.maybe_slow_disks(&core)?;
+        self.maybe_small_disks(&core)?;
         if self.core.random.chance(1, UNREADABLE_ONE_IN) {
             self.damage_leader(&core)?;
         }

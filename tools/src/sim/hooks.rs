@@ -241,6 +241,12 @@ pub trait Clients {
     fn goodbye(&mut self, conn: u64, port: &mut dyn ClientPort) {
         self.closed(conn, port);
     }
+    /// Overwrite a few keys with this many more bytes.
+    fn overwrite(&mut self, _bytes: u64) {}
+    /// Whether some of these bytes are not written yet.
+    fn is_overwriting(&self) -> bool {
+        false
+    }
     /// Begin nothing new from now on (the end of the run). What is in flight may still be answered or given up.
     fn stop(&mut self);
     /// Operations answered with success so far: acknowledged writes and served reads.
@@ -289,6 +295,12 @@ impl Clients for Vec<Box<dyn Clients>> {
     }
     fn goodbye(&mut self, conn: u64, port: &mut dyn ClientPort) {
         self.iter_mut().for_each(|clients| clients.goodbye(conn, port));
+    }
+    fn overwrite(&mut self, bytes: u64) {
+        self.iter_mut().for_each(|clients| clients.overwrite(bytes));
+    }
+    fn is_overwriting(&self) -> bool {
+        self.iter().any(|clients| clients.is_overwriting())
     }
     fn stop(&mut self) {
         self.iter_mut().for_each(|clients| clients.stop());

@@ -13,6 +13,7 @@
 //! | [`excuses`] | when a node may stop itself |
 //! | [`hooks`], [`check`] | the interfaces of observers and clients, and the real ones |
 //! | [`slow_disks`] | disks that are slow on all nodes |
+//! | [`small_disks`] | disks that the history fills |
 //! | [`ending`] | the end of a run: is the cluster available, and are all nodes equal? |
 //! | [`regions`] | a world of its own, in which machines have several regions |
 //! | [`mod@run`], [`trace`], [`api`] | one run, its report, its hash, and its text |
@@ -50,6 +51,7 @@ pub mod shape;
 pub mod shrink;
 pub mod slot;
 pub mod slow_disks;
+pub mod small_disks;
 pub mod steady;
 pub mod strike;
 pub mod swarm;

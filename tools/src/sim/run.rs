@@ -63,6 +63,7 @@ impl World {
             super::ending::UNREADABLE,
             super::bandwidth::PART_ARRIVED,
             super::slow_disks::SLOW_DISKS,
+            super::small_disks::MADE_ROOM,
             super::late_copies::LATE_COPY,
         ];
         for what in super::rot::ROTTEN.into_iter().chain(others) {

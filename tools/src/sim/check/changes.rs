@@ -4,7 +4,7 @@
 //! |---|---|
 //! | changes, complete through M | exactly the changes of the range from N through M |
 //! | no change through M | the same: there was none. M is below N if the node lags |
-//! | `SNAPSHOT_TOO_OLD`, also to a read | N is below the history floor |
+//! | `SNAPSHOT_TOO_OLD`, also to a read | N is below the history floor, or a node without disk space may have dropped it |
 
 use crate::sim::hooks::{Verdict, Violation};
 use beachdb_base::SequenceNumber;
@@ -19,6 +19,8 @@ pub struct ChangeLog {
     /// Changes before this number are forgotten.
     oldest: SequenceNumber,
     floor: Option<SequenceNumber>,
+    /// A node without disk space may have dropped its history before this number.
+    shortened_to: SequenceNumber,
 }
 
 /// A range of keys; an empty `end` is past the last one.
@@ -34,6 +36,17 @@ impl ChangeLog {
     /// The next change.
     pub fn push(&mut self, change: Change) {
         self.changes.push(change);
+    }
+
+    /// Every node has the history from this number on.
+    #[must_use]
+    pub fn kept_from(&self) -> Option<SequenceNumber> {
+        self.floor.map(|floor| floor.max(self.shortened_to))
+    }
+
+    /// A node whose last sequence number is `last` has no disk space.
+    pub fn node_is_full(&mut self, last: SequenceNumber) {
+        self.shortened_to = self.shortened_to.max(last.next());
     }
 
     /// The history floor, once the cluster has one.
@@ -97,7 +110,7 @@ impl ChangeLog {
 
     /// A node refused to show the state, or the changes, as of `seq`, because they are too old.
     pub fn check_too_old(&self, seq: SequenceNumber, message: &str) -> Verdict {
-        match self.floor {
+        match self.kept_from() {
             Some(floor) if seq >= floor => {
                 let what =
                     format!("{seq} was refused, but the history floor is {floor}: {message}");

@@ -734,6 +734,9 @@ impl Observer for Judge {
         self.rest.after_step(world, step)?;
         if let Some(node) = world.slot(step.slot).node {
             self.hung_disk.after_step(step, node)?;
+            if node.is_read_only() {
+                self.history.borrow_mut().model.changes.node_is_full(node.last_seq());
+            }
         }
         self.fresh.after_step(world, step, &self.history.borrow().model, &mut self.marks)?;
         let view = world.slot(step.slot);

@@ -27,6 +27,7 @@ pub mod leases;
 pub mod lifetimes;
 pub mod marks;
 pub mod model;
+pub mod overwriter;
 pub mod pipelines;
 pub mod replies;
 pub mod rest;
@@ -56,6 +57,7 @@ pub fn harness(setup: &Setup) -> Harness {
             Box::new(users::Users::new(setup, Rc::clone(&history))) as Box<dyn Clients>,
             Box::new(holders::Holders::new(setup, Rc::clone(&history))),
             Box::new(pipelines::Pipelines::new(setup, Rc::clone(&history))),
+            Box::new(overwriter::Overwriter::new(setup, Rc::clone(&history))),
             Box::new(etcd::EtcdClients::new(setup, Rc::clone(&history))),
             Box::new(watchers::Watchers::new(setup, history)),
         ]),

@@ -615,7 +615,7 @@ impl Model {
         if found.through >= from {
             self.known(found.through, "a watch")?;
         }
-        if Some(floor) > self.changes.floor() {
+        if Some(floor) > self.changes.kept_from() {
             let what = format!(
                 "a node reports the history floor {floor}, but it is {:?}",
                 self.changes.floor()

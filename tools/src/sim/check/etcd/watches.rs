@@ -163,7 +163,7 @@ impl Watch {
         for (seq, event) in self.expected(from, through, model) {
             // BeachDB's own DELETE of a missing key may cause an event.
             let is_optional = event.kind == DELETE && event.prev_kv.is_none();
-            let may_lack = !self.request.prev_kv || Some(seq) <= model.changes.floor();
+            let may_lack = !self.request.prev_kv || Some(seq) <= model.changes.kept_from();
             let fits = |found: &&Event| {
                 let previous = event.prev_kv.as_ref().filter(|_| self.request.prev_kv);
                 (found.kind, &found.kv) == (event.kind, &event.kv)

@@ -1,0 +1,91 @@
+//! Small disks that the history fills: in one run of `ONE_IN` with a history, when the faults are over.
+//!
+//! All nodes of the quorum, or one of them, get a disk with little free space. A client then
+//! overwrites a few keys with more bytes than fit. The live data always fits, so no node may refuse
+//! writes for longer than `REFUSAL_NS`. Nobody restarts a node, or gives it more space.
+
+use super::hooks::{SimNode, Verdict, Violation};
+use super::world::World;
+use beachdb_base::Nanos;
+use std::collections::BTreeMap;
+
+const ONE_IN: u64 = 3;
+/// Larger memtables make the disks so large that it takes too long to fill them.
+const MEMTABLE_BYTES_MAX: usize = 64 << 10;
+/// The free space of a small disk, in units of the node's reserve.
+const FREE_RESERVES: u64 = 4;
+/// The client writes this many reserves.
+const WRITTEN_RESERVES: u64 = 5;
+/// The client gets this much time, because some worlds replicate large values slowly.
+const WRITING_NS: u64 = 30_000_000_000;
+/// The longest time without space. An abandoned scan keeps its snapshot for a minute.
+const REFUSAL_NS: u64 = 90_000_000_000;
+const LOOK_EVERY_NS: u64 = 100_000_000;
+
+/// The mark of a node that had no space, and made some by itself.
+pub const MADE_ROOM: &str = "small disk full of history, and freed again";
+
+impl World {
+    /// Makes disks small now and then; `core` is a quorum without faults.
+    pub(super) fn maybe_small_disks(&mut self, core: &[usize]) -> Verdict {
+        let (shape, random) = (&self.core.shape, &mut self.core.random);
+        let is_suited = shape.history_ns.is_some()
+            && shape.memtable_bytes <= MEMTABLE_BYTES_MAX
+            && shape.quality.bandwidth == 0;
+        if !is_suited || !random.chance(1, ONE_IN) {
+            return Ok(());
+        }
+        let one = random.below(core.len() as u64) as usize;
+        let small = if random.chance(1, 2) { core } else { &core[one..=one] };
+        self.small_disks(small)
+    }
+
+    fn small_disks(&mut self, small: &[usize]) -> Verdict {
+        let Some(node) = &self.core.slots[small[0]].node else { return Ok(()) };
+        let reserve = node.config().reserve_bytes;
+        self.core.note(format_args!("=== the disks of slots {small:?} are small"));
+        for slot in small {
+            let disk = &self.core.slots[*slot].disk;
+            disk.set_capacity(Some(disk.used_bytes() + FREE_RESERVES * reserve));
+        }
+        self.clients.overwrite(WRITTEN_RESERVES * reserve);
+        let writing_ends = self.core.now.plus(WRITING_NS);
+        let mut full_since = BTreeMap::new();
+        while self.clients.is_overwriting() || !full_since.is_empty() {
+            self.run_until(self.core.now.plus(LOOK_EVERY_NS))?;
+            if self.core.now >= writing_ends {
+                self.clients.overwrite(0);
+            }
+            for slot in small {
+                self.look_at_space(*slot, &mut full_since)?;
+            }
+        }
+        small.iter().for_each(|slot| self.core.slots[*slot].disk.set_capacity(None));
+        Ok(())
+    }
+
+    /// Notes since when a node refuses writes, and judges how long that lasts.
+    fn look_at_space(&mut self, slot: usize, full_since: &mut BTreeMap<usize, Nanos>) -> Verdict {
+        let (now, s) = (self.core.now, &self.core.slots[slot]);
+        let Some(node) = s.node.as_ref().filter(|node| SimNode::is_read_only(node)) else {
+            let was_full = full_since.remove(&slot).is_some();
+            *self.core.struck.entry(MADE_ROOM).or_default() += u64::from(was_full);
+            return Ok(());
+        };
+        if now.since(*full_since.entry(slot).or_insert(now)) <= REFUSAL_NS {
+            return Ok(());
+        }
+        let status = node.status(s.clock.local(now));
+        let what = format!(
+            "the live data of n{} fits on its disk, but it has refused writes for {} s ({}); its log \
+             has {} bytes, and its tables have {}: {}",
+            slot + 1,
+            REFUSAL_NS / 1_000_000_000,
+            status.read_only.unwrap_or_default(),
+            status.log.live_bytes,
+            node.machine().engine().snapshot_bytes(),
+            self.describe()
+        );
+        Err(Violation::new("writes-on-small-disks", what))
+    }
+}
