@@ -71,6 +71,12 @@ impl Reserve {
         self.free_bytes
     }
 
+    /// The size of the reserve without what the owner has added.
+    #[must_use]
+    pub const fn usual_bytes(&self) -> u64 {
+        self.bytes
+    }
+
     /// The present size of the reserve.
     #[must_use]
     pub const fn bytes(&self) -> u64 {

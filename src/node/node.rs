@@ -773,7 +773,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         }
         let mut said = None;
         if let Body::Append(append) = &message.body {
-            if !append.entries.is_empty() && self.replica.takes_no_entries() {
+            if !append.entries.is_empty() && self.replica.takes_no_entries(&append.entries) {
                 self.replica.outbox.counters.dropped_no_room += 1;
                 return;
             }

@@ -76,7 +76,7 @@ impl Engine {
         let room = match fault {
             Fault::NoRoom { free, .. } => {
                 let spare = self.spare_bytes(Some(free / 2));
-                (free - spare).min(live_bytes - 1)
+                free.saturating_sub(spare).min(live_bytes - 1)
             }
             Fault::Output(_) => 0,
             Fault::Input(_) | Fault::Cancelled => return,

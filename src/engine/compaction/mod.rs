@@ -64,6 +64,8 @@ const AVOID_NS: u64 = 60_000_000_000;
 const QUIET_NS: u64 = 1_000_000_000;
 /// How many file numbers are reserved at a time. A compaction may need many, but most need few.
 const NUMBERS_AT_ONCE: u64 = 1_024;
+/// The disk space that the edit of a compaction may need: one block.
+const EDIT_BYTES: u64 = 4_096;
 /// How often the wait after a full disk is doubled at most.
 const RETRY_DOUBLINGS: u32 = 6;
 
@@ -395,7 +397,7 @@ impl Engine {
     fn spare_bytes(&self, live_bytes: Option<u64>) -> u64 {
         let table_bytes = self.options.compaction.table_bytes.max(1);
         match (live_bytes, self.compaction.room) {
-            (Some(live_bytes), _) => live_bytes.min(table_bytes / 16),
+            (Some(live_bytes), _) => live_bytes.min(table_bytes / 16).max(EDIT_BYTES),
             (None, Some(_)) => table_bytes / 16,
             (None, None) => table_bytes,
         }

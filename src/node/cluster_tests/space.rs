@@ -178,6 +178,26 @@ fn full_follower_drops_its_own_history() {
     assert_eq!(error(Some(dropped)).code, ErrorCode::SnapshotTooOld);
 }
 
+/// Guarantee: F6
+#[test]
+fn full_follower_leaves_room_to_compact() {
+    let (mut cluster, leader) = with_history(3);
+    let follower = cluster.another(leader);
+    cluster.shrink_disk(follower, SMALL_DISK_BYTES);
+    // While this snapshot is open, the follower cannot free anything.
+    let pinned = cluster.driver(follower).node.replica.machine.snapshot();
+    for n in 0..500 {
+        put_patiently(&mut cluster, &format!("key-{}", n % 10), &"x".repeat(8_000));
+    }
+    let space = &cluster.node(follower).replica.space;
+    assert!(space.is_low() && !space.log_is_full());
+    assert!(space.free_bytes() > Some(64 << 10), "{:?}", space.free_bytes());
+    cluster.driver(follower).node.replica.machine.release_snapshot(pinned);
+    let applied = cluster.node(leader).applied();
+    cluster.run_until(30_000, |c| c.node(follower).applied() >= applied);
+    cluster.run_until(20_000, |c| !is_read_only(c, follower));
+}
+
 /// The history floor cannot pass the last write.
 /// Guarantee: F6
 #[test]

@@ -20,8 +20,9 @@
 use crate::Action;
 use crate::replica::Replica;
 use crate::replica::state_machine::StateMachine;
+use beachdb_base::batch::BatchRef;
 use beachdb_base::{ReplicaId, Term};
-use beachdb_raft::{IoId, LogStore, Message, Role};
+use beachdb_raft::{Entry, IoId, LogStore, Message, Role};
 use std::collections::VecDeque;
 
 /// Most messages to one replica that wait for a sync of this one's log; above it the oldest is dropped (Raft tolerates
@@ -126,10 +127,17 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
     /// Backpressure of a follower: apply is paused for lack of memtable room, or waits at an entry because a key cannot be read, and
     /// the entries that wait for it, which are all in memory, have reached their limit. Appends with entries are then dropped, as
     /// if the network had lost them, so the leader waits and retries. Heartbeats pass, so the leader is not deposed.
-    pub(crate) fn takes_no_entries(&self) -> bool {
+    ///
+    /// The same happens to appends with puts while the log must leave the last disk space to the engine.
+    pub(crate) fn takes_no_entries(&self, entries: &[Entry]) -> bool {
+        let is_behind = (self.apply_is_paused() || self.stuck().is_some())
+            && self.log.stats().memory_bytes > self.config.request_memory.unapplied_bytes;
+        let puts = |entry: &Entry| {
+            BatchRef::parse(&entry.payload)
+                .is_ok_and(|batch| batch.internal().is_none() && !batch.needs_no_space())
+        };
         self.raft.role() != Role::Leader
-            && (self.apply_is_paused() || self.stuck().is_some())
-            && self.log.stats().memory_bytes > self.config.request_memory.unapplied_bytes
+            && (is_behind || self.space.log_must_not_grow() && entries.iter().any(puts))
     }
 }
 

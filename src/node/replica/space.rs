@@ -16,6 +16,9 @@
 //! and it releases its [log](crate::replica::log_retention). If that has not been enough after a
 //! few seconds, the log does without its ready segments, and is no longer kept for followers.
 //!
+//! A follower logs what the leader sends, even while its own space is low. It stops taking puts at
+//! half of the reserve, because it needs the rest to free space.
+//!
 //! A file system may run out of inodes before it runs out of space: then it is *low*, too.
 //!
 //! Reads go on in all of them, and all end by themselves. What was proposed when the log found no space stays pending
@@ -62,6 +65,8 @@ pub(crate) struct Space {
     /// The first of the measurements that have found the space low, up to the last one.
     low_since: Option<Nanos>,
     is_low_for_long: bool,
+    /// Bytes that the log has written since the space became low.
+    logged_while_low: u64,
     /// What the trace last said.
     noted_read_only: bool,
     /// The size of the file system, as last measured.
@@ -114,6 +119,7 @@ impl Space {
             logged_bytes: 0,
             low_since: None,
             is_low_for_long: false,
+            logged_while_low: 0,
             noted_read_only: false,
             total_bytes: None,
             has_data_dir: data_dir.is_some(),
@@ -135,7 +141,7 @@ impl Space {
     /// When the next measurement is due. Fast writers could use up the reserve within a second, so
     /// it is due at once when the log has taken a good part of the room that was left.
     fn check_at(&self) -> Nanos {
-        let reserve = self.reserve.bytes();
+        let reserve = self.reserve.usual_bytes();
         let room = self.free_bytes().map_or(u64::MAX, |free| free.saturating_sub(reserve));
         if self.check.is_some() {
             Nanos::MAX
@@ -157,6 +163,14 @@ impl Space {
         self.flush = self.is_low();
         self.low_since = self.is_low().then(|| self.low_since.unwrap_or(now));
         self.is_low_for_long = self.low_since.is_some_and(|at| now.since(at) >= LOW_FOR_LONG_NS);
+    }
+
+    /// Whether the log is about to take the space that flushes and compactions need. If other
+    /// programs have filled the disk, the log may still use a part of its present segment.
+    pub fn log_must_not_grow(&self) -> bool {
+        let reserve = self.reserve.usual_bytes();
+        self.free_bytes().is_some_and(|free| free < reserve / 2)
+            && self.logged_while_low > reserve / 8
     }
 
     /// Whether less than the reserve was free at the last measurement.
@@ -185,6 +199,7 @@ impl Space {
     /// The log wrote a group of `bytes`, which completes everything up to `through`.
     pub fn log_has_space(&mut self, through: Option<IoId>, bytes: u64) {
         self.logged_bytes += bytes;
+        self.logged_while_low = if self.is_low() { self.logged_while_low + bytes } else { 0 };
         self.log_full = false;
         self.hard_state.take_if(|io| Some(*io) <= through);
     }
