@@ -742,7 +742,8 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         if let Some(entries) = self.replica.retry_txn(now) {
             self.requests.apply_entries(&mut self.replica, now, entries, out)?;
         }
-        for seq in self.requests.reads.wire.expire(now) {
+        let expired_by = if self.replica.space.take_scan_release() { Nanos::MAX } else { now };
+        for seq in self.requests.reads.wire.expire(expired_by) {
             self.replica.machine.release_snapshot(seq);
         }
         self.requests.serve_watches(&mut self.replica, now, out);

@@ -17,7 +17,8 @@
 //! few seconds, the log does without its ready segments, and is no longer kept for followers.
 //!
 //! A follower logs what the leader sends, even while its own space is low. It stops taking puts at
-//! half of the reserve, because it needs the rest to free space.
+//! half of the reserve, because it needs the rest to free space. Open scans keep old versions, so
+//! their snapshots are released whenever the low free space has halved again.
 //!
 //! A file system may run out of inodes before it runs out of space: then it is *low*, too.
 //!
@@ -67,6 +68,9 @@ pub(crate) struct Space {
     is_low_for_long: bool,
     /// Bytes that the log has written since the space became low.
     logged_while_low: u64,
+    /// While space is low: the free bytes below which the snapshots of scans are released next.
+    release_scans_below: u64,
+    releases_scans: bool,
     /// What the trace last said.
     noted_read_only: bool,
     /// The size of the file system, as last measured.
@@ -120,6 +124,8 @@ impl Space {
             low_since: None,
             is_low_for_long: false,
             logged_while_low: 0,
+            release_scans_below: reserve_bytes / 2,
+            releases_scans: false,
             noted_read_only: false,
             total_bytes: None,
             has_data_dir: data_dir.is_some(),
@@ -130,6 +136,11 @@ impl Space {
     /// Whether a flush is due for the sake of space.
     pub const fn take_flush(&mut self) -> bool {
         std::mem::replace(&mut self.flush, false)
+    }
+
+    /// Whether the snapshots of scans are to be released now, before the disk is completely full.
+    pub const fn take_scan_release(&mut self) -> bool {
+        std::mem::replace(&mut self.releases_scans, false)
     }
 
     /// When a tick is wanted. `log_writes`: the log tries already, and says how it went.
@@ -161,6 +172,12 @@ impl Space {
         self.reserve.measured(bytes);
         self.reserve.measured_inodes(inodes);
         self.flush = self.is_low();
+        if !self.is_low() {
+            self.release_scans_below = self.reserve.usual_bytes() / 2;
+        } else if bytes < self.release_scans_below {
+            self.release_scans_below = bytes / 2;
+            self.releases_scans = true;
+        }
         self.low_since = self.is_low().then(|| self.low_since.unwrap_or(now));
         self.is_low_for_long = self.low_since.is_some_and(|at| now.since(at) >= LOW_FOR_LONG_NS);
     }
