@@ -1,4 +1,4 @@
-//! Small disks that the history fills: in one run of `ONE_IN` with a history, when the faults are over.
+//! Small disks that the history fills: in runs with a history and suitable sizes, after the faults.
 //!
 //! All nodes of the quorum, or one of them, get a disk with little free space. A client then
 //! overwrites a few keys with more bytes than fit. The live data always fits, so no node may refuse
@@ -9,7 +9,8 @@ use super::world::World;
 use beachdb_base::Nanos;
 use std::collections::BTreeMap;
 
-const ONE_IN: u64 = 3;
+/// Smaller tables leave most of their disk block empty, so even the live data may not fit.
+const TABLE_BYTES_MIN: u64 = 4 << 10;
 /// Larger memtables make the disks so large that it takes too long to fill them.
 const MEMTABLE_BYTES_MAX: usize = 64 << 10;
 /// The free space of a small disk, in units of the node's reserve.
@@ -26,13 +27,14 @@ const LOOK_EVERY_NS: u64 = 100_000_000;
 pub const MADE_ROOM: &str = "small disk full of history, and freed again";
 
 impl World {
-    /// Makes disks small now and then; `core` is a quorum without faults.
+    /// Makes disks small if the world is suited; `core` is a quorum without faults.
     pub(super) fn maybe_small_disks(&mut self, core: &[usize]) -> Verdict {
         let (shape, random) = (&self.core.shape, &mut self.core.random);
         let is_suited = shape.history_ns.is_some()
             && shape.memtable_bytes <= MEMTABLE_BYTES_MAX
+            && shape.compaction.table_bytes >= TABLE_BYTES_MIN
             && shape.quality.bandwidth == 0;
-        if !is_suited || !random.chance(1, ONE_IN) {
+        if !is_suited {
             return Ok(());
         }
         let one = random.below(core.len() as u64) as usize;
