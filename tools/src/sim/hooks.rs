@@ -241,7 +241,7 @@ pub trait Clients {
     fn goodbye(&mut self, conn: u64, port: &mut dyn ClientPort) {
         self.closed(conn, port);
     }
-    /// Overwrite a few keys with this many more bytes.
+    /// Overwrite a key with this many more bytes.
     fn overwrite(&mut self, _bytes: u64) {}
     /// Whether some of these bytes are not written yet.
     fn is_overwriting(&self) -> bool {

@@ -1,7 +1,7 @@
 //! Small disks that the history fills: in runs with a history and suitable sizes, after the faults.
 //!
 //! All nodes of the quorum, or one of them, get a disk with little free space. A client then
-//! overwrites a few keys with more bytes than fit. The live data always fits, so no node may refuse
+//! overwrites one key with more bytes than fit. The live data always fits, so no node may refuse
 //! writes for longer than `REFUSAL_NS`. Nobody restarts a node, or gives it more space.
 
 use super::hooks::{SimNode, Verdict, Violation};
@@ -14,9 +14,11 @@ const TABLE_BYTES_MIN: u64 = 4 << 10;
 /// Larger memtables make the disks so large that it takes too long to fill them.
 const MEMTABLE_BYTES_MAX: usize = 64 << 10;
 /// The free space of a small disk, in units of the node's reserve.
-const FREE_RESERVES: u64 = 4;
+const FREE_RESERVES: u64 = 6;
 /// The client writes this many reserves.
-const WRITTEN_RESERVES: u64 = 5;
+const WRITTEN_RESERVES: u64 = 8;
+/// Within this time every node has measured its new disk, as if it had always been small.
+const MEASURING_NS: u64 = 1_500_000_000;
 /// The client gets this much time, because some worlds replicate large values slowly.
 const WRITING_NS: u64 = 30_000_000_000;
 /// The longest time without space. An abandoned scan keeps its snapshot for a minute.
@@ -50,6 +52,7 @@ impl World {
             let disk = &self.core.slots[*slot].disk;
             disk.set_capacity(Some(disk.used_bytes() + FREE_RESERVES * reserve));
         }
+        self.run_until(self.core.now.plus(MEASURING_NS))?;
         self.clients.overwrite(WRITTEN_RESERVES * reserve);
         let writing_ends = self.core.now.plus(WRITING_NS);
         let mut full_since = BTreeMap::new();

@@ -1,5 +1,5 @@
-//! [`Overwriter`]: a client that fills [small disks](crate::sim::small_disks) with old values of a
-//! few keys. It writes only when the world asks for it.
+//! [`Overwriter`]: a client that fills [small disks](crate::sim::small_disks) with old values of one
+//! key. It writes only when the world asks for it.
 
 use super::caller::Caller;
 use super::history::{Floor, History};
@@ -13,7 +13,8 @@ use beachdb_proto::{Effect, Opcode, Request, Response};
 use std::cell::RefCell;
 use std::rc::Rc;
 
-const KEYS: u64 = 2;
+/// All versions of a key stay in one table, which then grows beyond the reserve.
+const KEY: &[u8] = b"overwritten";
 const VALUE_BYTES: usize = 3_000;
 /// The longest pause after a write.
 const THINK_MS: u64 = 5;
@@ -45,10 +46,9 @@ impl Clients for Overwriter {
             return;
         }
         self.writes += 1;
-        let key = format!("overwritten-{}", self.writes % KEYS);
         let value = format!("{:0VALUE_BYTES$}", self.writes);
         let mut batch = WriteBatch::new();
-        batch.put(key.as_bytes(), value.as_bytes()).expect("within the limits");
+        batch.put(KEY, value.as_bytes()).expect("within the limits");
         let batch = BatchRef::parse(batch.as_bytes()).expect("built just now");
         let id = WriteId::of(batch);
         let mut history = self.history.borrow_mut();
