@@ -61,31 +61,38 @@ fn pitfall_36_a_retry_over_a_new_connection_is_applied_once_also_after_kill_9() 
     assert_eq!(wire.scan(ScanRange::Prefix(RESERVED_KEY_PREFIX)), []);
 }
 
-/// Guarantee: S5
+/// Guarantee: S5, S6
 #[test]
 fn the_session_above_the_limit_makes_the_one_unused_the_longest_go() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::start(&dir.path().join("data"), &[]);
-    let mut wire = daemon.connect();
-    let (used, unused) = (wire.register(), wire.register());
-    wire.write(&session_put(used, 1, 1, "k", "used")).written();
-    // No user may begin so many alone.
     let mut client = Client::connect(&daemon.listen.to_string()).unwrap();
-    let (names, all) = (["a", "b", "c", "d", "e"], MAX_SESSIONS - 1);
-    assert_eq!(all % names.len(), 0);
-    for name in names {
+    let mut log_in = |name| {
         client.change_users(&user(name, true, Rights::default())).unwrap();
         let mut wire = daemon.connect();
         let secret = format!("the-secret-token-of-{name}");
         let auth = AuthRequest { user: name, token: Secret(secret.as_bytes()) };
         assert_eq!(wire.ask(&Request::Auth(auth)).response, Response::LoggedIn);
-        for _ in 0..all / names.len() {
+        wire
+    };
+    let mut modest = log_in("modest");
+    let oldest = modest.register();
+    // No user may begin so many alone. The first one has the most.
+    let mut wires = ["a", "b", "c", "d", "e"].map(log_in);
+    let (used, unused) = (wires[0].register(), wires[0].register());
+    wires[0].write(&session_put(used, 1, 1, "k", "used")).written();
+    let counts = [894, 800, 800, 800, 800];
+    assert_eq!(3 + counts.iter().sum::<usize>(), MAX_SESSIONS + 1);
+    for (wire, count) in wires.iter_mut().zip(counts) {
+        for _ in 0..count {
             wire.send(&Request::Register).unwrap();
         }
-        for _ in 0..all / names.len() {
+        for _ in 0..count {
             assert!(matches!(wire.reply().response, Response::Registered(_)));
         }
     }
+    modest.write(&session_put(oldest, 1, 1, "k", "oldest")).written();
+    let wire = &mut wires[0];
     match wire.write(&session_put(unused, 1, 1, "k", "unused")).response {
         Response::Error(e) => {
             assert_eq!((e.code, e.effect), (ErrorCode::UnknownSession, Effect::Unknown));
