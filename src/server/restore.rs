@@ -7,7 +7,7 @@
 
 use super::config::settings::{CLUSTER_ID, DATA_DIR, NODE_ID};
 use super::config::{Config, Values};
-use super::next_steps::Host;
+use super::next_steps::{Host, split_region};
 use super::{Advertised, advertised};
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::limits::MAX_SPLIT_KEY_BYTES;
@@ -185,6 +185,8 @@ fn report(
     let (cluster_id, incarnation) = (cluster.clone(), plan.incarnation);
     let own = Identity { cluster_id, node_id: node, incarnation, joining: false };
     let Host { root, region, flags, warning } = Host::of(disk, &plan.data_dir, &own);
+    let shortened = plan.range_end.is_some().then_some(RegionId::FIRST);
+    let region = split_region(disk, &plan.from).or(region).or(shortened);
     let (root, steps) = (root.display(), steps_after_start(region));
     writeln!(
         out,
