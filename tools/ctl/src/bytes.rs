@@ -2,7 +2,7 @@
 #![allow(clippy::disallowed_methods, reason = "a tool reads the user's files")]
 
 use super::output::Failure;
-use beachdb_base::character::is_visible;
+use super::readable::is_readable;
 use beachdb_proto::text;
 use std::fs::File;
 use std::io::{self, Read};
@@ -35,9 +35,9 @@ pub fn typed(what: &str, argument: &str, hex: bool, raw: bool) -> Result<Vec<u8>
 #[must_use]
 pub fn is_printable(bytes: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(bytes) else { return false };
-    // Prose and emoji need the other spaces, the joiners, and the selector for color.
-    let is_ordinary = |c| "\t\u{a0}\u{200c}\u{200d}\u{202f}\u{3000}\u{fe0f}".contains(c);
-    let is_plain = |line: &str| line.chars().all(|c| is_visible(c) || is_ordinary(c));
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let is_plain =
+        |line: &str| line.char_indices().all(|(at, c)| c == '\t' || is_readable(&line[..at], c));
     text.split('\n').all(|line| is_plain(line.strip_suffix('\r').unwrap_or(line)))
 }
 
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn printable_text_has_no_control_characters() {
-        for text in ["", "Köln\t🏖\r\nb\n", "C:\\temp"] {
+        for text in ["", "Köln\t🏖\r\nb\n", "C:\\temp", "\u{feff}Strand\u{ad}korb 5\u{2009}m"] {
             assert!(is_printable(text.as_bytes()), "{text:?}");
         }
         let binary = [&b"a\x1b[31m"[..], b"\xff", b"over\rwritten", b"\0", "\u{9b}31m".as_bytes()];

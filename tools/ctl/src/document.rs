@@ -10,9 +10,8 @@ use super::bytes::show;
 use super::readable;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use beachdb_base::character::is_visible;
 use serde_json::Value;
-use std::fmt;
+use std::fmt::{self, Display};
 
 /// Adds a key to a document.
 pub fn add_key(document: &mut Value, key: &[u8], hex: bool) {
@@ -46,29 +45,26 @@ fn add_exact(document: &mut Value, [text, base64]: [&str; 2], bytes: &[u8]) {
 
 /// A document as one line that is safe on a terminal: control characters that JSON allows are escaped, too.
 /// If stdout is a terminal, so are all invisible characters.
-pub struct Line<'a>(pub &'a Value);
+pub struct Line<'a, T = Value>(pub &'a T);
 
-impl fmt::Display for Line<'_> {
+impl<T: Display> Display for Line<'_, T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let text = self.0.to_string();
+        let (text, mut written) = (self.0.to_string(), 0);
         // They are only in strings, because everything else in JSON is ASCII.
-        for piece in text.split_inclusive(needs_escape) {
-            match piece.chars().next_back().filter(|c| needs_escape(*c)) {
-                None => f.write_str(piece)?,
-                Some(control) => {
-                    f.write_str(&piece[..piece.len() - control.len_utf8()])?;
-                    for unit in control.encode_utf16(&mut [0; 2]) {
-                        write!(f, "\\u{unit:04x}")?;
-                    }
-                }
+        for (at, found) in text.char_indices().filter(|(at, c)| needs_escape(&text[..*at], *c)) {
+            f.write_str(&text[written..at])?;
+            for unit in found.encode_utf16(&mut [0; 2]) {
+                write!(f, "\\u{unit:04x}")?;
             }
+            written = at + found.len_utf8();
         }
-        Ok(())
+        f.write_str(&text[written..])
     }
 }
 
-fn needs_escape(c: char) -> bool {
-    matches!(c, '\u{7f}'..='\u{9f}') || !c.is_ascii() && readable::is_terminal() && !is_visible(c)
+fn needs_escape(before: &str, c: char) -> bool {
+    matches!(c, '\u{7f}'..='\u{9f}')
+        || !c.is_ascii() && readable::is_terminal() && !readable::is_readable(before, c)
 }
 
 #[cfg(test)]

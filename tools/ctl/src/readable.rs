@@ -1,7 +1,7 @@
 //! Keys and values for people: a terminal shows `Zürich` where a pipe gets `Z\xc3\xbcrich`.
 //!
 //! Invariant: both forms stand for the same bytes when they are typed again. A character that a
-//! reader could not [see](is_visible) keeps its escapes.
+//! reader could not [see](is_readable) keeps its escapes.
 
 use super::bytes;
 use beachdb_base::character::is_visible;
@@ -44,6 +44,26 @@ pub fn for_stderr(escaped: String) -> String {
     if io::stderr().is_terminal() { with_letters(&escaped) } else { escaped }
 }
 
+/// Whether a character may reach a terminal as it is. `before` is the text that precedes it.
+#[must_use]
+pub fn is_readable(before: &str, found: char) -> bool {
+    let follows = |test: fn(char) -> bool| before.chars().next_back().is_some_and(test);
+    match found {
+        // Joiners shape Persian words and emojis.
+        '\u{200c}' | '\u{200d}' => follows(|c| c == '\u{fe0f}' || !c.is_ascii() && is_visible(c)),
+        // This selector colors an emoji or a keycap.
+        '\u{fe0f}' => {
+            follows(|c| matches!(c, '0'..='9' | '#' | '*') || !c.is_ascii() && is_visible(c))
+        }
+        _ => is_spacing(found) || is_visible(found),
+    }
+}
+
+/// The soft hyphen, and the wide, thin, and non-breaking spaces of ordinary prose.
+const fn is_spacing(found: char) -> bool {
+    matches!(found, '\u{a0}' | '\u{ad}' | '\u{2000}'..='\u{200a}' | '\u{202f}' | '\u{3000}')
+}
+
 /// Replaces the escapes of each visible character with the character.
 fn with_letters(escaped: &str) -> String {
     let (mut out, mut rest) = (String::with_capacity(escaped.len()), escaped);
@@ -52,7 +72,9 @@ fn with_letters(escaped: &str) -> String {
     while let Some(first) = rest.chars().next() {
         let fits = |found: &char| {
             !found.is_ascii()
-                && is_visible(*found)
+                && is_readable(&out, *found)
+                // Otherwise two keys in a list could look the same.
+                && !is_spacing(*found)
                 && (follows_letter || found.escape_debug().len() == 1)
         };
         if let Some(found) = escaped_char(rest).filter(fits) {
@@ -89,7 +111,9 @@ mod tests {
 
     #[test]
     fn only_visible_text_is_unescaped() {
-        let cases: [(&[u8], &str); 7] = [
+        let cases: [(&[u8], &str); 9] = [
+            ("می\u{200c}شود ❤\u{fe0f}".as_bytes(), "می\u{200c}شود ❤\u{fe0f}"),
+            ("a\u{200d}\u{a0}b".as_bytes(), r"a\xe2\x80\x8d\xc2\xa0b"),
             ("Zürich 東京 🏖 हिन्दी".as_bytes(), "Zürich 東京 🏖 हिन्दी"),
             ("u\u{308}\t\u{308}".as_bytes(), "u\u{308}\\x09\\xcc\\x88"),
             ("é\u{202e}é\u{200b}".as_bytes(), r"é\xe2\x80\xaeé\xe2\x80\x8b"),

@@ -83,7 +83,14 @@ pub fn run(session: &mut Session) -> Result<(), Failure> {
             Err(ReadlineError::Eof) => return Ok(()),
             Err(e) => return Err(Failure::Failed(format!("cannot read the terminal: {e}"))),
         };
-        for line in commands(&entered) {
+        worker::take_interrupt();
+        let lines: Vec<&str> = commands(&entered).collect();
+        for (at, typed) in lines.iter().enumerate() {
+            if worker::take_interrupt() {
+                eprintln!("beachctl: pasted lines that were skipped: {}", lines.len() - at);
+                break;
+            }
+            let line = typed.trim();
             // A line that is not remembered is no reason to stop.
             drop(editor.add_history_entry(line));
             match parse(line.as_bytes()) {
@@ -94,7 +101,7 @@ pub fn run(session: &mut Session) -> Result<(), Failure> {
                 Ok(Entered::Line(parsed)) => {
                     use Command as C;
                     // A frame may be that of AUTH.
-                    if !entered.starts_with(' ') && !matches!(parsed.command, C::Frame(_)) {
+                    if !typed.starts_with(' ') && !matches!(parsed.command, C::Frame(_)) {
                         saved.add(line);
                     }
                     let only_reads = matches!(
@@ -142,8 +149,8 @@ impl Line {
 
 /// The commands in what was entered: a paste comes as one, with its line ends, and perhaps with the byte-order mark of its file.
 fn commands(entered: &str) -> impl Iterator<Item = &str> {
-    let lines = entered.lines().map(|line| line.trim_start_matches('\u{feff}').trim());
-    lines.filter(|line| !line.is_empty() && !line.starts_with('#'))
+    let lines = entered.lines().map(|line| line.trim_start_matches('\u{feff}'));
+    lines.filter(|line| !line.trim().is_empty() && !line.trim().starts_with('#'))
 }
 
 /// What one line says; an error is for people.

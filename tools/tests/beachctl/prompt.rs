@@ -71,12 +71,30 @@ fn ctrl_c_ends_only_the_command() {
     dialog.quit();
 }
 
+/// The keys with which a terminal pastes these lines and enters them.
+fn paste(lines: &str) -> String {
+    format!("\x1b[200~{lines}\x1b[201~\r")
+}
+
+#[test]
+fn ctrl_c_skips_the_rest_of_a_paste() {
+    let daemon = Beachd::start();
+    daemon.ctl(&["put", "keep/a", "1"]).ok();
+    let Some(mut dialog) = Dialog::open(&daemon) else { return };
+    for (command, running) in [("watch tide", "watching from"), ("lock pier", "OK fence=")] {
+        dialog.press(&paste(&format!("{command}\ndel --prefix keep/\n\nput b 2")), &[running]);
+        dialog.press("\x03", &["skipped: 2", PROMPT]);
+    }
+    dialog.quit();
+    assert_eq!(daemon.ctl(&["keys"]).ok(), "keep/a\n");
+}
+
 #[test]
 fn history_is_saved_without_secrets() {
     let daemon = Beachd::start();
     let token = daemon.ctl(&["user", "add", "ada"]).ok();
     let Some(mut dialog) = Dialog::open(&daemon) else { return };
-    dialog.press("put tide high\r", &["OK seq=", PROMPT]);
+    dialog.press(&paste("put tide high\n put db/pw sesame"), &["OK seq=", "OK seq=", PROMPT]);
     for secret in ["put db/Password sesame", " put k sesame", &format!("put k {}", token.trim())] {
         dialog.press(&format!("{secret}\r"), &["OK seq=", PROMPT]);
     }

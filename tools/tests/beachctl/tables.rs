@@ -1,9 +1,11 @@
 //! `beachctl table`, and the library's tables.
 
-use super::{Beachd, Ran, on_terminal, write};
+use super::{Beachd, Ran, common, on_terminal, write};
 use beachdb_base::batch::WriteBatch;
 use beachdb_client::table::{Part, Row, Table};
 use beachdb_client::{Client, ClientOptions};
+use std::io::Write;
+use std::process::Stdio;
 use std::time::Duration;
 
 /// Runs `beachctl table` with words that contain no spaces.
@@ -220,7 +222,7 @@ fn prefix_grant_gives_access_to_one_table() {
 }
 
 #[test]
-fn hidden_characters_are_escaped_in_every_output() {
+fn hidden_characters_are_escaped_for_people() {
     let daemon = Beachd::start();
     let hidden = ['\u{202e}', '\u{2066}', '\u{200b}', '\u{2028}', '\u{e0041}'];
     let text = String::from_iter(hidden);
@@ -229,22 +231,29 @@ fn hidden_characters_are_escaped_in_every_output() {
     let file = write(&daemon.scratch().join("rows.csv"), &csv);
     for words in [
         &format!("load t {file} --dry-run"),
-        &format!("load t {file} --dry-run --json"),
         &format!("load t {file}"),
         &format!("load t {file} --columns a,b"),
-        &format!("get t r{text}"),
-        &format!("get t r{text} --json"),
         &format!("get t missing{text}"),
         "get t too many",
         "put t {}",
         "scan t",
-        "scan t --ndjson",
         "list",
-        "describe t --json",
     ] {
         let Ran { stdout, stderr, .. } = table(&daemon, words);
         let shown = stdout + &stderr;
         assert!(shown.contains("202e") && !shown.contains(hidden), "{words}: {shown:?}");
+    }
+    for words in [
+        &format!("load t {file} --dry-run --json"),
+        &format!("get t r{text}"),
+        &format!("get t r{text} --json"),
+        "scan t --ndjson",
+        "describe t --json",
+    ] {
+        assert!(table(&daemon, words).ok().contains(&text), "{words}: a pipe gets the data");
+        if let Some(shown) = on_terminal(&daemon, &format!("table {words}"), "xterm", "") {
+            assert!(shown.contains("\\u202e") && !shown.contains(hidden), "{words}: {shown:?}");
+        }
     }
     let row = Row::parse(table(&daemon, "scan t --ndjson").ok().as_bytes()).unwrap();
     assert_eq!(row.get(&format!("c{text}")), Ok(Some(format!("ü{text}"))));
@@ -263,4 +272,20 @@ fn load_shows_progress_while_it_checks() {
     if let Some(shown) = on_terminal(&daemon, &load, "xterm", "") {
         assert!(shown.contains(" checked ") && shown.contains("valid rows: 10000"), "{shown}");
     }
+}
+
+#[test]
+fn load_shows_progress_of_a_slow_pipe() {
+    let daemon = with_readings();
+    let mut load = common::program(common::beachctl_program());
+    load.args(["--endpoints", &daemon.listen, "--timeout", "20s"]);
+    load.args(["table", "load", "readings", "--dry-run"]);
+    load.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = load.spawn().unwrap();
+    // This is more than a pipe holds, so the reading has begun before the pause.
+    let rows = format!("station,at,note\noslo,1,{}\n", "x".repeat(200_000));
+    child.stdin.as_mut().unwrap().write_all(rows.as_bytes()).unwrap();
+    std::thread::sleep(Duration::from_millis(1_100));
+    let said = String::from_utf8(child.wait_with_output().unwrap().stderr).unwrap();
+    assert!(said.contains(&format!("load: {} bytes read", rows.len())), "{said}");
 }

@@ -123,6 +123,8 @@ fn restore_of_one_region_after_the_other() {
     let (directory, old) = node(&[]);
     let path = |name: &str| directory.path().join(name);
     old.ctl(&["checkpoint", path("before").to_str().unwrap()]).ok();
+    let advice = restore(&path("before"), (&old, 1), &path("whole"), &["--cluster-id", "bay.2"]);
+    assert!(advice.contains("member add"), "{advice}");
     old.ctl(&["region", "split", "m"]).ok();
     old.ctl(&["checkpoint", path("after").to_str().unwrap()]).ok();
     for (id, from, flags, missing) in [
@@ -132,8 +134,11 @@ fn restore_of_one_region_after_the_other() {
         let mut node = Node::new(directory.path(), id);
         let flags = [&["--cluster-id", "bay"], flags].concat();
         let advice = restore(&path(from), (&node, 1), &node.data, &flags);
+        assert!(advice.contains("region add 1 --to") && !advice.contains("member add"), "{advice}");
         start_as_advised(&mut node, &advice);
         node.ctl(&["get", "a"]).ok();
+        let todo = doctor(&node, &["--json"]).stdout;
+        assert!(todo.contains("--from DIR.") && todo.contains("--peer-listen"), "{todo}");
         for flags in [&[][..], &["--save", path("report").to_str().unwrap()]] {
             let ran = doctor(&node, flags);
             let last = ran.stdout.lines().last().unwrap();
@@ -166,6 +171,7 @@ fn regions_restored_on_separate_nodes() {
         [(2, "monday", "bay"), (3, "monday.2", "bay.2")].map(|(id, from, name)| {
             let mut node = Node::new(directory.path(), id);
             let advice = restore(&path(from), (&node, 1), &node.data, &["--cluster-id", name]);
+            assert!(advice.contains(&format!("region add {} --to", id - 1)), "{advice}");
             start_as_advised(&mut node, &advice);
             node.ctl(&["get", if id == 2 { "a" } else { "z" }]).ok();
             node

@@ -3,7 +3,7 @@
 
 use crate::text_lines::TextLines;
 use indicatif::{ProgressBar, ProgressStyle};
-use std::io::{IsTerminal, Read};
+use std::io::{self, IsTerminal, Read};
 use std::time::{Duration, Instant};
 
 /// [`Progress::follow`] reads the clock once in so many bytes.
@@ -33,7 +33,7 @@ impl Progress {
         if let Ok(style) = ProgressStyle::with_template(template) {
             bar.set_style(style);
         }
-        let is_plain = !std::io::stderr().is_terminal();
+        let is_plain = !io::stderr().is_terminal();
         Self { bar, verb, is_plain, total, shown: Instant::now(), next_step: STEP_BYTES }
     }
 
@@ -42,8 +42,7 @@ impl Progress {
         let verb = self.verb;
         self.bar.set_position(byte);
         self.bar.set_message(format!("line {line} {verb}"));
-        if self.is_plain && self.shown.elapsed() >= Duration::from_secs(1) {
-            self.shown = Instant::now();
+        if self.take_turn() {
             match self.total.filter(|total| *total > 0) {
                 Some(total) => {
                     eprintln!("beachctl: load: line {line} {verb}, {} %", byte * 100 / total);
@@ -51,6 +50,15 @@ impl Progress {
                 None => eprintln!("beachctl: load: line {line} {verb}"),
             }
         }
+    }
+
+    /// Whether a plain line is due. If so, the next one is due in a second.
+    fn take_turn(&mut self) -> bool {
+        let is_due = self.is_plain && self.shown.elapsed() >= Duration::from_secs(1);
+        if is_due {
+            self.shown = Instant::now();
+        }
+        is_due
     }
 
     /// Shows where a reader is. It is cheap enough to be called for each line.
@@ -62,9 +70,9 @@ impl Progress {
     }
 
     /// Returns a reader that shows how many bytes were read from `input`.
-    pub fn count(&self, input: impl Read) -> impl Read {
+    pub fn count(self, input: impl Read) -> impl Read {
         self.bar.set_message(self.verb);
-        self.bar.wrap_read(input)
+        Counted { input, progress: self }
     }
 
     /// Hides the bar while `print` writes to stderr.
@@ -76,5 +84,22 @@ impl Progress {
 impl Drop for Progress {
     fn drop(&mut self) {
         self.bar.finish_and_clear();
+    }
+}
+
+/// See [`Progress::count`].
+struct Counted<R> {
+    input: R,
+    progress: Progress,
+}
+
+impl<R: Read> Read for Counted<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let (read, progress) = (self.input.read(buffer)?, &mut self.progress);
+        progress.bar.inc(read as u64);
+        if progress.take_turn() {
+            eprintln!("beachctl: load: {} bytes {}", progress.bar.position(), progress.verb);
+        }
+        Ok(read)
     }
 }

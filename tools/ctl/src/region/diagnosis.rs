@@ -46,12 +46,7 @@ pub(crate) fn findings(session: &Session, looks: &[Look]) -> Vec<Finding> {
 /// Replaces the advice for a region of which no replica replies. The endpoints are not the cause.
 pub(crate) fn explain_silence(region: &Region, findings: &mut [Finding]) {
     let id = region.id;
-    let restore = format!(
-        "restore its checkpoint with beachd restore --no-start --data-dir DATA/regions/{id} \
-         --cluster-id {} --node-id N, and restart node N. DATA is its data directory, and NAME \
-         the cluster name of region 1",
-        id.name("NAME")
-    );
+    let restore = restore_advice(Some(id));
     for finding in findings.iter_mut().filter(|finding| finding.rule == "unreachable") {
         let keys = keys(&region.range.start, &region.range.end);
         finding.what = format!("no replica of region {id} replies, so {keys} are unavailable");
@@ -68,6 +63,21 @@ pub(crate) fn explain_silence(region: &Region, findings: &mut [Finding]) {
             )
         };
     }
+}
+
+/// How to restore a region, whose number may be unknown.
+fn restore_advice(id: Option<RegionId>) -> String {
+    let number = id.map_or("R".to_owned(), |id| id.to_string());
+    let [from, name] =
+        ["DIR", "NAME"].map(|first| id.map_or(format!("{first}.R"), |id| id.name(first)));
+    let unknown = if id.is_none() { "R is the region's number, " } else { "" };
+    format!(
+        "restore its checkpoint with beachd restore --no-start --from {from} --data-dir \
+         DATA/regions/{number} --cluster-id {name} --node-id N --listen HOST:PORT --peer-listen \
+         HOST:PEERPORT, and restart node N. {unknown}DIR is the checkpoint of region 1, NAME its \
+         cluster name, and DATA the node's data directory. The ports are those of the node, plus \
+         100 for each region number above its first region"
+    )
 }
 
 /// A range of keys, in words.
@@ -104,11 +114,11 @@ fn gaps(map: &RegionMap) -> Vec<Finding> {
             nodes: Vec::new(),
             what: format!("no region has {}", keys(end, next.unwrap_or_default())),
             seen: format!("region {} ends there, and knows no region that follows", region.id),
-            todo: "if that region runs on other nodes, run beachctl region repair with one of its \
-                   addresses in --endpoints, too. Otherwise restore its checkpoint with beachd \
-                   restore --no-start --data-dir DATA/regions/N --cluster-id NAME.N and the \
-                   --node-id of the node in DATA, and restart that node"
-                .to_owned(),
+            todo: format!(
+                "if that region runs on other nodes, run beachctl region repair with one of its \
+                 addresses in --endpoints, too. Otherwise {}",
+                restore_advice(None)
+            ),
         })
     };
     regions.iter().enumerate().filter_map(gap).collect()

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Ctrl-C ends the worker as it would end the same command in a shell, wherever that command
-//! waits. The prompt ignores the signal, and starts a new worker for the next line.
+//! waits. The prompt only notes the signal, and starts a new worker for the next line.
 //!
 //! Invariants:
 //! - The prompt has one thread and no connection, so a fork of it is a complete program.
@@ -16,7 +16,20 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
+
+static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
+
+/// Whether Ctrl-C was pressed since the last call. A command such as `lock` catches the signal, so
+/// the worker's status does not show it.
+pub(super) fn take_interrupt() -> bool {
+    IS_INTERRUPTED.swap(false, Ordering::Relaxed)
+}
+
+extern "C" fn note_interrupt(_: i32) {
+    IS_INTERRUPTED.store(true, Ordering::Relaxed);
+}
 
 /// Runs lines in a child process, which it starts when it is needed.
 pub(super) struct Worker<F> {
@@ -28,9 +41,10 @@ pub(super) struct Worker<F> {
 }
 
 impl<F: FnMut(&str)> Worker<F> {
-    /// From now on, this process ignores SIGINT.
+    /// From now on, SIGINT does not end this process.
     pub fn new(execute: F) -> Self {
-        Self { execute, child: None, on_interrupt: set_interrupt(libc::SIG_IGN) }
+        let handler: extern "C" fn(i32) = note_interrupt;
+        Self { execute, child: None, on_interrupt: set_interrupt(handler as libc::sighandler_t) }
     }
 
     /// Runs a line, which has no line end. Returns the status of the child if that has ended.
@@ -100,6 +114,7 @@ fn end(pid: libc::pid_t, socket: UnixStream) -> ExitStatus {
 
 /// Sets the action for SIGINT, and returns the former one.
 fn set_interrupt(action: libc::sighandler_t) -> libc::sighandler_t {
-    // SAFETY: the action is `SIG_IGN`, or one that the system has returned for this signal.
+    // SAFETY: the action is `SIG_IGN`, a handler that only stores to an atomic, or one that the
+    // system has returned for this signal.
     unsafe { libc::signal(libc::SIGINT, action) }
 }

@@ -178,7 +178,7 @@ impl Head<'_> {
         };
         let mut doubt = None;
         for rival in headers {
-            if same_names(&header.cells, &rival.cells) || self.is_row(header, rival, records) {
+            if same_names(&header.cells, &rival.cells) || is_in_a_cell(header, rival, records) {
                 continue;
             }
             let width_at = |line| {
@@ -189,10 +189,21 @@ impl Head<'_> {
             let above = width_at(rival.line - 1).unwrap_or(own);
             // A spreadsheet pads a line of details with empty cells, so the wider table fits below.
             let begins_wider_rows = above <= own && width_at(rival.end).is_none_or(|w| w > own);
-            if other > own && (above == 0 || begins_wider_rows || !fits(header, rival)) {
+            // A line of details, such as `Sorted by,id`, usually begins with a label.
+            let [is_key_first, is_rivals_key_first] =
+                [header, rival].map(|row| self.is_key(&row.cells[0]));
+            let has_number = self.has_number_as_key(header, rival);
+            let may_be_row = above > 0 && (other <= own || is_key_first && !is_rivals_key_first);
+            if may_be_row && has_number && !is_rivals_key_first {
+                continue;
+            }
+            let is_row = may_be_row && (has_number || self.is_spelled_worse(header, rival));
+            let follows_label =
+                rival.line == header.end && is_rivals_key_first && !is_key_first && !has_number;
+            if other > own && !is_row && (above == 0 || begins_wider_rows || !fits(header, rival)) {
                 header = rival;
                 doubt = None;
-            } else if other == own && above == 0 {
+            } else if other == own && (above == 0 || follows_label) {
                 let (one, other) = (header.line + 1, rival.line + 1);
                 return Err(format!(
                     "both line {one} and line {other} could be the header; use --header-line"
@@ -210,23 +221,23 @@ impl Head<'_> {
         Ok(layout)
     }
 
-    /// Whether a record that names the key is clearly data below `header`, such as `2,ID,Boise`.
-    fn is_row(&self, header: &Candidate, rival: &Candidate, records: &[Candidate]) -> bool {
-        let is_within_quotes = records.iter().any(|row| {
-            let is_read = row.separator == header.separator && row.quotes == Some(Quotes::Remove);
-            is_read && (header.line..rival.line).contains(&row.line) && row.end > rival.line
-        });
-        let key = self.table.key();
-        let has_number_as_key = header.cells.iter().zip(&rival.cells).any(|(name, cell)| {
-            key.iter().any(|part| same_name(name, &part.name))
+    fn is_key(&self, name: &str) -> bool {
+        self.table.key().iter().any(|part| same_name(name, &part.name))
+    }
+
+    /// Whether `rival` has a number where `header` names the key, as in `2,ID,Boise`.
+    fn has_number_as_key(&self, header: &Candidate, rival: &Candidate) -> bool {
+        header.cells.iter().zip(&rival.cells).any(|(name, cell)| {
+            self.is_key(name)
                 && cells::DECIMALS.iter().any(|mark| cells::number(cell, *mark).is_some())
-        });
+        })
+    }
+
+    /// Whether only `header` spells the key exactly, and `rival` fits below it.
+    fn is_spelled_worse(&self, header: &Candidate, rival: &Candidate) -> bool {
+        let key = self.table.key();
         let is_exact = |row: &Candidate| key.iter().all(|part| row.cells.contains(&part.name));
-        let is_spelled_worse = is_exact(header) && !is_exact(rival) && fits(header, rival);
-        let is_blank = |line: &String| line.trim_matches([rival.separator, ' ']).is_empty();
-        let begins_wider_table =
-            width(&rival.cells) > width(&header.cells) && is_blank(&self.lines[rival.line - 1]);
-        is_within_quotes || has_number_as_key || is_spelled_worse && !begins_wider_table
+        is_exact(header) && !is_exact(rival) && fits(header, rival)
     }
 
     /// `records` are the readings of the first line.
@@ -318,6 +329,20 @@ fn first_lines(input: &Input) -> Result<Vec<String>, String> {
 /// The first of the records with the most cells.
 fn widest<'a>(records: impl Iterator<Item = &'a Candidate>) -> Option<&'a Candidate> {
     records.min_by_key(|row| Reverse(width(&row.cells)))
+}
+
+/// Whether `rival` is only text in the cells of a row below `header`: it is within quotes, or it
+/// has another separator, and its line is a complete row.
+fn is_in_a_cell(header: &Candidate, rival: &Candidate, records: &[Candidate]) -> bool {
+    let columns = width(&header.cells);
+    let is_list = rival.separator != header.separator && columns > 1;
+    records.iter().filter(|row| row.separator == header.separator).any(|row| {
+        let is_quoted = row.quotes == Some(Quotes::Remove)
+            && (header.line..rival.line).contains(&row.line)
+            && row.end > rival.line;
+        let is_complete = row.cells.len() >= columns && fits(header, row);
+        is_quoted || is_list && row.line == rival.line && is_complete
+    })
 }
 
 /// Whether the header has a column for each cell of a record.

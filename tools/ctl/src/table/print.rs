@@ -5,8 +5,9 @@
 use super::args::Scan;
 use super::grid::{Grid, Style};
 use super::parts;
-use super::visible::{visible, visible_json};
+use super::visible::visible;
 use crate::Session;
+use crate::document::Line;
 use crate::output::Failure;
 use beachdb_client::table::{Part, Row, RowRange, Table, TableError};
 use std::collections::BTreeSet;
@@ -75,7 +76,7 @@ pub fn scan(session: &mut Session, args: &Scan) -> Result<(), Failure> {
         writeln!(out, "{count}")?;
     } else if is_json || args.ndjson {
         for row in rows {
-            writeln!(out, "{}", visible_json(&row?))?;
+            writeln!(out, "{}", Line(&row?))?;
         }
     } else {
         with_header(&mut out, &table, args, rows)?;

@@ -364,7 +364,10 @@ fn header_is_not_confused_with_a_row_that_names_the_key() {
         ("ID,state,\n2,ID,check this\n3,IL,and this\n", 2),
         ("id,state,\nb,ID,check this\nc,IL,and this\n", 2),
         ("ID,name\nDE,Germany\nID,Indonesia\n", 2),
-        ("id,name\nDE,Germany\n\nID,Indonesia\n", 2),
+        ("state,id\nID,1\nIL,2\n", 2),
+        ("id\tfields\n1\tname\n2\tname, id, email\n3\tzip, city, street\n", 3),
+        ("id;tags\n1;red\n2;red,id,big\n", 2),
+        ("id;tags;note\na;red,id,big,old;\n", 1),
         (",id\n0,a\n1,id\n", 2),
         ("id,note\na,\"x\nid,b,c\n\"\n", 1),
         // Details above the table.
@@ -374,6 +377,27 @@ fn header_is_not_confused_with_a_row_that_names_the_key() {
     ] {
         let (found, _) = read_with("id", file.as_bytes(), "").unwrap();
         assert_eq!(found.len(), rows, "{file}: {found:?}");
+    }
+}
+
+#[test]
+fn header_is_not_confused_with_details_that_name_the_key() {
+    for (key, file, first) in [
+        ("id", "Sorted by,id,,\nID,Name,City,Zip\n1,a,b,c\n2,d,e,f\n", "1"),
+        ("id", "id,A7,\nID,Name,City\n1,a,b\n", "1"),
+        ("country", "Grouped by,country,\ncountry,2023,2024\nNorway,5,6\n", "Norway"),
+        ("country", "Grouped by,country\n\ncountry,2023,2024\nNorway,5,6\n", "Norway"),
+    ] {
+        let (rows, _) = read_with(key, file.as_bytes(), "").unwrap();
+        assert!(rows[0].starts_with(&format!("{{\"{key}\": \"{first}\"")), "{file}: {rows:?}");
+    }
+    for file in ["Sorted by,id\nID,Name\nx1,Ann\n", "Sorted by,id\n\nID,Name\nx1,Ann\n"] {
+        let why = read_with("id", file.as_bytes(), "").unwrap_err();
+        assert!(why.contains("could be the header"), "{file}: {why}");
+    }
+    for file in ["Sorted by,id\nDay,Monday\nID,Name\nx1,Ann\n", "Grouped by,id\nid,2024\nx1,5\n"] {
+        let (_, remarks) = read_with("id", file.as_bytes(), "").unwrap();
+        assert!(remarks.contains("also names the key"), "{file}: {remarks}");
     }
 }
 
