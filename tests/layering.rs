@@ -1,7 +1,8 @@
 //! What the compiler cannot check about the layers: who may touch the outside world. (Which crate may use which other one is in
 //! their `Cargo.toml`.)
 //!
-//! Reads every file under `src/` as tokens, so that comments and strings do not count, and checks each path, including those in
+//! Reads every file under `src/`, except build scripts, as tokens,
+//! so that comments and strings do not count, and checks each path, including those in
 //! nested `use a::{b, c::d}` trees and in macro bodies:
 //!
 //! - `mio` and `signal-hook-mio` are used only in `server`; `std::net` in `server`, `client`, and `base::address`, which parses
@@ -445,7 +446,7 @@ fn rust_files(root: &Path, dir: &Path, out: &mut Vec<PathBuf>) {
     for path in entries {
         if root.join(&path).is_dir() {
             rust_files(root, &path, out);
-        } else if path.extension().is_some_and(|e| e == "rs") {
+        } else if path.extension().is_some_and(|e| e == "rs") && !path.ends_with("build.rs") {
             out.push(path);
         }
     }
