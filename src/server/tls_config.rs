@@ -209,6 +209,15 @@ impl TlsConfig {
         };
         self.reading.remove(at);
         match done.output.downcast::<Result<Certificates, TlsError>>().map(|read| *read) {
+            Ok(Ok(Certificates { client: Some(new), .. }))
+                if self.client.as_ref().is_some_and(|old| new.has_lost_a_list(old)) =>
+            {
+                let error = "tls-client-crl no longer has the list of a CA in tls-client-ca, so all \
+                             clients of this CA would be refused: add its list, or remove the CA";
+                log::error!(
+                    "tls: cannot reload the certificates, the old ones stay in use error={error:?}"
+                );
+            }
             Ok(Ok(read)) => {
                 self.client.clone_from(&read.client);
                 log::info!("tls: certificates reloaded, new connections use them");

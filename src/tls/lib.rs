@@ -6,6 +6,7 @@
 //! | [`Session`] | one connection: plaintext in, plaintext out, bounded buffers between |
 //! | `names` | whether a certificate is for a name; errors in words |
 //! | [`SessionError`] | why a session has failed, and whose certificate was refused |
+//! | `revocations` | whether a CA has signed a revocation list |
 //! | `pem` | certificates and keys from files, and why there are none in a file |
 //!
 //! Invariants:
@@ -18,6 +19,7 @@
 mod names;
 mod pem;
 mod refusal;
+mod revocations;
 mod session;
 #[cfg(test)]
 mod tests;
@@ -107,6 +109,8 @@ pub struct ServerTls {
     config: Arc<ServerConfig>,
     not_after_s: Option<u64>,
     refused: RefusedName,
+    /// The subjects of the trusted CAs, each with whether it has a revocation list.
+    has_list: BTreeMap<Vec<u8>, bool>,
 }
 
 impl ServerTls {
@@ -125,12 +129,26 @@ impl ServerTls {
             .with_protocol_versions(VERSIONS)
             .map_err(|e| bad(&identity.cert, &e))?;
         let refused = RefusedName::default();
+        let mut has_list = BTreeMap::new();
         let builder = match clients {
             None => builder.with_no_client_auth(),
             Some(Clients { ca, crl, .. }) => {
                 let roots = Arc::new(read_authorities(disk, ca)?);
                 let lists =
                     crl.map(|path| read_revocations(disk, path)).transpose()?.unwrap_or_default();
+                if let Some(path) = crl {
+                    if lists.iter().any(|list| revocations::is_forged(list, &roots)) {
+                        let why = format!(
+                            "a list has the name of a CA in {} but not its signature, so all clients \
+                             of this CA would be refused: get the list from this CA again",
+                            ca.display()
+                        );
+                        return Err(bad(path, &why));
+                    }
+                    let issuers: Vec<_> = lists.iter().filter_map(revocations::issuer).collect();
+                    let subjects = roots.roots.iter().map(|root| root.subject.to_vec());
+                    has_list.extend(subjects.map(|name| (name.clone(), issuers.contains(&name))));
+                }
                 let authority = WebPkiClientVerifier::builder_with_provider(roots, provider());
                 let authority = authority.with_crls(lists).only_check_end_entity_revocation();
                 let authority = authority.build().map_err(|e| bad(crl.unwrap_or(ca), &e))?;
@@ -146,7 +164,14 @@ impl ServerTls {
             builder.with_single_cert(chain, key).map_err(|e| mismatch(identity, &e))?;
         config.send_tls13_tickets = 0;
         config.session_storage = Arc::new(NoServerSessionStorage {});
-        Ok(Self { config: Arc::new(config), not_after_s, refused })
+        Ok(Self { config: Arc::new(config), not_after_s, refused, has_list })
+    }
+
+    /// Whether a CA that is still trusted had a revocation list in `earlier`, and has none now. All of
+    /// its clients would be refused.
+    #[must_use]
+    pub fn has_lost_a_list(&self, earlier: &Self) -> bool {
+        self.has_list.iter().any(|(ca, has)| !has && earlier.has_list.get(ca) == Some(&true))
     }
 
     /// Selects the first of these protocols that a client offers (ALPN). A client that offers none is accepted, too.

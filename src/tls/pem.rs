@@ -10,7 +10,6 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKey
 use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::Path;
-use webpki::{BorrowedCertRevocationList, CertRevocationList};
 
 /// Largest file of certificates or keys; the list of a system's authorities is about 220 KiB. A longer one is refused.
 const MAX_PEM_BYTES: u64 = 4 << 20;
@@ -59,9 +58,8 @@ pub(super) fn read_revocations(
     let found = found
         .ok_or_else(|| bad(path, &"the file contains no intact revocation list in PEM or DER"))?;
     // Only the first list of an issuer would count. A list that cannot be parsed is refused later.
-    let parsed = found.iter().filter_map(|list| BorrowedCertRevocationList::from_der(list).ok());
     let mut issuers = BTreeSet::new();
-    if !parsed.map(CertRevocationList::from).all(|list| issuers.insert(list.issuer().to_vec())) {
+    if !found.iter().filter_map(super::revocations::issuer).all(|issuer| issuers.insert(issuer)) {
         return Err(bad(
             path,
             &"the file contains two lists of CAs with the same subject: keep only the newest one",

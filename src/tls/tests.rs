@@ -110,6 +110,8 @@ fn revoked_client_is_refused_and_others_are_accepted() {
         revoked_certs: vec![revoked],
         key_identifier_method: rcgen::KeyIdMethod::Sha256,
     };
+    let [forged, foreign] =
+        ["listed", "other"].map(|name| list.signed_by(&authority(name)).unwrap());
     let list = list.signed_by(&listed).unwrap();
     let clients =
         Clients { crl: Some(Path::new("/crl")), ..Clients::of(Path::new("/clients.pem")) };
@@ -135,6 +137,16 @@ fn revoked_client_is_refused_and_others_are_accepted() {
             assert!(error.as_ref().is_none_or(|error| error.contains(refusal)), "{error:?}");
         }
     }
+    let load = |list: &rcgen::CertificateRevocationList| {
+        disk.write_file("/crl", list.der());
+        ServerTls::load(&disk, &identity("beach"), Some(clients))
+    };
+    let error = load(&forged).unwrap_err().to_string();
+    assert!(error.starts_with("/crl: ") && error.contains("not its signature"), "{error}");
+    // The issuer may be an intermediate CA, so only a reload can tell that a list is missing.
+    let (right, foreign) = (load(&list).unwrap(), load(&foreign).unwrap());
+    assert!(foreign.has_lost_a_list(&right));
+    assert!(!right.has_lost_a_list(&foreign) && !right.has_lost_a_list(&right));
     disk.write_file("/crl", list.pem().unwrap().repeat(2).as_bytes());
     assert!(
         ServerTls::load(&disk, &identity("beach"), Some(clients))
