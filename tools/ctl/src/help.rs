@@ -48,6 +48,7 @@ Examples:
 
 Run beachctl COMMAND --help for examples, JSON output, and exit codes of a command.
 Without a command, beachctl opens a prompt. If stdin is not a terminal, it runs the commands from stdin until one fails.
+At the prompt, Ctrl-C ends the running command. The history is in ~/.local/state/beachctl/history.
 
 Keys and values are text with \\xNN \\n \\r \\t \\\\ \\\" escapes; --raw disables them.";
 
@@ -453,7 +454,7 @@ const PAGES: &[Page] = &[
         command: "status",
         examples: &["beachctl --endpoints 10.0.0.1:7400,10.0.0.2:7400 status"],
         notes: &[
-            "Shows the node of each endpoint. If there is only one endpoint, it shows every member of the cluster.",
+            "Shows the node of each endpoint, and all other members of the cluster.",
         ],
         json: &["{\"nodes\":[{\"endpoint\",\"node\"?,\"status\"|\"error\"}]}"],
         no: "some of the nodes did not reply",

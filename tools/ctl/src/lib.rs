@@ -17,7 +17,7 @@
 //! | [`lease`] | lease: grant, renew, revoke, list, show; put with a lease |
 //! | [`lock`], [`elect`] | lock, elect: a command that runs only while it has a lock |
 //! | [`load`] | load: pipelined, in order, with progress and a line to resume from |
-//! | [`rows`], [`chunks`] | the rows of the file for it, and their batches |
+//! | [`chunks`] | the batches of a load |
 //! | [`table`] | table: rows and columns, from and to CSV and NDJSON |
 //! | [`text_lines`] | the lines of text files, as Windows and spreadsheets save them |
 //! | [`nodes`] | status and stats of each node |
@@ -76,7 +76,6 @@ pub mod printable;
 pub mod readable;
 pub mod region;
 pub mod repl;
-pub mod rows;
 pub mod scan;
 pub mod screen;
 pub mod script;

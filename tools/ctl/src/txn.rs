@@ -26,6 +26,7 @@ pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
         out.extend_from_slice(Line(&document(&result, &txn)).to_string().as_bytes());
     } else {
         render_result(&mut out, &result, Some(&txn));
+        out = super::readable::for_stdout(String::from_utf8_lossy(&out).into_owned()).into_bytes();
     }
     out.push(b'\n');
     let printed = std::io::stdout().write_all(&out);
