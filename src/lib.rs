@@ -20,15 +20,42 @@
 //! Each module is a crate of its own (`beachdb-engine`, `beachdb-client`, …). A program that needs only one of them builds
 //! faster if it depends on that crate.
 
-pub use beachdb_base::{self as base, VERSION, limits};
+pub use beachdb_base::{self as base, VERSION};
 pub use beachdb_client as client;
 pub use beachdb_engine as engine;
 pub use beachdb_env as env;
-pub use beachdb_node as node;
 pub use beachdb_proto as proto;
-pub use beachdb_raft as raft;
 pub use beachdb_raft_log as raft_log;
-pub use beachdb_server as server;
 pub use beachdb_sstable as sstable;
 pub use beachdb_tls as tls;
 pub use beachdb_wal as wal;
+
+pub mod limits;
+
+/// A node without I/O: admission, apply, reads, and replies.
+pub mod node {
+    pub use beachdb_node::*;
+    // The names of version 0.1.0.
+    #[doc(hidden)]
+    pub use beachdb_node::{Action as Effect, testing::MapMachine, testing::driver as sim};
+}
+
+/// The Raft algorithm.
+pub mod raft {
+    pub use beachdb_raft::*;
+    // The names of version 0.1.0.
+    #[doc(hidden)]
+    pub use beachdb_raft::{Action as Effect, Parameters as Settings};
+}
+
+/// The server: its event loop, settings, and metrics.
+pub mod server {
+    pub use beachdb_server::*;
+    // The names of version 0.1.0.
+    #[doc(hidden)]
+    pub use beachdb_env::os::deepen_backlog;
+    #[doc(hidden)]
+    pub mod door {
+        pub use beachdb_server::tls_config::{TlsConfig as Door, *};
+    }
+}

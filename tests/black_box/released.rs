@@ -10,6 +10,7 @@ use beachdb::client::{AdminRequest, Client, ClientError, ClientOptions, Login, S
 use beachdb::engine::{Db, DbOptions};
 use beachdb::proto::{ErrorCode, text};
 use serde_json::{Value, json};
+use std::any::type_name;
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
@@ -304,4 +305,23 @@ fn released_split_node_serves_its_regions() {
             }
         }
     }
+}
+
+/// Programs of 0.1.0 name the modules of the server by these paths.
+#[test]
+fn released_modules_are_exported() {
+    use beachdb::{node, raft, raft_log, server, sstable, tls, wal};
+    let names = [
+        type_name::<node::Effect>(),
+        type_name::<node::MapMachine>(),
+        type_name::<raft::Settings>(),
+        type_name::<raft_log::LogImage>(),
+        type_name::<server::door::Door>(),
+        type_name::<sstable::TableBuilder>(),
+        type_name::<tls::ServerTls>(),
+        type_name::<wal::WalError>(),
+    ];
+    let crates = names.map(|name| name.split("::").next().expect("a path"));
+    let modules = ["node", "node", "raft", "raft_log", "server", "sstable", "tls", "wal"];
+    assert_eq!(crates, modules.map(|module| format!("beachdb_{module}")));
 }
