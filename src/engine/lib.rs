@@ -25,6 +25,7 @@
 //! | `merge`, `run`, `visible` | what a reader sees of all sources, forwards and backwards |
 //! | `options` | how it is laid out |
 //! | `read_ahead` | versions that a job finds before a transaction needs them |
+//! | `estimate` | how large a read would be |
 //! | `reads` | gets, scans, and pins |
 //! | `scan`, `walk` | that in bounded slices, and key by key |
 //! | [`range_delete`] | range deletes: what they hide, and when they are forgotten |
@@ -53,6 +54,7 @@ mod conditions;
 pub mod db;
 pub mod edit;
 pub mod error;
+mod estimate;
 mod flush;
 mod gc;
 mod history;
@@ -89,6 +91,7 @@ pub use db::{
     WriteOptions,
 };
 pub use error::EngineError;
+pub use estimate::ReadExtent;
 pub use lookups::LookupStats;
 pub use options::EngineOptions;
 pub use read_ahead::{AheadKey, ReadAhead, TableVersions};

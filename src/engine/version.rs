@@ -109,6 +109,11 @@ impl LiveTable {
         self.table.if_open(|table| table.prefetch(key, seq));
     }
 
+    /// What `look` finds in the table, if it is open. Never blocks.
+    pub(super) fn if_open<R>(&self, look: impl FnOnce(&Table) -> R) -> Option<R> {
+        self.table.if_open(|table| look(table))
+    }
+
     /// Frees what the block cache has of it. Looks at every block there: not for the loop.
     pub fn forget_blocks(&self) {
         self.table.forget_blocks();

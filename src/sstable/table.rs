@@ -204,9 +204,7 @@ impl Table {
         if !self.admits(probe) {
             return Ok(None);
         }
-        // No entry has a trailer at or above SEPARATOR_TRAILER; staying below it means that a key equal to a
-        // separator is looked for behind it, where it is, and that a miss in the one block is a miss.
-        let trailer = internal_key::seek_trailer(seq).min(u64::MAX - 1);
+        let trailer = seek_trailer(seq);
         let i = self.index.before(user_key, trailer);
         if i == self.index.len() {
             probe.in_vain += 1;
@@ -284,13 +282,29 @@ impl Table {
     /// Starts to read the block in which [`Table::get`] would look, without waiting for the disk. Of a block with a large value, only
     /// the beginning is read.
     pub fn prefetch(&self, user_key: &[u8], seq: SequenceNumber) {
-        let trailer = internal_key::seek_trailer(seq).min(u64::MAX - 1);
-        let i = self.index.before(user_key, trailer);
+        let i = self.block_of(user_key, seq);
         if i < self.index.len() {
             let handle = self.index.handle(i);
             let len = handle.len + BLOCK_HEADER_BYTES as u64;
             self.file.read_soon(handle.offset, len.min(MAX_PREFETCH_BYTES));
         }
+    }
+
+    /// The data block in which [`Table::get`] would look, or [`Table::data_blocks`] if the key is
+    /// after all of them.
+    #[must_use]
+    pub fn block_of(&self, user_key: &[u8], seq: SequenceNumber) -> usize {
+        self.index.before(user_key, seek_trailer(seq))
+    }
+
+    /// The bytes in the file of those of these data blocks that exist.
+    #[must_use]
+    pub fn stored_bytes(&self, blocks: Range<usize>) -> usize {
+        let offset = |i| match i < self.index.len() {
+            true => self.index.handle(i).offset,
+            false => self.footer.data_end(),
+        };
+        offset(blocks.end).saturating_sub(offset(blocks.start)) as usize
     }
 
     /// An iterator over all versions, without a position until a seek.
@@ -388,6 +402,15 @@ impl Table {
         }
         Ok(block)
     }
+}
+
+/// The trailer with which a lookup at `seq` searches the index.
+///
+/// No entry has a trailer at or above that of a separator. A search below it therefore finds a key
+/// that equals a separator in the next block, and a miss in that block is a miss.
+#[inline]
+fn seek_trailer(seq: SequenceNumber) -> u64 {
+    internal_key::seek_trailer(seq).min(u64::MAX - 1)
 }
 
 /// The sequence number and the kind of an entry. It is damaged if its kind is unknown, or if the header before its value is not valid.

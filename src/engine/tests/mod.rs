@@ -5,6 +5,7 @@ mod compaction;
 mod compaction_faults;
 mod core;
 mod covered;
+mod estimate;
 mod figures;
 mod history;
 mod lazy;

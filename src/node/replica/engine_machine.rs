@@ -212,6 +212,10 @@ impl StateMachine for EngineMachine {
         })
     }
 
+    fn estimate_read(&self, extent: beachdb_engine::ReadExtent<'_>, at: SequenceNumber) -> usize {
+        self.engine.estimate_read(extent, at)
+    }
+
     fn scan(&self, range: &SliceRange<'_>) -> Result<Lookup<Slice>, ReadFault> {
         self.slice(range)
     }

@@ -18,8 +18,8 @@ use beachdb_base::txn;
 use beachdb_base::{InternalOp, LogIndex, Membership, Nanos, SequenceNumber, Term};
 use beachdb_engine::checkpoint::{CheckpointWork, Origin, PinnedTables};
 use beachdb_engine::{
-    AheadKey, Applied, EngineStats, FrozenSize, Pressure, Scrub, StallReason, VersionedValue,
-    WriteRoom,
+    AheadKey, Applied, EngineStats, FrozenSize, Pressure, ReadExtent, Scrub, StallReason,
+    VersionedValue, WriteRoom,
 };
 use beachdb_env::{Completion, Job, JobOutput};
 use beachdb_proto::ScanEntry;
@@ -129,6 +129,10 @@ pub trait StateMachine {
         at: Option<SequenceNumber>,
         most: usize,
     ) -> Result<Lookup<Option<VersionedValue>>, ReadFault>;
+    /// About how many bytes a read would touch, if a machine can tell without the disk.
+    fn estimate_read(&self, _extent: ReadExtent<'_>, _at: SequenceNumber) -> usize {
+        ReadExtent::ENTRY_BYTES
+    }
     /// Reads a bounded slice of a range.
     fn scan(&self, range: &SliceRange<'_>) -> Result<Lookup<Slice>, ReadFault>;
     /// The same, with the version of each key.

@@ -1,0 +1,124 @@
+//! Estimates the bytes that a read would touch, from the memtables and the indexes of open tables.
+//!
+//! An estimate neither blocks nor copies a value. It ignores range deletes and compression, so it
+//! may only decide the order of reads.
+
+use super::Engine;
+use super::edit::MAX_LEVELS;
+use super::memtable::{MemIter, Memtable};
+use super::version::LiveTable;
+use beachdb_base::SequenceNumber;
+use beachdb_base::internal_key::seek_trailer;
+use beachdb_sstable::{Probe, Table};
+
+/// Most entries of a memtable that an estimate visits. More count like this many.
+const MAX_STEPS: usize = 64;
+/// Most tables of a level that an estimate visits.
+const MAX_TABLES: usize = 3;
+
+/// The keys that a read asks for.
+#[derive(Clone, Copy, Debug)]
+pub enum ReadExtent<'a> {
+    /// One key.
+    Key(&'a [u8]),
+    /// The first keys of a range.
+    Range {
+        /// The first key.
+        start: &'a [u8],
+        /// The first key after the range; `None` if there is none.
+        end: Option<&'a [u8]>,
+        /// The read stops after this many keys.
+        limit: usize,
+    },
+}
+
+impl ReadExtent<'_> {
+    /// The time to find an entry, as the bytes that can be copied in this time.
+    pub const ENTRY_BYTES: usize = 512;
+}
+
+impl Engine {
+    /// The bytes of the values in `extent` at `seq`, plus [`ReadExtent::ENTRY_BYTES`] for each key.
+    #[must_use]
+    pub fn estimate_read(&self, extent: ReadExtent<'_>, seq: SequenceNumber) -> usize {
+        let bytes = match extent {
+            ReadExtent::Key(key) => self.estimate_get(key, seq),
+            ReadExtent::Range { start, end, .. } if end.is_some_and(|end| end <= start) => 0,
+            ReadExtent::Range { start, end, limit } => {
+                // No key is empty, and a seek needs a key.
+                let start = if start.is_empty() { &[0] } else { start };
+                let in_memory =
+                    self.memtables().map(|one| in_memtable(one, start, end, limit, seq));
+                let top = self.version.level(0).iter().filter(|live| live.overlaps(start, end));
+                let below = (1..MAX_LEVELS).flat_map(|level| {
+                    let overlapping = self.version.overlapping(level, start, end);
+                    self.version.level(level)[overlapping].iter().take(MAX_TABLES)
+                });
+                let on_disk = top.chain(below).map(|live| in_table(live, start, end, limit));
+                in_memory.chain(on_disk).fold(0, usize::saturating_add)
+            }
+        };
+        bytes.saturating_add(ReadExtent::ENTRY_BYTES)
+    }
+
+    fn estimate_get(&self, key: &[u8], seq: SequenceNumber) -> usize {
+        if let Some(entry) = self.memtables().find_map(|memtable| memtable.newest(key, seq)) {
+            return entry.value.len();
+        }
+        let mut probe = Probe::of(key);
+        let candidates = self.version.around(key).filter(|live| live.may_hold(&mut probe));
+        let block_bytes = |live: &LiveTable| {
+            let of_block = |table: &Table| {
+                let block = table.block_of(key, seq);
+                table.stored_bytes(block..block + 1)
+            };
+            live.if_open(of_block).unwrap_or_else(|| in_closed_table(live, 1))
+        };
+        candidates.map(|live| block_bytes(live)).max().unwrap_or(0)
+    }
+}
+
+fn in_memtable(
+    memtable: &Memtable,
+    start: &[u8],
+    end: Option<&[u8]>,
+    limit: usize,
+    seq: SequenceNumber,
+) -> usize {
+    let mut entries = MemIter::new(memtable);
+    entries.seek(start, seek_trailer(seq));
+    let mut bytes = 0;
+    for _ in 0..limit.min(MAX_STEPS) {
+        let is_inside = |key: &[u8]| end.is_none_or(|end| key < end);
+        let Some(entry) = entries.entry_ref().filter(|entry| is_inside(entry.key)) else { break };
+        let visible = memtable.newest(entry.key, seq);
+        bytes += ReadExtent::ENTRY_BYTES + visible.map_or(0, |visible| visible.value.len());
+        // Every version of the key sorts before the trailer 0.
+        entries.seek(entry.key, 0);
+    }
+    bytes
+}
+
+fn in_table(live: &LiveTable, start: &[u8], end: Option<&[u8]>, limit: usize) -> usize {
+    let of_blocks = |table: &Table| {
+        let properties = table.properties();
+        let newest = SequenceNumber::MAX;
+        let first = table.block_of(start, newest);
+        let last = end.map_or(table.data_blocks(), |end| table.block_of(end, newest));
+        let live_keys = properties.user_keys.saturating_sub(properties.deletes).max(1);
+        let for_limit = (limit as u64).saturating_mul(properties.data_blocks) / live_keys;
+        let further = (last.saturating_sub(first) as u64).min(for_limit);
+        let entries = further * properties.entries / properties.data_blocks.max(1);
+        // Even the smallest range reads one block of each table.
+        let bytes = table.stored_bytes(first..first + further as usize + 1);
+        let bytes = bytes.saturating_sub(properties.block_bytes as usize);
+        bytes + entries.min(limit as u64) as usize * ReadExtent::ENTRY_BYTES
+    };
+    live.if_open(of_blocks).unwrap_or_else(|| in_closed_table(live, limit))
+}
+
+/// The average bytes of this many entries of a table whose index is not in memory.
+fn in_closed_table(live: &LiveTable, entries: usize) -> usize {
+    let all = live.meta.entries.max(1);
+    (live.meta.bytes / all * all.min(entries as u64)) as usize
+}
