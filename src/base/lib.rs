@@ -14,6 +14,7 @@
 //! - [`lease`]: the entries of the log that begin, renew, and end leases.
 //! - [`membership`]: the members of the cluster, and which of them vote.
 //! - `membership_history`: the membership in force at each entry of the log.
+//! - [`memory`]: the memory that a decoded request holds.
 //! - [`nearest`]: the known word that is closest to a misspelled one.
 //! - [`batch`]: [`batch::WriteBatch`], the one unit of writing.
 //! - [`conditions`]: conditions on keys that must hold for a batch to be applied.
@@ -54,6 +55,7 @@ pub mod lease;
 pub mod limits;
 pub mod membership;
 mod membership_history;
+pub mod memory;
 mod nearest;
 pub mod planted;
 pub mod recorder;

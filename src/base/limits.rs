@@ -33,6 +33,9 @@ pub const MAX_TXN_DEPTH: usize = 8;
 /// Default for the longest list of compares or operations in a transaction, with the lists around it if it is nested. etcd has the
 /// same. All lists together have at most [`MAX_BATCH_OPS`].
 pub const DEFAULT_TXN_OPS: usize = 128;
+/// All lists of a transaction together have at most this many times the items of its longest allowed
+/// list. More are refused with `BATCH_TOO_LARGE`.
+pub const MAX_TXN_LISTS: usize = 8;
 /// Most keys in all ranges that a transaction compares or deletes. With more it is refused with `BATCH_TOO_LARGE` when it is applied,
 /// because apply waits until all of them are read. They have at most [`MAX_BATCH_BYTES`] bytes.
 pub const MAX_TXN_RANGE_KEYS: usize = 100_000;
@@ -158,6 +161,8 @@ pub const MAX_UNTAKEN_READ_BYTES: usize = 16 << 20;
 /// Most value bytes of gets that are answered in one iteration of the event loop; the next iteration answers the
 /// others. One value may exceed the limit alone.
 pub const READ_TURN_BYTES: usize = 4 << 20;
+/// A read below this size is small: it passes the larger reads that wait.
+pub const SMALL_READ_BYTES: usize = 16 << 10;
 /// Entries that one scan slice looks at before it yields, live or not.
 pub const SCAN_SLICE_STEPS: usize = 4_096;
 /// Most scans that hold entries or have a job on the disk, each with at most about three times [`MAX_SCAN_BYTES`]. The
@@ -353,6 +358,16 @@ impl Default for RequestMemory {
     fn default() -> Self {
         Self::of(MAX_REQUEST_MEMORY_BYTES)
     }
+}
+
+/// A heavy user must leave this fraction of a shared limit to the others.
+pub const RESERVED_FRACTION: usize = 8;
+
+/// How much of `limit` a user who holds `own` must leave unused: as much as the user holds, up to the
+/// reserve. One user can therefore take 7/8 of the limit, and each further one half of the rest.
+#[must_use]
+pub fn reserve_for_others(own: usize, limit: usize) -> usize {
+    own.min(limit / RESERVED_FRACTION)
 }
 
 /// Default deadline of a request that names none.

@@ -48,7 +48,10 @@ use super::batch::{
 use super::conditions::Expect;
 use super::varint;
 use super::{LeaseId, SequenceNumber};
-use crate::limits::{CHANGE_BYTES, MAX_BATCH_OPS, MAX_TXN_BYTES_WITH_RANGES, MAX_TXN_DEPTH};
+use crate::limits::{
+    CHANGE_BYTES, MAX_BATCH_OPS, MAX_TXN_BYTES_WITH_RANGES, MAX_TXN_DEPTH, MAX_TXN_LISTS,
+};
+use crate::memory::allocated_bytes;
 
 const ONE_KEY: u8 = 0x00;
 const RANGE: u8 = 0x01;
@@ -57,8 +60,6 @@ const READ_COUNT: u8 = 0x02;
 const READ_SNAPSHOT: u8 = 0x04;
 const UPDATE_VALUE: u8 = 0x01;
 const UPDATE_LEASE: u8 = 0x02;
-/// A transaction has at most this many times as many compares and operations as its longest list may have.
-const LISTS: usize = 8;
 
 /// A transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -187,6 +188,32 @@ impl Txn {
         self.compares.iter().map(compared).sum::<usize>() + self.changed().0 + CHANGE_BYTES
     }
 
+    /// About the memory that it holds. A short operation takes thirty times as much as its encoding.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        let optional = |bytes: &Option<Vec<u8>>| bytes.as_deref().map_or(0, allocated_bytes);
+        let of_compare = |Compare { start, end, target, .. }: &Compare| {
+            let operand = if let CompareTarget::Value(value) = target { &value[..] } else { &[] };
+            allocated_bytes(start) + optional(end) + allocated_bytes(operand)
+        };
+        let of_op = |op: &TxnOp| match op {
+            TxnOp::Put { key: first, value: second, .. }
+            | TxnOp::DeleteEach { start: first, end: second } => {
+                allocated_bytes(first) + allocated_bytes(second)
+            }
+            TxnOp::Update { key: first, value: second, .. }
+            | TxnOp::Read { start: first, end: second, .. } => {
+                allocated_bytes(first) + optional(second)
+            }
+            TxnOp::Delete { key } => allocated_bytes(key),
+            TxnOp::Txn(txn) => txn.memory_bytes(),
+        };
+        self.compares.capacity() * size_of::<Compare>()
+            + (self.then_ops.capacity() + self.else_ops.capacity()) * size_of::<TxnOp>()
+            + self.compares.iter().map(of_compare).sum::<usize>()
+            + self.then_ops.iter().chain(&self.else_ops).map(of_op).sum::<usize>()
+    }
+
     /// Decodes a transaction that fills `bytes`.
     pub fn decode(bytes: &[u8]) -> Result<Self, BatchError> {
         Reader::<true> { bytes, at: 0, items: 0 }.read()
@@ -286,14 +313,14 @@ impl Txn {
 
     /// Refuses what a client may not send: empty ranges, reserved keys, two changes of a key that do not exclude each other, and lists of
     /// more than `max_ops` compares or operations. A nested transaction shares `max_ops` with those around it. All lists together have
-    /// at most `LISTS` times as many, because transactions in one list do not share `max_ops` with each other.
+    /// at most [`MAX_TXN_LISTS`] times as many, because transactions in one list do not share `max_ops` with each other.
     ///
     /// If it deletes ranges, its other changes have at most [`MAX_TXN_BYTES_WITH_RANGES`], so that one reply to a watch can contain all.
     ///
     /// The number of reads times the number of operations is at most [`MAX_BATCH_OPS`], because each read is compared with each change.
     pub fn check_user(&self, max_ops: usize) -> Result<(), BatchError> {
         self.check_items(max_ops, max_ops)?;
-        let ((compares, ops), limit) = (self.sizes(), max_ops.saturating_mul(LISTS));
+        let ((compares, ops), limit) = (self.sizes(), max_ops.saturating_mul(MAX_TXN_LISTS));
         if compares + ops > limit {
             return Err(BatchError::TooManyTxnOps { limit });
         }

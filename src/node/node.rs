@@ -294,6 +294,12 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.requests.is_stranger(&self.replica, conn)
     }
 
+    /// Whether the client of this connection has the rights of an admin.
+    #[must_use]
+    pub fn is_admin(&self, conn: u64) -> bool {
+        self.requests.lease_user(&self.replica, conn).is_none()
+    }
+
     /// Whether this node is about to stop and has not transferred its leadership yet. The driver accepts clients until then, because
     /// other nodes still redirect them here.
     #[must_use]

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | The queue has a limit on requests and bytes, and on the expected wait | here, [`service_rate`] |
 //! | A user with many requests is refused before one with few | [`shares`] |
+//! | Watches have places of their own, which users share | [`watch_places`] |
 //! | Writes slow down while flush and compaction lag | [`throttle`] |
 //! | A user begins a limited number of sessions per second | [`session_pace`] |
 //!
@@ -15,7 +16,8 @@
 //! - The queue never holds more than the configured requests and bytes. Above, requests get `BUSY` and a time to retry, which follows from the
 //!   measured service rate. Requests of an operator and renewals of leases may use the same amount again.
 //! - *No standing queue*: if a new request would wait for longer than half of its remaining time, it is refused immediately, because its
-//!   client would no longer wait for the answer. Gets, scans, and writes have separate queues. The expected wait is the longer one of two estimates:
+//!   client would no longer wait for the answer. Gets, scans, writes, medium reads, and large reads have separate queues.
+//!   The expected wait is the longer one of two estimates:
 //!   - The length of the queue, divided by the rate at which a long queue was served recently (Little's law). Without this estimate,
 //!     the 99th percentile of admitted requests doubles under ten times the capacity (`scripts/overload.sh`).
 //!   - The shortest recent response time, as in CoDel (Nichols and Jacobson, 2012). In a burst some requests wait, and under overload all
@@ -28,6 +30,7 @@
 //!   nor their time affects other requests.
 
 use crate::requests::fair_queue::{Requester, UserId};
+use crate::requests::reads::size::ReadSize;
 use crate::types::error_reply;
 use crate::{Action, Origin, Outcomes};
 use beachdb_base::Nanos;
@@ -44,12 +47,14 @@ pub mod session_pace;
 pub mod shares;
 pub mod throttle;
 mod unanswered;
+mod watch_places;
 
 use service_rate::{RETRY_AFTER_MS_MAX, ServiceRate, WINDOW_NS, Wait};
 use session_pace::SessionPace;
 use shares::Shares;
 use throttle::Throttle;
 use unanswered::Unanswered;
+use watch_places::{Holder, Places, WatchPlaces};
 
 /// The longest expected wait with which a request is admitted while `STANDING_QUEUE_REQUESTS` of its kind are queued. If the wait
 /// would be longer, or longer than half of the time to the request's deadline, the request is refused with `BUSY` immediately.
@@ -61,8 +66,11 @@ const STANDING_QUEUE_REQUESTS: usize = 1_024;
 /// not block others.
 const STANDING_QUEUE_WRITES: usize = 2 * MAX_CONNECTION_IN_FLIGHT;
 
-/// What a watch takes in memory, in addition to three times its request.
-const WATCH_BYTES: usize = 1 << 10;
+/// The number of queues; see [`queue_of`].
+const QUEUES: usize = 5;
+/// Requests that hold more memory than this leave [`SHORT_FRACTION`] of the queue's bytes to others.
+const SHORT_REQUEST_BYTES: usize = 1 << 10;
+const SHORT_FRACTION: usize = 16;
 
 /// One admitted request.
 #[derive(Clone, Debug)]
@@ -71,7 +79,10 @@ pub(crate) struct Ticket {
     pub origin: Origin,
     pub user: UserId,
     pub opcode: Opcode,
+    /// The memory that it holds.
     bytes: usize,
+    /// Of a read that has had to wait.
+    size: Option<ReadSize>,
     pub deadline: Nanos,
     pub admitted_at: Nanos,
     /// Where its time went so far.
@@ -104,9 +115,13 @@ impl Ticket {
         Arrival { origin, user, opcode, deadline, received_at: admitted_at, bytes }
     }
 
-    /// The user who has sent the request.
-    pub const fn requester(&self) -> Requester {
-        (self.user, self.origin.conn)
+    /// Its place in a fair queue.
+    pub fn requester(&self) -> Requester {
+        (self.user, self.size.unwrap_or_default(), self.origin.conn)
+    }
+
+    const fn queue(&self) -> usize {
+        queue_of(self.opcode, self.size)
     }
 
     /// A refusal after admission: nothing was done.
@@ -258,16 +273,14 @@ pub(crate) struct Admission {
     requests: usize,
     bytes: usize,
     shares: Shares,
-    /// Watches without an answer, and their memory.
-    watches: usize,
-    watch_bytes: usize,
+    watches: WatchPlaces,
     /// Range deletes of the admitted writes that are not finished.
     range_deletes: usize,
     next_number: u64,
     open: Unanswered,
     rate: ServiceRate,
     /// See [`queue_of`].
-    waits: [Wait; 3],
+    waits: [Wait; QUEUES],
     /// No unanswered request's deadline is before this.
     earliest_deadline: Nanos,
     pub stages: StageStats,
@@ -291,14 +304,15 @@ impl Admission {
             requests: 0,
             bytes: 0,
             shares: Shares::new(max_requests, max_bytes),
-            watches: 0,
-            watch_bytes: 0,
+            watches: WatchPlaces::default(),
             range_deletes: 0,
             next_number: 0,
             open: Unanswered::default(),
             rate: ServiceRate::default(),
-            waits: [STANDING_QUEUE_REQUESTS, STANDING_QUEUE_REQUESTS, STANDING_QUEUE_WRITES]
-                .map(Wait::new),
+            waits: std::array::from_fn(|queue| match queue == queue_of(Opcode::Put, None) {
+                true => Wait::new(STANDING_QUEUE_WRITES),
+                false => Wait::new(STANDING_QUEUE_REQUESTS),
+            }),
             earliest_deadline: Nanos::MAX,
             stages: StageStats::default(),
             counters: RequestCounters::default(),
@@ -308,7 +322,20 @@ impl Admission {
 
     /// Lets a request in, or says why not.
     pub fn admit(&mut self, now: Nanos, arrival: &Arrival) -> Result<Ticket, Response> {
+        self.admit_decoded(now, arrival, arrival.bytes, None)
+    }
+
+    /// Admits a request that holds `bytes` of memory in its decoded form. A read needs a `size` while
+    /// [`Admission::has_many_large_reads`].
+    pub fn admit_decoded(
+        &mut self,
+        now: Nanos,
+        arrival: &Arrival,
+        bytes: usize,
+        size: Option<ReadSize>,
+    ) -> Result<Ticket, Response> {
         let Arrival { origin, user, opcode, deadline, received_at, .. } = *arrival;
+        let queue = queue_of(opcode, size);
         let refused = proto::Effect::refused(opcode);
         if deadline <= now {
             self.counters.expired_at_admission += 1;
@@ -319,8 +346,8 @@ impl Admission {
             return Err(error_reply(ErrorCode::DeadlineExceeded, refused, message));
         }
         let bytes = match opcode {
-            Opcode::Watch => self.check_watches(arrival.bytes)?,
-            _ => self.check_queue(now, arrival)?,
+            Opcode::Watch => self.check_watches(arrival)?,
+            _ => self.check_queue(now, arrival, queue, bytes).map(|()| bytes)?,
         };
         let number = self.next_number;
         if !self.open.insert(origin, number) {
@@ -330,13 +357,12 @@ impl Admission {
         }
         self.next_number += 1;
         if opcode == Opcode::Watch {
-            self.watches += 1;
-            self.watch_bytes += bytes;
+            self.watches.add(Holder::of(user, origin.conn), bytes);
         } else {
             self.requests += 1;
-            self.waits[queue_of(opcode)].queued += 1;
+            self.waits[queue].queued += 1;
             self.bytes += bytes;
-            self.shares.add(user, queue_of(opcode), bytes);
+            self.shares.add(user, queue, bytes);
         }
         self.expects_deadline(deadline);
         self.counters.admitted += 1;
@@ -347,6 +373,7 @@ impl Admission {
             user,
             opcode,
             bytes,
+            size,
             deadline,
             admitted_at: now,
             path: arrival.path(now),
@@ -355,39 +382,71 @@ impl Admission {
         })
     }
 
+    /// A read has to wait. Estimates its size, unless that is known, and moves it to the queue of this
+    /// size.
+    pub fn classify(
+        &mut self,
+        ticket: &mut Ticket,
+        estimate: impl FnOnce() -> ReadSize,
+    ) -> ReadSize {
+        if let Some(size) = ticket.size {
+            return size;
+        }
+        let size = estimate();
+        let (from, to) = (ticket.queue(), queue_of(ticket.opcode, Some(size)));
+        ticket.size = Some(size);
+        self.waits[from].queued -= 1;
+        self.waits[to].queued += 1;
+        self.shares.remove(ticket.user, from, ticket.bytes);
+        self.shares.add(ticket.user, to, ticket.bytes);
+        size
+    }
+
+    /// Whether a new read may be refused because it is not small.
+    pub fn has_many_large_reads(&self) -> bool {
+        let stands = |size| self.waits[queue_of(Opcode::Get, Some(size))].stands();
+        stands(ReadSize::Medium) || stands(ReadSize::Large)
+    }
+
+    const fn max_watches(&self) -> Places {
+        Places { watches: self.max_requests, bytes: self.max_bytes / 2 }
+    }
+
     /// Whether more than half of the places of watches are taken.
     pub const fn has_many_watches(&self) -> bool {
-        self.watches > self.max_requests / 2 || self.watch_bytes > self.max_bytes / 4
+        let (total, limit) = (self.watches.total(), self.max_watches());
+        total.watches > limit.watches / 2 || total.bytes > limit.bytes / 2
     }
 
-    /// Refuses a watch if there are too many. Returns its memory.
-    fn check_watches(&mut self, request_bytes: usize) -> Result<usize, Response> {
-        let bytes = WATCH_BYTES + 3 * request_bytes;
-        if self.watches < self.max_requests && self.watch_bytes + bytes <= self.max_bytes / 2 {
-            return Ok(bytes);
-        }
-        let message = format!(
-            "{} watches with {} bytes wait for changes; use another node, or watch a range with several keys",
-            self.watches, self.watch_bytes
-        );
-        Err(self.busy(proto::Effect::None, BusyReason::Queue, RETRY_AFTER_MS_MAX as u32, message))
+    /// Refuses a watch if its holder has used up its share. Returns its memory.
+    fn check_watches(&mut self, arrival: &Arrival) -> Result<usize, Response> {
+        let holder = Holder::of(arrival.user, arrival.origin.conn);
+        self.watches.check(holder, arrival.bytes, self.max_watches()).map_err(|message| {
+            self.busy(proto::Effect::None, BusyReason::Queue, RETRY_AFTER_MS_MAX as u32, message)
+        })
     }
 
-    /// Refuses a request if the queue is full, or if it would wait for too long. Returns its bytes.
-    fn check_queue(&mut self, now: Nanos, arrival: &Arrival) -> Result<usize, Response> {
-        let Arrival { user, opcode, deadline, bytes, .. } = *arrival;
+    /// Refuses a request if the queue is full, or if it would wait for too long.
+    fn check_queue(
+        &mut self,
+        now: Nanos,
+        arrival: &Arrival,
+        queue: usize,
+        bytes: usize,
+    ) -> Result<(), Response> {
+        let Arrival { origin, user, opcode, deadline, .. } = *arrival;
         let refused = proto::Effect::refused(opcode);
         let share = if is_privileged(opcode) { 2 } else { 1 };
+        let max_bytes = self.part_of(self.max_bytes, user);
+        let reserved = if bytes > SHORT_REQUEST_BYTES { max_bytes / SHORT_FRACTION } else { 0 };
         // A request larger than the whole limit is let in when it is alone: it is bounded by the frame.
         if self.requests / share >= self.part_of(self.max_requests, user)
-            || ((self.bytes + bytes) / share > self.part_of(self.max_bytes, user)
-                && self.requests > 0)
+            || ((self.bytes + bytes) / share > max_bytes - reserved && self.requests > 0)
         {
             let message =
                 format!("{} requests with {} bytes are queued", self.requests, self.bytes);
             return Err(self.busy(refused, BusyReason::Queue, 0, message));
         }
-        let queue = queue_of(opcode);
         let windows = now.since(self.rate.window_start) / WINDOW_NS;
         let (queued_ns, quickest_ns) = self.waits[queue].expected_ns(windows);
         let wait_ns = queued_ns.max(quickest_ns);
@@ -397,6 +456,7 @@ impl Admission {
             && !is_privileged(opcode)
             && wait_ns > patience_ns
             && !self.shares.is_light(user, queue, queued)
+            && !self.open.is_light(origin.conn, queued)
         {
             let wait_ms = wait_ns / 1_000_000;
             let message =
@@ -405,7 +465,7 @@ impl Admission {
             let half_ms = (queued_ns / 2_000_000).min(RETRY_AFTER_MS_MAX) as u32;
             return Err(self.busy(refused, BusyReason::Queue, half_ms, message));
         }
-        Ok(bytes)
+        Ok(())
     }
 
     /// How much of a limit this user may fill.
@@ -472,7 +532,7 @@ impl Admission {
             _ => true,
         };
         if waited && !is_privileged(ticket.opcode) && ticket.opcode != Opcode::Watch {
-            self.waits[queue_of(ticket.opcode)].answered(now, now.since(ticket.admitted_at));
+            self.waits[ticket.queue()].answered(now, now.since(ticket.admitted_at));
         }
         let mut path = ticket.path;
         // Time without a stage of its own was spent waiting in the queue.
@@ -487,7 +547,7 @@ impl Admission {
         self.forget(ticket);
         if ticket.opcode != Opcode::Watch {
             self.rate.served(ticket.bytes);
-            self.waits[queue_of(ticket.opcode)].finished += 1;
+            self.waits[ticket.queue()].finished += 1;
         }
     }
 
@@ -495,15 +555,13 @@ impl Admission {
     /// fast others are served.
     pub fn forget(&mut self, ticket: &Ticket) {
         if ticket.opcode == Opcode::Watch {
-            self.watches -= 1;
-            self.watch_bytes -= ticket.bytes;
-            return;
+            return self.watches.remove(Holder::of(ticket.user, ticket.origin.conn), ticket.bytes);
         }
         self.requests -= 1;
         self.bytes -= ticket.bytes;
-        self.shares.remove(ticket.user, queue_of(ticket.opcode), ticket.bytes);
+        self.shares.remove(ticket.user, ticket.queue(), ticket.bytes);
         self.range_deletes -= ticket.range_deletes;
-        self.waits[queue_of(ticket.opcode)].queued -= 1;
+        self.waits[ticket.queue()].queued -= 1;
     }
 
     /// Answers a request for which nothing more is done.
@@ -515,7 +573,7 @@ impl Admission {
     /// Watches without an answer, and their memory.
     #[cfg(test)]
     pub const fn watches(&self) -> (usize, usize) {
-        (self.watches, self.watch_bytes)
+        (self.watches.total().watches, self.watches.total().bytes)
     }
 
     /// Range deletes of the admitted writes that are not finished.
@@ -600,10 +658,13 @@ const fn is_privileged(opcode: Opcode) -> bool {
     matches!(opcode, Opcode::Admin | Opcode::LeaseRenew)
 }
 
-/// In which queue a request waits: gets are served before scans, which take turns, and writes wait for the log.
-const fn queue_of(opcode: Opcode) -> usize {
-    match opcode {
-        Opcode::Scan => 1,
+/// The queue in which a request waits. Gets are served before scans, writes wait for the log, and small
+/// reads pass larger ones.
+const fn queue_of(opcode: Opcode, size: Option<ReadSize>) -> usize {
+    match (size, opcode) {
+        (Some(ReadSize::Large), _) => 4,
+        (Some(ReadSize::Medium), _) => 3,
+        (_, Opcode::Scan) => 1,
         _ if opcode.is_write() => 2,
         _ => 0,
     }

@@ -46,29 +46,18 @@ impl Requests {
             Request::Txn(batch) => self.admit_txn(replica, now, arrival, &batch, false)?,
             Request::StaleTxn(batch) => self.admit_txn(replica, now, arrival, &batch, true)?,
             Request::Lease(request) => self.admit_lease(replica, now, arrival, request)?,
-            Request::Get { key, snapshot } => {
-                let ticket = self.admission.admit(now, arrival)?;
-                self.reads.add(ticket, ReadWork::Get { key: key.into(), snapshot });
+            Request::Get { key, snapshot } | Request::StaleGet { key, snapshot } => {
+                let work = ReadWork::Get { key: key.into(), snapshot };
+                let is_stale = matches!(request, Request::StaleGet { .. });
+                self.admit_read(replica, now, arrival, work, is_stale)?;
             }
-            Request::StaleGet { key, snapshot } => {
-                let ticket = self.admission.admit(now, arrival)?;
-                self.reads.add_stale(ticket, ReadWork::Get { key: key.into(), snapshot });
+            Request::MultiGet(keys) | Request::StaleMultiGet(keys) => {
+                let is_stale = matches!(request, Request::StaleMultiGet(_));
+                self.admit_read(replica, now, arrival, ReadWork::multi_get(&keys), is_stale)?;
             }
-            Request::StaleScan(scan) => {
-                let ticket = self.admission.admit(now, arrival)?;
-                self.reads.add_stale(ticket, ReadWork::scan(&scan));
-            }
-            Request::MultiGet(request) => {
-                let ticket = self.admission.admit(now, arrival)?;
-                self.reads.add(ticket, ReadWork::multi_get(&request));
-            }
-            Request::StaleMultiGet(request) => {
-                let ticket = self.admission.admit(now, arrival)?;
-                self.reads.add_stale(ticket, ReadWork::multi_get(&request));
-            }
-            Request::Scan(scan) => {
-                let ticket = self.admission.admit(now, arrival)?;
-                self.reads.add(ticket, ReadWork::scan(&scan));
+            Request::Scan(scan) | Request::StaleScan(scan) => {
+                let is_stale = matches!(request, Request::StaleScan(_));
+                self.admit_read(replica, now, arrival, ReadWork::scan(&scan), is_stale)?;
             }
             Request::Register => {
                 let batch: WriteBatch = self.new_session(replica, arrival.origin.conn);

@@ -1,10 +1,16 @@
-//! [`FairQueue`]: a queue that shares work between users first, and then between the connections of a user.
+//! [`FairQueue`]: a queue that shares work between users, then between the small and the large reads
+//! of a user, and then between connections.
 //!
-//! It uses start-time fair queueing (Goyal, Vin, and Cheng, 1996) at both levels. A member of a level is a user or a connection. The next
-//! item belongs to the member that has been [charged](FairQueue::charge) the least. A new member starts with the total cost of the one that
-//! was served last, so idle time gives no credit. A member leaves with its last item, so the cost of that item raises the starting total
-//! instead. Otherwise, a stream of single items would starve a member that has been charged once. The items of one connection keep their order.
+//! It uses start-time fair queueing (Goyal, Vin, and Cheng, 1996) at all three levels. A member of a
+//! level is a user, a size, or a connection. The next item belongs to the member that has been
+//! [charged](FairQueue::charge) the least. A new member starts with the total cost of the one that
+//! was served last, so idle time gives no credit. A member leaves with its last item, so the cost of
+//! that item raises the starting total instead. Otherwise, a stream of single items would starve a
+//! member that has been charged once. The items of one size and connection keep their order.
+//!
+//! Without the level of sizes, a new connection would wait for one item of every other connection.
 
+use crate::requests::reads::size::ReadSize;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// What each item costs in addition to its charges, in bytes.
@@ -14,8 +20,8 @@ const ITEM_COST: usize = 1 << 10;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct UserId(pub u64);
 
-/// The user and the connection of a request.
-pub(crate) type Requester = (UserId, u64);
+/// The user, the size, and the connection of a request.
+pub(crate) type Requester = (UserId, ReadSize, u64);
 
 /// A member's total cost, and a number that orders members with equal costs by arrival.
 type Place = (u64, u64);
@@ -81,7 +87,7 @@ impl<K: Ord + Copy, Q: Default> Level<K, Q> {
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct FairQueue<T> {
-    users: Level<UserId, Level<u64, VecDeque<T>>>,
+    users: Level<UserId, Level<ReadSize, Level<u64, VecDeque<T>>>>,
     len: usize,
 }
 
@@ -100,34 +106,36 @@ impl<T> FairQueue<T> {
         self.len == 0
     }
 
-    pub fn push(&mut self, (user, conn): Requester, item: T) {
+    pub fn push(&mut self, (user, size, conn): Requester, item: T) {
         self.len += 1;
-        self.users.queue_of(user).queue_of(conn).push_back(item);
+        self.users.queue_of(user).queue_of(size).queue_of(conn).push_back(item);
     }
 
     /// Returns an item that could not be served. It is the next one of its connection.
-    pub fn put_back(&mut self, (user, conn): Requester, item: T) {
+    pub fn put_back(&mut self, (user, size, conn): Requester, item: T) {
         self.len += 1;
-        self.users.queue_of(user).queue_of(conn).push_front(item);
+        self.users.queue_of(user).queue_of(size).queue_of(conn).push_front(item);
     }
 
     pub fn pop(&mut self) -> Option<T> {
         let take = |items: &mut VecDeque<T>| Some((items.pop_front()?, items.is_empty()));
-        let (item, _) = self.users.serve(|connections| connections.serve(take))?;
+        let (item, _) =
+            self.users.serve(|sizes| sizes.serve(|connections| connections.serve(take)))?;
         self.len -= 1;
         Some(item)
     }
 
-    /// An item has cost so many bytes. This delays the other items of its connection and of its user.
-    pub fn charge(&mut self, (user, conn): Requester, bytes: usize) {
-        if let Some(connections) = self.users.charge(user, bytes) {
+    /// An item has cost so many bytes. This delays the other items of its connection, size, and user.
+    pub fn charge(&mut self, (user, size, conn): Requester, bytes: usize) {
+        let sizes = self.users.charge(user, bytes);
+        if let Some(connections) = sizes.and_then(|sizes| sizes.charge(size, bytes)) {
             connections.charge(conn, bytes);
         }
     }
 
     /// All items, not in the order of service.
     pub fn iter(&self) -> impl Iterator<Item = &T> {
-        self.users.queues().flat_map(Level::queues).flatten()
+        self.users.queues().flat_map(Level::queues).flat_map(Level::queues).flatten()
     }
 }
 
@@ -138,7 +146,7 @@ mod tests {
     type Queue = FairQueue<(Requester, usize)>;
 
     fn add(queue: &mut Queue, (user, conn): (u64, u64), count: usize, bytes: usize) {
-        let requester = (UserId(user), conn);
+        let requester = (UserId(user), ReadSize::of_bytes(bytes), conn);
         (0..count).for_each(|_| queue.push(requester, (requester, bytes)));
     }
 
@@ -147,7 +155,7 @@ mod tests {
         let next = || {
             let (requester, bytes) = queue.pop()?;
             queue.charge(requester, bytes);
-            Some(requester.1)
+            Some(requester.2)
         };
         std::iter::from_fn(next).take(count).collect()
     }
@@ -162,6 +170,20 @@ mod tests {
         assert_eq!((queue.len(), queue.iter().count()), (1_997, 1_997));
         assert_eq!(serve(&mut queue, 2_000).len(), 1_997);
         assert!(queue.is_empty() && queue.users.members.is_empty() && queue.users.order.is_empty());
+    }
+
+    #[test]
+    fn small_items_pass_the_large_ones_of_their_user() {
+        let mut queue = Queue::default();
+        (100..1_100).for_each(|conn| add(&mut queue, (1, conn), 2, 1 << 20));
+        assert_eq!(serve(&mut queue, 1), [100]);
+        for conn in [7, 1_099] {
+            add(&mut queue, (1, conn), 100, 10);
+            assert_eq!(serve(&mut queue, 100), [conn; 100]);
+        }
+        add(&mut queue, (1, 7), 10_000, 10);
+        let large = serve(&mut queue, 10_000).into_iter().filter(|conn| *conn != 7).count();
+        assert!((5..15).contains(&large), "both sizes get the same bytes: {large}");
     }
 
     #[test]
@@ -189,7 +211,7 @@ mod tests {
 
     #[test]
     fn returned_item_is_the_next_of_its_connection() {
-        let (mut queue, requester) = (FairQueue::default(), (UserId(1), 1));
+        let (mut queue, requester) = (FairQueue::default(), (UserId(1), ReadSize::Small, 1));
         queue.push(requester, "later");
         queue.put_back(requester, "returned");
         assert_eq!([(); 3].map(|()| queue.pop()), [Some("returned"), Some("later"), None]);

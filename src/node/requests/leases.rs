@@ -77,10 +77,12 @@ impl Requests {
                 return self.admit_renewal(replica, now, arrival, ids.iter().collect());
             }
             LeaseRequest::Get { id, with_keys } => {
-                return self.admit_query(now, arrival, LeaseQuery::One { id, with_keys });
+                let work = ReadWork::Leases(LeaseQuery::One { id, with_keys });
+                return self.admit_read(replica, now, arrival, work, false);
             }
             LeaseRequest::List { after } => {
-                return self.admit_query(now, arrival, LeaseQuery::After(after));
+                let work = ReadWork::Leases(LeaseQuery::After(after));
+                return self.admit_read(replica, now, arrival, work, false);
             }
         };
         let batch = WriteBatch::lease(&change);
@@ -89,17 +91,6 @@ impl Requests {
         self.check_feature(replica, "leases", FEATURE_LEASES)?;
         let ticket = self.admission.admit(now, arrival)?;
         self.writes.add(ticket, batch);
-        Ok(())
-    }
-
-    fn admit_query(
-        &mut self,
-        now: Nanos,
-        arrival: &Arrival,
-        query: LeaseQuery,
-    ) -> Result<(), Response> {
-        let ticket = self.admission.admit(now, arrival)?;
-        self.reads.add(ticket, ReadWork::Leases(query));
         Ok(())
     }
 

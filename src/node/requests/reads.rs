@@ -8,7 +8,7 @@
 //! other one begins.
 //!
 //! A turn answers about [`READ_TURN_BYTES`]. Reads that have to wait for a later turn, for memory, or for the [`disk`] are in
-//! [`FairQueue`]s, so the large reads of one user do not delay the small ones of another.
+//! [`FairQueue`]s, so large reads do not delay those of another user, or [small](size) ones.
 //!
 //! A stale read takes the same path without the first two steps: it sees what is applied, and its answer says how old that is
 //! ([`freshness`](crate::requests::freshness)). After a restart it is refused until that is as much as the node knows to be committed.
@@ -17,7 +17,7 @@ use crate::Action;
 use crate::replica::Replica;
 use crate::replica::state_machine::{DiskRead, Lookup, ReadFault, Slice, StateMachine, Versioned};
 use crate::requests::Requests;
-use crate::requests::admission::{BusyReason, Ticket};
+use crate::requests::admission::{Arrival, BusyReason, Ticket};
 use crate::requests::fair_queue::FairQueue;
 use crate::requests::freshness::Seen;
 use crate::requests::leases::LeaseQuery;
@@ -25,6 +25,7 @@ use crate::requests::wire_snapshots::WireSnapshots;
 use crate::types::error_reply;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::limits::{MAX_MULTI_GET_BYTES, READ_TURN_BYTES, RequestMemory, SCAN_TURN_STEPS};
+use beachdb_base::memory::allocated_bytes;
 use beachdb_base::trace::Stage;
 use beachdb_base::txn::Txn;
 use beachdb_base::{LogIndex, Nanos, ReplicaId, SequenceNumber};
@@ -35,16 +36,22 @@ use beachdb_raft::{LogStore, ReadId};
 use disk::{DiskReads, Parked};
 use next_leader::NextLeader;
 use scans::{Scan, ScanPlan};
+use size::ReadSize;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 pub mod disk;
 mod next_leader;
 mod scans;
+pub mod size;
 
 /// What a key of a MULTI_GET counts beside its value: a turn looks for as many keys as its scans look at, and a read that waits for the
 /// disk takes memory, too.
 const KEY_BYTES: usize = READ_TURN_BYTES / SCAN_TURN_STEPS;
+
+/// Scans, reads of several keys, and disk reads always pass through a queue. They are classified only
+/// if it has at least this many.
+const LONG_QUEUE: usize = 32;
 
 /// What a read wants.
 #[derive(Debug)]
@@ -71,6 +78,19 @@ impl ReadWork {
 
     pub fn scan(request: &ScanRequest<'_>) -> Self {
         Self::Scan(Box::new(ScanPlan::new(request)))
+    }
+
+    /// The memory of a read whose request has `request_bytes`.
+    fn memory_bytes(&self, request_bytes: usize) -> usize {
+        match self {
+            Self::MultiGet { keys, .. } => {
+                keys.iter().map(|key| size_of_val(key) + allocated_bytes(key)).sum()
+            }
+            Self::Txn(txn) => txn.memory_bytes(),
+            // A scan of a prefix also holds the end of the prefix.
+            Self::Scan(_) => 2 * request_bytes,
+            Self::Get { .. } | Self::Leases(_) => request_bytes,
+        }
     }
 }
 
@@ -149,15 +169,14 @@ impl Reads {
         self.disk.set_max_untaken(memory.untaken_bytes);
     }
 
-    pub fn add(&mut self, ticket: Ticket, work: ReadWork) {
+    fn add(&mut self, ticket: Ticket, work: ReadWork, is_stale: bool) {
+        if is_stale {
+            return self.stale.push((ticket, work));
+        }
         if self.turn.is_empty() && self.round.is_none() {
             self.next_leader = None;
         }
         self.turn.push((ticket, work));
-    }
-
-    pub fn add_stale(&mut self, ticket: Ticket, work: ReadWork) {
-        self.stale.push((ticket, work));
     }
 
     /// Raft's answer to a round: the index to wait for, or that this node does not lead.
@@ -297,6 +316,22 @@ pub(super) const fn fault_code(fault: &ReadFault) -> ErrorCode {
 }
 
 impl Requests {
+    pub(super) fn admit_read<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &Replica<L, S>,
+        now: Nanos,
+        arrival: &Arrival,
+        work: ReadWork,
+        is_stale: bool,
+    ) -> Result<(), Response> {
+        let estimate = || ReadSize::of_work(&replica.machine, &work);
+        let size = self.admission.has_many_large_reads().then(estimate);
+        let bytes = work.memory_bytes(arrival.bytes);
+        let ticket = self.admission.admit_decoded(now, arrival, bytes, size)?;
+        self.reads.add(ticket, work, is_stale);
+        Ok(())
+    }
+
     /// Whether a turn would find something to do without any event.
     pub(crate) fn has_runnable_work<L: LogStore, S: StateMachine>(
         &self,
@@ -365,12 +400,13 @@ impl Requests {
         &mut self,
         replica: &mut Replica<L, S>,
         now: Nanos,
-        read: (Ticket, ReadWork, bool),
+        mut read: (Ticket, ReadWork, bool),
         out: &mut Vec<Action>,
     ) {
         if self.reads.turn_bytes < READ_TURN_BYTES && self.reads.backlog.is_empty() {
             self.serve(replica, now, read, out);
         } else {
+            self.admission.classify(&mut read.0, || ReadSize::of_work(&replica.machine, &read.1));
             self.reads.backlog.push(read.0.requester(), read);
         }
     }
@@ -401,10 +437,18 @@ impl Requests {
         &mut self,
         replica: &mut Replica<L, S>,
         now: Nanos,
-        (ticket, work, is_stale): (Ticket, ReadWork, bool),
+        (mut ticket, work, is_stale): (Ticket, ReadWork, bool),
         out: &mut Vec<Action>,
     ) -> usize {
         let (stale, first) = (is_stale.then(|| self.seen(replica, now)), out.len());
+        let queued = match work {
+            ReadWork::MultiGet { .. } => self.reads.multi_gets.len() + self.reads.disk.len(),
+            ReadWork::Scan(_) => self.reads.fresh.len(),
+            _ => 0,
+        };
+        if queued >= LONG_QUEUE {
+            self.admission.classify(&mut ticket, || ReadSize::of_work(&replica.machine, &work));
+        }
         if matches!(work, ReadWork::MultiGet { .. }) {
             self.reads.multi_gets.push(ticket.requester(), (ticket, work, stale));
         } else {
@@ -538,7 +582,7 @@ impl Requests {
         &mut self,
         replica: &mut Replica<L, S>,
         now: Nanos,
-        ticket: Ticket,
+        mut ticket: Ticket,
         key: &[u8],
         snapshot: SequenceNumber,
         stale: Option<Seen>,
@@ -554,6 +598,10 @@ impl Requests {
                 self.admission.end(now, &ticket, aged(now, stale, value(found, applied)), out);
             }
             Ok(Lookup::Disk(job)) => {
+                if self.reads.disk.len() >= LONG_QUEUE {
+                    let estimate = || ReadSize::of_key(&replica.machine, key, snapshot);
+                    self.admission.classify(&mut ticket, estimate);
+                }
                 self.reads.disk.park(&mut replica.jobs, Parked::Get { ticket, applied, stale }, job)
             }
             Err(fault) => self.admission.end(now, &ticket, failed(&ticket, &fault), out),

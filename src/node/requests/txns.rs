@@ -9,6 +9,9 @@
 //! [`RequestMemory::scans`](beachdb_base::limits::RequestMemory::scans) transactions hold entries; the others wait for one of these to end.
 //! The replies of a turn have about [`READ_TURN_BYTES`]. What is left over waits for the next turn, which begins at once.
 //!
+//! Small reads that would have to wait use a second `ReplyQueue` with the same limits. A long count
+//! keeps its place for seconds, so the order within one queue would not help them.
+//!
 //! Invariants:
 //! - The states are pinned in the event in which the transaction is applied. No flush or compaction can begin in between, so nothing
 //!   that the reads need is gone.
@@ -26,12 +29,14 @@ use crate::requests::Requests;
 use crate::requests::admission::{Arrival, Ticket};
 use crate::requests::fair_queue::FairQueue;
 use crate::requests::freshness::Seen;
-use crate::requests::reads::{ReadWork, Reads, aged, fault_code, value_bytes};
+use crate::requests::reads::size::ReadSize;
+use crate::requests::reads::{ReadWork, aged, fault_code, value_bytes};
 use crate::types::error_reply;
 use crate::{Action, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_TXNS, NodeConfig};
 use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
 use beachdb_base::limits::{
     MAX_MULTI_GET_BYTES, MAX_SCAN_BYTES, MAX_SCAN_ENTRIES, MAX_TXN_READS, READ_TURN_BYTES,
+    SMALL_READ_BYTES,
 };
 use beachdb_base::trace::Stage;
 use beachdb_base::txn::{Entry, ExecutedRead, OpResult, ReadPart, Txn, TxnSummary};
@@ -55,14 +60,23 @@ const CACHED_KEYS: usize = 256;
 pub(crate) struct Txns {
     /// Applied in this event: their states are still to be pinned.
     applied: Vec<(Ticket, SessionOutcome, Option<KeptTxn>)>,
+    /// The general queue, and that of small reads.
+    queues: [ReplyQueue; 2],
+    /// Those that have a job.
+    parked: BTreeMap<JobId, TxnReply>,
+}
+
+/// The replies that share one set of limits.
+#[derive(Default)]
+struct ReplyQueue {
     /// Those whose job is done. They hold entries, so they continue first.
     resumed: VecDeque<TxnReply>,
     /// Those that have not begun to read.
     waiting: FairQueue<TxnReply>,
     /// Bytes of the entries in the replies of this turn.
     turn_bytes: usize,
-    /// Those that have a job.
-    parked: BTreeMap<JobId, TxnReply>,
+    /// How many of its replies have a job.
+    parked: usize,
 }
 
 /// A reply on its way.
@@ -79,6 +93,8 @@ struct TxnReply {
     stage: ReplyStage,
     /// How old the state is, if the client accepts an old one.
     stale: Option<Seen>,
+    /// Whether it uses the queue of small reads.
+    is_small: bool,
 }
 
 enum ReplyStage {
@@ -124,12 +140,24 @@ impl Txns {
         self.applied.push((ticket, outcome, txn));
     }
 
+    fn queue_of(&mut self, reply: &TxnReply) -> &mut ReplyQueue {
+        &mut self.queues[usize::from(reply.is_small)]
+    }
+
+    /// The next reply that may continue. Small reads come first.
+    fn next(&mut self, config: &NodeConfig) -> Option<TxnReply> {
+        let mut open = self.queues.iter_mut().rev().filter(|queue| queue.may_run(config));
+        open.find_map(|queue| queue.resumed.pop_front().or_else(|| queue.waiting.pop()))
+    }
+}
+
+impl ReplyQueue {
     fn has_waiting(&self) -> bool {
         !self.resumed.is_empty() || !self.waiting.is_empty()
     }
 
     fn may_run(&self, config: &NodeConfig) -> bool {
-        self.turn_bytes < READ_TURN_BYTES && self.parked.len() < config.request_memory.scans
+        self.turn_bytes < READ_TURN_BYTES && self.parked < config.request_memory.scans
     }
 }
 
@@ -179,7 +207,8 @@ impl TxnReply {
             pins.push(seq);
         }
         let stage = ReplyStage::Read(Reading::new(summary));
-        Ok(Self { ticket: ticket.clone(), txn, changed, after, before, pins, stage, stale: None })
+        let ticket = ticket.clone();
+        Ok(Self { ticket, txn, changed, after, before, pins, stage, stale: None, is_small: false })
     }
 
     /// Goes on by one slice.
@@ -384,10 +413,7 @@ impl Requests {
             return Err(refused(BatchError::TooManyTxnReads { found: reads }));
         }
         if !txn.has_changes() {
-            let ticket = self.admission.admit(now, arrival)?;
-            let add = if is_stale { Reads::add_stale } else { Reads::add };
-            add(&mut self.reads, ticket, ReadWork::Txn(Arc::new(txn)));
-            return Ok(());
+            return self.admit_read(replica, now, arrival, ReadWork::Txn(Arc::new(txn)), is_stale);
         }
         if is_stale {
             let message = "a transaction with changes cannot have the flag STALE";
@@ -418,8 +444,10 @@ impl Requests {
             self.check_feature(replica, "leases", FEATURE_LEASES)?;
             self.check_lease_owners(replica, arrival, &txn.leases())?;
         }
-        let mut ticket = self.admission.admit(now, arrival)?;
-        ticket.txn = Some(Arc::new(txn.without_values()));
+        let txn = txn.without_values();
+        let bytes = arrival.bytes + txn.memory_bytes();
+        let mut ticket = self.admission.admit_decoded(now, arrival, bytes, None)?;
+        ticket.txn = Some(Arc::new(txn));
         self.writes.add(ticket, entry);
         Ok(())
     }
@@ -440,11 +468,10 @@ impl Requests {
                 continue;
             }
             match TxnReply::begin(&mut replica.machine, &ticket, outcome, kept) {
-                Ok(reply) => self.txns.waiting.push(ticket.requester(), reply),
+                Ok(reply) => self.begin_reply(replica, now, reply, out),
                 Err(answer) => self.admission.end(now, &ticket, answer, out),
             }
         }
-        self.run_txns(replica, now, out);
     }
 
     /// Executes a transaction that changes nothing, in the present state.
@@ -460,13 +487,27 @@ impl Requests {
         let seq = replica.machine.snapshot();
         let stage = ReplyStage::Judge(TxnFacts::default());
         let (after, before, pins) = (seq, seq, vec![seq]);
-        let reply = TxnReply { ticket, txn, changed: false, after, before, pins, stage, stale };
-        if !self.txns.has_waiting() && self.txns.may_run(&replica.config) {
-            self.run_txn(replica, now, reply, Next::Continue, out);
-        } else {
-            self.txns.waiting.push(reply.ticket.requester(), reply);
-            self.run_txns(replica, now, out);
+        let (changed, is_small) = (false, false);
+        let reply = TxnReply { ticket, txn, changed, after, before, pins, stage, stale, is_small };
+        self.begin_reply(replica, now, reply, out);
+    }
+
+    /// Reads for a reply now, or lets it wait in the queue for its size.
+    fn begin_reply<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        now: Nanos,
+        mut reply: TxnReply,
+        out: &mut Vec<Action>,
+    ) {
+        let general = self.txns.queue_of(&reply);
+        if !general.has_waiting() && general.may_run(&replica.config) {
+            return self.run_txn(replica, now, reply, Next::Continue, out);
         }
+        let estimate = || ReadSize::of_txn(&replica.machine, &reply.txn);
+        reply.is_small = self.admission.classify(&mut reply.ticket, estimate) == ReadSize::Small;
+        self.txns.queue_of(&reply).waiting.push(reply.ticket.requester(), reply);
+        self.run_txns(replica, now, out);
     }
 
     /// Continues with the transactions for which the last turn had no bytes left.
@@ -476,7 +517,7 @@ impl Requests {
         now: Nanos,
         out: &mut Vec<Action>,
     ) {
-        self.txns.turn_bytes = 0;
+        self.txns.queues.iter_mut().for_each(|queue| queue.turn_bytes = 0);
         self.run_txns(replica, now, out);
     }
 
@@ -486,13 +527,12 @@ impl Requests {
         now: Nanos,
         out: &mut Vec<Action>,
     ) {
-        while self.txns.may_run(&replica.config)
-            && let Some(reply) = self.txns.resumed.pop_front().or_else(|| self.txns.waiting.pop())
-        {
+        while let Some(reply) = self.txns.next(&replica.config) {
             self.run_txn(replica, now, reply, Next::Continue, out);
         }
+        let places = replica.config.request_memory.scans;
         self.reads.txns_wait =
-            self.txns.has_waiting() && self.txns.parked.len() < replica.config.request_memory.scans;
+            self.txns.queues.iter().any(|queue| queue.has_waiting() && queue.parked < places);
     }
 
     fn run_txn<L: LogStore, S: StateMachine>(
@@ -522,14 +562,19 @@ impl Requests {
                     let first = out.len();
                     self.admission.reply(now, &reply.ticket, aged(now, stale, response), out);
                     let bytes = out[first..].iter().map(value_bytes).sum();
-                    self.txns.turn_bytes += bytes;
-                    self.txns.waiting.charge(reply.ticket.requester(), bytes);
+                    let queue = self.txns.queue_of(&reply);
+                    queue.turn_bytes += bytes;
+                    queue.waiting.charge(reply.ticket.requester(), bytes);
                 }
                 return self.admission.finish(&reply.ticket);
             }
         };
         let job = Box::new(move || Box::new(read()) as JobOutput);
         let job = replica.jobs.submit(JobOwner::TxnReplies, Lane::Read, job);
+        let queue = self.txns.queue_of(&reply);
+        queue.parked += 1;
+        // A count reads many slices, and its reply is short.
+        queue.waiting.charge(reply.ticket.requester(), SMALL_READ_BYTES);
         self.txns.parked.insert(job, reply);
     }
 
@@ -542,6 +587,7 @@ impl Requests {
         out: &mut Vec<Action>,
     ) {
         let mut reply = self.txns.parked.remove(&done.id).expect("every job belongs to a reply");
+        self.txns.queue_of(&reply).parked -= 1;
         reply.ticket.path.until(Stage::ReadJob, now);
         let found = done.output.downcast::<Result<Found, ReadFault>>();
         let next = match *found.expect("the output of a reply's job") {
@@ -561,7 +607,7 @@ impl Requests {
             }
         };
         if matches!(next, Next::Continue) {
-            self.txns.resumed.push_front(reply);
+            self.txns.queue_of(&reply).resumed.push_front(reply);
         } else {
             self.run_txn(replica, now, reply, next, out);
         }
@@ -572,9 +618,9 @@ impl Requests {
     /// done.
     pub(crate) fn expire_txns(&mut self, now: Nanos, out: &mut Vec<Action>) -> Nanos {
         let mut earliest = Nanos::MAX;
-        for reply in
-            self.txns.parked.values().chain(&self.txns.resumed).chain(self.txns.waiting.iter())
-        {
+        let queued = self.txns.queues.iter();
+        let queued = queued.flat_map(|queue| queue.resumed.iter().chain(queue.waiting.iter()));
+        for reply in self.txns.parked.values().chain(queued) {
             let ticket = &reply.ticket;
             if ticket.deadline > now {
                 earliest = earliest.min(ticket.deadline);

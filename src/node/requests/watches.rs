@@ -37,6 +37,7 @@ use crate::replica::state_machine::{Lookup, ReadFault, StateMachine};
 use crate::replica::{Phase, Replica};
 use crate::requests::Requests;
 use crate::requests::admission::{Arrival, Ticket};
+use crate::requests::fair_queue::FairQueue;
 use crate::requests::reads::fault_code;
 use crate::types::error_reply;
 use beachdb_base::batch::WriteBatch;
@@ -52,7 +53,7 @@ use found::Found;
 use pacing::Pacing;
 use ranges::KeyRange;
 use searches::Searches;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use waiting::Waiting;
 
 mod found;
@@ -99,10 +100,16 @@ impl Watch {
     }
 }
 
+impl Extend<Watch> for FairQueue<Watch> {
+    fn extend<I: IntoIterator<Item = Watch>>(&mut self, watches: I) {
+        watches.into_iter().for_each(|watch| self.push(watch.ticket.requester(), watch));
+    }
+}
+
 /// Watches that were admitted and not answered.
 #[derive(Debug, Default)]
 pub(crate) struct Watches {
-    ready: VecDeque<Watch>,
+    ready: FairQueue<Watch>,
     /// They need changes that only the tables have.
     searches: Searches,
     found: Found,
@@ -139,7 +146,7 @@ impl Watches {
     /// Ends the time for which a watch waits.
     pub fn end_wait(&mut self, now: Nanos, origin: crate::Origin) {
         match self.waiting.take_now(now, origin).or_else(|| self.pacing.take(now, origin)) {
-            Some(watch) => self.ready.push_back(Watch { until: watch.received_at, ..watch }),
+            Some(watch) => self.ready.extend([Watch { until: watch.received_at, ..watch }]),
             None => drop(self.impatient.insert(origin)),
         }
     }
@@ -230,7 +237,7 @@ impl Requests {
             received_at,
             until,
         };
-        self.watches.ready.push_back(watch);
+        self.watches.ready.extend([watch]);
         Ok(())
     }
 
@@ -263,12 +270,14 @@ impl Requests {
             self.tend_early(replica, now, out);
         }
         self.judge_waiting(replica, now, out);
-        let (mut steps, mut bytes, mut counted) = (SCAN_TURN_STEPS, 0, out.len());
-        while steps > 0 && bytes < READ_TURN_BYTES {
-            let Some(watch) = self.watches.ready.pop_front() else { break };
+        let (mut steps, mut turn_bytes) = (SCAN_TURN_STEPS, 0);
+        while steps > 0 && turn_bytes < READ_TURN_BYTES {
+            let Some(watch) = self.watches.ready.pop() else { break };
+            let (requester, first) = (watch.ticket.requester(), out.len());
             self.look_for_changes(replica, now, watch, &mut steps, out);
-            bytes += out[counted..].iter().map(change_bytes).sum::<usize>();
-            counted = out.len();
+            let bytes = out[first..].iter().map(change_bytes).sum();
+            self.watches.ready.charge(requester, bytes);
+            turn_bytes += bytes;
         }
         if self.watches.ready.is_empty() {
             let Watches { impatient, searches, early, .. } = &mut self.watches;
@@ -388,7 +397,7 @@ impl Requests {
             return self.end_watch(replica, now, &watch, found, out);
         }
         watch.next = watch.next.max(found.through.next());
-        self.watches.ready.push_back(watch);
+        self.watches.ready.extend([watch]);
     }
 
     fn end_watch<L: LogStore, S: StateMachine>(

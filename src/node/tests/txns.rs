@@ -415,3 +415,22 @@ fn a_planted_branch_at_propose_is_caught() {
     select(None);
     assert!(seen.is_err(), "BranchAtPropose is not caught");
 }
+
+/// Guarantee: M13
+#[test]
+fn queue_counts_the_memory_of_decoded_requests() {
+    let keys = beachdb_proto::KeyList::of([&b"k"[..]; 1_000]).unwrap();
+    let compares = vec![version_is("k", 0); 128];
+    let read = encoded(&Txn { compares: compares.clone(), ..Txn::default() });
+    let write = encoded(&Txn { compares, then_ops: vec![put("k", "v")], ..Txn::default() });
+    let multi_get = Request::MultiGet(keys.as_request(SequenceNumber::ZERO));
+    let compare_bytes = 128 * size_of::<Compare>();
+    for (request, least) in
+        [(multi_get, 1_000 * 16), (request(&read), compare_bytes), (request(&write), compare_bytes)]
+    {
+        let mut world = World::ready();
+        world.send(request, 10_000);
+        let bytes = world.driver.node.status(beachdb_base::Nanos::ZERO).queue.bytes;
+        assert!(bytes > least as u64, "{}: {bytes}", request.opcode().name());
+    }
+}

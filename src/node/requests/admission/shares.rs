@@ -1,17 +1,17 @@
 //! [`Shares`]: how much of the queue each user holds, so that the requests of one user cannot keep the others out.
 
+use super::QUEUES;
 use crate::requests::fair_queue::UserId;
+use beachdb_base::limits::RESERVED_FRACTION;
 use std::collections::BTreeMap;
 
 /// A user is heavy with more than this fraction of a limit of the queue.
 const HEAVY_FRACTION: usize = 16;
-/// Heavy users must leave this fraction of each limit to the others.
-const RESERVED_FRACTION: usize = 8;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Held {
     /// By the kind of request.
-    queued: [usize; 3],
+    queued: [usize; QUEUES],
     bytes: usize,
 }
 
@@ -37,7 +37,7 @@ impl Shares {
     pub const fn new(requests: usize, bytes: usize) -> Self {
         Self {
             by_user: BTreeMap::new(),
-            anonymous: Held { queued: [0; 3], bytes: 0 },
+            anonymous: Held { queued: [0; QUEUES], bytes: 0 },
             heavy_above_requests: requests / HEAVY_FRACTION,
             heavy_above_bytes: bytes / HEAVY_FRACTION,
         }

@@ -59,6 +59,12 @@ impl Unanswered {
         find(queue, origin.request_id).is_ok_and(|at| queue[at].1 == number)
     }
 
+    /// Whether a connection, with one more request, has at most half of an equal share of `total`.
+    pub fn is_light(&self, conn: u64, total: usize) -> bool {
+        let own = self.connections.get(&conn).map_or(0, Queue::len);
+        2 * (own + 1) * self.connections.len() <= total
+    }
+
     pub fn is_empty(&self) -> bool {
         self.connections.is_empty()
     }

@@ -11,17 +11,17 @@ use crate::replica::state_machine::{ReadFault, StateMachine};
 use crate::replica::txn_facts::{Answers, Step, TxnFacts};
 use crate::requests::Requests;
 use crate::requests::admission::Ticket;
+use crate::requests::fair_queue::FairQueue;
 use crate::requests::reads::fault_code;
 use beachdb_base::{LeaseId, Nanos};
 use beachdb_env::{Completion, JobOutput, Lane};
 use beachdb_proto::{Effect, LeaseReply, Response};
 use beachdb_raft::LogStore;
-use std::collections::VecDeque;
 
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Listings {
-    waiting: VecDeque<(Ticket, LeaseQuery)>,
+    waiting: FairQueue<(Ticket, LeaseQuery)>,
     /// It waits for its job.
     running: Option<Listing>,
 }
@@ -45,7 +45,7 @@ impl Requests {
         query: LeaseQuery,
         out: &mut Vec<Action>,
     ) {
-        self.listings.waiting.push_back((ticket, query));
+        self.listings.waiting.push(ticket.requester(), (ticket, query));
         self.begin_listing(replica, now, out);
     }
 
@@ -57,7 +57,7 @@ impl Requests {
         out: &mut Vec<Action>,
     ) {
         while self.listings.running.is_none()
-            && let Some((ticket, query)) = self.listings.waiting.pop_front()
+            && let Some((ticket, query)) = self.listings.waiting.pop()
         {
             if !self.admission.is_open(&ticket) {
                 self.admission.forget(&ticket);

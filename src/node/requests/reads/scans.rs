@@ -17,6 +17,7 @@ use beachdb_base::limits::{READ_TURN_BYTES, SCAN_SLICE_STEPS, SCAN_TURN_STEPS};
 use beachdb_base::region::{self, Region, RegionMap};
 use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, SequenceNumber};
+use beachdb_engine::ReadExtent;
 use beachdb_proto::{Response, ScanEntry, ScanReply, ScanRequest};
 use beachdb_raft::LogStore;
 
@@ -59,6 +60,10 @@ impl ScanPlan {
     /// The sequence number that the client named, or 0.
     pub const fn snapshot(&self) -> SequenceNumber {
         self.snapshot
+    }
+
+    pub(super) fn extent(&self) -> ReadExtent<'_> {
+        ReadExtent::Range { start: &self.start, end: self.end.as_deref(), limit: self.limit }
     }
 
     /// Whether the first keys of the scan are in `range`. Every region can answer a scan without keys.

@@ -126,7 +126,7 @@ impl Requests {
             }
         }
         for watch in watches.into_iter().rev() {
-            self.watches.ready.push_front(watch);
+            self.watches.ready.put_back(watch.ticket.requester(), watch);
         }
     }
 }

@@ -1,0 +1,107 @@
+//! [`ReadSize`]: how much work a read is. Small reads pass large ones, even those of their own user.
+//!
+//! An estimate costs about as much as a small read. It is therefore made only for reads that wait.
+
+use super::ReadWork;
+use crate::replica::state_machine::StateMachine;
+use beachdb_base::SequenceNumber;
+use beachdb_base::limits::SMALL_READ_BYTES;
+use beachdb_base::txn::{Txn, TxnOp};
+use beachdb_engine::ReadExtent;
+
+/// A read is large from this estimate on.
+const LARGE_BYTES: usize = 512 << 10;
+
+/// See the module.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(crate) enum ReadSize {
+    #[default]
+    Small,
+    Medium,
+    Large,
+}
+
+impl ReadSize {
+    pub const fn of_bytes(bytes: usize) -> Self {
+        match bytes {
+            ..SMALL_READ_BYTES => Self::Small,
+            SMALL_READ_BYTES..LARGE_BYTES => Self::Medium,
+            _ => Self::Large,
+        }
+    }
+
+    pub fn of_key(machine: &impl StateMachine, key: &[u8], snapshot: SequenceNumber) -> Self {
+        Estimate::new(machine).add(ReadExtent::Key(key), snapshot).size()
+    }
+
+    pub fn of_txn(machine: &impl StateMachine, txn: &Txn) -> Self {
+        Estimate::new(machine).add_txn(txn).size()
+    }
+
+    pub fn of_work(machine: &impl StateMachine, work: &ReadWork) -> Self {
+        match work {
+            ReadWork::Get { key, snapshot } => Self::of_key(machine, key, *snapshot),
+            ReadWork::MultiGet { keys, snapshot } => {
+                let keys = keys.iter().map(|key| ReadExtent::Key(key));
+                keys.fold(Estimate::new(machine), |sum, key| sum.add(key, *snapshot)).size()
+            }
+            ReadWork::Scan(plan) => {
+                Estimate::new(machine).add(plan.extent(), plan.snapshot()).size()
+            }
+            ReadWork::Txn(txn) => Self::of_txn(machine, txn),
+            // Long listings have a queue of their own.
+            ReadWork::Leases(_) => Self::Small,
+        }
+    }
+}
+
+/// The sum over the parts of one read.
+struct Estimate<'a, S> {
+    machine: &'a S,
+    bytes: usize,
+}
+
+impl<'a, S: StateMachine> Estimate<'a, S> {
+    const fn new(machine: &'a S) -> Self {
+        Self { machine, bytes: 0 }
+    }
+
+    const fn size(&self) -> ReadSize {
+        ReadSize::of_bytes(self.bytes)
+    }
+
+    fn add(self, extent: ReadExtent<'_>, snapshot: SequenceNumber) -> Self {
+        let last = self.machine.last_seq();
+        let at = if snapshot == SequenceNumber::ZERO { last } else { snapshot.min(last) };
+        let more = match self.size() {
+            ReadSize::Small => self.machine.estimate_read(extent, at),
+            // This bounds the lookups of a read with many parts.
+            ReadSize::Medium | ReadSize::Large => ReadExtent::ENTRY_BYTES,
+        };
+        Self { bytes: self.bytes.saturating_add(more), ..self }
+    }
+
+    /// Adds the compares and the reads of all branches.
+    fn add_txn(mut self, txn: &Txn) -> Self {
+        for compare in &txn.compares {
+            let keys = extent(&compare.start, compare.end.as_deref(), usize::MAX);
+            self = self.add(keys, SequenceNumber::ZERO);
+        }
+        txn.then_ops.iter().chain(&txn.else_ops).fold(self, |sum, op| match op {
+            TxnOp::Read { start, end, limit, count, snapshot, .. } => {
+                let limit = if *count || *limit == 0 { usize::MAX } else { *limit as usize };
+                sum.add(extent(start, end.as_deref(), limit), *snapshot)
+            }
+            TxnOp::Txn(txn) => sum.add_txn(txn),
+            _ => sum,
+        })
+    }
+}
+
+/// The keys of a compare or a read in a transaction.
+fn extent<'a>(start: &'a [u8], end: Option<&'a [u8]>, limit: usize) -> ReadExtent<'a> {
+    match end {
+        None => ReadExtent::Key(start),
+        Some(end) => ReadExtent::Range { start, end: (!end.is_empty()).then_some(end), limit },
+    }
+}
