@@ -1,23 +1,25 @@
 #!/usr/bin/env bash
-# compare.sh: benchmarks beachd against Redis, etcd, and an ideal server that shows the limits of this machine.
+# compare.sh: benchmarks beachd against Valkey, etcd, and an ideal server that shows the limits of this machine.
 #
-#   bash scripts/compare.sh workloads   workloads a, b, c, and YCSB A to F, on Redis and on one and three nodes of beachd and etcd
-#   bash scripts/compare.sh puts        puts and gets on one node: beachd, the ideal server, and Redis, with up to 1,024 requests in flight
+#   bash scripts/compare.sh workloads   workloads a, b, c, and YCSB A to F, on Valkey and on one and three nodes of beachd and etcd
+#   bash scripts/compare.sh puts        puts and gets on one node: beachd, the ideal server, and Valkey, with up to 1,024 requests in flight
 #   bash scripts/compare.sh cluster     puts and gets on three nodes: beachd, the ideal server, and etcd
 #   bash scripts/compare.sh etcd        puts and gets on one and three nodes of beachd and etcd, both through etcd's API with the same client
-#   ROUNDS=1 SECONDS_EACH=1 SIDES="beachd-1 redis-1" CASES="a-64x1 ycsb-b-16x1" bash scripts/compare.sh workloads
+#   ROUNDS=1 SECONDS_EACH=1 SIDES="beachd-1 valkey-1" CASES="a-64x1 ycsb-b-16x1" bash scripts/compare.sh workloads
 #
 # SIDES are the servers to compare, with their number of nodes:
-#   beachd-1 beachd-3   release build, default settings
-#   etcd-1 etcd-3       Debian's etcd-server, default settings
-#   redis-1             Debian's redis-server with `appendfsync always`: like the others, it replies to a write after a sync
+#   beachd-1 beachd-3   release build, default settings, BeachDB's own protocol
+#   grpc-1 grpc-3       the same server through etcd's API, with the client that drives etcd
+#   etcd-1 etcd-3       the etcd in PATH, default settings
+#   valkey-1 redis-1    the valkey-server or redis-server in PATH, with `appendfsync always`: like the others, it replies to a write after a sync
 #   inline-N helper-N   `beach-bench ideal`: only syncs each put to a log and replies; the event loop syncs (inline), or a thread (helper)
 # CASES are the measurements, as WORKLOAD-CLIENTSxPIPELINE. Each uses KEYS keys, which are written first.
 #
 # Each round starts one side after the other, with new data on the same file system and free ports on loopback. The order changes with each round.
 # beach-loadgen drives all servers with the same operations (for etcd, its build in loadgen/peers). Clients connect to the leader. Only clients of
-# beachd that just read stay distributed over all nodes. Unsupported cases are skipped: the ideal server only has puts, and Redis has no ordered scans
-# (YCSB E). Servers that are not installed are skipped, too (apt-get install redis-server etcd-server).
+# beachd that just read stay distributed over all nodes. Unsupported cases are skipped: the ideal server only has puts, and Valkey has no ordered scans
+# (YCSB E). Servers that are not installed are skipped, too. `PATH=$(bash scripts/peers.sh):$PATH` provides the newest etcd and Valkey.
+# The tables name the version of each server, and the protocol that drove beachd.
 #
 # Reports are in $OUT (target/compare/MODE) as ROUND.SIDE.CASE.json. table.md and the plots (*.svg) include all reports there, so that you can add
 # rounds later (FIRST_ROUND=2). The table has medians over the rounds, and medians of the ratios *within* a round. A * marks results that the load
@@ -30,16 +32,17 @@ usage() { sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/${0##*/}" >&2; 
 mode=${1:-}
 case $mode in
   workloads)
-    SIDES=${SIDES:-"redis-1 beachd-1 etcd-1 beachd-3 etcd-3"} KEYS=${KEYS:-100000} sizes=()
+    SIDES=${SIDES:-"valkey-1 beachd-1 grpc-1 etcd-1 beachd-3 grpc-3 etcd-3"} KEYS=${KEYS:-100000} sizes=()
     CASES=${CASES:-"a-64x1 b-64x1 c-64x1 ycsb-a-64x1 ycsb-b-64x1 ycsb-c-64x1 ycsb-d-64x1 ycsb-e-64x1 ycsb-f-64x1"} ;;
   puts)
-    SIDES=${SIDES:-"inline-1 helper-1 beachd-1 redis-1"} KEYS=${KEYS:-1000000} sizes=(--value-size 100)
+    SIDES=${SIDES:-"inline-1 helper-1 beachd-1 valkey-1"} KEYS=${KEYS:-1000000} sizes=(--value-size 100)
     CASES=${CASES:-"put-1x1 put-64x1 put-256x1 put-64x16 get-64x1"} ;;
   cluster)
     SIDES=${SIDES:-"inline-3 helper-3 beachd-3 etcd-3"} KEYS=${KEYS:-100000} sizes=(--value-size 100)
     CASES=${CASES:-"put-64x1 put-256x1 get-64x1 put-1x1"} ;;
   etcd)
-    SIDES=${SIDES:-"beachd-1 etcd-1 beachd-3 etcd-3"} KEYS=${KEYS:-100000} sizes=(--value-size 100)
+    SIDES=${SIDES:-"grpc-1 etcd-1 grpc-3 etcd-3"} KEYS=${KEYS:-100000} sizes=(--value-size 100)
+    SIDES=${SIDES//beachd/grpc}
     CASES=${CASES:-"put-64x1 get-64x1"} ;;
   *) usage ;;
 esac
@@ -48,15 +51,23 @@ FIRST_ROUND=${FIRST_ROUND:-1}
 SECONDS_EACH=${SECONDS_EACH:-3}
 OUT=${OUT:-target/compare/$mode}
 
-without() { echo "compare.sh: skipping $1, which is not installed (apt-get install $2)"; SIDES=$(printf '%s\n' $SIDES | grep -v "^$3-" | tr '\n' ' ' || true); }
-case $SIDES in *redis*) command -v redis-server >/dev/null || without Redis redis-server redis ;; esac
-case $SIDES in *etcd*) command -v etcd >/dev/null || without etcd etcd-server etcd ;; esac
+without() { echo "compare.sh: skipping $1, which is not installed ($2)"; SIDES=$(printf '%s\n' $SIDES | grep -v "^$3-" | tr '\n' ' ' || true); }
+case $SIDES in *redis*) command -v redis-server >/dev/null || without Redis "apt-get install redis-server" redis ;; esac
+case $SIDES in *valkey*) command -v valkey-server >/dev/null || without Valkey "see scripts/peers.sh" valkey ;; esac
+case $SIDES in *etcd*) command -v etcd >/dev/null || without etcd "see scripts/peers.sh" etcd ;; esac
 if [ "${BUILD:-yes}" != no ]; then
   cargo build --release --bins
-  case $SIDES in *etcd*) cargo build --release --manifest-path loadgen/peers/Cargo.toml --target-dir target ;; esac
+  case $SIDES in *etcd*|*grpc*) cargo build --release --manifest-path loadgen/peers/Cargo.toml --target-dir target ;; esac
 fi
 bin=target/release
 mkdir -p "$OUT"
+for side in $SIDES; do
+  case ${side%-*} in
+    etcd) etcd --version | sed -n 's/^etcd Version: //p' ;;
+    valkey|redis) "${side%-*}-server" --version | sed 's/.* v=\([^ ]*\).*/\1/' ;;
+    *) continue ;;
+  esac > "$OUT/${side%-*}.version"
+done
 work=$(mktemp -d "$(realpath "$OUT")/work.XXXXXX")
 pids=()
 stop_servers() {
@@ -82,7 +93,7 @@ http_get() ( # PORT PATH: prints the whole response
 )
 is_ready() { # SERVER PORT
   case $1 in
-    beachd) http_get "$2" /readyz | head -1 | grep -q ' 200 ' ;;
+    beachd|grpc) http_get "$2" /readyz | head -1 | grep -q ' 200 ' ;;
     etcd) http_get "$2" /health | grep -q '"health":"true"' ;;
     *) (exec 3<>"/dev/tcp/127.0.0.1/$2") ;;
   esac
@@ -101,10 +112,10 @@ start_servers() { # SIDE DIR: sets pids and endpoints
     inline|helper)
       $bin/beach-bench ideal --sync "$server" --followers $((nodes - 1)) --dir "$dir" --listen "127.0.0.1:${ports[0]}" > "$dir/log" 2>&1 & pids+=($!)
       endpoints=127.0.0.1:${ports[0]} asked=("${ports[0]}") ;;
-    redis)
-      redis-server --port "${ports[0]}" --bind 127.0.0.1 --dir "$dir" --appendonly yes --appendfsync always --save '' --maxclients 10000 > "$dir/log" 2>&1 & pids+=($!)
+    valkey|redis)
+      "$server-server" --port "${ports[0]}" --bind 127.0.0.1 --dir "$dir" --appendonly yes --appendfsync always --save '' --maxclients 10000 > "$dir/log" 2>&1 & pids+=($!)
       asked=("${ports[0]}") ;;
-    beachd)
+    beachd|grpc)
       for ((i = 0; i < nodes; i++)); do
         local together=(); [ "$nodes" = 1 ] || together=(--initial-cluster "$cluster")
         $bin/beachd --data-dir "$dir/$i" --node-id $((i + 1)) --cluster-id compare "${together[@]}" --listen "127.0.0.1:${ports[3 * i]}" \
@@ -118,7 +129,7 @@ start_servers() { # SIDE DIR: sets pids and endpoints
           --advertise-client-urls "$client" --listen-peer-urls "$peer" --initial-advertise-peer-urls "$peer" > "$dir/$i.log" 2>&1 & pids+=($!)
         asked+=("${ports[3 * i]}")
       done ;;
-    *) echo "compare.sh: unknown side $1; use beachd, etcd, redis, inline, or helper with a number of nodes, such as beachd-3"; exit 2 ;;
+    *) echo "compare.sh: unknown side $1; use beachd, grpc, etcd, valkey, redis, inline, or helper with a number of nodes, such as beachd-3"; exit 2 ;;
   esac
   local port pid tries
   for port in "${asked[@]}"; do
@@ -132,8 +143,7 @@ start_servers() { # SIDE DIR: sets pids and endpoints
 }
 load() { # SERVER JSON WORKLOAD CLIENTSxPIPELINE ARGUMENTS…
   local server=$1 json=$2 workload=$3 clients=${4%x*} pipeline=${4#*x} target=beachd tries; shift 4
-  case $server in redis|etcd) target=$server ;; esac
-  [ "$mode" != etcd ] || target=etcd
+  case $server in valkey|redis) target=redis ;; etcd|grpc) target=etcd ;; esac
   for tries in 1 2 3; do
     $bin/beach-loadgen --target "$target" --endpoints "$endpoints" --workload "$workload" --clients "$clients" --pipeline "$pipeline" --keys "$KEYS" \
       "${sizes[@]}" --quiet --json "$json" "$@" > "$work/text" 2>&1 && return
@@ -157,7 +167,7 @@ top_up_memtable() { # CLIENTSxPIPELINE
   done
 }
 can() { # SERVER WORKLOAD
-  case $1-$2 in inline-put|helper-put) ;; inline-*|helper-*|redis-scan|redis-ycsb-e) return 1 ;; esac
+  case $1-$2 in inline-put|helper-put) ;; inline-*|helper-*|redis-scan|redis-ycsb-e|valkey-scan|valkey-ycsb-e) return 1 ;; esac
 }
 measure_side() { # ROUND SIDE
   local round=$1 side=$2 server=${2%-*} dir=$work/$1-$2 probe=(--probe "$work") case workload shape json written=

@@ -7,9 +7,9 @@ Figures are medians over the rounds, ratios medians of the ratios within a round
 """
 import collections, json, os, statistics, sys
 
-NAMES = {"beachd": "beachd", "etcd": "etcd", "redis": "Redis", "ideal": "the ideal"}
-COLORS = {"beachd": "#3b7ddd", "etcd": "#e0702f", "redis": "#d0506a", "ideal": "#8a8f98"}
-ORDER = ["ideal", "beachd", "redis", "etcd"]
+NAMES = {"beachd": "beachd, native", "grpc": "beachd, gRPC", "etcd": "etcd", "valkey": "Valkey", "redis": "Redis", "ideal": "the ideal"}
+COLORS = {"beachd": "#3b7ddd", "grpc": "#2fa39a", "etcd": "#e0702f", "valkey": "#d0506a", "redis": "#a0405a", "ideal": "#8a8f98"}
+ORDER = ["ideal", "beachd", "grpc", "valkey", "redis", "etcd"]
 
 
 def read(directory):
@@ -32,7 +32,9 @@ def read(directory):
 
 def name(side):
     server, _, nodes = side.partition("-")
-    return NAMES[server] + ("" if nodes == "1" else f", {nodes} nodes")
+    path = os.path.join(directory, server + ".version")
+    version = " " + open(path).read().strip() if os.path.exists(path) else ""
+    return NAMES[server] + version + ("" if nodes == "1" else f", {nodes} nodes")
 
 
 def label(runs, case):
@@ -74,7 +76,8 @@ def table(head, rows):
 
 def tables(runs, sides):
     """Throughput with ratios, as a share of what the machine can do, latency, and what it cost the processors."""
-    pairs = [(a, b) for a in sides for b in sides if a.startswith("beachd") and not b.startswith("beachd")
+    rivals = {"beachd": ("ideal", "valkey", "redis", "etcd"), "grpc": ("etcd",)}
+    pairs = [(a, b) for a in sides for b in sides if b.partition("-")[0] in rivals.get(a.partition("-")[0], ())
              and a.partition("-")[2] == b.partition("-")[2]]
     head = ["workload", "clients × in flight"]
 
@@ -114,10 +117,13 @@ def bars(runs, sides, title, figure, text):
     left, width, bar, gap = 185, 895, 11, 10
     values = {(case, side): median(runs[case][side], figure) for case in runs for side in sides if side in runs[case]}
     most = max(values.values())
-    out, y, x = [], 62, left
-    for i, side in enumerate(sides):
-        out.append(f'<rect x="{x}" y="32" width="11" height="11" rx="2" fill="{color(side)}" fill-opacity="{opacity(side)}"/><text x="{x + 16}" y="42">{name(side)}</text>')
+    out, y, x = [], 32, left
+    for side in sides:
+        if x + 16 + 7 * len(name(side)) > width:
+            x, y = left, y + 18
+        out.append(f'<rect x="{x}" y="{y}" width="11" height="11" rx="2" fill="{color(side)}" fill-opacity="{opacity(side)}"/><text x="{x + 16}" y="{y + 10}">{name(side)}</text>')
         x += 40 + 7 * len(name(side))
+    y += 30
     for case in runs:
         there = [side for side in sides if (case, side) in values]
         out.append(f'<text x="{left - 10}" y="{y + bar * len(there) / 2 + 4}" text-anchor="end">{" ".join(label(runs, case))}</text>')

@@ -11,20 +11,11 @@ case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scr
 mkdir -p "${OUT:=target/etcd-versions}"
 OUT=$(realpath "$OUT")
 
-unpack() ( # RELEASE
-  mkdir -p "$OUT/$1/lists/partial" && cd "$OUT/$1" || exit
-  # shellcheck disable=SC2016 # apt-get expands it
-  mirror=$(apt-get indextargets --no-release-info --format '$(REPO_URI)' | grep -v security | sed -n 1p) || exit
-  echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $1 main" > sources.list
-  options=(-qq -o "Dir::Etc::SourceList=$PWD/sources.list" -o Dir::Etc::SourceParts=/dev/null -o "Dir::State::Lists=$PWD/lists"
-    -o Dir::State::status=/dev/null -o "Dir::Cache=$PWD")
-  apt-get "${options[@]}" update && apt-get "${options[@]}" download etcd-client && dpkg -x etcd-client_*.deb .
-)
-
 programs=
 for release in bookworm trixie; do
   program=$OUT/$release/usr/bin/etcdctl
-  [ -x "$program" ] || unpack $release || { echo "etcd-versions.sh: etcd-client of Debian $release could not be downloaded" >&2; exit 3; }
+  [ -x "$program" ] || bash scripts/debian-unpack.sh $release etcd-client "$OUT/$release" ||
+    { echo "etcd-versions.sh: etcd-client of Debian $release could not be downloaded" >&2; exit 3; }
   programs+=${programs:+:}$program
 done
 ETCDCTL=$programs exec python3 scripts/etcd-compare.py

@@ -17,4 +17,5 @@ done
 [ -d /usr/share/gocode/src/go.etcd.io/etcd ] || missing golang-etcd-server-dev
 mkdir -p "${OUT:=target/watchers}"
 GOPATH=/usr/share/gocode GO111MODULE=off go build -o "$OUT/watchers" loadgen/watchers/main.go
+etcd --version | sed -n 1p
 "$OUT/watchers" -beachd "$BEACHD" -dir "$OUT" -rounds "${ROUNDS:-5}"

@@ -1,0 +1,16 @@
+#!/usr/bin/env bash
+# debian-unpack.sh: downloads one package of any Debian release from this system's mirror, and unpacks it. It installs nothing.
+#
+#   bash scripts/debian-unpack.sh RELEASE PACKAGE DIRECTORY
+set -euo pipefail
+if [ $# != 3 ]; then sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "$0" >&2; exit 2; fi
+mkdir -p "$3/lists/partial"
+cd "$3"
+# shellcheck disable=SC2016 # apt-get expands it
+mirror=$(apt-get indextargets --no-release-info --format '$(REPO_URI)' | grep -v security | sed -n 1p)
+echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $1 main" > sources.list
+options=(-qq -o "Dir::Etc::SourceList=$PWD/sources.list" -o Dir::Etc::SourceParts=/dev/null -o "Dir::State::Lists=$PWD/lists"
+  -o Dir::State::status=/dev/null -o "Dir::Cache=$PWD")
+apt-get "${options[@]}" update
+apt-get "${options[@]}" download "$2"
+dpkg -x "$2"_*.deb .
