@@ -48,8 +48,9 @@ pub(crate) async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmRes
         (DEACTIVATE, _) => None,
         _ => return Err(Status::own(Code::InvalidArgument, "unknown action for an alarm")),
     };
-    if let Some(on) = on {
-        call.change_access(AccessChange::Alarm { member: member_id, on }).await?;
+    match on {
+        Some(on) => drop(call.change_access(AccessChange::Alarm { member: member_id, on }).await?),
+        None => call.require_admin()?,
     }
     let alarms = on.map(|_| AlarmMember { member_id, alarm }).into_iter().collect();
     Ok(AlarmResponse { header: call.last_header(), alarms })

@@ -3,19 +3,22 @@
 //! A task that waits leaves its id where the awaited thing arrives, and [`Calls`](crate::Calls) polls it then. A task may be polled without
 //! a reason, so every wait checks its condition.
 
-use crate::codec::{Input, error_json};
+use crate::codec::{Input, MessageLimits, error_json};
 use crate::login::Login;
 use crate::messages::{HeaderResponse, Message, ResponseHeader};
 use crate::range::CountCache;
+use crate::route::Method;
 use crate::token::{Credentials, Seal};
 use crate::{Code, Codec, NodeView, Opening, Output, Status};
 use beachdb_base::access::{AccessChange, Secret};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::change::Change;
-use beachdb_base::limits::{DEFAULT_DEADLINE_MS, MAX_BATCH_BYTES, MAX_BATCH_OPS};
+use beachdb_base::limits::{DEFAULT_DEADLINE_MS, MAX_BATCH_BYTES, MAX_BATCH_OPS, MAX_TXN_LISTS};
 use beachdb_base::txn::{Txn, TxnResult};
 use beachdb_base::{Nanos, SequenceNumber};
-use beachdb_proto::{AdminRequest, AuthRequest, LeaseIds, LeaseRequest, Request, Response};
+use beachdb_proto::{
+    AdminRequest, AuthRequest, ErrorReply, LeaseIds, LeaseRequest, Request, Response,
+};
 use slotmap::{Key, SlotMap};
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -24,8 +27,8 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::Poll;
 
-/// The longest request of a stream. It has two keys at most.
-const MAX_STREAM_MESSAGE_BYTES: usize = 64 << 10;
+/// The longest request without values. It has two keys at most.
+const MAX_SHORT_MESSAGE_BYTES: usize = 64 << 10;
 /// The only request of a call may arrive after the deadline by one second for each of this many bytes, because a network may be slow.
 const BYTES_PER_S: usize = 64 << 10;
 /// What a request counts besides its keys and values.
@@ -93,6 +96,10 @@ impl Ask {
             Self::Access(change) => Request::Admin(AdminRequest::Access(Secret(change))),
             Self::Other(request) => *request,
         }
+    }
+
+    pub fn is_document(&self) -> bool {
+        matches!(self, Self::Other(request) if request.opcode().is_document())
     }
 
     pub fn bytes(&self) -> usize {
@@ -169,6 +176,8 @@ pub(crate) struct Shared {
     pub outputs: VecDeque<(CallId, Output)>,
     pub held_bytes: usize,
     pub reply_bytes: usize,
+    /// The bytes of the messages that were decoded in this run.
+    pub decoded_bytes: usize,
     pub login: Login,
     pub seals_wanted: Vec<SealWanted>,
     pub counts: CountCache,
@@ -183,6 +192,11 @@ impl Shared {
     /// Whether a call without a login would get the rights of another call.
     const fn needs_login(&self) -> bool {
         self.login.is_bound() && self.view.requires_login
+    }
+
+    /// Whether this call has no login, and would get the rights of another call.
+    fn borrows_login(&mut self, id: CallId) -> bool {
+        self.needs_login() && !self.call(id).is_some_and(|call| call.has_login)
     }
 
     pub fn add_task(&mut self, call: CallId, work: Work) -> TaskId {
@@ -267,7 +281,10 @@ fn found_bytes(response: &Response) -> usize {
         Response::Txn(result) => result.entry_bytes(),
         Response::Changes { changes, .. } => changes.changes.iter().map(Change::size).sum(),
         Response::Leases(reply) => reply.bytes(),
-        Response::Users(json) => json.len(),
+        Response::Status(json)
+        | Response::Stats(json)
+        | Response::Members(json)
+        | Response::Users(json) => json.len(),
         Response::Stale { answer, .. } => found_bytes(answer),
         _ => 0,
     }
@@ -278,13 +295,12 @@ fn found_bytes(response: &Response) -> usize {
 pub(crate) struct Call {
     shared: Rc<RefCell<Shared>>,
     id: CallId,
+    method: Method,
     pub codec: Codec,
     pub is_stream: bool,
     /// The client wants an error instead of a wait while there is no leader.
     pub needs_leader: bool,
-    /// Whether each request to the node gets a new deadline instead of `deadline`.
-    is_long: bool,
-    /// Of a call that is no stream.
+    /// The deadline of its requests to the node. Those of a long call each get a new one.
     deadline: Nanos,
 }
 
@@ -345,7 +361,7 @@ impl Call {
             codec: opening.codec,
             is_stream: opening.method.is_stream(),
             needs_leader: opening.needs_leader,
-            is_long: opening.method.is_long(),
+            method: opening.method,
             deadline: now.plus(opening.timeout_ns),
         }
     }
@@ -448,23 +464,30 @@ impl Call {
 
     /// The next message if it has arrived.
     pub fn try_message<M: Message>(&self) -> Result<Option<M>, Status> {
-        self.take_message(&mut self.shared())
+        Ok(self.take_message(&mut self.shared())?.map(|(message, _)| message))
     }
 
-    fn take_message<M: Message>(&self, shared: &mut Shared) -> Result<Option<M>, Status> {
+    fn take_message<M: Message>(&self, shared: &mut Shared) -> Result<Option<(M, usize)>, Status> {
+        let limits = MessageLimits {
+            bytes: if self.method.has_values() { MAX_BATCH_BYTES } else { MAX_SHORT_MESSAGE_BYTES },
+            items: shared.view.max_txn_ops.saturating_mul(MAX_TXN_LISTS).min(MAX_BATCH_OPS),
+            is_txn: self.method == Method::Txn,
+        };
         let Some(call) = shared.call(self.id) else { return Ok(None) };
         let before = call.input.len();
-        let message = call.input.next(
-            self.codec,
-            if self.is_stream { MAX_STREAM_MESSAGE_BYTES } else { MAX_BATCH_BYTES },
-        );
+        let message = call.input.next(self.codec, limits);
         let taken = before - call.input.len();
         shared.held_bytes -= taken;
+        shared.decoded_bytes += taken;
         message
     }
 
     /// Waits for the next message; `None`: the client has sent its last one.
     pub async fn message<M: Message>(&self) -> Result<Option<M>, Status> {
+        Ok(self.message_with_len().await?.map(|(message, _)| message))
+    }
+
+    async fn message_with_len<M: Message>(&self) -> Result<Option<(M, usize)>, Status> {
         self.wait(|shared, task| {
             let message = self.take_message(shared);
             let call = shared.call(self.id)?;
@@ -494,8 +517,9 @@ impl Call {
         serve: impl AsyncFnOnce(&Self, Q) -> Result<R, Status>,
     ) -> Result<(), Status> {
         // JSON clients send no body for a request without fields.
-        let request: Q = self.message().await?.unwrap_or_default();
-        let _held = self.hold(request.encoded_len());
+        let (request, len): (Q, _) = self.message_with_len().await?.unwrap_or_default();
+        // The fields share the memory of the whole message, which may have unknown fields, too.
+        let _held = self.hold(len);
         // On the heap, so that a task is not as large as the largest call.
         self.send(&Box::pin(serve(self, request)).await?);
         Ok(())
@@ -522,15 +546,34 @@ impl Call {
         self.shared().call(self.id).into_iter().for_each(|call| call.has_login = true);
     }
 
+    /// Whether the call lacks a login that it needs.
+    pub fn is_unauthenticated(&self) -> bool {
+        let shared = &mut *self.shared();
+        shared.view.is_stranger || shared.borrows_login(self.id)
+    }
+
+    /// Refuses a client that is no admin. A call that succeeds without a command to the node needs this.
+    pub fn require_admin(&self) -> Result<(), Status> {
+        if self.view().is_admin { Ok(()) } else { Err(Status::PERMISSION_DENIED) }
+    }
+
     /// Sends a request to the node, and waits for the reply.
     pub async fn ask(&self, ask: Ask) -> Result<Response, Status> {
+        self.ask_or(ask, Status::from).await
+    }
+
+    /// The same, with the caller's translation of an error.
+    pub async fn ask_or(
+        &self,
+        ask: Ask,
+        translate: impl FnOnce(ErrorReply) -> Status,
+    ) -> Result<Response, Status> {
         {
             let shared = &mut *self.shared();
-            let has_login = shared.call(self.id).is_some_and(|call| call.has_login);
-            if shared.needs_login() && !has_login {
+            if shared.borrows_login(self.id) {
                 return Err(Status::NO_USER);
             }
-            let deadline = if self.is_long {
+            let deadline = if self.method.is_long() {
                 shared.now.plus(DEFAULT_DEADLINE_MS * 1_000_000)
             } else {
                 self.deadline
@@ -544,7 +587,7 @@ impl Call {
             queue.push_back((shared.running, ask, deadline));
         }
         match self.wait(Shared::take_reply).await {
-            Response::Error(error) => Err(error.into()),
+            Response::Error(error) => Err(translate(error)),
             Response::Stale { answer, .. } => Ok(*answer),
             response => Ok(response),
         }

@@ -15,6 +15,7 @@ use crate::{
 };
 use beachdb_base::access::Verifier;
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
+use beachdb_base::txn::Txn;
 use beachdb_base::{Nanos, RegionId, SequenceNumber};
 use beachdb_proto::{Request, Response};
 use bytes::Bytes;
@@ -27,6 +28,8 @@ use std::task::{Context, Poll, Waker};
 const TASK_BYTES: usize = 2 << 10;
 /// Most tasks that one [`Calls::run`] polls, so that other connections have their turn.
 const TASKS_PER_RUN: usize = 1_024;
+/// A run also ends after it has decoded this many bytes.
+const DECODED_BYTES_PER_RUN: usize = 256 << 10;
 
 /// What the node knows without a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -49,6 +52,10 @@ pub struct NodeView {
     pub election_timeout_ns: u64,
     /// Whether clients must log in.
     pub requires_login: bool,
+    /// Whether the client of this connection must still log in.
+    pub is_stranger: bool,
+    /// Whether it has the rights of an admin.
+    pub is_admin: bool,
     /// The longest list of a transaction.
     pub max_txn_ops: usize,
     /// Most memory that the calls of one connection may collect for their responses.
@@ -185,23 +192,24 @@ impl Calls {
         {
             let mut shared = self.shared.borrow_mut();
             (shared.now, shared.view) = (now, node.view());
+            shared.decoded_bytes = 0;
         }
         for _ in 0..TASKS_PER_RUN {
-            if !self.poll_next() {
+            if !self.poll_next() || self.shared.borrow().decoded_bytes >= DECODED_BYTES_PER_RUN {
                 break;
             }
         }
         self.drop_ended();
         let shared = &mut *self.shared.borrow_mut();
-        // The node answers USERS immediately, and the reply can have several megabytes. Each run therefore sends at most one.
-        let mut has_asked_for_users = false;
+        // The node writes a document immediately, and it can have megabytes. A run asks for one at most.
+        let mut has_asked_for_document = false;
         while let Some((task, ask, deadline)) = shared
             .unsent
-            .pop_front_if(|_| self.working < MAX_CONNECTION_IN_FLIGHT && !has_asked_for_users)
+            .pop_front_if(|_| self.working < MAX_CONNECTION_IN_FLIGHT && !has_asked_for_document)
             .or_else(|| shared.unsent_watches.pop_front())
         {
             shared.held_bytes -= ask.bytes();
-            has_asked_for_users |= matches!(ask, Ask::Other(Request::Users));
+            has_asked_for_document |= ask.is_document();
             if task.is_null() || shared.tasks.contains_key(task) {
                 shared.last_request += 1;
                 let (id, is_watch) = (shared.last_request, matches!(ask, Ask::Watch { .. }));
@@ -310,7 +318,7 @@ impl Calls {
     #[must_use]
     pub fn held_bytes(&self) -> usize {
         let shared = self.shared.borrow();
-        shared.held_bytes + shared.tasks.len() * TASK_BYTES
+        shared.held_bytes + shared.counts.bytes() + shared.tasks.len() * TASK_BYTES
     }
 
     /// The part of it in replies that no task has taken yet.
@@ -357,6 +365,11 @@ async fn serve(call: Call, opening: Opening) -> Result<(), Status> {
         )),
         method => {
             login::use_token(call, opening.token).await?;
+            // etcd refuses each watch of a stream separately, and their requests are short.
+            if method != Method::Watch && call.is_unauthenticated() {
+                // The node refuses this read and counts the refusal, before the message is decoded.
+                Box::pin(call.commit(Txn::default(), true)).await?;
+            }
             serve_user(call, method).await
         }
     }

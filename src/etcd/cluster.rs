@@ -81,6 +81,7 @@ pub(crate) async fn move_leader(
             if status.code == Code::InvalidArgument
                 && request.target_id == call.view().member_id =>
         {
+            call.require_admin()?;
             Ok(HeaderResponse { header: call.last_header() })
         }
         Err(status) if status == Status::NO_LEADER && call.view().has_leader => {

@@ -11,9 +11,10 @@ use crate::{Code, Status};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 const PREFIX_BYTES: usize = 5;
-/// Most fields of a protobuf message with those nested in it, and most values of a JSON message. Decoded, each takes some hundred bytes,
-/// although two bytes encode it.
-const MAX_FIELDS: usize = 100_000;
+/// Most JSON values of one compare or operation.
+const VALUES_PER_ITEM: usize = 16;
+/// Most JSON values of any message, whatever `--max-txn-ops` is.
+const MAX_VALUES: usize = 100_000;
 
 /// See the module.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,6 +23,18 @@ pub enum Codec {
     Grpc,
     /// JSON objects.
     Json,
+}
+
+/// What a message may contain. Both limits are checked before it is decoded, because two bytes encode
+/// an operation that takes hundreds in memory.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MessageLimits {
+    /// In JSON, a message may have a third more, because of base64.
+    pub bytes: usize,
+    /// The compares and operations of a transaction, nested ones included.
+    pub items: usize,
+    /// Only a transaction has lists of messages.
+    pub is_txn: bool,
 }
 
 /// The bytes of a request's body that have arrived and are not decoded yet.
@@ -55,32 +68,35 @@ impl Input {
         !self.bytes.trim_ascii().is_empty()
     }
 
-    /// Takes the next message if all of it has arrived. It may have `most` bytes, and in JSON a third more, because of base64.
-    pub fn next<M: Message>(&mut self, codec: Codec, most: usize) -> Result<Option<M>, Status> {
-        let message = match codec {
-            Codec::Grpc => {
-                self.next_grpc(most)?.map(|bytes| M::decode(bytes).map_err(|e| e.to_string()))
-            }
-            Codec::Json => self.next_json(most / 3 * 4)?.map(|bytes| {
-                M::read(&serde_json::from_slice(&bytes).map_err(|e| e.to_string())?, &[])
-            }),
+    /// Takes the next message if all of it has arrived, and returns it with its length.
+    pub fn next<M: Message>(
+        &mut self,
+        codec: Codec,
+        limits: MessageLimits,
+    ) -> Result<Option<(M, usize)>, Status> {
+        let encoded = match codec {
+            Codec::Grpc => self.next_grpc(limits)?,
+            Codec::Json => self.next_json(limits)?,
         };
         if self.bytes.is_empty() {
             // A stream may live for long, and must not keep the memory of a large message.
             self.bytes = BytesMut::new();
         }
-        message
-            .transpose()
-            .map_err(|why| Status::own(Code::InvalidArgument, format!("bad request: {why}")))
+        let Some(encoded) = encoded else { return Ok(None) };
+        let len = encoded.len();
+        match codec.decode(encoded) {
+            Ok(message) => Ok(Some((message, len))),
+            Err(why) => Err(Status::own(Code::InvalidArgument, format!("bad request: {why}"))),
+        }
     }
 
-    fn next_grpc(&mut self, most: usize) -> Result<Option<Bytes>, Status> {
+    fn next_grpc(&mut self, limits: MessageLimits) -> Result<Option<Bytes>, Status> {
         let Some(&[compressed, a, b, c, d]) = self.bytes.first_chunk() else { return Ok(None) };
         let len = u32::from_be_bytes([a, b, c, d]) as usize;
         if compressed != 0 {
             return Err(Status::own(Code::Unimplemented, "compressed messages are not supported"));
         }
-        if len > most {
+        if len > limits.bytes {
             return Err(Status::TOO_LARGE);
         }
         if self.bytes.len() < PREFIX_BYTES + len {
@@ -88,13 +104,14 @@ impl Input {
         }
         self.bytes.advance(PREFIX_BYTES);
         let message = self.bytes.split_to(len).freeze();
-        if len > 2 * MAX_FIELDS && txn_items(&message, 0) > MAX_FIELDS {
+        if limits.is_txn && len > 2 * limits.items && txn_items(&message, 0) > limits.items {
             return Err(Status::TOO_MANY_OPS);
         }
         Ok(Some(message))
     }
 
-    fn next_json(&mut self, most: usize) -> Result<Option<Bytes>, Status> {
+    fn next_json(&mut self, limits: MessageLimits) -> Result<Option<Bytes>, Status> {
+        let max_values = MAX_VALUES.min(VALUES_PER_ITEM * (limits.items + 1));
         let scan = &mut self.scan;
         while let Some(&byte) = self.bytes.get(scan.at) {
             scan.at += 1;
@@ -111,7 +128,10 @@ impl Input {
                 }
                 _ => {}
             }
-            if scan.at > most || scan.values > MAX_FIELDS {
+            if scan.values > max_values && limits.is_txn {
+                return Err(Status::TOO_MANY_OPS);
+            }
+            if scan.values > max_values || scan.at > limits.bytes / 3 * 4 {
                 return Err(Status::TOO_LARGE);
             }
         }
@@ -119,8 +139,7 @@ impl Input {
     }
 }
 
-/// The number of fields of a message if it is read as a transaction, with those of nested transactions. Only transactions have lists of
-/// messages. For other messages, a few bytes at most are misread as fields.
+/// The number of compares and operations in an encoded transaction, nested ones included.
 fn txn_items(mut bytes: &[u8], depth: usize) -> usize {
     use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
     /// prost refuses deeper messages.
@@ -146,6 +165,15 @@ fn txn_items(mut bytes: &[u8], depth: usize) -> usize {
 }
 
 impl Codec {
+    fn decode<M: Message>(self, encoded: Bytes) -> Result<M, String> {
+        match self {
+            Self::Grpc => M::decode(encoded).map_err(|e| e.to_string()),
+            Self::Json => {
+                M::read(&serde_json::from_slice(&encoded).map_err(|e| e.to_string())?, &[])
+            }
+        }
+    }
+
     /// The bytes of one response. `in_stream`: the call may have several.
     pub(crate) fn encode(self, message: &impl Message, in_stream: bool) -> Bytes {
         match self {

@@ -254,7 +254,8 @@ pub(crate) async fn leader(call: &Call, request: QueueRequest) -> Result<LeaderR
 
 /// Sends every new leader and every new value. After a temporary error, it skips to the current leader.
 pub(crate) async fn observe(call: &Call) -> Result<(), Status> {
-    let QueueRequest { name, .. } = call.message().await?.unwrap_or_default();
+    // A copy does not keep the memory of the whole message.
+    let name = call.message::<QueueRequest>().await?.unwrap_or_default().name.to_vec();
     let _held = call.hold(name.len());
     let (mut at, mut sent) = (0, (0, 0));
     loop {

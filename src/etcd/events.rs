@@ -5,7 +5,7 @@
 
 use crate::call::{Call, Held};
 use crate::messages::{Event, KeyValue, WatchCreateRequest};
-use crate::range::{Found, Read, bound, check_memory, key_value};
+use crate::range::{Found, Read, bound, check_memory, key_value, memory_bytes};
 use crate::{Code, Status};
 use beachdb_base::SequenceNumber;
 use beachdb_base::change::{Change, ChangeKind, Changes};
@@ -132,7 +132,10 @@ impl Batch<'_> {
         let keys = (start.to_vec(), Some(bound(end).unwrap_or_default()));
         let read = Read { keys_only: !self.wanted.prev_kv, ..Read::all(keys, seq.prev()) };
         let found = match read.page(self.call, true).await {
-            Ok((first, _)) => read.complete(self.call, first, seq).await,
+            Ok((first, _)) => {
+                self.held.add(memory_bytes(&first.entries));
+                read.complete(self.call, first, seq, &mut self.held).await
+            }
             Err(status) => Err(status),
         };
         let entries = match found {
@@ -142,7 +145,6 @@ impl Batch<'_> {
             found => found?.entries,
         };
         for entry in entries {
-            self.held.add(entry.reply_bytes());
             self.events.push(deleted(
                 entry.key.clone(),
                 seq,

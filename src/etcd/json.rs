@@ -27,9 +27,12 @@ pub fn write_field<T: Json>(out: &mut String, name: &str, value: &T, names: &[&s
 
 /// Reads a member of an object.
 pub fn read_field<T: Json>(object: &Value, name: &str, names: &[&str]) -> Result<T, String> {
-    let letters = |name: &str| name.replace('_', "").to_ascii_lowercase();
-    let (members, wanted) = (object.as_object().ok_or("expected an object")?, letters(name));
-    match members.iter().find(|(key, _)| letters(key) == wanted) {
+    fn letters(name: &str) -> impl Iterator<Item = u8> {
+        name.bytes().filter(|byte| *byte != b'_').map(|byte| byte.to_ascii_lowercase())
+    }
+    // A spelling adds at most one underscore to each letter. An error repeats the key.
+    let is_meant = |key: &str| key.len() <= 2 * name.len() && letters(key).eq(letters(name));
+    match object.as_object().ok_or("expected an object")?.iter().find(|(key, _)| is_meant(key)) {
         None | Some((_, Value::Null)) => Ok(T::default()),
         Some((key, value)) => T::read(value, names).map_err(|why| format!("{key}: {why}")),
     }

@@ -7,17 +7,20 @@
 //!  an empty range              ─▶ no operation
 //! ```
 
-use crate::call::{Ask, Call, unexpected};
+use crate::call::{Ask, Call, Held, unexpected};
 use crate::messages::{
     self, CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, HeaderResponse, KeyValue,
     PutRequest, PutResponse, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest,
     TxnResponse,
 };
-use crate::range::{self, Found, Read, key_value, keys};
-use crate::{Code, Status};
+use crate::range::{self, Found, Read, key_value, keys, memory_bytes};
+use crate::{Code, NodeView, Status};
 use beachdb_base::txn::{Compare, CompareIs, CompareTarget, OpResult, Txn, TxnOp, TxnResult};
 use beachdb_base::{LeaseId, SequenceNumber};
 use beachdb_proto::{AdminRequest, Request};
+
+/// A transaction with larger lists is refused while its connection holds too much memory.
+const FEW_OPS_BYTES: usize = 8 << 10;
 
 pub(crate) async fn put(call: &Call, request: PutRequest) -> Result<PutResponse, Status> {
     let mut txn = Txn::default();
@@ -48,14 +51,52 @@ pub(crate) async fn delete_range(
 }
 
 pub(crate) async fn txn(call: &Call, request: TxnRequest) -> Result<TxnResponse, Status> {
+    let NodeView { max_txn_ops, max_held_bytes, .. } = call.view();
+    check_lists(&request, max_txn_ops)?;
+    let list_bytes = list_bytes(&request);
+    let mut held = call.hold(list_bytes);
+    if list_bytes > FEW_OPS_BYTES && call.shared().held_bytes > max_held_bytes {
+        return Err(Status::TOO_MANY_REQUESTS);
+    }
     let result = call.commit(translate(&request)?, is_serializable(call, &request)).await?;
-    let mut results = Results { call, seq: result.seq, changed: 0, changes: changes(&result) };
+    held.add(result_bytes(&result));
+    let (seq, changes) = (result.seq, changes(&result));
+    let mut results = Results { call, seq, changed: 0, changes, held };
     let response = results.of_txn(&request, result).await?;
     let header = match results.changes {
         0 => call.header(results.seq),
         _ => change_header(call, results.seq),
     };
     Ok(TxnResponse { header, ..response })
+}
+
+/// etcd's limit on the lists of a transaction. A nested one may have what the longest list around it
+/// leaves. Operations that do nothing count, too.
+fn check_lists(request: &TxnRequest, max_ops: usize) -> Result<(), Status> {
+    let longest = request.compare.len().max(request.success.len()).max(request.failure.len());
+    let left = max_ops.checked_sub(longest).ok_or(Status::TOO_MANY_OPS)?;
+    nested(request).try_for_each(|txn| check_lists(txn, left))
+}
+
+/// The memory of the lists of a decoded transaction.
+fn list_bytes(request: &TxnRequest) -> usize {
+    request.compare.capacity() * size_of::<messages::Compare>()
+        + (request.success.capacity() + request.failure.capacity()) * size_of::<RequestOp>()
+        + nested(request).map(list_bytes).sum::<usize>()
+}
+
+fn nested(request: &TxnRequest) -> impl Iterator<Item = &TxnRequest> {
+    request.success.iter().chain(&request.failure).filter_map(|op| op.request_txn.as_ref())
+}
+
+/// The memory of the entries that all reads of a transaction have found.
+fn result_bytes(result: &TxnResult) -> usize {
+    let of_op = |op: &OpResult| match op {
+        OpResult::Read { entries, .. } => memory_bytes(entries),
+        OpResult::Txn(result) => result_bytes(result),
+        OpResult::Put | OpResult::Deleted { .. } => 0,
+    };
+    result.ops.iter().map(of_op).sum()
 }
 
 /// Whether it has reads, and only such that accept the state of any node.
@@ -178,6 +219,8 @@ struct Results<'a> {
     /// The operations that have changed something: those so far, and all.
     changed: usize,
     changes: usize,
+    /// The memory of the response. All ranges share one limit.
+    held: Held,
 }
 
 impl Results<'_> {
@@ -242,7 +285,7 @@ impl Results<'_> {
     }
 
     async fn previous(
-        &self,
+        &mut self,
         read: Option<Read>,
         results: &mut std::vec::IntoIter<OpResult>,
     ) -> Result<Vec<KeyValue>, Status> {
@@ -250,7 +293,7 @@ impl Results<'_> {
     }
 
     async fn found(
-        &self,
+        &mut self,
         read: Option<Read>,
         results: &mut std::vec::IntoIter<OpResult>,
     ) -> Result<Found, Status> {
@@ -262,12 +305,13 @@ impl Results<'_> {
         // Only the states before and after a transaction can be read again.
         let is_between =
             read.snapshot == SequenceNumber::ZERO && (1..self.changes).contains(&self.changed);
+        let revision = self.revision();
         let completed = match is_between {
             true => Err(Status::own(
                 Code::ResourceExhausted,
                 "a range between two writes of a transaction is too large; set a limit, or read it in a separate call",
             )),
-            false => Box::pin(read.complete(self.call, found, self.revision())).await,
+            false => Box::pin(read.complete(self.call, found, revision, &mut self.held)).await,
         };
         completed.map_err(|status| match self.changes {
             0 => status,
@@ -290,6 +334,7 @@ pub(crate) async fn compact(
     let revision = SequenceNumber(request.revision.max(0) as u64);
     // After a linearizable read, this node knows the floor and the last revision.
     let last = call.commit(Txn::default(), false).await?.seq;
+    call.require_admin()?;
     if revision > last {
         return Err(Status::FUTURE_REVISION);
     }

@@ -3,7 +3,7 @@
 //! One read of the node returns one page. A longer range is continued at the same revision. etcd sorts and filters the whole range before
 //! it applies the limit, and so does this module.
 
-use crate::call::{Call, unexpected};
+use crate::call::{Call, Held, unexpected};
 use crate::messages::{KeyValue, RangeRequest, RangeResponse};
 use crate::watch::FIRST_CHANGE;
 use crate::{Code, Status};
@@ -13,7 +13,7 @@ use beachdb_base::limits::MAX_KEY_BYTES;
 use beachdb_base::txn::{Entry, OpResult, Txn, TxnOp};
 use std::collections::VecDeque;
 
-/// Most bytes that one range collects. gRPC sends the length of a response first, so all of it is in memory at once.
+/// Most bytes that one response collects. gRPC sends the length of a response first, so all of it is in memory at once.
 const MAX_RANGE_BYTES: usize = 64 << 20;
 /// The memory of an entry in a response, besides its bytes in a reply.
 const ENTRY_BYTES: usize = 96;
@@ -93,6 +93,11 @@ impl Found {
     }
 }
 
+/// The memory of these entries in a response.
+pub(crate) fn memory_bytes(entries: &[Entry]) -> usize {
+    entries.iter().map(|entry| entry.reply_bytes() + ENTRY_BYTES).sum()
+}
+
 impl Read {
     /// All entries of these keys, with their values.
     pub const fn all(keys: Keys, snapshot: SequenceNumber) -> Self {
@@ -148,33 +153,31 @@ impl Read {
 
     /// Adds the further pages to the first one, which showed the state at `seq` unless the read names a snapshot. A read with a
     /// limit ends early if it needs too much memory.
+    ///
+    /// `held` is the memory of the whole response, with the first page. The further pages are added.
     pub async fn complete(
         mut self,
         call: &Call,
         mut found: Found,
         seq: SequenceNumber,
+        held: &mut Held,
     ) -> Result<Found, Status> {
         if self.snapshot == SequenceNumber::ZERO {
             self.snapshot = seq;
         }
-        let (mut held, mut counted) = (call.hold(0), 0);
         while self.lacks(&found) {
-            let bytes = found.entries[counted..]
-                .iter()
-                .map(|entry| entry.reply_bytes() + ENTRY_BYTES)
-                .sum();
-            match check_memory(call, held.add(bytes)) {
+            match check_memory(call, held.add(0)) {
                 // A client that reads in pages continues after the last key.
                 Err(_) if self.wanted != usize::MAX => break,
                 result => result?,
             }
-            counted = found.entries.len();
             let start = after(found.entries.last().ok_or_else(unexpected)?);
-            let wanted = self.wanted - counted;
+            let wanted = self.wanted - found.entries.len();
             let next =
                 Self { keys: (start, self.keys.1.clone()), wanted, count: false, ..self.clone() };
             // This node has applied the snapshot, so the leader has nothing to add.
             let (page, _) = next.page(call, true).await?;
+            held.add(memory_bytes(&page.entries));
             found.entries.extend(page.entries);
             found.more = page.more;
         }
@@ -193,7 +196,7 @@ pub(crate) fn check_memory(call: &Call, bytes: usize) -> Result<(), Status> {
         return Err(Status::TOO_MANY_REQUESTS);
     }
     let message = format!(
-        "the range, together with the other calls of its connection, needs more than {} bytes: read it in pages, with a limit and without sorting",
+        "the response, together with the other calls of its connection, needs more than {} bytes: read it in pages, with a limit and without sorting",
         most.min(MAX_RANGE_BYTES)
     );
     Err(Status::own(Code::ResourceExhausted, message))
@@ -260,6 +263,12 @@ pub(crate) fn response(request: &RangeRequest, found: Found) -> RangeResponse {
 pub(crate) struct CountCache(VecDeque<((Keys, SequenceNumber), u64)>);
 
 impl CountCache {
+    /// The memory of its keys.
+    pub fn bytes(&self) -> usize {
+        let bytes = |(start, end): &Keys| start.len() + end.as_ref().map_or(0, Vec::len);
+        self.0.iter().map(|((keys, _), _)| bytes(keys)).sum()
+    }
+
     fn take(&mut self, read: &Read) -> Option<u64> {
         let at = self
             .0
@@ -309,7 +318,8 @@ pub(crate) async fn range(call: &Call, request: RangeRequest) -> Result<RangeRes
     };
     found.count = found.count.or(known);
     let (end, at) = (read.keys.1.clone(), if request.revision > 0 { read.snapshot } else { seq });
-    let found = read.complete(call, found, seq).await?;
+    let mut held = call.hold(memory_bytes(&found.entries));
+    let found = read.complete(call, found, seq, &mut held).await?;
     if let (true, Some(count), Some(last)) = (found.more, found.count, found.entries.last()) {
         call.shared().counts.add(((after(last), end), at), count - found.entries.len() as u64);
     }

@@ -89,6 +89,11 @@ impl Method {
         matches!(self, Self::Watch | Self::LeaseKeepAlive | Self::Snapshot | Self::Observe)
     }
 
+    /// Whether its request may contain values.
+    pub const fn has_values(self) -> bool {
+        matches!(self, Self::Put | Self::Txn | Self::Campaign | Self::Proclaim)
+    }
+
     /// Whether the call may wait without a time limit.
     pub const fn is_long(self) -> bool {
         self.is_stream() || matches!(self, Self::Lock | Self::Campaign)

@@ -10,6 +10,7 @@
 //! Invariants:
 //! - Every event before the cursor has been sent. A response never splits a revision.
 //! - A response without events never overtakes an event, and is never older than one. A client resumes after its revision.
+//! - A watch for which the node has no place is canceled alone. The other watches of its stream continue.
 //! - `created` responses are in the order of their requests.
 
 use crate::call::{Ask, Call, TaskId, unexpected};
@@ -20,7 +21,7 @@ use crate::{Code, Status};
 use beachdb_base::batch::{BatchError, RESERVED_KEY_PREFIX};
 use beachdb_base::limits::MAX_KEY_BYTES;
 use beachdb_base::{Nanos, SequenceNumber};
-use beachdb_proto::Response;
+use beachdb_proto::{ErrorCode, ErrorReply, Response};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -68,7 +69,7 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
     let stream = Rc::new(RefCell::new(Stream::default()));
     while let Some(request) = call.message::<WatchRequest>().await? {
         if let Some(create) = request.create_request {
-            match create_watch(call, &stream, &create).await {
+            match create_watch(call, &stream, create).await {
                 Err(status) if status.code == Code::Unavailable => return Err(status),
                 Err(status) => {
                     call.send(&WatchResponse { created: true, ..canceled(call, NO_WATCH, &status) })
@@ -136,10 +137,16 @@ pub(crate) async fn history_floor(
     call: &Call,
     range: Rc<(Vec<u8>, Vec<u8>)>,
 ) -> Result<SequenceNumber, Status> {
-    match call
-        .ask(Ask::Watch { from: SequenceNumber::ZERO, wait_ms: 0, max_bytes: 1, range })
-        .await?
-    {
+    ask_for_floor(call, range, Status::from).await
+}
+
+async fn ask_for_floor(
+    call: &Call,
+    range: Rc<(Vec<u8>, Vec<u8>)>,
+    translate: impl FnOnce(ErrorReply) -> Status,
+) -> Result<SequenceNumber, Status> {
+    let ask = Ask::Watch { from: SequenceNumber::ZERO, wait_ms: 0, max_bytes: 1, range };
+    match call.ask_or(ask, translate).await? {
         Response::Changes { floor, .. } => Ok(floor),
         _ => Err(unexpected()),
     }
@@ -148,11 +155,22 @@ pub(crate) async fn history_floor(
 async fn create_watch(
     call: &Call,
     stream: &Rc<RefCell<Stream>>,
-    request: &WatchCreateRequest,
+    request: WatchCreateRequest,
 ) -> Result<(), Status> {
-    let range = Rc::new(bounds(request)?);
+    let (range, wanted) = (Rc::new(bounds(&request)?), Wanted::of(&request));
+    let WatchCreateRequest { start_revision, progress_notify, watch_id, .. } = request;
+    // Only the range is counted while the node answers.
+    drop(request);
+    let _held = call.hold(range.0.len() + range.1.len());
     let last = call.view().last_seq;
-    let floor = match history_floor(call, Rc::clone(&range)).await {
+    let translate = |error: ErrorReply| {
+        let lacks_place = error.code == ErrorCode::Busy && error.message.starts_with("queue: ");
+        match lacks_place && !stream.borrow().watches.is_empty() {
+            true => Status::own(Code::ResourceExhausted, error.message),
+            false => error.into(),
+        }
+    };
+    let floor = match ask_for_floor(call, Rc::clone(&range), translate).await {
         Ok(floor) => floor,
         // A client gives up a watch that is refused, but opens a stream again that is unavailable.
         Err(status) if status == Status::TOO_MANY_REQUESTS => {
@@ -163,19 +181,19 @@ async fn create_watch(
         }
         Err(status) => return Err(status),
     };
-    let next = match request.start_revision {
+    let next = match start_revision {
         0 => last.next().max(floor),
         revision => SequenceNumber(revision.max(0) as u64).clamp(FIRST_CHANGE, SequenceNumber::MAX),
     };
-    let id = stream.borrow_mut().new_id(request.watch_id)?;
-    let revision = if request.start_revision == 0 { next.prev() } else { last };
+    let id = stream.borrow_mut().new_id(watch_id)?;
+    let revision = if start_revision == 0 { next.prev() } else { last };
     call.send(&WatchResponse {
         header: call.header(revision),
         watch_id: id,
         created: true,
         ..WatchResponse::default()
     });
-    let (wanted, sent_at) = (Wanted::of(request), request.progress_notify.then(|| call.now()));
+    let sent_at = progress_notify.then(|| call.now());
     let watch =
         Watch { call: call.clone(), stream: Rc::clone(stream), id, range, next, wanted, sent_at };
     let task = call.spawn(watch.run());

@@ -176,6 +176,12 @@ impl Opcode {
         }
     }
 
+    /// Whether its reply is a JSON document. The server needs as long for one as for many gets.
+    #[must_use]
+    pub const fn is_document(self) -> bool {
+        matches!(self, Self::Status | Self::Stats | Self::Members | Self::Users | Self::Trace)
+    }
+
     /// Whether it goes through the log, so that its failure has an [`Effect`] to report. Clients do not send such a request again after
     /// a lost reply.
     #[must_use]

@@ -11,13 +11,13 @@
 //! - `pending` holds the bytes that are not yet parsed: less than one frame, or what had arrived when the connection
 //!   was paused. A frame's length is checked against the limit before `pending` grows for it.
 //! - *Paused* means that no further request is taken: too many are in flight, by number, by their bytes, or for the size of their replies, too
-//!   many reply bytes are unsent, or an inline command has no answer yet. Pausing never drops bytes; the server stops reading and TCP does the rest.
+//!   many reply bytes are unsent, a login is delayed, or an inline command has no answer yet. Pausing never drops bytes; the server stops reading and TCP does the rest.
 //! - *Watches* take no place of other requests, because they may wait for minutes. They have a limit of their own. A text connection, which
 //!   has one command in flight, waits for them like for all others.
 //! - *Refused together*: of what is refused at once a few take no place in a turn, so that they leave in one write, which costs more than
 //!   they do.
 //! - *In rounds*: one call takes at most [`REQUESTS_PER_ROUND`] requests; what is left over waits for [`Connection::resume`], behind the
-//!   other connections.
+//!   other connections. A request for a document ends the round.
 //! - Every request handed to the [`Sink`] gets exactly one [`Connection::reply`], or the connection goes away.
 //! - *Closing* takes no further input; what is in flight is still answered and sent before the connection is finished.
 //! - *Goodbye*: when the server stops, the last frame of a connection is the error `SHUTTING_DOWN` about no request in particular. All that
@@ -32,9 +32,10 @@ use super::in_flight::{InFlight, Unanswered};
 use super::output::Output;
 use beachdb_base::Nanos;
 use beachdb_base::access::Verifier;
+use beachdb_base::change::Change;
 use beachdb_base::limits::{
     CONNECTION_OUTPUT_SOFT_BYTES, DEFAULT_DEADLINE_MS, MAX_CONNECTION_IN_FLIGHT, MAX_DEADLINE_MS,
-    MAX_INLINE_BYTES, REQUESTS_PER_ROUND, RequestMemory,
+    MAX_INLINE_BYTES, REQUESTS_PER_ROUND, RequestMemory, SMALL_READ_BYTES,
 };
 pub use beachdb_etcd::NodeView;
 use beachdb_proto::frame::{self, CrcPolicy, Decoded, FLAG_EXPLAIN, FrameHeader};
@@ -80,6 +81,17 @@ pub struct Incoming<'a> {
     pub bytes: usize,
 }
 
+/// What the server does with an AUTH that arrives.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LoginStep {
+    /// The node checks it now.
+    Check,
+    /// The node checks it later, and the next requests of the connection wait for the reply.
+    Delay,
+    /// Too many logins wait. It gets `BUSY`, and the node does not see it.
+    Refuse,
+}
+
 /// Takes the requests of a connection.
 pub trait Sink {
     /// One complete, well-formed request.
@@ -89,6 +101,14 @@ pub trait Sink {
     /// The error of this request, the last one, if it is already refused. The reply is sent at the end of the turn, like all others.
     fn refusal(&self, _request_id: u64) -> Option<ErrorCode> {
         None
+    }
+    /// What has happened to the last AUTH.
+    fn login_step(&self) -> LoginStep {
+        LoginStep::Check
+    }
+    /// Whether this turn has time for requests. If not, the connection only keeps the new bytes.
+    fn has_time(&self) -> bool {
+        true
     }
     /// What the node knows without a request.
     fn view(&self) -> NodeView {
@@ -152,9 +172,13 @@ pub struct Connection {
     in_flight: InFlight,
     /// Those in flight that were refused in this turn.
     refused: usize,
-    /// Whether the last HELLO was refused, and whether the last AUTH could not be decoded. A client counts later writes as refused.
+    /// Whether the last HELLO was refused, and whether the last AUTH has not reached the node. A client counts later writes as refused.
     has_failed_hello: bool,
     has_invalid_auth: bool,
+    /// An AUTH waits for its check.
+    awaits_login: bool,
+    /// The requests that this round may still take.
+    round_left: usize,
     /// HEX is on: a text client is shown the frames that a binary one would exchange.
     shows_frames: bool,
     /// For the text command in flight, should it find nothing.
@@ -168,6 +192,8 @@ pub struct Connection {
     output: Output,
     /// Above so many unsent bytes reads are answered `BUSY`.
     most_output_bytes: usize,
+    /// The same for etcd's API, whose responses count as held input.
+    most_etcd_bytes: usize,
     input_ended: bool,
     closing: bool,
     /// The server stops: after the last reply, the client receives `SHUTTING_DOWN` for its other requests.
@@ -203,6 +229,8 @@ impl Connection {
             refused: 0,
             has_failed_hello: false,
             has_invalid_auth: false,
+            awaits_login: false,
+            round_left: 0,
             shows_frames: false,
             hint: None,
             window: FIRST_WINDOW,
@@ -210,6 +238,7 @@ impl Connection {
             most_in_flight_bytes: memory.connection_queued_bytes,
             output: Output::default(),
             most_output_bytes: memory.connection_output_bytes,
+            most_etcd_bytes: memory.input_bytes / 2,
             input_ended: false,
             closing: false,
             leaving: false,
@@ -227,6 +256,7 @@ impl Connection {
         Self {
             most_in_flight_bytes: memory.connection_queued_bytes,
             most_output_bytes: memory.connection_output_bytes,
+            most_etcd_bytes: memory.input_bytes / 2,
             ..self
         }
     }
@@ -314,7 +344,11 @@ impl Connection {
     /// large one is replaced by an error that says that it was applied.
     pub fn refusal(&self, response: &Response, has_room: bool) -> Option<Response> {
         let waiting = self.etcd.as_ref().map_or(0, |etcd| etcd.unsent_bytes());
-        if has_room && self.output.len() + waiting <= self.most_output_bytes {
+        let fits = self.output.len() + waiting <= self.most_output_bytes
+            && waiting <= self.most_etcd_bytes;
+        // The calls of a gRPC connection are independent, so a small one passes the large ones.
+        let passes = || self.etcd.is_some() && found_bytes(response) < SMALL_READ_BYTES;
+        if has_room && fits || passes() {
             return None;
         }
         let is_read = match response {
@@ -359,6 +393,7 @@ impl Connection {
         self.active_at = now;
         // All answers of a turn come at its end.
         self.refused = 0;
+        self.awaits_login &= opcode != Opcode::Auth;
         if let Response::Error(error) = response {
             if error.code.closes_connection() {
                 self.close_gently();
@@ -461,6 +496,11 @@ impl Connection {
     /// Whether the client uses etcd's API.
     pub fn speaks_etcd(&self) -> bool {
         self.wire == Wire::Http
+    }
+
+    /// The time since it was last active, if the client uses HTTP/2.
+    pub(crate) fn http2_silence(&self, now: Nanos) -> Option<u64> {
+        self.etcd.as_ref().filter(|etcd| etcd.is_http2()).map(|_| now.since(self.active_at))
     }
 
     /// What its held bytes cost the others: their number, times the nanoseconds since the incomplete request began.
@@ -614,6 +654,7 @@ impl Connection {
             }
         };
         is_full
+            || self.awaits_login
             || self.in_flight.bytes() >= self.most_in_flight_bytes
             || self.output.len() >= CONNECTION_OUTPUT_SOFT_BYTES
     }
@@ -677,11 +718,12 @@ impl Connection {
 
     /// Takes requests from `input` until it is exhausted or the connection pauses; returns the bytes used.
     fn parse(&mut self, now: Nanos, input: &[u8], sink: &mut impl Sink) -> usize {
-        let (mut used, mut steps) = (0, 0);
+        let mut used = 0;
+        self.round_left = if sink.has_time() { REQUESTS_PER_ROUND } else { 0 };
         self.starved = false;
         self.need = 0;
-        while !self.closing && !self.paused() && steps < REQUESTS_PER_ROUND {
-            steps += 1;
+        while !self.closing && !self.paused() && self.round_left > 0 {
+            self.round_left -= 1;
             let rest = &input[used..];
             let step = match self.wire {
                 _ if self.skip > 0 => self.skip_bytes(rest),
@@ -796,7 +838,11 @@ impl Connection {
         self.refused += usize::from(refusal == Some(ErrorCode::Busy));
         match opcode {
             Opcode::Hello => self.has_failed_hello = refusal.is_some(),
-            Opcode::Auth => self.has_invalid_auth = false,
+            Opcode::Auth => {
+                self.has_invalid_auth = sink.login_step() == LoginStep::Refuse;
+                self.awaits_login = sink.login_step() == LoginStep::Delay;
+            }
+            _ if opcode.is_document() => self.round_left = 0,
             _ => {}
         }
     }
@@ -921,6 +967,24 @@ impl Connection {
             self.taken_at = now;
         }
         self.output.append(encode);
+    }
+}
+
+/// Bytes of the keys and values in the answer to a read.
+pub(crate) fn found_bytes(response: &Response) -> usize {
+    match response {
+        Response::Value { value, .. } => value.len(),
+        Response::Values(reply) => {
+            reply.values.iter().flatten().map(|(_, value)| value.len()).sum()
+        }
+        Response::Scan(page) => {
+            page.entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum()
+        }
+        Response::Changes { changes, .. } => changes.changes.iter().map(Change::size).sum(),
+        Response::Txn(result) => result.entry_bytes(),
+        Response::Leases(reply) => reply.bytes(),
+        Response::Stale { answer, .. } => found_bytes(answer),
+        _ => 0,
     }
 }
 

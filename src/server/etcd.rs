@@ -97,6 +97,7 @@ impl<S: Sink> Backend for Node<'_, S> {
 pub struct EtcdPort {
     transport: Box<dyn Transport>,
     calls: Calls,
+    is_http2: bool,
     held_bytes: usize,
     /// Since when more than [`MAX_BLOCKED_BYTES`] wait, and nothing was sent.
     blocked_since: Option<Nanos>,
@@ -111,13 +112,23 @@ impl EtcdPort {
             (_, target) if is_etcd_path(target) => Box::new(Http1::default()),
             _ => return None,
         };
-        Some(Self { transport, calls: Calls::default(), held_bytes: 0, blocked_since: None })
+        let is_http2 = first_bytes.starts_with(b"PRI ");
+        Some(Self {
+            transport,
+            calls: Calls::default(),
+            is_http2,
+            held_bytes: 0,
+            blocked_since: None,
+        })
     }
 
     /// Takes `fresh` bytes, which may be none, and does everything that can be done now.
     pub fn drive(&mut self, now: Nanos, fresh: &[u8], sink: &mut impl Sink, output: &mut Output) {
         let unsent = output.len();
         self.transport.feed(fresh);
+        if !sink.has_time() {
+            return self.count_held_bytes();
+        }
         if output.len() < CONNECTION_OUTPUT_SOFT_BYTES {
             self.transport.receive(now, &mut self.calls, sink);
         }
@@ -172,6 +183,11 @@ impl EtcdPort {
     /// Whether [`EtcdPort::drive`] has something to do without new bytes.
     pub fn is_runnable(&self) -> bool {
         self.calls.is_runnable() || self.transport.is_runnable()
+    }
+
+    /// Whether the client uses HTTP/2.
+    pub const fn is_http2(&self) -> bool {
+        self.is_http2
     }
 
     /// Whether more bytes from the socket are welcome.

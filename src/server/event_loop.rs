@@ -14,7 +14,7 @@
 //! - *Fair*: a connection gets one read of at most `READ_BUDGET_BYTES` a turn, and has its requests admitted in rounds, so many
 //!   ([`REQUESTS_PER_ROUND`](beachdb_base::limits::REQUESTS_PER_ROUND)) before the others have theirs. The connection's remaining requests
 //!   wait in `ready`, and a turn does not block in `poll` while `ready` has connections. A turn serves clients for [`TURN_BUDGET`]
-//!   at most, and then finishes its batch; if that is not enough, users take turns. mio is edge-triggered: `readable` remembers the edge until a read would block.
+//!   at most. The rest of a batch then only keeps its bytes. If that time is not enough, users take turns. mio is edge-triggered: `readable` remembers the edge until a read would block.
 //! - *Batched*: small reads and writes of plain connections share their system calls ([`SocketBatch`]).
 //! - *Submit, then write*: the log group of a turn is on its way to the disk before the replies of the turn are encoded
 //!   and sent (the other order cost 15 %).
@@ -35,6 +35,7 @@
 mod accepting;
 mod clients;
 mod draining;
+mod logins;
 mod neighbors;
 mod ports;
 mod recording;
@@ -50,10 +51,11 @@ pub use ports::{Addresses, Ports};
 use recording::Told;
 use shedding::Crowding;
 
-use super::connection::{Incoming, Patience, Sink, Timeouts};
+use super::connection::{Incoming, LoginStep, Patience, Sink, Timeouts};
 use super::counters::{CloseReason, Counters, Held, process_metrics};
 use super::http::{HttpPort, Pages};
 use super::link::{Link, LinkKey};
+use super::login_delays::LoginDelays;
 use super::metrics::Scrape;
 use super::peers::{Happened, PeerMetrics, Peers};
 use super::recorder::Recorder;
@@ -165,12 +167,15 @@ pub struct EventLoop<S> {
     recorder: Recorder,
     told: Told,
     refused_clients: RefusedClients,
+    login_delays: LoginDelays,
     questions: Questions,
     /// When the process began, in nanoseconds since 1970.
     started: u64,
     held_bytes: usize,
     /// The memory of all unsent replies.
     unsent_bytes: usize,
+    /// At least the number of HTTP/2 connections. They are counted only if this is too high.
+    http2_bound: usize,
     /// The last turn in which there was no room for a large reply.
     crowding: Option<Crowding>,
     /// The last turn had no time for all ready connections.
@@ -202,6 +207,7 @@ struct Front<'a, S> {
     recorder: &'a Recorder,
     told: &'a mut Told,
     refused_clients: &'a mut RefusedClients,
+    login_delays: &'a mut LoginDelays,
     questions: &'a mut Questions,
     peers: &'a Peers,
     now: Nanos,
@@ -212,6 +218,10 @@ struct Front<'a, S> {
     /// The client has logged in, or has shown a certificate.
     has_new_user: bool,
     is_tls: bool,
+    /// Of the last AUTH.
+    login_step: LoginStep,
+    /// The turn's budget is not used up.
+    has_time: bool,
 }
 
 impl<S: Service> Sink for Front<'_, S> {
@@ -228,17 +238,18 @@ impl<S: Service> Sink for Front<'_, S> {
             return self.answer(origin, &incoming);
         }
         self.records.asked(origin, &incoming.request);
-        let event = Event::Request {
-            origin,
-            request: incoming.request,
-            deadline: incoming.deadline,
-            received_at: incoming.received_at,
-            bytes: incoming.bytes,
-        };
-        self.service.step(self.at, event, self.effects);
-        if let Request::Auth(auth) = incoming.request {
-            self.note_login(auth.user);
+        match incoming.request {
+            Request::Auth(auth) => self.begin_login(&incoming, auth),
+            _ => self.pass_on(&incoming),
         }
+    }
+
+    fn login_step(&self) -> LoginStep {
+        self.login_step
+    }
+
+    fn has_time(&self) -> bool {
+        self.has_time
     }
 
     fn is_stranger(&self) -> bool {
@@ -246,7 +257,7 @@ impl<S: Service> Sink for Front<'_, S> {
     }
 
     fn view(&self) -> NodeView {
-        NodeView { is_tls: self.is_tls, ..self.service.view() }
+        NodeView { is_tls: self.is_tls, ..self.service.view(self.link) }
     }
 
     fn verifier(&self, user: &str) -> Verifier {
@@ -277,6 +288,14 @@ impl<S: Service> Sink for Front<'_, S> {
 }
 
 impl<S: Service> Front<'_, S> {
+    /// Passes a request to the node.
+    fn pass_on(&mut self, incoming: &Incoming<'_>) {
+        let Incoming { request_id, request, received_at, deadline, bytes } = *incoming;
+        let origin = Origin { conn: self.link, request_id };
+        let event = Event::Request { origin, request, deadline, received_at, bytes };
+        self.service.step(self.at, event, self.effects);
+    }
+
     /// The client has shown a certificate with these names.
     fn introduce(&mut self, names: Vec<String>) {
         if !names.is_empty() {
@@ -404,10 +423,12 @@ impl<S: Service> EventLoop<S> {
             recorder: driven.recorder,
             told: Told::default(),
             refused_clients: RefusedClients::default(),
+            login_delays: LoginDelays::default(),
             questions: Vec::new(),
             started,
             held_bytes: 0,
             unsent_bytes: 0,
+            http2_bound: 0,
             crowding: None,
             is_behind: false,
             input_rate: ServiceRate::default(),
@@ -473,9 +494,11 @@ impl<S: Service> EventLoop<S> {
         self.serve_peers(now)?;
         self.finish_jobs(now);
         self.accept(now);
+        self.check_due_logins(now);
         self.serve_ready(now);
         self.answer_questions(now);
         self.shed_input(now);
+        self.shed_http2(now);
         if self.service.next_wakeup().is_some_and(|at| at <= now) {
             // The time after the reads: the requests of this turn were checked before a change of users that is applied now, and
             // must not seem to be later.
@@ -535,6 +558,7 @@ impl<S: Service> EventLoop<S> {
         let due = [
             self.service.next_wakeup(),
             self.peers.next_wakeup(),
+            self.login_delays.next_due(),
             self.sweep_at,
             self.accept_at,
             self.explain_at,

@@ -43,6 +43,7 @@ mod in_flight;
 mod last_look;
 mod link;
 mod logging;
+mod login_delays;
 pub mod metrics;
 mod next_steps;
 mod output;

@@ -56,8 +56,8 @@ pub trait Service: Standing {
     /// Adds its figures.
     fn metrics(&self, now: Nanos, out: &mut Scrape);
 
-    /// What etcd's API needs to know without a request.
-    fn view(&self) -> NodeView {
+    /// What etcd's API needs to know without a request, on this connection.
+    fn view(&self, _conn: u64) -> NodeView {
         NodeView::default()
     }
 
@@ -92,7 +92,7 @@ impl<L: LogStore, S: StateMachine> Service for Node<L, S> {
         self.step(now, event, effects);
     }
 
-    fn view(&self) -> NodeView {
+    fn view(&self, conn: u64) -> NodeView {
         NodeView {
             cluster_id: self.cluster().0,
             member_id: self.identity().node_id.0,
@@ -103,6 +103,8 @@ impl<L: LogStore, S: StateMachine> Service for Node<L, S> {
             has_leader: self.raft().leader().is_some(),
             election_timeout_ns: self.config().raft.election_timeout_ns,
             requires_login: self.requires_login(),
+            is_stranger: self.is_stranger(conn),
+            is_admin: self.is_admin(conn),
             max_txn_ops: self.config().max_txn_ops,
             max_held_bytes: self.config().request_memory.input_bytes / 2,
             further_region: Some(self.region_id()).filter(|id| *id != RegionId::FIRST),

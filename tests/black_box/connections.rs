@@ -11,12 +11,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// Open files this process may have.
-fn descriptors() -> u64 {
+pub fn descriptors() -> u64 {
     let output = Command::new("sh").args(["-c", "ulimit -Hn"]).output().expect("sh");
     String::from_utf8_lossy(&output.stdout).trim().parse().unwrap_or(u64::MAX)
 }
 
-fn raise_own_limit() {
+pub fn raise_own_limit() {
     let pid = std::process::id().to_string();
     let raised = Command::new("prlimit").args(["--pid", &pid, "--nofile=65536:65536"]).output();
     let raised = raised.is_ok_and(|o| o.status.success());

@@ -1,6 +1,7 @@
 //! etcd's API on the client port: through `etcdctl`, as JSON, and with clients that misbehave. `scripts/etcd-e2e.sh` runs etcd's own tests.
 
 mod election;
+mod guards;
 pub mod json;
 mod misbehaving;
 mod snapshot;

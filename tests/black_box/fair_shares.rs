@@ -1,15 +1,18 @@
-//! One user's large or abandoned reads harm neither another user nor the node.
+//! One user's reads, watches, connections, and logins harm neither other clients nor the node.
 
 use crate::common::cgroup::MemoryCgroup;
-use crate::common::{Daemon, Wire, frame_of, metric, skip, wait_until};
+use crate::common::{Daemon, Wire, batch_ref, frame_of, metric, skip, wait_until};
 use crate::users::{as_user, guarded, token};
 use beachdb::base::SequenceNumber;
 use beachdb::base::access::Secret;
+use beachdb::base::batch::WriteBatch;
+use beachdb::base::txn::{OpResult, Txn, TxnOp};
 use beachdb::limits::{MAX_VALUE_BYTES, MAX_WIRE_SNAPSHOTS};
 use beachdb::proto::{
-    AdminRequest, AuthRequest, KeyList, Request, Response, ScanRange, ScanRequest,
+    AdminRequest, AuthRequest, ErrorCode, KeyList, Request, Response, ScanRange, ScanRequest,
 };
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 const NOW: SequenceNumber = SequenceNumber::ZERO;
 
@@ -38,7 +41,7 @@ fn restarted(daemon: Daemon, data: &Path, args: &[&str]) -> Daemon {
 /// The small reads are answered while most of the earlier large ones still wait.
 /// Guarantee: M11
 #[test]
-fn small_reads_overtake_the_large_ones_of_another_user() {
+fn small_reads_overtake_large_ones() {
     const CONNECTIONS: usize = 400;
     let _alone = crate::alone();
     for is_on_disk in [false, true] {
@@ -52,6 +55,7 @@ fn small_reads_overtake_the_large_ones_of_another_user() {
             compact(&daemon);
             daemon = restarted(daemon, &data, &["--cache", "0"]);
         }
+        let mut writer = logged_in(&daemon, "both");
         let (mut other, mut root) = (logged_in(&daemon, "reader"), as_user(daemon.listen, "root"));
         let mut queued = || {
             let status: serde_json::Value = serde_json::from_str(&root.status().unwrap()).unwrap();
@@ -61,14 +65,110 @@ fn small_reads_overtake_the_large_ones_of_another_user() {
         let gets: Vec<u8> = (1..=10).flat_map(|id| frame_of(&get, id)).collect();
         let mut flood: Vec<Wire> = (0..CONNECTIONS).map(|_| logged_in(&daemon, "both")).collect();
         flood.iter_mut().for_each(|wire| wire.send_raw(&gets));
-        wait_until("a long queue", || queued() >= 2 * CONNECTIONS);
-        for _ in 0..5 {
-            assert_eq!(other.get(b"his/small").as_deref(), Some(&b"sand"[..]));
+        wait_until("a long queue", || queued() >= 3 * CONNECTIONS);
+        let before = queued();
+        for wire in [&mut other, &mut writer] {
+            for _ in 0..5 {
+                assert_eq!(wire.get(b"his/small").as_deref(), Some(&b"sand"[..]));
+            }
+            assert_eq!(wire.scan(ScanRange::Prefix(b"his/s")).len(), 1);
         }
-        let left = queued();
-        assert!(left >= CONNECTIONS, "only {left} large reads are left; on disk: {is_on_disk}");
+        let served = before.saturating_sub(queued());
+        assert!(served < CONNECTIONS, "{served} large reads came first; on disk: {is_on_disk}");
         assert_eq!(other.get(b"his/large").map(|value| value.len()), Some(MAX_VALUE_BYTES));
     }
+}
+
+/// etcd's Range is such a transaction.
+/// Guarantee: M11
+#[test]
+fn small_transactions_overtake_long_counts() {
+    const CONNECTIONS: usize = 300;
+    let _alone = crate::alone();
+    let dir = tempfile::tempdir().unwrap();
+    let daemon = Daemon::start(dir.path(), &["--request-memory", "256MiB"]);
+    let (mut wire, mut batch) = (daemon.connect(), WriteBatch::new());
+    (0..100_000).for_each(|n| batch.put(format!("k{n:06}").as_bytes(), b"v").unwrap());
+    wire.write(&batch).written();
+    let txn = |then_ops| WriteBatch::txn(&Txn { then_ops, ..Txn::default() }).unwrap();
+    let (start, end, limit) = (b"k".to_vec(), Some(b"l".to_vec()), 1);
+    let count = TxnOp::Read { start, end, limit, keys_only: true, count: true, snapshot: NOW };
+    let counts = txn(vec![count; 128]);
+    let mut flood: Vec<Wire> = (0..CONNECTIONS).map(|_| daemon.connect()).collect();
+    flood
+        .iter_mut()
+        .for_each(|wire| wire.send_raw(&frame_of(&Request::Txn(batch_ref(&counts)), 1)));
+    let queued = || metric(&daemon, "beachd_queue_requests") as usize;
+    wait_until("a long queue", || queued() > CONNECTIONS - 10);
+    for (end, entries) in [(None, 1), (Some(b"k000005".to_vec()), 5)] {
+        let small = txn(vec![TxnOp::read("k000000", end, 0)]);
+        let response = wire.ask(&Request::Txn(batch_ref(&small))).response;
+        let Response::Txn(result) = response else { panic!("{response:?}") };
+        assert!(
+            matches!(&result.ops[..], [OpResult::Read { entries: found, .. }] if found.len() == entries)
+        );
+    }
+    assert!(queued() > CONNECTIONS - 20, "only {} counts are left", queued());
+}
+
+/// Guarantee: M14
+#[test]
+fn one_user_cannot_take_all_watches() {
+    let dir = tempfile::tempdir().unwrap();
+    let daemon = restarted(guarded(dir.path()), dir.path(), &["--request-memory", "160MiB"]);
+    let watch = |wait_ms| Request::Watch {
+        from: NOW,
+        wait_ms,
+        max_bytes: 0,
+        start: b"his/a",
+        end: b"his/b",
+    };
+    let mut other = logged_in(&daemon, "both");
+    assert!(matches!(other.ask(&watch(0)).response, Response::Changes { .. }));
+    let watches: Vec<u8> = (1..=2_000).flat_map(|id| frame_of(&watch(60_000), id)).collect();
+    let mut flood: Vec<Wire> = (0..4).map(|_| logged_in(&daemon, "reader")).collect();
+    flood.iter_mut().for_each(|wire| wire.send_raw(&watches));
+    wait_until("all watches", || metric(&daemon, "beachd_wire_requests_total") > 8_000.0);
+    assert_eq!(logged_in(&daemon, "reader").ask(&watch(0)).error(), ErrorCode::Busy);
+    assert!(matches!(other.ask(&watch(0)).response, Response::Changes { .. }));
+}
+
+/// Guarantee: M14
+#[test]
+fn one_user_cannot_take_all_connections() {
+    let dir = tempfile::tempdir().unwrap();
+    let daemon = restarted(guarded(dir.path()), dir.path(), &["--max-connections", "16"]);
+    let mut flood: Vec<Wire> = (0..16).map(|_| logged_in(&daemon, "reader")).collect();
+    let mut others: Vec<Wire> = (0..2).map(|_| logged_in(&daemon, "both")).collect();
+    assert_eq!(daemon.connect().reply().error(), ErrorCode::TooManyConnections);
+    flood.drain(14..).for_each(|mut wire| wire.assert_closed());
+    for wire in flood.iter_mut().chain(&mut others) {
+        assert_eq!(wire.get(b"his/a"), None);
+    }
+}
+
+/// Guarantee: U8
+#[test]
+fn failed_logins_delay_the_next_ones() {
+    let dir = tempfile::tempdir().unwrap();
+    let daemon = guarded(dir.path());
+    let auth = |token: &[u8]| {
+        frame_of(&Request::Auth(AuthRequest { user: "both", token: Secret(token) }), 1)
+    };
+    let get = frame_of(&Request::Get { key: b"his/a", snapshot: NOW }, 2);
+    let fail = || {
+        let mut wire = daemon.connect();
+        wire.send_raw(&auth(b"a guess"));
+        assert_eq!(wire.reply().error(), ErrorCode::AuthFailed);
+    };
+    (0..3).for_each(|_| fail());
+    let began = Instant::now();
+    fail();
+    let mut wire = daemon.connect();
+    wire.send_raw(&[auth(token("both").reveal().as_bytes()), get].concat());
+    assert_eq!(wire.reply().response, Response::LoggedIn, "the get must not reveal the result");
+    assert!(began.elapsed() >= Duration::from_millis(500), "both logins wait");
+    assert!(matches!(wire.reply().response, Response::NotFound { .. }));
 }
 
 /// Guarantee: M11

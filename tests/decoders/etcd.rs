@@ -64,9 +64,11 @@ impl Sink for Node {
     fn view(&self) -> NodeView {
         NodeView {
             requires_login: true,
+            is_admin: true,
             has_leader: true,
             floor: Some(SequenceNumber(2)),
             max_txn_ops: 128,
+            max_held_bytes: 16 << 20,
             last_seq: SequenceNumber(9),
             ..NodeView::default()
         }

@@ -134,12 +134,15 @@ impl Wake for StreamWaker {
     }
 }
 
+/// The memory of a waiting message, in addition to its bytes.
+const MESSAGE_BYTES: usize = 192;
+
 /// Bytes of a response, which are counted until `h2` has written them or dropped them.
 struct Counted(Bytes, Arc<AtomicUsize>);
 
 impl Counted {
     fn wrap(bytes: Bytes, total: &Arc<AtomicUsize>) -> Bytes {
-        total.fetch_add(bytes.len(), Ordering::Relaxed);
+        total.fetch_add(MESSAGE_BYTES + bytes.len(), Ordering::Relaxed);
         Bytes::from_owner(Self(bytes, Arc::clone(total)))
     }
 }
@@ -152,7 +155,7 @@ impl AsRef<[u8]> for Counted {
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        self.1.fetch_sub(self.0.len(), Ordering::Relaxed);
+        self.1.fetch_sub(MESSAGE_BYTES + self.0.len(), Ordering::Relaxed);
     }
 }
 

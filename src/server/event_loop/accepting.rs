@@ -5,8 +5,10 @@
 //! |---|---|
 //! | the handshakes of TLS | the oldest one |
 //! | the places | who has been silent for the longest: for [`IDLE`], or for [`LONG_HANDSHAKE`] in the middle of a handshake. Who must log in and has not goes first, and what he says does not count |
+//! | the places, and nobody is silent | the newest connection of a user who has more than 7/8 of them |
 //!
-//! So silent clients cannot lock out others, and an active client keeps its connection.
+//! So neither silent clients nor one user can lock out others. Within this share, an active client keeps
+//! its connection.
 
 use super::{ACCEPT_PAUSE, ACCEPTS_PER_TURN, EventLoop, MAX_REFUSED};
 use crate::accept;
@@ -17,11 +19,12 @@ use crate::link::{EVENTS, Link, LinkKey, ReadSizes, ShortReads};
 use crate::service::Service;
 use crate::transport::Transport;
 use beachdb_base::Nanos;
-use beachdb_base::limits::MAX_TLS_HANDSHAKES;
+use beachdb_base::limits::{MAX_TLS_HANDSHAKES, reserve_for_others};
 use beachdb_node::Event;
 use beachdb_proto::{Effect as WriteEffect, ErrorCode, ErrorReply};
 use mio::net::TcpStream;
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 /// After such a silence a connection may have to make room.
@@ -100,7 +103,7 @@ impl<S: Service> EventLoop<S> {
         // If no connection could be closed, they are not searched again for a while.
         let looks = now >= self.nobody_silent_until;
         let refused = known >= self.settings.max_connections
-            && !(looks && self.make_room(now, silent, is_long));
+            && !(looks && (self.make_room(now, silent, is_long) || self.take_from_heavy_user(now)));
         if refused && looks {
             self.nobody_silent_until = now.plus(LOOK_AGAIN);
         }
@@ -183,6 +186,32 @@ impl<S: Service> EventLoop<S> {
             );
             self.send_away(now, key);
         }
+        true
+    }
+
+    /// Closes the newest connection of a user who has more than its share. False: there is no such user.
+    fn take_from_heavy_user(&mut self, now: Nanos) -> bool {
+        let mut by_user = BTreeMap::<&str, (usize, Nanos, LinkKey)>::new();
+        for (key, link) in self.links.iter().filter(|(_, link)| !link.refused) {
+            let Some(user) = &link.caller.user else { continue };
+            let (count, newest_at, newest) = by_user.entry(user).or_default();
+            *count += 1;
+            if link.socket.opened_at() >= *newest_at {
+                (*newest_at, *newest) = (link.socket.opened_at(), key);
+            }
+        }
+        let limit = self.settings.max_connections;
+        let is_heavy = |count: usize| count + reserve_for_others(count, limit) > limit;
+        let Some((user, (.., key))) = by_user.into_iter().find(|(_, (count, ..))| is_heavy(*count))
+        else {
+            return false;
+        };
+        log::warn!(
+            "clients: closed a connection of a user who has almost all of them client={} user={user}",
+            self.links[key].caller.address
+        );
+        self.counters.refused += 1;
+        self.close(now, key, CloseReason::Killed);
         true
     }
 

@@ -7,7 +7,6 @@ use crate::counters::CloseReason;
 use crate::link::{Link, LinkKey};
 use crate::refused_clients::Cause;
 use crate::service::Service;
-use beachdb_base::access::Verifier;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::{LogIndex, Nanos, SequenceNumber};
 use beachdb_node::{Action, Origin};
@@ -92,18 +91,6 @@ impl Load {
 }
 
 impl<S: Service> Front<'_, S> {
-    /// The node has just answered the AUTH of a client that calls itself `user`.
-    pub(super) fn note_login(&mut self, user: &str) {
-        self.has_new_user = true;
-        if let Some(Action::Reply { response: Response::Error(error), .. }) = self.effects.last()
-            && error.code == ErrorCode::AuthFailed
-        {
-            let is_known = self.service.verifier(user) != Verifier::NOBODY;
-            let cause = if is_known { Cause::WrongToken } else { Cause::UnknownUser };
-            self.refused_clients.note(self.now, self.client, Some(user), cause);
-        }
-    }
-
     /// A read has failed. The cause may be TLS.
     pub(super) fn note_failed_read(&mut self, error: &io::Error) {
         let Some(error) = error.get_ref().and_then(|inner| inner.downcast_ref::<SessionError>())

@@ -1,8 +1,10 @@
 //! Reads from the connections that are ready, and passes their requests to the node.
 
 use super::{EventLoop, Front, READ_BUDGET_BYTES, TURN_BUDGET, log_failed};
+use crate::connection::LoginStep;
 use crate::counters::CloseReason;
 use crate::link::{Link, LinkKey, SMALL_READ_BYTES};
+use crate::login_delays::DelayedLogin;
 use crate::service::Service;
 use crate::socket_batch::{MAX_SOCKETS, Operation, Results};
 use beachdb_base::Nanos;
@@ -17,7 +19,9 @@ pub(super) enum Input {
     /// It reads its socket.
     Socket,
     /// A batch has read for it, to this offset of the scratch buffer.
-    Batch(usize, io::Result<usize>),
+    Batch { start: usize, result: io::Result<usize>, has_time: bool },
+    /// Its delayed login is due.
+    Login(DelayedLogin),
 }
 
 impl<S: Service> EventLoop<S> {
@@ -43,8 +47,10 @@ impl<S: Service> EventLoop<S> {
                 served += 1;
             }
             for (place, result) in results.into_iter().enumerate() {
-                let input = Input::Batch(place * SMALL_READ_BYTES, result);
-                self.serve(now, self.clock.now(), waiting[served], input);
+                let at = self.clock.now();
+                let has_time = served == 0 || at.since(began) < TURN_BUDGET;
+                let input = Input::Batch { start: place * SMALL_READ_BYTES, result, has_time };
+                self.serve(now, at, waiting[served], input);
                 served += 1;
             }
         }
@@ -91,7 +97,11 @@ impl<S: Service> EventLoop<S> {
     pub(super) fn serve(&mut self, now: Nanos, at: Nanos, key: LinkKey, input: Input) {
         let Some(link) = self.links.get_mut(key) else { return };
         // The input that is read now arrived while the connection waited for its turn.
-        let arrived = link.queued.take().unwrap_or(now);
+        let arrived = match input {
+            // The connection keeps its place in `ready`, if it has one.
+            Input::Login(_) => now,
+            _ => link.queued.take().unwrap_or(now),
+        };
         if link.lingering.is_some() {
             return self.drop_input(now, key);
         }
@@ -105,6 +115,7 @@ impl<S: Service> EventLoop<S> {
             recorder: &self.recorder,
             told: &mut self.told,
             refused_clients: &mut self.refused_clients,
+            login_delays: &mut self.login_delays,
             questions: &mut self.questions,
             peers: &self.peers,
             now,
@@ -112,8 +123,11 @@ impl<S: Service> EventLoop<S> {
             link: key.number(),
             client: link.caller.address,
             has_new_user: false,
+            login_step: LoginStep::Check,
             is_tls: self.settings.tls.is_on_for_clients(),
+            has_time: !matches!(input, Input::Batch { has_time: false, .. }),
         };
+        let was_http2 = link.connection.http2_silence(now).is_some();
         let written = link.connection.output().len();
         if link.connection.can_resume() {
             link.connection.resume(now, &mut front);
@@ -130,7 +144,11 @@ impl<S: Service> EventLoop<S> {
                 let budget = if is_much { SMALL_READ_BYTES } else { READ_BUDGET_BYTES };
                 (0, link.read(&mut self.scratch[..budget]))
             }
-            Input::Batch(start, result) => (start, link.note_read(result, SMALL_READ_BYTES)),
+            Input::Batch { start, result, .. } => (start, link.note_read(result, SMALL_READ_BYTES)),
+            Input::Login(login) => {
+                front.check_login(&login.incoming(), login.auth());
+                (0, Ok(None))
+            }
             Input::Socket | Input::Nothing => (0, Ok(None)),
         };
         match read {
@@ -158,6 +176,7 @@ impl<S: Service> EventLoop<S> {
             }
         }
         let has_new_user = front.has_new_user;
+        self.http2_bound += usize::from(!was_http2 && link.connection.http2_silence(now).is_some());
         link.usage.total.requests += self.counters.requests - requests;
         self.held_bytes = self.held_bytes + link.connection.held_bytes() - held;
         self.unsent_bytes += link.connection.output().held_bytes() - unsent;

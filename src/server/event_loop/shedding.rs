@@ -5,35 +5,40 @@
 //! |---|---|---|
 //! | half-received requests | [`RequestMemory::input_bytes`](beachdb_base::limits::RequestMemory::input_bytes) | the frame: it is answered `BUSY`, and the rest of it is skipped. With a short one or a line of text, the connection |
 //! | replies that clients do not take | [`RequestMemory::output_bytes`](beachdb_base::limits::RequestMemory::output_bytes) | the connection |
+//! | the buffers of HTTP/2 | one connection for each [`OUTPUT_PER_HTTP2`] of `output_bytes` | the connection that has been silent for the longest |
 //!
-//! Both are looked at once a turn, so a turn may exceed them by what it reads and answers.
+//! All are looked at once a turn, so a turn may exceed them by what it reads and answers.
 //!
 //! Many clients together may request more than the network takes. None of them is closed for that: while the largest reply has no
 //! room beside the unsent ones, large results of reads are answered `BUSY`. But a client that has left [`MUCH_FOR_LONG`] unread is
-//! closed before any other one is refused. And a user with less than half the unsent bytes of another is never refused.
+//! closed before any other one is refused. And a user with less than half the unsent bytes of another is never refused. Within a user, the same
+//! holds for a connection while the reserve has room.
 
 use super::EventLoop;
 use crate::caller::UserName;
-use crate::connection::Connection;
+use crate::connection::{Connection, found_bytes};
 use crate::counters::CloseReason;
 use crate::link::{Link, LinkKey};
 use crate::service::Service;
 use beachdb_base::Nanos;
-use beachdb_base::change::Change;
 use beachdb_base::limits::MAX_FRAME_BYTES;
-use beachdb_proto::Response;
+use beachdb_proto::{Effect, ErrorCode, ErrorReply, Response};
 use std::collections::BTreeMap;
 
 /// What a client that reads does not leave, in bytes times nanoseconds: a MiB for a second, or 32 MiB for 31 ms.
 const MUCH_FOR_LONG: u64 = (1 << 20) * 1_000_000_000;
 /// What a read has found is large from so many bytes on.
 const LARGE: usize = 64 << 10;
+/// The buffers of an HTTP/2 connection take up to twice this much, even if it is idle.
+const OUTPUT_PER_HTTP2: usize = 20 << 10;
 
 /// A turn in which large replies have no room, although the slowest readers were closed.
 pub(super) struct Crowding {
     at: Nanos,
     /// The memory of each user's unsent replies.
     by_user: BTreeMap<UserName, u64>,
+    /// The most memory of one connection's unsent replies.
+    heaviest_connection: usize,
 }
 
 impl<S: Service> EventLoop<S> {
@@ -60,6 +65,31 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
+    /// Closes HTTP/2 connections if their buffers need too much memory.
+    pub(super) fn shed_http2(&mut self, now: Nanos) {
+        let most = self.settings.memory.output_bytes / OUTPUT_PER_HTTP2;
+        if self.http2_bound <= most {
+            return;
+        }
+        let keys = self.dearest(|connection| connection.http2_silence(now).map_or(0, |ns| ns + 1));
+        self.http2_bound = keys.len().min(most);
+        let message = "the server has no memory for more HTTP/2 connections";
+        let error = ErrorReply::new(ErrorCode::TooManyConnections, Effect::NotApplied, message);
+        for &key in &keys[..keys.len().saturating_sub(most)] {
+            let Link { connection, caller, .. } = &mut self.links[key];
+            log::warn!(
+                "clients: closed an HTTP/2 connection, raise request-memory to allow more client={} limit={most}",
+                caller.address
+            );
+            let (held, unsent) = (connection.held_bytes(), connection.output().held_bytes());
+            connection.refuse(now, &error);
+            self.held_bytes -= held;
+            self.unsent_bytes += connection.output().held_bytes() - unsent;
+            self.counters.refused += 1;
+            self.mark_dirty(key);
+        }
+    }
+
     /// Closes connections until there is room for the replies to others.
     pub(super) fn shed_output(&mut self, now: Nanos) {
         self.close_dearest(now, self.settings.memory.output_bytes, 0);
@@ -75,18 +105,24 @@ impl<S: Service> EventLoop<S> {
         if self.crowding.as_ref().is_none_or(|crowding| crowding.at != now) {
             self.close_dearest(now, most, MUCH_FOR_LONG);
             let by_user = self.sum_by_user(|connection| connection.output().held_bytes() as u64);
-            self.crowding = (self.unsent_bytes > most).then_some(Crowding { at: now, by_user });
+            let unsent = self.links.values().map(|link| link.connection.output().held_bytes());
+            let crowding =
+                Crowding { at: now, by_user, heaviest_connection: unsent.max().unwrap_or(0) };
+            self.crowding = (self.unsent_bytes > most).then_some(crowding);
         }
-        let (Some(Crowding { by_user, .. }), Some(link)) =
+        let (Some(Crowding { by_user, heaviest_connection, .. }), Some(link)) =
             (&mut self.crowding, self.links.get(key))
         else {
             return true;
         };
         let heaviest = by_user.values().copied().max().unwrap_or_default();
         let own = by_user.entry(link.caller.user.clone()).or_default();
-        let with_reply = *own + found_bytes(response) as u64;
+        let bytes = found_bytes(response);
+        let with_reply = *own + bytes as u64;
         if 2 * with_reply >= heaviest {
-            return false;
+            let is_light =
+                2 * (link.connection.output().held_bytes() + bytes) < *heaviest_connection;
+            return is_light && self.unsent_bytes + bytes <= self.settings.memory.output_bytes;
         }
         // A light user takes the room that is kept for the largest reply. Connections are closed only if that is used up, too.
         *own = with_reply;
@@ -138,23 +174,5 @@ impl<S: Service> EventLoop<S> {
             caller.user.as_deref().unwrap_or("\"no login\"")
         );
         self.close(now, key, CloseReason::SlowReader);
-    }
-}
-
-/// Bytes of the keys and values in the answer to a read.
-fn found_bytes(response: &Response) -> usize {
-    match response {
-        Response::Value { value, .. } => value.len(),
-        Response::Values(reply) => {
-            reply.values.iter().flatten().map(|(_, value)| value.len()).sum()
-        }
-        Response::Scan(page) => {
-            page.entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum()
-        }
-        Response::Changes { changes, .. } => changes.changes.iter().map(Change::size).sum(),
-        Response::Txn(result) => result.entry_bytes(),
-        Response::Leases(reply) => reply.bytes(),
-        Response::Stale { answer, .. } => found_bytes(answer),
-        _ => 0,
     }
 }

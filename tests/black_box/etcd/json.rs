@@ -66,7 +66,7 @@ impl Http {
         ));
     }
 
-    fn post_with(&mut self, path: &str, headers: &str, body: &str) -> (u16, String) {
+    pub fn post_with(&mut self, path: &str, headers: &str, body: &str) -> (u16, String) {
         self.send_post(path, headers, body);
         self.response()
     }
@@ -99,7 +99,7 @@ impl Http {
     }
 
     /// Begins a stream of watches whose requests come in chunks.
-    fn watch(to: SocketAddr, create: &Value) -> Self {
+    pub fn watch(to: SocketAddr, create: &Value) -> Self {
         let mut stream = Self::connect(to);
         stream.send(
             "POST /v3/watch HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n",
@@ -110,7 +110,7 @@ impl Http {
         stream
     }
 
-    fn request(&mut self, request: &Value) {
+    pub fn request(&mut self, request: &Value) {
         let request = request.to_string();
         self.send(&format!("{:x}\r\n{request}\r\n", request.len()));
     }

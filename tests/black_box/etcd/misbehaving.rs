@@ -6,17 +6,17 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-const DATA: u8 = 0;
-const HEADERS: u8 = 1;
+pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub const DATA: u8 = 0;
+pub const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
-const SETTINGS: u8 = 4;
-const PING: u8 = 6;
+pub const SETTINGS: u8 = 4;
+pub const PING: u8 = 6;
 const CONTINUATION: u8 = 9;
-const END_STREAM: u8 = 1;
-const END_HEADERS: u8 = 4;
+pub const END_STREAM: u8 = 1;
+pub const END_HEADERS: u8 = 4;
 
-fn frame(kind: u8, flags: u8, stream: u32, body: &[u8]) -> Vec<u8> {
+pub fn frame(kind: u8, flags: u8, stream: u32, body: &[u8]) -> Vec<u8> {
     [&(body.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), body].concat()
 }
 
@@ -29,7 +29,7 @@ fn head(stream: u32, flags: u8) -> Vec<u8> {
     head_of("/etcdserverpb.KV/Range", stream, flags)
 }
 
-fn head_of(path: &str, stream: u32, flags: u8) -> Vec<u8> {
+pub fn head_of(path: &str, stream: u32, flags: u8) -> Vec<u8> {
     let headers = [
         (":method", "POST"),
         (":scheme", "http"),
@@ -135,7 +135,7 @@ fn etcd_health_service_reports_serving() {
 }
 
 /// The kind, the stream, and the body.
-fn next_frame(socket: &mut TcpStream) -> (u8, u32, Vec<u8>) {
+pub fn next_frame(socket: &mut TcpStream) -> (u8, u32, Vec<u8>) {
     let mut head = [0; 9];
     socket.read_exact(&mut head).expect("a frame");
     let [a, b, c, kind, _, stream @ ..] = head;
