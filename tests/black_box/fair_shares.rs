@@ -3,13 +3,14 @@
 use crate::common::cgroup::MemoryCgroup;
 use crate::common::{Daemon, Wire, batch_ref, frame_of, metric, skip, wait_until};
 use crate::users::{as_user, guarded, token};
-use beachdb::base::SequenceNumber;
 use beachdb::base::access::Secret;
 use beachdb::base::batch::WriteBatch;
 use beachdb::base::txn::{OpResult, Txn, TxnOp};
-use beachdb::limits::{MAX_VALUE_BYTES, MAX_WIRE_SNAPSHOTS};
+use beachdb::base::{LeaseId, SequenceNumber};
+use beachdb::limits::{MAX_LEASES, MAX_VALUE_BYTES, MAX_WIRE_SNAPSHOTS};
 use beachdb::proto::{
-    AdminRequest, AuthRequest, ErrorCode, KeyList, Request, Response, ScanRange, ScanRequest,
+    AdminRequest, AuthRequest, ErrorCode, KeyList, LeaseRequest, Request, Response, ScanRange,
+    ScanRequest,
 };
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -131,6 +132,31 @@ fn one_user_cannot_take_all_watches() {
     wait_until("all watches", || metric(&daemon, "beachd_wire_requests_total") > 8_000.0);
     assert_eq!(logged_in(&daemon, "reader").ask(&watch(0)).error(), ErrorCode::Busy);
     assert!(matches!(other.ask(&watch(0)).response, Response::Changes { .. }));
+}
+
+/// Guarantee: M14
+#[test]
+fn one_user_cannot_take_all_leases() {
+    let dir = tempfile::tempdir().unwrap();
+    let daemon = guarded(dir.path());
+    let grant = Request::Lease(LeaseRequest::Grant { id: LeaseId::ZERO, ttl_ms: 3_600_000 });
+    let grants: Vec<u8> = (1..=1_000).flat_map(|id| frame_of(&grant, id)).collect();
+    let (mut greedy, mut granted) = (logged_in(&daemon, "writer"), Vec::new());
+    for _ in 0..MAX_LEASES / 1_000 {
+        greedy.send_raw(&grants);
+        for _ in 0..1_000 {
+            match greedy.reply().response {
+                Response::Leases(reply) => granted.push(reply.leases[0].id),
+                Response::Error(error) => assert_eq!(error.code, ErrorCode::LeaseLimit),
+                other => panic!("{other:?}"),
+            }
+        }
+    }
+    assert_eq!(granted.len(), MAX_LEASES / 8 * 7);
+    greedy.ask(&Request::Lease(LeaseRequest::Revoke(granted[0]))).written();
+    for wire in [&mut greedy, &mut logged_in(&daemon, "both")] {
+        assert!(matches!(wire.ask(&grant).response, Response::Leases(_)));
+    }
 }
 
 /// Guarantee: M14

@@ -104,6 +104,8 @@ pub(crate) struct Leases {
     clock_ms: u64,
     by_id: BTreeMap<LeaseId, Lease>,
     by_deadline: BTreeSet<(u64, LeaseId)>,
+    /// The number of leases of each user who owns any.
+    by_owner: BTreeMap<Box<str>, usize>,
 }
 
 impl LeaseRefusal {
@@ -190,6 +192,11 @@ impl Leases {
 
     pub fn get(&self, id: LeaseId) -> Option<&Lease> {
         self.by_id.get(&id)
+    }
+
+    /// The number of leases that a user owns.
+    pub fn owned_by(&self, user: &str) -> usize {
+        self.by_owner.get(user).copied().unwrap_or(0)
     }
 
     /// The leases with a greater id than `id`, in order.
@@ -306,6 +313,12 @@ impl Leases {
         let Ending { id, keys, stale } = ending;
         let lease = self.by_id.remove(id).expect("only a lease that exists ends");
         self.by_deadline.remove(&(lease.deadline_ms, *id));
+        if let Some(owner) = lease.owner {
+            match self.owned_by(&owner) {
+                1 => self.by_owner.remove(&owner),
+                count => self.by_owner.insert(owner, count - 1),
+            };
+        }
         rows.push(InternalOp::delete(&row_name(*id)));
         rows.extend(keys.iter().chain(stale).map(|key| InternalOp::delete(&link_name(*id, key))));
     }
@@ -315,6 +328,7 @@ impl Leases {
         let ids = std::mem::take(&mut self.by_id).into_keys();
         rows.extend(ids.map(|id| InternalOp::delete(&row_name(id))));
         self.by_deadline.clear();
+        self.by_owner.clear();
     }
 
     /// Adds and removes the links of a transaction.
@@ -336,6 +350,9 @@ impl Leases {
 
     fn insert(&mut self, id: LeaseId, lease: Lease) {
         self.by_deadline.insert((lease.deadline_ms, id));
+        if let Some(owner) = &lease.owner {
+            *self.by_owner.entry(owner.clone()).or_default() += 1;
+        }
         self.by_id.insert(id, lease);
     }
 }

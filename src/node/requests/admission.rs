@@ -468,6 +468,11 @@ impl Admission {
         Ok(())
     }
 
+    /// The writes that are admitted and not finished.
+    pub const fn queued_writes(&self) -> usize {
+        self.waits[queue_of(Opcode::Put, None)].queued
+    }
+
     /// How much of a limit this user may fill.
     pub fn part_of(&self, limit: usize, user: UserId) -> usize {
         self.shares.part_of(limit, user)

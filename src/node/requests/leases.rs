@@ -19,7 +19,7 @@ use crate::types::error_reply;
 use crate::{Action, FEATURE_LEASES};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::lease::LeaseChange;
-use beachdb_base::limits::MAX_REQUEST_LEASES;
+use beachdb_base::limits::{MAX_LEASES, MAX_REQUEST_LEASES, reserve_for_others};
 use beachdb_base::{LeaseId, Nanos};
 use beachdb_proto::{Effect, ErrorCode, LeaseInfo, LeaseReply, LeaseRequest, Response};
 use beachdb_raft::LogStore;
@@ -68,6 +68,7 @@ impl Requests {
             }
             LeaseRequest::Grant { id, ttl_ms } => {
                 let owner = self.user_of(replica, conn).map(|user| user.name.clone());
+                self.check_lease_share(replica, owner.as_deref())?;
                 LeaseChange::Grant { id, ttl_ms: ttl_ms.max(replica.shortest_ttl_ms()), owner }
             }
             LeaseRequest::Revoke(id) => {
@@ -92,6 +93,28 @@ impl Requests {
         let ticket = self.admission.admit(now, arrival)?;
         self.writes.add(ticket, batch);
         Ok(())
+    }
+
+    /// Refuses a grant that would leave too few leases to other users. The apply step checks only the
+    /// total, so nodes of all versions agree on its result.
+    pub(super) fn check_lease_share<L, S>(
+        &self,
+        replica: &Replica<L, S>,
+        owner: Option<&str>,
+    ) -> Result<(), Response> {
+        let Some(owner) = owner else { return Ok(()) };
+        let leases = replica.replicated.leases();
+        let (own, total) = (leases.owned_by(owner), leases.stats().live as usize);
+        // Each write that is not applied yet may be a grant of this user.
+        let pending = self.admission.queued_writes() + self.proposals.unapplied_batches();
+        if total + pending + reserve_for_others(own + pending, MAX_LEASES) < MAX_LEASES {
+            return Ok(());
+        }
+        let message = format!(
+            "{owner} has {own} of the cluster's {total} leases, and the rest of the limit of \
+             {MAX_LEASES} is reserved for other users; revoke some, or let keys share a lease"
+        );
+        Err(error_reply(ErrorCode::LeaseLimit, Effect::NotApplied, message))
     }
 
     /// Refuses a request that names the lease of another user. A lease that this node does not know passes: apply judges whether it exists.

@@ -118,6 +118,11 @@ impl Proposals {
         replica.raft.role() == Role::Leader && replica.machine.applied().0 < self.last_user_change
     }
 
+    /// The number of appended batches that are not applied.
+    pub const fn unapplied_batches(&self) -> usize {
+        self.load.batches
+    }
+
     /// Range deletes of the appended batches that are not applied.
     pub const fn range_deletes(&self) -> usize {
         self.load.range_deletes
@@ -382,6 +387,9 @@ impl Requests {
                 Err(_) => {}
             },
             Some(Op::Lease(_)) if !matches!(batch.lease(), Some(LeaseChange::Clock { .. })) => {
+                if let Some(LeaseChange::Grant { owner, .. }) = batch.lease() {
+                    self.check_lease_share(replica, owner.as_deref())?;
+                }
                 return self.check_feature(replica, "leases", FEATURE_LEASES);
             }
             Some(Op::Floor(_)) => return self.check_feature(replica, "histories", FEATURE_HISTORY),
