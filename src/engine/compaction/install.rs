@@ -44,6 +44,8 @@ impl Engine {
                 Stage::Running { job, pick, horizon, numbers, wanted, .. },
             ) if job == id => {
                 self.compaction.spare_numbers = numbers;
+                // Surveys need not end while writes continue, so the next pick measures the room again.
+                self.compaction.room = None;
                 self.compaction.stage = Stage::Idle;
                 match result {
                     Ok(survey) if wanted => {

@@ -4,8 +4,8 @@
 //! two user keys, when it is large enough; at the border of a table of the level below (a *grandparent*) once it is half as large;
 //! or when it overlaps with too many grandparents: then its own compaction would be too large.
 //!
-//! It begins only if the disk has room for its outputs, and stops if other writers take this room
-//! meanwhile. So the last free space remains for the log.
+//! The job begins only if the disk has room for its outputs. It stops if other writers take this
+//! room. The last free space therefore remains available to the log.
 //!
 //! Same inputs, same bytes. Nothing that was there is changed: the inputs stay as they are, and when the job does not succeed
 //! its outputs are removed, or, if that is not possible any more, by the next open.

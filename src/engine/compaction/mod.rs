@@ -27,8 +27,8 @@
 //!   has for itself.
 //! - A table that cannot be read remains in its level, together with every table that must not pass it. The log and the stats
 //!   list it, and other compactions continue. A read error is retried after a minute, damage after the next open.
-//! - If the disk has not enough space for a compaction, a smaller one is selected ([`policy`], `reclaim`). If there is none,
-//!   compaction waits as after a full disk.
+//! - If the disk has too little space for a compaction, a smaller one is selected ([`policy`],
+//!   `reclaim`). If none fits, compaction waits as it does after the disk has filled up.
 //! - After a full disk, or if an output cannot be created or read back, the outputs are removed, and the compaction is retried after 1 s, 2
 //!   s, … 64 s. Any other failed write, and any failed sync of an output or of the manifest, is final.
 //! - The install of another replica's snapshot replaces all tables. A running compaction is then cancelled, and its outputs

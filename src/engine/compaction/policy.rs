@@ -38,8 +38,8 @@
 //! above, when that is empty: it costs only the room of level 0, and its outputs end where a few tables below end, so that each can
 //! go down on its own.
 //!
-//! If no compaction fits by the size of its inputs, the engine measures how much of each table is
-//! live, and rewrites only that (`reclaim`).
+//! If the inputs of every compaction exceed the free space, the engine measures the live data of
+//! each table. It then rewrites only this data (`reclaim`).
 //!
 //! Tables that overlap with no table of the next level are *moved* with an edit, and without I/O. Tables in which range deletes hide all
 //! entries from all readers are *dropped* in the same way. This comes before all other picks, and needs almost no space.

@@ -1,7 +1,7 @@
 //! [`Reclaim`]: frees the space of hidden versions when the disk is nearly full.
 //!
 //! The [policy](super::policy) knows only the sizes of tables. It needs room for all inputs of a
-//! compaction, and does not know which of their versions are hidden. So the engine measures this:
+//! compaction, and does not know which of their versions are hidden. So the engine measures them:
 //!
 //! ```text
 //!  survey: read a table beside the newer ones ─┬─ nothing is live ──▶ an edit drops it
@@ -10,13 +10,14 @@
 //! ```
 //!
 //! A rewrite needs room only for the live part of one table. A table of level 0 cannot be
-//! rewritten in place, because its file number is its age. The oldest ones move down instead.
+//! rewritten in place, because its file number determines its age. The oldest tables of level 0
+//! move down instead.
 //!
 //! Invariants:
 //! - A version that is hidden at a horizon is hidden at every later one. So a survey stays valid
 //!   while other tables change, and never reports too little live data.
 //! - A *round* surveys each table once. The next round begins only after the horizon has risen, so
-//!   a full database without writes reads nothing.
+//!   a full database that receives no writes does not repeat its surveys.
 
 use super::policy::{Pick, Reason, View};
 use crate::version::LiveTable;

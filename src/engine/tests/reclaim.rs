@@ -143,3 +143,23 @@ fn manual_compaction_needs_no_room_for_hidden_versions() {
     assert!(rig.engine.version.bytes() < 20_000);
     assert_eq!(rig.get(&key(7)), Some(value(9)));
 }
+
+#[test]
+fn compaction_resumes_while_surveys_continue() {
+    let mut rig = rig(4);
+    let keys = |round| (0..50).map(move |n| n * 100 + round);
+    (0..8).for_each(|round| rig.put_round(round, keys(round)));
+    rig.leave_room(8 << 10);
+    assert!(rig.engine.start_compaction());
+    rig.settle();
+    rig.sim.disk.set_capacity(None);
+    // Each step adds a table to survey, and runs one task.
+    for round in 8..20 {
+        rig.put_round(round, keys(round));
+        rig.end_history();
+        rig.engine.start_compaction();
+        rig.settle();
+    }
+    let tables = rig.engine.version.level(0).len();
+    assert!(tables < 8, "{tables} tables in level 0");
+}
