@@ -198,6 +198,23 @@ fn full_follower_leaves_room_to_compact() {
     cluster.run_until(20_000, |c| !is_read_only(c, follower));
 }
 
+/// Guarantee: F2
+#[test]
+fn full_follower_needs_no_snapshot_after_a_restart() {
+    let (mut cluster, leader) = Cluster::with_leader(3, with_reserve);
+    cluster.put(leader, "key", "value");
+    (1..=3).for_each(|node| cluster.shrink_disk(node, 4 << 20));
+    cluster.pass(10_000);
+    let leader = cluster.elect();
+    let follower = cluster.another(leader);
+    cluster.crash(follower, beachdb_env::sim::CrashKind::Process);
+    cluster.send_delete(leader, "key");
+    cluster.pass(3_000);
+    let applied = cluster.node(leader).applied();
+    cluster.restart(follower);
+    cluster.run_until(10_000, |c| c.node(follower).applied() >= applied);
+}
+
 /// The history floor cannot pass the last write.
 /// Guarantee: F6
 #[test]

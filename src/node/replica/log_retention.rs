@@ -6,8 +6,9 @@
 //! while as many again are free: if less were kept, who takes long for a large database would need the next snapshot when one has come, for
 //! ever. A follower too slow for that gets a snapshot, but the leader's disk never fills up for its sake.
 //!
-//! While disk space is low, the tail is kept only for followers that answer and need it. If that
-//! lasts for several seconds, nothing is kept for any follower.
+//! While disk space is low and the log has several segments, the tail is kept only for followers that
+//! answer and need it. If that lasts for several seconds, nothing is kept for any follower. A log of one
+//! segment keeps its tail: a release would free nothing, and a full follower cannot take a snapshot.
 //!
 //! It is checked after every flush. A node that takes no puts may have nothing to flush, so it is also checked when the followers
 //! for which entries were kept have caught up, when another node becomes leader, and every second while space is low.
@@ -69,14 +70,15 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         } else {
             self.machine.releasable()
         };
-        if self.space.is_low_for_long() {
+        let needs_space = self.space.is_low() && self.log.stats().segments > 1;
+        if needs_space && self.space.is_low_for_long() {
             self.log_kept_to = None;
             return self.release_through(flushed, out);
         }
         let mut to = LogIndex(flushed.0.saturating_sub(self.config.log_tail_entries));
         let followers = self.raft.status().followers;
         let recent = || followers.iter().filter(|follower| follower.recent);
-        if self.space.is_low() {
+        if needs_space {
             to = to.max(recent().map(|follower| follower.matched).fold(flushed, LogIndex::min));
         }
         let streaming = recent().filter(|follower| follower.state == ProgressState::Replicate);
