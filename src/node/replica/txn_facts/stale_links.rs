@@ -1,7 +1,7 @@
-//! [`StaleLinks`]: which [links](super::links) of a lease are stale, as far as memory can tell.
+//! [`StaleLinks`]: an in-memory record of which [links](super::links) of a lease are stale.
 //!
-//! A transaction that meets a full lease needs its stale links. A search for them reads every key
-//! of the lease, while all other writes wait. So the node remembers what it has learned:
+//! A transaction that adds a key to a full lease must find the lease's stale links. The search
+//! reads every key of the lease, while all other writes wait. So the node caches what it knows:
 //!
 //! | lease | what is known | until |
 //! |---|---|---|
@@ -10,8 +10,8 @@
 //!
 //! A *plain write* is one outside of a transaction. Nothing else makes a link stale.
 //!
-//! Invariant: an answer equals the result of a search. So a node that has just started decides
-//! like the others.
+//! Invariant: a cached answer equals the result of a search. So a node that has just started makes
+//! the same decisions as the others.
 
 use crate::replica::leases::Ending;
 use crate::replica::txn_facts::Decision;
@@ -23,6 +23,8 @@ use std::ops::Bound;
 
 /// The memory for the keys of searched leases.
 const MAX_BYTES: usize = 32 << 20;
+/// Most searched leases. Each plain write looks at all of them.
+const MAX_SEARCHED: usize = 16;
 /// The memory of a key in a set, in addition to its bytes.
 const KEY_OVERHEAD_BYTES: usize = 40;
 
@@ -41,7 +43,7 @@ struct SearchedLease {
     id: LeaseId,
     attached: BTreeSet<Box<[u8]>>,
     stale: BTreeSet<Box<[u8]>>,
-    /// The memory of both sets at the search, when the lease was full.
+    /// The memory of both sets.
     bytes: usize,
 }
 
@@ -58,15 +60,20 @@ impl StaleLinks {
 
     /// Keeps the result of a search.
     pub fn searched(&mut self, Ending { id, keys, stale }: Ending) {
-        let bytes = keys.iter().chain(&stale).map(|key| key.len() + KEY_OVERHEAD_BYTES).sum();
-        while self.searched.iter().map(|lease| lease.bytes).sum::<usize>() + bytes > MAX_BYTES
+        let bytes = keys.iter().chain(&stale).map(|key| key_bytes(key)).sum();
+        let set = |keys: Vec<Bytes>| keys.into_iter().map(|key| Box::from(&key[..])).collect();
+        let (attached, stale) = (set(keys), set(stale));
+        self.searched.push_back(SearchedLease { id, attached, stale, bytes });
+        self.evict();
+    }
+
+    fn evict(&mut self) {
+        while (self.searched.len() > MAX_SEARCHED
+            || self.searched.iter().map(|lease| lease.bytes).sum::<usize>() > MAX_BYTES)
             && let Some(oldest) = self.searched.pop_front()
         {
             self.clean.extend(oldest.stale.is_empty().then_some(oldest.id));
         }
-        let set = |keys: Vec<Bytes>| keys.into_iter().map(|key| Box::from(&key[..])).collect();
-        let (attached, stale) = (set(keys), set(stale));
-        self.searched.push_back(SearchedLease { id, attached, stale, bytes });
     }
 
     /// A lease without links has begun.
@@ -82,15 +89,15 @@ impl StaleLinks {
     /// A transaction was applied.
     pub fn txn_applied(&mut self, decision: &Decision) {
         for lease in &mut self.searched {
-            for link in decision.links.iter().filter(|link| link.lease == lease.id) {
-                lease.attached.remove(&link.key[..]);
-                lease.stale.remove(&link.key[..]);
+            let id = lease.id;
+            for link in decision.links.iter().filter(|link| link.lease == id) {
+                lease.remove(&link.key);
             }
-            for (key, _) in decision.plan.attached().filter(|(_, id)| *id == lease.id) {
-                lease.stale.remove(key);
-                lease.attached.insert(key.into());
+            for (key, _) in decision.plan.attached().filter(|(_, of)| *of == id) {
+                lease.attach(key);
             }
         }
+        self.evict();
     }
 
     /// The operations of a plain write were applied.
@@ -102,7 +109,23 @@ impl StaleLinks {
     }
 }
 
+const fn key_bytes(key: &[u8]) -> usize {
+    key.len() + KEY_OVERHEAD_BYTES
+}
+
 impl SearchedLease {
+    fn remove(&mut self, key: &[u8]) {
+        if self.attached.remove(key) || self.stale.remove(key) {
+            self.bytes -= key_bytes(key);
+        }
+    }
+
+    fn attach(&mut self, key: &[u8]) {
+        self.remove(key);
+        self.attached.insert(key.into());
+        self.bytes += key_bytes(key);
+    }
+
     fn detach(&mut self, op: Op<'_>) {
         match op {
             Op::Put { key, .. } | Op::Delete { key } => self.stale.extend(self.attached.take(key)),
@@ -124,6 +147,20 @@ impl SearchedLease {
 mod tests {
     use super::*;
     use beachdb_base::batch::WriteBatch;
+
+    #[test]
+    fn keys_after_a_search_count_as_memory() {
+        let mut links = StaleLinks::default();
+        let key = Bytes::from(vec![b'k'; MAX_BYTES / 2]);
+        for id in [1, 2].map(LeaseId) {
+            links.searched(Ending { id, keys: Vec::new(), stale: Vec::new() });
+        }
+        for _ in 0..2 {
+            links.searched.iter_mut().for_each(|lease| lease.attach(&key));
+            links.evict();
+            assert_eq!(links.searched.len(), 1);
+        }
+    }
 
     #[test]
     fn old_searches_make_room() {
