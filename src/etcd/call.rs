@@ -67,7 +67,10 @@ pub(crate) enum Ask {
         range: Rc<(Vec<u8>, Vec<u8>)>,
     },
     Renew(Vec<[u8; 8]>),
-    Auth(Credentials),
+    Auth {
+        credentials: Credentials,
+        is_proven: bool,
+    },
     /// An encoded [`AccessChange`].
     Access(Vec<u8>),
     Other(Request<'static>),
@@ -90,7 +93,7 @@ impl Ask {
                 end: &range.1,
             },
             Self::Renew(ids) => Request::Lease(LeaseRequest::Renew(LeaseIds::new(ids))),
-            Self::Auth(Credentials { user, password }) => {
+            Self::Auth { credentials: Credentials { user, password }, .. } => {
                 Request::Auth(AuthRequest { user, token: Secret(password) })
             }
             Self::Access(change) => Request::Admin(AdminRequest::Access(Secret(change))),
@@ -109,7 +112,7 @@ impl Ask {
                 Self::Watch { range, .. } => range.0.len() + range.1.len(),
                 Self::Renew(ids) => ids.as_flattened().len(),
                 Self::Access(change) => change.len(),
-                Self::Auth(_) | Self::Other(_) => 0,
+                Self::Auth { .. } | Self::Other(_) => 0,
             }
     }
 }

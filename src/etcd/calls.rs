@@ -76,6 +76,8 @@ pub trait Backend {
     fn view(&self) -> NodeView;
     /// Passes on a request of so many bytes. Its reply comes through [`Calls::reply`].
     fn request(&mut self, id: u64, request: Request<'_>, deadline: Nanos, bytes: usize);
+    /// The next request is the AUTH of a client with a valid login token, so it is no guess.
+    fn vouch_for_login(&mut self) {}
     /// A watch shall be answered now, even without a change.
     fn end_wait(&mut self, id: u64);
     /// The user's verifier and the current time, which encrypt and check a login token. By default there are no users.
@@ -217,6 +219,9 @@ impl Calls {
                 shared.sent.insert(id, Sent { task, is_watch });
                 if is_watch {
                     shared.tasks[task].watching = Some(id);
+                }
+                if matches!(ask, Ask::Auth { is_proven: true, .. }) {
+                    node.vouch_for_login();
                 }
                 node.request(id, ask.request(), deadline, ask.bytes());
             }

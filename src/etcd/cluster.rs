@@ -40,10 +40,10 @@ pub(crate) async fn member_list(call: &Call, _: Empty) -> Result<MemberListRespo
 }
 
 pub(crate) async fn status(call: &Call, _: Empty) -> Result<StatusResponse, Status> {
-    let stats = call.document(Request::Stats).await?;
+    // A parsed document is large and is not counted, so none is kept across a wait.
+    let table_bytes = number(&call.document(Request::Stats).await?["engine"]["table_bytes"]);
     let status = call.document(Request::Status).await?;
-    let db_size = (number(&stats["engine"]["table_bytes"])
-        + number(&status["memory"]["memtable_bytes"])) as i64;
+    let db_size = (table_bytes + number(&status["memory"]["memtable_bytes"])) as i64;
     let mut errors = crate::alarm::errors(&status);
     errors.extend(status["leader"].is_null().then(|| Status::NO_LEADER.message.into_owned()));
     Ok(StatusResponse {

@@ -84,10 +84,7 @@ impl Input {
         }
         let Some(encoded) = encoded else { return Ok(None) };
         let len = encoded.len();
-        match codec.decode(encoded) {
-            Ok(message) => Ok(Some((message, len))),
-            Err(why) => Err(Status::own(Code::InvalidArgument, format!("bad request: {why}"))),
-        }
+        Ok(Some((codec.decode(encoded).map_err(bad_request)?, len)))
     }
 
     fn next_grpc(&mut self, limits: MessageLimits) -> Result<Option<Bytes>, Status> {
@@ -104,8 +101,11 @@ impl Input {
         }
         self.bytes.advance(PREFIX_BYTES);
         let message = self.bytes.split_to(len).freeze();
-        if limits.is_txn && len > 2 * limits.items && txn_items(&message, 0) > limits.items {
-            return Err(Status::TOO_MANY_OPS);
+        if limits.is_txn && len > 2 * limits.items {
+            let malformed = || bad_request("the transaction is not valid protobuf");
+            if txn_items(&message, 0).ok_or_else(malformed)? > limits.items {
+                return Err(Status::TOO_MANY_OPS);
+            }
         }
         Ok(Some(message))
     }
@@ -139,29 +139,37 @@ impl Input {
     }
 }
 
-/// The number of compares and operations in an encoded transaction, nested ones included.
-fn txn_items(mut bytes: &[u8], depth: usize) -> usize {
+fn bad_request(why: impl std::fmt::Display) -> Status {
+    Status::own(Code::InvalidArgument, format!("bad request: {why}"))
+}
+
+/// The number of compares and operations in an encoded transaction, nested ones included. `None` if it
+/// is malformed: prost would decode a list that overruns its parent before it notices this.
+fn txn_items(mut bytes: &[u8], depth: usize) -> Option<usize> {
     use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
     /// prost refuses deeper messages.
     const MAX_DEPTH: usize = 100;
+    if depth > MAX_DEPTH {
+        return None;
+    }
+    // The levels alternate between a transaction, whose fields 2 and 3 are operations, and an
+    // operation, whose field 4 is a transaction.
+    let is_txn = depth.is_multiple_of(2);
     let mut items = 0;
-    while let Ok((tag, wire_type)) = decode_key(&mut bytes) {
+    while !bytes.is_empty() {
+        let (tag, wire_type) = decode_key(&mut bytes).ok()?;
         let mut field = bytes;
-        if skip_field(wire_type, tag, &mut bytes, DecodeContext::default()).is_err() {
-            break;
+        skip_field(wire_type, tag, &mut bytes, DecodeContext::default()).ok()?;
+        if wire_type != WireType::LengthDelimited {
+            continue;
         }
-        // The levels alternate between a transaction, whose fields 2 and 3 are operations, and an operation, whose field 4 is a transaction.
-        let is_nested = if depth.is_multiple_of(2) { tag == 2 || tag == 3 } else { tag == 4 };
-        items += usize::from(depth.is_multiple_of(2) && wire_type == WireType::LengthDelimited);
-        if is_nested
-            && depth < MAX_DEPTH
-            && wire_type == WireType::LengthDelimited
-            && decode_varint(&mut field).is_ok()
-        {
-            items += txn_items(&field[..field.len() - bytes.len()], depth + 1);
+        items += usize::from(is_txn);
+        if matches!((is_txn, tag), (true, 2 | 3) | (false, 4)) {
+            decode_varint(&mut field).ok()?;
+            items += txn_items(&field[..field.len() - bytes.len()], depth + 1)?;
         }
     }
-    items
+    Some(items)
 }
 
 impl Codec {
@@ -208,4 +216,18 @@ pub(crate) fn error_json(status: &Status, in_stream: bool) -> Bytes {
         format!("{{\"error\":{message},\"message\":{message},\"code\":{code}}}")
     };
     json.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nested_list_that_overruns_its_parent_is_malformed() {
+        let ops = b"\x12\x00".repeat(50);
+        // The operation ends after the length of its transaction. An unknown field covers the list.
+        let overrun = [b"\x12\x04\x22\x68\x7a\x02", &b"\x7a\x64"[..], &ops].concat();
+        let valid = [&b"\x12\x66\x22\x64"[..], &ops].concat();
+        assert_eq!([overrun, valid].map(|message| txn_items(&message, 0)), [None, Some(51)]);
+    }
 }

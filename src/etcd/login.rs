@@ -31,8 +31,9 @@ impl Login {
     }
 }
 
-/// Logs the connection in, unless that has happened.
-async fn log_in(call: &Call, credentials: Credentials) -> Result<(), Status> {
+/// Logs the connection in, unless that has happened. `is_proven`: a valid token has shown that the client
+/// does not guess.
+async fn log_in(call: &Call, credentials: Credentials, is_proven: bool) -> Result<(), Status> {
     if *call.shared().login.credentials.get_or_insert_with(|| credentials.clone()) != credentials {
         // The client opens a new connection, and logs in there.
         call.shared().login.has_failed = true;
@@ -45,7 +46,7 @@ async fn log_in(call: &Call, credentials: Credentials) -> Result<(), Status> {
     if call.shared().login.has_succeeded {
         return Ok(());
     }
-    let result = call.ask(Ask::Auth(credentials)).await;
+    let result = call.ask(Ask::Auth { credentials, is_proven }).await;
     let login = &mut call.shared().login;
     login.has_succeeded |= result.is_ok();
     login.has_failed |= result.is_err();
@@ -61,7 +62,9 @@ async fn log_in(call: &Call, credentials: Credentials) -> Result<(), Status> {
 async fn log_in_with_token(call: &Call, text: String) -> Result<(), Status> {
     let token = LoginToken::parse(&text).ok_or(Status::AUTH_FAILED)?;
     let seal = call.seal(token.user()).await;
-    log_in(call, token.open(&seal).ok_or(Status::AUTH_FAILED)?).await?;
+    let credentials = token.open(&seal).ok_or(Status::AUTH_FAILED)?;
+    let is_proven = !credentials.is_forged();
+    log_in(call, credentials, is_proven).await?;
     call.shared().login.token = Some(text);
     Ok(())
 }
@@ -100,7 +103,7 @@ pub(crate) async fn authenticate(
     let credentials = credentials.ok_or(Status::AUTH_FAILED)?;
     // The password is checked even if it was right before.
     call.shared().login.has_succeeded = false;
-    log_in(call, credentials.clone()).await?;
+    log_in(call, credentials.clone(), false).await?;
     let seal = call.seal(&credentials.user).await;
     if !seal.verifier.fits(&credentials.password) {
         // The password was replaced in the meantime.

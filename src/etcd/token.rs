@@ -46,6 +46,11 @@ impl Credentials {
         Some(Self { user, password: password.to_vec() })
     }
 
+    /// Whether they come from a [`LoginToken`] that did not contain the user's password.
+    pub fn is_forged(&self) -> bool {
+        self.password == NO_PASSWORD
+    }
+
     fn masked(mut self, seal: &Seal, expiry_s: u64) -> Self {
         let context = [b"etcd token", &expiry_s.to_be_bytes()[..], self.user.as_bytes()].concat();
         seal.verifier.mask(&context, &mut self.password);

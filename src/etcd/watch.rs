@@ -10,7 +10,8 @@
 //! Invariants:
 //! - Every event before the cursor has been sent. A response never splits a revision.
 //! - A response without events never overtakes an event, and is never older than one. A client resumes after its revision.
-//! - A watch for which the node has no place is canceled alone. The other watches of its stream continue.
+//! - If the node has no room for a watch, it cancels only that watch. The other watches of the
+//!   stream continue.
 //! - `created` responses are in the order of their requests.
 
 use crate::call::{Ask, Call, TaskId, unexpected};

@@ -102,6 +102,8 @@ pub trait Sink {
     fn refusal(&self, _request_id: u64) -> Option<ErrorCode> {
         None
     }
+    /// The next AUTH is known to be no guess, so it needs no delay.
+    fn vouch_for_login(&mut self) {}
     /// What has happened to the last AUTH.
     fn login_step(&self) -> LoginStep {
         LoginStep::Check
@@ -326,6 +328,7 @@ impl Connection {
             self.taken_at = now;
         }
         etcd.drive(now, fresh, sink, &mut self.output);
+        self.awaits_login |= sink.login_step() == LoginStep::Delay;
         if etcd.is_finished() || self.input_ended && !etcd.has_work() {
             etcd.abandon(now, sink);
             self.close_gently();
@@ -381,6 +384,7 @@ impl Connection {
         request_id: u64,
         response: &Response,
     ) -> bool {
+        self.awaits_login &= opcode != Opcode::Auth;
         if self.speaks_etcd() {
             self.active_at = now;
             self.etcd.iter_mut().for_each(|etcd| etcd.reply(request_id, response));
@@ -393,7 +397,6 @@ impl Connection {
         self.active_at = now;
         // All answers of a turn come at its end.
         self.refused = 0;
-        self.awaits_login &= opcode != Opcode::Auth;
         if let Response::Error(error) = response {
             if error.code.closes_connection() {
                 self.close_gently();

@@ -87,6 +87,10 @@ impl<S: Sink> Backend for Node<'_, S> {
         Seal { verifier: self.sink.verifier(user), unix_s: wall_clock().as_secs(), salt }
     }
 
+    fn vouch_for_login(&mut self) {
+        self.sink.vouch_for_login();
+    }
+
     fn end_wait(&mut self, request_id: u64) {
         self.sink.end_wait(request_id);
     }

@@ -14,7 +14,9 @@
 //! - *Fair*: a connection gets one read of at most `READ_BUDGET_BYTES` a turn, and has its requests admitted in rounds, so many
 //!   ([`REQUESTS_PER_ROUND`](beachdb_base::limits::REQUESTS_PER_ROUND)) before the others have theirs. The connection's remaining requests
 //!   wait in `ready`, and a turn does not block in `poll` while `ready` has connections. A turn serves clients for [`TURN_BUDGET`]
-//!   at most. The rest of a batch then only keeps its bytes. If that time is not enough, users take turns. mio is edge-triggered: `readable` remembers the edge until a read would block.
+//!   at most. The rest of a batch then only keeps its bytes. If the budget is too short for all
+//!   ready connections, users take turns. mio is edge-triggered: `readable` remembers the edge
+//!   until a read would block.
 //! - *Batched*: small reads and writes of plain connections share their system calls ([`SocketBatch`]).
 //! - *Submit, then write*: the log group of a turn is on its way to the disk before the replies of the turn are encoded
 //!   and sent (the other order cost 15 %).
@@ -218,6 +220,8 @@ struct Front<'a, S> {
     /// The client has logged in, or has shown a certificate.
     has_new_user: bool,
     is_tls: bool,
+    /// The next AUTH needs no delay.
+    is_vouched: bool,
     /// Of the last AUTH.
     login_step: LoginStep,
     /// The turn's budget is not used up.
@@ -242,6 +246,10 @@ impl<S: Service> Sink for Front<'_, S> {
             Request::Auth(auth) => self.begin_login(&incoming, auth),
             _ => self.pass_on(&incoming),
         }
+    }
+
+    fn vouch_for_login(&mut self) {
+        self.is_vouched = true;
     }
 
     fn login_step(&self) -> LoginStep {

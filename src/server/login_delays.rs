@@ -1,13 +1,13 @@
 //! [`LoginDelays`]: slows down the guessing of passwords.
 //!
 //! After a few failed logins from one address, every login from there waits before the node checks it.
-//! A right password waits, too, because a guesser would otherwise know the result from the silence. No
-//! account is ever locked.
+//! A right password waits, too, because a guesser would otherwise know the result from the silence. Other
+//! addresses are not affected.
 //!
 //! Invariants:
 //! - The delay does not depend on the name, so it does not reveal which users exist.
-//! - At most [`MAX_WAITING`] connections of one address wait for the same name. This bounds the guesses
-//!   of a client with many connections.
+//! - At most [`MAX_WAITING`] connections from one address wait to log in under the same name. This
+//!   bounds the guesses of a client with many connections.
 
 use crate::connection::{Incoming, LoginStep};
 use beachdb_base::Nanos;

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | The queue has a limit on requests and bytes, and on the expected wait | here, [`service_rate`] |
 //! | A user with many requests is refused before one with few | [`shares`] |
-//! | Watches have places of their own, which users share | [`watch_places`] |
+//! | Watches have a separate limit, which users share | [`watch_places`] |
 //! | Writes slow down while flush and compaction lag | [`throttle`] |
 //! | A user begins a limited number of sessions per second | [`session_pace`] |
 //!
@@ -276,6 +276,7 @@ pub(crate) struct Admission {
     watches: WatchPlaces,
     /// Range deletes of the admitted writes that are not finished.
     range_deletes: usize,
+    grants: usize,
     next_number: u64,
     open: Unanswered,
     rate: ServiceRate,
@@ -306,6 +307,7 @@ impl Admission {
             shares: Shares::new(max_requests, max_bytes),
             watches: WatchPlaces::default(),
             range_deletes: 0,
+            grants: 0,
             next_number: 0,
             open: Unanswered::default(),
             rate: ServiceRate::default(),
@@ -334,21 +336,61 @@ impl Admission {
         bytes: usize,
         size: Option<ReadSize>,
     ) -> Result<Ticket, Response> {
-        let Arrival { origin, user, opcode, deadline, received_at, .. } = *arrival;
-        let queue = queue_of(opcode, size);
-        let refused = proto::Effect::refused(opcode);
-        if deadline <= now {
-            self.counters.expired_at_admission += 1;
-            let late_ms = now.since(deadline) / 1_000_000;
-            let message = format!(
-                "the deadline passed before the node accepted the request ({late_ms} ms late)"
-            );
-            return Err(error_reply(ErrorCode::DeadlineExceeded, refused, message));
+        debug_assert_ne!(arrival.opcode, Opcode::Watch);
+        self.check_deadline(now, arrival)?;
+        let queue = queue_of(arrival.opcode, size);
+        self.check_queue(now, arrival, queue, bytes)?;
+        let ticket = self.new_ticket(now, arrival, bytes, size)?;
+        self.requests += 1;
+        self.grants += usize::from(arrival.opcode == Opcode::LeaseGrant);
+        self.waits[queue].queued += 1;
+        self.bytes += bytes;
+        self.shares.add(arrival.user, queue, bytes);
+        Ok(ticket)
+    }
+
+    /// Admits a watch, unless its holder has used up its [share](watch_places).
+    pub fn admit_watch(
+        &mut self,
+        now: Nanos,
+        arrival: &Arrival,
+        is_poll: bool,
+    ) -> Result<Ticket, Response> {
+        self.check_deadline(now, arrival)?;
+        let holder = Holder::of(arrival.user, arrival.origin.conn);
+        let checked = self.watches.check(holder, arrival.bytes, is_poll, self.max_watches());
+        let bytes = checked.map_err(|message| {
+            self.busy(proto::Effect::None, BusyReason::Queue, RETRY_AFTER_MS_MAX as u32, message)
+        })?;
+        let ticket = self.new_ticket(now, arrival, bytes, None)?;
+        self.watches.add(holder, bytes);
+        Ok(ticket)
+    }
+
+    fn check_deadline(&mut self, now: Nanos, arrival: &Arrival) -> Result<(), Response> {
+        if arrival.deadline > now {
+            return Ok(());
         }
-        let bytes = match opcode {
-            Opcode::Watch => self.check_watches(arrival)?,
-            _ => self.check_queue(now, arrival, queue, bytes).map(|()| bytes)?,
-        };
+        self.counters.expired_at_admission += 1;
+        let late_ms = now.since(arrival.deadline) / 1_000_000;
+        let message =
+            format!("the deadline passed before the node accepted the request ({late_ms} ms late)");
+        Err(error_reply(
+            ErrorCode::DeadlineExceeded,
+            proto::Effect::refused(arrival.opcode),
+            message,
+        ))
+    }
+
+    fn new_ticket(
+        &mut self,
+        now: Nanos,
+        arrival: &Arrival,
+        bytes: usize,
+        size: Option<ReadSize>,
+    ) -> Result<Ticket, Response> {
+        let Arrival { origin, user, opcode, deadline, received_at, .. } = *arrival;
+        let refused = proto::Effect::refused(opcode);
         let number = self.next_number;
         if !self.open.insert(origin, number) {
             let message =
@@ -356,14 +398,6 @@ impl Admission {
             return Err(error_reply(ErrorCode::DuplicateRequestId, refused, message));
         }
         self.next_number += 1;
-        if opcode == Opcode::Watch {
-            self.watches.add(Holder::of(user, origin.conn), bytes);
-        } else {
-            self.requests += 1;
-            self.waits[queue].queued += 1;
-            self.bytes += bytes;
-            self.shares.add(user, queue, bytes);
-        }
         self.expects_deadline(deadline);
         self.counters.admitted += 1;
         self.stages.span(Stage::Parse, received_at, now);
@@ -418,14 +452,6 @@ impl Admission {
         total.watches > limit.watches / 2 || total.bytes > limit.bytes / 2
     }
 
-    /// Refuses a watch if its holder has used up its share. Returns its memory.
-    fn check_watches(&mut self, arrival: &Arrival) -> Result<usize, Response> {
-        let holder = Holder::of(arrival.user, arrival.origin.conn);
-        self.watches.check(holder, arrival.bytes, self.max_watches()).map_err(|message| {
-            self.busy(proto::Effect::None, BusyReason::Queue, RETRY_AFTER_MS_MAX as u32, message)
-        })
-    }
-
     /// Refuses a request if the queue is full, or if it would wait for too long.
     fn check_queue(
         &mut self,
@@ -468,9 +494,9 @@ impl Admission {
         Ok(())
     }
 
-    /// The writes that are admitted and not finished.
-    pub const fn queued_writes(&self) -> usize {
-        self.waits[queue_of(Opcode::Put, None)].queued
+    /// The grants of leases that are admitted and not finished.
+    pub const fn grants(&self) -> usize {
+        self.grants
     }
 
     /// How much of a limit this user may fill.
@@ -563,6 +589,7 @@ impl Admission {
             return self.watches.remove(Holder::of(ticket.user, ticket.origin.conn), ticket.bytes);
         }
         self.requests -= 1;
+        self.grants -= usize::from(ticket.opcode == Opcode::LeaseGrant);
         self.bytes -= ticket.bytes;
         self.shares.remove(ticket.user, ticket.queue(), ticket.bytes);
         self.range_deletes -= ticket.range_deletes;

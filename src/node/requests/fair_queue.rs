@@ -1,5 +1,5 @@
-//! [`FairQueue`]: a queue that shares work between users, then between the small and the large reads
-//! of a user, and then between connections.
+//! [`FairQueue`]: a queue that shares work between users, then between a user's read sizes, and
+//! then between connections.
 //!
 //! It uses start-time fair queueing (Goyal, Vin, and Cheng, 1996) at all three levels. A member of a
 //! level is a user, a size, or a connection. The next item belongs to the member that has been
@@ -8,7 +8,7 @@
 //! that item raises the starting total instead. Otherwise, a stream of single items would starve a
 //! member that has been charged once. The items of one size and connection keep their order.
 //!
-//! Without the level of sizes, a new connection would wait for one item of every other connection.
+//! Without the size level, a new connection would wait for one item from every other connection.
 
 use crate::requests::reads::size::ReadSize;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -105,8 +105,8 @@ impl Requests {
         let Some(owner) = owner else { return Ok(()) };
         let leases = replica.replicated.leases();
         let (own, total) = (leases.owned_by(owner), leases.stats().live as usize);
-        // Each write that is not applied yet may be a grant of this user.
-        let pending = self.admission.queued_writes() + self.proposals.unapplied_batches();
+        // Each grant that is not applied yet may belong to this user.
+        let pending = self.admission.grants() + self.proposals.unapplied_grants();
         if total + pending + reserve_for_others(own + pending, MAX_LEASES) < MAX_LEASES {
             return Ok(());
         }

@@ -79,6 +79,7 @@ struct Load {
     batches: usize,
     bytes: usize,
     range_deletes: usize,
+    grants: usize,
 }
 
 impl Load {
@@ -86,12 +87,14 @@ impl Load {
         self.batches += 1;
         self.bytes += batch.as_bytes().len();
         self.range_deletes += batch.range_deletes();
+        self.grants += usize::from(matches!(batch.lease(), Some(LeaseChange::Grant { .. })));
     }
 
     const fn remove(&mut self, part: Self) {
         self.batches -= part.batches;
         self.bytes -= part.bytes;
         self.range_deletes -= part.range_deletes;
+        self.grants -= part.grants;
     }
 }
 
@@ -118,9 +121,9 @@ impl Proposals {
         replica.raft.role() == Role::Leader && replica.machine.applied().0 < self.last_user_change
     }
 
-    /// The number of appended batches that are not applied.
-    pub const fn unapplied_batches(&self) -> usize {
-        self.load.batches
+    /// The grants of leases among the appended batches that are not applied.
+    pub const fn unapplied_grants(&self) -> usize {
+        self.load.grants
     }
 
     /// Range deletes of the appended batches that are not applied.

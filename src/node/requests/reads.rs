@@ -8,7 +8,7 @@
 //! other one begins.
 //!
 //! A turn answers about [`READ_TURN_BYTES`]. Reads that have to wait for a later turn, for memory, or for the [`disk`] are in
-//! [`FairQueue`]s, so large reads do not delay those of another user, or [small](size) ones.
+//! [`FairQueue`]s, so large reads delay neither another user's reads nor [small](size) reads.
 //!
 //! A stale read takes the same path without the first two steps: it sees what is applied, and its answer says how old that is
 //! ([`freshness`](crate::requests::freshness)). After a restart it is refused until that is as much as the node knows to be committed.

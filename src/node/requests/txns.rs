@@ -9,8 +9,8 @@
 //! [`RequestMemory::scans`](beachdb_base::limits::RequestMemory::scans) transactions hold entries; the others wait for one of these to end.
 //! The replies of a turn have about [`READ_TURN_BYTES`]. What is left over waits for the next turn, which begins at once.
 //!
-//! Small reads that would have to wait use a second `ReplyQueue` with the same limits. A long count
-//! keeps its place for seconds, so the order within one queue would not help them.
+//! Small reads that would have to wait use a second `ReplyQueue` with the same limits. Counting a
+//! large range occupies a slot for seconds, so reordering a single queue would not help them.
 //!
 //! Invariants:
 //! - The states are pinned in the event in which the transaction is applied. No flush or compaction can begin in between, so nothing

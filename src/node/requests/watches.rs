@@ -215,7 +215,8 @@ impl Requests {
         let wait_ns = u64::from(wait_ms).min(MAX_DEADLINE_MS) * 1_000_000;
         // The client waits for a change first, and then for the answer.
         let arrival = Arrival { deadline: arrival.deadline.plus(wait_ns), ..*arrival };
-        let ticket = self.admission.admit(now, &arrival)?;
+        let is_poll = wait_ms == 0 && from != SequenceNumber::ZERO;
+        let ticket = self.admission.admit_watch(now, &arrival, is_poll)?;
         let max_bytes = match max_bytes as usize {
             0 => MAX_SCAN_BYTES,
             bytes => bytes.min(MAX_SCAN_BYTES),

@@ -7,8 +7,8 @@
 //! | the places | who has been silent for the longest: for [`IDLE`], or for [`LONG_HANDSHAKE`] in the middle of a handshake. Who must log in and has not goes first, and what he says does not count |
 //! | the places, and nobody is silent | the newest connection of a user who has more than 7/8 of them |
 //!
-//! So neither silent clients nor one user can lock out others. Within this share, an active client keeps
-//! its connection.
+//! So neither silent clients nor one user can lock out others. An active client keeps its
+//! connection if its user has at most 7/8 of the connections.
 
 use super::{ACCEPT_PAUSE, ACCEPTS_PER_TURN, EventLoop, MAX_REFUSED};
 use crate::accept;

@@ -16,13 +16,16 @@ use beachdb_proto::{AuthRequest, Effect, ErrorCode, ErrorReply, Opcode, Response
 impl<S: Service> Front<'_, S> {
     /// An AUTH has arrived.
     pub(super) fn begin_login(&mut self, incoming: &Incoming<'_>, auth: AuthRequest<'_>) {
+        if std::mem::take(&mut self.is_vouched) {
+            return self.check_login(incoming, auth);
+        }
         let from = (self.link, self.client.ip());
         self.login_step = self.login_delays.arrive(self.at, from, incoming, auth);
         match self.login_step {
             LoginStep::Check => self.check_login(incoming, auth),
             LoginStep::Delay => {}
             LoginStep::Refuse => {
-                let message = "turn: logins from this address have failed, and many others of this \
+                let message = "turn: logins from this address have failed, and too many logins as this \
                                user are waiting; retry";
                 let error = ErrorReply {
                     retry_after_ms: (DELAY_NS / 1_000_000) as u32,

@@ -123,6 +123,7 @@ impl<S: Service> EventLoop<S> {
             link: key.number(),
             client: link.caller.address,
             has_new_user: false,
+            is_vouched: false,
             login_step: LoginStep::Check,
             is_tls: self.settings.tls.is_on_for_clients(),
             has_time: !matches!(input, Input::Batch { has_time: false, .. }),

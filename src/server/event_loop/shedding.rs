@@ -5,14 +5,14 @@
 //! |---|---|---|
 //! | half-received requests | [`RequestMemory::input_bytes`](beachdb_base::limits::RequestMemory::input_bytes) | the frame: it is answered `BUSY`, and the rest of it is skipped. With a short one or a line of text, the connection |
 //! | replies that clients do not take | [`RequestMemory::output_bytes`](beachdb_base::limits::RequestMemory::output_bytes) | the connection |
-//! | the buffers of HTTP/2 | one connection for each [`OUTPUT_PER_HTTP2`] of `output_bytes` | the connection that has been silent for the longest |
+//! | the buffers of HTTP/2 | one connection for each [`OUTPUT_PER_HTTP2`] of `output_bytes` | of the user with the most connections, the one that has been silent for the longest |
 //!
-//! All are looked at once a turn, so a turn may exceed them by what it reads and answers.
+//! Each limit is checked once per turn, so a turn may exceed it by what the turn reads and answers.
 //!
 //! Many clients together may request more than the network takes. None of them is closed for that: while the largest reply has no
 //! room beside the unsent ones, large results of reads are answered `BUSY`. But a client that has left [`MUCH_FOR_LONG`] unread is
-//! closed before any other one is refused. And a user with less than half the unsent bytes of another is never refused. Within a user, the same
-//! holds for a connection while the reserve has room.
+//! closed before any other one is refused. A user with less than half the unsent bytes of another
+//! user is never refused. The same holds for a connection while the reserve has room.
 
 use super::EventLoop;
 use crate::caller::UserName;
@@ -31,6 +31,9 @@ const MUCH_FOR_LONG: u64 = (1 << 20) * 1_000_000_000;
 const LARGE: usize = 64 << 10;
 /// The buffers of an HTTP/2 connection take up to twice this much, even if it is idle.
 const OUTPUT_PER_HTTP2: usize = 20 << 10;
+/// A connection without a login counts as this many. It cannot count as more than all others, because
+/// every new connection begins without a login.
+const STRANGER_WEIGHT: u64 = 8;
 
 /// A turn in which large replies have no room, although the slowest readers were closed.
 pub(super) struct Crowding {
@@ -71,11 +74,17 @@ impl<S: Service> EventLoop<S> {
         if self.http2_bound <= most {
             return;
         }
-        let keys = self.dearest(|connection| connection.http2_silence(now).map_or(0, |ns| ns + 1));
-        self.http2_bound = keys.len().min(most);
+        let counts = self.sum_by_user(|connection| connection.http2_silence(now).is_some().into());
+        let rank = |(key, link): (LinkKey, &Link)| {
+            let weight = if link.caller.user.is_none() { STRANGER_WEIGHT } else { 1 };
+            Some((counts[&link.caller.user] * weight, link.connection.http2_silence(now)?, key))
+        };
+        let mut ranked: Vec<_> = self.links.iter().filter_map(rank).collect();
+        ranked.sort_unstable();
+        self.http2_bound = ranked.len().min(most);
         let message = "the server has no memory for more HTTP/2 connections";
         let error = ErrorReply::new(ErrorCode::TooManyConnections, Effect::NotApplied, message);
-        for &key in &keys[..keys.len().saturating_sub(most)] {
+        for (.., key) in ranked.into_iter().skip(most) {
             let Link { connection, caller, .. } = &mut self.links[key];
             log::warn!(
                 "clients: closed an HTTP/2 connection, raise request-memory to allow more client={} limit={most}",

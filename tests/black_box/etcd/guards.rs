@@ -18,6 +18,12 @@ fn small_node() -> (tempfile::TempDir, Daemon) {
     (dir, daemon)
 }
 
+fn login_header(daemon: &Daemon, name: &str) -> String {
+    let login = json!({"name": name, "password": token(name).reveal()});
+    let reply = Http::connect(daemon.listen).ok("auth/authenticate", &login);
+    format!("Authorization: {}\r\n", reply["token"].as_str().expect("a token"))
+}
+
 fn connect_grpc(daemon: &Daemon) -> TcpStream {
     let mut socket = TcpStream::connect(daemon.listen).expect("beachd listens");
     socket.set_read_timeout(Some(PATIENCE)).expect("a timeout");
@@ -153,10 +159,49 @@ fn etcd_refused_watch_leaves_its_stream_open() {
     let refused = refused.expect("a refusal");
     assert!(refused["cancel_reason"].to_string().contains("this connection"), "{refused}");
     let mut other = Http::watch(daemon.listen, &json!({"key": b64("tide")}));
-    Http::connect(daemon.listen).put("tide", "high");
-    for stream in [&mut stream, &mut other] {
-        assert_eq!(stream.next()["events"][0]["kv"]["value"], b64("high"));
+    // The first connection is now above its share.
+    for _ in 0..3 {
+        other.request(&long);
+        assert_eq!(other.next()["canceled"], Value::Null);
     }
+    for value in ["high", "low"] {
+        Http::connect(daemon.listen).put("tide", value);
+        for stream in [&mut stream, &mut other] {
+            assert_eq!(stream.next()["events"][0]["kv"]["value"], b64(value));
+        }
+    }
+}
+
+/// Guarantee: M13
+#[test]
+fn etcd_waiting_status_calls_keep_no_documents() {
+    let (_dir, daemon) = small_node();
+    let call = |n: u32| {
+        let head = head_of("/etcdserverpb.Maintenance/Status", 2 * n + 1, END_HEADERS);
+        [head, frame(DATA, END_STREAM, 2 * n + 1, &with_length(b""))].concat()
+    };
+    let (mut socket, before) = (connect_grpc(&daemon), daemon.peak_bytes());
+    socket.write_all(&(0..1_000).flat_map(call).collect::<Vec<u8>>()).expect("it is open");
+    let frames = std::iter::repeat_with(|| next_frame(&mut socket));
+    frames.filter(|(kind, ..)| *kind == DATA).nth(999).expect("all responses");
+    let growth = daemon.peak_bytes() - before;
+    assert!(growth < 24 << 20, "{} MiB", growth >> 20);
+}
+
+/// Guarantee: U8
+#[test]
+fn etcd_token_works_during_a_flood_of_wrong_logins() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = guarded(dir.path());
+    let header = login_header(&daemon, "both");
+    let guess = json!({"name": "both", "password": "a guess"});
+    for _ in 0..3 {
+        assert_eq!(Http::connect(daemon.listen).post("auth/authenticate", &guess).0, 400);
+    }
+    let mut flood: Vec<Http> = (0..100).map(|_| Http::connect(daemon.listen)).collect();
+    flood.iter_mut().for_each(|http| http.begin("auth/authenticate", &guess));
+    let put = json!({"key": b64("his/a"), "value": b64(&"v".repeat(3 << 20))}).to_string();
+    assert_eq!(Http::connect(daemon.listen).post_with("kv/put", &header, &put).0, 200);
 }
 
 /// Guarantee: M13
@@ -167,17 +212,26 @@ fn etcd_idle_connections_have_a_memory_limit() {
     if crate::connections::descriptors() < 4_000 {
         return crate::common::skip("idle HTTP/2 connections", "the open-file limit is below 4000");
     }
-    let (_dir, daemon) = small_node();
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    guarded(dir.path()).terminate();
+    let daemon = Daemon::start(dir.path(), &["--request-memory", "160MiB"]);
     let connect = |_| {
         let mut socket = connect_grpc(&daemon);
         assert_eq!(next_frame(&mut socket).0, SETTINGS);
         socket
     };
-    let mut sockets: Vec<TcpStream> = (0..2_600).map(connect).collect();
-    sockets[0].read_to_end(&mut Vec::new()).expect("the oldest one is closed");
-    let newest = sockets.last_mut().expect("there are some");
-    newest.write_all(&grpc_txn(1, &with_length(b""))).expect("it is open");
-    assert!(has_response(newest));
+    let login = [b"\x0a\x04both\x12\x18", token("both").reveal().as_bytes()].concat();
+    let head = head_of("/etcdserverpb.Auth/Authenticate", 1, END_HEADERS);
+    let mut user = connect_grpc(&daemon);
+    user.write_all(&[head, frame(DATA, END_STREAM, 1, &with_length(&login))].concat())
+        .expect("open");
+    assert!(has_response(&mut user));
+    let mut strangers: Vec<TcpStream> = (0..2_600).map(connect).collect();
+    strangers[0].read_to_end(&mut Vec::new()).expect("the oldest one is closed");
+    for socket in [&mut user, strangers.last_mut().expect("there are some")] {
+        socket.write_all(&frame(PING, 0, 0, b"sandbank")).expect("it is open");
+        while next_frame(socket).2 != b"sandbank" {}
+    }
 }
 
 /// Guarantee: U1
@@ -186,13 +240,8 @@ fn etcd_commands_without_effect_need_an_admin() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let daemon = guarded(dir.path());
     let call = |user: Option<&str>, path: &str, request: &Value| {
-        let mut http = Http::connect(daemon.listen);
-        let header = user.map_or(String::new(), |name| {
-            let login = json!({"name": name, "password": token(name).reveal()});
-            let reply = http.ok("auth/authenticate", &login);
-            format!("Authorization: {}\r\n", reply["token"].as_str().expect("a token"))
-        });
-        http.post_with(path, &header, &request.to_string()).0
+        let header = user.map_or(String::new(), |name| login_header(&daemon, name));
+        Http::connect(daemon.listen).post_with(path, &header, &request.to_string()).0
     };
     for (path, request) in [
         ("kv/compaction", json!({"revision": 1})),

@@ -1,6 +1,8 @@
 //! [`WatchPlaces`]: the number and the memory of the unanswered watches, and each holder's share.
 //!
-//! A *holder* is a user, or a connection without a login.
+//! A *holder* is a user, or a connection without a login. A watch gives up its place with each reply,
+//! and its holder may be above its share by then. It can still *poll*, that is, ask for changes
+//! without waiting, and so misses none.
 
 use crate::requests::fair_queue::UserId;
 use beachdb_base::limits::reserve_for_others;
@@ -8,6 +10,8 @@ use std::collections::BTreeMap;
 
 /// What a watch takes in memory, in addition to three times its request.
 const WATCH_BYTES: usize = 1 << 10;
+/// A poll must leave only this fraction of the reserve.
+const POLL_FRACTION: usize = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Holder {
@@ -46,13 +50,16 @@ impl WatchPlaces {
         &self,
         holder: Holder,
         request_bytes: usize,
+        is_poll: bool,
         limit: Places,
     ) -> Result<usize, String> {
         let bytes = WATCH_BYTES + 3 * request_bytes;
         let own = self.by_holder.get(&holder).copied().unwrap_or_default();
         let total = self.total;
-        if total.watches + reserve_for_others(own.watches, limit.watches) < limit.watches
-            && total.bytes + reserve_for_others(own.bytes, limit.bytes) + bytes <= limit.bytes
+        let reserve =
+            |own, limit| reserve_for_others(own, limit) / if is_poll { POLL_FRACTION } else { 1 };
+        if total.watches + reserve(own.watches, limit.watches) < limit.watches
+            && total.bytes + reserve(own.bytes, limit.bytes) + bytes <= limit.bytes
         {
             return Ok(bytes);
         }
@@ -62,7 +69,7 @@ impl WatchPlaces {
         };
         Err(format!(
             "{} watches with {} bytes wait for changes, and {} of them belong to this {whose}; use \
-             another node, or watch a range with several keys",
+             another node, or watch one range instead of several keys",
             total.watches, total.bytes, own.watches
         ))
     }
@@ -92,7 +99,8 @@ mod tests {
 
     /// Takes places until the holder is refused, and returns their number.
     fn fill(places: &mut WatchPlaces, holder: Holder, limit: Places) -> usize {
-        let take = || places.check(holder, 0, limit).ok().map(|bytes| places.add(holder, bytes));
+        let take =
+            || places.check(holder, 0, false, limit).ok().map(|bytes| places.add(holder, bytes));
         std::iter::from_fn(take).count()
     }
 
@@ -109,7 +117,10 @@ mod tests {
                 [700, 0, 50, 25, 13]
             );
             (0..13).for_each(|_| places.remove(holders[4], WATCH_BYTES));
-            assert_eq!((places.total().watches, places.by_holder.len()), (775, 3));
+            assert!(places.check(holders[0], 0, true, limit).is_err(), "only a quarter is left");
+            places.remove(holders[3], WATCH_BYTES);
+            assert!(places.check(holders[0], 0, true, limit).is_ok(), "a poll passes");
+            assert_eq!((places.total().watches, places.by_holder.len()), (774, 3));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! [`ReadSize`]: how much work a read is. Small reads pass large ones, even those of their own user.
+//! [`ReadSize`]: how much work a read is. Small reads overtake large ones, even from the same user.
 //!
 //! An estimate costs about as much as a small read. It is therefore made only for reads that wait.
 
