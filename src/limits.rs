@@ -1,7 +1,7 @@
-//! Limits that clients, formats, or several modules see.
+//! Limits that affect clients, formats, or several modules.
 //!
-//! Version 0.1.0 also exported the limits that only one module applies. They keep their names and
-//! their values of that version here, so that its programs compile.
+//! Version 0.1.0 also exported the limits that only one module applies. This module keeps their
+//! names and values from that version, so that programs written for 0.1.0 still compile.
 
 pub use beachdb_base::limits::*;
 

@@ -1,5 +1,5 @@
-//! Which characters a reader can see. Also the characters that editors, chat programs, and
-//! spreadsheets put into settings: how an error shows one, and what to write instead.
+//! Decides which characters are visible. It also describes the characters that editors, chat
+//! programs, and spreadsheets put into settings, so that an error can suggest a replacement.
 
 /// The character as an error message contains it: `;`, or its code if it looks like another character.
 #[must_use]

@@ -1,7 +1,7 @@
 //! Estimates the bytes that a read would touch, from the memtables and the indexes of open tables.
 //!
-//! An estimate neither blocks nor copies a value. It ignores range deletes and compression, so it
-//! may only decide the order of reads.
+//! An estimate neither blocks nor copies a value. It ignores range deletes and compression, so
+//! callers must use it only to order reads.
 
 use super::Engine;
 use super::edit::MAX_LEVELS;

@@ -10,8 +10,9 @@
 //! Invariant: no key of the child was last written by a transaction, because versions, leases, and etcd's revisions stay with the
 //! parent. The search reads a snapshot. Apply reports the transactions after it, and the leader reads the rest of its log.
 //!
-//! The search runs backwards, so that a refusal names the last such key: a split after it passes.
-//! Only admins can split, and they may read all keys.
+//! The search runs backwards, so that a refusal names the last such key. A split after that key
+//! passes this check. Naming the key is safe, because only admins can split and they may read all
+//! keys.
 
 use crate::Action;
 use crate::cluster::Cluster;

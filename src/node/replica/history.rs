@@ -17,10 +17,10 @@
 //! - Apply alone sets the floor. The clock only decides when the leader proposes it.
 //! - Nothing is proposed if nothing was written since the last floor. A FLOOR entry itself does not count.
 //!
-//! A replica drops a part of its history alone ([`Replica::shorten_history`]), and refuses to read
-//! it, if no floor can help:
+//! If a new floor cannot help, a replica drops part of its own history
+//! ([`Replica::shorten_history`]). It then refuses to read that part. This happens in three cases:
 //! - Apply stops at a limit of live range deletes, and the floor that releases them is a later entry.
-//! - The disk is full, and this node does not lead, or cannot log a floor.
+//! - The disk is full, and this node either is not the leader or cannot log a floor.
 //! - The disk is full, and the floor has reached the last write. This write may be a large delete.
 //!
 //! Every node keeps marks, so a new leader continues where the old one stopped. After a restart the marks begin again, and versions live

@@ -1,8 +1,8 @@
 //! Equal shares of the [sessions](crate::replica::sessions): whose session makes room for a new one.
 //!
-//! The first rule that applies names the owners who may lose a session:
+//! The first applicable rule determines the owners who may lose a session:
 //! 1. Users who no longer exist.
-//! 2. The new session's owner, if no other owner would have more sessions.
+//! 2. The new session's owner, if no other owner has at least two more sessions.
 //! 3. The owners with the most sessions.
 //!
 //! All clients without a login count as one owner.

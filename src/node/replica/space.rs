@@ -11,13 +11,13 @@
 //! While it is low, what is applied is flushed every second: the deletes of a full node free nothing before. And the log has no segments
 //! ready that it does not need yet: their space is for flushes and compactions, and counts as part of the reserve until the log has them again.
 //!
-//! A node whose live data fits gets out of these states by itself. It drops its
-//! [`history`](crate::replica::history), its engine rewrites the tables without the hidden versions,
-//! and it releases its [log](crate::replica::log_retention). If that has not been enough after a
-//! few seconds, the log does without its ready segments, and is no longer kept for followers.
+//! A node whose live data fits recovers from these states automatically. It drops its
+//! [`history`](crate::replica::history) and releases its [log](crate::replica::log_retention). Its
+//! engine rewrites the tables without the hidden versions. If space is still low after a few
+//! seconds, the node frees the log's spare segments and keeps no entries for followers.
 //!
-//! A follower logs what the leader sends, even while its own space is low. It stops taking puts at
-//! half of the reserve, because it needs the rest to free space. Open scans keep old versions, so
+//! A follower logs what the leader sends, even while its own space is low. It stops accepting puts
+//! when it has used half of the reserve, because it needs the rest to free space. Open scans keep old versions, so
 //! their snapshots are released whenever the low free space has halved again.
 //!
 //! A file system may run out of inodes before it runs out of space: then it is *low*, too.
