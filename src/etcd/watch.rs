@@ -144,12 +144,18 @@ pub(crate) async fn history_floor(
 async fn ask_for_floor(
     call: &Call,
     range: Rc<(Vec<u8>, Vec<u8>)>,
-    translate: impl FnOnce(ErrorReply) -> Status,
+    translate: impl Fn(ErrorReply) -> Status,
 ) -> Result<SequenceNumber, Status> {
-    let ask = Ask::Watch { from: SequenceNumber::ZERO, wait_ms: 0, max_bytes: 1, range };
-    match call.ask_or(ask, translate).await? {
-        Response::Changes { floor, .. } => Ok(floor),
-        _ => Err(unexpected()),
+    loop {
+        let range = Rc::clone(&range);
+        let ask = Ask::Watch { from: SequenceNumber::ZERO, wait_ms: 0, max_bytes: 1, range };
+        match call.ask_or(ask, &translate).await {
+            Ok(Response::Changes { floor, .. }) => return Ok(floor),
+            Ok(_) => return Err(unexpected()),
+            // The history began after a write that overtook this question.
+            Err(status) if status == Status::COMPACTED => {}
+            Err(status) => return Err(status),
+        }
     }
 }
 
