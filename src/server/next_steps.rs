@@ -1,6 +1,7 @@
 //! [`Host`]: the node that runs a directory, for the advice of `restore`, `recover`, and `rejoin`.
 //!
-//! `DATA/regions/N` is not a data directory. The node in `DATA` runs it, under its own name.
+//! `DATA/regions/N` is not a data directory. The node in `DATA` runs that region under the node's
+//! own name.
 
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::region::{Fields, Region};

@@ -1,7 +1,8 @@
 //! status and stats: all endpoints are queried in parallel, for `PATIENCE` at most, or two fifths of a long `--timeout`.
 //!
 //! status also asks the other members, at the addresses that the endpoints name. If such a member
-//! does not reply, it gets a row in the table. Only a silent endpoint fails the command.
+//! does not reply, it gets a row in the table. The command fails for a missing reply only if the
+//! node is an endpoint.
 
 use super::exit::Exit;
 use super::output::{Failure, error_document};

@@ -1,6 +1,6 @@
 //! Keys and values for people: a terminal shows `Zürich` where a pipe gets `Z\xc3\xbcrich`.
 //!
-//! Invariant: both forms stand for the same bytes when they are typed again. A character that a
+//! Invariant: both forms produce the same bytes when they are used as input. A character that a
 //! reader could not [see](is_readable) keeps its escapes.
 
 use super::bytes;

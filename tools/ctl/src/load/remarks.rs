@@ -1,7 +1,7 @@
 //! [`Remarks`]: what a loader reports about a file before it writes.
 //!
-//! The rule for all loaders: each cell that is not stored as it is written, and each row that is
-//! dropped or replaced, is counted here. The first case of each kind and column is the example.
+//! Every loader counts here each cell that it changes and each row that it drops or replaces.
+//! The first case of each kind and column is the example.
 
 use std::collections::BTreeMap;
 

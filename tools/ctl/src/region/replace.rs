@@ -1,7 +1,7 @@
 //! `member replace` after a split: the first replica of a node that has lost its disk.
 //!
 //! Such a node runs only an empty replica of its first region. That replica knows no users, so it
-//! lets no client create the others. It must become a member first:
+//! lets no client create the others. It must first become a member of a region:
 //!
 //! ```text
 //!  a member of its first region:  replace it there

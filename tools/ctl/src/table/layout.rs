@@ -1,7 +1,7 @@
 //! [`Layout`]: the separator, the header, and the column names of a CSV file.
 //!
 //! The header is the first record that names every part of the table's key, unless that record is
-//! a line of details above a wider table. The header also shows the separator.
+//! a line of metadata above a wider table. The header also determines the separator.
 
 use super::args::{Csv, Quotes};
 use super::cells;

@@ -2,8 +2,8 @@
 //! collects the remarks.
 //!
 //! Spreadsheets put quotes around tab-separated cells, but databases and `cut` write quotes as
-//! ordinary characters. From its first quote on, such a file is therefore surveyed in both ways at
-//! once, and the whole file decides between them.
+//! ordinary characters. From the first quote on, the survey therefore reads such a file in both
+//! ways. It chooses one reading at the end of the file.
 
 use super::args::{Csv, Decimal, Quotes};
 use super::cells::{self, ColumnType, Evidence};
