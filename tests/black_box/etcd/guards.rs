@@ -41,6 +41,22 @@ fn grpc_txn(stream: u32, body: &[u8]) -> Vec<u8> {
     head_of("/etcdserverpb.KV/Txn", stream, END_HEADERS).into_iter().chain(data).collect()
 }
 
+/// Sends a Txn on stream 1, within the window of this stream.
+fn send_txn(socket: &mut TcpStream, body: &[u8]) {
+    const WINDOW_UPDATE: u8 = 8;
+    socket.write_all(&grpc_txn(1, &[])).expect("it is open");
+    let mut window = usize::from(u16::MAX);
+    for part in body.chunks(16_000) {
+        while window < part.len() {
+            if let (WINDOW_UPDATE, 1, increment) = next_frame(socket) {
+                window += u32::from_be_bytes(increment.try_into().expect("four bytes")) as usize;
+            }
+        }
+        window -= part.len();
+        socket.write_all(&frame(DATA, 0, 1, part)).expect("it is open");
+    }
+}
+
 /// Whether the call on stream 1 has a response, and not only an error.
 fn has_response(socket: &mut TcpStream) -> bool {
     let mut frames = std::iter::repeat_with(|| next_frame(socket));
@@ -91,7 +107,7 @@ fn etcd_counts_operations_that_do_nothing() {
     let before = daemon.peak_bytes();
     for (ops, is_served) in [(128, true), (129, false), (99_000, false)] {
         let mut socket = connect_grpc(&daemon);
-        socket.write_all(&grpc_txn(1, &with_length(&empty.repeat(ops)))).expect("it is open");
+        send_txn(&mut socket, &with_length(&empty.repeat(ops)));
         assert_eq!(has_response(&mut socket), is_served, "{ops}");
     }
     let growth = daemon.peak_bytes() - before;
