@@ -560,9 +560,10 @@ pub(super) fn wait_out(rig: &mut Rig) {
 fn a_disk_without_room_for_any_compaction_makes_it_wait_and_not_spin() {
     let mut rig = tiny_rig(1);
     workload(&mut rig).unwrap();
-    let ops: Vec<_> = (0..40).map(|i| (format!("key{i:03}"), "w")).collect();
-    for _ in 0..3 {
-        let ops: Vec<_> = ops.iter().map(|(k, v)| (k.as_str(), Some(*v))).collect();
+    // Each table keeps live keys. A table without any would go without room.
+    for first in 0..3 {
+        let keys: Vec<_> = (first..40).step_by(3).map(|i| format!("key{i:03}")).collect();
+        let ops: Vec<_> = keys.iter().map(|key| (key.as_str(), Some("w"))).collect();
         rig.write(&ops);
         rig.engine.start_flush();
         rig.settle();

@@ -160,8 +160,9 @@ fn a_damaged_table_can_be_got_rid_of_by_deleting_its_range() {
 #[test]
 fn a_range_delete_brings_space_back_on_a_disk_that_has_none_for_a_compaction() {
     let mut rig = filled(6);
-    for _ in 0..3 {
-        write(&mut rig, 0..KEYS, "w");
+    // Each table keeps live keys. A table without any would go without room.
+    for first in 0..3 {
+        write(&mut rig, (first..KEYS).step_by(4), "w");
     }
     // A manifest may still grow by a block.
     rig.sim.disk.set_capacity(Some(rig.sim.disk.used_bytes() + 4_096));
