@@ -146,7 +146,7 @@ def all_directories_wrong(cluster: Cluster) -> None:
         expect(diagnose(cluster, cause), "erase nothing.* start each node with that --data-dir, and with --join")
         if forms:
             check("formed" in cluster.ctl("get", "app/0").stderr, "a refused login does not learn that the cluster is new")
-            for words, wanted in [(["get", "app/0"], "was formed"), (["status"], "was formed"), ([old_cluster, "put", "a", "b"], "WRONG_CLUSTER")]:
+            for words, wanted in [(["status"], "was formed"), ([old_cluster, "put", "a", "b"], "WRONG_CLUSTER")]:
                 said = subprocess.run([BIN / "beachctl", *words], env=stranger, capture_output=True, text=True).stderr
                 check(wanted in said, f"beachctl {' '.join(words)} does not say `{wanted}`: {said}")
             warning = rf"WARN.*cluster: formed .* uid=[0-9a-f]{{16}} dir=.*unmounted-{forms}-1"

@@ -49,7 +49,9 @@ pub(crate) async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmRes
         _ => return Err(Status::own(Code::InvalidArgument, "unknown action for an alarm")),
     };
     match on {
-        Some(on) => drop(call.change_access(AccessChange::Alarm { member: member_id, on }).await?),
+        Some(on) => {
+            call.change_access(AccessChange::Alarm { member: member_id, on }).await?;
+        }
         None => call.require_admin()?,
     }
     let alarms = on.map(|_| AlarmMember { member_id, alarm }).into_iter().collect();

@@ -8,7 +8,7 @@
 //! - With `--exactly-once` the client's session sends a batch again even if its reply was lost, and it is applied once.
 //!   One batch is in flight at a time: a retry then overtakes nothing, and the order is kept.
 //! - Memory is bounded: each batch has a bounded size, and so has the set of remembered keys.
-//! - A [remark](remarks) is printed before its row is sent. A regular file is read twice, so that
+//! - A remark is printed before its row is sent. A regular file is read twice, so that
 //!   all remarks precede the first write.
 #![allow(clippy::disallowed_methods, reason = "a tool reads the user's files and times itself")]
 
