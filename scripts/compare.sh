@@ -63,10 +63,9 @@ bin=target/release
 mkdir -p "$OUT"
 for side in $SIDES; do
   case ${side%-*} in
-    etcd) etcd --version | sed -n 's/^etcd Version: //p' ;;
-    valkey|redis) "${side%-*}-server" --version | sed 's/.* v=\([^ ]*\).*/\1/' ;;
-    *) continue ;;
-  esac > "$OUT/${side%-*}.version"
+    etcd) etcd --version | sed -n 's/^etcd Version: //p' > "$OUT/etcd.version" ;;
+    valkey|redis) "${side%-*}-server" --version | sed 's/.* v=\([^ ]*\).*/\1/' > "$OUT/${side%-*}.version" ;;
+  esac
 done
 work=$(mktemp -d "$(realpath "$OUT")/work.XXXXXX")
 pids=()
