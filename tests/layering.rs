@@ -57,6 +57,9 @@ const WORLD: [(&str, &[&str], &str, bool); 15] = [
     ("rand::rngs::SysRng", &["env::os"], "seed from the run, not from the OS", false),
 ];
 
+/// `beachctl` reads the user's files and terminal, and is never simulated.
+const TERMINAL_CRATES: [&str; 2] = ["src/ctl", "src/terminal"];
+
 /// The owners inside of `node`, the lowest first: each uses only those before it.
 const NODE_OWNERS: [&str; 5] = ["replica", "requests", "cluster", "node", "directory"];
 
@@ -457,6 +460,7 @@ fn only_env_touches_the_outside_world() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut files = Vec::new();
     rust_files(root, Path::new("src"), &mut files);
+    files.retain(|file| !TERMINAL_CRATES.iter().any(|name| file.starts_with(name)));
     assert!(files.len() > 30, "found only {} files", files.len());
     let texts: Vec<(String, String)> = files
         .iter()

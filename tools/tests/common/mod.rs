@@ -56,10 +56,9 @@ fn program_of_beachdb(name: &str) -> PathBuf {
     let directory = Path::new(env!("CARGO_BIN_EXE_beach-sim")).parent().expect("has a directory");
     let program = directory.join(name);
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let sources =
-        ["src", "tools/ctl/src", "tools/terminal/src"].map(|part| newest(&root.join(part)));
+    let changed = newest(&root.join("src"));
     let built = program.metadata().and_then(|m| m.modified());
-    if built.is_ok_and(|built| sources.iter().all(|changed| built > *changed)) {
+    if built.is_ok_and(|built| built > changed) {
         return program;
     }
     let mut build = Command::new(env!("CARGO"));

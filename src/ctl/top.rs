@@ -268,7 +268,8 @@ mod tests {
 
     /// Three real nodes, with long figures.
     fn busy() -> Survey {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/golden/beachctl/doctor.json");
+        let path =
+            concat!(env!("CARGO_MANIFEST_DIR"), "/../../tools/tests/golden/beachctl/doctor.json");
         let text = std::fs::read_to_string(path).unwrap();
         let mut survey = Survey::from_json(&serde_json::from_str(&text).unwrap()).unwrap();
         survey.seconds = 1.0;

@@ -352,7 +352,7 @@ mod tests {
     #[expect(clippy::disallowed_methods, reason = "a test rewrites its golden file directly")]
     fn golden(name: &str, document: &Value) {
         let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("../tests/golden/beachctl")
+            .join("../../tools/tests/golden/beachctl")
             .join(name);
         let found = picture(document);
         if std::env::var_os("BEACH_BLESS").is_some() {

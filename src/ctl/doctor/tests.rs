@@ -5,7 +5,8 @@ use crate::survey::{Answer, Node};
 
 /// Three healthy nodes on three machines; node 1 leads.
 fn healthy() -> Survey {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/golden/beachctl/doctor.json");
+    let path =
+        concat!(env!("CARGO_MANIFEST_DIR"), "/../../tools/tests/golden/beachctl/doctor.json");
     let text = std::fs::read_to_string(path).unwrap();
     let mut survey = Survey::from_json(&serde_json::from_str(&text).unwrap()).unwrap();
     assert_eq!(survey.leader().map(|(node, _)| node), Some(1));
