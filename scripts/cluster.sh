@@ -103,7 +103,7 @@ case "${1:-}" in
       [ "$(id -u)" = 0 ] || { say "NETNS=1 requires root"; exit 1; }
       echo netns > "$DIR/mode"; echo "$count" > "$DIR/nodes"
       spaces=(); for n in $(seq 1 "$count") 0; do ip netns add "$(namespace "$n")"; spaces+=("$(namespace "$n")"); done
-      python3 scripts/netswitch.py "$DIR" "$NETWORK" "${spaces[@]}" > "$DIR/switch.out" 2>&1 < /dev/null &
+      python3 scripts/lib/netswitch.py "$DIR" "$NETWORK" "${spaces[@]}" > "$DIR/switch.out" 2>&1 < /dev/null &
       echo $! > "$DIR/switch.pid"; disown $!
       for _ in $(seq 100); do [ -S "$DIR/switch.sock" ] && break; sleep 0.1; done
       [ -S "$DIR/switch.sock" ] || { say "the switch did not start:"; cat "$DIR/switch.out" >&2; exit 1; }

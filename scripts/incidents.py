@@ -23,9 +23,11 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
-from incident_cluster import BIN, NODES, RUN, SMALL_DISK_NODE, Cluster, address, check, data_dir, issue_certificate, login, wait_for
+sys.path.insert(0, str(Path(__file__).resolve().parent / "lib"))
+from incident_cluster import BIN, NODES, RUN, SMALL_DISK_NODE, Cluster, address, check, data_dir, issue_certificate, login, wait_for  # noqa: E402
 
 # The time from an incident to the first call of doctor. An election fits into it.
 REACTION_S = 3

@@ -148,7 +148,7 @@ fn tables_and_plots_of_a_comparison_name_the_workload_with_its_version() {
     // Named as by compare.sh: round, side, workload, and shape.
     let report = dir.path().join("1.redis-1.b-2x1.json");
     std::fs::rename(dir.path().join("report.json"), report).unwrap();
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/compare_table.py");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/bench/compare_table.py");
     let made = Command::new("python3").arg(script).arg(dir.path()).arg("again").output().unwrap();
     assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
     for (file, label) in

@@ -1,5 +1,5 @@
 // Command watchers measures how fast beachd and etcd deliver events to many watchers of one prefix, and their memory.
-// scripts/etcd-watchers.sh builds and runs it.
+// scripts/bench/etcd-watchers.sh builds and runs it.
 package main
 
 import (

@@ -120,7 +120,7 @@ fn catches_up_at_the_bound() -> bool {
     let is_kept = written > 100
         && (0.8..=1.2).contains(&(rate / RATE as f64))
         && (0.7..=1.3).contains(&(told as f64 / RATE as f64))
-        // What is promised is 50 ms (scripts/catch-up.sh measures it); a test machine may be busy otherwise.
+        // What is promised is 50 ms (scripts/bench/catch-up.sh measures it); a test machine may be busy otherwise.
         && longest < Duration::from_secs(1);
     assert!(written > 0, "writes go on");
     let (sent, received) = assert_complete(&cluster);

@@ -48,7 +48,7 @@ The ideal server is a reference for real ones. It syncs each request to a log an
       then, in another terminal: beach-loadgen --endpoints 127.0.0.1:7499 --workload put --clients 64
   beach-bench ideal --followers 2       the same with three nodes, each with a log of 256 MiB
 
-Comparison with RocksDB, fjall, and redb: bash scripts/compare-engines.sh";
+Comparison with RocksDB, fjall, and redb: bash scripts/bench/compare-engines.sh";
 
 const ENGINE: &str = "Engine";
 const FILES: &str = "Files";

@@ -19,7 +19,7 @@
 //!   client would no longer wait for the answer. Gets, scans, writes, medium reads, and large reads have separate queues.
 //!   The expected wait is the longer one of two estimates:
 //!   - The length of the queue, divided by the rate at which a long queue was served recently (Little's law). Without this estimate,
-//!     the 99th percentile of admitted requests doubles under ten times the capacity (`scripts/overload.sh`).
+//!     the 99th percentile of admitted requests doubles under ten times the capacity (`scripts/bench/overload.sh`).
 //!   - The shortest recent response time, as in CoDel (Nichols and Jacobson, 2012). In a burst some requests wait, and under overload all
 //!     of them do. A request whose deadline passed counts as a wait, too.
 //!

@@ -1,4 +1,4 @@
-// Command kube replays the calls of kube-apiserver against an empty cluster, and checks every answer. scripts/etcd-kube.sh runs it.
+// Command kube replays the calls of kube-apiserver against an empty cluster, and checks every answer. scripts/compat/etcd-kube.sh runs it.
 //
 //	kube [-load 8s] ENDPOINT...
 //

@@ -1,4 +1,4 @@
-//! A network that can be broken: a namespace for each node and one for the clients, behind `scripts/netswitch.py`.
+//! A network that can be broken: a namespace for each node and one for the clients, behind `scripts/lib/netswitch.py`.
 //!
 //! ```text
 //!   namespace 1        namespace 2        namespace 3        namespace 4
@@ -26,7 +26,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use tempfile::TempDir;
 
-const SWITCH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/netswitch.py");
+const SWITCH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/lib/netswitch.py");
 const NETWORK: &str = "10.77.0";
 
 /// See the module.

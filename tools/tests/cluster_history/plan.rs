@@ -258,7 +258,7 @@ pub fn pairs(nodes: u64) -> impl Iterator<Item = (u64, u64)> {
 }
 
 impl Break {
-    /// Its commands to `scripts/netswitch.py`; the clients' number is the one after the last node's.
+    /// Its commands to `scripts/lib/netswitch.py`; the clients' number is the one after the last node's.
     pub fn commands(&self, nodes: u64, leader: u64) -> Vec<String> {
         let is = |who: Who| match who {
             Who::Leader => leader,

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """etcd-compare.py: sends the same commands of etcdctl to etcd and to beachd, and compares the answers.
 
-    python3 scripts/etcd-compare.py                                          with the etcdctl in PATH
-    ETCDCTL=etcdctl:other/bin/etcdctl python3 scripts/etcd-compare.py         with each of these programs
+    python3 scripts/compat/etcd-compare.py                                          with the etcdctl in PATH
+    ETCDCTL=etcdctl:other/bin/etcdctl python3 scripts/compat/etcd-compare.py         with each of these programs
 
 Ids, terms, the time left of a lease, gaps between revisions, and the grouping of events into responses may differ. A few known differences are
 printed with their reasons. The script then copies keys with `etcdctl make-mirror` from etcd to beachd and back while they change, and compares
@@ -11,7 +11,7 @@ all keys and values.
 It needs etcd and etcdctl (Debian: etcd-server, etcd-client), and it exits with 3 without them. Variables: BEACHD (target/release/beachd),
 ETCD (etcd), ETCDCTL (etcdctl).
 
-scripts/etcd-versions.sh runs it with etcdctl 3.4 and 3.5.
+scripts/compat/etcd-versions.sh runs it with etcdctl 3.4 and 3.5.
 """
 import base64
 import contextlib
@@ -32,7 +32,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-BEACHD = os.environ.get("BEACHD", str(Path(__file__).resolve().parent.parent / "target/release/beachd"))
+BEACHD = os.environ.get("BEACHD", str(Path(__file__).resolve().parents[2] / "target/release/beachd"))
 ETCD = os.environ.get("ETCD", "etcd")
 ETCDCTLS = os.environ.get("ETCDCTL", "etcdctl").split(":")
 # The programs take variables with these prefixes for their settings.

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # compare-engines.sh: benchmarks BeachDB's storage engine against RocksDB, fjall, and redb on this machine.
 #
-#   bash scripts/compare-engines.sh          5 rounds with 1 million keys: about 15 minutes on two cores
-#   LARGE=yes ROUNDS=3 bash scripts/compare-engines.sh
+#   bash scripts/bench/compare-engines.sh          5 rounds with 1 million keys: about 15 minutes on two cores
+#   LARGE=yes ROUNDS=3 bash scripts/bench/compare-engines.sh
 #                                            10 million keys (1.1 GB) with a cache of 64 MiB: about 8 minutes per round.
 #                                            Without redb, unless ENGINES=beachdb,rocksdb,fjall,redb is set
-#   ENGINES=beachdb,fjall ROUNDS=1 ONLY=fill,reads bash scripts/compare-engines.sh
+#   ENGINES=beachdb,fjall ROUNDS=1 ONLY=fill,reads bash scripts/bench/compare-engines.sh
 #
 # The first run builds `loadgen/engines` with RocksDB's bundled sources, which takes half an hour on two cores. It needs a C++
 # compiler and libclang, and installs them if they are missing. RocksDB is built for this machine (-march=native), as in its own
@@ -18,8 +18,8 @@
 # Results are in $OUT (target/compare-engines): table.md, with the command and the machine, and rows.json. A large run is also
 # compared with the results for 1 million keys, if $OUT has them.
 set -euo pipefail
-cd "$(dirname "$0")/.."
-case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/${0##*/}"; exit 0 ;; esac
+cd "$(dirname "$0")/../.."
+case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/bench/${0##*/}"; exit 0 ;; esac
 root=$PWD
 
 ROUNDS=${ROUNDS:-5}

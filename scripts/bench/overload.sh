@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # overload.sh: measures how beachd behaves under overload.
 #
-#   bash scripts/overload.sh            goodput at 1, 2, 4, and 10 times the capacity. Exit code 1 if the goodput at 4 times the capacity is below
+#   bash scripts/bench/overload.sh            goodput at 1, 2, 4, and 10 times the capacity. Exit code 1 if the goodput at 4 times the capacity is below
 #                                       80 % of the peak, or if less than 90 % of this load reached the server
-#   bash scripts/overload.sh idle       memory of 10,000 idle connections, and the latency of active connections with and without them
+#   bash scripts/bench/overload.sh idle       memory of 10,000 idle connections, and the latency of active connections with and without them
 #
 # The capacity is the throughput of a closed loop, with one request in flight on each connection. The columns after "offered" are computed from the
 # server's own counts (STATS): requests that arrived (admitted or refused), the share that was answered with BUSY, successful requests (goodput),
@@ -21,8 +21,8 @@
 # Variables: BIN (target/release), SECONDS_EACH (10), CLIENTS (4000), PIPELINE (1), RATES ("1 2 4 10"), LOAD ("--workload scan --scan-length 1000"),
 # OUT (target/overload). The script stops only processes that it started.
 set -euo pipefail
-cd "$(dirname "$0")/.."
-case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/${0##*/}"; exit 0 ;; esac
+cd "$(dirname "$0")/../.."
+case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/bench/${0##*/}"; exit 0 ;; esac
 BIN=${BIN:-target/release} SECONDS_EACH=${SECONDS_EACH:-10} CLIENTS=${CLIENTS:-4000} PIPELINE=${PIPELINE:-1} RATES=${RATES:-"1 2 4 10"}
 LOAD=${LOAD:---workload scan --scan-length 1000} OUT=${OUT:-target/overload}
 mkdir -p "$OUT"

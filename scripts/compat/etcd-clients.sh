@@ -1,16 +1,16 @@
 #!/usr/bin/env bash
 # etcd-clients.sh: runs the integration tests of two Python clients for etcd against beachd.
 #
-#   bash scripts/etcd-clients.sh            both suites
-#   bash scripts/etcd-clients.sh aetcd      only this one, which uses gRPC
-#   bash scripts/etcd-clients.sh etcd3gw    only this one, which uses JSON
+#   bash scripts/compat/etcd-clients.sh            both suites
+#   bash scripts/compat/etcd-clients.sh aetcd      only this one, which uses gRPC
+#   bash scripts/compat/etcd-clients.sh etcd3gw    only this one, which uses JSON
 #
 # It needs the Debian packages python3-venv, etcd-client, curl, and iproute2, and it exits with 3 without them. It installs the clients and their
 # tests from PyPI into OUT. Each suite runs in a network namespace of its own, with beachd on etcd's port. Variables: BEACHD
 # (target/release/beachd), OUT (target/etcd-clients).
 set -euo pipefail
-cd "$(dirname "$0")/.."
-case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/${0##*/}"; exit 0 ;; esac
+cd "$(dirname "$0")/../.."
+case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/compat/${0##*/}"; exit 0 ;; esac
 AETCD=1.0.0 ETCD3GW=2.8.0
 missing() { echo "etcd-clients.sh: $*; see --help" >&2; exit 3; }
 for program in python3 etcdctl curl ip unshare "${BEACHD:=target/release/beachd}"; do

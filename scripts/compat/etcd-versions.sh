@@ -1,21 +1,21 @@
 #!/usr/bin/env bash
-# etcd-versions.sh: runs scripts/etcd-compare.py with etcdctl 3.4 and with etcdctl 3.5.
+# etcd-versions.sh: runs scripts/compat/etcd-compare.py with etcdctl 3.4 and with etcdctl 3.5.
 #
-#   bash scripts/etcd-versions.sh
+#   bash scripts/compat/etcd-versions.sh
 #
 # It downloads etcd-client of Debian 12 and of Debian 13 from this system's Debian mirror, and unpacks them in OUT. It installs nothing. It
 # needs Debian with the package etcd-server, and it exits with 3 without it. Variables: BEACHD (target/release/beachd), OUT (target/etcd-versions).
 set -euo pipefail
-cd "$(dirname "$0")/.."
-case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/${0##*/}"; exit 0 ;; esac
+cd "$(dirname "$0")/../.."
+case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/compat/${0##*/}"; exit 0 ;; esac
 mkdir -p "${OUT:=target/etcd-versions}"
 OUT=$(realpath "$OUT")
 
 programs=
 for release in bookworm trixie; do
   program=$OUT/$release/usr/bin/etcdctl
-  [ -x "$program" ] || bash scripts/debian-unpack.sh $release etcd-client "$OUT/$release" ||
+  [ -x "$program" ] || bash scripts/lib/debian-unpack.sh $release etcd-client "$OUT/$release" ||
     { echo "etcd-versions.sh: etcd-client of Debian $release could not be downloaded" >&2; exit 3; }
   programs+=${programs:+:}$program
 done
-ETCDCTL=$programs exec python3 scripts/etcd-compare.py
+ETCDCTL=$programs exec python3 scripts/compat/etcd-compare.py

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """A model of regions on more machines than this one. It prints the tables of docs/scaling.md.
 
-    python3 scripts/scaling_model.py [COSTS]       default: scripts/region-costs.json
+    python3 scripts/bench/scaling_model.py [COSTS]       default: scripts/bench/region-costs.json
 
-COSTS has the measured costs of one put. `python3 scripts/regions.py speed` writes those of your machine to target/region-costs.json.
+COSTS has the measured costs of one put. `python3 scripts/bench/regions.py speed` writes those of your machine to target/region-costs.json.
 None of the printed figures is a measurement.
 """
 
@@ -20,7 +20,7 @@ DISK_BYTES = 16e12  # the part of a machine's disks that tables may fill
 
 ROW_BYTES = 16 + 256
 MESSAGE_BYTES = ROW_BYTES + 40  # with the headers of a batch and a log entry
-SNAPSHOT_BYTES_PER_S = 288e6  # measured by scripts/catch-up.sh
+SNAPSHOT_BYTES_PER_S = 288e6  # measured by scripts/bench/catch-up.sh
 WANTED_REGION_BYTES = 250e9
 
 # Limits and sizes of the program.

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # compare.sh: benchmarks beachd against Valkey, etcd, and an ideal server that shows the limits of this machine.
 #
-#   bash scripts/compare.sh workloads   workloads a, b, c, and YCSB A to F, on Valkey and on one and three nodes of beachd and etcd
-#   bash scripts/compare.sh puts        puts and gets on one node: beachd, the ideal server, and Valkey, with up to 1,024 requests in flight
-#   bash scripts/compare.sh cluster     puts and gets on three nodes: beachd, the ideal server, and etcd
-#   bash scripts/compare.sh etcd        puts and gets on one and three nodes of beachd and etcd, both through etcd's API with the same client
-#   ROUNDS=1 SECONDS_EACH=1 SIDES="beachd-1 valkey-1" CASES="a-64x1 ycsb-b-16x1" bash scripts/compare.sh workloads
+#   bash scripts/bench/compare.sh workloads   workloads a, b, c, and YCSB A to F, on Valkey and on one and three nodes of beachd and etcd
+#   bash scripts/bench/compare.sh puts        puts and gets on one node: beachd, the ideal server, and Valkey, with up to 1,024 requests in flight
+#   bash scripts/bench/compare.sh cluster     puts and gets on three nodes: beachd, the ideal server, and etcd
+#   bash scripts/bench/compare.sh etcd        puts and gets on one and three nodes of beachd and etcd, both through etcd's API with the same client
+#   ROUNDS=1 SECONDS_EACH=1 SIDES="beachd-1 valkey-1" CASES="a-64x1 ycsb-b-16x1" bash scripts/bench/compare.sh workloads
 #
 # SIDES are the servers to compare, with their number of nodes:
 #   beachd-1 beachd-3   release build, default settings, BeachDB's own protocol
@@ -18,7 +18,7 @@
 # Each round starts one side after the other, with new data on the same file system and free ports on loopback. The order changes with each round.
 # beach-loadgen drives all servers with the same operations (for etcd, its build in loadgen/peers). Clients connect to the leader. Only clients of
 # beachd that just read stay distributed over all nodes. Unsupported cases are skipped: the ideal server only has puts, and Valkey has no ordered scans
-# (YCSB E). Servers that are not installed are skipped, too. `PATH=$(bash scripts/peers.sh):$PATH` provides the newest etcd and Valkey.
+# (YCSB E). Servers that are not installed are skipped, too. `PATH=$(bash scripts/bench/peers.sh):$PATH` provides the newest etcd and Valkey.
 # The tables name the version of each server, and the protocol that drove beachd.
 #
 # Reports are in $OUT (target/compare/MODE) as ROUND.SIDE.CASE.json. table.md and the plots (*.svg) include all reports there, so that you can add
@@ -26,9 +26,9 @@
 # generator may have limited, because it used a whole core. The table also compares each result with the limits of the machine, which are measured
 # just before each case. The script stops only processes that it started.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
-usage() { sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/${0##*/}" >&2; exit 2; }
+usage() { sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/bench/${0##*/}" >&2; exit 2; }
 mode=${1:-}
 case $mode in
   workloads)
@@ -53,8 +53,8 @@ OUT=${OUT:-target/compare/$mode}
 
 without() { echo "compare.sh: skipping $1, which is not installed ($2)"; SIDES=$(printf '%s\n' $SIDES | grep -v "^$3-" | tr '\n' ' ' || true); }
 case $SIDES in *redis*) command -v redis-server >/dev/null || without Redis "apt-get install redis-server" redis ;; esac
-case $SIDES in *valkey*) command -v valkey-server >/dev/null || without Valkey "see scripts/peers.sh" valkey ;; esac
-case $SIDES in *etcd*) command -v etcd >/dev/null || without etcd "see scripts/peers.sh" etcd ;; esac
+case $SIDES in *valkey*) command -v valkey-server >/dev/null || without Valkey "see scripts/bench/peers.sh" valkey ;; esac
+case $SIDES in *etcd*) command -v etcd >/dev/null || without etcd "see scripts/bench/peers.sh" etcd ;; esac
 if [ "${BUILD:-yes}" != no ]; then
   cargo build --release --bins
   case $SIDES in *etcd*|*grpc*) cargo build --release --manifest-path loadgen/peers/Cargo.toml --target-dir target ;; esac
@@ -196,4 +196,4 @@ for ((round = FIRST_ROUND; round < FIRST_ROUND + ROUNDS; round++)); do
     measure_side "$round" "${order[$(((i + round) % ${#order[@]}))]}"
   done
 done
-python3 scripts/compare_table.py "$OUT" "ROUNDS=$((FIRST_ROUND + ROUNDS - 1)) SECONDS_EACH=$SECONDS_EACH KEYS=$KEYS SIDES=\"${order[*]}\" CASES=\"$CASES\" bash scripts/compare.sh $mode"
+python3 scripts/bench/compare_table.py "$OUT" "ROUNDS=$((FIRST_ROUND + ROUNDS - 1)) SECONDS_EACH=$SECONDS_EACH KEYS=$KEYS SIDES=\"${order[*]}\" CASES=\"$CASES\" bash scripts/bench/compare.sh $mode"

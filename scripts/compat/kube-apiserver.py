@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """kube-apiserver.py: runs a real kube-apiserver on three beachd in the place of etcd.
 
-    python3 scripts/kube-apiserver.py
-    python3 scripts/kube-apiserver.py --etcd    on three etcd, as a control
+    python3 scripts/compat/kube-apiserver.py
+    python3 scripts/compat/kube-apiserver.py --etcd    on three etcd, as a control
 
 The script creates, updates, lists, and deletes objects, custom resources, and events. It waits until events expire and a compaction ends a paged
 list. It then kills the leader of beachd while four clients write and one watches. Next it kills kube-apiserver, and repeats everything without
@@ -15,7 +15,7 @@ It needs kube-apiserver and kubectl in PATH, and the Debian packages openssl and
 server binaries of a Kubernetes release, and in conda-forge:
 
     micromamba create -y -p target/kubernetes -c conda-forge kubernetes-server kubernetes-client
-    PATH=$PWD/target/kubernetes/bin:$PATH python3 scripts/kube-apiserver.py
+    PATH=$PWD/target/kubernetes/bin:$PATH python3 scripts/compat/kube-apiserver.py
 
 Everything runs in a network namespace that has only a loopback interface. Variables: BEACHD (target/release/beachd), ETCD (etcd), OUT
 (target/kube-apiserver), where the logs are.
@@ -38,9 +38,10 @@ import urllib.request
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from scenario import Scenario
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
+from scenario import Scenario  # noqa: E402
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 SERVER = "etcd" if "--etcd" in sys.argv else "beachd"
 PROGRAM = os.environ.get(SERVER.upper(), "etcd" if SERVER == "etcd" else str(ROOT / "target/release/beachd"))
 RUN = Path(os.environ.get("OUT", ROOT / "target/kube-apiserver")).resolve() / "run"

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """patroni.py: lets three PostgreSQL servers fail over with Patroni, on three beachd in the place of etcd.
 
-    sudo python3 scripts/patroni.py
-    sudo python3 scripts/patroni.py --from-etcd    begins on etcd, and first moves to beachd as docs/etcd.md describes
+    sudo python3 scripts/compat/patroni.py
+    sudo python3 scripts/compat/patroni.py --from-etcd    begins on etcd, and first moves to beachd as docs/etcd.md describes
 
 Each of three network namespaces has one beachd, one Patroni, and one PostgreSQL in synchronous mode. A client inserts rows into every server
 that accepts them. The script kills the primary, kills the leader of beachd, and cuts the primary's host off from the other two. It checks:
@@ -31,9 +31,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from scenario import Scenario
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
+from scenario import Scenario  # noqa: E402
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 BEACHD = os.environ.get("BEACHD", str(ROOT / "target/release/beachd"))
 BEACHCTL = os.environ.get("BEACHCTL", str(ROOT / "target/release/beachctl"))
 PG_BIN = os.environ.get("PG_BIN") or str(max(Path("/usr/lib/postgresql").glob("*/bin"), default="/usr/bin"))
@@ -314,7 +315,7 @@ def main() -> int:
     RUN.mkdir()
     namespaces = [f"beach-patroni-{os.getpid()}-{host}" for host in [*HOSTS, CLIENT]]
     # At the end of its input, the switch removes the namespaces and kills all that runs in them.
-    command = [sys.executable, str(ROOT / "scripts/netswitch.py"), "--own", str(RUN), NETWORK, *namespaces]
+    command = [sys.executable, str(ROOT / "scripts/lib/netswitch.py"), "--own", str(RUN), NETWORK, *namespaces]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True) as network:
         check(network.stdout is not None and b"ready" in network.stdout.readline(), "the switch did not start")
         inner = [str(VENV_BIN / "python"), __file__, "--in-namespaces", ",".join(namespaces), *sys.argv[1:]]

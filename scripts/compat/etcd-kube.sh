@@ -1,18 +1,18 @@
 #!/usr/bin/env bash
 # etcd-kube.sh: replays the calls of kube-apiserver against three beachd, and checks every answer against a model (tests/etcd/kube).
 #
-#   bash scripts/etcd-kube.sh              about 15 s, and the time to build the program
-#   bash scripts/etcd-kube.sh --etcd       against three etcd, as a control
-#   bash scripts/etcd-kube.sh --prepare    only build the program
+#   bash scripts/compat/etcd-kube.sh              about 15 s, and the time to build the program
+#   bash scripts/compat/etcd-kube.sh --etcd       against three etcd, as a control
+#   bash scripts/compat/etcd-kube.sh --prepare    only build the program
 #
 # It needs the Debian packages golang-go, golang-etcd-server-dev, curl, and iproute2, and it exits with 3 without them. --etcd also needs
 # etcd-server. Everything runs in a network namespace. Variables: BEACHD (target/release/beachd), ETCD (etcd), LOAD (8s), OUT (target/etcd-kube).
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 case "${1:-}" in
   '' | --prepare) SERVER=beachd PROGRAM=${BEACHD:-target/release/beachd} ;;
   --etcd) SERVER=etcd PROGRAM=${ETCD:-etcd} ;;
-  -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/${0##*/}"; exit 0 ;;
+  -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/compat/${0##*/}"; exit 0 ;;
   *) echo "etcd-kube.sh: there is no option $1; see --help" >&2; exit 2 ;;
 esac
 missing() { echo "etcd-kube.sh: $*; see --help" >&2; exit 3; }

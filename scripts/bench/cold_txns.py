@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures transactions on random keys beside blind puts, with data ten times the cache and a cold page cache.
 
-    python3 scripts/cold_txns.py [BEACHD]        default: target/release/beachd
+    python3 scripts/bench/cold_txns.py [BEACHD]        default: target/release/beachd
 
 One node with `--cache 16MiB` gets 640,000 keys with random values of 256 bytes. The two kinds of writes then alternate, with 256 in
 flight. Each transaction compares its key and puts it. The tables are dropped from the page cache before each round, and every 100 ms
@@ -127,7 +127,7 @@ def main() -> int:
     if {"-h", "--help"} & set(sys.argv):
         print(__doc__)
         return 0
-    target = Path(__file__).resolve().parent.parent / "target"
+    target = Path(__file__).resolve().parents[2] / "target"
     beachd = sys.argv[1] if len(sys.argv) > 1 else str(target / "release/beachd")
     random.seed(1)
     target.mkdir(exist_ok=True)

@@ -12,7 +12,7 @@ from typing import Any
 
 from scenario import Scenario
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 BIN = Path(os.environ.get("BIN", ROOT / "target/release")).resolve()
 OUT = Path(os.environ.get("OUT", ROOT / "target/incidents")).resolve()
 RUN = OUT / "run"

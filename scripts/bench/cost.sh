@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # cost.sh: measures the cost of a feature: the throughput of a server with it, divided by that of a server without it.
 #
-#   bash scripts/cost.sh            monitoring: all requests in the slow log (--slow-log 0ms), a latency bound (--p99-bound 1s), and one read of
+#   bash scripts/bench/cost.sh            monitoring: all requests in the slow log (--slow-log 0ms), a latency bound (--p99-bound 1s), and one read of
 #                                   /metrics per round. Exit code 1 if the ratio is below 0.97
-#   bash scripts/cost.sh tls        TLS for clients, with a new certificate (needs openssl)
-#   bash scripts/cost.sh history    a history, which one transaction starts. With BASE=FILE the other server is that beachd, such as a release
-#   bash scripts/cost.sh io-uring   batches of socket calls; they matter with CLIENTS=64 PIPELINE=1
-#   bash scripts/cost.sh nothing    two equal servers, to see the noise of the machine
+#   bash scripts/bench/cost.sh tls        TLS for clients, with a new certificate (needs openssl)
+#   bash scripts/bench/cost.sh history    a history, which one transaction starts. With BASE=FILE the other server is that beachd, such as a release
+#   bash scripts/bench/cost.sh io-uring   batches of socket calls; they matter with CLIENTS=64 PIPELINE=1
+#   bash scripts/bench/cost.sh nothing    two equal servers, to see the noise of the machine
 #
 # Both servers run at the same time, and are loaded in turn for SECONDS_EACH (2) seconds in each of ROUNDS (21) rounds. The result is the median of
 # the ratios. Processor time is also printed. It is more reliable than throughput if other programs use the machine, or if the load generator used a
@@ -14,8 +14,8 @@
 # them, such as one built at 1dc0324~1. Other variables: BIN (target/release), CLIENTS (16), PIPELINE (32), OUT (target/cost). The script stops only
 # processes that it started.
 set -euo pipefail
-cd "$(dirname "$0")/.."
-case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/${0##*/}"; exit 0 ;; esac
+cd "$(dirname "$0")/../.."
+case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/bench/${0##*/}"; exit 0 ;; esac
 what=${1:-observed}
 BIN=${BIN:-target/release} BASE=${BASE:-} ROUNDS=${ROUNDS:-21} SECONDS_EACH=${SECONDS_EACH:-2} CLIENTS=${CLIENTS:-16} PIPELINE=${PIPELINE:-32}
 OUT=${OUT:-target/cost}

@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
 # etcd-e2e.sh: runs etcd's own end-to-end tests, which use etcdctl and curl, against beachd.
 #
-#   bash scripts/etcd-e2e.sh              all tests that are not in tests/etcd/expected-failures.txt
-#   bash scripts/etcd-e2e.sh --every 4    every fourth of them, always the same ones
-#   bash scripts/etcd-e2e.sh NAME…        these tests, even if they are expected to fail
+#   bash scripts/compat/etcd-e2e.sh              all tests that are not in tests/etcd/expected-failures.txt
+#   bash scripts/compat/etcd-e2e.sh --every 4    every fourth of them, always the same ones
+#   bash scripts/compat/etcd-e2e.sh NAME…        these tests, even if they are expected to fail
 #
 # It needs the Debian packages golang-go, golang-etcd-server-dev, etcd-client, curl, and iproute2, and it exits with 3 without them. The tests
 # use fixed ports, so each runs in a network namespace of its own. Variables: BEACHD (target/release/beachd), JOBS (4), OUT (target/e2e).
 set -euo pipefail
-cd "$(dirname "$0")/.."
-case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/${0##*/}"; exit 0 ;; esac
+cd "$(dirname "$0")/../.."
+case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/compat/${0##*/}"; exit 0 ;; esac
 SOURCE=/usr/share/gocode/src/go.etcd.io/etcd
 for program in go etcdctl curl ip unshare; do
   command -v $program > /dev/null || { echo "etcd-e2e.sh: $program is missing; see --help" >&2; exit 3; }

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # debian-unpack.sh: downloads one package of any Debian release from this system's mirror, and unpacks it. It installs nothing.
 #
-#   bash scripts/debian-unpack.sh RELEASE PACKAGE DIRECTORY
+#   bash scripts/lib/debian-unpack.sh RELEASE PACKAGE DIRECTORY
 set -euo pipefail
 if [ $# != 3 ]; then sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "$0" >&2; exit 2; fi
 mkdir -p "$3/lists/partial"

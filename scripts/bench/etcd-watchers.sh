@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
 # etcd-watchers.sh: measures the delivery of events and the memory of one beachd and one etcd, with the same Go client.
 #
-#   bash scripts/etcd-watchers.sh
+#   bash scripts/bench/etcd-watchers.sh
 #
 # Each server gets 100,000 keys with values of 100 bytes. Then 1,000 watchers on 10 connections watch one prefix, under which 16 writers put
 # 2,000 keys. The servers alternate. The result has the medians, and the medians of the ratios within a round. It needs the Debian packages
 # golang-go, golang-etcd-server-dev, and etcd-server, and it exits with 3 without them. Variables: BEACHD (target/release/beachd), ROUNDS (5),
 # OUT (target/watchers).
 set -euo pipefail
-cd "$(dirname "$0")/.."
-case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/${0##*/}"; exit 0 ;; esac
+cd "$(dirname "$0")/../.."
+case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/bench/${0##*/}"; exit 0 ;; esac
 missing() { echo "etcd-watchers.sh: $* is missing; see --help" >&2; exit 3; }
 for program in go etcd "${BEACHD:=target/release/beachd}"; do
   command -v "$program" > /dev/null || missing "$program"

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # catch-up.sh: measures how fast a node with a large lag catches up by snapshot, and how much this delays writes on the leader.
 #
-#   bash scripts/catch-up.sh                     1 GiB of data, 3 rounds: about 2 minutes
-#   MB=256 ROUNDS=1 bash scripts/catch-up.sh
+#   bash scripts/bench/catch-up.sh                     1 GiB of data, 3 rounds: about 2 minutes
+#   MB=256 ROUNDS=1 bash scripts/bench/catch-up.sh
 #
 # It starts three nodes (release build, default settings, scripts/cluster.sh) on one machine and one disk. Then it stops node 3 and writes MB MiB of
 # 4 KiB values, so that the log entries that node 3 needs are removed. Each round measures:
@@ -13,8 +13,8 @@
 # Each round has a new cluster, because the disk of a voter must not be reset. RATE=50MiB sets --snapshot-rate on the leader. CLIENTS=0 measures the
 # rate without writes. The results are in $OUT/rows.tsv (target/catch-up), and a table is printed. The script stops only processes that it started.
 set -euo pipefail
-cd "$(dirname "$0")/.."
-case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/${0##*/}"; exit 0 ;; esac
+cd "$(dirname "$0")/../.."
+case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/bench/${0##*/}"; exit 0 ;; esac
 MB=${MB:-1024}
 ROUNDS=${ROUNDS:-3}
 CLIENTS=${CLIENTS:-64}

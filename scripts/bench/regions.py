@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Measures regions on this machine. docs/scaling.md has the results.
 
-    python3 scripts/regions.py split      three nodes split 1 GB under load: the pause, the child's first reply, and a restart
-    python3 scripts/regions.py memory     one node with 1 GB: the peak memory with eight regions and with one
-    python3 scripts/regions.py speed      three nodes: puts with three regions and with one. Writes the costs for scaling_model.py
+    python3 scripts/bench/regions.py split      three nodes split 1 GB under load: the pause, the child's first reply, and a restart
+    python3 scripts/bench/regions.py memory     one node with 1 GB: the peak memory with eight regions and with one
+    python3 scripts/bench/regions.py speed      three nodes: puts with three regions and with one. Writes the costs for scaling_model.py
 
 BIN is the directory of the programs (default: target/release). The exit code is 1 if a target is missed.
 """
@@ -22,9 +22,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from scenario import Scenario
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
+from scenario import Scenario  # noqa: E402
 
-TARGET = Path(__file__).resolve().parent.parent / "target"
+TARGET = Path(__file__).resolve().parents[2] / "target"
 BIN = Path(os.environ.get("BIN", TARGET / "release"))
 ROUNDS = int(os.environ.get("ROUNDS", "5"))
 PORT_STEP = 100
