@@ -1,6 +1,8 @@
-//! A short tour of the blocking client: `cargo run --example client [ENDPOINT]`, with `beachd` running.
+//! A short tour of the blocking client: `cargo run --example client [ENDPOINT]`, with `beachd`
+//! running.
 //!
-//! Writes and reads a key, applies a batch, pipelines a thousand writes, scans them at one moment, and deletes them.
+//! Writes and reads a key, applies a batch, pipelines a thousand writes, scans them at one moment,
+//! and deletes them.
 
 use beachdb::base::batch::WriteBatch;
 use beachdb::client::{Client, ClientError, Effect, ScanOptions};

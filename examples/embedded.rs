@@ -1,7 +1,7 @@
 //! The engine as a library: `cargo run --example embedded [DIRECTORY]`.
 //!
-//! Writes, reads, takes a snapshot, flushes, closes, and opens again. Run it twice with the same directory: the
-//! visits of the first run are still there.
+//! Writes, reads, takes a snapshot, flushes, closes, and opens again. Run it twice with the same
+//! directory: the visits of the first run are still there.
 
 use beachdb::base::batch::WriteBatch;
 use beachdb::engine::{Db, DbOptions, WriteOptions};

@@ -1,8 +1,9 @@
 //! **BeachDB** is a Raft-replicated key-value database. Programs use it in two ways:
 //!
 //! - [`engine::Db`] is an embedded database: a directory on this machine, opened by this process.
-//! - [`client::Client`] speaks to a `beachd`, or to a cluster of them, and follows its leader. It has transactions, watches,
-//!   [leases](client::Lease), [locks](client::Lock), and [elections](client::Election).
+//! - [`client::Client`] speaks to a `beachd`, or to a cluster of them, and follows its leader. It
+//!   has transactions, watches, [leases](client::Lease), [locks](client::Lock), and
+//!   [elections](client::Election).
 //!
 //! ```no_run
 //! use beachdb::engine::{Db, DbOptions};
@@ -17,8 +18,8 @@
 //! [`raft`] and [`raft_log`] replicate the log, [`node`] executes requests, and [`server`] and
 //! [`tls`] serve the connections.
 //!
-//! Each module is a crate of its own (`beachdb-engine`, `beachdb-client`, …). A program that needs only one of them builds
-//! faster if it depends on that crate.
+//! Each module is a crate of its own (`beachdb-engine`, `beachdb-client`, …). A program that needs
+//! only one of them builds faster if it depends on that crate.
 
 pub use beachdb_base::{self as base, VERSION};
 pub use beachdb_client as client;

@@ -1,4 +1,5 @@
-//! `beachd`: the daemon, and its commands beside running. Arguments, configuration, and exit codes; everything else is in [`beachdb_server`].
+//! `beachd`: the daemon, and its commands beside running. Arguments, configuration, and exit codes;
+//! everything else is in [`beachdb_server`].
 //!
 //! Exit codes: 0 stopped as asked, 1 failed, 2 wrong usage.
 

@@ -1,9 +1,11 @@
-//! Every decoder meets mutated input in every test run, on the stable toolchain: a bounded, seeded smoke of what
-//! `tests/fuzz` does for hours with coverage guidance. The drivers are the same (`decoders/drivers.rs`).
+//! Every decoder meets mutated input in every test run, on the stable toolchain: a bounded, seeded
+//! smoke of what `tests/fuzz` does for hours with coverage guidance. The drivers are the same
+//! (`decoders/drivers.rs`).
 //!
-//! `BEACH_SEED=N BEACH_ITERATIONS=N cargo test --test decoders` runs others or more; a failure prints the seed, the
-//! iteration, and the input as hex. With `BEACH_CORPUS=$PWD/tests/fuzz/corpus` it begins with what the fuzzer has found, and with
-//! `--release` it runs twice as many inputs as the fuzzer. `BEACH_MAX_LEN=N` cuts them: a short plan takes less time.
+//! `BEACH_SEED=N BEACH_ITERATIONS=N cargo test --test decoders` runs others or more; a failure
+//! prints the seed, the iteration, and the input as hex. With `BEACH_CORPUS=$PWD/tests/fuzz/corpus`
+//! it begins with what the fuzzer has found, and with `--release` it runs twice as many inputs as
+//! the fuzzer. `BEACH_MAX_LEN=N` cuts them: a short plan takes less time.
 #![expect(clippy::disallowed_methods, reason = "reads the vectors, writes fuzz corpora")]
 
 #[path = "decoders/drivers.rs"]
@@ -180,7 +182,8 @@ fn mutated_filters_and_properties_are_harmless() {
     smoke("sstable_parts", 20_000);
 }
 
-/// Counts, indexes, lengths, and positions at their extremes, one at a time, with good checksums around them.
+/// Counts, indexes, lengths, and positions at their extremes, one at a time, with good checksums
+/// around them.
 #[test]
 fn extreme_numbers_in_every_row_are_harmless() {
     let targets = [
@@ -211,7 +214,8 @@ fn extreme_numbers_in_every_row_are_harmless() {
     }
 }
 
-/// Not a test: writes the seeds where cargo-fuzz looks for its corpora (see `tests/fuzz/README.md`).
+/// Not a test: writes the seeds where cargo-fuzz looks for its corpora (see
+/// `tests/fuzz/README.md`).
 #[test]
 #[ignore = "writes tests/fuzz/corpus"]
 fn write_corpora() {

@@ -1,4 +1,5 @@
-//! Checks the documents against the tree: named files and tests exist, guarantees and bug classes have tests, and links lead somewhere.
+//! Checks the documents against the tree: named files and tests exist, guarantees and bug classes
+//! have tests, and links lead somewhere.
 #![expect(clippy::disallowed_methods, reason = "a test reads the source tree")]
 
 use std::collections::BTreeSet;
@@ -21,8 +22,8 @@ fn files_below(dir: &Path, ending: &str, found: &mut impl FnMut(&Path, &str)) {
     }
 }
 
-/// The names of all functions marked `#[test]`, those inside `proptest!`, and those in a list `for_every_machine!`, below `dir`; each alone and
-/// after its module.
+/// The names of all functions marked `#[test]`, those inside `proptest!`, and those in a list
+/// `for_every_machine!`, below `dir`; each alone and after its module.
 fn collect_tests(root: &Path, dir: &Path, out: &mut BTreeSet<String>) {
     files_below(&root.join(dir), "rs", &mut |path, text| {
         let mut names = BTreeSet::new();
@@ -81,7 +82,8 @@ fn quoted(markdown: &str) -> impl Iterator<Item = &str> {
     prose.flat_map(|text| text.split('`').skip(1).step_by(2))
 }
 
-/// The quoted texts that look like the name of a test: lower case, at least three underscores, with or without a module.
+/// The quoted texts that look like the name of a test: lower case, at least three underscores, with
+/// or without a module.
 fn named_tests(markdown: &str) -> BTreeSet<&str> {
     let is_name = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"_:".contains(&b);
     quoted(markdown)
@@ -123,7 +125,8 @@ fn files_and_tests_that_pages_name_exist() {
     assert!(missing.is_empty(), "pages name what does not exist: {missing:#?}");
 }
 
-/// The numbers in the first column of the tables: the bug classes, and those whose tests the page lists under *More tests*.
+/// The numbers in the first column of the tables: the bug classes, and those whose tests the page
+/// lists under *More tests*.
 fn bug_classes(page: &str) -> (BTreeSet<u32>, BTreeSet<u32>) {
     let numbers = |part: &str| {
         let first = part.lines().filter_map(|line| line.strip_prefix("| ")?.split(" |").next());
@@ -152,7 +155,8 @@ fn bug_classes_have_tests() {
     );
 }
 
-/// The ids in comments `/// Guarantee: W1, C2` that are directly above a test, by `git grep`'s rules: anywhere in the sources.
+/// The ids in comments `/// Guarantee: W1, C2` that are directly above a test, by `git grep`'s
+/// rules: anywhere in the sources.
 fn marked_guarantees(text: &str, out: &mut BTreeSet<String>) {
     let ids = text.lines().filter_map(|line| line.trim_start().split_once("// Guarantee: "));
     for (start, ids) in ids {

@@ -1,22 +1,24 @@
-//! What the compiler cannot check about the layers: who may touch the outside world. (Which crate may use which other one is in
-//! their `Cargo.toml`.)
+//! What the compiler cannot check about the layers: who may touch the outside world. (Which crate
+//! may use which other one is in their `Cargo.toml`.)
 //!
 //! Reads every file under `src/`, except build scripts, as tokens,
 //! so that comments and strings do not count, and checks each path, including those in
 //! nested `use a::{b, c::d}` trees and in macro bodies:
 //!
-//! - `mio` and `signal-hook-mio` are used only in `server`; `std::net` in `server`, `client`, and `base::address`, which parses
-//!   addresses;
-//! - the file system, clocks, threads, and random sources are used only in `env::os`, seeded generators also in `env::sim`. The client,
-//!   which is never simulated, starts the thread that renews leases;
+//! - `mio` and `signal-hook-mio` are used only in `server`; `std::net` in `server`, `client`, and
+//!   `base::address`, which parses addresses;
+//! - the file system, clocks, threads, and random sources are used only in `env::os`, seeded
+//!   generators also in `env::sim`. The client, which is never simulated, starts the thread that
+//!   renews leases;
 //! - a lint is silenced only where [`LINT_EXCEPTIONS`] lists it;
 //! - inside of `node`, an owner uses only those below it ([`NODE_OWNERS`]);
-//! - log lines have the shape that [`log_line`] describes, and their words are constant: what differs is in the fields.
+//! - log lines have the shape that [`log_line`] describes, and their words are constant: what
+//!   differs is in the fields.
 //!
 //! Code under `#[cfg(test)]` keeps the first rule; it may use files and threads, and silence lints.
 //!
-//! Limitations: the test does not see a renamed root (`use std as s`), nor macros of other crates that expand to forbidden calls.
-//! `clippy.toml` forbids the calls themselves.
+//! Limitations: the test does not see a renamed root (`use std as s`), nor macros of other crates
+//! that expand to forbidden calls. `clippy.toml` forbids the calls themselves.
 
 #![expect(clippy::disallowed_methods, reason = "a test that reads the source tree")]
 
@@ -27,8 +29,8 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-/// What only some crates use: path prefix, the crates or modules that may name it, what others use instead, and whether the rule
-/// holds for test code too.
+/// What only some crates use: path prefix, the crates or modules that may name it, what others use
+/// instead, and whether the rule holds for test code too.
 const WORLD: [(&str, &[&str], &str, bool); 15] = [
     ("mio", &["server"], "only the event loop knows sockets", true),
     ("h2", &["server"], "it reads the clock, so it stays outside of what the simulator runs", true),
@@ -63,10 +65,12 @@ const TERMINAL_CRATES: [&str; 2] = ["src/ctl", "src/terminal"];
 /// The owners inside of `node`, the lowest first: each uses only those before it.
 const NODE_OWNERS: [&str; 5] = ["replica", "requests", "cluster", "node", "directory"];
 
-/// Imports that would hide one of the above from this test: `use std::time;` and then `time::Instant`.
+/// Imports that would hide one of the above from this test: `use std::time;` and then
+/// `time::Instant`.
 const HIDING: [&str; 4] = ["std", "std::time", "std::os", "std::os::unix"];
 
-/// Methods without arguments that ask the file system although no `std::fs` is in sight (`Path::exists`, …).
+/// Methods without arguments that ask the file system although no `std::fs` is in sight
+/// (`Path::exists`, …).
 const PATH_METHODS: [&str; 8] = [
     "exists",
     "try_exists",
@@ -78,7 +82,8 @@ const PATH_METHODS: [&str; 8] = [
     "metadata",
 ];
 
-/// Where a clippy lint of `clippy.toml` may be silenced outside test code: lint, room or file, why it is right.
+/// Where a clippy lint of `clippy.toml` may be silenced outside test code: lint, room or file, why
+/// it is right.
 const LINT_EXCEPTIONS: [(&str, &str, &str); 1] =
     [("disallowed_methods", "env::os", "the room that touches the real world")];
 
@@ -345,7 +350,8 @@ impl<'a> Source<'a> {
         for (prefix, rooms, instead, also_tests) in WORLD {
             let named = hides == prefix
                 || path.strip_prefix(prefix).is_some_and(|rest| rest.starts_with("::"));
-            // A local variable may be called `mio` or `rand`; a crate's name stands before `::` or after `use`.
+            // A local variable may be called `mio` or `rand`; a crate's name stands before `::` or
+            // after `use`.
             let bare = path == prefix && !is_import && !prefix.contains("::");
             let allowed = rooms.iter().any(|room| self.is_in(room)) || (in_test && !also_tests);
             if named && !bare && !allowed {
@@ -374,8 +380,8 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// `log::warn!("…")`, and `say!(warn, …, "…")` of the peers. `{line}` is one that was put together before, `{fields}` are
-    /// some `key=value`.
+    /// `log::warn!("…")`, and `say!(warn, …, "…")` of the peers. `{line}` is one that was put
+    /// together before, `{fields}` are some `key=value`.
     fn check_log_line(&mut self, at: usize, in_test: bool) {
         let is_log = at >= 3 && self.is_path_separator(at - 2) && self.word(at - 3) == Some("log");
         let opens = self.is_mark(at + 1, '!') && matches!(self.token(at + 2), Some(Token::Open(_)));
@@ -401,7 +407,8 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// `expect(clippy::disallowed_methods)` and `allow(...)` of the lints that guard the outside world.
+    /// `expect(clippy::disallowed_methods)` and `allow(...)` of the lints that guard the outside
+    /// world.
     fn check_silenced_lint(&mut self, at: usize, in_test: bool) {
         let Some(lint @ ("disallowed_methods" | "disallowed_types")) = self.word(at) else {
             return;
@@ -423,7 +430,8 @@ fn on_one_line(literal: &str) -> String {
     parts.fold(first, |text, next| text + next.trim_start())
 }
 
-/// `src/engine/db.rs` is `engine::db`, `src/engine/lib.rs` is `engine`, and `src/lib.rs` the empty path.
+/// `src/engine/db.rs` is `engine::db`, `src/engine/lib.rs` is `engine`, and `src/lib.rs` the empty
+/// path.
 fn module_of(file: &str) -> Vec<String> {
     let path = file.trim_start_matches("src/").trim_end_matches(".rs");
     let mut module: Vec<String> = path.split('/').map(String::from).collect();

@@ -1,4 +1,5 @@
-//! Planted bugs (`src/base/planted.rs`) are in no program that anybody runs, and each of them is planted.
+//! Planted bugs (`src/base/planted.rs`) are in no program that anybody runs, and each of them is
+//! planted.
 
 #![expect(clippy::disallowed_methods, reason = "a test that reads the source tree and a binary")]
 
@@ -6,8 +7,8 @@ use beachdb::base::planted::{Bug, PRESENT};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// As in `src/base/planted.rs`, where it exists only in a build that carries the bugs. Cut in two, so that this file
-/// is not mistaken for a carrier.
+/// As in `src/base/planted.rs`, where it exists only in a build that carries the bugs. Cut in two,
+/// so that this file is not mistaken for a carrier.
 fn marker() -> Vec<u8> {
     [b"this program carries planted".as_slice(), b" bugs of BeachDB".as_slice()].concat()
 }

@@ -1,8 +1,8 @@
-//! The spec pages and vectors of the protocols cannot lie: every worked example and every vector is run
-//! through the codec here.
+//! The spec pages and vectors of the protocols cannot lie: every worked example and every vector is
+//! run through the codec here.
 //!
-//! `BEACH_BLESS=1 cargo test --test proto_spec` rewrites the annotated examples, the error table, and the expected
-//! decodings from the code; review the difference as code.
+//! `BEACH_BLESS=1 cargo test --test proto_spec` rewrites the annotated examples, the error table,
+//! and the expected decodings from the code; review the difference as code.
 
 #![allow(clippy::disallowed_methods, reason = "a test that reads the repository's own files")]
 
@@ -382,7 +382,8 @@ fn blocks(page: &str, marker: &str) -> Vec<(String, usize, usize)> {
     out
 }
 
-/// Compares the hex column of an explained block with the bytes that it is of, but for the secrets in them.
+/// Compares the hex column of an explained block with the bytes that it is of, but for the secrets
+/// in them.
 fn check_hex_column(name: &str, block: &str, bytes: &[u8]) {
     for line in block.lines() {
         let (Some(at), Some(hex)) = (line.get(..8), line.get(10..33)) else { continue };

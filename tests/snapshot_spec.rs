@@ -1,7 +1,7 @@
 //! The page and the vectors of snapshots (`proto-spec/snapshot.md`) against the codec.
 //!
-//! `BEACH_BLESS=1 cargo test --test snapshot_spec` rewrites `decoded` and `message` of the vectors; their hex was made by a
-//! separate encoder with its own CRC32C.
+//! `BEACH_BLESS=1 cargo test --test snapshot_spec` rewrites `decoded` and `message` of the vectors;
+//! their hex was made by a separate encoder with its own CRC32C.
 
 #![allow(clippy::disallowed_methods, reason = "a test that reads the repository's own files")]
 
@@ -19,7 +19,8 @@ fn hex_of(vector: &Value) -> Vec<u8> {
     from_hex(vector["hex"].as_str().unwrap()).unwrap_or_else(|| panic!("{vector}: bad hex"))
 }
 
-/// Reads a file of vectors, sets what `judge` says of each, and compares, or rewrites when blessing.
+/// Reads a file of vectors, sets what `judge` says of each, and compares, or rewrites when
+/// blessing.
 fn run(file: &str, field: &str, judge: impl Fn(&str, &[u8]) -> Value) -> Vec<(String, Vec<u8>)> {
     let path = spec("vectors").join(file);
     let found = std::fs::read_to_string(&path).unwrap();

@@ -1,8 +1,8 @@
-//! The command-line options that all targets share. They determine the workload, the files, and the probe before a run, and the
-//! report after it.
+//! The command-line options that all targets share. They determine the workload, the files, and the
+//! probe before a run, and the report after it.
 //!
-//! `beach-loadgen` and `beach-loadgen-etcd` (a separate build, `loadgen/peers`) both use them, so that their results can be
-//! compared.
+//! `beach-loadgen` and `beach-loadgen-etcd` (a separate build, `loadgen/peers`) both use them, so
+//! that their results can be compared.
 
 use crate::clock::unix_seconds_at;
 use crate::driver::{Pace, RunSummary, Until};
@@ -37,7 +37,8 @@ const PROBE: &str = "Comparison with the limits of this machine";
 const ETCD: &str = "etcd only";
 
 /// How many clients of etcd share a connection by default.
-/// On two cores etcd is fastest with few connections: 64 connections for 64 clients halved its throughput, compared with 1, 4, or 16.
+/// On two cores etcd is fastest with few connections: 64 connections for 64 clients halved its
+/// throughput, compared with 1, 4, or 16.
 const CLIENTS_PER_CONN: usize = 64;
 
 /// Settings of a run against any target.
@@ -45,8 +46,8 @@ const CLIENTS_PER_CONN: usize = 64;
 pub struct RunArgs {
     /// Addresses of the servers [default: 127.0.0.1, at the default port of the target]
     ///
-    /// Connections are distributed evenly over the servers. Servers that are down are skipped. If a server replies that another
-    /// node is the leader, the client connects to that node instead.
+    /// Connections are distributed evenly over the servers. Servers that are down are skipped. If a
+    /// server replies that another node is the leader, the client connects to that node instead.
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,…")]
     pub endpoints: Vec<String>,
     /// Operations to run: a name from the list below, or a workload file
@@ -97,7 +98,8 @@ pub struct RunArgs {
     /// Write the report as one HTML file with plots
     #[arg(long, value_name = "FILE", help_heading = OUTPUT)]
     pub html: Option<PathBuf>,
-    /// Write the latencies of each second as an HdrHistogram log, with a tag for each kind of operation
+    /// Write the latencies of each second as an HdrHistogram log, with a tag for each kind of
+    /// operation
     #[arg(long, value_name = "FILE", help_heading = OUTPUT)]
     pub hlog: Option<PathBuf>,
     /// Write latency percentiles for HdrHistogram's plotter to PREFIX.put.hgrm, PREFIX.get.hgrm, …
@@ -108,8 +110,9 @@ pub struct RunArgs {
     pub quiet: bool,
     /// Directory for the files of the probe; it should be on the file system that the servers use
     ///
-    /// The probe measures the limits of this machine for one or two seconds before the run. The report compares the results with
-    /// them. The probe is skipped if a server is on another machine.
+    /// The probe measures the limits of this machine for one or two seconds before the run. The
+    /// report compares the results with them. The probe is skipped if a server is on another
+    /// machine.
     #[arg(long, value_name = "DIR", default_value = ".", help_heading = PROBE)]
     pub probe: PathBuf,
     /// Skip the probe, and the comparison in the report
@@ -128,8 +131,9 @@ pub struct RunArgs {
 pub struct PaceArgs {
     /// Send this many operations per second, regardless of how fast the server replies (open loop)
     ///
-    /// Latency is measured from the scheduled send time, so that it includes the wait for a slow server. Without --rate, a client
-    /// sends the next request after it has received a reply (closed loop).
+    /// Latency is measured from the scheduled send time, so that it includes the wait for a slow
+    /// server. Without --rate, a client sends the next request after it has received a reply
+    /// (closed loop).
     #[arg(long, value_name = "OPS_PER_S", help_heading = RATE)]
     pub rate: Option<f64>,
     /// Distribution of the send times, with --rate or --sweep
@@ -137,8 +141,8 @@ pub struct PaceArgs {
     pub arrivals: Arrivals,
     /// Measure at increasing rates, to find the rate at which latency begins to rise
     ///
-    /// The highest rate is slightly above --rate. Without --rate, it is slightly above the throughput of a closed loop. Each rate is
-    /// measured for --duration, after --warmup.
+    /// The highest rate is slightly above --rate. Without --rate, it is slightly above the
+    /// throughput of a closed loop. Each rate is measured for --duration, after --warmup.
     #[arg(long, help_heading = RATE)]
     pub sweep: bool,
 }
@@ -155,7 +159,8 @@ impl PaceArgs {
         Ok(())
     }
 
-    /// How requests are paced. For a sweep, the pace of its first run, which measures the highest throughput.
+    /// How requests are paced. For a sweep, the pace of its first run, which measures the highest
+    /// throughput.
     #[must_use]
     pub fn pace(&self) -> Pace {
         let (rate, arrivals) = (self.rate.filter(|_| !self.sweep), self.arrivals);
@@ -212,8 +217,8 @@ pub fn parse_size(text: &str) -> Result<usize, UnitError> {
 }
 
 impl RunArgs {
-    /// The given servers, as `HOST:PORT`, and whether one was given as `https://`. One wrong address is an error, because a run needs
-    /// all servers.
+    /// The given servers, as `HOST:PORT`, and whether one was given as `https://`. One wrong
+    /// address is an error, because a run needs all servers.
     fn named(&self) -> Result<Endpoints, String> {
         if self.endpoints.is_empty() {
             return Ok(Endpoints::default());
@@ -234,7 +239,8 @@ impl RunArgs {
         let mut args = self.tls.clone();
         args.tls |= named.tls;
         let Some(mut tls) = args.load().map_err(|e| e.to_string())? else { return Ok(None) };
-        // Connections use IP addresses, but certificates are checked against the names that were given.
+        // Connections use IP addresses, but certificates are checked against the names that were
+        // given.
         for name in &named.addresses {
             let found = name.to_socket_addrs().map_err(|e| format!("--endpoints {name}: {e}"))?;
             tls = found.fold(tls, |tls, address| tls.calling(address.to_string(), name));
@@ -351,8 +357,8 @@ impl RunArgs {
         recorder
     }
 
-    /// Creates the output files and runs the probe. From now on a signal ends the run, not the process. An error is one line for the
-    /// user.
+    /// Creates the output files and runs the probe. From now on a signal ends the run, not the
+    /// process. An error is one line for the user.
     pub fn prepare(
         &self,
         endpoints: &[SocketAddr],
@@ -402,7 +408,8 @@ impl RunArgs {
         probe::beside(&self.probe, shape).map_err(|e| format!("the probe failed: {e}"))
     }
 
-    /// Does all runs, and watches the servers during them: the preload, then one pace or all rates of a sweep. `drive` does one run.
+    /// Does all runs, and watches the servers during them: the preload, then one pace or all rates
+    /// of a sweep. `drive` does one run.
     pub fn measure(
         &self,
         pace: &PaceArgs,
@@ -429,8 +436,8 @@ impl RunArgs {
         Ok(Measured { pace, recorder, summary })
     }
 
-    /// Writes the output files and prints the report of a finished run. Returns whether the report is valid and covers the whole
-    /// run.
+    /// Writes the output files and prints the report of a finished run. Returns whether the report
+    /// is valid and covers the whole run.
     pub fn deliver(
         &self,
         prepared: Prepared,

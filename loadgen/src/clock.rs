@@ -1,6 +1,7 @@
 //! Time for measuring, and timers finer than epoll's millisecond.
 //!
-//! The load generator is outside the deterministic library, so it reads the machine's clock directly. Only this file of the package does so.
+//! The load generator is outside the deterministic library, so it reads the machine's clock
+//! directly. Only this file of the package does so.
 #![expect(clippy::disallowed_methods, reason = "a load generator measures real time")]
 
 use std::io;
@@ -38,30 +39,33 @@ pub fn unix_seconds_at(at: u64) -> f64 {
 #[must_use]
 pub fn thread_cpu() -> u64 {
     let mut used = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `used` is a valid timespec for the call to fill in. Every Linux has this clock, so the call does not fail.
+    // SAFETY: `used` is a valid timespec for the call to fill in. Every Linux has this clock, so
+    // the call does not fail.
     unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut used) };
     used.tv_sec as u64 * 1_000_000_000 + used.tv_nsec as u64
 }
 
-/// A one-shot timer as a file descriptor (`timerfd`). epoll's own timeout counts whole milliseconds, which an
-/// open loop at 10,000 requests/s would report as the server's latency.
+/// A one-shot timer as a file descriptor (`timerfd`). epoll's own timeout counts whole
+/// milliseconds, which an open loop at 10,000 requests/s would report as the server's latency.
 #[derive(Debug)]
 pub struct Timer {
     fd: OwnedFd,
 }
 
 impl Timer {
-    /// A timer that is not armed. Also sets the thread's timer slack to 1 ns (the default is 50 µs).
+    /// A timer that is not armed. Also sets the thread's timer slack to 1 ns (the default is 50
+    /// µs).
     pub fn new() -> io::Result<Self> {
-        // SAFETY: timerfd_create takes two integers and returns a new descriptor or -1; no memory is shared.
+        // SAFETY: timerfd_create takes two integers and returns a new descriptor or -1; no memory
+        // is shared.
         let fd = unsafe {
             libc::timerfd_create(libc::CLOCK_MONOTONIC, libc::TFD_NONBLOCK | libc::TFD_CLOEXEC)
         };
         if fd < 0 {
             return Err(io::Error::last_os_error());
         }
-        // SAFETY: PR_SET_TIMERSLACK takes one integer and touches only the calling thread's slack. Its failure
-        // only makes the timer less exact, so the result does not matter.
+        // SAFETY: PR_SET_TIMERSLACK takes one integer and touches only the calling thread's slack.
+        // Its failure only makes the timer less exact, so the result does not matter.
         unsafe { libc::prctl(libc::PR_SET_TIMERSLACK, 1_u64) };
         // SAFETY: `fd` was just created, is valid, and has no other owner.
         Ok(Self { fd: unsafe { OwnedFd::from_raw_fd(fd) } })
@@ -77,8 +81,8 @@ impl Timer {
                 tv_nsec: (ns % 1_000_000_000) as libc::c_long,
             },
         };
-        // SAFETY: the descriptor is ours and open; `spec` is a valid itimerspec that outlives the call, and a
-        // null old value is allowed.
+        // SAFETY: the descriptor is ours and open; `spec` is a valid itimerspec that outlives the
+        // call, and a null old value is allowed.
         let result = unsafe {
             libc::timerfd_settime(self.fd.as_raw_fd(), 0, &raw const spec, std::ptr::null_mut())
         };

@@ -1,13 +1,18 @@
 //! `beach-loadgen compare A B`: separates real changes from noise.
 //!
-//! - Each side consists of several runs. The value of a side is the geometric mean of its runs; the change is the ratio of both sides.
-//! - The confidence interval of a change is a percentile bootstrap: runs are resampled from each side. With few runs, a plain bootstrap
-//!   gives intervals that are too narrow, for two reasons (Hesterberg, "What Teachers Should Know About the Bootstrap", 2015). First, it
-//!   underestimates the noise. To correct this, each sample has one run fewer than the side. Second, it treats the noise as known. To
-//!   correct this, each resampled change is multiplied by a random factor, the one that turns a normal distribution into Student's t.
-//!   Without this factor, 1 in 9 comparisons of equal sides found a regression.
-//! - All intervals of a comparison hold *together* with 95 % confidence (Bonferroni). So each interval is wider if there are more values.
-//! - A change is real if its interval does not contain zero. Maxima are not compared, because a single event determines them.
+//! - Each side consists of several runs. The value of a side is the geometric mean of its runs; the
+//!   change is the ratio of both sides.
+//! - The confidence interval of a change is a percentile bootstrap: runs are resampled from each
+//!   side. With few runs, a plain bootstrap gives intervals that are too narrow, for two reasons
+//!   (Hesterberg, "What Teachers Should Know About the Bootstrap", 2015). First, it underestimates
+//!   the noise. To correct this, each sample has one run fewer than the side. Second, it treats the
+//!   noise as known. To correct this, each resampled change is multiplied by a random factor, the
+//!   one that turns a normal distribution into Student's t. Without this factor, 1 in 9 comparisons
+//!   of equal sides found a regression.
+//! - All intervals of a comparison hold *together* with 95 % confidence (Bonferroni). So each
+//!   interval is wider if there are more values.
+//! - A change is real if its interval does not contain zero. Maxima are not compared, because a
+//!   single event determines them.
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
@@ -22,7 +27,8 @@ pub const MIN_RUNS: usize = 5;
 /// Confidence of all intervals together.
 const CONFIDENCE: f64 = 0.95;
 const RESAMPLES: usize = 10_000;
-/// Percentiles, each with the number of operations that a run needs for it. A single event must not determine the highest one.
+/// Percentiles, each with the number of operations that a run needs for it. A single event must not
+/// determine the highest one.
 const PERCENTILES: [(&str, &str, f64); 5] = [
     ("p50_us", "p50", 0.0),
     ("p90_us", "p90", 0.0),
@@ -234,7 +240,8 @@ fn row(
 /// The confidence interval of the change between two sides, which are logarithms.
 fn bootstrap(logs: &[Vec<f64>; 2], confidence: f64, rng: &mut Xoshiro256PlusPlus) -> (f64, f64) {
     let [a, b] = logs.each_ref().map(|side| mean(side.iter().copied()));
-    // A chi-squared number is a sum of such numbers: minus the logarithm of a uniform number has two degrees of freedom.
+    // A chi-squared number is a sum of such numbers: minus the logarithm of a uniform number has
+    // two degrees of freedom.
     let halves = ((logs[0].len() + logs[1].len() - 2) / 2).max(1);
     let draw = |side: &[f64], rng: &mut Xoshiro256PlusPlus| {
         let draws = (side.len() - 1).max(1);

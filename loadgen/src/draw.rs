@@ -1,7 +1,8 @@
 //! Chooses keys: the distributions that depend only on random numbers and the number of keys.
 //!
-//! The skewed distributions and their constants are those of YCSB, so that results are comparable: zipfian with theta 0.99, scrambled over
-//! 10^10 ranks that are hashed to the keys, and a hot spot of 20 % of the keys with 80 % of the operations.
+//! The skewed distributions and their constants are those of YCSB, so that results are comparable:
+//! zipfian with theta 0.99, scrambled over 10^10 ranks that are hashed to the keys, and a hot spot
+//! of 20 % of the keys with 80 % of the operations.
 
 use beachdb_base::hash::key_hash;
 use rand::rngs::Xoshiro256PlusPlus;
@@ -9,15 +10,16 @@ use rand::{Rng, RngExt};
 
 /// The skew of the zipfian distributions.
 const ZIPFIAN_THETA: f64 = 0.99;
-/// Number of ranks in the scrambled zipfian distribution. It is much larger than the number of keys, so that each key has some ranks.
+/// Number of ranks in the scrambled zipfian distribution. It is much larger than the number of
+/// keys, so that each key has some ranks.
 const SCRAMBLED_RANKS: u64 = 10_000_000_000;
 /// `zeta(SCRAMBLED_RANKS)`, which takes minutes to compute.
 const SCRAMBLED_ZETA: f64 = 26.469_028_201_783_02;
 const HOT_KEYS_PERCENT: u64 = 20;
 const HOT_OPS_PERCENT: u64 = 80;
 
-/// Zipf-distributed ranks by the method of Gray et al., "Quickly Generating Billion-Record Synthetic Databases"
-/// (SIGMOD 1994), the one YCSB uses.
+/// Zipf-distributed ranks by the method of Gray et al., "Quickly Generating Billion-Record
+/// Synthetic Databases" (SIGMOD 1994), the one YCSB uses.
 #[derive(Debug)]
 pub struct Zipfian {
     ranks: u64,

@@ -20,7 +20,8 @@ pub struct Environment {
     pub filesystem: String,
     /// Memory of the machine.
     pub memory_bytes: u64,
-    /// The load average when the report was made. If it is higher than the run explains, the results are noisy.
+    /// The load average when the report was made. If it is higher than the run explains, the
+    /// results are noisy.
     pub load_average: String,
     /// The command line.
     pub command: String,

@@ -1,9 +1,11 @@
-//! Measures the accuracy of the load generator itself: the delay of its requests, and the latency that it adds to a bare loop.
+//! Measures the accuracy of the load generator itself: the delay of its requests, and the latency
+//! that it adds to a bare loop.
 //!
-//! A request of an open loop is sent when its timer fires (`timerfd`, [`crate::clock::Timer`]). The delay is the time that the kernel needs to
-//! wake the thread, and the time for the thread's remaining work. It is longest if the processor was asleep. With `--spin` the thread never
-//! sleeps. The report of every open loop contains the delays of its run as `pacing`. Here they are measured against an echo server, on a machine
-//! that is otherwise almost idle.
+//! A request of an open loop is sent when its timer fires (`timerfd`, [`crate::clock::Timer`]). The
+//! delay is the time that the kernel needs to wake the thread, and the time for the thread's
+//! remaining work. It is longest if the processor was asleep. With `--spin` the thread never
+//! sleeps. The report of every open loop contains the delays of its run as `pacing`. Here they are
+//! measured against an echo server, on a machine that is otherwise almost idle.
 
 use crate::clock;
 use crate::driver::Pace;
@@ -49,7 +51,8 @@ pub struct OverheadProbe {
     pub driver: Percentiles,
     /// Measured by the load generator with `--spin`.
     pub spin: Percentiles,
-    /// The load generator's median divided by that of the loop of write and read; the median over the rounds.
+    /// The load generator's median divided by that of the loop of write and read; the median over
+    /// the rounds.
     pub ratio: f64,
     /// The same for the loop with epoll, which works like the load generator.
     pub epoll_ratio: f64,

@@ -20,7 +20,8 @@ pub enum FileMode {
     ZeroFilled,
 }
 
-/// A log file that is overwritten from the start when it is full. It is unlinked immediately, so that nothing remains however the process ends.
+/// A log file that is overwritten from the start when it is full. It is unlinked immediately, so
+/// that nothing remains however the process ends.
 #[derive(Debug)]
 pub struct LogFile {
     file: File,

@@ -1,9 +1,11 @@
-//! Chooses the node for a connection: the given endpoints in turn, and the leader if a node names it.
+//! Chooses the node for a connection: the given endpoints in turn, and the leader if a node names
+//! it.
 //!
 //! Invariants:
-//! - Two redirects in a row are followed without a pause. After the third refusal the connection waits, so that nodes that name each other do
-//!   not cause a busy loop.
-//! - Each host name is resolved only once, in the driver's thread. A cluster has few members, and they usually have numeric addresses.
+//! - Two redirects in a row are followed without a pause. After the third refusal the connection
+//!   waits, so that nodes that name each other do not cause a busy loop.
+//! - Each host name is resolved only once, in the driver's thread. A cluster has few members, and
+//!   they usually have numeric addresses.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,19 +19,22 @@ const PAUSE_MS: u32 = 20;
 /// How long to wait for each address of a leader's name.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The address of a server by its name; `None` if the name has no address. If it has several, each may take up to `timeout`.
+/// The address of a server by its name; `None` if the name has no address. If it has several, each
+/// may take up to `timeout`.
 pub fn look_up(name: &str, timeout: Duration) -> io::Result<Option<SocketAddr>> {
     Ok(one_that_answers(&name.to_socket_addrs()?.collect::<Vec<_>>(), timeout))
 }
 
-/// The first address that accepts connections, or else the first one. `localhost`, for example, may have an IPv4 and an IPv6 address.
+/// The first address that accepts connections, or else the first one. `localhost`, for example, may
+/// have an IPv4 and an IPv6 address.
 fn one_that_answers(addresses: &[SocketAddr], timeout: Duration) -> Option<SocketAddr> {
     let answers = |at: &&SocketAddr| TcpStream::connect_timeout(at, timeout).is_ok();
     let found = if addresses.len() > 1 { addresses.iter().find(answers) } else { None };
     found.or(addresses.first()).copied()
 }
 
-/// Addresses of the leaders that nodes have named, by their text; `None` if a name cannot be resolved.
+/// Addresses of the leaders that nodes have named, by their text; `None` if a name cannot be
+/// resolved.
 #[derive(Debug, Default)]
 pub struct Names {
     known: BTreeMap<String, Option<SocketAddr>>,
@@ -54,7 +59,8 @@ impl Names {
 pub struct Course {
     /// The current address, or the next one to connect to.
     pub endpoint: SocketAddr,
-    /// Its index in the given endpoints. For a leader that a node named, the index of the last given endpoint.
+    /// Its index in the given endpoints. For a leader that a node named, the index of the last
+    /// given endpoint.
     at: usize,
     hops: u32,
 }
@@ -77,7 +83,8 @@ impl Course {
         self.endpoint = endpoints[self.at % endpoints.len()];
     }
 
-    /// The node is not the leader. It named `leader`, which may be empty. Returns how many ms to wait before connecting to the new endpoint.
+    /// The node is not the leader. It named `leader`, which may be empty. Returns how many ms to
+    /// wait before connecting to the new endpoint.
     pub fn refused(
         &mut self,
         endpoints: &[SocketAddr],

@@ -1,13 +1,14 @@
-//! The followers of the [`ideal`](crate::ideal) server. Each appends the groups from its leader to its own log, syncs once per read, and
-//! acknowledges the last synced group.
+//! The followers of the [`ideal`](crate::ideal) server. Each appends the groups from its leader to
+//! its own log, syncs once per read, and acknowledges the last synced group.
 //!
 //! ```text
 //!   leader ──▶ 4 B length of the rest, 8 B number of the group, its bytes (numbers increase by one)   ──▶ follower
 //!   leader ◀── 8 B number of the last group on the follower's disk (all earlier groups are there too) ◀── follower
 //! ```
 //!
-//! Followers are threads of the leader's process and are connected with TCP over loopback. On two shared cores this performs like separate
-//! processes. Nothing is bounded or retried: if a follower fails, its connection closes, and the leader ends with an error.
+//! Followers are threads of the leader's process and are connected with TCP over loopback. On two
+//! shared cores this performs like separate processes. Nothing is bounded or retried: if a follower
+//! fails, its connection closes, and the leader ends with an error.
 #![expect(clippy::disallowed_methods, reason = "a raw probe of the machine, outside the library")]
 
 use crate::files::LogFile;
@@ -39,7 +40,8 @@ struct Follower {
 }
 
 impl Followers {
-    /// Starts a follower for each log, with tokens from `first_token` on. With `None`, a follower stores nothing. They end when this is dropped.
+    /// Starts a follower for each log, with tokens from `first_token` on. With `None`, a follower
+    /// stores nothing. They end when this is dropped.
     pub fn start(
         logs: Vec<Option<LogFile>>,
         registry: &Registry,
@@ -76,7 +78,8 @@ impl Followers {
         Ok(self.last_sent)
     }
 
-    /// Reads acknowledgements from the follower with this token, and continues to send. Returns false if the token belongs to no follower.
+    /// Reads acknowledgements from the follower with this token, and continues to send. Returns
+    /// false if the token belongs to no follower.
     pub fn turn(&mut self, token: Token) -> io::Result<bool> {
         let at = token.0.checked_sub(self.first_token);
         let Some(follower) = at.and_then(|i| self.all.get_mut(i)) else { return Ok(false) };
@@ -85,7 +88,8 @@ impl Followers {
         Ok(true)
     }
 
-    /// The last group that a majority has synced. The leader counts, because callers ask only about groups that it has.
+    /// The last group that a majority has synced. The leader counts, because callers ask only about
+    /// groups that it has.
     #[must_use]
     pub fn majority(&self) -> u64 {
         let mut stored: Vec<u64> = self.all.iter().map(|follower| follower.stored).collect();
@@ -137,7 +141,8 @@ impl Follower {
     }
 }
 
-/// Runs a follower until its leader closes the connection. An error closes the connection, and the leader reports it.
+/// Runs a follower until its leader closes the connection. An error closes the connection, and the
+/// leader reports it.
 fn follow(mut leader: std::net::TcpStream, mut log: Option<LogFile>) -> io::Result<()> {
     leader.set_nodelay(true)?;
     let mut input = vec![0; READ_BYTES];

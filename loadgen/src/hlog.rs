@@ -1,5 +1,5 @@
-//! Histograms in the formats of HdrHistogram's own tools: `.hlog` (an interval log, format version 1.3) and `.hgrm` (percentiles
-//! as text).
+//! Histograms in the formats of HdrHistogram's own tools: `.hlog` (an interval log, format version
+//! 1.3) and `.hgrm` (percentiles as text).
 //!
 //! ```text
 //! #[Histogram log format version 1.3]
@@ -21,9 +21,10 @@
 //! ```
 //!
 //! Invariants:
-//! - An operation belongs to the interval in which it ended. Only operations that count in the report are included, so that the intervals of a
-//!   tag add up to the histogram of the report.
-//! - The zlib stream is not compressed, because runs of zeros are already encoded, and because each second is encoded during the run.
+//! - An operation belongs to the interval in which it ended. Only operations that count in the
+//!   report are included, so that the intervals of a tag add up to the histogram of the report.
+//! - The zlib stream is not compressed, because runs of zeros are already encoded, and because each
+//!   second is encoded during the run.
 
 use crate::workload::OpKind;
 use hdrhistogram::Histogram;
@@ -54,7 +55,8 @@ impl Default for IntervalLog {
 }
 
 impl IntervalLog {
-    /// Records an operation that took `ns` and ended `at` nanoseconds after the beginning. Calls must be in the order of the ends.
+    /// Records an operation that took `ns` and ended `at` nanoseconds after the beginning. Calls
+    /// must be in the order of the ends.
     pub fn record(&mut self, kind: OpKind, at: u64, ns: u64) {
         let second = at / SECOND_NS;
         if second > self.second {
@@ -102,7 +104,8 @@ impl IntervalLog {
     }
 }
 
-/// The percentile distribution of a histogram in nanoseconds, printed in milliseconds, as `HistogramLogProcessor` does.
+/// The percentile distribution of a histogram in nanoseconds, printed in milliseconds, as
+/// `HistogramLogProcessor` does.
 #[must_use]
 pub fn hgrm(histogram: &Histogram<u64>) -> String {
     let mut text = format!(

@@ -1,7 +1,9 @@
-//! The report as an HTML page with plots. It is a single file without scripts or external resources.
+//! The report as an HTML page with plots. It is a single file without scripts or external
+//! resources.
 //!
 //! - The page is well-formed XML, so that a test can read the plots and compare them with the JSON.
-//! - Every number of the JSON is a marked point in a plot, with the number in its tooltip ([`crate::plot`]).
+//! - Every number of the JSON is a marked point in a plot, with the number in its tooltip
+//!   ([`crate::plot`]).
 
 use crate::plot::{
     self, Axis, COLORS, Line, Point, Span, escaped, latency_axis, linear_axis, log_us,

@@ -1,14 +1,17 @@
-//! The *ideal* server: the upper limit for a durable server on this machine, with one node or several.
+//! The *ideal* server: the upper limit for a durable server on this machine, with one node or
+//! several.
 //!
 //! ```text
 //!   epoll ──▶ read every ready socket ─┬─▶ append the frames to a zero-filled log ──▶ fdatasync, once per wake-up ─┬─▶ reply
 //!                                      └─▶ with followers: send them ──▶ append, fdatasync, acknowledge ──▶ ───────┘
 //! ```
 //!
-//! With followers, it replies after it and enough followers for a majority have synced the request ([`crate::followers`]).
+//! With followers, it replies after it and enough followers for a majority have synced the request
+//! ([`crate::followers`]).
 //!
-//! It implements only the part of the client protocol that the load generator needs. It splits the input into frames and replies to each with a
-//! well-formed PUT reply. It validates, stores, and applies nothing, and has no limits. So the ratio between a real server and the ideal shows how
+//! It implements only the part of the client protocol that the load generator needs. It splits the
+//! input into frames and replies to each with a well-formed PUT reply. It validates, stores, and
+//! applies nothing, and has no limits. So the ratio between a real server and the ideal shows how
 //! close the real server is to the limit of the machine.
 //!
 //! | [`SyncMode`] | |
@@ -67,7 +70,8 @@ pub struct IdealOptions {
     pub sync: SyncMode,
     /// Size of the log; a full log is overwritten from the start.
     pub log_bytes: u64,
-    /// Number of followers, at most [`MAX_FOLLOWERS`]. A majority of all nodes must have a request before the reply.
+    /// Number of followers, at most [`MAX_FOLLOWERS`]. A majority of all nodes must have a request
+    /// before the reply.
     pub followers: usize,
 }
 
@@ -134,7 +138,8 @@ impl Ideal {
         if options.followers > MAX_FOLLOWERS {
             return Err(io::Error::other(format!("more than {MAX_FOLLOWERS} followers")));
         }
-        // Filling the logs with zeros takes seconds. This must happen before a client can connect and wait for a reply.
+        // Filling the logs with zeros takes seconds. This must happen before a client can connect
+        // and wait for a reply.
         let new_log = || match options.sync {
             SyncMode::None => Ok(None),
             _ => LogFile::zero_filled(&options.dir, options.log_bytes).map(Some),
@@ -199,7 +204,8 @@ impl Ideal {
 
     fn sync_inline(&mut self) -> io::Result<()> {
         self.answer_acknowledged();
-        // Only one group at a time is in progress. Meanwhile the next group grows, which saves syncs.
+        // Only one group at a time is in progress. Meanwhile the next group grows, which saves
+        // syncs.
         if self.group.requests.is_empty() || !self.unacknowledged.is_empty() {
             return Ok(());
         }
@@ -216,7 +222,8 @@ impl Ideal {
         Ok(())
     }
 
-    /// Passes the next group to the helper *before* writing the replies of the last one. The other order is 15 % slower.
+    /// Passes the next group to the helper *before* writing the replies of the last one. The other
+    /// order is 15 % slower.
     fn turn_helper(&mut self) -> io::Result<()> {
         let Some(helper) = &mut self.helper else { return Ok(()) };
         if helper.busy

@@ -1,5 +1,5 @@
-//! The shared modules of `beach-loadgen` (benchmarks over the network) and `beach-bench` (benchmarks of the embedded engine and of the machine's
-//! limits).
+//! The shared modules of `beach-loadgen` (benchmarks over the network) and `beach-bench`
+//! (benchmarks of the embedded engine and of the machine's limits).
 //!
 //! ```text
 //!   args ──▶ main ─┬─▶ driver ──▶ target (frames, sessions | RESP) ──▶ workload ──▶ spec (files), draw (distributions)
@@ -12,8 +12,9 @@
 //!                    └─▶ embedded ──▶ beachdb_engine::Db
 //! ```
 //!
-//! etcd uses gRPC, and a gRPC client needs dependencies that this workspace avoids. So `loadgen/peers` is a separate build with a separate driver.
-//! It shares the arguments, workloads, statistics, and report.
+//! etcd uses gRPC, and a gRPC client needs dependencies that this workspace avoids. So
+//! `loadgen/peers` is a separate build with a separate driver. It shares the arguments, workloads,
+//! statistics, and report.
 
 pub mod args;
 pub mod check;

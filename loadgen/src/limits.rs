@@ -2,7 +2,8 @@
 
 use std::io;
 
-/// Raises the soft limit on open files to the hard limit. Each connection needs a descriptor, and the soft limit is only 1,024 on many systems.
+/// Raises the soft limit on open files to the hard limit. Each connection needs a descriptor, and
+/// the soft limit is only 1,024 on many systems.
 pub fn raise_descriptor_limit() -> io::Result<()> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: `limit` is a valid rlimit for the call to fill in.

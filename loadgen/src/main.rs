@@ -1,4 +1,5 @@
-//! `beach-loadgen`: latency and throughput over the network. See `--help`; `lib.rs` lists the modules.
+//! `beach-loadgen`: latency and throughput over the network. See `--help`; `lib.rs` lists the
+//! modules.
 
 use beach_loadgen::args::{EtcdArgs, Measured, PaceArgs, Prepared, RATE, RunArgs};
 use beach_loadgen::check::history::HISTORY_BYTES_MAX;
@@ -131,9 +132,11 @@ struct Args {
     /// This includes the keys of earlier runs with the same --key-prefix and --key-size.
     #[arg(long, help_heading = BEACHD)]
     clean_up: bool,
-    /// Verify all replies: each key must be linearizable, and the sequence numbers must be consistent
+    /// Verify all replies: each key must be linearizable, and the sequence numbers must be
+    /// consistent
     ///
-    /// After the run, every key that was written is read once more. No other client may write these keys during the run.
+    /// After the run, every key that was written is read once more. No other client may write these
+    /// keys during the run.
     #[arg(long, help_heading = BEACHD)]
     check: bool,
     /// Save the operations that --check verified, as JSON lines for other checkers
@@ -165,7 +168,8 @@ enum TargetName {
     Beachd,
     /// Redis, with SET, GET, and MSET; default port 6379
     Redis,
-    /// etcd, with Put, Range, and Txn over gRPC; default port 2379. Needs `beach-loadgen-etcd`, a separate build in loadgen/peers
+    /// etcd, with Put, Range, and Txn over gRPC; default port 2379. Needs `beach-loadgen-etcd`, a
+    /// separate build in loadgen/peers
     Etcd,
 }
 
@@ -286,7 +290,8 @@ fn clean_up(args: &Args, endpoints: &[SocketAddr]) -> bool {
     deleted.is_ok()
 }
 
-/// Runs the workload and writes the report. Returns whether the report is valid and covers the whole run.
+/// Runs the workload and writes the report. Returns whether the report is valid and covers the
+/// whole run.
 fn run(args: &Args, endpoints: &[SocketAddr]) -> Result<bool, String> {
     let endpoints = endpoints.to_vec();
     let history = args.history.as_deref().map(Output::begin).transpose()?;
@@ -339,7 +344,8 @@ fn check(
     args.run.deliver(prepared, args.target.name(), &measured)
 }
 
-/// Replaces this process with the build that has a gRPC client, with the same arguments. Returns the error if that fails.
+/// Replaces this process with the build that has a gRPC client, with the same arguments. Returns
+/// the error if that fails.
 fn become_etcd_client() -> String {
     let beside = std::env::current_exe().ok().map(|exe| exe.with_file_name(ETCD_CLIENT));
     let program = beside.filter(|path| path.exists()).unwrap_or_else(|| ETCD_CLIENT.into());
@@ -396,7 +402,8 @@ fn measure<P: Protocol>(
     Ok((driver.into_protocol(), measured))
 }
 
-/// Refuses a run that would overwrite keys of other clients. If the check itself fails, the run continues.
+/// Refuses a run that would overwrite keys of other clients. If the check itself fails, the run
+/// continues.
 fn respect_others(
     client: ClientOptions,
     workload: &mut Workload,

@@ -1,9 +1,10 @@
-//! Protects the keys of other clients in a BeachDB that is in use. A run overwrites them only with `--overwrite`, and can delete its own keys
-//! afterwards.
+//! Protects the keys of other clients in a BeachDB that is in use. A run overwrites them only with
+//! `--overwrite`, and can delete its own keys afterwards.
 //!
-//! The load generator recognizes its keys by their values ([`Workload::wrote`]), including those of earlier runs. Before a run it reads a few
-//! entries at `SAMPLES` places of the range that the run writes to. Among many keys of its own, it can miss a single foreign key. The clean-up
-//! reads every entry, and deletes a key only if its value has not changed since it was read.
+//! The load generator recognizes its keys by their values ([`Workload::wrote`]), including those of
+//! earlier runs. Before a run it reads a few entries at `SAMPLES` places of the range that the run
+//! writes to. Among many keys of its own, it can miss a single foreign key. The clean-up reads
+//! every entry, and deletes a key only if its value has not changed since it was read.
 
 use crate::workload::Workload;
 use beachdb_base::batch::WriteBatch;
@@ -76,7 +77,8 @@ pub fn look(mut options: ClientOptions, workload: &mut Workload) -> Result<Found
     Ok(Found::Nobody)
 }
 
-/// Deletes the keys of this run, and of earlier runs with the same prefix and key size. Returns their number.
+/// Deletes the keys of this run, and of earlier runs with the same prefix and key size. Returns
+/// their number.
 pub fn clean_up(options: ClientOptions, workload: &mut Workload) -> Result<u64, ClientError> {
     let mut client = Client::with_options(options)?;
     let (mut start, end) = workload.range();

@@ -1,5 +1,6 @@
-//! The output files of a run. They are created before the run, so that a wrong path is an error before any time is spent. A file is either
-//! complete or missing: the data goes to a temporary file in the same directory, which is renamed at the end.
+//! The output files of a run. They are created before the run, so that a wrong path is an error
+//! before any time is spent. A file is either complete or missing: the data goes to a temporary
+//! file in the same directory, which is renamed at the end.
 
 #![expect(clippy::disallowed_methods, reason = "files that the user asked for")]
 
@@ -94,7 +95,8 @@ impl Output {
     }
 }
 
-/// Creates and writes a whole file at once; `-` is stdout. Use it only if a wrong path loses no results.
+/// Creates and writes a whole file at once; `-` is stdout. Use it only if a wrong path loses no
+/// results.
 pub fn write_text(path: &Path, text: &str) -> Result<(), String> {
     Output::begin(path)?.write_text(text)
 }

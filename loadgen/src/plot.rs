@@ -1,7 +1,9 @@
 //! Plots as SVG without scripts, for self-contained pages.
 //!
-//! - Every number in a plot is a mark with the number in its tooltip (`title`), for readers and for tests.
-//! - Plots over the same time have the same left and right edges, so that they can be compared below each other.
+//! - Every number in a plot is a mark with the number in its tooltip (`title`), for readers and for
+//!   tests.
+//! - Plots over the same time have the same left and right edges, so that they can be compared
+//!   below each other.
 //! - The colors are distinguishable on light and dark pages. Text has the color of the page.
 
 use std::fmt::Write;
@@ -296,7 +298,8 @@ pub fn spans(x: &Axis, spans: &[Span]) -> String {
     svg.end()
 }
 
-/// Rows with a mark for each of several values, joined by a bar. The `y` of a point is the number of its row.
+/// Rows with a mark for each of several values, joined by a bar. The `y` of a point is the number
+/// of its row.
 #[must_use]
 pub fn rows(x: &Axis, names: &[&str], figures: &[Line]) -> String {
     let height = ABOVE + BELOW + ROW * names.len() as f64;

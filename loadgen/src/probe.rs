@@ -2,14 +2,16 @@
 //!
 //! The probe measures:
 //! - append + fdatasync, by file mode;
-//! - the accuracy of the load generator: the delay of its requests, and the latency that it adds to a bare loop of write and read;
+//! - the accuracy of the load generator: the delay of its requests, and the latency that it adds to
+//!   a bare loop of write and read;
 //! - loopback and the client loop without any log ([`SyncMode::None`]);
-//! - the [`ideal`] server with the same client: by sync mode, by clients × pipeline, and with two followers that have their own logs.
+//! - the [`ideal`] server with the same client: by sync mode, by clients × pipeline, and with two
+//!   followers that have their own logs.
 //!
 //! It prints each result immediately, and all of them as JSON at the end.
 //!
-//! Every report of `beach-loadgen` has the rows that match its run, measured just before it ([`beside`]): their throughput, and for an open
-//! loop also their latency at the rate of the run.
+//! Every report of `beach-loadgen` has the rows that match its run, measured just before it
+//! ([`beside`]): their throughput, and for an open loop also their latency at the rate of the run.
 
 use crate::driver::{Driver, DriverOptions, Pace, Until};
 use crate::environment::{Environment, filesystem_of};
@@ -37,13 +39,16 @@ const APPEND_BYTES: [usize; 3] = [167, 4096, 16384];
 const LOG_BYTES: u64 = 256 << 20;
 /// The same for the probe before a run, which must be short.
 const SMALL_LOG_BYTES: u64 = 8 << 20;
-/// How long each part of [`beside`] takes: about a second in total. Before an open loop both servers are measured twice.
+/// How long each part of [`beside`] takes: about a second in total. Before an open loop both
+/// servers are measured twice.
 const IDEAL_TIME: Duration = Duration::from_millis(500);
 const ECHO_TIME: Duration = Duration::from_millis(250);
 const SYNC_TIME: Duration = Duration::from_millis(100);
-/// Above this share of a row's highest throughput, requests wait for each other, and their latency is meaningless.
+/// Above this share of a row's highest throughput, requests wait for each other, and their latency
+/// is meaningless.
 const REACHED_SHARE_MAX: f64 = 0.9;
-/// The lowest rate at which an open loop is imitated, so that there are enough requests for a median.
+/// The lowest rate at which an open loop is imitated, so that there are enough requests for a
+/// median.
 const RATE_MIN: f64 = 100.0;
 /// Followers of the replicated row of [`run`].
 const FOLLOWERS: usize = 2;
@@ -105,7 +110,8 @@ pub struct ServerProbe {
     pub ops_s: f64,
     /// Their latency.
     pub latency: Percentiles,
-    /// The latency at the rate of the open loop that follows. `None`: no open loop follows, or the row does not reach that rate.
+    /// The latency at the rate of the open loop that follows. `None`: no open loop follows, or the
+    /// row does not reach that rate.
     pub at_rate: Option<Percentiles>,
     /// Share of one core that the client used.
     pub client_cpu: f64,
@@ -154,23 +160,25 @@ pub struct Shape {
     pub spin: bool,
 }
 
-/// The limits of the machine, measured immediately before a run and with its settings. Older results cannot be used, because the speed of
-/// a machine varies too much.
+/// The limits of the machine, measured immediately before a run and with its settings. Older
+/// results cannot be used, because the speed of a machine varies too much.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Beside {
     /// The file system of the logs.
     pub filesystem: Option<String>,
     /// Puts of the run's size, appended and synced one after the other.
     pub append_sync: FileProbe,
-    /// Requests that are answered immediately, without a log: the limit of the network and the load generator.
+    /// Requests that are answered immediately, without a log: the limit of the network and the load
+    /// generator.
     pub echo: ServerProbe,
     /// Puts that are answered when a majority of the same number of nodes has synced them.
     pub ideal: ServerProbe,
 }
 
 impl Beside {
-    /// The lowest possible median latency of an operation at the rate of the run, in microseconds. Reads are compared with the echo, writes
-    /// with the ideal server. `None` for operations on several records, because the probe has none.
+    /// The lowest possible median latency of an operation at the rate of the run, in microseconds.
+    /// Reads are compared with the echo, writes with the ideal server. `None` for operations on
+    /// several records, because the probe has none.
     #[must_use]
     pub fn p50_at_rate(&self, kind: OpKind) -> Option<f64> {
         let [read, write] =
@@ -284,7 +292,8 @@ fn in_dir(what: &str, dir: &Path, e: &std::io::Error) -> String {
     format!("{what} in {}: {e}", dir.display())
 }
 
-/// Measures clients × pipeline against a new ideal server: the throughput of a closed loop, and the latency at the rate of an open loop.
+/// Measures clients × pipeline against a new ideal server: the throughput of a closed loop, and the
+/// latency at the rate of an open loop.
 fn probe_server(
     options: &ProbeOptions,
     sync: SyncMode,
@@ -363,7 +372,8 @@ pub(crate) fn workload(options: &ProbeOptions) -> Result<Workload, String> {
     })
 }
 
-/// Runs clients × pipeline for this long, after a warm-up of a tenth of this time. Also returns the share of a core that it used.
+/// Runs clients × pipeline for this long, after a warm-up of a tenth of this time. Also returns the
+/// share of a core that it used.
 pub(crate) fn drive(
     options: &ProbeOptions,
     address: SocketAddr,
@@ -413,7 +423,8 @@ mod tests {
         };
         for sync in [SyncMode::None, SyncMode::Inline, SyncMode::Helper] {
             for (nodes, clients, pipeline) in [(1, 1, 1), (1, 20, 16), (3, 1, 1), (3, 20, 16)] {
-                // On a busy machine a sync may take longer than a short window: the next one is twice as long.
+                // On a busy machine a sync may take longer than a short window: the next one is
+                // twice as long.
                 let windows = (0..10).map(|doublings| Duration::from_millis(20 << doublings));
                 let mut answered = windows.map(|window| {
                     let (options, shape) = (options(window), (clients, pipeline));

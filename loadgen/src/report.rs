@@ -1,7 +1,7 @@
 //! The report of a run: verdict, results, and environment.
 //!
-//! `loadgen/report.schema.json` describes each field of the JSON (`--json`). A test checks reports of every kind against it. New
-//! versions may add fields, but do not remove any.
+//! `loadgen/report.schema.json` describes each field of the JSON (`--json`). A test checks reports
+//! of every kind against it. New versions may add fields, but do not remove any.
 
 use crate::check::Verdict;
 use crate::driver::{EndedEarly, Pace, RunSummary, WriteBacks};
@@ -21,30 +21,37 @@ use std::fmt::Write;
 const SECOND_NS: u64 = 1_000_000_000;
 /// An open loop is invalid if it sent less than this share of its schedule.
 const SENT_SHARE_MIN: f64 = 0.99;
-/// An open loop is invalid if a smaller share of its operations succeeded: the server did not sustain the rate.
+/// An open loop is invalid if a smaller share of its operations succeeded: the server did not
+/// sustain the rate.
 const SUCCESS_SHARE_MIN: f64 = 0.99;
-/// A closed loop is invalid if a smaller share of its operations succeeded. The limit is lower because an election takes a large part of
-/// a short run, and the results of the rest are still right.
+/// A closed loop is invalid if a smaller share of its operations succeeded. The limit is lower
+/// because an election takes a large part of a short run, and the results of the rest are still
+/// right.
 const CLOSED_SUCCESS_SHARE_MIN: f64 = 0.9;
-/// A closed loop is invalid if no operation succeeded during this share of its window. It sends nothing while it waits, so only the few
-/// requests in flight have a latency or an error from that time.
+/// A closed loop is invalid if no operation succeeded during this share of its window. It sends
+/// nothing while it waits, so only the few requests in flight have a latency or an error from that
+/// time.
 const SILENT_SHARE_MAX: f64 = 0.1;
-/// A shorter time without a success does not count, so that an election (a little over two seconds at most) does not make a short run
-/// invalid.
+/// A shorter time without a success does not count, so that an election (a little over two seconds
+/// at most) does not make a short run invalid.
 const SILENT_NS_MIN: u64 = 2_500_000_000;
 /// If the client thread used a larger share of its core, it may have limited the results.
 const CLIENT_CPU_MAX: f64 = 0.9;
-/// An open loop gets a warning if more than 1 in 100 requests were sent later than this, or later than half of the 99th percentile.
+/// An open loop gets a warning if more than 1 in 100 requests were sent later than this, or later
+/// than half of the 99th percentile.
 const LATE_NS_MAX: u64 = 1_000_000;
-/// If the load generator itself delayed a request for longer than this, the program was stopped, swapped out, or on a machine that was
-/// paused. A busy processor delays a request only for a few ms, which is a case for the warning.
+/// If the load generator itself delayed a request for longer than this, the program was stopped,
+/// swapped out, or on a machine that was paused. A busy processor delays a request only for a few
+/// ms, which is a case for the warning.
 const STALL_NS: u64 = 200_000_000;
-/// The same is assumed for requests that were delayed for more than half of the 99th percentile, if this half is longer than
-/// `OWN_LATE_NS_MIN` and there are at least `OWN_LATE_MIN` of them: in a short run one pause of the machine determines that percentile.
+/// The same is assumed for requests that were delayed for more than half of the 99th percentile, if
+/// this half is longer than `OWN_LATE_NS_MIN` and there are at least `OWN_LATE_MIN` of them: in a
+/// short run one pause of the machine determines that percentile.
 const OWN_LATE_NS_MIN: u64 = 5_000_000;
 const OWN_LATE_MIN: u64 = 10;
-/// If a larger share of the requests was delayed like this, the delays determine the 99th percentile, and the report is invalid. Otherwise
-/// they affect only higher percentiles, which is a warning.
+/// If a larger share of the requests was delayed like this, the delays determine the 99th
+/// percentile, and the report is invalid. Otherwise they affect only higher percentiles, which is a
+/// warning.
 const STALLED_SHARE_MAX: f64 = 0.01;
 /// Follows a ratio that is better than the limit of the machine.
 const MORE_THAN_ALL: &str = "; this is impossible: the machine was slower during the probe";
@@ -164,7 +171,8 @@ impl Report {
         }
     }
 
-    /// Adds the result of the probe and compares the run with it; or adds the reason why there is no probe.
+    /// Adds the result of the probe and compares the run with it; or adds the reason why there is
+    /// no probe.
     pub fn set_probe(&mut self, probe: Result<Beside, String>) {
         let probe = match probe {
             Ok(probe) => probe,
@@ -175,7 +183,8 @@ impl Report {
         };
         self.probe_left_out = None;
         let thousandths = |ratio: f64| (ratio * 1e3).round() / 1e3;
-        // An open loop sets its throughput, so comparing it with a limit means nothing. That of a sweep's knee was measured.
+        // An open loop sets its throughput, so comparing it with a limit means nothing. That of a
+        // sweep's knee was measured.
         let knee = self.sweep.as_ref().and_then(|sweep| sweep.knee_ops_s);
         let is_found = self.asked.rate.is_none() || knee.is_some();
         let has_share = is_found && !self.moves_several();
@@ -207,7 +216,8 @@ impl Report {
         self.probe = Some(probe);
     }
 
-    /// Whether some operations handled several records each. They cannot be compared with the probe, whose operations handle one.
+    /// Whether some operations handled several records each. They cannot be compared with the
+    /// probe, whose operations handle one.
     fn moves_several(&self) -> bool {
         let mut several = OpKind::ALL.into_iter().filter(|kind| kind.moves_several());
         several.any(|kind| self.ops.contains_key(kind.name()))
@@ -498,8 +508,8 @@ pub(crate) fn reasons(pace: Pace, recorder: &Recorder, summary: &RunSummary) -> 
     if summary.scheduled > 0 && successes < SUCCESS_SHARE_MIN {
         reasons.push(format!("{:.1} % of the scheduled requests succeeded", successes * 100.0));
     }
-    // Even if there are few of them, and even if a signal ended the run: they would have the highest latencies of all, and the percentiles
-    // do not contain them.
+    // Even if there are few of them, and even if a signal ended the run: they would have the
+    // highest latencies of all, and the percentiles do not contain them.
     if recorder.unsent() > 0 {
         reasons.push(format!(
             "scheduled requests that were never sent: {}; the latency percentiles do not include them",
@@ -551,7 +561,8 @@ pub(crate) fn reasons(pace: Pace, recorder: &Recorder, summary: &RunSummary) -> 
     reasons
 }
 
-/// Whether delays in the load generator determine the 99th percentile of an open loop, independent of the server.
+/// Whether delays in the load generator determine the 99th percentile of an open loop, independent
+/// of the server.
 pub(crate) fn stood_still(recorder: &Recorder, summary: &RunSummary) -> bool {
     standstill(recorder, summary).is_some()
 }
@@ -575,8 +586,8 @@ fn left_late(recorder: &Recorder, ns: u64) -> u64 {
     recorder.pacing_errors().count_between(ns, u64::MAX)
 }
 
-/// How long no operation succeeded in the window of a closed loop, in periods of a second or more. If 1 in 100 operations takes that long,
-/// this does not count, because the latencies show it.
+/// How long no operation succeeded in the window of a closed loop, in periods of a second or more.
+/// If 1 in 100 operations takes that long, this does not count, because the latencies show it.
 fn silent_ns(pace: Pace, recorder: &Recorder) -> u64 {
     let is_slow = recorder.all_latencies().value_at_quantile(0.99) >= SECOND_NS;
     if pace != Pace::Closed || is_slow { 0 } else { recorder.silent_ns() }
@@ -742,7 +753,8 @@ mod tests {
         let told =
             "the load generator stood still: 100 of 1000 requests were sent more than 78 ms late";
         assert!(reasons.starts_with(told), "{reasons}");
-        // Delays by a busy processor, and delays shorter than those of the server, are only a warning.
+        // Delays by a busy processor, and delays shorter than those of the server, are only a
+        // warning.
         for (late_us, served_us, told) in
             [(600, 300, "0.60"), (4_000, 500, "4."), (20_000, 100_000, "20.")]
         {

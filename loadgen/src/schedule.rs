@@ -1,7 +1,8 @@
 //! The send times of an open loop. They are fixed before the run and do not depend on the server.
 //!
-//! Constant arrivals have equal intervals. Poisson arrivals have exponentially distributed intervals, like requests of many independent users.
-//! They arrive in bursts, which cause longer queues at the same mean rate.
+//! Constant arrivals have equal intervals. Poisson arrivals have exponentially distributed
+//! intervals, like requests of many independent users. They arrive in bursts, which cause longer
+//! queues at the same mean rate.
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};

@@ -1,5 +1,6 @@
-//! Finds the process of a server on this machine: its command line, the file system of its data, its processor time, and its memory. This works
-//! for any server whose process this user may inspect. Otherwise the values are missing in the report.
+//! Finds the process of a server on this machine: its command line, the file system of its data,
+//! its processor time, and its memory. This works for any server whose process this user may
+//! inspect. Otherwise the values are missing in the report.
 #![expect(clippy::disallowed_methods, reason = "looks into /proc")]
 
 use crate::environment::filesystem_of;
@@ -25,7 +26,8 @@ pub struct ServerProcess {
 }
 
 impl ServerProcess {
-    /// The process that listens at `endpoint`, if it runs on this machine and this user may inspect it.
+    /// The process that listens at `endpoint`, if it runs on this machine and this user may inspect
+    /// it.
     #[must_use]
     pub fn listening_at(endpoint: SocketAddr) -> Option<Self> {
         let socket = listening_socket(endpoint)?;
@@ -42,13 +44,15 @@ impl ServerProcess {
         Some(Self { proc_dir, command: command.trim().to_owned(), filesystem })
     }
 
-    /// The program that it runs, for [`build_of`]. It stays the same even if the file is replaced or the process ends.
+    /// The program that it runs, for [`build_of`]. It stays the same even if the file is replaced
+    /// or the process ends.
     #[must_use]
     pub fn program(&self) -> Option<File> {
         File::open(self.proc_dir.join("exe")).ok()
     }
 
-    /// Processor time of all its threads in nanoseconds, in steps of 10 ms; `None` if the process has ended.
+    /// Processor time of all its threads in nanoseconds, in steps of 10 ms; `None` if the process
+    /// has ended.
     #[must_use]
     pub fn cpu_ns(&self) -> Option<u64> {
         let stat = std::fs::read_to_string(self.proc_dir.join("stat")).ok()?;
@@ -85,7 +89,8 @@ fn descriptors(proc_dir: &Path) -> impl Iterator<Item = (u32, PathBuf)> {
     })
 }
 
-/// User and kernel time: fields 14 and 15. Field 2 is a name in parentheses, which may contain any characters.
+/// User and kernel time: fields 14 and 15. Field 2 is a name in parentheses, which may contain any
+/// characters.
 fn cpu_ticks(stat: &str) -> Option<u64> {
     let (_, behind_name) = stat.rsplit_once(')')?;
     let mut fields = behind_name.split_ascii_whitespace().skip(11);

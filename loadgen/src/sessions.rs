@@ -1,10 +1,13 @@
-//! The writes of read-modify-writes use sessions of the cluster (`proto-spec/client.md`, *Sessions*). So a write can be retried if its reply is
-//! lost, and is still applied only once.
+//! The writes of read-modify-writes use sessions of the cluster (`proto-spec/client.md`,
+//! *Sessions*). So a write can be retried if its reply is lost, and is still applied only once.
 //!
-//! - A write is open from its first attempt until its outcome is known or it is given up. It keeps its session, its sequence, and its bytes.
-//! - All connections share the sessions and use them in turn. A session whose oldest write hangs is skipped. If all sessions are full, a write is
-//!   sent without a session, and the report counts it separately.
-//! - The sessions remain in the cluster after the run. The cluster drops the least recently used sessions.
+//! - A write is open from its first attempt until its outcome is known or it is given up. It keeps
+//!   its session, its sequence, and its bytes.
+//! - All connections share the sessions and use them in turn. A session whose oldest write hangs is
+//!   skipped. If all sessions are full, a write is sent without a session, and the report counts it
+//!   separately.
+//! - The sessions remain in the cluster after the run. The cluster drops the least recently used
+//!   sessions.
 
 use beachdb_base::batch::WriteBatch;
 use beachdb_client::{Client, ClientError, ClientOptions, SessionState};

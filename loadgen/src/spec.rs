@@ -13,8 +13,9 @@
 //! batch-keys = 10            puts in one batch; default 10
 //! ```
 //!
-//! - `Display` writes all settings, without comments. Every report contains this text, and parsing it returns the same workload.
-//!   [`Spec::id`] consists of the name, the version, and a hash of this text.
+//! - `Display` writes all settings, without comments. Every report contains this text, and parsing
+//!   it returns the same workload. [`Spec::id`] consists of the name, the version, and a hash of
+//!   this text.
 //! - The built-in workloads are such files, in `loadgen/workloads`.
 
 use beachdb_base::hash::key_hash;
@@ -91,7 +92,8 @@ impl Mix {
 pub enum Distribution {
     /// All keys are equally likely
     Uniform,
-    /// A few keys are used often (theta 0.99); they are scattered over the key space, as in YCSB's scrambled zipfian
+    /// A few keys are used often (theta 0.99); they are scattered over the key space, as in YCSB's
+    /// scrambled zipfian
     #[value(alias = "scrambled-zipfian")]
     Zipfian,
     /// The same skew in key order: the first key is used most often, then the second

@@ -1,5 +1,5 @@
-//! The values of a run with `--check`. Every byte of a value follows from the number of the run and the number of the write, and no two
-//! values are equal.
+//! The values of a run with `--check`. Every byte of a value follows from the number of the run and
+//! the number of the write, and no two values are equal.
 //!
 //! ```text
 //! OFFSET SIZE DESCRIPTION          big-endian
@@ -46,7 +46,8 @@ impl Stamp {
         self.rest(second).fill_bytes(&mut value[Self::BYTES..]);
     }
 
-    /// Checks that a value with this stamp is the one that was written. The error names the difference.
+    /// Checks that a value with this stamp is the one that was written. The error names the
+    /// difference.
     pub fn check(self, value: &[u8]) -> Result<(), String> {
         let second = u64::from_be_bytes(*value[8..].first_chunk().expect("it has a stamp"));
         if second != self.second(value.len()) {

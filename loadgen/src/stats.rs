@@ -1,7 +1,9 @@
-//! The results of a run: latencies by operation and errors by kind, for each second and for the whole window.
+//! The results of a run: latencies by operation and errors by kind, for each second and for the
+//! whole window.
 //!
-//! A latency counts if the operation *began* inside the window (in an open loop: was due inside it). So a slow operation that ends later
-//! is not lost. Throughput counts the operations that *ended* inside the window. Errors never enter a latency histogram.
+//! A latency counts if the operation *began* inside the window (in an open loop: was due inside
+//! it). So a slow operation that ends later is not lost. Throughput counts the operations that
+//! *ended* inside the window. Errors never enter a latency histogram.
 
 use crate::hlog::IntervalLog;
 use crate::timeline::{Second, Timeline};
@@ -29,7 +31,8 @@ pub enum ErrorKind {
     Deadline,
     /// The node is not the leader, or is shutting down.
     NotLeader,
-    /// The outcome of a write is unknown: there was no reply in time, or the server reported it as unknown.
+    /// The outcome of a write is unknown: there was no reply in time, or the server reported it as
+    /// unknown.
     Unknown,
     /// The connection broke with the request in flight.
     Conn,
@@ -150,7 +153,8 @@ impl Recorder {
         self.timeline.seconds(self.whole_window_ns())
     }
 
-    /// How long no operation succeeded in the window: the sum of all such periods of a second or more.
+    /// How long no operation succeeded in the window: the sum of all such periods of a second or
+    /// more.
     #[must_use]
     pub fn silent_ns(&self) -> u64 {
         self.timeline.silent_ns(self.whole_window_ns())
@@ -190,15 +194,16 @@ impl Recorder {
         }
     }
 
-    /// Records the service time of an operation in an open loop, measured from the actual send time. `start` is the scheduled send time.
+    /// Records the service time of an operation in an open loop, measured from the actual send
+    /// time. `start` is the scheduled send time.
     pub fn service_time(&mut self, kind: OpKind, start: u64, ns: u64) {
         if self.window.contains(&start) {
             self.service[kind as usize].saturating_record(ns.max(1));
         }
     }
 
-    /// Records that the load generator sent a request of an open loop `ns` nanoseconds late, for reasons other than the server. `start` is the
-    /// scheduled send time.
+    /// Records that the load generator sent a request of an open loop `ns` nanoseconds late, for
+    /// reasons other than the server. `start` is the scheduled send time.
     pub fn pacing_error(&mut self, start: u64, ns: u64) {
         if self.window.contains(&start) {
             self.pacing.saturating_record(ns.max(1));
@@ -245,7 +250,8 @@ impl Recorder {
         &self.pacing
     }
 
-    /// The service times of one kind of operation. Empty in a closed loop, where they equal the latencies.
+    /// The service times of one kind of operation. Empty in a closed loop, where they equal the
+    /// latencies.
     #[must_use]
     pub fn service_times(&self, kind: OpKind) -> &Histogram<u64> {
         &self.service[kind as usize]

@@ -1,7 +1,8 @@
-//! Handles ctrl-C and SIGTERM. The first signal ends the run early, with a report on the time until then. The second signal ends the process.
+//! Handles ctrl-C and SIGTERM. The first signal ends the run early, with a report on the time until
+//! then. The second signal ends the process.
 //!
-//! `timeout` sends SIGTERM to its child and then to its process group, so that one request arrives as two signals. A signal within
-//! `SAME_REQUEST_NS` of the first one belongs to the same request.
+//! `timeout` sends SIGTERM to its child and then to its process group, so that one request arrives
+//! as two signals. A signal within `SAME_REQUEST_NS` of the first one belongs to the same request.
 
 use crate::clock;
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -30,7 +31,8 @@ pub fn on_signals() -> io::Result<Arc<AtomicBool>> {
             }
             stop.store(true, Ordering::SeqCst);
         };
-        // SAFETY: the handler reads the clock, changes atomic numbers, and takes the default action: all of these are safe in one.
+        // SAFETY: the handler reads the clock, changes atomic numbers, and takes the default
+        // action: all of these are safe in one.
         unsafe { low_level::register(signal, on_signal) }?;
     }
     Ok(stop)

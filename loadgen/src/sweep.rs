@@ -1,11 +1,15 @@
-//! `--sweep`: runs the same workload at increasing rates, to find the rate at which latency begins to rise.
+//! `--sweep`: runs the same workload at increasing rates, to find the rate at which latency begins
+//! to rise.
 //!
-//! - The rates are 1 to 11 tenths of the throughput of a closed loop, or of `--rate`. The sweep ends with the first rate that the server
-//!   cannot sustain, because queues only grow at higher rates.
-//! - The *knee* is the rate with the highest throughput ÷ p99. This is Kleinrock's power ("Power and Deterministic Rules of Thumb for
-//!   Probabilistic Problems in Computer Communications", 1979), with p99 instead of the mean latency. Above the knee, latency grows
-//!   faster than throughput; below it, throughput grows faster. It needs no parameter.
-//! - If the load generator itself stood still, the run says nothing about the server and is repeated.
+//! - The rates are 1 to 11 tenths of the throughput of a closed loop, or of `--rate`. The sweep
+//!   ends with the first rate that the server cannot sustain, because queues only grow at higher
+//!   rates.
+//! - The *knee* is the rate with the highest throughput ÷ p99. This is Kleinrock's power ("Power
+//!   and Deterministic Rules of Thumb for Probabilistic Problems in Computer Communications",
+//!   1979), with p99 instead of the mean latency. Above the knee, latency grows faster than
+//!   throughput; below it, throughput grows faster. It needs no parameter.
+//! - If the load generator itself stood still, the run says nothing about the server and is
+//!   repeated.
 //! - The report describes the run at the knee, and also contains the sweep.
 
 use crate::driver::{Pace, RunSummary};
@@ -64,8 +68,8 @@ pub struct Sweep {
     pub steps: Vec<Step>,
 }
 
-/// Runs the sweep; `drive` does one run. Returns the run at the knee, with the sweep in its summary. If the server could not sustain any
-/// rate, it returns the first run.
+/// Runs the sweep; `drive` does one run. Returns the run at the knee, with the sweep in its
+/// summary. If the server could not sustain any rate, it returns the first run.
 pub fn run(
     options: &SweepOptions,
     mut drive: impl FnMut(Pace) -> Result<(Recorder, RunSummary), String>,

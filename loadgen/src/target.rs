@@ -1,5 +1,5 @@
-//! The protocols of the servers: BeachDB's frames and Redis' RESP. Both implement one small trait, so that the same loop drives both sides of a
-//! comparison.
+//! The protocols of the servers: BeachDB's frames and Redis' RESP. Both implement one small trait,
+//! so that the same loop drives both sides of a comparison.
 
 use crate::sessions::Sessions;
 use crate::stats::ErrorKind;
@@ -79,7 +79,8 @@ pub trait Protocol {
     fn encode_write_back(&mut self, op: &Op, id: u64, workload: &mut Workload, out: &mut Vec<u8>) {
         self.encode(&Op { kind: OpKind::Put, ..*op }, id, workload, out);
     }
-    /// Whether the request with the id `id` has no outcome yet and can be retried without being applied twice.
+    /// Whether the request with the id `id` has no outcome yet and can be retried without being
+    /// applied twice.
     fn repeats(&self, _id: u64) -> bool {
         false
     }
@@ -244,8 +245,8 @@ impl Protocol for Beachd {
                         }
                     };
                 }
-                // The reply to HELLO does not matter. A server that refuses the flag always redirects, and the ideal server answers
-                // every frame as a PUT.
+                // The reply to HELLO does not matter. A server that refuses the flag always
+                // redirects, and the ideal server answers every frame as a PUT.
                 if id == HELLO_ID {
                     return Ok(Decoded::Greeted { consumed });
                 }
@@ -259,7 +260,8 @@ impl Protocol for Beachd {
     }
 }
 
-/// The outcome in a reply frame. Common replies are recognized by their header and first bytes. All others are decoded in full.
+/// The outcome in a reply frame. Common replies are recognized by their header and first bytes. All
+/// others are decoded in full.
 fn beachd_outcome(header: &FrameHeader, body: &[u8]) -> Result<Outcome, String> {
     const PUT_REPLY: u8 = Opcode::Put.byte() | REPLY_BIT;
     const GET_REPLY: u8 = Opcode::Get.byte() | REPLY_BIT;

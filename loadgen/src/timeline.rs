@@ -1,6 +1,7 @@
 //! Throughput, errors, and latency for each second of the window.
 //!
-//! An operation belongs to the second in which it ended. So all seconds together contain the operations that throughput counts.
+//! An operation belongs to the second in which it ended. So all seconds together contain the
+//! operations that throughput counts.
 
 use crate::stats::{histogram, round_us};
 use hdrhistogram::Histogram;
@@ -50,7 +51,8 @@ const fn silence_ns(from: u64, to: u64) -> u64 {
 }
 
 impl Timeline {
-    /// Records an operation that took `ns` and ended `at` nanoseconds after the beginning of the window.
+    /// Records an operation that took `ns` and ended `at` nanoseconds after the beginning of the
+    /// window.
     pub fn success(&mut self, at: u64, ns: u64) {
         self.go_on_to(at);
         self.present.saturating_record(ns);
@@ -86,13 +88,15 @@ impl Timeline {
         }
     }
 
-    /// How long no operation succeeded in a window of `ns`: the sum of all silences. Without an end, only up to the last success.
+    /// How long no operation succeeded in a window of `ns`: the sum of all silences. Without an
+    /// end, only up to the last success.
     #[must_use]
     pub fn silent_ns(&self, ns: Option<u64>) -> u64 {
         self.silent_ns + ns.map_or(0, |end| silence_ns(self.last_success, end))
     }
 
-    /// All seconds of a window of `ns`. Without an end, the seconds up to the last one in which an operation ended.
+    /// All seconds of a window of `ns`. Without an end, the seconds up to the last one in which an
+    /// operation ended.
     #[must_use]
     pub fn seconds(&self, ns: Option<u64>) -> Vec<Second> {
         let last = (!self.present.is_empty() || self.errors > 0).then(|| self.second());

@@ -1,7 +1,9 @@
-//! Events on the servers and the time of requests by stage, from the STATUS and STATS replies of beachd.
+//! Events on the servers and the time of requests by stage, from the STATUS and STATS replies of
+//! beachd.
 //!
-//! All values are differences of counters that only grow, so that they cover the measured window and not the time before it. If a counter
-//! is smaller than before, the server was restarted, and the whole new count is used.
+//! All values are differences of counters that only grow, so that they cover the measured window
+//! and not the time before it. If a counter is smaller than before, the server was restarted, and
+//! the whole new count is used.
 
 use crate::stats::round_us;
 use beachdb_base::trace::Stage;
@@ -190,7 +192,8 @@ impl Told {
     }
 }
 
-/// The events on the nodes, by second of the window that began at `from`. The looks of each node are in order of time.
+/// The events on the nodes, by second of the window that began at `from`. The looks of each node
+/// are in order of time.
 #[must_use]
 pub fn events(from: u64, nodes: &[Vec<Look>]) -> Vec<Event> {
     // A reply covers the time since the previous one.

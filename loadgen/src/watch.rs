@@ -1,5 +1,5 @@
-//! Watches the servers during a run, on a separate thread: their processor time and memory, and for beachd also its STATUS and STATS
-//! ([`crate::told`]).
+//! Watches the servers during a run, on a separate thread: their processor time and memory, and for
+//! beachd also its STATUS and STATS ([`crate::told`]).
 //!
 //! ```text
 //!   warmup │ 0 s      │ 1 s      │ 2 s  …  the end
@@ -7,8 +7,8 @@
 //!        STATUS and STATS of each node, on a connection of its own
 //! ```
 //!
-//! This adds only two small requests per node and second to the load. It never fails a run: values that a server does not return are
-//! missing in the report.
+//! This adds only two small requests per node and second to the load. It never fails a run: values
+//! that a server does not return are missing in the report.
 
 use crate::clock;
 use crate::driver::Until;
@@ -77,7 +77,8 @@ struct Watched {
     looks: Vec<Look>,
 }
 
-/// The thread that watches. If this is dropped without [`Watch::finish`], the thread ends by itself.
+/// The thread that watches. If this is dropped without [`Watch::finish`], the thread ends by
+/// itself.
 #[derive(Debug)]
 pub struct Watch {
     stop: Sender<()>,
@@ -119,7 +120,8 @@ impl Watch {
     }
 }
 
-/// Looks at all servers at the start of the window, every second, and at its end or when `stopped` is closed.
+/// Looks at all servers at the start of the window, every second, and at its end or when `stopped`
+/// is closed.
 fn watch(
     mut watched: Vec<Watched>,
     client: Option<&ClientOptions>,
@@ -138,7 +140,8 @@ fn watch(
         let now = clock::now();
         if now >= from {
             elapsed_ns = now - from;
-            // The planned time, so that a look that is late on a busy machine still counts for its second.
+            // The planned time, so that a look that is late on a busy machine still counts for its
+            // second.
             watched.iter_mut().for_each(|server| server.look(next.min(now), next == from));
         }
         if over || next >= to {
@@ -223,7 +226,8 @@ impl Seen {
         self.servers.iter().filter(|s| total(s) > 0).max_by_key(|server| total(server))
     }
 
-    /// Writes the observations as text for a terminal, with the throughput and latency of each second that had events.
+    /// Writes the observations as text for a terminal, with the throughput and latency of each
+    /// second that had events.
     pub fn write_text(&self, out: &mut String, seconds: &[Second]) -> std::fmt::Result {
         for server in &self.servers {
             write!(out, "server {}", server.endpoint)?;

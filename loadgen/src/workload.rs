@@ -1,12 +1,17 @@
 //! Generates the operations of a run, with their keys and values.
 //!
-//! - A key is `key:` (or another prefix) and the number of the key in decimal, zero-padded to the key size. So the order of keys is the order of
-//!   their numbers. With 16 bytes, the keys are the same as those of `redis-benchmark -r`. A *missing* key is an existing key followed by `!`. It
-//!   sorts between two existing keys, so that only a filter or a lookup can detect that it is missing.
-//! - A value begins with its key, so that a reader can identify it. The rest consists of slices of a pool of random, incompressible bytes.
-//! - With `--check`, values are made from a [`Stamp`] instead, so that no two writes of any run have the same value.
-//! - A workload ([`Spec`]) determines the operations and how keys are chosen ([`crate::draw`]). Inserted keys follow the last key. Reads of the
-//!   latest keys skip inserts that have no reply yet.
+//! - A key is `key:` (or another prefix) and the number of the key in decimal, zero-padded to the
+//!   key size. So the order of keys is the order of their numbers. With 16 bytes, the keys are the
+//!   same as those of `redis-benchmark -r`. A *missing* key is an existing key followed by `!`. It
+//!   sorts between two existing keys, so that only a filter or a lookup can detect that it is
+//!   missing.
+//! - A value begins with its key, so that a reader can identify it. The rest consists of slices of
+//!   a pool of random, incompressible bytes.
+//! - With `--check`, values are made from a [`Stamp`] instead, so that no two writes of any run
+//!   have the same value.
+//! - A workload ([`Spec`]) determines the operations and how keys are chosen ([`crate::draw`]).
+//!   Inserted keys follow the last key. Reads of the latest keys skip inserts that have no reply
+//!   yet.
 //! - The same seed gives the same sequence of operations.
 
 use crate::draw::{self, Zipfian};
@@ -162,7 +167,8 @@ impl Workload {
         Self::of(spec, Keys { keys, key_size, seed, preloaded })
     }
 
-    /// Checks the workload with these keys and returns its operations. An error is one line for the user.
+    /// Checks the workload with these keys and returns its operations. An error is one line for the
+    /// user.
     pub fn of(spec: Spec, keys: Keys) -> Result<Self, String> {
         spec.check()?;
         if keys.keys == 0 {
@@ -179,7 +185,8 @@ impl Workload {
             ));
         }
         let (entries, entry) = (*spec.scan_length.end() as usize, keys.key_size + largest);
-        // A reply contains only the entries that fit, and at least one. Such a short scan would count like a complete one.
+        // A reply contains only the entries that fit, and at least one. Such a short scan would
+        // count like a complete one.
         if spec.has(Action::Scan)
             && entries > 1
             && entries * entry > beachdb_base::limits::MAX_SCAN_BYTES
@@ -312,7 +319,8 @@ impl Workload {
         Op { kind: action.into(), key, missing: action == Action::GetMissing }
     }
 
-    /// `op` has its reply or its error. Reads of the latest keys may now use a key that it inserted.
+    /// `op` has its reply or its error. Reads of the latest keys may now use a key that it
+    /// inserted.
     pub fn answered(&mut self, op: &Op) {
         if op.kind == OpKind::Put && op.key >= self.newest {
             self.answered.insert(op.key);
@@ -398,7 +406,8 @@ impl Workload {
             stamps.keys.insert(op.key);
             return (&self.key_buf, &self.value_buf[..size]);
         }
-        // Use consecutive slices, because the processor prefetches them. The steps are odd, so that the slices differ in each pass.
+        // Use consecutive slices, because the processor prefetches them. The steps are odd, so that
+        // the slices differ in each pass.
         let at = self.next_filler;
         self.next_filler = (at + (size | 1)) % FILLER_BYTES;
         let value = &mut self.value_buf[..size];
@@ -529,7 +538,8 @@ mod tests {
     #[test]
     fn operations_fall_on_keys_as_each_distribution_says() {
         const OPS: u32 = 100_000;
-        // The part of each tenth of the keys: what the ranks of draw.rs add up to, in order or scattered by their hash.
+        // The part of each tenth of the keys: what the ranks of draw.rs add up to, in order or
+        // scattered by their hash.
         let in_order = [0.696, 0.091, 0.053, 0.038, 0.030, 0.024, 0.021, 0.018, 0.016, 0.014];
         let scattered = [0.098, 0.098, 0.086, 0.083, 0.091, 0.095, 0.119, 0.110, 0.133, 0.087];
         let [mut from_the_last, mut hot] = [in_order, [0.025; 10]];

@@ -1,4 +1,5 @@
-//! Runs the driver against servers with programmed faults. It must survive each fault and count it as the right kind.
+//! Runs the driver against servers with programmed faults. It must survive each fault and count it
+//! as the right kind.
 #![expect(clippy::disallowed_methods, reason = "fake servers run on threads and sleep")]
 
 use beach_loadgen::driver::{Driver, DriverOptions, EndedEarly, Pace, RunSummary, Until};
@@ -201,7 +202,8 @@ const fn measure(ms: u64) -> Until {
     Until::Elapsed { warmup_ns: 0, measure_ns: ms * 1_000_000 }
 }
 
-/// Repeats a check with a time limit, which a stall of this machine may break. The bug that the test looks for breaks it every time.
+/// Repeats a check with a time limit, which a stall of this machine may break. The bug that the
+/// test looks for breaks it every time.
 fn holds_once(what: &str, holds: impl Fn() -> bool) {
     assert!((0..5).any(|_| holds()), "{what}, five times");
 }
@@ -287,8 +289,9 @@ fn connections_go_to_the_leader_that_a_follower_names() {
 
 #[test]
 fn a_run_goes_on_through_a_failover() {
-    // The first server is the leader for 200 requests. Then there is no leader for 100 refusals, and then the second server is the leader. The third
-    // server is never the leader, and names the current one.
+    // The first server is the leader for 200 requests. Then there is no leader for 100 refusals,
+    // and then the second server is the leader. The third server is never the leader, and names the
+    // current one.
     let refusals = Arc::new(AtomicU64::new(0));
     let second_leads = {
         let refusals = refusals.clone();
@@ -404,12 +407,14 @@ fn an_open_loop_shows_a_pause_that_a_closed_loop_hides() {
     holds_once("the others left late by the timer's doing, not the server's", || {
         let (opened, summary) = drive(pausing(), 1, open(1000.0), measure(1400));
         assert_eq!(summary.scheduled, 1400);
-        // Requests that were due during the pause waited for its end: about 70 % of all requests, for up to 1 s.
+        // Requests that were due during the pause waited for its end: about 70 % of all requests,
+        // for up to 1 s.
         assert!(p999_us(&opened) > 900_000.0, "{}", p999_us(&opened));
         // Only the request that caused the pause has a long service time.
         let service = opened.service_times(OpKind::Put);
         assert!(service.value_at_quantile(0.9) < 500_000_000, "{}", service.value_at_quantile(0.9));
-        // On an idle machine all 1400 requests are sent, because the driver catches up. 400 were due before or after the pause.
+        // On an idle machine all 1400 requests are sent, because the driver catches up. 400 were
+        // due before or after the pause.
         service.len() > 700 && opened.pacing_errors().len() <= 500
     });
 }
@@ -462,7 +467,8 @@ fn what_is_late_because_the_load_generator_stood_still_is_its_own_error() {
     let mut driver = connect_speaking(protocol, vec![address], 256, timeout, Arc::default());
     let mut recorder = Recorder::default();
     driver.run(&mut workload(Mix::Put), &mut recorder, open(500.0), measure(1500)).unwrap();
-    // 500 requests were due during the stop, 400 of them in its first 800 ms. Only 256 found a free slot afterwards.
+    // 500 requests were due during the stop, 400 of them in its first 800 ms. Only 256 found a free
+    // slot afterwards.
     let late = recorder.pacing_errors().count_between(200_000_000, u64::MAX);
     assert!(late >= 150, "{late}");
 }
@@ -588,7 +594,8 @@ fn a_signal_before_the_connections_stand_ends_the_run_and_not_its_report() {
 
 #[test]
 fn an_endpoint_that_lets_nobody_in_is_left_after_the_timeout() {
-    // The accept queue is full and nothing accepts connections, so the kernel does not reply any more.
+    // The accept queue is full and nothing accepts connections, so the kernel does not reply any
+    // more.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     #[expect(
         unsafe_code,

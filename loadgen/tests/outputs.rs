@@ -37,7 +37,8 @@ fn slow_server(each: Duration, answered: Arc<AtomicU64>) -> SocketAddr {
     address
 }
 
-/// Serves one connection with one request in flight. `None` means that the client closed it, which is no error.
+/// Serves one connection with one request in flight. `None` means that the client closed it, which
+/// is no error.
 fn serve(mut stream: TcpStream, each: Duration, answered: &AtomicU64) -> Option<()> {
     let mut buffer = [0; 4096];
     loop {
@@ -59,7 +60,8 @@ fn run(dir: &Path, more: &[&str]) -> Value {
     args.extend(["--clients", "2", "--warmup", "100ms", "--duration", "1500ms"]);
     args.extend(["--json", json.to_str().unwrap()]);
     args.extend(more);
-    // The report may be invalid, because the load generator may use a whole core with such a fast server.
+    // The report may be invalid, because the load generator may use a whole core with such a fast
+    // server.
     let output = loadgen(&args);
     let text = std::fs::read_to_string(json);
     let text = text.unwrap_or_else(|e| panic!("{e}: {}", String::from_utf8_lossy(&output.stderr)));
@@ -136,7 +138,8 @@ fn the_plots_of_the_page_say_what_the_json_says() {
     let report = run(dir.path(), &["--workload", "b", "--html", html.to_str().unwrap()]);
     let seconds = report["timeline"].as_array().unwrap();
     assert_eq!(seconds.len(), 2);
-    // Two kinds of operations with six percentiles, and two seconds with four values. A second in which the machine stalled has no latencies.
+    // Two kinds of operations with six percentiles, and two seconds with four values. A second in
+    // which the machine stalled has no latencies.
     let still = seconds.iter().filter(|second| second["ops"] == 0).count();
     assert_eq!(check_page(&html, &json), 20 - 3 * still);
 }
@@ -161,10 +164,12 @@ fn tables_and_plots_of_a_comparison_name_the_workload_with_its_version() {
 
 #[test]
 fn a_run_that_is_interrupted_still_writes_its_report_and_says_so() {
-    // In the last case, both signals are delivered when the process continues, like the two signals of `timeout`.
+    // In the last case, both signals are delivered when the process continues, like the two signals
+    // of `timeout`.
     for signals in ["INT", "TERM", "STOP TERM INT CONT"] {
         let answered = Arc::new(AtomicU64::new(0));
-        // With a faster server the load generator might use a whole core, and the run would be invalid.
+        // With a faster server the load generator might use a whole core, and the run would be
+        // invalid.
         let endpoint = slow_server(Duration::from_millis(1), Arc::clone(&answered)).to_string();
         let mut child = program(env!("CARGO_BIN_EXE_beach-loadgen"))
             .args([
@@ -213,7 +218,8 @@ fn a_run_that_is_interrupted_while_the_machine_is_probed_has_an_empty_report() {
         .stdout(Stdio::null())
         .spawn()
         .unwrap();
-    // The report file is created just before that, and just after the signal handlers are installed.
+    // The report file is created just before that, and just after the signal handlers are
+    // installed.
     while std::fs::read_dir(dir.path()).unwrap().next().is_none() {
         assert_eq!(child.try_wait().unwrap(), None, "it ended before it was interrupted");
         thread::sleep(Duration::from_millis(1));
@@ -312,7 +318,8 @@ fn a_sweep_ends_where_the_server_does_and_reports_the_knee() {
     assert!(check_page(&html, &json) >= 3 * kept.len());
 }
 
-/// Runs a sweep against a server that takes 2 ms for each request, and writes these files. Returns the report.
+/// Runs a sweep against a server that takes 2 ms for each request, and writes these files. Returns
+/// the report.
 fn sweep(html: &Path, json: &Path) -> Value {
     let endpoint = slow_server(Duration::from_millis(2), Arc::default()).to_string();
     let output = program(env!("CARGO_BIN_EXE_beach-loadgen"))

@@ -20,7 +20,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-/// Replies to each put with a short delay, so that the load generator does not use a whole core. Each STATS reply contains one more flush.
+/// Replies to each put with a short delay, so that the load generator does not use a whole core.
+/// Each STATS reply contains one more flush.
 fn beachd() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();

@@ -16,12 +16,13 @@
 //!        8    with alarm: a member's number
 //! ```
 //!
-//! Normative: `proto-spec/batch.md`. A client sends the same bytes that the log contains. An *add* is also the value of the
-//! user's row.
+//! Normative: `proto-spec/batch.md`. A client sends the same bytes that the log contains. An *add*
+//! is also the value of the user's row.
 //!
 //! Invariants:
-//! - Tokens are never stored, only the data that verifies them ([`Verifier`]). One fast hash is enough for a token of 256 random
-//!   bits. It does not protect a short password from someone who has the verifier.
+//! - Tokens are never stored, only the data that verifies them ([`Verifier`]). One fast hash is
+//!   enough for a token of 256 random bits. It does not protect a short password from someone who
+//!   has the verifier.
 //! - Neither is ever shown: their `Debug` is a placeholder.
 //! - There is one spelling of each change.
 
@@ -91,7 +92,8 @@ impl Token {
         Self((0..4).map(|_| format!("{:016x}", random())).collect())
     }
 
-    /// The one in a file: its text without the spaces and line ends around it. `None`: that is no token.
+    /// The one in a file: its text without the spaces and line ends around it. `None`: that is no
+    /// token.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.trim();
@@ -139,15 +141,16 @@ impl Verifier {
         Self { salt, hash }
     }
 
-    /// Whether it is of these bytes. How long that takes does not depend on how much of them is right.
+    /// Whether it is of these bytes. How long that takes does not depend on how much of them is
+    /// right.
     #[must_use]
     pub fn fits(&self, token: &[u8]) -> bool {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &self.salt);
         hmac::verify(&key, token, &self.hash).is_ok()
     }
 
-    /// Encrypts or decrypts `bytes` with a key stream that depends on the verifier and on `context`. A context must never be used to
-    /// encrypt two different texts.
+    /// Encrypts or decrypts `bytes` with a key stream that depends on the verifier and on
+    /// `context`. A context must never be used to encrypt two different texts.
     pub fn mask(&self, context: &[u8], bytes: &mut [u8]) {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &self.hash);
         for (part, number) in bytes.chunks_mut(HASH_BYTES).zip(0_u64..) {
@@ -199,8 +202,8 @@ pub struct User {
     pub admin: bool,
     /// The data that verifies the user's token.
     pub token: Option<Verifier>,
-    /// A client with a certificate for this name is this user. It is a DNS name in lower case, at most
-    /// [`MAX_CERTIFICATE_NAME_BYTES`].
+    /// A client with a certificate for this name is this user. It is a DNS name in lower case, at
+    /// most [`MAX_CERTIFICATE_NAME_BYTES`].
     pub certificate: Option<String>,
     /// The user's rights for the keys with each prefix. The rights of all matching prefixes add up.
     pub grants: BTreeMap<Vec<u8>, Rights>,
@@ -213,7 +216,8 @@ pub enum AccessChange {
     Add(User),
     /// This user is none any more.
     Delete(String),
-    /// What a user may do with the keys that begin with a prefix, from now on; nothing: the grant is taken back.
+    /// What a user may do with the keys that begin with a prefix, from now on; nothing: the grant
+    /// is taken back.
     Grant {
         /// The user.
         user: String,
@@ -231,11 +235,13 @@ pub enum AccessChange {
     },
     /// Whether clients must log in.
     Require(bool),
-    /// A session of this user begins; its id is the entry's index. A client gets there by REGISTER alone.
+    /// A session of this user begins; its id is the entry's index. A client gets there by REGISTER
+    /// alone.
     Session(String),
     /// A change of roles.
     Role(RoleChange),
-    /// Clients must log in from now on, provided that this user is an admin with a token. The sender of this change needs no login.
+    /// Clients must log in from now on, provided that this user is an admin with a token. The
+    /// sender of this change needs no login.
     RequireFor(String),
     /// Raises or clears an alarm. While one is raised, no client may store new data.
     Alarm {
@@ -495,7 +501,8 @@ pub fn changes_users(payload: &[u8]) -> bool {
     }
 }
 
-/// What a dump shows of the row of a user in place of its bytes; `None`: the row is of something else.
+/// What a dump shows of the row of a user in place of its bytes; `None`: the row is of something
+/// else.
 #[must_use]
 pub fn row_text(key: &[u8], value: &[u8]) -> Option<String> {
     let name = key.strip_prefix(RESERVED_KEY_PREFIX)?;

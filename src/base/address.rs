@@ -10,8 +10,8 @@
 //! # Ok::<(), beachdb_base::address::AddressError>(())
 //! ```
 //!
-//! Invariant: an address that is accepted has one reading. Text around an address, such as a second address after a wrong separator, is
-//! never taken for a part of the host's name.
+//! Invariant: an address that is accepted has one reading. Text around an address, such as a second
+//! address after a wrong separator, is never taken for a part of the host's name.
 //!
 //! What it does not do: look names up.
 
@@ -133,7 +133,8 @@ impl fmt::Display for Address<'_> {
 impl<'a> Address<'a> {
     /// Reads `HOST:PORT`. Spaces around it are ignored.
     ///
-    /// An IPv6 address without brackets is accepted if a port follows it, for example `::1:7400`; see [`Address::lacks_brackets`].
+    /// An IPv6 address without brackets is accepted if a port follows it, for example `::1:7400`;
+    /// see [`Address::lacks_brackets`].
     pub fn parse(text: &'a str) -> Result<Self, AddressError> {
         let text = text.trim_ascii();
         if text.is_empty() {
@@ -188,13 +189,15 @@ impl<'a> Address<'a> {
         Ok((NodeId(number), Self::parse_remote(address)?))
     }
 
-    /// Whether it is an IPv6 address without brackets. A reader may take its port for a part of the IP address.
+    /// Whether it is an IPv6 address without brackets. A reader may take its port for a part of the
+    /// IP address.
     #[must_use]
     pub fn lacks_brackets(&self) -> bool {
         self.host.contains(':') && !self.text.starts_with('[')
     }
 
-    /// The same for every spelling of an address: other letters of a name, or other zeros of an IP address.
+    /// The same for every spelling of an address: other letters of a name, or other zeros of an IP
+    /// address.
     #[must_use]
     pub fn normal(&self) -> String {
         match self.host.parse::<Ipv6Addr>() {
@@ -243,7 +246,8 @@ fn is_ipv6(host: &str) -> bool {
     ip.parse::<Ipv6Addr>().is_ok() && !scope.is_empty()
 }
 
-/// Whether a host without colons can be one. Numbers and dots are an IPv4 address, of which resolvers accept short forms such as `127.1`.
+/// Whether a host without colons can be one. Numbers and dots are an IPv4 address, of which
+/// resolvers accept short forms such as `127.1`.
 fn is_name_or_ipv4(host: &str) -> bool {
     if !host.bytes().all(|b| b.is_ascii_digit() || b == b'.') {
         return true;

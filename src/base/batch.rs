@@ -1,7 +1,8 @@
 //! `WriteBatch`: the one unit of writing.
 //!
-//! The bytes of a batch are the same in a client's frame, in a Raft log entry, in the write-ahead log, and at apply;
-//! they are never encoded again. `proto-spec/batch.md` has the normative layout and an example.
+//! The bytes of a batch are the same in a client's frame, in a Raft log entry, in the write-ahead
+//! log, and at apply; they are never encoded again. `proto-spec/batch.md` has the normative layout
+//! and an example.
 //!
 //! ```text
 //! OFFSET SIZE DESCRIPTION (integers big-endian)
@@ -16,17 +17,18 @@
 //!             for DeleteRange: varint end length | end; for Txn: varint length | transaction (`txn` draws it)
 //! ```
 //!
-//! A write of a session contains the outcomes that the client still waits for: those from *acked below* on, which is
-//! the client sequence minus the window. The replicas forget earlier outcomes.
+//! A write of a session contains the outcomes that the client still waits for: those from *acked
+//! below* on, which is the client sequence minus the window. The replicas forget earlier outcomes.
 //!
 //! Invariants:
-//! - Encoding is deterministic: equal batches have equal bytes. Each batch has exactly one encoding, and
-//!   [`BatchRef::parse`] refuses any other.
-//! - The flag of range deletes is set exactly if the batch contains one. So a reader can find such batches without
-//!   walking the operations, and software that does not know range deletes refuses them at the header.
+//! - Encoding is deterministic: equal batches have equal bytes. Each batch has exactly one
+//!   encoding, and [`BatchRef::parse`] refuses any other.
+//! - The flag of range deletes is set exactly if the batch contains one. So a reader can find such
+//!   batches without walking the operations, and software that does not know range deletes refuses
+//!   them at the header.
 //! - A parsed [`BatchRef`] is fully validated; iterating it cannot fail.
-//! - An internal operation is alone in its batch, and the batch has no client and no conditions. So a user's write cannot contain a
-//!   change of the membership.
+//! - An internal operation is alone in its batch, and the batch has no client and no conditions. So
+//!   a user's write cannot contain a change of the membership.
 //! - A transaction is alone in its batch, without conditions. It may belong to a session.
 //! - A batch has no checksum of its own; the frame or log record that contains it does.
 
@@ -62,7 +64,8 @@ pub const FLAG_CONDITIONS: u8 = 0x01;
 pub const FLAG_RANGE_DELETES: u8 = 0x02;
 /// Flag of a no-op: from this entry on, users have equal shares of the sessions.
 pub const FLAG_SESSION_SHARES: u8 = 0x04;
-/// Keys with this prefix hold replicated internal state (sessions, membership); user requests cannot name them.
+/// Keys with this prefix hold replicated internal state (sessions, membership); user requests
+/// cannot name them.
 pub const RESERVED_KEY_PREFIX: &[u8] = b"\x00beach\x00";
 /// The first key after all keys with [`RESERVED_KEY_PREFIX`].
 pub const RESERVED_KEY_END: &[u8] = b"\x00beach\x01";
@@ -136,8 +139,8 @@ pub enum BatchError {
         /// What is wrong.
         problem: &'static str,
     },
-    /// The client sequence is [`MAX_SESSION_WINDOW`] or more ahead of the first write whose outcome the client still
-    /// needs.
+    /// The client sequence is [`MAX_SESSION_WINDOW`] or more ahead of the first write whose outcome
+    /// the client still needs.
     #[error(
         "write {client_sequence} of client {client_id} is {window} ahead of the client's first unacknowledged write, \
          the limit is {MAX_SESSION_WINDOW}; wait for replies before sending more"
@@ -196,7 +199,8 @@ pub enum BatchError {
         /// The sequence number.
         seq: u64,
     },
-    /// More than [`MAX_BATCH_CONDITIONS`] conditions, or no condition although the header's flag is set.
+    /// More than [`MAX_BATCH_CONDITIONS`] conditions, or no condition although the header's flag is
+    /// set.
     #[error(
         "{count} conditions, expected 1 to {MAX_BATCH_CONDITIONS}; a batch without conditions does not set the \
         conditions flag"
@@ -232,8 +236,9 @@ pub enum BatchError {
         /// Its length.
         len: u64,
     },
-    /// More than [`MAX_BATCH_OPS`] operations or [`MAX_BATCH_BYTES`] bytes. With less than that, it is a transaction that deletes ranges
-    /// and has more than [`MAX_TXN_BYTES_WITH_RANGES`] of other changes.
+    /// More than [`MAX_BATCH_OPS`] operations or [`MAX_BATCH_BYTES`] bytes. With less than that, it
+    /// is a transaction that deletes ranges and has more than [`MAX_TXN_BYTES_WITH_RANGES`] of
+    /// other changes.
     #[error("{}", too_large(*ops, *bytes))]
     TooLarge {
         /// Operations.
@@ -381,7 +386,8 @@ impl WriteBatch {
         Self::internal(kind::REGISTER)
     }
 
-    /// The batch of a membership's encoding; [`Membership::to_entry`](super::Membership::to_entry) makes it.
+    /// The batch of a membership's encoding; [`Membership::to_entry`](super::Membership::to_entry)
+    /// makes it.
     pub(super) fn membership(encoded: &[u8]) -> Self {
         assert!(encoded.len() <= MAX_MEMBERSHIP_BYTES, "{} bytes", encoded.len());
         let mut batch = Self::internal(kind::MEMBERSHIP);
@@ -436,12 +442,12 @@ impl WriteBatch {
         batch
     }
 
-    /// Makes the batch write number `client_sequence` (from 1) of session `client_id`. The client no longer needs the
-    /// outcomes of writes below `acked_below`. (0, 0, 0) removes the session.
+    /// Makes the batch write number `client_sequence` (from 1) of session `client_id`. The client
+    /// no longer needs the outcomes of writes below `acked_below`. (0, 0, 0) removes the session.
     ///
     /// # Panics
-    /// If `acked_below` is above `client_sequence` or [`MAX_SESSION_WINDOW`] or more below it, or if only one of id and
-    /// sequence is 0. A client must wait while its window is full.
+    /// If `acked_below` is above `client_sequence` or [`MAX_SESSION_WINDOW`] or more below it, or
+    /// if only one of id and sequence is 0. A client must wait while its window is full.
     pub fn set_client(&mut self, client_id: u64, client_sequence: u64, acked_below: u64) {
         let window = client_sequence.checked_sub(acked_below);
         let window = window.filter(|&w| w < u64::from(MAX_SESSION_WINDOW)).map(|w| w as u16);
@@ -478,8 +484,8 @@ impl WriteBatch {
         Ok(())
     }
 
-    /// Adds a condition. The batch is applied only if all its conditions hold when it is applied. A batch that contains
-    /// only conditions is a check. After an error the batch is unchanged.
+    /// Adds a condition. The batch is applied only if all its conditions hold when it is applied. A
+    /// batch that contains only conditions is a check. After an error the batch is unchanged.
     pub fn require(&mut self, key: &[u8], expect: Expect) -> Result<(), BatchError> {
         conditions::check_count(usize::from(self.conditions) + 1)?;
         let encoded = conditions::encode(key, expect)?;
@@ -506,9 +512,10 @@ impl WriteBatch {
         self.conditions.into()
     }
 
-    /// Adds an operation that deletes every key from `start` up to but excluding `end`. An empty `start` is the first key,
-    /// and an empty `end` is after the last one. The operation also deletes keys that earlier operations of the batch set,
-    /// but not those that later ones set. After an error the batch is unchanged.
+    /// Adds an operation that deletes every key from `start` up to but excluding `end`. An empty
+    /// `start` is the first key, and an empty `end` is after the last one. The operation also
+    /// deletes keys that earlier operations of the batch set, but not those that later ones set.
+    /// After an error the batch is unchanged.
     pub fn delete_range(&mut self, start: &[u8], end: &[u8]) -> Result<(), BatchError> {
         check_range(start, end)?;
         if self.range_deletes == MAX_BATCH_RANGE_DELETES {
@@ -589,7 +596,8 @@ impl WriteBatch {
     }
 }
 
-/// The first key after every key with this prefix; `None` when there is none (the prefix is empty or all `ff`).
+/// The first key after every key with this prefix; `None` when there is none (the prefix is empty
+/// or all `ff`).
 #[must_use]
 pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let keep = prefix.iter().rposition(|&b| b != 0xff)?;
@@ -622,7 +630,8 @@ pub(super) fn check_key_len(len: u64) -> Result<(), BatchError> {
     }
 }
 
-/// How much a range delete with these bounds counts towards [`MAX_RANGE_DELETES`](crate::limits::MAX_RANGE_DELETES).
+/// How much a range delete with these bounds counts towards
+/// [`MAX_RANGE_DELETES`](crate::limits::MAX_RANGE_DELETES).
 #[must_use]
 pub const fn range_delete_cost(start: &[u8], end: &[u8]) -> usize {
     1 + (start.len() + end.len()) / RANGE_DELETE_UNIT_BYTES

@@ -6,9 +6,10 @@
 //!   └───────┴───────┴────────┴──────┴───────────┴────────┴───────┴──────────┴─────────┴───────┘
 //! ```
 //!
-//! A request is in one stage at a time: what it waits for. So the stages never overlap, and their sum is the whole, to the
-//! nanosecond. Where two things went on at once (the sync of this node's disk, and the others'), the time is that of the one
-//! which was waited for: see `node::replica::quorum_path`.
+//! A request is in one stage at a time: what it waits for. So the stages never overlap, and their
+//! sum is the whole, to the nanosecond. Where two things went on at once (the sync of this node's
+//! disk, and the others'), the time is that of the one which was waited for: see
+//! `node::replica::quorum_path`.
 //!
 //! It reads no clock: the caller passes the time at the end of each stage.
 
@@ -36,7 +37,8 @@ impl Breakdown {
         Self { begun: at, known: at, parts: [0; PARTS], peer: None, request_bytes }
     }
 
-    /// The request was in `stage` from where its time is known up to `at`. A moment that is past already changes nothing.
+    /// The request was in `stage` from where its time is known up to `at`. A moment that is past
+    /// already changes nothing.
     pub fn until(&mut self, stage: Stage, at: Nanos) {
         debug_assert!(stage != Stage::Total, "the total is the sum of the others");
         self.parts[stage as usize] += at.since(self.known);
@@ -48,7 +50,8 @@ impl Breakdown {
         self.peer = Some(peer);
     }
 
-    /// The other node whose acknowledgement completed the quorum; `None` when it was this node's disk, or none was needed.
+    /// The other node whose acknowledgement completed the quorum; `None` when it was this node's
+    /// disk, or none was needed.
     #[must_use]
     pub const fn peer(&self) -> Option<NodeId> {
         self.peer

@@ -10,18 +10,21 @@
 //! A list of changes has no count and fills its bytes.
 //!
 //! Invariants:
-//! - The changes of a list are sorted by sequence number. Those of one transaction are in the order of its operations, and the keys
-//!   of one deleted range or one ended lease are sorted.
+//! - The changes of a list are sorted by sequence number. Those of one transaction are in the order
+//!   of its operations, and the keys of one deleted range or one ended lease are sorted.
 //! - Key and sequence number identify a change.
-//! - No key is under [`RESERVED_KEY_PREFIX`]. A deleted range may contain such keys, which it passes over.
-//! - [`decode`] allocates in proportion to the bytes that it was given, whatever lengths they contain.
+//! - No key is under [`RESERVED_KEY_PREFIX`]. A deleted range may contain such keys, which it
+//!   passes over.
+//! - [`decode`] allocates in proportion to the bytes that it was given, whatever lengths they
+//!   contain.
 
 use super::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use super::limits::{CHANGE_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use super::{KeyVersion, LeaseId, SequenceNumber, varint};
 use bytes::Bytes;
 
-/// Longest bound of a deleted range. The range of one key ends at the key with a zero byte after it.
+/// Longest bound of a deleted range. The range of one key ends at the key with a zero byte after
+/// it.
 const MAX_BOUND_BYTES: usize = MAX_KEY_BYTES + 1;
 
 /// Kind bytes, those of the same operations in a [batch](crate::batch::kind).
@@ -34,7 +37,8 @@ mod kind {
 pub struct Change {
     /// The sequence number of the operation or transaction that made it.
     pub seq: SequenceNumber,
-    /// The key. For [`ChangeKind::DeleteRange`] the first key of the range; empty = the first of all.
+    /// The key. For [`ChangeKind::DeleteRange`] the first key of the range; empty = the first of
+    /// all.
     pub key: Bytes,
     /// What happened.
     pub kind: ChangeKind,
@@ -47,7 +51,8 @@ pub enum ChangeKind {
     Put {
         /// The new value.
         value: Bytes,
-        /// The number of puts since the key was last deleted, as far as transactions made them; from 1.
+        /// The number of puts since the key was last deleted, as far as transactions made them;
+        /// from 1.
         version: u64,
         /// The sequence number of the first of these puts.
         created: SequenceNumber,
@@ -56,14 +61,16 @@ pub enum ChangeKind {
     },
     /// The key was deleted. It may not have existed.
     Delete,
-    /// Every key from `key` up to and without `end` was deleted. Whoever asked for a range gets the part that is in it.
+    /// Every key from `key` up to and without `end` was deleted. Whoever asked for a range gets the
+    /// part that is in it.
     DeleteRange {
         /// The first key past the range; empty = there is none.
         end: Bytes,
     },
 }
 
-/// Every change of a range with a sequence number from the one that was asked for up to and including `through`.
+/// Every change of a range with a sequence number from the one that was asked for up to and
+/// including `through`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Changes {
     /// The changes, sorted by sequence number.
@@ -81,9 +88,11 @@ pub struct ChangesOf<'a> {
     pub end: Option<&'a [u8]>,
     /// The first sequence number.
     pub from: SequenceNumber,
-    /// The last sequence number. The answer ends earlier if not all changes fit, or if the rest needs another read.
+    /// The last sequence number. The answer ends earlier if not all changes fit, or if the rest
+    /// needs another read.
     pub through: SequenceNumber,
-    /// Most bytes, as [`Change::size`] counts them. The changes of one sequence number may exceed it alone.
+    /// Most bytes, as [`Change::size`] counts them. The changes of one sequence number may exceed
+    /// it alone.
     pub max_bytes: usize,
 }
 
@@ -118,8 +127,9 @@ impl Change {
         CHANGE_BYTES + self.key.len() + rest
     }
 
-    /// Its part in the range from `start` up to and without `end` (`None` = to the last key); `None` if it has none. No bound of the part
-    /// is between two keys under [`RESERVED_KEY_PREFIX`].
+    /// Its part in the range from `start` up to and without `end` (`None` = to the last key);
+    /// `None` if it has none. No bound of the part is between two keys under
+    /// [`RESERVED_KEY_PREFIX`].
     #[must_use]
     pub fn within(mut self, start: &[u8], end: Option<&[u8]>) -> Option<Self> {
         let ChangeKind::DeleteRange { end: own_end } = &mut self.kind else {

@@ -1,7 +1,8 @@
 //! Decides which characters are visible. It also describes the characters that editors, chat
 //! programs, and spreadsheets put into settings, so that an error can suggest a replacement.
 
-/// The character as an error message contains it: `;`, or its code if it looks like another character.
+/// The character as an error message contains it: `;`, or its code if it looks like another
+/// character.
 #[must_use]
 pub fn show_character(found: char) -> String {
     match found {

@@ -1,7 +1,8 @@
 //! CRC32C (Castagnoli), plain and seeded.
 //!
-//! A *seeded* checksum is the CRC of the 8-byte big-endian seed followed by the data. The log seeds its records
-//! with the segment id, so that a record left over in a recycled segment can never validate.
+//! A *seeded* checksum is the CRC of the 8-byte big-endian seed followed by the data. The log seeds
+//! its records with the segment id, so that a record left over in a recycled segment can never
+//! validate.
 
 /// CRC32C of `data`.
 #[must_use]

@@ -5,10 +5,10 @@
 //!                                                                                     └─ one fails ▶ nothing, and which
 //! ```
 //!
-//! A condition names a key and requires that it is absent, that it exists, or that its present value has a certain
-//! sequence number. Sequence numbers are never reused, so the last kind is a compare-and-set without the A-B-A problem.
-//! A deleted key is absent and has no sequence number. So the result does not depend on whether compaction has removed
-//! the tombstone.
+//! A condition names a key and requires that it is absent, that it exists, or that its present
+//! value has a certain sequence number. Sequence numbers are never reused, so the last kind is a
+//! compare-and-set without the A-B-A problem. A deleted key is absent and has no sequence number.
+//! So the result does not depend on whether compaction has removed the tombstone.
 //!
 //! Layout, after the batch's header if its flag bit 0 is set (normative: `proto-spec/batch.md`):
 //!
@@ -19,11 +19,13 @@
 //! ```
 //!
 //! Invariants:
-//! - The result depends only on the log up to the entry: [`first_failed`] reads each key's newest version *there*, in
-//!   the order of the conditions. The result is the same on every node, and from memory or from disk.
-//! - [`KnownKeys`] remains correct while entries are applied, because it is updated with each of them. So one disk read
-//!   can serve the conditions of several entries, whatever earlier entries wrote. Flushes and compactions in the
-//!   meantime do not matter: they move versions, but never change which is the newest.
+//! - The result depends only on the log up to the entry: [`first_failed`] reads each key's newest
+//!   version *there*, in the order of the conditions. The result is the same on every node, and
+//!   from memory or from disk.
+//! - [`KnownKeys`] remains correct while entries are applied, because it is updated with each of
+//!   them. So one disk read can serve the conditions of several entries, whatever earlier entries
+//!   wrote. Flushes and compactions in the meantime do not matter: they move versions, but never
+//!   change which is the newest.
 //!
 //! This module reads no data itself and does not know sessions.
 
@@ -58,8 +60,8 @@ pub enum Expect {
 }
 
 impl Expect {
-    /// Whether this holds for a key whose value was written with sequence number `present` (`None`: the key has no
-    /// value).
+    /// Whether this holds for a key whose value was written with sequence number `present` (`None`:
+    /// the key has no value).
     #[must_use]
     pub fn holds(self, present: Option<SequenceNumber>) -> bool {
         match self {
@@ -109,8 +111,8 @@ impl fmt::Display for FailedCondition {
     }
 }
 
-/// Returns the first condition of `batch` that does not hold. `present` returns the sequence number of a key's value.
-/// Stops at the first condition that fails, and at the first error of `present`.
+/// Returns the first condition of `batch` that does not hold. `present` returns the sequence number
+/// of a key's value. Stops at the first condition that fails, and at the first error of `present`.
 pub fn first_failed<E>(
     batch: &BatchRef<'_>,
     mut present: impl FnMut(&[u8]) -> Result<Option<SequenceNumber>, E>,
@@ -135,7 +137,8 @@ impl KnownKeys {
         self.0.is_empty()
     }
 
-    /// `key`'s value was written under `present` (`None`: it has none), as of the last entry applied.
+    /// `key`'s value was written under `present` (`None`: it has none), as of the last entry
+    /// applied.
     pub fn insert(&mut self, key: Vec<u8>, present: Option<SequenceNumber>) {
         self.0.insert(key, present);
     }

@@ -1,4 +1,5 @@
-//! The flight recorder's events as bytes: what a node writes to `trace-NODE-N.btrace`, and answers to TRACE.
+//! The flight recorder's events as bytes: what a node writes to `trace-NODE-N.btrace`, and answers
+//! to TRACE.
 //!
 //! Normative: `proto-spec/trace.md`. All integers are big-endian.
 //!
@@ -7,8 +8,8 @@
 //! record  0 number | 8 time | 16 kind, CRC32C | 24 … three numbers                                                     48 bytes each
 //! ```
 //!
-//! Each record has a checksum of its own, so that of a file that was cut short (the disk was full, the machine stopped) all that is
-//! there can be read.
+//! Each record has a checksum of its own, so that of a file that was cut short (the disk was full,
+//! the machine stopped) all that is there can be read.
 
 use super::checksum::crc32c;
 use super::recorder::{TraceEvent, TraceRecord};

@@ -1,7 +1,8 @@
 //! The one 64-bit hash of a user key.
 //!
-//! A lookup hashes its key once and probes every table's filter with the result, so the algorithm and its seed
-//! are part of the on-disk format (`proto-spec/sstable.md`): XXH3-64, seed 0, over the raw key bytes.
+//! A lookup hashes its key once and probes every table's filter with the result, so the algorithm
+//! and its seed are part of the on-disk format (`proto-spec/sstable.md`): XXH3-64, seed 0, over the
+//! raw key bytes.
 
 /// XXH3-64 of the raw key bytes.
 #[must_use]

@@ -1,13 +1,14 @@
 //! Prefetch hints for the processor. They never change a result.
 
-/// Asks for the cache line at `bytes[at]`, which will be read soon; past the end, and on processors that this does not know,
-/// nothing is done.
+/// Asks for the cache line at `bytes[at]`, which will be read soon; past the end, and on processors
+/// that this does not know, nothing is done.
 #[inline(always)]
 pub fn prefetch(bytes: &[u8], at: usize) {
     #[cfg(target_arch = "x86_64")]
     if let Some(byte) = bytes.get(at) {
         use core::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-        // SAFETY: the pointer is that of a live byte, SSE is part of x86-64, and a prefetch reads nothing into the program.
+        // SAFETY: the pointer is that of a live byte, SSE is part of x86-64, and a prefetch reads
+        // nothing into the program.
         unsafe { _mm_prefetch::<_MM_HINT_T0>(std::ptr::from_ref(byte).cast()) }
     }
     #[cfg(not(target_arch = "x86_64"))]

@@ -40,7 +40,8 @@ macro_rules! id {
 }
 
 id! {
-    /// The position of an entry in the Raft log. The first entry has index 1; 0 means "before the log".
+    /// The position of an entry in the Raft log. The first entry has index 1; 0 means "before the
+    /// log".
     LogIndex
 }
 id! {
@@ -69,9 +70,9 @@ id! {
     Nanos
 }
 
-/// One life of a member: the operator's number for it, and the incarnation that its data directory was made with.
-/// *This* is what votes and is counted: a node whose disk was wiped comes back under a new incarnation and
-/// is a stranger until the log says otherwise.
+/// One life of a member: the operator's number for it, and the incarnation that its data directory
+/// was made with. *This* is what votes and is counted: a node whose disk was wiped comes back under
+/// a new incarnation and is a stranger until the log says otherwise.
 #[derive(
     Clone,
     Copy,
@@ -102,10 +103,11 @@ impl fmt::Display for ReplicaId {
     }
 }
 
-/// Which cluster it is, whatever its name: drawn at random when a cluster is formed, or made out of what another one left.
+/// Which cluster it is, whatever its name: drawn at random when a cluster is formed, or made out of
+/// what another one left.
 ///
-/// Two clusters may have the same name by mistake; this keeps them apart. [`ClusterUid::NONE`]: no cluster, or one that was
-/// formed before clusters had one.
+/// Two clusters may have the same name by mistake; this keeps them apart. [`ClusterUid::NONE`]: no
+/// cluster, or one that was formed before clusters had one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct ClusterUid(pub u64);
 

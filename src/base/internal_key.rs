@@ -4,9 +4,10 @@
 //! user key (any bytes) | trailer: 8 bytes big-endian = (sequence number << 8) | kind
 //! ```
 //!
-//! Order: user key ascending (bytewise), then trailer *descending*, so that the newest version of a key comes
-//! first and `seek(key, S)` lands on the newest version that a reader at sequence number `S` may see.
-//! The order is not that of the concatenated bytes; always compare with [`compare`] or on the parts.
+//! Order: user key ascending (bytewise), then trailer *descending*, so that the newest version of a
+//! key comes first and `seek(key, S)` lands on the newest version that a reader at sequence number
+//! `S` may see. The order is not that of the concatenated bytes; always compare with [`compare`] or
+//! on the parts.
 
 use super::SequenceNumber;
 use std::cmp::Ordering;
@@ -39,7 +40,8 @@ impl ValueKind {
 /// Bytes in the trailer.
 pub const TRAILER_BYTES: usize = 8;
 
-/// A trailer that sorts before every other trailer of the same user key at sequence numbers ≤ `seq`.
+/// A trailer that sorts before every other trailer of the same user key at sequence numbers ≤
+/// `seq`.
 #[must_use]
 pub const fn seek_trailer(seq: SequenceNumber) -> u64 {
     (seq.0 << 8) | 0xff
@@ -67,7 +69,8 @@ pub fn encode(out: &mut Vec<u8>, user_key: &[u8], trailer: u64) {
     out.extend_from_slice(&trailer.to_be_bytes());
 }
 
-/// Splits an encoded internal key into user key and trailer; `None` when it is shorter than a trailer.
+/// Splits an encoded internal key into user key and trailer; `None` when it is shorter than a
+/// trailer.
 #[must_use]
 pub fn split(internal: &[u8]) -> Option<(&[u8], u64)> {
     let (user, trailer) = internal.split_last_chunk::<TRAILER_BYTES>()?;
@@ -80,8 +83,9 @@ pub fn compare(a: (&[u8], u64), b: (&[u8], u64)) -> Ordering {
     a.0.cmp(b.0).then_with(|| b.1.cmp(&a.1))
 }
 
-/// The first 16 bytes of a user key as a number that sorts like them; shorter keys are filled up with zeros. Keys whose heads
-/// differ are in the order of their heads; of equal heads, keys of one length up to [`HEAD_BYTES`] are equal.
+/// The first 16 bytes of a user key as a number that sorts like them; shorter keys are filled up
+/// with zeros. Keys whose heads differ are in the order of their heads; of equal heads, keys of one
+/// length up to [`HEAD_BYTES`] are equal.
 pub type Head = u128;
 
 /// Bytes of a key that its [`Head`] tells.
@@ -109,8 +113,9 @@ const fn head_mask(len: usize) -> Head {
     }
 }
 
-/// The head of the key that shares `shared` bytes with one whose head is `before`, and goes on with the first `len` bytes of
-/// `rest`. Bytes of `rest` behind them do not matter, but when there are enough nothing is copied.
+/// The head of the key that shares `shared` bytes with one whose head is `before`, and goes on with
+/// the first `len` bytes of `rest`. Bytes of `rest` behind them do not matter, but when there are
+/// enough nothing is copied.
 #[inline]
 #[must_use]
 pub fn next_head(before: Head, shared: usize, rest: &[u8], len: usize) -> Head {

@@ -1,8 +1,9 @@
 //! [`InternalOp`]: one change of a row under [`RESERVED_KEY_PREFIX`], which only apply makes.
 //!
-//! Sessions and membership live in such rows. What changes them is computed at apply from the entry and the rows there are,
-//! the same on every replica, and is written with the entry's own operations in one step, so that flush, replay, and
-//! snapshot carry both or neither (pitfalls 21 and 26).
+//! Sessions and membership live in such rows. What changes them is computed at apply from the entry
+//! and the rows there are, the same on every replica, and is written with the entry's own
+//! operations in one step, so that flush, replay, and snapshot carry both or neither (pitfalls 21
+//! and 26).
 
 use super::batch::RESERVED_KEY_PREFIX;
 use bytes::Bytes;
@@ -15,7 +16,8 @@ pub struct InternalOp {
 }
 
 impl InternalOp {
-    /// "Set the row `name` to `value`". The key is [`RESERVED_KEY_PREFIX`] and `name`, of at most 1 KiB together.
+    /// "Set the row `name` to `value`". The key is [`RESERVED_KEY_PREFIX`] and `name`, of at most 1
+    /// KiB together.
     #[must_use]
     pub fn put(name: &[u8], value: impl Into<Bytes>) -> Self {
         Self { key: row_key(name), value: Some(value.into()) }

@@ -1,16 +1,16 @@
 //! [`KeyVersion`]: how often a key was put since it was last deleted, and by which operations.
 //!
-//! A value that a plain write has set is stored as it is, and has version 1. Only a transaction continues the versions of a key. It
-//! stores a header before the value, and the kind of the entry is
-//! [`Versioned`](crate::internal_key::ValueKind::Versioned):
+//! A value that a plain write has set is stored as it is, and has version 1. Only a transaction
+//! continues the versions of a key. It stores a header before the value, and the kind of the entry
+//! is [`Versioned`](crate::internal_key::ValueKind::Versioned):
 //!
 //! ```text
 //! length n of the fields (1) | fields (n): version, sequence number - created, lease, position (varints) | value
 //! ```
 //!
-//! The *position* orders the changes of one transaction for watches. It is 0 for all of them if the transaction changes its keys in
-//! ascending order. A tombstone stores a position other than 0 in place of a value. Zeros at the end of the fields are left out, from
-//! the lease on.
+//! The *position* orders the changes of one transaction for watches. It is 0 for all of them if the
+//! transaction changes its keys in ascending order. A tombstone stores a position other than 0 in
+//! place of a value. Zeros at the end of the fields are left out, from the lease on.
 //!
 //! A reader skips fields that it does not know, so later versions can add some.
 
@@ -41,7 +41,8 @@ impl KeyVersion {
         Self { version: 1, created: seq, modified: seq, lease: LeaseId::ZERO }
     }
 
-    /// The version after a transaction has put the key with `lease`. The key had the version `before`.
+    /// The version after a transaction has put the key with `lease`. The key had the version
+    /// `before`.
     #[must_use]
     pub fn next(before: Option<Self>, seq: SequenceNumber, lease: LeaseId) -> Self {
         match before {
@@ -52,8 +53,8 @@ impl KeyVersion {
         }
     }
 
-    /// Appends the header of an entry with this version to `out`. A first version has one, too, so that a split can recognize the
-    /// keys of transactions.
+    /// Appends the header of an entry with this version to `out`. A first version has one, too, so
+    /// that a split can recognize the keys of transactions.
     pub fn encode(self, position: u32, out: &mut Vec<u8>) {
         let length_at = out.len();
         out.push(0);
@@ -66,7 +67,8 @@ impl KeyVersion {
         out[length_at] = (out.len() - length_at - 1) as u8;
     }
 
-    /// The version and the value of an entry; `None` if it is a tombstone, or if kind or header are not valid.
+    /// The version and the value of an entry; `None` if it is a tombstone, or if kind or header are
+    /// not valid.
     #[must_use]
     #[inline]
     pub fn decode(trailer: u64, stored: &[u8]) -> Option<(Self, &[u8])> {

@@ -1,9 +1,11 @@
 //! Leases in the log: [`LeaseChange`], and the names of the rows that link a lease to its keys.
 //!
-//! A *lease* has a time to live (TTL). It ends when no client has renewed it for this time, and the keys that were put with it are then deleted.
-//! The time is that of the *lease clock*, which only entries of the log advance. So all nodes end a lease at the same entry.
+//! A *lease* has a time to live (TTL). It ends when no client has renewed it for this time, and the
+//! keys that were put with it are then deleted. The time is that of the *lease clock*, which only
+//! entries of the log advance. So all nodes end a lease at the same entry.
 //!
-//! Layout (normative: `proto-spec/batch.md`; numbers are varints, and `bytes` are a length and that many bytes):
+//! Layout (normative: `proto-spec/batch.md`; numbers are varints, and `bytes` are a length and that
+//! many bytes):
 //!
 //! ```text
 //! 01 grant   id, 0 = choose one | TTL in ms | owner bytes
@@ -11,7 +13,8 @@
 //! 03 clock   ms | number of rounds, rounds | number of leases, their ids in ascending order, each minus the one before it
 //! ```
 //!
-//! Invariant: each change has exactly one encoding. Decoding refuses any other, and allocates in proportion to the bytes that it has read.
+//! Invariant: each change has exactly one encoding. Decoding refuses any other, and allocates in
+//! proportion to the bytes that it has read.
 
 use crate::batch::{BatchError, RESERVED_KEY_PREFIX, bad_length, decode_slice};
 use crate::limits::{
@@ -27,11 +30,13 @@ const CLOCK: u8 = 3;
 
 /// The byte after [`RESERVED_KEY_PREFIX`] in the rows that link a lease to a key.
 const LINK_ROWS: u8 = b'k';
-/// The first key of all links. A node does not keep these rows in memory, because there may be more of them than fit.
+/// The first key of all links. A node does not keep these rows in memory, because there may be more
+/// of them than fit.
 pub const LINKS_START: &[u8] = b"\x00beach\x00k";
 /// The first key after all links.
 pub const LINKS_END: &[u8] = b"\x00beach\x00l";
-/// Bytes of a key's SHA-256 in the name of its link. The key itself may be as long as the longest name of a row.
+/// Bytes of a key's SHA-256 in the name of its link. The key itself may be as long as the longest
+/// name of a row.
 const LINK_HASH_BYTES: usize = 16;
 
 /// An entry of the log that concerns leases.
@@ -50,10 +55,12 @@ pub enum LeaseChange {
     Revoke {
         /// The lease.
         id: LeaseId,
-        /// Refuse if the lease belongs to another user than this one; `None`: end it, whoever owns it.
+        /// Refuse if the lease belongs to another user than this one; `None`: end it, whoever owns
+        /// it.
         user: Option<String>,
     },
-    /// The lease clock advances. The listed leases are renewed first, and then those end whose deadline has passed.
+    /// The lease clock advances. The listed leases are renewed first, and then those end whose
+    /// deadline has passed.
     Clock {
         /// The time of the leader's lease clock.
         now_ms: u64,
@@ -65,7 +72,8 @@ pub enum LeaseChange {
 /// Leases to renew, from one node or from several.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Renewals {
-    /// A number for each *round*: the renewals that one node has collected. That node recognizes the number, and answers its clients.
+    /// A number for each *round*: the renewals that one node has collected. That node recognizes
+    /// the number, and answers its clients.
     pub rounds: Vec<u64>,
     /// The leases of all these rounds, in ascending order and without repetition.
     pub ids: Vec<LeaseId>,
@@ -168,7 +176,8 @@ impl fmt::Display for LeaseChange {
     }
 }
 
-/// The name of the row that links `key` to a lease, without [`RESERVED_KEY_PREFIX`]. The value of the row is the key.
+/// The name of the row that links `key` to a lease, without [`RESERVED_KEY_PREFIX`]. The value of
+/// the row is the key.
 #[must_use]
 pub fn link_name(id: LeaseId, key: &[u8]) -> Vec<u8> {
     let hash = digest::digest(&digest::SHA256, key);

@@ -1,7 +1,8 @@
 //! L0: the basic types and functions that every other module uses. No I/O, no clock, no randomness.
 //!
 //! - [`access`]: users, their rights, and changes of them.
-//! - [`address`]: `HOST:PORT` as people write it. [`character`]: how an error shows a wrong character.
+//! - [`address`]: `HOST:PORT` as people write it. [`character`]: how an error shows a wrong
+//!   character.
 //! - [`ids`]: newtypes for numbers that must not mix.
 //! - [`varint`]: LEB128 integers.
 //! - [`change`]: what happened to the keys of a range.
@@ -20,7 +21,8 @@
 //! - [`conditions`]: conditions on keys that must hold for a batch to be applied.
 //! - [`mod@planted`]: deliberate bugs that test the simulator; absent from every normal build.
 //! - [`trace`]: per-stage timers.
-//! - [`recorder`]: the flight recorder, which always keeps the last events. [`dump`]: its file format.
+//! - [`recorder`]: the flight recorder, which always keeps the last events. [`dump`]: its file
+//!   format.
 //! - [`breakdown`]: where the time of one request went.
 //! - [`region`]: ranges of keys with a Raft group each, and the map from keys to them.
 //! - [`text_reader`]: text files with a byte-order mark or in UTF-16.
@@ -28,7 +30,8 @@
 //! - [`units`]: sizes and durations as people write them.
 //! - `variables`: environment variables that look like settings but are not.
 
-/// Whether this bug is planted and awake; `false` unless the build is for the simulator's own test. See [`mod@planted`].
+/// Whether this bug is planted and awake; `false` unless the build is for the simulator's own test.
+/// See [`mod@planted`].
 #[macro_export]
 macro_rules! planted {
     ($bug:ident) => {

@@ -1,11 +1,13 @@
 //! [`Membership`]: who belongs to the cluster, and who of them votes.
 //!
-//! One membership is in force at every log index: the newest one at or below it (Raft §6: a node uses the latest
-//! configuration in its log, committed or not). It travels as the body of a log entry of kind
-//! `MEMBERSHIP`, as a state record of the Raft log, in a snapshot's description, and as a row under the reserved prefix.
+//! One membership is in force at every log index: the newest one at or below it (Raft §6: a node
+//! uses the latest configuration in its log, committed or not). It travels as the body of a log
+//! entry of kind `MEMBERSHIP`, as a state record of the Raft log, in a snapshot's description, and
+//! as a row under the reserved prefix.
 //!
 //! Invariants:
-//! - At most one replica per node number; a voter is a (node, incarnation), never a node number alone.
+//! - At most one replica per node number; a voter is a (node, incarnation), never a node number
+//!   alone.
 //! - One encoding for each membership, the same in all four places:
 //!
 //! ```text
@@ -19,7 +21,8 @@
 //!                                                      …   c  client address, likewise
 //! ```
 //!
-//! What it does not do: it does not know which changes are safe (raft does), nor whether an address leads anywhere.
+//! What it does not do: it does not know which changes are safe (raft does), nor whether an address
+//! leads anywhere.
 
 use super::batch::{BATCH_HEADER_BYTES, BATCH_VERSION, BatchError, BatchRef, Op, WriteBatch, kind};
 use super::{NodeId, ReplicaId};
@@ -146,15 +149,16 @@ pub struct Member {
     pub replica: ReplicaId,
     /// Whether it votes.
     pub role: MemberRole,
-    /// The address for its peers, `HOST:PORT`; may be empty if no node connects to it (in the simulator).
+    /// The address for its peers, `HOST:PORT`; may be empty if no node connects to it (in the
+    /// simulator).
     pub peer_address: String,
     /// Where clients reach it, `HOST:PORT`; may be empty.
     pub client_address: String,
 }
 
 impl Member {
-    /// Whether the member is valid in a membership. Members that come from outside are checked before they are
-    /// proposed.
+    /// Whether the member is valid in a membership. Members that come from outside are checked
+    /// before they are proposed.
     pub fn check(&self) -> Result<(), MembershipError> {
         let node = self.replica.node;
         if node == NodeId::ZERO {
@@ -321,8 +325,8 @@ impl Membership {
         WriteBatch::membership(&self.encode()).into_bytes().into()
     }
 
-    /// The membership in a log entry's payload; `None` when it is an entry of another kind. Cheap then: it looks at two
-    /// bytes, the batch's version and the first operation's kind.
+    /// The membership in a log entry's payload; `None` when it is an entry of another kind. Cheap
+    /// then: it looks at two bytes, the batch's version and the first operation's kind.
     #[must_use]
     pub fn from_entry(payload: &[u8]) -> Option<Result<Self, MembershipError>> {
         let kind = payload.get(BATCH_HEADER_BYTES).filter(|_| payload[0] == BATCH_VERSION);

@@ -1,8 +1,8 @@
 //! [`MembershipHistory`]: the memberships in force from some log index on. The log keeps one for its restart, raft one for
 //! what is in force, and the node one for what is applied.
 //!
-//! Invariant: indexes rise. The first membership is in force where the history begins, at or above its index; the others begin
-//! with their entries.
+//! Invariant: indexes rise. The first membership is in force where the history begins, at or above
+//! its index; the others begin with their entries.
 
 use super::{LogIndex, Membership};
 use std::collections::VecDeque;
@@ -40,13 +40,15 @@ impl MembershipHistory {
         self.list.extend(later.list.into_iter().filter(|(index, _)| Some(*index) > last));
     }
 
-    /// This one is in force at `index`, whatever was known before; those of later entries stay if `later` says so.
+    /// This one is in force at `index`, whatever was known before; those of later entries stay if
+    /// `later` says so.
     pub fn install(&mut self, index: LogIndex, membership: (LogIndex, Membership), later: bool) {
         self.list.retain(|(set_at, _)| later && *set_at > index);
         self.list.push_front(membership);
     }
 
-    /// The first one is this one, if no later entry set it. Returns whether it was another one before.
+    /// The first one is this one, if no later entry set it. Returns whether it was another one
+    /// before.
     pub fn set_first(&mut self, membership: (LogIndex, Membership)) -> bool {
         match self.list.front_mut() {
             Some(first) if first.0 == membership.0 && first.1 != membership.1 => {
@@ -62,8 +64,8 @@ impl MembershipHistory {
         while self.list.pop_back_if(|(index, _)| *index >= from).is_some() {}
     }
 
-    /// Nobody asks for what was in force below `index` any more. Returns the membership in force there when it is another one
-    /// than the first one before.
+    /// Nobody asks for what was in force below `index` any more. Returns the membership in force
+    /// there when it is another one than the first one before.
     pub fn release(&mut self, index: LogIndex) -> Option<&(LogIndex, Membership)> {
         let before = self.list.len();
         while self.list.get(1).is_some_and(|(set_at, _)| *set_at <= index) {

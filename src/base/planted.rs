@@ -1,32 +1,40 @@
-//! Planted bugs: one-line mutants of known kinds that the simulator must find, or the simulator has a hole.
+//! Planted bugs: one-line mutants of known kinds that the simulator must find, or the simulator has
+//! a hole.
 //!
-//! A mutant stands in the real code as `if beachdb_base::planted!(Name) { wrong } else { right }`. In every normal build
-//! `planted!` is the constant `false` and nothing of it is left in the program. A build with
-//! `RUSTFLAGS='--cfg beach_planted'` (never a cargo feature: features unify, and one dependent would switch them on for
-//! all) carries them all, asleep, and `select` wakes one of them on one thread.
+//! A mutant stands in the real code as `if beachdb_base::planted!(Name) { wrong } else { right }`.
+//! In every normal build `planted!` is the constant `false` and nothing of it is left in the
+//! program. A build with `RUSTFLAGS='--cfg beach_planted'` (never a cargo feature: features unify,
+//! and one dependent would switch them on for all) carries them all, asleep, and `select` wakes one
+//! of them on one thread.
 //!
 //! Invariants:
 //! - without the cfg, [`is`] is a `const fn` that returns `false` (proved at compile time below);
-//! - `beachd` cannot be built with the cfg at all (`main.rs`; real nodes with a bug are run by `beach-sim`), and `MARKER` is in every binary that has them:
-//!   `tests/planted.rs` looks for it in the real `beachd`;
+//! - `beachd` cannot be built with the cfg at all (`main.rs`; real nodes with a bug are run by
+//!   `beach-sim`), and `MARKER` is in every binary that has them: `tests/planted.rs` looks for it
+//!   in the real `beachd`;
 //! - every bug listed here is planted somewhere (`tests/planted.rs`);
-//! - the choice belongs to a thread: simulated nodes and their jobs run on one, so that several runs of one
-//!   process do not disturb each other. A real node has several threads, and `select_everywhere` for them.
+//! - the choice belongs to a thread: simulated nodes and their jobs run on one, so that several
+//!   runs of one process do not disturb each other. A real node has several threads, and
+//!   `select_everywhere` for them.
 //!
 //! It does not: decide anything at run time in a normal build, or reach code outside this crate.
 //!
 //! # To add a bug
-//! 1. Add its name and what it does wrong to the list below, and plant it with `beachdb_base::planted!(Name)`.
-//! 2. Hunt it: `bash scripts/planted.sh --only Name`. If no seed finds it, a judge of the simulator lacks a rule, or no fault leads to it.
-//! 3. Name the faults that show it to clients, or why they cannot see it, in `tools/tests/cluster_history/planted.rs`.
+//! 1. Add its name and what it does wrong to the list below, and plant it with
+//!    `beachdb_base::planted!(Name)`.
+//! 2. Hunt it: `bash scripts/planted.sh --only Name`. If no seed finds it, a judge of the simulator
+//!    lacks a rule, or no fault leads to it.
+//! 3. Name the faults that show it to clients, or why they cannot see it, in
+//!    `tools/tests/cluster_history/planted.rs`.
 //!
-//! Which seed finds a bug changes with everything that is added to the simulated worlds. `LongerLogWins`, `LeadsWithHungDisk`, and
-//! `ChangeSurvivesTruncation` can need 300 s: they show only at certain moments, such as when a leader is cut off during a change of the
-//! members, and no fault aims at these moments.
+//! Which seed finds a bug changes with everything that is added to the simulated worlds.
+//! `LongerLogWins`, `LeadsWithHungDisk`, and `ChangeSurvivesTruncation` can need 300 s: they show
+//! only at certain moments, such as when a leader is cut off during a change of the members, and no
+//! fault aims at these moments.
 //!
-//! Unit tests find some of the bugs without the simulator, and `CompactionIgnoresPins`, which the simulator cannot see:
-//! `RUSTFLAGS='--cfg beach_planted' cargo test --target-dir target/planted -p beachdb-base -p beachdb-engine -p beachdb-node -p
-//! beachdb-raft --lib -- planted`.
+//! Unit tests find some of the bugs without the simulator, and `CompactionIgnoresPins`, which the
+//! simulator cannot see: `RUSTFLAGS='--cfg beach_planted' cargo test --target-dir target/planted -p
+//! beachdb-base -p beachdb-engine -p beachdb-node -p beachdb-raft --lib -- planted`.
 
 macro_rules! bugs {
     ($($name:ident: $what:literal,)*) => {

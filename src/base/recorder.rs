@@ -6,12 +6,14 @@
 //! ```
 //!
 //! Invariants:
-//! - Only the owner of the [`TraceRing`] writes. A reader sees each event whole or not at all: the first word of a slot names the
-//!   event that is in it, is 0 while it is being written, and is looked at before and after the others.
-//! - After start-up only a reader's result is allocated. The recorder reads no clock: the caller passes the time.
-//! - Frequent events are recorded at most once a second, with their number ([`Burst`]). Repeated slow operations are recorded only if
-//!   one is much slower than the others ([`Peak`]). So a thousand refusals or a slow disk do not overwrite the election that explains
-//!   them.
+//! - Only the owner of the [`TraceRing`] writes. A reader sees each event whole or not at all: the
+//!   first word of a slot names the event that is in it, is 0 while it is being written, and is
+//!   looked at before and after the others.
+//! - After start-up only a reader's result is allocated. The recorder reads no clock: the caller
+//!   passes the time.
+//! - Frequent events are recorded at most once a second, with their number ([`Burst`]). Repeated
+//!   slow operations are recorded only if one is much slower than the others ([`Peak`]). So a
+//!   thousand refusals or a slow disk do not overwrite the election that explains them.
 
 use super::Nanos;
 use std::sync::Arc;
@@ -178,7 +180,8 @@ impl TraceEvent {
         }
     }
 
-    /// The event with these numbers. What makes no sense to this version is [`TraceEvent::Unknown`], and nothing is lost.
+    /// The event with these numbers. What makes no sense to this version is
+    /// [`TraceEvent::Unknown`], and nothing is lost.
     #[must_use]
     pub fn from_numbers(kind: u32, numbers: [u64; 3]) -> Self {
         let [a, b, c] = numbers;
@@ -320,7 +323,8 @@ impl Slots {
 /// The shortest time between two recorded events of a frequent kind.
 const BURST_NS: u64 = 1_000_000_000;
 
-/// Counts frequent events. The first one is reported immediately, and those of the next second are reported together.
+/// Counts frequent events. The first one is reported immediately, and those of the next second are
+/// reported together.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Burst {
     told: Option<Nanos>,
@@ -335,7 +339,8 @@ impl Burst {
         self.most = self.most.max(size);
     }
 
-    /// How many there were since the last answer, and the largest; `None` while there is nothing to tell.
+    /// How many there were since the last answer, and the largest; `None` while there is nothing to
+    /// tell.
     pub fn take(&mut self, now: Nanos) -> Option<(u64, u64)> {
         if self.count == 0 || self.told.is_some_and(|at| now.since(at) < BURST_NS) {
             return None;
@@ -346,8 +351,8 @@ impl Burst {
     }
 }
 
-/// Lets through what took long, and within a second after it only what took at least twice as long: a few a second, however many
-/// there are.
+/// Lets through what took long, and within a second after it only what took at least twice as long:
+/// a few a second, however many there are.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Peak {
     told: Option<(Nanos, u64)>,

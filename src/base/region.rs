@@ -1,4 +1,5 @@
-//! Regions: contiguous ranges of keys, each with a Raft group of its own. `proto-spec/regions.md` has the encodings.
+//! Regions: contiguous ranges of keys, each with a Raft group of its own. `proto-spec/regions.md`
+//! has the encodings.
 //!
 //! ```text
 //!  before   1, epoch 0   [ first ........................................ last )
@@ -8,7 +9,8 @@
 //!
 //! Invariants:
 //! - A region keeps its first key. A split lowers its end, and raises its epoch.
-//! - A child starts at its parent's new epoch. So of two records that contain a key, the one with the higher epoch is newer.
+//! - A child starts at its parent's new epoch. So of two records that contain a key, the one with
+//!   the higher epoch is newer.
 
 mod change;
 mod map;
@@ -37,7 +39,8 @@ pub struct Region {
     pub range: KeyRange,
     /// The version of `range`; 0 before the first split.
     pub epoch: u64,
-    /// The version of `addresses`: the entry in the region's log that set these members; 0 if that is unknown.
+    /// The version of `addresses`: the entry in the region's log that set these members; 0 if that
+    /// is unknown.
     pub members_at: LogIndex,
     /// The client addresses of its voters.
     pub addresses: Vec<String>,
@@ -117,7 +120,8 @@ impl RegionId {
         (region.is_valid() && region != Self::FIRST).then_some(region)
     }
 
-    /// The port of region `other` on a machine where this region listens on `port`; `None` if there is no such port.
+    /// The port of region `other` on a machine where this region listens on `port`; `None` if there
+    /// is no such port.
     #[must_use]
     pub fn port_of(self, other: Self, port: u16) -> Option<u16> {
         let moved = i64::from(port) + PORT_STEP * (other.0 as i64 - self.0 as i64);

@@ -1,4 +1,5 @@
-//! Text files as editors, spreadsheets, and Windows save them: with a byte-order mark, or in UTF-16.
+//! Text files as editors, spreadsheets, and Windows save them: with a byte-order mark, or in
+//! UTF-16.
 //!
 //! ```
 //! use beachdb_base::text_reader::TextReader;
@@ -11,7 +12,8 @@
 //! # std::io::Result::Ok(())
 //! ```
 //!
-//! A file without a mark passes through unchanged, whatever its bytes are. Line ends are not changed either: [`line()`] removes them.
+//! A file without a mark passes through unchanged, whatever its bytes are. Line ends are not
+//! changed either: [`line()`] removes them.
 
 use std::io::{self, Read};
 
@@ -39,13 +41,15 @@ enum Encoding {
 
 /// Reads a file as UTF-8: it removes the byte-order mark and converts UTF-16.
 ///
-/// What cannot be converted is an error of the kind [`io::ErrorKind::InvalidData`] that names the encoding and what to do.
+/// What cannot be converted is an error of the kind [`io::ErrorKind::InvalidData`] that names the
+/// encoding and what to do.
 #[derive(Debug)]
 pub struct TextReader<R> {
     inner: R,
     /// `None` until the first read.
     encoding: Option<Encoding>,
-    /// Read from `inner` and not converted yet: with UTF-16, at most half a character after each conversion.
+    /// Read from `inner` and not converted yet: with UTF-16, at most half a character after each
+    /// conversion.
     raw: Vec<u8>,
     /// Converted, and returned up to `taken`.
     ready: Vec<u8>,
@@ -66,7 +70,8 @@ impl<R: Read> TextReader<R> {
 
     /// Recognizes the encoding by the first bytes, and removes the mark.
     fn recognize(&mut self) -> io::Result<Encoding> {
-        // Two bytes are enough for most text. A program may send a short line and wait for an answer to it.
+        // Two bytes are enough for most text. A program may send a short line and wait for an
+        // answer to it.
         let ended = self.read_raw(2)?;
         if !ended && matches!(self.raw[..], [0 | 0xef | 0xfe | 0xff, _] | [_, 0]) {
             self.read_raw(MARK_BYTES - 2)?;

@@ -1,27 +1,29 @@
 //! Stage timers: how long requests spend in each stage.
 //!
-//! [`StageStats`] keeps one [`hdrhistogram`] per [`Stage`] of a request; `STATUS` shows their percentiles. It reads no clock: whoever
-//! records brings the time.
+//! [`StageStats`] keeps one [`hdrhistogram`] per [`Stage`] of a request; `STATUS` shows their
+//! percentiles. It reads no clock: whoever records brings the time.
 
 use super::Nanos;
 use hdrhistogram::Histogram;
 
-/// The stages of a request, in order. Where it spent its time is a [`Breakdown`](super::breakdown::Breakdown); the histograms of
-/// [`StageStats`] hold one sample for everything that is done at once: a sync is one, however many writes wait for it.
+/// The stages of a request, in order. Where it spent its time is a
+/// [`Breakdown`](super::breakdown::Breakdown); the histograms of [`StageStats`] hold one sample for
+/// everything that is done at once: a sync is one, however many writes wait for it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u8)]
 pub enum Stage {
-    /// From when the loop learned that bytes had arrived to admission: the connections before it had their turn.
+    /// From when the loop learned that bytes had arrived to admission: the connections before it
+    /// had their turn.
     Parse,
-    /// From admission to the submission of its log group; of a read, to the round that it is confirmed in, and while it waits behind others
-    /// that are served.
+    /// From admission to the submission of its log group; of a read, to the round that it is
+    /// confirmed in, and while it waits behind others that are served.
     Queue,
     /// From submission to the start of the log job: the group before it was still syncing.
     Append,
     /// The log job: write + sync.
     Sync,
-    /// From submission to the acknowledgement of the other node that completed the quorum, when that came after this node's own
-    /// sync; of a read, until others confirmed who leads.
+    /// From submission to the acknowledgement of the other node that completed the quorum, when
+    /// that came after this node's own sync; of a read, until others confirmed who leads.
     Replicate,
     /// From the completed quorum to the commit decision.
     Commit,
@@ -29,8 +31,8 @@ pub enum Stage {
     Apply,
     /// A read's job on the disk lane, queueing included.
     ReadJob,
-    /// From the answer to the moment the loop sends those of its turn. The histogram has the encoding and sending of the replies
-    /// of one turn, all connections together.
+    /// From the answer to the moment the loop sends those of its turn. The histogram has the
+    /// encoding and sending of the replies of one turn, all connections together.
     Respond,
     /// Until the socket took the last byte of the reply.
     Flush,
@@ -88,9 +90,10 @@ pub struct StageSummary {
     pub max_us: f64,
 }
 
-/// How many samples of a stage took how long: pairs of the longest time of a bucket, in nanoseconds, and its samples. There are eight
-/// buckets to every doubling, and those without samples are left out. Counts only grow, so that the difference of two answers is the
-/// histogram of what was between them.
+/// How many samples of a stage took how long: pairs of the longest time of a bucket, in
+/// nanoseconds, and its samples. There are eight buckets to every doubling, and those without
+/// samples are left out. Counts only grow, so that the difference of two answers is the histogram
+/// of what was between them.
 pub type StageBuckets = Vec<(u64, u64)>;
 
 /// One histogram a stage, 1 ns to 60 s at two significant digits.
@@ -137,8 +140,9 @@ impl StageStats {
         }
     }
 
-    /// The samples of a stage that took at most each of `bounds` (ascending nanoseconds) and longer than the one before; behind them
-    /// those that took longer than all. A sample within a hundredth of a bound may be on either side of it.
+    /// The samples of a stage that took at most each of `bounds` (ascending nanoseconds) and longer
+    /// than the one before; behind them those that took longer than all. A sample within a
+    /// hundredth of a bound may be on either side of it.
     #[must_use]
     pub fn split(&self, stage: Stage, bounds: &[u64]) -> Vec<u64> {
         let mut counts = vec![0; bounds.len() + 1];

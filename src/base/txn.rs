@@ -5,12 +5,15 @@
 //!                                                                                       └─ one fails ▶ else_ops
 //! ```
 //!
-//! The transaction is the only operation of its [`WriteBatch`](crate::batch::WriteBatch), which is the body of a TXN request. The entry of the log contains
-//! the same batch without the reads ([`Txn::without_reads`]).
+//! The transaction is the only operation of its [`WriteBatch`](crate::batch::WriteBatch), which is
+//! the body of a TXN request. The entry of the log contains the same batch without the reads
+//! ([`Txn::without_reads`]).
 //!
-//! An operation can be a transaction itself. All changes of the outermost transaction have one sequence number.
+//! An operation can be a transaction itself. All changes of the outermost transaction have one
+//! sequence number.
 //!
-//! Layout (normative: `proto-spec/client.md`; integers are varints, and `bytes` are a length and that many bytes):
+//! Layout (normative: `proto-spec/client.md`; integers are varints, and `bytes` are a length and
+//! that many bytes):
 //!
 //! ```text
 //! transaction  number of compares, compares | number of then-operations, operations | number of else-operations, operations
@@ -23,10 +26,10 @@
 //! ```
 //!
 //! Invariants:
-//! - Each transaction has exactly one encoding. Decoding refuses any other, never panics, and allocates memory in proportion to
-//!   the bytes that it has read.
-//! - [`Txn::check_user`] refuses two changes of one key, unless they are in branches that exclude each other. So key and
-//!   sequence number identify one change.
+//! - Each transaction has exactly one encoding. Decoding refuses any other, never panics, and
+//!   allocates memory in proportion to the bytes that it has read.
+//! - [`Txn::check_user`] refuses two changes of one key, unless they are in branches that exclude
+//!   each other. So key and sequence number identify one change.
 //!
 //! This module reads no data: [`Plan::new`] judges a transaction by what its caller knows.
 
@@ -64,7 +67,8 @@ const UPDATE_LEASE: u8 = 0x02;
 /// A transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Txn {
-    /// What must hold for `then_ops` to be executed. All compares see the state before the outermost transaction.
+    /// What must hold for `then_ops` to be executed. All compares see the state before the
+    /// outermost transaction.
     pub compares: Vec<Compare>,
     /// Executed if all compares hold, or if there are none.
     pub then_ops: Vec<TxnOp>,
@@ -81,10 +85,12 @@ pub enum TxnOp {
         key: Vec<u8>,
         /// The value.
         value: Vec<u8>,
-        /// The key is deleted when this lease ends; 0 = none. The transaction fails if the lease does not exist.
+        /// The key is deleted when this lease ends; 0 = none. The transaction fails if the lease
+        /// does not exist.
         lease: LeaseId,
     },
-    /// Put a key that exists, and keep its value, its lease, or both. The transaction fails if the key does not exist.
+    /// Put a key that exists, and keep its value, its lease, or both. The transaction fails if the
+    /// key does not exist.
     Update {
         /// The key.
         key: Vec<u8>,
@@ -117,16 +123,16 @@ pub enum TxnOp {
         keys_only: bool,
         /// Also count all keys of the range, whatever the limit is.
         count: bool,
-        /// Read the state at this sequence number; 0 = the state within the transaction. The transaction fails if the number is
-        /// below the history floor, or does not exist yet.
+        /// Read the state at this sequence number; 0 = the state within the transaction. The
+        /// transaction fails if the number is below the history floor, or does not exist yet.
         snapshot: SequenceNumber,
     },
     /// A nested transaction.
     Txn(Txn),
 }
 
-/// One compare. For a range, it must hold for each existing key. A missing key, or a range without keys, has version, lease, and
-/// sequence numbers 0, and no value.
+/// One compare. For a range, it must hold for each existing key. A missing key, or a range without
+/// keys, has version, lease, and sequence numbers 0, and no value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Compare {
     /// The key, or the first key of the range.
@@ -188,7 +194,8 @@ impl Txn {
         self.compares.iter().map(compared).sum::<usize>() + self.changed().0 + CHANGE_BYTES
     }
 
-    /// About the memory that it holds. A short operation takes thirty times as much as its encoding.
+    /// About the memory that it holds. A short operation takes thirty times as much as its
+    /// encoding.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         let optional = |bytes: &Option<Vec<u8>>| bytes.as_deref().map_or(0, allocated_bytes);
@@ -257,7 +264,8 @@ impl Txn {
         self.then_ops.iter().chain(&self.else_ops).flat_map(leases).collect()
     }
 
-    /// Whether a put or a compare of any branch concerns leases. An update does, because it keeps or changes the lease of its key.
+    /// Whether a put or a compare of any branch concerns leases. An update does, because it keeps
+    /// or changes the lease of its key.
     #[must_use]
     pub fn uses_leases(&self) -> bool {
         let uses = |op: &TxnOp| match op {
@@ -296,8 +304,8 @@ impl Txn {
         self
     }
 
-    /// The same without its reads, which do not change the state. The other operations keep their order. A read of a snapshot stays, because
-    /// all nodes must judge whether the snapshot exists.
+    /// The same without its reads, which do not change the state. The other operations keep their
+    /// order. A read of a snapshot stays, because all nodes must judge whether the snapshot exists.
     #[must_use]
     pub fn without_reads(mut self) -> Self {
         for ops in [&mut self.then_ops, &mut self.else_ops] {
@@ -311,13 +319,17 @@ impl Txn {
         self
     }
 
-    /// Refuses what a client may not send: empty ranges, reserved keys, two changes of a key that do not exclude each other, and lists of
-    /// more than `max_ops` compares or operations. A nested transaction shares `max_ops` with those around it. All lists together have
-    /// at most [`MAX_TXN_LISTS`] times as many, because transactions in one list do not share `max_ops` with each other.
+    /// Refuses what a client may not send: empty ranges, reserved keys, two changes of a key that
+    /// do not exclude each other, and lists of more than `max_ops` compares or operations. A nested
+    /// transaction shares `max_ops` with those around it. All lists together have at most
+    /// [`MAX_TXN_LISTS`] times as many, because transactions in one list do not share `max_ops`
+    /// with each other.
     ///
-    /// If it deletes ranges, its other changes have at most [`MAX_TXN_BYTES_WITH_RANGES`], so that one reply to a watch can contain all.
+    /// If it deletes ranges, its other changes have at most [`MAX_TXN_BYTES_WITH_RANGES`], so that
+    /// one reply to a watch can contain all.
     ///
-    /// The number of reads times the number of operations is at most [`MAX_BATCH_OPS`], because each read is compared with each change.
+    /// The number of reads times the number of operations is at most [`MAX_BATCH_OPS`], because
+    /// each read is compared with each change.
     pub fn check_user(&self, max_ops: usize) -> Result<(), BatchError> {
         self.check_items(max_ops, max_ops)?;
         let ((compares, ops), limit) = (self.sizes(), max_ops.saturating_mul(MAX_TXN_LISTS));
@@ -335,8 +347,8 @@ impl Txn {
         changes::check(self)
     }
 
-    /// The most bytes of changes that one choice of branches names, as [`MAX_TXN_BYTES_WITH_RANGES`] counts them, and whether any branch
-    /// deletes a range.
+    /// The most bytes of changes that one choice of branches names, as
+    /// [`MAX_TXN_BYTES_WITH_RANGES`] counts them, and whether any branch deletes a range.
     fn changed(&self) -> (usize, bool) {
         let of_list = |ops: &[TxnOp]| {
             ops.iter().fold((0, false), |(bytes, has_ranges), op| {
@@ -395,7 +407,8 @@ impl Txn {
     }
 }
 
-/// Checks a key, or the bounds of a range. A range may contain the reserved keys, which it passes over. Its bounds may not name them.
+/// Checks a key, or the bounds of a range. A range may contain the reserved keys, which it passes
+/// over. Its bounds may not name them.
 fn check_keys(start: &[u8], end: Option<&[u8]>) -> Result<(), BatchError> {
     if [Some(start), end].into_iter().flatten().any(|key| key.starts_with(RESERVED_KEY_PREFIX)) {
         return Err(BatchError::ReservedKey);
@@ -414,7 +427,8 @@ impl TxnOp {
         Self::Put { key: key.into(), value: value.into(), lease: LeaseId::ZERO }
     }
 
-    /// A read of the state within the transaction, with values and without a count. `end`: as in [`TxnOp::Read`].
+    /// A read of the state within the transaction, with values and without a count. `end`: as in
+    /// [`TxnOp::Read`].
     pub fn read(start: impl Into<Vec<u8>>, end: Option<Vec<u8>>, limit: u32) -> Self {
         let (start, snapshot) = (start.into(), SequenceNumber::ZERO);
         Self::Read { start, end, limit, keys_only: false, count: false, snapshot }
@@ -517,7 +531,8 @@ fn put_keys(out: &mut Vec<u8>, start: &[u8], end: Option<&[u8]>) {
     }
 }
 
-/// Reads a transaction. Without `KEEP` it is only checked: the result is empty, and nothing is allocated.
+/// Reads a transaction. Without `KEEP` it is only checked: the result is empty, and nothing is
+/// allocated.
 struct Reader<'a, const KEEP: bool> {
     bytes: &'a [u8],
     at: usize,

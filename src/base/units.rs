@@ -1,13 +1,15 @@
-//! Sizes and durations as text: `64MiB`, `1.5GiB`, `250ms`, `5min`. Every flag and setting uses the same notation.
+//! Sizes and durations as text: `64MiB`, `1.5GiB`, `250ms`, `5min`. Every flag and setting uses the
+//! same notation.
 //!
 //! | size | bytes | | time | |
 //! |---|---|---|---|---|
 //! | `64M`, `64MiB` | 64 × 1024 × 1024 | | `250ms`, `10s`, `5min` or `5m` | also `ns`, `us` |
 //! | `64MB` | 64 × 1000 × 1000 | | `2h`, `1d` | days have 24 hours |
 //!
-//! A single letter counts by 1024, as in systemd, RocksDB, Docker, and GNU's tools; these and the standards count `MB` by 1000. Redis
-//! does the reverse, and only in small letters: `64mb` and `64m` are refused, so that no user gets another size than the one meant. A bare
-//! number is bytes for a size; a duration must name its unit. Nothing overflows silently.
+//! A single letter counts by 1024, as in systemd, RocksDB, Docker, and GNU's tools; these and the
+//! standards count `MB` by 1000. Redis does the reverse, and only in small letters: `64mb` and
+//! `64m` are refused, so that no user gets another size than the one meant. A bare number is bytes
+//! for a size; a duration must name its unit. Nothing overflows silently.
 
 use std::time::Duration;
 
@@ -63,7 +65,8 @@ pub enum UnitError {
     },
 }
 
-/// Reads a number of bytes: `4096`, `64M` or `64MiB` (by 1024), `1.5GiB`, or `10MB` (by 1000). What is less than a byte of a fraction is cut off.
+/// Reads a number of bytes: `4096`, `64M` or `64MiB` (by 1024), `1.5GiB`, or `10MB` (by 1000). What
+/// is less than a byte of a fraction is cut off.
 pub fn parse_bytes(text: &str) -> Result<u64, UnitError> {
     let number = Number::of(text)?;
     let factor: u64 = match number.unit {
@@ -98,15 +101,16 @@ pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
     number.times(factor, "nanosecond").map(Duration::from_nanos)
 }
 
-/// Writes a number of bytes as [`parse_bytes`] reads it, in the largest unit that it is a whole number of: `64MiB`, `1000B`.
+/// Writes a number of bytes as [`parse_bytes`] reads it, in the largest unit that it is a whole
+/// number of: `64MiB`, `1000B`.
 #[must_use]
 pub fn show_bytes(bytes: u64) -> String {
     let units = [(1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
     show(bytes, &units, "B")
 }
 
-/// Writes a duration as [`parse_duration`] reads it, in the largest unit that it is a whole number of: `10m`, `250ms`. What is
-/// longer than 584 years is cut to that.
+/// Writes a duration as [`parse_duration`] reads it, in the largest unit that it is a whole number
+/// of: `10m`, `250ms`. What is longer than 584 years is cut to that.
 #[must_use]
 pub fn show_duration(duration: Duration) -> String {
     let units = [

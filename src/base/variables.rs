@@ -1,7 +1,9 @@
-//! Environment variables that look like settings and are none: a misspelled one would be ignored without a word.
+//! Environment variables that look like settings and are none: a misspelled one would be ignored
+//! without a word.
 //!
-//! Kubernetes and Docker set variables of their own in every container, named after services: for one called `beachd` these are
-//! `BEACHD_SERVICE_HOST`, `BEACHD_PORT=tcp://10.0.0.1:7400`, `BEACHD_PORT_7400_TCP_ADDR`, and the like. They deserve no warning.
+//! Kubernetes and Docker set variables of their own in every container, named after services: for
+//! one called `beachd` these are `BEACHD_SERVICE_HOST`, `BEACHD_PORT=tcp://10.0.0.1:7400`,
+//! `BEACHD_PORT_7400_TCP_ADDR`, and the like. They deserve no warning.
 
 use super::nearest;
 use std::collections::BTreeSet;
@@ -10,7 +12,8 @@ use std::ffi::OsString;
 /// Other prefixes of variables that users may expect instead of the program's own.
 const OTHER_PREFIXES: [&str; 2] = ["BEACHDB_", "BEACH_"];
 
-/// A sentence for each variable that is ignored although it looks like a setting of this program, whose variables begin with `prefix`.
+/// A sentence for each variable that is ignored although it looks like a setting of this program,
+/// whose variables begin with `prefix`.
 pub fn ignored_variables(
     prefix: &str,
     program: &clap::Command,
@@ -49,8 +52,9 @@ pub fn ignored_variables(
     warnings
 }
 
-/// Whether Kubernetes or Docker set the variable for a service: `SERVICE_HOST`, `SERVICE_PORT`, `SERVICE_PORT_NAME`, `PORT`, `PORT_7400_TCP`, or
-/// `PORT_7400_TCP_ADDR`, perhaps after the rest of the service's name.
+/// Whether Kubernetes or Docker set the variable for a service: `SERVICE_HOST`, `SERVICE_PORT`,
+/// `SERVICE_PORT_NAME`, `PORT`, `PORT_7400_TCP`, or `PORT_7400_TCP_ADDR`, perhaps after the rest of
+/// the service's name.
 fn is_of_a_service(rest: &str, value: &str) -> bool {
     let is = |words: &[&str]| match words {
         ["SERVICE", "HOST"] | ["SERVICE", "PORT", ..] => true,

@@ -1,7 +1,7 @@
 //! LEB128 unsigned integers: seven bits a byte, low bits first, the high bit says "more follows".
 //!
-//! Encodings are canonical: a decoder refuses a value spelled with more bytes than it needs, so that equal
-//! values have equal bytes and equal bytes have equal checksums.
+//! Encodings are canonical: a decoder refuses a value spelled with more bytes than it needs, so
+//! that equal values have equal bytes and equal bytes have equal checksums.
 
 /// The most bytes a `u64` takes.
 pub const MAX_VARINT_BYTES: usize = 10;
@@ -34,8 +34,9 @@ pub const fn len_slice(bytes: &[u8]) -> usize {
     len_u64(bytes.len() as u64) + bytes.len()
 }
 
-/// Reads a value from the front of `input` and returns it with the number of bytes it took; `None` when
-/// the input ends inside it, when it is longer than ten bytes or overflows, or when it is not canonical.
+/// Reads a value from the front of `input` and returns it with the number of bytes it took; `None`
+/// when the input ends inside it, when it is longer than ten bytes or overflows, or when it is not
+/// canonical.
 #[must_use]
 #[inline]
 pub fn get_u64(input: &[u8]) -> Option<(u64, usize)> {

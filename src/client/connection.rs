@@ -1,6 +1,7 @@
 //! One TCP connection: frames out, frames in, and nothing about retries.
 //!
-//! Invariant: after any error the connection is dropped by its owner; a stream in an unknown state is never reused.
+//! Invariant: after any error the connection is dropped by its owner; a stream in an unknown state
+//! is never reused.
 
 use super::names::resolve;
 use super::socket::Socket;
@@ -21,7 +22,8 @@ use std::io::ErrorKind;
 use std::net::TcpStream;
 use std::time::Duration;
 
-/// How much longer than the deadline the client listens: the server's own answer says what happened to the write.
+/// How much longer than the deadline the client listens: the server's own answer says what happened
+/// to the write.
 const GRACE: Duration = Duration::from_millis(250);
 const READ_CHUNK: usize = 16 << 10;
 /// A connection unused for longer is checked for a close before a request is sent on it.
@@ -32,7 +34,8 @@ const CHECK_AFTER: Duration = Duration::from_millis(50);
 pub(super) enum Broken {
     /// Input, output, or the deadline.
     Io(String),
-    /// The server said why it closes the connection, and which frame made it so (0 = none in particular).
+    /// The server said why it closes the connection, and which frame made it so (0 = none in
+    /// particular).
     Closed(ErrorReply, u64),
     /// The bytes are not frames.
     Protocol(String),
@@ -146,7 +149,8 @@ impl Connection {
         }
     }
 
-    /// Appends a request to `out` and returns its id. The deadline on the wire is what is left of `deadline`.
+    /// Appends a request to `out` and returns its id. The deadline on the wire is what is left of
+    /// `deadline`.
     pub fn encode(
         &mut self,
         out: &mut Vec<u8>,
@@ -163,8 +167,8 @@ impl Connection {
         Ok(id)
     }
 
-    /// Hands all of `bytes` to the kernel. On an error the last frame in them was not handed over completely, so the
-    /// server cannot have taken it.
+    /// Hands all of `bytes` to the kernel. On an error the last frame in them was not handed over
+    /// completely, so the server cannot have taken it.
     pub fn send(&mut self, bytes: &[u8], clock: &OsClock, deadline: Nanos) -> Result<(), Broken> {
         self.last_used = clock.now();
         let timeout = left(clock, deadline) + GRACE;
@@ -192,8 +196,8 @@ impl Connection {
         }
     }
 
-    /// Takes a frame of so many bytes out of the buffer. Its body gets memory of its own, so that who keeps a value of it keeps nothing that
-    /// came around it, and the buffer stays small.
+    /// Takes a frame of so many bytes out of the buffer. Its body gets memory of its own, so that
+    /// who keeps a value of it keeps nothing that came around it, and the buffer stays small.
     fn take_body(&mut self, bytes: usize) -> Bytes {
         if bytes < READ_CHUNK {
             let body = Bytes::copy_from_slice(&self.input[frame::HEADER_BYTES..bytes]);
@@ -235,7 +239,8 @@ impl Connection {
         }
     }
 
-    /// Whether the server has closed an idle connection. Nothing is in flight, so any byte is an error frame.
+    /// Whether the server has closed an idle connection. Nothing is in flight, so any byte is an
+    /// error frame.
     pub fn is_stale(&mut self, clock: &OsClock) -> bool {
         if clock.now().since(self.last_used) < CHECK_AFTER.as_nanos() as u64 {
             return false;
@@ -258,7 +263,8 @@ pub(super) fn decode_reply(header: &FrameHeader, body: &Bytes) -> Result<Respons
     }
 }
 
-/// Gives the small parts of a reply of so many bytes memory of their own: who keeps one value of a page does not keep the page.
+/// Gives the small parts of a reply of so many bytes memory of their own: who keeps one value of a
+/// page does not keep the page.
 fn separate(response: &mut Response, bytes: usize) {
     let own = |part: &mut Bytes| {
         if part.len() <= bytes / 4 {

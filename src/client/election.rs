@@ -33,9 +33,10 @@ pub struct Election {
 #[must_use = "dropping a leader resigns"]
 pub struct Leader(Lock);
 
-/// An iterator over the leaders of an election: the present one, and then each new leader or value, in order. `None` is a time without
-/// a leader. An outage does not end it once it has begun. After an outage that is longer than the history, it continues with the present
-/// leader. It ends after an error.
+/// An iterator over the leaders of an election: the present one, and then each new leader or value,
+/// in order. `None` is a time without a leader. An outage does not end it once it has begun. After
+/// an outage that is longer than the history, it continues with the present leader. It ends after
+/// an error.
 #[derive(Debug)]
 pub struct Observer<'c> {
     watch: Watch<'c>,
@@ -56,8 +57,8 @@ impl Election {
         Self { name: name.to_vec() }
     }
 
-    /// Waits until this candidate is the leader. Candidates lead in the order of their arrival. If this process fails, the next one
-    /// leads after `ttl`.
+    /// Waits until this candidate is the leader. Candidates lead in the order of their arrival. If
+    /// this process fails, the next one leads after `ttl`.
     pub fn campaign(
         &self,
         client: &mut Client,
@@ -78,12 +79,14 @@ impl Election {
         Ok(client.contend(&self.name, value, ttl)?.try_acquire(client, wait)?.map(Leader))
     }
 
-    /// The key and the value of the present leader, if there is one. [`Entry::created`] is its fencing number.
+    /// The key and the value of the present leader, if there is one. [`Entry::created`] is its
+    /// fencing number.
     pub fn leader(&self, client: &mut Client) -> Result<Option<Entry>, ClientError> {
         Ok(Queue::read(client, &queue::prefix(&self.name), false)?.first().cloned())
     }
 
-    /// The present leader, and all later ones. The iterator waits for the next change, so give it a client of its own.
+    /// The present leader, and all later ones. The iterator waits for the next change, so give it a
+    /// client of its own.
     pub fn observe<'c>(&self, client: &'c mut Client) -> Observer<'c> {
         let prefix = queue::prefix(&self.name);
         let watch = client.watch(WatchOptions::prefix(&prefix));
@@ -97,7 +100,8 @@ impl Leader {
         &self.0
     }
 
-    /// Publishes another value. The error is [`ClientError::Lost`] if this candidate no longer leads.
+    /// Publishes another value. The error is [`ClientError::Lost`] if this candidate no longer
+    /// leads.
     pub fn proclaim(&self, client: &mut Client, value: &[u8]) -> Result<(), ClientError> {
         let result = client.txn().compare(self.0.guard()).update(self.0.key(), value).commit()?;
         if result.succeeded { Ok(()) } else { Err(self.0.lost()) }
@@ -110,8 +114,8 @@ impl Leader {
 }
 
 impl Observer<'_> {
-    /// Waits a few seconds for changes, and returns the leaders since the last call, perhaps none. After an error that is
-    /// [safe to retry](ClientError::safe_to_retry), call it again.
+    /// Waits a few seconds for changes, and returns the leaders since the last call, perhaps none.
+    /// After an error that is [safe to retry](ClientError::safe_to_retry), call it again.
     pub fn wait(&mut self) -> Result<Vec<Option<Entry>>, ClientError> {
         if self.found.is_empty() {
             self.advance()?;

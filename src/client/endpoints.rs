@@ -23,9 +23,11 @@ pub struct Endpoints {
 }
 
 impl Endpoints {
-    /// Reads endpoints. An element may hold several with commas between them, as an environment variable does.
+    /// Reads endpoints. An element may hold several with commas between them, as an environment
+    /// variable does.
     ///
-    /// A wrong endpoint beside a right one stays in the list: [`Client`](super::Client) reports its fault when its turn comes, and uses the next.
+    /// A wrong endpoint beside a right one stays in the list: [`Client`](super::Client) reports its
+    /// fault when its turn comes, and uses the next.
     ///
     /// # Errors
     /// [`ClientError::BadEndpoint`] if none can be used, [`ClientError::NotSent`] if there is none.

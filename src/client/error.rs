@@ -21,7 +21,8 @@ pub enum ClientError {
         /// Its fault.
         why: AddressError,
     },
-    /// No endpoint took the request before the deadline. It was never sent completely, so it was not applied.
+    /// No endpoint took the request before the deadline. It was never sent completely, so it was
+    /// not applied.
     #[error("cannot reach the server: {cause}")]
     NotSent {
         /// What each attempt met, the last one last.
@@ -35,8 +36,8 @@ pub enum ClientError {
         /// Its answer; the effect is never [`Effect::Unknown`] here.
         reply: ErrorReply,
     },
-    /// A write was sent and its outcome is not known: it may have been applied, or may still be. It was not sent
-    /// again. Read before writing again.
+    /// A write was sent and its outcome is not known: it may have been applied, or may still be. It
+    /// was not sent again. Read before writing again.
     #[error("outcome unknown, the write may or may not have been applied: {endpoint}: {cause}")]
     Unknown {
         /// Who got the write.

@@ -30,8 +30,9 @@ use bytes::Bytes;
 use std::time::Duration;
 
 impl Client {
-    /// Begins a lease that ends after `ttl`, unless the caller [renews](Client::renew_lease) it. The cluster raises a TTL that would not
-    /// outlast an election. The request is repeated after a lost reply, which may leave a lease without keys until its TTL has passed.
+    /// Begins a lease that ends after `ttl`, unless the caller [renews](Client::renew_lease) it.
+    /// The cluster raises a TTL that would not outlast an election. The request is repeated after a
+    /// lost reply, which may leave a lease without keys until its TTL has passed.
     pub fn grant_lease(&mut self, ttl: Duration) -> Result<LeaseInfo, ClientError> {
         // The server refuses a longer one, and names the limit.
         let ttl_ms = ttl.as_nanos().div_ceil(1_000_000).min(u128::from(MAX_LEASE_TTL_MS) + 1);
@@ -40,12 +41,14 @@ impl Client {
         Ok(self.as_leases(&request, response)?.leases[0])
     }
 
-    /// Gives a lease its whole TTL again, counted from the begin of this call or later. `None`: the lease has ended.
+    /// Gives a lease its whole TTL again, counted from the begin of this call or later. `None`: the
+    /// lease has ended.
     pub fn renew_lease(&mut self, id: LeaseId) -> Result<Option<LeaseInfo>, ClientError> {
         Ok(self.renew_leases(&[id])?[0])
     }
 
-    /// Renews many leases with few requests, and returns an outcome for each, in order; see [`Client::renew_lease`].
+    /// Renews many leases with few requests, and returns an outcome for each, in order; see
+    /// [`Client::renew_lease`].
     pub fn renew_leases(&mut self, ids: &[LeaseId]) -> Result<Vec<Option<LeaseInfo>>, ClientError> {
         let mut renewed = Vec::with_capacity(ids.len());
         for ids in ids.chunks(MAX_REQUEST_LEASES) {
@@ -56,7 +59,8 @@ impl Client {
         Ok(renewed)
     }
 
-    /// Ends a lease, and deletes its keys under one sequence number. The error is `LEASE_NOT_FOUND` if the lease had ended before.
+    /// Ends a lease, and deletes its keys under one sequence number. The error is `LEASE_NOT_FOUND`
+    /// if the lease had ended before.
     pub fn revoke_lease(&mut self, id: LeaseId) -> Result<(), ClientError> {
         let request = LeaseRequest::Revoke(id);
         // A try whose reply was lost may have ended the lease.
@@ -88,7 +92,8 @@ impl Client {
         }
     }
 
-    /// Reads all leases that this user may use, by ascending id. A long list has several pages, which are not from one moment.
+    /// Reads all leases that this user may use, by ascending id. A long list has several pages,
+    /// which are not from one moment.
     pub fn list_leases(&mut self) -> Result<Vec<LeaseInfo>, ClientError> {
         let mut leases: Vec<LeaseInfo> = Vec::new();
         loop {
@@ -102,7 +107,8 @@ impl Client {
         }
     }
 
-    /// Sets a key that is deleted when `lease` ends, and returns the sequence number. A later put without the lease detaches the key.
+    /// Sets a key that is deleted when `lease` ends, and returns the sequence number. A later put
+    /// without the lease detaches the key.
     pub fn put_with_lease(
         &mut self,
         key: &[u8],

@@ -10,10 +10,11 @@
 //! # Ok::<(), beachdb_client::ClientError>(())
 //! ```
 //!
-//! A [`Client`] is one connection with one request in flight, for one thread; make one per thread. Many writes at once:
-//! [`Client::pipeline`]. Pages of a range at one moment: [`Client::scan`]. Writes that depend on several keys: [`Client::txn`].
-//! Changes as they happen: [`Client::watch`]. Keys that expire: [`Client::lease`]. One process at a time: [`Client::lock`], [`Election`].
-//! Rows and columns: [`table`]. A cluster with several regions: [`Regions`].
+//! A [`Client`] is one connection with one request in flight, for one thread; make one per thread.
+//! Many writes at once: [`Client::pipeline`]. Pages of a range at one moment: [`Client::scan`].
+//! Writes that depend on several keys: [`Client::txn`]. Changes as they happen: [`Client::watch`].
+//! Keys that expire: [`Client::lease`]. One process at a time: [`Client::lock`], [`Election`]. Rows
+//! and columns: [`table`]. A cluster with several regions: [`Regions`].
 //!
 //! ```text
 //!   call ──► connect (each endpoint in turn) ──► HELLO ──► send ──► receive ──► answer
@@ -24,23 +25,28 @@
 //! ```
 //!
 //! Invariants:
-//! - **A write is sent again only when it is known not to be applied**: the frame did not leave completely, or the server
-//!   answered `not_applied` with a retryable code. Anything else is [`ClientError::Unknown`].
-//! - Every call ends by its deadline ([`ClientOptions::timeout`]), retries and back-off included, plus a quarter of a
-//!   second in which the server's own "deadline exceeded" can still arrive and say what became of the write.
+//! - **A write is sent again only when it is known not to be applied**: the frame did not leave
+//!   completely, or the server answered `not_applied` with a retryable code. Anything else is
+//!   [`ClientError::Unknown`].
+//! - Every call ends by its deadline ([`ClientOptions::timeout`]), retries and back-off included,
+//!   plus a quarter of a second in which the server's own "deadline exceeded" can still arrive and
+//!   say what became of the write.
 //! - A connection that failed in any way is dropped, never reused.
 //!
-//! - **Unless it is written in a [`Session`]**, which the cluster remembers: [`Client::session`], exactly once.
+//! - **Unless it is written in a [`Session`]**, which the cluster remembers: [`Client::session`],
+//!   exactly once.
 //!
 //! # Several nodes
-//! The client speaks with one node at a time: the first of its endpoints that answers, and then the same one as long as it can.
-//! Any node serves linearizable reads, so a client that only reads stays where it is. A write that meets a follower is sent
-//! again to the leader that the follower names, at once, also to an address that is not among the endpoints; the client then stays
-//! with the leader. A node that does not answer, or whose disk cannot read what is asked for, is left for the next one. With several
-//! endpoints a read is given up for another node after a third of the time that it has.
+//! The client speaks with one node at a time: the first of its endpoints that answers, and then the
+//! same one as long as it can. Any node serves linearizable reads, so a client that only reads
+//! stays where it is. A write that meets a follower is sent again to the leader that the follower
+//! names, at once, also to an address that is not among the endpoints; the client then stays with
+//! the leader. A node that does not answer, or whose disk cannot read what is asked for, is left
+//! for the next one. With several endpoints a read is given up for another node after a third of
+//! the time that it has.
 //!
-//! What it does not do: share a connection between threads, keep a pool, or spread its reads over the nodes (give each client the
-//! endpoints in another order).
+//! What it does not do: share a connection between threads, keep a pool, or spread its reads over
+//! the nodes (give each client the endpoints in another order).
 
 mod connection;
 pub mod election;
@@ -105,14 +111,15 @@ use std::time::Duration;
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(10);
 const LAST_BACKOFF: Duration = Duration::from_millis(200);
-/// Tries that fit between the begin of a call and its deadline, at least, when there is more than one node to try.
+/// Tries that fit between the begin of a call and its deadline, at least, when there is more than
+/// one node to try.
 const TRIES_MIN: u32 = 3;
 
 /// How to reach the cluster, and how long to try.
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
-    /// `HOST:PORT` of each node, or `http://HOST:PORT`; tried in turn. With `https://` the client uses TLS, by default with the authorities that
-    /// this system trusts.
+    /// `HOST:PORT` of each node, or `http://HOST:PORT`; tried in turn. With `https://` the client
+    /// uses TLS, by default with the authorities that this system trusts.
     pub endpoints: Vec<String>,
     /// The deadline of a call, from its beginning to its answer, retries included.
     pub timeout: Duration,
@@ -120,14 +127,17 @@ pub struct ClientOptions {
     pub connect_timeout: Duration,
     /// What the client calls itself in the server's log; at most 255 bytes.
     pub name: String,
-    /// The cluster to insist on: `NAME`, `UID`, or `NAME/UID`; empty = any. Only the uid tells a cluster from a new one with the same name.
+    /// The cluster to insist on: `NAME`, `UID`, or `NAME/UID`; empty = any. Only the uid tells a
+    /// cluster from a new one with the same name.
     pub cluster: String,
     /// Speak TLS, with these certificates; none: plainly.
     pub tls: Option<ClientTls>,
-    /// Log in as this user on every connection. None: do not log in; the client is the user that its certificate names, if any.
+    /// Log in as this user on every connection. None: do not log in; the client is the user that
+    /// its certificate names, if any.
     pub login: Option<Login>,
-    /// Move to the leader in order to write, which is the default and has the lowest latency. Otherwise the client stays with its node,
-    /// which forwards the writes. A write without a session then survives the failure of the leader.
+    /// Move to the leader in order to write, which is the default and has the lowest latency.
+    /// Otherwise the client stays with its node, which forwards the writes. A write without a
+    /// session then survives the failure of the leader.
     pub follow_leader: bool,
 }
 
@@ -159,7 +169,8 @@ pub struct Found {
     pub applied: SequenceNumber,
 }
 
-/// A write that is durable and applied. Of a batch of conditions alone the first sequence number is one more than the last.
+/// A write that is durable and applied. Of a batch of conditions alone the first sequence number is
+/// one more than the last.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Written {
     /// Its log entry.
@@ -243,7 +254,8 @@ impl Client {
         }
     }
 
-    /// Another client with the same options, for another thread. It connects at its first call, to this client's node if possible.
+    /// Another client with the same options, for another thread. It connects at its first call, to
+    /// this client's node if possible.
     #[must_use]
     pub fn sibling(&self) -> Self {
         let mut addresses = Endpoints::read(&self.options.endpoints).unwrap_or_default().addresses;
@@ -318,8 +330,8 @@ impl Client {
         }
     }
 
-    /// Reads a key as the node that is asked has it, however old, and says how old: for a node without a leader, or when
-    /// any value will do. The client does not look for a leader for it.
+    /// Reads a key as the node that is asked has it, however old, and says how old: for a node
+    /// without a leader, or when any value will do. The client does not look for a leader for it.
     pub fn get_stale(&mut self, key: &[u8]) -> Result<(Option<Found>, Staleness), ClientError> {
         check_key(key)?;
         let request = Request::StaleGet { key, snapshot: SequenceNumber::ZERO };
@@ -342,22 +354,24 @@ impl Client {
         self.write_as(Opcode::Put, &batch)
     }
 
-    /// Deletes a key, there or not. When this returns `Ok`, it is durable on a majority and applied.
+    /// Deletes a key, there or not. When this returns `Ok`, it is durable on a majority and
+    /// applied.
     pub fn delete(&mut self, key: &[u8]) -> Result<Written, ClientError> {
         let mut batch = WriteBatch::new();
         batch.delete(key)?;
         self.write_as(Opcode::Delete, &batch)
     }
 
-    /// Applies a batch atomically. When this returns `Ok`, all of it is durable on a majority and applied; on an
-    /// error [`ClientError::effect`] speaks for all of it.
+    /// Applies a batch atomically. When this returns `Ok`, all of it is durable on a majority and
+    /// applied; on an error [`ClientError::effect`] speaks for all of it.
     pub fn write(&mut self, batch: &WriteBatch) -> Result<Written, ClientError> {
         self.write_as(Opcode::Write, batch)
     }
 
-    /// Sets a key if it is as expected; if not, nothing is written, and [`ClientError::failed_condition`] says what it has.
-    /// [`Client::get`] tells the sequence number for [`Expect::Seq`]. A lost answer leaves open which of the two it was: a
-    /// [`Session`] answers a retry alike.
+    /// Sets a key if it is as expected; if not, nothing is written, and
+    /// [`ClientError::failed_condition`] says what it has. [`Client::get`] tells the sequence
+    /// number for [`Expect::Seq`]. A lost answer leaves open which of the two it was: a [`Session`]
+    /// answers a retry alike.
     pub fn put_if(
         &mut self,
         key: &[u8],
@@ -378,7 +392,8 @@ impl Client {
         self.write_as(Opcode::Delete, &batch)
     }
 
-    /// Reads several keys at one moment, at most [`MAX_MULTI_GET_KEYS`](beachdb_base::limits::MAX_MULTI_GET_KEYS).
+    /// Reads several keys at one moment, at most
+    /// [`MAX_MULTI_GET_KEYS`](beachdb_base::limits::MAX_MULTI_GET_KEYS).
     pub fn multi_get<'k>(
         &mut self,
         keys: impl IntoIterator<Item = &'k [u8]>,
@@ -386,7 +401,8 @@ impl Client {
         self.multi_get_at(keys, SequenceNumber::ZERO)
     }
 
-    /// Reads several keys as of a snapshot (0 = now), such as that of an earlier [`Client::multi_get`].
+    /// Reads several keys as of a snapshot (0 = now), such as that of an earlier
+    /// [`Client::multi_get`].
     pub fn multi_get_at<'k>(
         &mut self,
         keys: impl IntoIterator<Item = &'k [u8]>,
@@ -477,14 +493,16 @@ impl Client {
         self.changed_cluster(&AdminRequest::Region(request))
     }
 
-    /// Whether the node is asked from now on to remember what each read and write waits for, for [`Client::explanation`]. A node
-    /// that does not know this ends the connection with `BAD_FRAME`.
+    /// Whether the node is asked from now on to remember what each read and write waits for, for
+    /// [`Client::explanation`]. A node that does not know this ends the connection with
+    /// `BAD_FRAME`.
     pub const fn explain(&mut self, on: bool) {
         self.explains = on;
     }
 
-    /// Where the time of the last read or write went, as the node says that answered it: a JSON document. Its `request` is `null`
-    /// when the node does not remember it: [`Client::explain`] was off, or the connection is another one since.
+    /// Where the time of the last read or write went, as the node says that answered it: a JSON
+    /// document. Its `request` is `null` when the node does not remember it: [`Client::explain`]
+    /// was off, or the connection is another one since.
     pub fn explanation(&mut self) -> Result<String, ClientError> {
         let id = self.explained.filter(|_| self.connection.is_some()).unwrap_or_default();
         self.trace(TraceRequest::Request(id)).map(text)
@@ -500,7 +518,8 @@ impl Client {
         self.trace(TraceRequest::Clients).map(text)
     }
 
-    /// Has this node close the connections that `filter` selects, except this one. Returns their number.
+    /// Has this node close the connections that `filter` selects, except this one. Returns their
+    /// number.
     pub fn disconnect(&mut self, filter: ClientFilter<'_>) -> Result<u64, ClientError> {
         Ok(self.changed_cluster(&AdminRequest::Disconnect(filter))?.last_seq.0)
     }
@@ -517,8 +536,9 @@ impl Client {
         }
     }
 
-    /// The requests that the node of this connection has answered since the last call with the same arguments, as a JSON document.
-    /// The first call starts the recording. A new connection starts a new one.
+    /// The requests that the node of this connection has answered since the last call with the same
+    /// arguments, as a JSON document. The first call starts the recording. A new connection starts
+    /// a new one.
     pub fn monitor(&mut self, wanted: &MonitorRequest<'_>) -> Result<String, ClientError> {
         match self.call(&Request::Monitor(*wanted))? {
             Response::Monitor(json) => Ok(json),
@@ -526,8 +546,8 @@ impl Client {
         }
     }
 
-    /// The users and their permissions, as far as the node that is asked knows them: a JSON document. For admins, if the cluster
-    /// requires authentication.
+    /// The users and their permissions, as far as the node that is asked knows them: a JSON
+    /// document. For admins, if the cluster requires authentication.
     pub fn users(&mut self) -> Result<String, ClientError> {
         match self.call(&Request::Users)? {
             Response::Users(json) => Ok(json),
@@ -540,15 +560,16 @@ impl Client {
         self.admin(&AdminRequest::Access(Secret(&change.encode())))
     }
 
-    /// Changes who belongs to the cluster, or who leads it; the leader is looked for as with a write. Tried again while
-    /// it is refused as busy: another change is on its way, or a learner has not caught up. Returns the entry that made
-    /// the change.
+    /// Changes who belongs to the cluster, or who leads it; the leader is looked for as with a
+    /// write. Tried again while it is refused as busy: another change is on its way, or a learner
+    /// has not caught up. Returns the entry that made the change.
     pub fn admin(&mut self, request: &AdminRequest<'_>) -> Result<LogIndex, ClientError> {
         Ok(self.changed_cluster(request)?.index)
     }
 
-    /// Lets the history start at `floor`, so that the nodes can free the space of older versions. Returns the entry that did, and the present
-    /// start of the history, which another request may have moved further.
+    /// Lets the history start at `floor`, so that the nodes can free the space of older versions.
+    /// Returns the entry that did, and the present start of the history, which another request may
+    /// have moved further.
     pub fn trim_history(
         &mut self,
         floor: SequenceNumber,
@@ -571,8 +592,9 @@ impl Client {
         Pipeline::new(self, window)
     }
 
-    /// Writes many batches with up to `window` in flight, and returns an outcome for each, in order. Accepted batches are applied
-    /// in this order. No batch is sent twice, and a refused batch does not stop those after it.
+    /// Writes many batches with up to `window` in flight, and returns an outcome for each, in
+    /// order. Accepted batches are applied in this order. No batch is sent twice, and a refused
+    /// batch does not stop those after it.
     pub fn write_many<'b>(
         &mut self,
         batches: impl IntoIterator<Item = &'b WriteBatch>,
@@ -602,7 +624,8 @@ impl Client {
         outcomes.into_values().collect()
     }
 
-    /// Makes a request and waits for its answer, with the retries that are safe. An error reply becomes an `Err`.
+    /// Makes a request and waits for its answer, with the retries that are safe. An error reply
+    /// becomes an `Err`.
     pub fn call(&mut self, request: &Request<'_>) -> Result<Response, ClientError> {
         let deadline = self.deadline();
         let mut backoff = FIRST_BACKOFF;
@@ -672,8 +695,8 @@ impl Client {
         }
     }
 
-    /// Waits before the next try, at least `wait`, unless the leader was just named; `false` when the deadline leaves no
-    /// time for one.
+    /// Waits before the next try, at least `wait`, unless the leader was just named; `false` when
+    /// the deadline leaves no time for one.
     fn back_off(&mut self, backoff: &mut Duration, wait: Duration, deadline: Nanos) -> bool {
         let pause_for = self.next_pause(backoff, wait);
         if pause_for >= left(&self.clock, deadline) {
@@ -720,7 +743,8 @@ impl Client {
         self.leave_node();
     }
 
-    /// Leaves a node that has no room for another watch, if there are others. Each node has room of its own.
+    /// Leaves a node that has no room for another watch, if there are others. Each node has room of
+    /// its own.
     fn leaves_full_node(&mut self, request: &Request<'_>, error: &ClientError) -> bool {
         let is_full = matches!(request, Request::Watch { .. })
             && error.code() == Some(ErrorCode::Busy)
@@ -797,7 +821,8 @@ impl Client {
                 Err(Broken::Closed(reply, _)) if !reply.code.retryable() => {
                     return Err(Attempt::Refused(reply));
                 }
-                // With several endpoints, one where another protocol is spoken is skipped like one that is down.
+                // With several endpoints, one where another protocol is spoken is skipped like one
+                // that is down.
                 Err(Broken::Protocol(cause)) if self.route.len() == 1 => {
                     return Err(Attempt::Protocol(cause));
                 }
@@ -836,7 +861,8 @@ impl Client {
         }
     }
 
-    /// The error for an attempt without an answer; `lost` is the effect of the request, [`Effect::Unknown`] when it may have been taken.
+    /// The error for an attempt without an answer; `lost` is the effect of the request,
+    /// [`Effect::Unknown`] when it may have been taken.
     fn failure(&mut self, attempt: Attempt, lost: Effect) -> ClientError {
         let endpoint = self.route.asked().to_owned();
         match attempt {
@@ -868,7 +894,8 @@ impl Client {
         self.clock.now().plus(u64::try_from(self.options.timeout.as_nanos()).unwrap_or(u64::MAX))
     }
 
-    /// Between half and all of `backoff`, so that clients that failed together do not come back together.
+    /// Between half and all of `backoff`, so that clients that failed together do not come back
+    /// together.
     fn jitter(&mut self, backoff: Duration) -> Duration {
         let half = (backoff / 2).as_nanos() as u64;
         Duration::from_nanos(half + self.random.next_u64() % half.max(1))
@@ -881,8 +908,8 @@ impl Broken {
         match self {
             Self::Io(cause) => Attempt::Lost(cause),
             Self::Protocol(cause) => Attempt::Protocol(cause),
-            // The server closes before it took a frame: because of this one, or while it waited for one. One that stops
-            // has answered everything that it took before it says so.
+            // The server closes before it took a frame: because of this one, or while it waited for
+            // one. One that stops has answered everything that it took before it says so.
             Self::Closed(reply, about)
                 if about == id
                     || matches!(
@@ -910,7 +937,8 @@ impl std::fmt::Display for Broken {
     }
 }
 
-/// Whether a request must not be sent again after a lost answer. A transaction without changes is a read.
+/// Whether a request must not be sent again after a lost answer. A transaction without changes is a
+/// read.
 fn may_change(request: &Request<'_>) -> bool {
     match request {
         Request::Txn(batch) => batch.txn().is_none_or(|txn| txn.has_changes()),

@@ -14,16 +14,18 @@
 //! # Ok::<(), beachdb_client::ClientError>(())
 //! ```
 //!
-//! Each contender has a lease, and puts the key `NAME/<the id of the lease in hexadecimal>` with it. The contender whose key was created
-//! first holds the lock. Each of the others watches only the key before its own. The Go package `concurrency` of etcd uses the same keys.
+//! Each contender has a lease, and puts the key `NAME/<the id of the lease in hexadecimal>` with
+//! it. The contender whose key was created first holds the lock. Each of the others watches only
+//! the key before its own. The Go package `concurrency` of etcd uses the same keys.
 //!
-//! A process can pause between any check and its next action. So a lock alone protects nothing: a write to the cluster needs
-//! [`Lock::guard`], and any other resource must check [`Lock::fence`].
+//! A process can pause between any check and its next action. So a lock alone protects nothing: a
+//! write to the cluster needs [`Lock::guard`], and any other resource must check [`Lock::fence`].
 //!
 //! Invariants:
 //! - A contender holds the lock only after a linearizable read has found its key, and no older one.
-//! - A contender has a lease of its own, and leaves by revoking it. So a put that arrives late cannot create its key again, and a
-//!   revocation that fails only delays the next holder by the TTL.
+//! - A contender has a lease of its own, and leaves by revoking it. So a put that arrives late
+//!   cannot create its key again, and a revocation that fails only delays the next holder by the
+//!   TTL.
 
 pub(super) mod queue;
 
@@ -53,12 +55,14 @@ pub struct Contender {
 pub struct Lock(Contender);
 
 impl Client {
-    /// Waits for the lock `name`, however long it takes. If this process fails, the cluster releases the lock after `ttl`.
+    /// Waits for the lock `name`, however long it takes. If this process fails, the cluster
+    /// releases the lock after `ttl`.
     pub fn lock(&mut self, name: &[u8], ttl: Duration) -> Result<Lock, ClientError> {
         self.contend(name, b"", ttl)?.acquire(self)
     }
 
-    /// Waits at most `wait` for the lock `name`. `None`: another client has it. With [`Duration::ZERO`] it does not wait.
+    /// Waits at most `wait` for the lock `name`. `None`: another client has it. With
+    /// [`Duration::ZERO`] it does not wait.
     pub fn try_lock(
         &mut self,
         name: &[u8],
@@ -107,14 +111,15 @@ impl Contender {
         &self.lease
     }
 
-    /// Waits until all earlier contenders have left. An outage does not end the wait. The error is [`ClientError::Lost`] if the lease of
-    /// this contender ends first.
+    /// Waits until all earlier contenders have left. An outage does not end the wait. The error is
+    /// [`ClientError::Lost`] if the lease of this contender ends first.
     pub fn acquire(self, client: &mut Client) -> Result<Lock, ClientError> {
         while !self.wait_until(client, Nanos::MAX)? {}
         Ok(Lock(self))
     }
 
-    /// Like [`Contender::acquire`], but leaves the queue and returns `None` after `wait`. A request that has begun can take its usual time.
+    /// Like [`Contender::acquire`], but leaves the queue and returns `None` after `wait`. A request
+    /// that has begun can take its usual time.
     pub fn try_acquire(
         self,
         client: &mut Client,
@@ -138,7 +143,8 @@ impl Contender {
         }
     }
 
-    /// Reads the queue, and returns whether this contender is first. If not, it waits for a reason to read again.
+    /// Reads the queue, and returns whether this contender is first. If not, it waits for a reason
+    /// to read again.
     fn step(&self, client: &mut Client, deadline: Nanos) -> Result<bool, ClientError> {
         let queue = Queue::read(client, &self.prefix, true)?;
         let own = queue.find(&self.key, self.created).ok_or_else(|| self.lost())?;
@@ -167,8 +173,9 @@ impl Contender {
 }
 
 impl Lock {
-    /// The fencing number. Each later holder of the lock has a greater one. A resource must refuse a request whose number is smaller than
-    /// one that it has seen. The number is the sequence number at which the key was created.
+    /// The fencing number. Each later holder of the lock has a greater one. A resource must refuse
+    /// a request whose number is smaller than one that it has seen. The number is the sequence
+    /// number at which the key was created.
     #[must_use]
     pub const fn fence(&self) -> u64 {
         self.0.created.0
@@ -180,19 +187,22 @@ impl Lock {
         &self.0.key
     }
 
-    /// The lease of the key. It reports when the lock may be lost. Other keys with this lease are deleted when the lock is released.
+    /// The lease of the key. It reports when the lock may be lost. Other keys with this lease are
+    /// deleted when the lock is released.
     pub const fn lease(&self) -> &Lease {
         &self.0.lease
     }
 
-    /// A compare that holds only while this holder has the lock. A transaction with it is safe, however late it arrives.
+    /// A compare that holds only while this holder has the lock. A transaction with it is safe,
+    /// however late it arrives.
     #[must_use]
     pub fn guard(&self) -> Compare {
         let target = CompareTarget::Created(self.0.created);
         Compare { start: self.0.key.clone(), end: None, target, is: CompareIs::Equal }
     }
 
-    /// Asks the cluster whether this holder still has the lock. Unlike the lease, this also finds that another client has deleted the key.
+    /// Asks the cluster whether this holder still has the lock. Unlike the lease, this also finds
+    /// that another client has deleted the key.
     pub fn verify(&self, client: &mut Client) -> Result<bool, ClientError> {
         Ok(client.txn().compare(self.guard()).commit()?.succeeded)
     }

@@ -1,5 +1,5 @@
-//! The identity of a client, for a cluster that requires authentication: the user name, the token, and the command line flags for
-//! them.
+//! The identity of a client, for a cluster that requires authentication: the user name, the token,
+//! and the command line flags for them.
 
 use beachdb_base::access::Token;
 use beachdb_base::character::show_character;
@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 /// A longer file is none with a token.
 const MAX_FILE_BYTES: u64 = 4 << 10;
 
-/// What the client says of itself on every connection, before anything else. Its `Debug` does not show the token.
+/// What the client says of itself on every connection, before anything else. Its `Debug` does not
+/// show the token.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Login {
     /// The user's name.
@@ -47,7 +48,8 @@ pub enum LoginError {
     },
 }
 
-/// The user to log in as. A token is never on the command line, where every process on the machine sees it.
+/// The user to log in as. A token is never on the command line, where every process on the machine
+/// sees it.
 #[derive(clap::Args, Debug, Clone, Default)]
 pub struct LoginArgs {
     /// User to log in as, if the cluster requires it

@@ -1,10 +1,11 @@
-//! The addresses of a name, asked for in a thread of its own: a resolver may take half a minute, and a call ends by its deadline.
+//! The addresses of a name, asked for in a thread of its own: a resolver may take half a minute,
+//! and a call ends by its deadline.
 //!
-//! Invariant: there is one thread for each name, however many calls want the name or have given it up. Later calls wait for the
-//! same result.
+//! Invariant: there is one thread for each name, however many calls want the name or have given it
+//! up. Later calls wait for the same result.
 //!
-//! Addresses are not cached, except that results that came too late are kept for a minute. Each connection resolves its name again,
-//! so that a node that has moved is found.
+//! Addresses are not cached, except that results that came too late are kept for a minute. Each
+//! connection resolves its name again, so that a node that has moved is found.
 
 use beachdb_base::address::Address;
 use beachdb_env::os::{pause, within};
@@ -69,7 +70,8 @@ fn begin(name: &str, ask: impl FnOnce(&str) -> Answer + Clone + Send + 'static) 
     // The waiting is done by who wants the answer.
     within(Duration::ZERO, move || {
         let answer = ask(&name);
-        // With several nodes each has a part of a call's time only: what came too late for all of them is for the next call.
+        // With several nodes each has a part of a call's time only: what came too late for all of
+        // them is for the next call.
         let is_late = answer.is_ok() && Arc::strong_count(&there) == 1;
         *lock(&there.answer) = Some(answer);
         there.came.notify_all();
@@ -89,7 +91,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 mod tests {
     use super::*;
 
-    /// A call does not wait for a name lookup beyond its deadline, and uses the late result on the next call.
+    /// A call does not wait for a name lookup beyond its deadline, and uses the late result on the
+    /// next call.
     #[test]
     fn a_resolver_that_hangs_is_left_in_time_and_not_asked_again_meanwhile() {
         let found = || -> Answer { Ok(vec![SocketAddr::from(([10, 0, 0, 1], 7400))]) };

@@ -20,12 +20,15 @@
 //! ```
 //!
 //! Invariants:
-//! - Each submitted write gets exactly one outcome, and none is sent twice: a retry in here would overtake the later writes. A
-//!   caller that wants a retry submits the write again, in the order that matters.
-//! - When the connection breaks, every write in flight is [`ClientError::Unknown`], except those whose bytes were still
-//!   in the pipeline's own buffer. When the server says that it stops, or was asked nothing for long, each is refused, not applied.
-//! - The window bounds what is in flight, in requests and in bytes; a reply to a write is small, so a server that stops
-//!   reading until its replies are taken cannot lock up with a client that only sends.
+//! - Each submitted write gets exactly one outcome, and none is sent twice: a retry in here would
+//!   overtake the later writes. A caller that wants a retry submits the write again, in the order
+//!   that matters.
+//! - When the connection breaks, every write in flight is [`ClientError::Unknown`], except those
+//!   whose bytes were still in the pipeline's own buffer. When the server says that it stops, or
+//!   was asked nothing for long, each is refused, not applied.
+//! - The window bounds what is in flight, in requests and in bytes; a reply to a write is small, so
+//!   a server that stops reading until its replies are taken cannot lock up with a client that only
+//!   sends.
 
 use super::connection::decode_reply;
 use super::{Attempt, Broken, Client, ClientError, Written};
@@ -52,7 +55,8 @@ struct InFlight {
     deadline: Nanos,
 }
 
-/// See [`Client::pipeline`]. Dropping it with writes in flight closes the connection: their outcomes are lost.
+/// See [`Client::pipeline`]. Dropping it with writes in flight closes the connection: their
+/// outcomes are lost.
 #[derive(Debug)]
 pub struct Pipeline<'c> {
     client: &'c mut Client,
@@ -64,7 +68,8 @@ pub struct Pipeline<'c> {
     sent_id: u64,
     bytes: usize,
     buffer: Vec<u8>,
-    /// The node does not lead, or stops: when what is in flight is answered, the next write goes elsewhere.
+    /// The node does not lead, or stops: when what is in flight is answered, the next write goes
+    /// elsewhere.
     leaving: bool,
     done: VecDeque<(Ticket, Result<Written, ClientError>)>,
 }
@@ -84,8 +89,9 @@ impl<'c> Pipeline<'c> {
         }
     }
 
-    /// Whether [`Pipeline::wait`] should be called before the next [`Pipeline::submit`], even if writes are in flight: the
-    /// connected node does not lead, or is shutting down, and the next write can then be sent to another node.
+    /// Whether [`Pipeline::wait`] should be called before the next [`Pipeline::submit`], even if
+    /// writes are in flight: the connected node does not lead, or is shutting down, and the next
+    /// write can then be sent to another node.
     #[must_use]
     pub fn is_full(&self) -> bool {
         let most = if self.leaving { 1 } else { self.window };
@@ -104,9 +110,10 @@ impl<'c> Pipeline<'c> {
         self.len() == 0
     }
 
-    /// Queues a write and returns its ticket. It leaves with those beside it, at the latest with [`Pipeline::wait`] or
-    /// [`Pipeline::flush`]. Connects again when the connection was lost and nothing is in flight on it. On an error
-    /// nothing was queued: this write was not applied. May be called on a full pipeline; it then goes over the window.
+    /// Queues a write and returns its ticket. It leaves with those beside it, at the latest with
+    /// [`Pipeline::wait`] or [`Pipeline::flush`]. Connects again when the connection was lost and
+    /// nothing is in flight on it. On an error nothing was queued: this write was not applied. May
+    /// be called on a full pipeline; it then goes over the window.
     pub fn submit(&mut self, batch: &WriteBatch) -> Result<Ticket, ClientError> {
         self.submit_until(batch, self.client.deadline())
     }
@@ -164,7 +171,8 @@ impl<'c> Pipeline<'c> {
             return;
         }
         let last_id = self.in_flight.last_key_value().map_or(self.sent_id, |(id, _)| *id);
-        // Those that are overdue have their answers by now, or never will: they take no time from the others.
+        // Those that are overdue have their answers by now, or never will: they take no time from
+        // the others.
         let now = self.client.clock.now();
         let mut deadlines = self.in_flight.values().map(|entry| entry.deadline);
         let deadline = deadlines.find(|at| *at > now).unwrap_or(now);
@@ -183,8 +191,9 @@ impl<'c> Pipeline<'c> {
         }
     }
 
-    /// The outcome of some write, in the order of the replies; `None` when nothing is in flight. Blocks, at most until
-    /// the deadline of the oldest one that has time left. Those that are overdue still have the answers that have come.
+    /// The outcome of some write, in the order of the replies; `None` when nothing is in flight.
+    /// Blocks, at most until the deadline of the oldest one that has time left. Those that are
+    /// overdue still have the answers that have come.
     pub fn wait(&mut self) -> Option<(Ticket, Result<Written, ClientError>)> {
         while self.done.is_empty() {
             let deadline = self.in_flight.first_key_value()?.1.deadline;
@@ -259,7 +268,8 @@ impl<'c> Pipeline<'c> {
                 match broken {
                     Broken::Io(cause) => Attempt::Lost(cause.clone()),
                     Broken::Protocol(cause) => Attempt::Protocol(cause.clone()),
-                    // Unless that comes last, only the frame that the server names is known to be refused.
+                    // Unless that comes last, only the frame that the server names is known to be
+                    // refused.
                     Broken::Closed(reply, about) if *about == id || comes_last(reply.code) => {
                         Attempt::Refused(reply.clone())
                     }
@@ -281,7 +291,8 @@ impl<'c> Pipeline<'c> {
         self.leaving = true;
     }
 
-    /// Drops the connection to a node that does not lead, or stops, when nothing is in flight on it.
+    /// Drops the connection to a node that does not lead, or stops, when nothing is in flight on
+    /// it.
     fn leave(&mut self) {
         if self.leaving && self.in_flight.is_empty() {
             self.leaving = false;

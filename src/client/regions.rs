@@ -11,15 +11,17 @@
 //! # Ok::<(), beachdb_client::ClientError>(())
 //! ```
 //!
-//! The router has one [`Client`] per region, and a map from keys to regions. If the map is outdated, the request gets `MOVED` with
-//! the owner's record, and is sent there. With a cluster that was never split, the router sends the same frames as a `Client`.
+//! The router has one [`Client`] per region, and a map from keys to regions. If the map is
+//! outdated, the request gets `MOVED` with the owner's record, and is sent there. With a cluster
+//! that was never split, the router sends the same frames as a `Client`.
 //!
 //! Invariants:
 //! - A request follows at most [`MAX_MOVES`] such answers, within one deadline.
-//! - A client connects only to ports of its own region, so a session is used in one region only. There, `MOVED` proves that no attempt of
-//!   the write was applied.
+//! - A client connects only to ports of its own region, so a session is used in one region only.
+//!   There, `MOVED` proves that no attempt of the write was applied.
 //!
-//! A batch, a transaction, and a MULTI_GET must each stay within one region. Sequence numbers, snapshots, and leases belong to one region.
+//! A batch, a transaction, and a MULTI_GET must each stay within one region. Sequence numbers,
+//! snapshots, and leases belong to one region.
 
 mod binding;
 mod spread;
@@ -67,7 +69,8 @@ impl Regions {
         Self::with_options(ClientOptions::new([endpoint]))
     }
 
-    /// Connects to the first endpoint that answers, and learns the regions there. The others are connected when they are needed.
+    /// Connects to the first endpoint that answers, and learns the regions there. The others are
+    /// connected when they are needed.
     pub fn with_options(options: ClientOptions) -> Result<Self, ClientError> {
         let client = Client::connected(options, Some(Binding::default()))?;
         let home = client.binding.as_ref().and_then(Binding::region).unwrap_or(RegionId::FIRST);
@@ -79,8 +82,8 @@ impl Regions {
         Ok(regions)
     }
 
-    /// Routes over clusters that were started separately. Each record of `map` gives one of them a range; the map never changes.
-    /// `options.endpoints` is not used.
+    /// Routes over clusters that were started separately. Each record of `map` gives one of them a
+    /// range; the map never changes. `options.endpoints` is not used.
     #[must_use]
     pub fn over_clusters(options: ClientOptions, map: RegionMap) -> Self {
         let home = map.iter().next().map_or(RegionId::FIRST, |first| first.id);
@@ -102,7 +105,8 @@ impl Regions {
         }
     }
 
-    /// Whether writes use a [`Session`], which is the default. Each region's session begins with the first write there.
+    /// Whether writes use a [`Session`], which is the default. Each region's session begins with
+    /// the first write there.
     pub const fn set_exactly_once(&mut self, on: bool) {
         self.is_exactly_once = on;
     }
@@ -185,8 +189,9 @@ impl Regions {
         failed
     }
 
-    /// Connects to the region of the endpoints again, which brings its present map. Unlike [`Regions::refresh`], it sends nothing
-    /// new to a cluster that was never split. If it fails, the next request reports why.
+    /// Connects to the region of the endpoints again, which brings its present map. Unlike
+    /// [`Regions::refresh`], it sends nothing new to a cluster that was never split. If it fails,
+    /// the next request reports why.
     pub fn reconnect(&mut self) {
         let (home, current) = (self.home, self.current);
         self.clients.entry(home).and_modify(|client| client.connection = None);
@@ -221,7 +226,8 @@ impl Regions {
         }
     }
 
-    /// Makes a call with the client of the region that has `key`, and repeats it in another region after `MOVED`.
+    /// Makes a call with the client of the region that has `key`, and repeats it in another region
+    /// after `MOVED`.
     pub fn route<T>(
         &mut self,
         key: &[u8],
@@ -262,7 +268,8 @@ impl Regions {
         outcome
     }
 
-    /// Calls `attempt` for the region that `find` chooses, and again whenever a refusal has improved the map.
+    /// Calls `attempt` for the region that `find` chooses, and again whenever a refusal has
+    /// improved the map.
     fn follow<T>(
         &mut self,
         find: impl Fn(&RegionMap) -> Option<&Region>,
@@ -293,7 +300,8 @@ impl Regions {
         }
     }
 
-    /// Asks the other regions for the addresses of a region that cannot be reached, because it may have moved. Returns whether it had to.
+    /// Asks the other regions for the addresses of a region that cannot be reached, because it may
+    /// have moved. Returns whether it had to.
     fn find_if_away(&mut self, region: RegionId, (clock, deadline): (&OsClock, Nanos)) -> bool {
         if self.is_fixed || !self.is_split() || self.reach(region, left(clock, deadline)) {
             return false;
@@ -314,7 +322,8 @@ impl Regions {
         true
     }
 
-    /// Connects to a region, with one attempt at each address, and in a part of the time that is `left`.
+    /// Connects to a region, with one attempt at each address, and in a part of the time that is
+    /// `left`.
     fn reach(&mut self, region: RegionId, left: Duration) -> bool {
         let Ok(client) = self.client(region) else { return false };
         if client.connection.as_mut().is_some_and(|open| !open.is_stale(&client.clock)) {
@@ -371,8 +380,8 @@ impl Regions {
         self.route(first, |client| client.multi_get_at(keys.iter().copied(), snapshot))
     }
 
-    /// The keys of a range or prefix, from one region after the other. Each region's part is of one moment, but the whole scan is not:
-    /// see [`Scan::snapshots`].
+    /// The keys of a range or prefix, from one region after the other. Each region's part is of one
+    /// moment, but the whole scan is not: see [`Scan::snapshots`].
     pub fn scan(&mut self, options: ScanOptions) -> Scan<'_> {
         Scan::of_regions(self, options)
     }
@@ -405,7 +414,8 @@ impl Regions {
         self.change(&key, |session| session.commit(txn), |client| client.commit(txn))
     }
 
-    /// Makes a write in the region that has `key`: `once` in its session, or `plainly` if [`Regions::set_exactly_once`] is off.
+    /// Makes a write in the region that has `key`: `once` in its session, or `plainly` if
+    /// [`Regions::set_exactly_once`] is off.
     pub fn change<T>(
         &mut self,
         key: &[u8],

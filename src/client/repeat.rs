@@ -1,11 +1,13 @@
-//! Writes that are sent again after a lost reply, because a second copy does no harm. They need no session.
+//! Writes that are sent again after a lost reply, because a second copy does no harm. They need no
+//! session.
 
 use super::{Client, ClientError, FIRST_BACKOFF};
 use beachdb_proto::{Effect, Request, Response};
 
 impl Client {
-    /// Like [`Client::call`], but it also retries if the outcome is unknown. If a try was lost and a later one fails, `settles` may turn
-    /// this error into the answer. Otherwise the error is [`ClientError::Unknown`], because the lost try may have been applied.
+    /// Like [`Client::call`], but it also retries if the outcome is unknown. If a try was lost and
+    /// a later one fails, `settles` may turn this error into the answer. Otherwise the error is
+    /// [`ClientError::Unknown`], because the lost try may have been applied.
     pub(super) fn call_repeatedly(
         &mut self,
         request: &Request<'_>,

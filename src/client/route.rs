@@ -1,17 +1,19 @@
 //! Which node to ask next.
 //!
-//! The endpoints are those that the caller gave, followed by at most [`MAX_LEARNED`] leaders' addresses that nodes named and the
-//! caller did not. They form one circle.
+//! The endpoints are those that the caller gave, followed by at most [`MAX_LEARNED`] leaders'
+//! addresses that nodes named and the caller did not. They form one circle.
 //!
 //! ```text
 //!   NOT_LEADER names X ─► X, at once      SHUTTING_DOWN ─► the next one, at once
 //!   NOT_LEADER names nobody, no answer, no connection ─► the next one, after a pause
 //! ```
 //!
-//! Invariant: after [`MAX_HOPS`] of these without an answer or a pause between them, the next one counts as a refusal that names no
-//! leader. So two nodes that name each other are asked at the rate of the pauses.
+//! Invariant: after [`MAX_HOPS`] of these without an answer or a pause between them, the next one
+//! counts as a refusal that names no leader. So two nodes that name each other are asked at the
+//! rate of the pauses.
 
-/// Moves without a pause: from a follower to the leader, and on to the one that has just taken over.
+/// Moves without a pause: from a follower to the leader, and on to the one that has just taken
+/// over.
 const MAX_HOPS: u32 = 2;
 /// Addresses remembered beside those of the caller; one more takes the place of the oldest.
 const MAX_LEARNED: usize = 8;
@@ -100,8 +102,8 @@ impl Route {
         self.at_once = true;
     }
 
-    /// The one asked last is about to stop and did not take what it was asked: on to its neighbour, at once. Said again of the
-    /// same one it changes nothing.
+    /// The one asked last is about to stop and did not take what it was asked: on to its neighbour,
+    /// at once. Said again of the same one it changes nothing.
     pub fn goes_away(&mut self) {
         if self.at_once && self.current != self.asked {
             return;

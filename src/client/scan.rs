@@ -43,8 +43,9 @@ impl ScanOptions {
     }
 }
 
-/// An iterator over the entries of a scan, by key, of a reverse one by descending key. All pages of a region are read at the snapshot of its first page. Ends after an error;
-/// `SNAPSHOT_TOO_OLD` means that the caller took longer than the server keeps an unused snapshot.
+/// An iterator over the entries of a scan, by key, of a reverse one by descending key. All pages of
+/// a region are read at the snapshot of its first page. Ends after an error; `SNAPSHOT_TOO_OLD`
+/// means that the caller took longer than the server keeps an unused snapshot.
 #[derive(Debug)]
 pub struct Scan<'c> {
     source: Source<'c>,
@@ -105,8 +106,8 @@ impl<'c> Scan<'c> {
         }
     }
 
-    /// The sequence number the scan reads at; 0 before the first page of a scan that began with "now". With several regions, it is that
-    /// of the last one so far.
+    /// The sequence number the scan reads at; 0 before the first page of a scan that began with
+    /// "now". With several regions, it is that of the last one so far.
     #[must_use]
     pub const fn snapshot(&self) -> SequenceNumber {
         match self.snapshots.as_slice() {
@@ -115,14 +116,15 @@ impl<'c> Scan<'c> {
         }
     }
 
-    /// Each region that a scan of [`Regions`] has read so far, with its snapshot. If there are several, the scan is not of one moment.
+    /// Each region that a scan of [`Regions`] has read so far, with its snapshot. If there are
+    /// several, the scan is not of one moment.
     #[must_use]
     pub fn snapshots(&self) -> &[(RegionId, SequenceNumber)] {
         &self.snapshots
     }
 
-    /// Whether [`Scan::snapshot`] is that of all entries so far, and of those from [`Scan::resume_key`] on. It is not if the scan has
-    /// reached another region.
+    /// Whether [`Scan::snapshot`] is that of all entries so far, and of those from
+    /// [`Scan::resume_key`] on. It is not if the scan has reached another region.
     #[must_use]
     pub fn has_one_snapshot(&self) -> bool {
         let (Source::Regions(regions), [(region, _), later @ ..]) =
@@ -137,14 +139,15 @@ impl<'c> Scan<'c> {
         later.is_empty() && next.is_none_or(|next| next.id == *region)
     }
 
-    /// How old the state was that the scan sees, in the region where it is oldest; `None` before it, and when the scan is not a stale one.
+    /// How old the state was that the scan sees, in the region where it is oldest; `None` before
+    /// it, and when the scan is not a stale one.
     #[must_use]
     pub const fn staleness(&self) -> Option<Staleness> {
         self.staleness
     }
 
-    /// Where the next page would begin; `None` when the range is exhausted. After a limit: where to go on, of a reverse scan with
-    /// the keys before it.
+    /// Where the next page would begin; `None` when the range is exhausted. After a limit: where to
+    /// go on, of a reverse scan with the keys before it.
     #[must_use]
     pub fn resume_key(&self) -> Option<&[u8]> {
         if self.options.reverse && !self.page.is_empty() {

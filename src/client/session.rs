@@ -12,18 +12,22 @@
 //! The rules on the wire are those of `proto-spec/sessions.md`.
 //!
 //! Invariants:
-//! - **A write has one sequence until its outcome is known or given up**, whatever happens to connections and leaders.
-//! - *Acked below* is the lowest sequence that is open. A write that is given up ([`ClientError::Unknown`]) is open no longer:
-//!   once a write of the session has succeeded that began after that, when no older one was open either, it was either applied before that,
-//!   or never will be. One that was open beside it says nothing: a try that was made before may have applied that.
-//! - [`Effect::NotApplied`] in an error is about the write, not about its last try: every try ended so, none was lost.
-//! - A new session takes the place of one that the cluster has evicted. A write goes into it only when no try of it was lost:
-//!   otherwise it is [`ClientError::Unknown`].
-//! - A write ends by its deadline ([`ClientOptions::timeout`](super::ClientOptions::timeout)), like any other call. A try is
-//!   given a third of it, so that a node that hangs does not use it up.
+//! - **A write has one sequence until its outcome is known or given up**, whatever happens to
+//!   connections and leaders.
+//! - *Acked below* is the lowest sequence that is open. A write that is given up
+//!   ([`ClientError::Unknown`]) is open no longer: once a write of the session has succeeded that
+//!   began after that, when no older one was open either, it was either applied before that, or
+//!   never will be. One that was open beside it says nothing: a try that was made before may have
+//!   applied that.
+//! - [`Effect::NotApplied`] in an error is about the write, not about its last try: every try ended
+//!   so, none was lost.
+//! - A new session takes the place of one that the cluster has evicted. A write goes into it only
+//!   when no try of it was lost: otherwise it is [`ClientError::Unknown`].
+//! - A write ends by its deadline ([`ClientOptions::timeout`](super::ClientOptions::timeout)), like
+//!   any other call. A try is given a third of it, so that a node that hangs does not use it up.
 //!
-//! What it does not do: survive this process. A session that is to go on after a crash of the client needs its numbers
-//! on the client's own disk, before each write.
+//! What it does not do: survive this process. A session that is to go on after a crash of the
+//! client needs its numbers on the client's own disk, before each write.
 
 use super::connection::left;
 use super::{Client, ClientError, FIRST_BACKOFF, Pipeline, Ticket, Written};
@@ -36,12 +40,14 @@ use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Registered, Request, 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// The numbers of a session: its id, and which of its writes are open. [`Session::suspend`] gives it,
-/// [`Client::resume_session`] takes it, on the same or another connection to the cluster; never two at once.
+/// The numbers of a session: its id, and which of its writes are open. [`Session::suspend`] gives
+/// it, [`Client::resume_session`] takes it, on the same or another connection to the cluster; never
+/// two at once.
 ///
-/// A client with an event loop of its own sends the writes itself: it asks [`is_full`](Self::is_full), takes a sequence by
-/// [`begin`](Self::begin), puts it into the batch by [`number`](Self::number) before each try, and calls [`end`](Self::end) when
-/// the outcome is known or given up.
+/// A client with an event loop of its own sends the writes itself: it asks
+/// [`is_full`](Self::is_full), takes a sequence by [`begin`](Self::begin), puts it into the batch
+/// by [`number`](Self::number) before each try, and calls [`end`](Self::end) when the outcome is
+/// known or given up.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SessionState {
     client_id: u64,
@@ -102,8 +108,8 @@ pub struct Session<'c> {
 }
 
 impl Client {
-    /// Begins a session for exactly-once writes, which costs one commit. The cluster keeps a few thousand of them and drops
-    /// the one unused the longest: use one for many writes.
+    /// Begins a session for exactly-once writes, which costs one commit. The cluster keeps a few
+    /// thousand of them and drops the one unused the longest: use one for many writes.
     pub fn session(&mut self) -> Result<Session<'_>, ClientError> {
         let deadline = self.deadline();
         let state = self.register(deadline)?;
@@ -174,7 +180,8 @@ impl Session<'_> {
         self.write_as(Opcode::Write, &mut batch.clone())
     }
 
-    /// Sets a key if it is as expected, once; see [`Client::put_if`]. A retry of it gets the first answer.
+    /// Sets a key if it is as expected, once; see [`Client::put_if`]. A retry of it gets the first
+    /// answer.
     pub fn put_if(
         &mut self,
         key: &[u8],
@@ -246,8 +253,9 @@ impl Session<'_> {
         T::of(&response).ok_or_else(|| self.client.unexpected(opcode, &response))
     }
 
-    /// Writes many batches, each once, with up to `window` in flight, and returns an outcome for each, in order. A batch
-    /// that had to be sent again may be applied behind those after it: what must stay in order belongs in one batch.
+    /// Writes many batches, each once, with up to `window` in flight, and returns an outcome for
+    /// each, in order. A batch that had to be sent again may be applied behind those after it: what
+    /// must stay in order belongs in one batch.
     pub fn write_many<'b>(
         &mut self,
         batches: impl IntoIterator<Item = &'b WriteBatch>,
@@ -359,7 +367,8 @@ impl Open {
             }),
             // The session remembers this outcome: it is that of every try.
             (Some(ErrorCode::ConditionFailed), _) => Verdict::Done(Err(error)),
-            // The region checks its range only after it has found that the session has no outcome of this write.
+            // The region checks its range only after it has found that the session has no outcome
+            // of this write.
             (Some(ErrorCode::Moved | ErrorCode::CrossRegion), _) if self.has_one_region => {
                 Verdict::Done(Err(error))
             }
@@ -425,7 +434,8 @@ impl Default for Many<'_> {
 }
 
 impl<'b> Many<'b> {
-    /// Sends what is to be sent again, and then new batches, until all are answered or something goes wrong.
+    /// Sends what is to be sent again, and then new batches, until all are answered or something
+    /// goes wrong.
     fn round(
         &mut self,
         session: &mut Session<'_>,
@@ -507,7 +517,8 @@ impl<'b> Many<'b> {
         }
     }
 
-    /// Begins a new session if the old one is gone, and moves what was not applied in the old one into it.
+    /// Begins a new session if the old one is gone, and moves what was not applied in the old one
+    /// into it.
     fn renew(&mut self, session: &mut Session<'_>) {
         let latest = self.homeless.iter().map(|(item, _)| item.open.deadline).max();
         let Some(deadline) = latest else { return };

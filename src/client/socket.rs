@@ -15,7 +15,8 @@ pub(super) struct Socket {
     tls: Option<Box<Session>>,
 }
 
-/// Writes until `limit`, however many calls it takes: the timeout of the socket is that of one call, which may end with a part sent.
+/// Writes until `limit`, however many calls it takes: the timeout of the socket is that of one
+/// call, which may end with a part sent.
 struct Until<'a> {
     stream: &'a TcpStream,
     clock: &'a OsClock,
@@ -68,8 +69,8 @@ impl Socket {
         }
     }
 
-    /// Hands all of `bytes` to the kernel before `limit`, or fails. After a failure the end of `bytes` has not been sent, and the
-    /// server cannot read it.
+    /// Hands all of `bytes` to the kernel before `limit`, or fails. After a failure the end of
+    /// `bytes` has not been sent, and the server cannot read it.
     pub fn send(&mut self, mut bytes: &[u8], clock: &OsClock, limit: Nanos) -> io::Result<()> {
         let mut stream = Until { stream: &self.stream, clock, limit };
         let Some(tls) = &mut self.tls else { return stream.write_all(bytes) };
@@ -83,8 +84,9 @@ impl Socket {
         Ok(())
     }
 
-    /// Waits for some bytes; 0: the server has closed the connection. `Interrupted`: something came, and there is no byte in it yet. With
-    /// no time to wait it takes what is there; `WouldBlock`: nothing is.
+    /// Waits for some bytes; 0: the server has closed the connection. `Interrupted`: something
+    /// came, and there is no byte in it yet. With no time to wait it takes what is there;
+    /// `WouldBlock`: nothing is.
     pub fn read(&mut self, out: &mut [u8], timeout: Duration) -> io::Result<usize> {
         let waits = !timeout.is_zero();
         if waits {
@@ -115,8 +117,9 @@ impl Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        // The rest of a request that failed must not be sent now, because its caller was told that the server cannot have it.
-        // Otherwise sends a close_notify, without waiting for a peer that does not read.
+        // The rest of a request that failed must not be sent now, because its caller was told that
+        // the server cannot have it. Otherwise sends a close_notify, without waiting for a peer
+        // that does not read.
         if let Some(tls) = self.tls.as_mut().filter(|tls| !tls.is_unsent())
             && let Err(e) =
                 self.stream.set_nonblocking(true).and_then(|()| tls.close(&mut self.stream))

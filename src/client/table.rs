@@ -19,11 +19,13 @@
 //! # Ok::<(), beachdb_client::table::TableError>(())
 //! ```
 //!
-//! A table is all keys under `NAME/`. The key `NAME/` holds its description. `proto-spec/table.md` has the encodings.
+//! A table is all keys under `NAME/`. The key `NAME/` holds its description. `proto-spec/table.md`
+//! has the encodings.
 //!
 //! Invariants:
 //! - The server knows nothing of tables. No call here needs more than version 0.1.0 offers.
-//! - Each write is one batch per region. A write of a row does not check that the table still exists.
+//! - Each write is one batch per region. A write of a row does not check that the table still
+//!   exists.
 
 mod access;
 mod description;
@@ -49,7 +51,8 @@ use beachdb_base::conditions::Expect;
 use beachdb_proto::text;
 use std::time::Duration;
 
-/// The pauses of [`Table::update`] after a conflict. They are short, because a row is free as soon as the other write is applied.
+/// The pauses of [`Table::update`] after a conflict. They are short, because a row is free as soon
+/// as the other write is applied.
 const FIRST_CONFLICT_BACKOFF: Duration = Duration::from_millis(1);
 const LAST_CONFLICT_BACKOFF: Duration = Duration::from_millis(16);
 
@@ -81,7 +84,8 @@ impl Table {
         }
     }
 
-    /// Stores the description, so that the existing keys under `NAME/` become rows. It reads all of them, and fails if one is not a row.
+    /// Stores the description, so that the existing keys under `NAME/` become rows. It reads all of
+    /// them, and fails if one is not a row.
     pub fn adopt(&self, writer: &mut dyn Writer) -> Result<Written, TableError> {
         self.scan(writer, &RowRange::default())?.try_for_each(|row| row.map(drop))?;
         self.write_description(writer)
@@ -97,7 +101,8 @@ impl Table {
         })
     }
 
-    /// Deletes the description and all rows, as one operation per region. The description is deleted last.
+    /// Deletes the description and all rows, as one operation per region. The description is
+    /// deleted last.
     pub fn destroy(&self, writer: &mut dyn Writer) -> Result<Written, TableError> {
         Ok(writer.delete_range(&self.prefix(), &key::after_prefix(&self.prefix()))?)
     }
@@ -134,7 +139,8 @@ impl Table {
         Ok(writer.write(&batch)?)
     }
 
-    /// Adds the put of a row to a batch, which may also change other rows and tables. After an error the batch is unchanged.
+    /// Adds the put of a row to a batch, which may also change other rows and tables. After an
+    /// error the batch is unchanged.
     pub fn put_in(
         &self,
         batch: &mut WriteBatch,
@@ -145,9 +151,11 @@ impl Table {
         Ok(batch.put(&self.encode_key(key)?, row.to_string().as_bytes())?)
     }
 
-    /// Changes some columns of a row, without losing a concurrent change of others. A missing row starts without columns.
+    /// Changes some columns of a row, without losing a concurrent change of others. A missing row
+    /// starts without columns.
     ///
-    /// If another client has written the row in the meantime, `change` is called again with the new row, until the client's timeout.
+    /// If another client has written the row in the meantime, `change` is called again with the new
+    /// row, until the client's timeout.
     pub fn update(
         &self,
         writer: &mut dyn Writer,

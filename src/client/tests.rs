@@ -11,7 +11,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Instant;
 
-/// A call that takes so long waits for what it should not, until `LONG` is over: the busiest machine is faster.
+/// A call that takes so long waits for what it should not, until `LONG` is over: the busiest
+/// machine is faster.
 const SOON: Duration = Duration::from_secs(10);
 const LONG: Duration = Duration::from_secs(45);
 
@@ -113,7 +114,8 @@ fn put_batch(key: &str) -> WriteBatch {
     batch
 }
 
-/// A batch with conditions alone succeeds with a first sequence number above the last one, because it writes nothing.
+/// A batch with conditions alone succeeds with a first sequence number above the last one, because
+/// it writes nothing.
 #[test]
 fn the_answer_to_conditions_alone_is_understood() {
     let (index, first_seq, last_seq) = (LogIndex(4), SequenceNumber(6), SequenceNumber(5));
@@ -124,7 +126,8 @@ fn the_answer_to_conditions_alone_is_understood() {
     assert_eq!(written, Written { index, first_seq, last_seq });
 }
 
-/// A small value is copied, because the client could otherwise keep the whole received buffer in memory.
+/// A small value is copied, because the client could otherwise keep the whole received buffer in
+/// memory.
 #[test]
 fn a_small_value_that_is_kept_keeps_nothing_of_what_came_around_it() {
     let (seq, value) = (SequenceNumber(1), Bytes::from_static(b"v"));
@@ -290,7 +293,8 @@ fn not_leader_moves_on_to_the_next_endpoint() {
     assert_eq!(client.endpoint(), leader);
 }
 
-/// `NOT_LEADER` that names a leader, with the pause that a server advises to those who do not follow it.
+/// `NOT_LEADER` that names a leader, with the pause that a server advises to those who do not
+/// follow it.
 fn led_by(leader: &str) -> Response {
     Response::Error(ErrorReply {
         retry_after_ms: 60_000,
@@ -356,7 +360,8 @@ fn nodes_that_name_each_other_are_asked_at_the_rate_of_the_pauses() {
     }
     let mut client = client(&names[0]);
     client.set_timeout(Duration::from_secs(1));
-    // Pauses of 5 ms and more that double up to 100 ms and more: about 13 in a second, three requests between two of them.
+    // Pauses of 5 ms and more that double up to 100 ms and more: about 13 in a second, three
+    // requests between two of them.
     let mut is_so = || {
         let before = asked.load(Ordering::SeqCst);
         let e = client.put(b"k", b"v").unwrap_err();
@@ -381,7 +386,8 @@ fn a_read_stays_with_the_follower_that_serves_it() {
     assert_eq!(client.endpoint(), follower);
 }
 
-/// A client sends a read that fails on one node's damaged table to the next node, and asks each node once.
+/// A client sends a read that fails on one node's damaged table to the next node, and asks each
+/// node once.
 #[test]
 fn what_one_node_cannot_read_is_asked_of_the_next() {
     let (damaged, asked) = always(error(ErrorCode::ReadError, Effect::None));
@@ -442,7 +448,8 @@ fn pipelined_writes_that_meet_a_follower_are_refused_and_the_next_go_to_the_lead
     assert_eq!((client.endpoint(), led.load(Ordering::SeqCst)), (leader.as_str(), 4));
 }
 
-/// A pipeline leaves a follower after one window of refused writes, even if more writes are waiting.
+/// A pipeline leaves a follower after one window of refused writes, even if more writes are
+/// waiting.
 #[test]
 fn a_pipeline_leaves_a_follower_also_when_there_is_always_more_to_write() {
     let (leader, _) = always(written(3));
@@ -682,8 +689,8 @@ fn writes_that_are_overdue_take_no_time_from_the_next_ones() {
     assert!(outcomes.iter().all(|(_, outcome)| outcome.is_ok()), "{outcomes:?}");
 }
 
-/// Writes without a reply are safe to retry after the server closes an idle pipeline, because it has answered all that
-/// it received.
+/// Writes without a reply are safe to retry after the server closes an idle pipeline, because it
+/// has answered all that it received.
 #[test]
 fn a_pipeline_that_is_closed_as_idle_knows_that_nothing_more_was_taken() {
     let (endpoint, _) = serve(|_, mut peer| {
@@ -764,7 +771,8 @@ fn frames_that_arrive_byte_by_byte_are_put_together() {
     assert!(matches!(inline::parse(b"PING"), Ok(inline::InlineCommand::Request(_))));
 }
 
-/// A server that takes `taken` requests and answers them, then says goodbye to whatever comes, after it has come.
+/// A server that takes `taken` requests and answers them, then says goodbye to whatever comes,
+/// after it has come.
 fn stops_after(taken: usize) -> (String, Arc<AtomicUsize>) {
     serve(move |_, mut peer| {
         for n in 0..taken {

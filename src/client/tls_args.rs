@@ -1,4 +1,5 @@
-//! The flags of programs that speak TLS with a server: the same names, and the same environment, in each of them.
+//! The flags of programs that speak TLS with a server: the same names, and the same environment, in
+//! each of them.
 
 use beachdb_env::os::{OsDisk, path_parser};
 use beachdb_tls::{ClientTls, Identity, TlsError};

@@ -19,11 +19,13 @@
 //! # Ok::<(), beachdb_client::ClientError>(())
 //! ```
 //!
-//! All compares see the state before the transaction, and each operation sees the changes of those before it. A transaction cannot put a key
-//! twice, or put and delete it. `Ok` means that one of the two lists was executed, and that its changes are durable.
+//! All compares see the state before the transaction, and each operation sees the changes of those
+//! before it. A transaction cannot put a key twice, or put and delete it. `Ok` means that one of
+//! the two lists was executed, and that its changes are durable.
 //!
-//! [`Client::txn`] has the retries of a [write](Client::write): a lost answer is [`ClientError::Unknown`]. [`Session::txn`] is applied once.
-//! A transaction that only reads is retried like a read.
+//! [`Client::txn`] has the retries of a [write](Client::write): a lost answer is
+//! [`ClientError::Unknown`]. [`Session::txn`] is applied once. A transaction that only reads is
+//! retried like a read.
 
 use super::{Client, ClientError, Session};
 use beachdb_base::batch::{BatchRef, WriteBatch, prefix_end};
@@ -47,7 +49,8 @@ impl Client {
         TxnBuilder::new(self)
     }
 
-    /// Executes a transaction. If it succeeds, one of its two lists of operations was executed; see [`Client::txn`].
+    /// Executes a transaction. If it succeeds, one of its two lists of operations was executed; see
+    /// [`Client::txn`].
     pub fn commit(&mut self, txn: &Txn) -> Result<TxnResult, ClientError> {
         let batch = encode(txn)?;
         let request = Request::Txn(BatchRef::parse(batch.as_bytes())?);
@@ -134,7 +137,8 @@ impl<C> TxnBuilder<C> {
         self.if_key(key, CompareTarget::Modified(seq), CompareIs::Equal)
     }
 
-    /// Requires that `key` has this lease. [`LeaseId::ZERO`] holds for a key without a lease, and for a missing key.
+    /// Requires that `key` has this lease. [`LeaseId::ZERO`] holds for a key without a lease, and
+    /// for a missing key.
     pub fn if_lease(self, key: &[u8], lease: LeaseId) -> Self {
         self.if_key(key, CompareTarget::Lease(lease), CompareIs::Equal)
     }
@@ -160,17 +164,20 @@ impl<C> TxnBuilder<C> {
         self.op(TxnOp::put(key.to_vec(), value.to_vec()))
     }
 
-    /// Sets a key that is deleted when `lease` ends. The transaction fails with `LEASE_NOT_FOUND` if the lease has ended.
+    /// Sets a key that is deleted when `lease` ends. The transaction fails with `LEASE_NOT_FOUND`
+    /// if the lease has ended.
     pub fn put_with_lease(self, key: &[u8], value: &[u8], lease: LeaseId) -> Self {
         self.op(TxnOp::Put { key: key.to_vec(), value: value.to_vec(), lease })
     }
 
-    /// Sets the value of a key and keeps its lease. The transaction fails with `KEY_NOT_FOUND` if the key does not exist.
+    /// Sets the value of a key and keeps its lease. The transaction fails with `KEY_NOT_FOUND` if
+    /// the key does not exist.
     pub fn update(self, key: &[u8], value: &[u8]) -> Self {
         self.op(TxnOp::Update { key: key.to_vec(), value: Some(value.to_vec()), lease: None })
     }
 
-    /// Sets the lease of a key and keeps its value; [`LeaseId::ZERO`] detaches the key. It fails like [`TxnBuilder::update`].
+    /// Sets the lease of a key and keeps its value; [`LeaseId::ZERO`] detaches the key. It fails
+    /// like [`TxnBuilder::update`].
     pub fn update_lease(self, key: &[u8], lease: LeaseId) -> Self {
         self.op(TxnOp::Update { key: key.to_vec(), value: None, lease: Some(lease) })
     }
@@ -191,7 +198,8 @@ impl<C> TxnBuilder<C> {
         self.get_at(key, SequenceNumber::ZERO)
     }
 
-    /// Reads a key as of a snapshot (0 = now). The transaction fails if the history does not have the snapshot.
+    /// Reads a key as of a snapshot (0 = now). The transaction fails if the history does not have
+    /// the snapshot.
     pub fn get_at(self, key: &[u8], snapshot: SequenceNumber) -> Self {
         let (start, end) = (key.to_vec(), None);
         self.op(TxnOp::Read { start, end, limit: 0, keys_only: false, count: false, snapshot })
@@ -208,14 +216,16 @@ impl<C> TxnBuilder<C> {
         self.op(TxnOp::Read { start, end, limit: 0, keys_only: false, count: false, snapshot })
     }
 
-    /// Counts the keys that begin with `prefix`. The result has the count, and the first key without its value.
+    /// Counts the keys that begin with `prefix`. The result has the count, and the first key
+    /// without its value.
     pub fn count_prefix(self, prefix: &[u8]) -> Self {
         let (start, end) = (prefix.to_vec(), Some(prefix_end(prefix).unwrap_or_default()));
         let snapshot = SequenceNumber::ZERO;
         self.op(TxnOp::Read { start, end, limit: 1, keys_only: true, count: true, snapshot })
     }
 
-    /// Returns the transaction without sending it, for [`Client::commit`] or as an operation of another one.
+    /// Returns the transaction without sending it, for [`Client::commit`] or as an operation of
+    /// another one.
     #[must_use]
     pub fn build(self) -> Txn {
         self.txn

@@ -11,16 +11,21 @@
 //! # Ok::<(), beachdb_client::ClientError>(())
 //! ```
 //!
-//! To copy a range and keep the copy current, [scan](Client::scan) it, and then watch [from](WatchOptions::from) the number after
-//! [`Scan::snapshot`](super::Scan::snapshot).
+//! To copy a range and keep the copy current, [scan](Client::scan) it, and then watch
+//! [from](WatchOptions::from) the number after [`Scan::snapshot`](super::Scan::snapshot).
 //!
 //! Invariants:
-//! - A watch returns each change once, in the order of the sequence numbers, whatever happens to nodes and connections.
-//! - The node keeps nothing between two requests. Each request names the first number that the client has not seen, so any node can reply.
-//! - A request waits only if the one before it was answered. A node that hangs is therefore left after the usual time for a read.
-//! - A node that has no room for another watch is left. If all nodes are full, the client waits as long as the last one asks for.
-//! - A node that was removed or cut off from the cluster sees no changes, and replies that there are none. So a watch reads a key after some
-//!   quiet replies. Only a node that is up to date can answer a read, and the client leaves any other.
+//! - A watch returns each change once, in the order of the sequence numbers, whatever happens to
+//!   nodes and connections.
+//! - The node keeps nothing between two requests. Each request names the first number that the
+//!   client has not seen, so any node can reply.
+//! - A request waits only if the one before it was answered. A node that hangs is therefore left
+//!   after the usual time for a read.
+//! - A node that has no room for another watch is left. If all nodes are full, the client waits as
+//!   long as the last one asks for.
+//! - A node that was removed or cut off from the cluster sees no changes, and replies that there
+//!   are none. So a watch reads a key after some quiet replies. Only a node that is up to date can
+//!   answer a read, and the client leaves any other.
 
 use super::{Client, ClientError, FIRST_BACKOFF, LAST_BACKOFF, check_key};
 use beachdb_base::SequenceNumber;
@@ -114,9 +119,10 @@ pub struct ChangesReply {
     pub changes: Changes,
 }
 
-/// An iterator over changes, which waits for each; see the [module](self). An outage does not end it once it has begun, however long it
-/// takes. It ends after an error. `SNAPSHOT_TOO_OLD` means that it was away for longer than the cluster keeps its history: the message has the
-/// first number that is left. Then scan the range again, and watch from the number after the snapshot.
+/// An iterator over changes, which waits for each; see the [module](self). An outage does not end
+/// it once it has begun, however long it takes. It ends after an error. `SNAPSHOT_TOO_OLD` means
+/// that it was away for longer than the cluster keeps its history: the message has the first number
+/// that is left. Then scan the range again, and watch from the number after the snapshot.
 #[derive(Debug)]
 pub struct Watch<'c> {
     client: &'c mut Client,
@@ -135,8 +141,8 @@ pub struct Watch<'c> {
 }
 
 impl Client {
-    /// The changes of a key, a prefix, or a range, from a sequence number or from now on. The iterator waits for the next change, so give
-    /// it a client of its own.
+    /// The changes of a key, a prefix, or a range, from a sequence number or from now on. The
+    /// iterator waits for the next change, so give it a client of its own.
     pub fn watch(&mut self, options: WatchOptions) -> Watch<'_> {
         Watch {
             client: self,
@@ -150,8 +156,8 @@ impl Client {
         }
     }
 
-    /// The changes up to now, as far as one reply has them. The next call begins after [`Changes::through`]. From 0 there are none, and the
-    /// reply has the numbers alone.
+    /// The changes up to now, as far as one reply has them. The next call begins after
+    /// [`Changes::through`]. From 0 there are none, and the reply has the numbers alone.
     pub fn changes(&mut self, options: &WatchOptions) -> Result<ChangesReply, ClientError> {
         options.check()?;
         let response = self.call(&options.request(0)).map_err(explain)?;
@@ -167,8 +173,9 @@ impl Client {
 }
 
 impl Watch<'_> {
-    /// Waits a few seconds for changes, and returns those that there are, perhaps none. It never separates the changes of a transaction.
-    /// After an error that is [safe to retry](ClientError::safe_to_retry), call it again: nothing is lost.
+    /// Waits a few seconds for changes, and returns those that there are, perhaps none. It never
+    /// separates the changes of a transaction. After an error that is [safe to
+    /// retry](ClientError::safe_to_retry), call it again: nothing is lost.
     pub fn wait(&mut self) -> Result<Vec<Change>, ClientError> {
         self.wait_at_most(Duration::MAX)
     }
@@ -189,7 +196,8 @@ impl Watch<'_> {
         Ok(reply.changes.changes)
     }
 
-    /// The sequence number with which another watch continues this one. It repeats the changes of a transaction that was returned in part.
+    /// The sequence number with which another watch continues this one. It repeats the changes of a
+    /// transaction that was returned in part.
     #[must_use]
     pub fn next_seq(&self) -> SequenceNumber {
         self.received.front().map_or(self.options.from, |change| change.seq)

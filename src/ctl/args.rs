@@ -215,7 +215,8 @@ impl Command {
 /// `clients`.
 #[derive(ClapArgs, Debug)]
 pub struct Clients {
-    /// Show at most this many connections of each node, the heaviest first; a node reports up to 1000
+    /// Show at most this many connections of each node, the heaviest first; a node reports up to
+    /// 1000
     #[arg(long, value_name = "N", default_value_t = 20)]
     pub limit: usize,
     /// What to do instead of listing.
@@ -255,7 +256,8 @@ pub enum Trace {
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
     },
-    /// Combine the events of several nodes into one timeline, ordered by the clocks of their machines
+    /// Combine the events of several nodes into one timeline, ordered by the clocks of their
+    /// machines
     Export(TraceExport),
 }
 
@@ -305,7 +307,8 @@ pub struct Put {
     pub conditions: Conditions,
 }
 
-/// The condition under which a key is written. If it does not hold, nothing is written and the exit code is 1.
+/// The condition under which a key is written. If it does not hold, nothing is written and the exit
+/// code is 1.
 #[derive(ClapArgs, Debug)]
 pub struct Conditions {
     /// Proceed only if the key does not exist
@@ -340,7 +343,8 @@ pub enum Target<'a> {
 }
 
 impl KeyOrPrefix {
-    /// What was typed: `KEY`, `--prefix PREFIX`, or `PREFIX --prefix`; `None`: both a key and a prefix, or neither.
+    /// What was typed: `KEY`, `--prefix PREFIX`, or `PREFIX --prefix`; `None`: both a key and a
+    /// prefix, or neither.
     #[must_use]
     pub fn target(&self) -> Option<Target<'_>> {
         match (&self.key, &self.prefix) {
@@ -448,7 +452,8 @@ pub struct Scan {
 /// `keys`.
 #[derive(ClapArgs, Debug)]
 pub struct Keys {
-    /// Print only keys that begin with PREFIX: text with escapes, without wildcards [default: all keys]
+    /// Print only keys that begin with PREFIX: text with escapes, without wildcards [default: all
+    /// keys]
     pub prefix: Option<String>,
     /// The same, as scan has it
     #[arg(long = "prefix", value_name = "PREFIX", conflicts_with = "prefix", hide = true)]
@@ -716,13 +721,15 @@ pub struct Sending {
 pub enum Member {
     /// List the members, as known to the leader
     List,
-    /// Add a node that was started with --join, as a learner: it receives the data but does not vote
+    /// Add a node that was started with --join, as a learner: it receives the data but does not
+    /// vote
     Add(MemberAdd),
     /// Make a learner a voter, after it has caught up
     Promote(Promote),
     /// Remove a node from the cluster, even if it is the leader
     Remove(Remove),
-    /// Replace a member that lost its disk: remove it, add it, wait until it has caught up, and promote it
+    /// Replace a member that lost its disk: remove it, add it, wait until it has caught up, and
+    /// promote it
     Replace(Replace),
 }
 
@@ -800,13 +807,15 @@ pub struct UserAdd {
     /// Grant all rights, including the management of users and members
     #[arg(long)]
     pub admin: bool,
-    /// Grant read access to keys that begin with PREFIX: text with escapes, "" for all keys. Repeatable
+    /// Grant read access to keys that begin with PREFIX: text with escapes, "" for all keys.
+    /// Repeatable
     #[arg(long, value_name = "PREFIX")]
     pub read: Vec<String>,
     /// Grant write access to keys that begin with PREFIX. Repeatable
     #[arg(long, value_name = "PREFIX")]
     pub write: Vec<String>,
-    /// Authenticate the user by a client certificate with this subject alternative name (requires beachd --tls-client-ca)
+    /// Authenticate the user by a client certificate with this subject alternative name (requires
+    /// beachd --tls-client-ca)
     #[arg(long, value_name = "DNSNAME")]
     pub certificate: Option<String>,
 }
@@ -856,7 +865,8 @@ pub enum Auth {
 /// `transfer-leader`.
 #[derive(ClapArgs, Debug)]
 pub struct TransferLeader {
-    /// The node number of the new leader [default: the voter with the most complete log; if it does not take over, the next one]
+    /// The node number of the new leader [default: the voter with the most complete log; if it does
+    /// not take over, the next one]
     #[arg(value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub node: Option<u64>,
 }
@@ -864,7 +874,8 @@ pub struct TransferLeader {
 /// `checkpoint`.
 #[derive(ClapArgs, Debug)]
 pub struct Checkpoint {
-    /// The directory to create on the node's machine: absolute, or relative to the data directory. It must not exist
+    /// The directory to create on the node's machine: absolute, or relative to the data directory.
+    /// It must not exist
     #[arg(value_name = "DIR")]
     pub dir: String,
     /// How long to wait for the checkpoint

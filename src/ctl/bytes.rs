@@ -66,8 +66,8 @@ pub fn read_all(path: &Path, limit: usize) -> Result<Vec<u8>, Failure> {
     Ok(bytes)
 }
 
-/// Appends bytes as text for a line of output: printable ASCII as it is, a backslash doubled, the rest `\xNN`.
-/// [`text::unescape`] gives the same bytes back.
+/// Appends bytes as text for a line of output: printable ASCII as it is, a backslash doubled, the
+/// rest `\xNN`. [`text::unescape`] gives the same bytes back.
 pub fn show_into(out: &mut Vec<u8>, bytes: &[u8]) {
     for piece in bytes.split_inclusive(|b| *b == b'"') {
         let (quote, plain) = match piece.split_last() {

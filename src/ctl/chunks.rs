@@ -51,7 +51,8 @@ impl<'a> Chunks<'a> {
         self.source.remarks()
     }
 
-    /// The next chunk; `None` at the end. An error names the line; the rows before it are in earlier chunks.
+    /// The next chunk; `None` at the end. An error names the line; the rows before it are in
+    /// earlier chunks.
     pub(super) fn next_chunk(&mut self) -> Result<Option<Chunk>, String> {
         let mut chunk: Option<Chunk> = None;
         loop {
@@ -81,7 +82,8 @@ impl<'a> Chunks<'a> {
                 if next.batch.is_empty() {
                     return Err(why);
                 }
-                // An invalid row, or one without room in this chunk, is tried again in the next one.
+                // An invalid row, or one without room in this chunk, is tried again in the next
+                // one.
                 return Ok(chunk);
             }
             (next.last_line, next.end_byte) = self.source.row_end();

@@ -1,4 +1,5 @@
-//! `clients`: who uses the nodes, how much, and who was refused. `clients kill` disconnects some of them.
+//! `clients`: who uses the nodes, how much, and who was refused. `clients kill` disconnects some of
+//! them.
 
 use super::Session;
 use super::args::{Clients, ClientsKill};

@@ -36,7 +36,8 @@ pub(super) fn explain_condition(error: Failure, keys: &[&[u8]]) -> Failure {
     error
 }
 
-/// Why a write with a condition on `key` was not applied. `present`: the sequence number of its value.
+/// Why a write with a condition on `key` was not applied. `present`: the sequence number of its
+/// value.
 pub(super) fn unmet_condition(key: &[u8], present: Option<SequenceNumber>) -> String {
     let key = quote(key);
     match present {

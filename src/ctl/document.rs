@@ -43,8 +43,8 @@ fn add_exact(document: &mut Value, [text, base64]: [&str; 2], bytes: &[u8]) {
     document[base64] = STANDARD.encode(bytes).into();
 }
 
-/// A document as one line that is safe on a terminal: control characters that JSON allows are escaped, too.
-/// If stdout is a terminal, so are all invisible characters.
+/// A document as one line that is safe on a terminal: control characters that JSON allows are
+/// escaped, too. If stdout is a terminal, so are all invisible characters.
 pub struct Line<'a, T = Value>(pub &'a T);
 
 impl<T: Display> Display for Line<'_, T> {

@@ -1,7 +1,8 @@
-//! What the exit code says about a request: whether it was answered, not served, or perhaps applied.
+//! What the exit code says about a request: whether it was answered, not served, or perhaps
+//! applied.
 //!
-//! Invariant: the code and the `effect` in `--json` errors agree. Code 4 is the effect `unknown` or `applied`, every other code is `none` or
-//! `not_applied`.
+//! Invariant: the code and the `effect` in `--json` errors agree. Code 4 is the effect `unknown` or
+//! `applied`, every other code is `none` or `not_applied`.
 
 use beachdb_client::{ClientError, Effect};
 use beachdb_proto::ErrorCode;
@@ -16,7 +17,8 @@ Exit codes:
   3  no node served the request, and nothing was written
   4  the outcome is unknown: the write may have been applied";
 
-/// The exit codes in the help of one command. `no`: what code 1 means there, besides its meaning for all commands.
+/// The exit codes in the help of one command. `no`: what code 1 means there, besides its meaning
+/// for all commands.
 #[must_use]
 pub fn codes(no: &str) -> String {
     let no = if no.is_empty() { String::new() } else { format!("{no}, or ") };
@@ -60,7 +62,8 @@ impl Exit {
     }
 }
 
-/// Whether a node that can serve requests judged this one. Other codes are about the node, its state, or the connection.
+/// Whether a node that can serve requests judged this one. Other codes are about the node, its
+/// state, or the connection.
 const fn is_answer(code: ErrorCode) -> bool {
     use ErrorCode as E;
     matches!(

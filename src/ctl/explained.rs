@@ -54,8 +54,8 @@ fn picture(node: &Value, request: &Value) -> String {
     )
 }
 
-/// Prints to stderr what the last read or write waited for, or why this is unknown. Its result is already printed, so this changes no
-/// exit code.
+/// Prints to stderr what the last read or write waited for, or why this is unknown. Its result is
+/// already printed, so this changes no exit code.
 pub fn explain(session: &mut Session) {
     match breakdown(session) {
         Ok(document) if session.out.json => eprintln!("{document}"),

@@ -66,8 +66,9 @@ fn encode_frame(session: &Session, args: &FrameEncode) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The words as they would be typed into netcat: each argument is one token, even if it has spaces. One with an escape is data and
-/// never a keyword. The statements of a transaction may be one argument.
+/// The words as they would be typed into netcat: each argument is one token, even if it has spaces.
+/// One with an escape is data and never a keyword. The statements of a transaction may be one
+/// argument.
 fn line_of(words: &[String]) -> Result<Vec<u8>, Failure> {
     if let [txn, statements] = words
         && txn.eq_ignore_ascii_case("txn")

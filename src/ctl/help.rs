@@ -1,7 +1,8 @@
 //! The texts of `--help`: an overview of all commands, and a page for each command.
 //!
-//! `beachctl --help` lists the commands by task and fits on two screens. Examples, JSON documents, and exit codes are on the page of
-//! each command: `beachctl get --help`. A unit test compares `GROUPS` and `PAGES` with the commands that clap knows.
+//! `beachctl --help` lists the commands by task and fits on two screens. Examples, JSON documents,
+//! and exit codes are on the page of each command: `beachctl get --help`. A unit test compares
+//! `GROUPS` and `PAGES` with the commands that clap knows.
 
 use super::args::Command;
 use super::exit;
@@ -816,7 +817,8 @@ mod tests {
     use super::*;
     use clap::CommandFactory;
 
-    /// The names of all commands, those with subcommands as `member add`. `history` and `clients` are commands, too.
+    /// The names of all commands, those with subcommands as `member add`. `history` and `clients`
+    /// are commands, too.
     fn leaves(parent: &str, command: &clap::Command) -> Vec<String> {
         let names = command.get_subcommands().map(|inner| {
             let name = format!("{parent}{}", inner.get_name());

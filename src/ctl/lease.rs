@@ -56,7 +56,8 @@ pub(super) fn note_raised_ttl(asked: Duration, granted: Duration) {
     }
 }
 
-/// `lease renew --keep-alive`. It does not revoke the lease, so that another process can continue it.
+/// `lease renew --keep-alive`. It does not revoke the lease, so that another process can continue
+/// it.
 fn keep(session: &mut Session, id: LeaseId) -> Result<(), Failure> {
     let lease = session.client()?.keep_lease(id)?.ok_or_else(|| not_found(session, id))?;
     while lease.wait_lost(Duration::MAX) == LeaseState::InDoubt {

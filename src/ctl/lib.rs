@@ -149,8 +149,9 @@ impl Session {
 
     /// The router, connected on first use and kept.
     ///
-    /// Without `--exactly-once`, a write whose answer is lost is unknown, and not sent again: a session costs a commit, and a shell
-    /// loop of short ones would drive the sessions of others out of the cluster's memory.
+    /// Without `--exactly-once`, a write whose answer is lost is unknown, and not sent again: a
+    /// session costs a commit, and a shell loop of short ones would drive the sessions of others
+    /// out of the cluster's memory.
     pub fn regions(&mut self) -> Result<&mut Regions, ClientError> {
         if self.regions.is_none() {
             self.regions = Some(Regions::with_options(self.options(&self.global.endpoints))?);
@@ -162,12 +163,14 @@ impl Session {
         Ok(regions)
     }
 
-    /// The connection to the region of the last request. A command begins with the region of the endpoints.
+    /// The connection to the region of the last request. A command begins with the region of the
+    /// endpoints.
     pub fn client(&mut self) -> Result<&mut Client, ClientError> {
         Ok(self.regions()?.last_client())
     }
 
-    /// The router with a recent map, for commands that cannot follow `MOVED`. A prompt may be older than a split.
+    /// The router with a recent map, for commands that cannot follow `MOVED`. A prompt may be older
+    /// than a split.
     fn mapped_regions(&mut self) -> Result<&mut Regions, ClientError> {
         let now = self.clock.now();
         if let Some(regions) =
@@ -256,7 +259,8 @@ pub fn run(session: &mut Session, command: &Command) -> Result<(), Failure> {
     let result = run_only(session, command);
     let answered = match &result {
         Ok(()) | Err(Failure::Silent) => true,
-        // A condition is judged when its write is applied, so that one has waited for as much as others.
+        // A condition is judged when its write is applied, so that one has waited for as much as
+        // others.
         Err(Failure::Client(e)) => e.failed_condition().is_some(),
         Err(_) => false,
     };

@@ -1,12 +1,15 @@
-//! load: each line of a file becomes a put, in batches, several batches in flight, in the order of the file.
+//! load: each line of a file becomes a put, in batches, several batches in flight, in the order of
+//! the file.
 //!
 //! Invariants:
-//! - *Acknowledged through line N* means that every line up to N was answered OK, so it is durable. Only that is
-//!   reported and written to the acknowledgement log.
-//! - A batch that was refused and not applied is sent again **together with all batches after it**, in order, so that
-//!   a later line of the same key always wins. A batch with an unknown outcome ends the load.
-//! - With `--exactly-once` the client's session sends a batch again even if its reply was lost, and it is applied once.
-//!   One batch is in flight at a time: a retry then overtakes nothing, and the order is kept.
+//! - *Acknowledged through line N* means that every line up to N was answered OK, so it is durable.
+//!   Only that is reported and written to the acknowledgement log.
+//! - A batch that was refused and not applied is sent again **together with all batches after it**,
+//!   in order, so that a later line of the same key always wins. A batch with an unknown outcome
+//!   ends the load.
+//! - With `--exactly-once` the client's session sends a batch again even if its reply was lost, and
+//!   it is applied once. One batch is in flight at a time: a retry then overtakes nothing, and the
+//!   order is kept.
 //! - Memory is bounded: each batch has a bounded size, and so has the set of remembered keys.
 //! - A remark is printed before its row is sent. A regular file is read twice, so that
 //!   all remarks precede the first write.
@@ -82,7 +85,8 @@ pub fn check_usage(session: &Session, args: &Sending) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Writes the rows of a file, and reports the outcome. `file_bytes` is its length, if that is known.
+/// Writes the rows of a file, and reports the outcome. `file_bytes` is its length, if that is
+/// known.
 pub fn send(
     session: &mut Session,
     source: &mut dyn Source,
@@ -303,8 +307,9 @@ impl Loader<'_> {
             .map_err(|e| Stop::Input(format!("cannot write the acknowledgement log: {e}")))
     }
 
-    /// After a failure: takes the outcomes of all batches in flight, and marks everything from the first one that
-    /// failed as not sent, even if later batches were acknowledged. Ends the load if any outcome is unknown.
+    /// After a failure: takes the outcomes of all batches in flight, and marks everything from the
+    /// first one that failed as not sent, even if later batches were acknowledged. Ends the load if
+    /// any outcome is unknown.
     fn settle(&mut self, pipeline: &mut Pipeline<'_>) -> Result<(), Stop> {
         let mut fatal = None;
         while let Some((ticket, outcome)) = pipeline.wait() {

@@ -7,8 +7,10 @@
 //! ```
 //!
 //! Invariants:
-//! - The process group of the command has received SIGKILL before the lock is released, and before its lease can have expired.
-//! - The main thread sends no request while the command runs, so a network that hangs cannot delay the signals.
+//! - The process group of the command has received SIGKILL before the lock is released, and before
+//!   its lease can have expired.
+//! - The main thread sends no request while the command runs, so a network that hangs cannot delay
+//!   the signals.
 #![allow(clippy::disallowed_methods, reason = "a tool starts threads")]
 
 mod guard;
@@ -36,7 +38,8 @@ use std::time::Duration;
 
 /// How often the main thread looks at the lease.
 const TICK: Duration = Duration::from_millis(50);
-/// The time between SIGTERM and SIGKILL if the lock is known to be lost. The next holder may be running already.
+/// The time between SIGTERM and SIGKILL if the lock is known to be lost. The next holder may be
+/// running already.
 const SHORT_GRACE: Duration = Duration::from_millis(500);
 
 /// `lock`.

@@ -1,7 +1,7 @@
 //! member and transfer-leader: the members of the cluster, and its leader.
 //!
-//! `replace` is a row of these commands, each printed: remove, add, wait until it has caught up, promote. It looks at what is
-//! before each step, so it can be run again after an interruption:
+//! `replace` is a row of these commands, each printed: remove, add, wait until it has caught up,
+//! promote. It looks at what is before each step, so it can be run again after an interruption:
 //!
 //! ```text
 //!   not a member ────────────────────────────────► add ─┐
@@ -10,8 +10,8 @@
 //!   a voter that the leader hears: there is nothing to replace
 //! ```
 //!
-//! A member is (node, incarnation): a node with a new disk has a new incarnation. `replace` removes a member only after its replacement
-//! has replied.
+//! A member is (node, incarnation): a node with a new disk has a new incarnation. `replace` removes
+//! a member only after its replacement has replied.
 #![allow(clippy::disallowed_methods, reason = "a tool times itself and sleeps")]
 
 use super::args::{Member, MemberAdd, Replace, TransferLeader, Wait};
@@ -89,8 +89,8 @@ pub fn run(session: &mut Session, command: &Member) -> Result<(), Failure> {
     }
 }
 
-/// Has a node added, or removed, so that it has this role, or none. If the reply is lost, because the connection fails or the leader
-/// hangs, the change is retried until the leader confirms it.
+/// Has a node added, or removed, so that it has this role, or none. If the reply is lost, because
+/// the connection fails or the leader hangs, the change is retried until the leader confirms it.
 pub(super) fn change(
     session: &mut Session,
     node: NodeId,
@@ -117,9 +117,10 @@ pub(super) fn change(
     }
 }
 
-/// Sends a change of members. Before the leader adds a node, it probes it over a connection of its own. The node keeps one
-/// connection from each peer, so it closes the probe if the leader reconnects at that moment, as it may after a removal. Nothing
-/// has been applied then, and the request is sent again.
+/// Sends a change of members. Before the leader adds a node, it probes it over a connection of its
+/// own. The node keeps one connection from each peer, so it closes the probe if the leader
+/// reconnects at that moment, as it may after a removal. Nothing has been applied then, and the
+/// request is sent again.
 fn ask_for_change(
     client: &mut Client,
     request: &AdminRequest<'_>,
@@ -138,7 +139,8 @@ fn ask_for_change(
     client.admin(request)
 }
 
-/// After an answer was lost: whether the node has this role, or none, if the leader is there to say it, and since which entry.
+/// After an answer was lost: whether the node has this role, or none, if the leader is there to say
+/// it, and since which entry.
 fn has_role(session: &mut Session, node: NodeId, role: Option<&str>) -> Option<LogIndex> {
     let document = ask(session.client().ok()?).ok()?;
     let now = member(&document, node).and_then(|member| member["role"].as_str());
@@ -152,8 +154,8 @@ fn changed(session: &Session, node: NodeId, index: LogIndex, what: &str) -> Resu
     Ok(session.out.line(&text, &json!({"node": node.0, "index": index.0}))?)
 }
 
-/// The MEMBERS document of the leader, or of another node if the leader does not reply. A node that waits to be added knows no members,
-/// so each endpoint is asked until one knows a leader.
+/// The MEMBERS document of the leader, or of another node if the leader does not reply. A node that
+/// waits to be added knows no members, so each endpoint is asked until one knows a leader.
 pub(super) fn members(session: &mut Session) -> Result<Value, Failure> {
     let client = session.client()?;
     let (first, mut document) = (client.endpoint().to_owned(), ask(client)?);
@@ -371,7 +373,8 @@ fn replace(session: &mut Session, args: &Replace) -> Result<(), Failure> {
     Ok(session.out.line(&text, &json!({"node": node, "index": index, "replaced": is_replaced}))?)
 }
 
-/// Makes the node a voter that the leader hears, by the steps that are missing. Returns the last change, and whether any step was needed.
+/// Makes the node a voter that the leader hears, by the steps that are missing. Returns the last
+/// change, and whether any step was needed.
 pub(super) fn make_voter(
     session: &mut Session,
     args: &Replace,
@@ -433,8 +436,9 @@ pub(super) fn make_voter(
     Ok((promote(session, node, args.wait)?, true))
 }
 
-/// Before a member is removed: that its replacement can be added at this address. The leader is asked to do that, and refuses the
-/// number of a silent member in these words only when all else is well. (An older one does at once.)
+/// Before a member is removed: that its replacement can be added at this address. The leader is
+/// asked to do that, and refuses the number of a silent member in these words only when all else is
+/// well. (An older one does at once.)
 fn check_address(session: &mut Session, node: NodeId, peer_address: &str) -> Result<(), Failure> {
     let well = ProposeError::AlreadyMember(node).to_string();
     let why = match ask_for_change(session.client()?, &AdminRequest::Add { node, peer_address }) {
@@ -447,7 +451,8 @@ fn check_address(session: &mut Session, node: NodeId, peer_address: &str) -> Res
     Err(Failure::Failed(why))
 }
 
-/// Before a member is removed: that a new life of it is there to be added. One that is only down keeps its place.
+/// Before a member is removed: that a new life of it is there to be added. One that is only down
+/// keeps its place.
 fn check_new_life(
     session: &Session,
     node: NodeId,
@@ -544,7 +549,8 @@ mod tests {
         assert_eq!(find(&document("voter", true), NodeId(1)), Found::LiveVoter, "the leader");
     }
 
-    /// Only the leader's report can show that a member is gone, because followers do not hear from each other.
+    /// Only the leader's report can show that a member is gone, because followers do not hear from
+    /// each other.
     #[test]
     fn nobody_is_gone_because_a_follower_does_not_hear_him() {
         let mut of_follower = document("voter", false);

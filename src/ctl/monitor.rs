@@ -1,6 +1,7 @@
 //! `monitor`: shows the requests of all clients as a node answers them.
 //!
-//! The node buffers requests between two polls, up to a limit. It drops the others, and this command prints their number.
+//! The node buffers requests between two polls, up to a limit. It drops the others, and this
+//! command prints their number.
 
 use super::args::Monitor;
 use super::bytes;

@@ -1,11 +1,12 @@
-//! The notice that a cluster was formed minutes ago. Nodes that were started on the wrong directories form a new, empty cluster, and look
-//! healthy.
+//! The notice that a cluster was formed minutes ago. Nodes that were started on the wrong
+//! directories form a new, empty cluster, and look healthy.
 
 use super::survey::time;
 use beachdb_base::limits::NEW_CLUSTER_MS;
 use serde_json::Value;
 
-/// How long ago the node with this STATUS has formed its cluster, for people; `None` unless that was recently.
+/// How long ago the node with this STATUS has formed its cluster, for people; `None` unless that
+/// was recently.
 pub(super) fn age(status: &Value) -> Option<String> {
     let ms = status["formed_ms"].as_u64().filter(|ms| *ms < NEW_CLUSTER_MS)?;
     Some(time(ms * 1_000_000))

@@ -1,4 +1,5 @@
-//! status and stats: all endpoints are queried in parallel, for `PATIENCE` at most, or two fifths of a long `--timeout`.
+//! status and stats: all endpoints are queried in parallel, for `PATIENCE` at most, or two fifths
+//! of a long `--timeout`.
 //!
 //! status also asks the other members, at the addresses that the endpoints name. If such a member
 //! does not reply, it gets a row in the table. The command fails for a missing reply only if the
@@ -166,8 +167,8 @@ pub(super) struct Answer {
     pub document: Result<Value, ClientError>,
 }
 
-/// Asks one node about itself. A node that waits to be added knows no users and no uid, and refuses both with `BUSY`. It is then asked
-/// again without them.
+/// Asks one node about itself. A node that waits to be added knows no users and no uid, and refuses
+/// both with `BUSY`. It is then asked again without them.
 pub(super) fn ask_node(
     options: ClientOptions,
     call: fn(&mut Client) -> Result<String, ClientError>,
@@ -255,7 +256,8 @@ pub(super) fn all_answered(answers: &[Answer]) -> Result<(), Failure> {
     }
 }
 
-/// The exit code of a command to which only some nodes replied: the one of the most successful request.
+/// The exit code of a command to which only some nodes replied: the one of the most successful
+/// request.
 pub(super) fn least<'e>(outcomes: impl Iterator<Item = Result<(), &'e ClientError>>) -> Exit {
     outcomes
         .map(|outcome| outcome.map_or_else(Exit::of, |()| Exit::Refused))

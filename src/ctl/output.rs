@@ -46,7 +46,8 @@ pub enum Failure {
     Status(u8),
     /// The answer is no, and everything about it was printed already.
     Silent,
-    /// The request was not served, or its outcome is not known, and everything about it was printed already.
+    /// The request was not served, or its outcome is not known, and everything about it was printed
+    /// already.
     Printed(Exit),
     /// The reader of our output went away: exit 0.
     OutputClosed,
@@ -155,7 +156,8 @@ fn what_helps(cause: &str) -> &'static str {
     }
 }
 
-/// A client's error as JSON: code, effect, and message; also the server's retry delay, and the reason of BUSY.
+/// A client's error as JSON: code, effect, and message; also the server's retry delay, and the
+/// reason of BUSY.
 #[must_use]
 pub fn error_document(e: &ClientError) -> Value {
     let code = match e {

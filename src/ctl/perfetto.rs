@@ -1,12 +1,15 @@
-//! Dumps of several nodes as one timeline, in the JSON that <https://ui.perfetto.dev> and Chrome's tracing read: a process is a node,
-//! a thread is a kind of work.
+//! Dumps of several nodes as one timeline, in the JSON that <https://ui.perfetto.dev> and Chrome's
+//! tracing read: a process is a node, a thread is a kind of work.
 //!
-//! What took time, and how long a role lasted, is a slice (`X`); the rest is an instant (`i`). Slices of one thread may not overlap there,
-//! so one that would reach into the one before it (its end was noticed late) begins where that one ends. A role ends with the next one, or
-//! with the last dump of its run of the process: where the numbers of events begin again, the process was down in between.
+//! What took time, and how long a role lasted, is a slice (`X`); the rest is an instant (`i`).
+//! Slices of one thread may not overlap there, so one that would reach into the one before it (its
+//! end was noticed late) begins where that one ends. A role ends with the next one, or with the
+//! last dump of its run of the process: where the numbers of events begin again, the process was
+//! down in between.
 //!
-//! The nodes are put side by side by their machines' clocks: a dump has the time of day beside the time of its events. So they are as
-//! exact to each other as these clocks are: on one machine to the microsecond, with NTP to a few milliseconds.
+//! The nodes are put side by side by their machines' clocks: a dump has the time of day beside the
+//! time of its events. So they are as exact to each other as these clocks are: on one machine to
+//! the microsecond, with NTP to a few milliseconds.
 
 use beachdb_base::dump::Dump;
 use beachdb_base::recorder::{TraceEvent, TraceRecord};

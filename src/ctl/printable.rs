@@ -1,6 +1,7 @@
 //! The JSON documents of a server, made safe for a terminal.
 //!
-//! A document contains text that clients have chosen, such as their names. A control character in it could change the user's screen.
+//! A document contains text that clients have chosen, such as their names. A control character in
+//! it could change the user's screen.
 
 use beachdb_proto::text::without_controls;
 use serde_json::Value;

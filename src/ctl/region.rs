@@ -1,6 +1,8 @@
-//! `region`: list, split, add, move, balance, repair. Also what the other commands need to reach all regions.
+//! `region`: list, split, add, move, balance, repair. Also what the other commands need to reach
+//! all regions.
 //!
-//! No process watches the regions. Each command looks at the present state first, so it can be run again after an interruption.
+//! No process watches the regions. Each command looks at the present state first, so it can be run
+//! again after an interruption.
 
 pub mod args;
 mod balance;
@@ -37,7 +39,8 @@ pub fn run(session: &mut Session, command: &Command) -> Result<(), Failure> {
     }
 }
 
-/// A node that waits to be added to region 1 knows of no split. Continues at another endpoint if that one does.
+/// A node that waits to be added to region 1 knows of no split. Continues at another endpoint if
+/// that one does.
 fn skip_new_nodes(session: &mut Session) -> Result<(), Failure> {
     if !session.mapped_regions()?.is_split()
         && let Some(at) =
@@ -139,12 +142,14 @@ pub(crate) fn find(session: &mut Session, id: RegionId) -> Result<Region, Failur
     }
 }
 
-/// Whether a command is for all regions: the cluster has several, and `--region` has not chosen one.
+/// Whether a command is for all regions: the cluster has several, and `--region` has not chosen
+/// one.
 fn is_for_all(session: &mut Session) -> Result<bool, Failure> {
     Ok(session.global.region.is_none() && session.mapped_regions()?.is_split())
 }
 
-/// Refuses a command that changes one region, unless the cluster has only one or `--region` has chosen one.
+/// Refuses a command that changes one region, unless the cluster has only one or `--region` has
+/// chosen one.
 pub(crate) fn require_one(session: &mut Session, advice: &str) -> Result<(), Failure> {
     match is_for_all(session)? {
         true => Err(Failure::Usage(format!(
@@ -154,7 +159,8 @@ pub(crate) fn require_one(session: &mut Session, advice: &str) -> Result<(), Fai
     }
 }
 
-/// The ports of `region` on the nodes of the given endpoints. If none of these nodes has a replica, the ports of its members.
+/// The ports of `region` on the nodes of the given endpoints. If none of these nodes has a replica,
+/// the ports of its members.
 pub(crate) fn ports_for(session: &mut Session, region: &Region) -> Result<Vec<String>, Failure> {
     if session.regions()?.home() == region.id {
         return Ok(session.global.endpoints.clone());
@@ -168,7 +174,8 @@ pub(crate) fn ports_for(session: &mut Session, region: &Region) -> Result<Vec<St
     Ok(if ports.is_empty() { region.endpoints() } else { ports })
 }
 
-/// What the node at `endpoint` knows of regions; `None` if it does not answer, or if its cluster was never split.
+/// What the node at `endpoint` knows of regions; `None` if it does not answer, or if its cluster
+/// was never split.
 pub(crate) fn ask_node(session: &Session, endpoint: &str) -> Option<RegionsReply> {
     let mut client = Client::with_options(session.options(&[endpoint.to_owned()])).ok()?;
     client.server()?.region()?;
@@ -186,7 +193,8 @@ pub(crate) fn ports_of_node(session: &Session, endpoint: &str) -> Vec<String> {
     }
 }
 
-/// A session for each region, on the connected node if it has a replica; `None` if the command is for one region only.
+/// A session for each region, on the connected node if it has a replica; `None` if the command is
+/// for one region only.
 pub(crate) fn on_this_node(
     session: &mut Session,
 ) -> Result<Option<Vec<(RegionId, Session)>>, Failure> {
@@ -213,7 +221,8 @@ pub(crate) fn add_number(result: &mut Value, status: &Value) {
     }
 }
 
-/// Changes the users in the region of the endpoints, and then in the others, because each region has its own copy.
+/// Changes the users in the region of the endpoints, and then in the others, because each region
+/// has its own copy.
 pub(crate) fn change_users(
     session: &mut Session,
     change: &AccessChange,
@@ -255,7 +264,8 @@ pub(crate) fn change_users(
     finish(&failed, again).and(at_home.map_err(Failure::from))
 }
 
-/// Has every region store the records of the `changed` ones, so that it can send clients there. Returns what has failed.
+/// Has every region store the records of the `changed` ones, so that it can send clients there.
+/// Returns what has failed.
 fn announce(session: &mut Session, changed: &[RegionId]) -> Result<Vec<String>, Failure> {
     let map = discover(session)?;
     let (regions, mut failed) = (session.regions()?, Vec::new());

@@ -1,4 +1,5 @@
-//! The prompt: the same commands, one connection kept. Words may be 'in single quotes' or "quoted with \xNN".
+//! The prompt: the same commands, one connection kept. Words may be 'in single quotes' or "quoted
+//! with \xNN".
 
 mod saved_lines;
 mod worker;
@@ -29,7 +30,8 @@ pub(super) struct Line {
     pub(super) command: Command,
 }
 
-/// Options of all commands that one line may add to those of the session. The others are about the connection.
+/// Options of all commands that one line may add to those of the session. The others are about the
+/// connection.
 #[derive(ClapArgs, Debug, Clone, Copy)]
 #[command(next_help_heading = "Global options")]
 struct Flags {
@@ -147,7 +149,8 @@ impl Line {
     }
 }
 
-/// The commands in what was entered: a paste comes as one, with its line ends, and perhaps with the byte-order mark of its file.
+/// The commands in what was entered: a paste comes as one, with its line ends, and perhaps with the
+/// byte-order mark of its file.
 fn commands(entered: &str) -> impl Iterator<Item = &str> {
     let lines = entered.lines().map(|line| line.trim_start_matches('\u{feff}'));
     lines.filter(|line| !line.trim().is_empty() && !line.trim().starts_with('#'))
@@ -178,7 +181,8 @@ pub(super) fn parse(line: &[u8]) -> Result<Entered, String> {
         words.push(match std::str::from_utf8(&token.bytes) {
             Ok(text) if i == 0 => text.to_lowercase(),
             Ok(text) if raw => text.to_owned(),
-            // The commands resolve escapes themselves, so that their arguments are text here. It may name a file, which has none.
+            // The commands resolve escapes themselves, so that their arguments are text here. It
+            // may name a file, which has none.
             Ok(text) if !text.is_ascii() => text.replace('\\', "\\\\"),
             Err(_) if has_json => return Err("table takes UTF-8 only".to_owned()),
             Err(_) if raw => return Err("--raw takes UTF-8 only".to_owned()),

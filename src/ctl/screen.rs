@@ -1,4 +1,5 @@
-//! The terminal while a command draws on all of it, as `top` does. However the command ends, the terminal is as it was before.
+//! The terminal while a command draws on all of it, as `top` does. However the command ends, the
+//! terminal is as it was before.
 //!
 //! ```text
 //!  enter ──▶ the other screen, no cursor, keys without Enter ──┬─ drop ───────────────┐
@@ -40,7 +41,8 @@ impl Screen {
         }));
         for signal in SIGNALS {
             let handler: extern "C" fn(i32) = on_signal;
-            // SAFETY: the handler makes system calls and reads what does not change any more, which is safe in one.
+            // SAFETY: the handler makes system calls and reads what does not change any more, which
+            // is safe in one.
             unsafe { libc::signal(signal, handler as libc::sighandler_t) };
         }
         IS_ENTERED.store(true, Ordering::SeqCst);
@@ -115,8 +117,8 @@ fn restore() {
 
 extern "C" fn on_signal(signal: i32) {
     restore();
-    // SAFETY: these calls are safe in a handler. The signal comes again, to its default action, when this one returns; but the first process
-    // of a container has none.
+    // SAFETY: these calls are safe in a handler. The signal comes again, to its default action,
+    // when this one returns; but the first process of a container has none.
     unsafe {
         if libc::getpid() == 1 {
             libc::_exit(128 + signal);

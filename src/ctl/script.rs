@@ -1,7 +1,10 @@
-//! Commands on standard input that is no terminal: a file, a pipe, or a program that reads each answer before it sends the next command.
+//! Commands on standard input that is no terminal: a file, a pipe, or a program that reads each
+//! answer before it sends the next command.
 //!
-//! The script ends at the first command that fails. A `get` or `mget` that finds nothing has an answer, so that the next command is run; the
-//! exit code is then that of the `get`. When the reader of the output has ended, as `head` does, a further command is an error: it could be a write.
+//! The script ends at the first command that fails. A `get` or `mget` that finds nothing has an
+//! answer, so that the next command is run; the exit code is then that of the `get`. When the
+//! reader of the output has ended, as `head` does, a further command is an error: it could be a
+//! write.
 
 use super::Session;
 use super::args::{Command, Frame, FrameExplain, FrameInput};

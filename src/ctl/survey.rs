@@ -1,7 +1,8 @@
-//! The documents of all nodes of a cluster, and their changes between two queries: for `doctor` and `top`.
+//! The documents of all nodes of a cluster, and their changes between two queries: for `doctor` and
+//! `top`.
 //!
-//! Each node is asked for STATUS, STATS, and MEMBERS on one connection, all nodes at the same time. Those that the given endpoints do
-//! not name are found in the membership.
+//! Each node is asked for STATUS, STATS, and MEMBERS on one connection, all nodes at the same time.
+//! Those that the given endpoints do not name are found in the membership.
 
 use super::Session;
 use super::nodes::{ask, ask_with};
@@ -35,11 +36,13 @@ pub struct Answer {
     pub members: Value,
     /// TRACE of the clients; null if it was not asked for, or the user is no admin.
     pub clients: Value,
-    /// Why the node has refused the login or the expected cluster. It has then answered without them.
+    /// Why the node has refused the login or the expected cluster. It has then answered without
+    /// them.
     pub refusal: Option<String>,
     /// STATS of an earlier look; null: there was none, or the node was started since.
     pub earlier: Value,
-    /// Milliseconds by which the node's clock is ahead of ours: at least, and at most. Between them lies the time that asking took.
+    /// Milliseconds by which the node's clock is ahead of ours: at least, and at most. Between them
+    /// lies the time that asking took.
     pub ahead_ms: Option<(i64, i64)>,
 }
 
@@ -75,7 +78,8 @@ impl Survey {
         Self::take_by(session, documents)
     }
 
-    /// The same, with the clients of each node. This costs a node with many connections some milliseconds.
+    /// The same, with the clients of each node. This costs a node with many connections some
+    /// milliseconds.
     #[must_use]
     pub fn take_with_clients(session: &Session) -> Self {
         Self::take_by(session, documents_and_clients)
@@ -125,8 +129,8 @@ impl Survey {
         }
     }
 
-    /// If no node has answered, asks those that have refused the login or the expected cluster again without them. They may have formed a
-    /// new cluster, which has no users.
+    /// If no node has answered, asks those that have refused the login or the expected cluster
+    /// again without them. They may have formed a new cluster, which has no users.
     pub fn ask_again_as_stranger(&mut self, session: &Session) {
         if self.answers().next().is_some() {
             return;
@@ -160,7 +164,8 @@ impl Survey {
             if let Some((_, before)) = before.filter(|(_, b)| uptime(b) <= uptime(answer)) {
                 answer.earlier = before.stats.clone();
             } else if uptime(answer).is_none_or(|ms| ms as f64 > seconds * 1e3) {
-                // It was not heard the first time: nothing is known of the time between, and what it counted in its life is not of it.
+                // It was not heard the first time: nothing is known of the time between, and what
+                // it counted in its life is not of it.
                 answer.earlier = answer.stats.clone();
             }
             // Else it was started meanwhile, and has counted from 0.
@@ -181,7 +186,8 @@ impl Survey {
             .map_or("HOST:PORT", |one| &one.endpoint)
     }
 
-    /// What the leader said, if it answered; of several that say so (one of them does not know yet) that of the highest term.
+    /// What the leader said, if it answered; of several that say so (one of them does not know yet)
+    /// that of the highest term.
     #[must_use]
     pub fn leader(&self) -> Option<(u64, &Answer)> {
         let leads = |answer: &Answer| answer.status["role"] == "leader";
@@ -269,13 +275,15 @@ pub fn number(value: &Value, names: &[&str]) -> u64 {
 }
 
 impl Answer {
-    /// How much a counter of STATS grew since the earlier look, or since the node's start when there was none.
+    /// How much a counter of STATS grew since the earlier look, or since the node's start when
+    /// there was none.
     #[must_use]
     pub fn grown(&self, names: &[&str]) -> u64 {
         number(&self.stats, names).saturating_sub(number(&self.earlier, names))
     }
 
-    /// Answers since the earlier look, by request and outcome; without those that tools like this one ask for.
+    /// Answers since the earlier look, by request and outcome; without those that tools like this
+    /// one ask for.
     #[must_use]
     pub fn outcomes(&self) -> BTreeMap<(&str, &str), u64> {
         let mut all = BTreeMap::new();
@@ -305,7 +313,8 @@ impl Answer {
         self.stage(stage).count() >= 20
     }
 
-    /// The samples of a stage since the earlier look when they are enough to judge by, else since the start.
+    /// The samples of a stage since the earlier look when they are enough to judge by, else since
+    /// the start.
     #[must_use]
     pub fn stage_of_late(&self, stage: &str) -> Histogram {
         if self.has_late(stage) {

@@ -1,7 +1,7 @@
 //! The lines of a text file, as editors, spreadsheets, and Windows save it, or of standard input.
 //!
-//! A byte-order mark and the end of a line (`\n` or `\r\n`) are no part of the line. UTF-16 is converted. A file that is no text, such
-//! as a workbook, is refused at its first line.
+//! A byte-order mark and the end of a line (`\n` or `\r\n`) are no part of the line. UTF-16 is
+//! converted. A file that is no text, such as a workbook, is refused at its first line.
 
 use super::bytes::open;
 use super::output::Failure;
@@ -215,14 +215,16 @@ impl TextLines {
         self.converted
     }
 
-    /// Where the last line read ends in the file, in bytes. In UTF-16 it is an estimate by what is in the buffer.
+    /// Where the last line read ends in the file, in bytes. In UTF-16 it is an estimate by what is
+    /// in the buffer.
     pub fn position(&self) -> u64 {
         let buffered = self.input.buffer().len() as u64;
         let share = u128::from(self.converted) * u128::from(self.source.get());
         (share / u128::from((self.converted + buffered).max(1))) as u64
     }
 
-    /// What to add to an error of this line when it seems to be several: they may end with `\r` alone.
+    /// What to add to an error of this line when it seems to be several: they may end with `\r`
+    /// alone.
     pub fn lone_returns(&self, line: &[u8]) -> &'static str {
         let has_feed = matches!(self.last, LineEnd::LineFeed | LineEnd::Windows);
         if self.number == 1 && line.contains(&b'\r') && !has_feed {

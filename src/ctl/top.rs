@@ -1,8 +1,9 @@
 //! `top`: live tables of all nodes.
 //!
-//! All figures cover the last interval: they are the difference of two STATS documents. On a terminal the tables are redrawn in place
-//! until the user types `q`, even if no node replies. Without a terminal, with `TERM=dumb`, or with `--once`, they are printed once.
-//! Three nodes fit into 80 columns.
+//! All figures cover the last interval: they are the difference of two STATS documents. On a
+//! terminal the tables are redrawn in place until the user types `q`, even if no node replies.
+//! Without a terminal, with `TERM=dumb`, or with `--once`, they are printed once. Three nodes fit
+//! into 80 columns.
 
 #![allow(clippy::disallowed_methods, reason = "a tool times itself and sleeps")]
 
@@ -72,15 +73,17 @@ pub fn run(session: &mut Session, args: &Top) -> Result<(), Failure> {
     }
 }
 
-/// Draws a picture over the last one. Each line has its place, so that one that is too many does not scroll the others away, and is
-/// cut off where the terminal ends. It and the rest of the screen are cleared behind what is written, so that nothing flickers.
+/// Draws a picture over the last one. Each line has its place, so that one that is too many does
+/// not scroll the others away, and is cut off where the terminal ends. It and the rest of the
+/// screen are cleared behind what is written, so that nothing flickers.
 fn frame(picture: &str) -> String {
     let lines = picture.lines().enumerate();
     let lines = lines.map(|(at, line)| format!("\x1b[{};1H{line}\x1b[K", at + 1));
     format!("\x1b[?7l{}\x1b[J\x1b[?7h", lines.collect::<String>())
 }
 
-/// With several regions, only the table of the nodes, with the rows of all regions. `--region` shows all tables of one.
+/// With several regions, only the table of the nodes, with the rows of all regions. `--region`
+/// shows all tables of one.
 fn picture_of_all(looks: &[Look]) -> String {
     if let [only] = looks {
         return picture(&only.survey);

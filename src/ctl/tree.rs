@@ -1,7 +1,8 @@
 //! The picture of a node's LSM tree that `stats` draws from its STATS.
 //!
-//! Each level is a box. Its width is the logarithm of the level's size. It is filled by the level's score, and compaction starts at 1.
-//! Figures that an older node lacks are left out or shown as `-`.
+//! Each level is a box. Its width is the logarithm of the level's size. It is filled by the level's
+//! score, and compaction starts at 1. Figures that an older node lacks are left out or shown as
+//! `-`.
 
 use beachdb_terminal::text::{columns, size};
 use serde_json::Value;

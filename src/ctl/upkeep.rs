@@ -14,7 +14,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// How often progress is printed.
 const TELL: Duration = Duration::from_secs(2);
 
-/// A client that stays with the session's current node, because another node would report its own files.
+/// A client that stays with the session's current node, because another node would report its own
+/// files.
 fn this_node(session: &mut Session) -> Result<Client, Failure> {
     let endpoint = session.client()?.endpoint().to_owned();
     session.regions = None;
@@ -27,7 +28,8 @@ fn status(client: &mut Client) -> Result<Value, Failure> {
     printable::parse(&text).map_err(|e| Failure::NotServed(format!("STATUS is not JSON: {e}")))
 }
 
-/// The STATUS of a node that has started some work. Fails if the node has restarted since, because it has then forgotten the work.
+/// The STATUS of a node that has started some work. Fails if the node has restarted since, because
+/// it has then forgotten the work.
 fn status_since(client: &mut Client, begun: Instant) -> Result<Value, Failure> {
     let ms = begun.elapsed().as_millis() as u64;
     let status = status(client)?;
@@ -73,7 +75,8 @@ fn checkpoint_here(session: &mut Session, args: &Checkpoint, dir: &str) -> Resul
     Ok(session.out.line(&text, &answer)?)
 }
 
-/// `verify`: checks the node at each endpoint, one after the other, so that only one of them is slowed down.
+/// `verify`: checks the node at each endpoint, one after the other, so that only one of them is
+/// slowed down.
 pub fn verify(session: &mut Session, args: &Verify) -> Result<(), Failure> {
     let ports = |endpoint: &String| region::ports_of_node(session, endpoint);
     let endpoints: Vec<String> = session.global.endpoints.iter().flat_map(ports).collect();

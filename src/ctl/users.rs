@@ -1,6 +1,7 @@
 //! user and auth: users, their rights, and whether authentication is required.
 //!
-//! This program creates each token, and sends only its verifier to the cluster. The token is printed once and stored nowhere.
+//! This program creates each token, and sends only its verifier to the cluster. The token is
+//! printed once and stored nowhere.
 
 use super::args::{Auth, User, UserAdd, UserGrant};
 use super::bytes;
@@ -102,7 +103,8 @@ fn add(session: &mut Session, add: &UserAdd) -> Result<(), Failure> {
     done(session, &add.name, index, "is added, and authenticates by certificate")
 }
 
-/// Makes a change that gives a user this token. Only the token is printed to stdout, so that it can be redirected to a file.
+/// Makes a change that gives a user this token. Only the token is printed to stdout, so that it can
+/// be redirected to a file.
 fn give(session: &mut Session, change: &AccessChange, token: &Token) -> Result<(), Failure> {
     let (name, outcome) = (change.user(), self::change(session, change));
     let (index, what) = match &outcome {
@@ -139,7 +141,8 @@ fn grant(
     change(session, &AccessChange::Grant { user: user.to_owned(), prefix, rights })
 }
 
-/// What a user may do after a grant was taken back, by the node that did it: a prefix is easily mistyped, and another one may cover it.
+/// What a user may do after a grant was taken back, by the node that did it: a prefix is easily
+/// mistyped, and another one may cover it.
 fn left(session: &mut Session, name: &str) -> String {
     let Ok(document) = document(session) else { return String::new() };
     let users = document["users"].as_array();

@@ -1,4 +1,5 @@
-//! watch: the changes of a key, a prefix, or a range, as they happen; and how `watch` and `history` print a change.
+//! watch: the changes of a key, a prefix, or a range, as they happen; and how `watch` and `history`
+//! print a change.
 
 use super::Session;
 use super::args::Watch as Args;
@@ -84,7 +85,8 @@ fn options(args: &Args) -> Result<WatchOptions, Failure> {
     Ok(WatchOptions::range(&start, &end))
 }
 
-/// Ends the command if no one reads its output. Without this, it would end at the next change, which may never come.
+/// Ends the command if no one reads its output. Without this, it would end at the next change,
+/// which may never come.
 pub(super) fn end_if_unread() -> Result<(), Failure> {
     let mut stdout = libc::pollfd { fd: 1, events: 0, revents: 0 };
     // SAFETY: it is given one valid pollfd.

@@ -6,8 +6,9 @@
 //! it's  'tis     an apostrophe within a word, or without a partner, is a character
 //! ```
 //!
-//! Escapes are resolved in all of them, because `beachctl` also resolves those of its arguments in a shell. With `--raw` nothing is
-//! resolved. Only `\"` and `\\` in double quotes stand for one character then, as in a shell.
+//! Escapes are resolved in all of them, because `beachctl` also resolves those of its arguments in
+//! a shell. With `--raw` nothing is resolved. Only `\"` and `\\` in double quotes stand for one
+//! character then, as in a shell.
 
 use beachdb_proto::text::txn::Piece;
 use beachdb_proto::text::{self, TextError, Token};
@@ -20,7 +21,8 @@ pub fn split(line: &[u8], raw: bool) -> Result<Vec<Token>, String> {
     Ok(pieces(line, raw, SPACES)?.into_iter().filter_map(|(_, word)| word).collect())
 }
 
-/// The words and statement ends of a line of a transaction, whose statements also end at `;`. `number`: of the line, from 1.
+/// The words and statement ends of a line of a transaction, whose statements also end at `;`.
+/// `number`: of the line, from 1.
 pub fn statements(line: &[u8], number: usize, raw: bool) -> Result<Vec<Piece>, String> {
     let piece = |(at, word)| Piece { line: number, column: at + 1, word };
     let end = (line.len(), None);
@@ -56,7 +58,8 @@ fn pieces(line: &[u8], raw: bool, ends: &[u8]) -> Result<Vec<(usize, Option<Toke
     Ok(pieces)
 }
 
-/// Whether the single quotes of a line were a part of its words in the batch files of 0.1.0, which knew them as characters only.
+/// Whether the single quotes of a line were a part of its words in the batch files of 0.1.0, which
+/// knew them as characters only.
 pub fn had_quotes(line: &[u8]) -> bool {
     let is_data = line.contains(&b'\'') && !line.trim_ascii_start().starts_with(b"#");
     is_data

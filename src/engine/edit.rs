@@ -1,4 +1,5 @@
-//! Version edits: what a record of the manifest says. `proto-spec/manifest.md` is the home of the layout.
+//! Version edits: what a record of the manifest says. `proto-spec/manifest.md` is the home of the
+//! layout.
 //!
 //! ```text
 //! OFFSET SIZE DESCRIPTION (integers big-endian; varint = LEB128)
@@ -20,9 +21,9 @@
 //! 14   remove range delete: seq (8)
 //! ```
 //!
-//! Invariants: one spelling for each edit (fields ordered by tag, each of 01 to 05 at most once, canonical varints);
-//! an unknown tag is a newer format and refused; decoding never panics and allocates no more than the record holds.
-//! What edits add up to is [`State`]'s, in `state`.
+//! Invariants: one spelling for each edit (fields ordered by tag, each of 01 to 05 at most once,
+//! canonical varints); an unknown tag is a newer format and refused; decoding never panics and
+//! allocates no more than the record holds. What edits add up to is [`State`]'s, in `state`.
 
 use beachdb_base::limits::MAX_KEY_BYTES;
 use beachdb_base::varint;
@@ -77,8 +78,8 @@ pub struct TableMeta {
     /// Its last user key.
     #[serde(serialize_with = "as_escaped_text")]
     pub largest_key: Vec<u8>,
-    /// All range deletes up to this sequence number were applied when the table was built; it contains nothing that
-    /// they hide.
+    /// All range deletes up to this sequence number were applied when the table was built; it
+    /// contains nothing that they hide.
     #[serde(skip_serializing_if = "is_zero")]
     pub cleared_to: u64,
 }
@@ -91,16 +92,18 @@ impl TableMeta {
             && end.is_none_or(|end| self.smallest_key.as_slice() < end)
     }
 
-    /// Whether it was built when snapshots kept versions in it, or what a newer range delete hides, and nobody reads below `horizon`,
-    /// which is past all of it: written anew, it has one version of each key.
+    /// Whether it was built when snapshots kept versions in it, or what a newer range delete hides,
+    /// and nobody reads below `horizon`, which is past all of it: written anew, it has one version
+    /// of each key.
     #[must_use]
     pub const fn has_outlived_snapshots(&self, horizon: u64) -> bool {
         0 < self.cleared_to && self.cleared_to < self.largest_seq && self.largest_seq <= horizon
     }
 }
 
-/// A range delete that is flushed: it hides every version of a key in `start..end` that is older than `seq`. It lives in the
-/// manifest, not in a table, until every table that it may hide something in was rewritten or is gone.
+/// A range delete that is flushed: it hides every version of a key in `start..end` that is older
+/// than `seq`. It lives in the manifest, not in a table, until every table that it may hide
+/// something in was rewritten or is gone.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Serialize)]
 pub struct RangeDelete {
     /// The sequence number of the operation, its name here: no two have the same.

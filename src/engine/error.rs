@@ -8,7 +8,8 @@ use beachdb_wal::WalError;
 use std::path::{Path, PathBuf};
 
 /// A failed engine operation. An error of a read concerns only that request. After an error of
-/// [`Engine::job_done`](super::Engine::job_done) or [`Engine::open`](super::Engine::open) the process must stop.
+/// [`Engine::job_done`](super::Engine::job_done) or [`Engine::open`](super::Engine::open) the
+/// process must stop.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
     /// An operation of the file system failed.
@@ -20,7 +21,8 @@ pub enum EngineError {
     /// The manifest cannot be written or read.
     #[error("manifest: {0}")]
     Manifest(#[from] WalError),
-    /// A read at a sequence number whose versions may have been removed. Nothing was read; take a new snapshot.
+    /// A read at a sequence number whose versions may have been removed. Nothing was read; take a
+    /// new snapshot.
     #[error(
         "snapshot {seq} is too old: versions before {oldest_readable} may be gone; take a new snapshot"
     )]
@@ -38,8 +40,8 @@ pub enum EngineError {
         /// The last one assigned.
         last_seq: SequenceNumber,
     },
-    /// The batch would exceed the limit of live range deletes. Nothing was applied; retry after compaction has applied
-    /// some.
+    /// The batch would exceed the limit of live range deletes. Nothing was applied; retry after
+    /// compaction has applied some.
     #[error(
         "{live} range deletes are live, and those of this batch would exceed the limit of {MAX_RANGE_DELETES}; nothing was applied; \
          retry after flushes and compactions have applied some of them"
@@ -173,15 +175,16 @@ impl EngineError {
         }
     }
 
-    /// Whether the disk was full, but not during a sync: free space and retry. A failed sync is never retried (pitfall
-    /// 19), whatever its reason.
+    /// Whether the disk was full, but not during a sync: free space and retry. A failed sync is
+    /// never retried (pitfall 19), whatever its reason.
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
         self.io().is_some_and(|e| e.is_disk_full() && !matches!(e.op, "fdatasync" | "fsync"))
     }
 
-    /// Whether a table may be built again: it did not fit on the disk, or could not be created or read back, and its file is removed.
-    /// After any other failed write, and after a failed sync, it must not be built again.
+    /// Whether a table may be built again: it did not fit on the disk, or could not be created or
+    /// read back, and its file is removed. After any other failed write, and after a failed sync,
+    /// it must not be built again.
     pub(super) fn may_build_again(&self) -> bool {
         let is_harmless = |e: &IoError| matches!(e.op, "open" | "read" | "stat");
         self.is_disk_full() || (self.io().is_some_and(is_harmless) && !self.is_simulated_crash())

@@ -1,8 +1,9 @@
 //! Which versions may go: the one rule of flush and compaction.
 //!
-//! Of each key, all versions above the *horizon* stay, and the newest at or below it; the horizon is the oldest pinned
-//! snapshot, or the last sequence number. When one is left out, `oldest_readable_seq` rises to the horizon in the very edit
-//! that names the table without it, so there is no moment at which a read below it could get an incomplete answer.
+//! Of each key, all versions above the *horizon* stay, and the newest at or below it; the horizon
+//! is the oldest pinned snapshot, or the last sequence number. When one is left out,
+//! `oldest_readable_seq` rises to the horizon in the very edit that names the table without it, so
+//! there is no moment at which a read below it could get an incomplete answer.
 //!
 //! ```text
 //!  versions of a key     90  70  50  30  10        horizon 60
@@ -10,8 +11,9 @@
 //! ```
 //!
 //! - A version at or below the horizon that a range delete at or below the horizon covers goes too.
-//! - When the newest at or below the horizon is a tombstone, it goes as well if nothing older of its key can be anywhere else:
-//!   then it hides nothing, and every reader finds the same without it. That alone does not raise `oldest_readable_seq`.
+//! - When the newest at or below the horizon is a tombstone, it goes as well if nothing older of
+//!   its key can be anywhere else: then it hides nothing, and every reader finds the same without
+//!   it. That alone does not raise `oldest_readable_seq`.
 
 use super::range_delete::{Cover, RangeDeletes};
 use beachdb_base::SequenceNumber;
@@ -35,7 +37,8 @@ pub(super) struct Keep {
     horizon: SequenceNumber,
     /// What range deletes at or below the horizon hide.
     cover: Cover,
-    /// The last key of which a version at or below the horizon was met: its older versions are hidden.
+    /// The last key of which a version at or below the horizon was met: its older versions are
+    /// hidden.
     settled: Vec<u8>,
 }
 
@@ -45,8 +48,8 @@ impl Keep {
         Self { horizon, cover, settled: Vec::new() }
     }
 
-    /// What becomes of the next version. `elsewhere` says whether an older version of its key may be in a table that is not
-    /// merged here; it is asked about tombstones only.
+    /// What becomes of the next version. `elsewhere` says whether an older version of its key may
+    /// be in a table that is not merged here; it is asked about tombstones only.
     pub fn judge(&mut self, key: &[u8], trailer: u64, elsewhere: impl FnOnce() -> bool) -> Verdict {
         let seq = trailer >> 8;
         if seq > self.horizon.0 {

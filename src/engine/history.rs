@@ -5,14 +5,17 @@
 //!                         └── stay ─┘  └ go ┘       reads at 60 and above, and all changes from 60 on
 //! ```
 //!
-//! The owner sets the *floor*, and raises it as time passes. Flushes and compactions may drop only what is hidden just below the floor
-//! ([`Engine::horizon`]). A tombstone at the floor therefore stays, and so does the value before it.
+//! The owner sets the *floor*, and raises it as time passes. Flushes and compactions may drop only
+//! what is hidden just below the floor ([`Engine::horizon`]). A tombstone at the floor therefore
+//! stays, and so does the value before it.
 //!
-//! The floor is not on the disk. The owner may learn a floor after a restart that is lower than the last one before it. So every edit that
-//! drops a change raises the oldest readable sequence number, and [`Engine::changes`] refuses what is not above that.
+//! The floor is not on the disk. The owner may learn a floor after a restart that is lower than the
+//! last one before it. So every edit that drops a change raises the oldest readable sequence
+//! number, and [`Engine::changes`] refuses what is not above that.
 //!
 //! Invariants:
-//! - A read at the floor or above finds its versions without a pin, and [`Engine::changes`] finds every change from the floor on.
+//! - A read at the floor or above finds its versions without a pin, and [`Engine::changes`] finds
+//!   every change from the floor on.
 //! - A range delete at the floor or above is live, even if no table needs it any more.
 //! - Without a floor, versions and range deletes are dropped as if this file did not exist.
 
@@ -22,12 +25,15 @@ use super::flush::Flush;
 use beachdb_base::SequenceNumber;
 
 impl Engine {
-    /// Keeps every version from `floor` on, and for each key the newest one before it. `None`: no history.
+    /// Keeps every version from `floor` on, and for each key the newest one before it. `None`: no
+    /// history.
     ///
-    /// After [`Engine::open`] and after the install of a snapshot, the owner sets the floor again before it starts a flush or a compaction.
+    /// After [`Engine::open`] and after the install of a snapshot, the owner sets the floor again
+    /// before it starts a flush or a compaction.
     ///
-    /// The first floor must be above every sequence number that was assigned before this call, because a running flush may drop older
-    /// versions. So it is at least the number of the log entry that introduces it. Later floors are never lower.
+    /// The first floor must be above every sequence number that was assigned before this call,
+    /// because a running flush may drop older versions. So it is at least the number of the log
+    /// entry that introduces it. Later floors are never lower.
     pub fn keep_history(&mut self, floor: Option<SequenceNumber>) {
         if floor == self.history {
             return;
@@ -49,8 +55,9 @@ impl Engine {
         self.forget_range_deletes();
     }
 
-    /// Writes an edit that forgets range deletes which were only kept for the history or for a pin in it, unless the manifest is in use.
-    /// Without this edit they would count towards the limit until the next flush.
+    /// Writes an edit that forgets range deletes which were only kept for the history or for a pin
+    /// in it, unless the manifest is in use. Without this edit they would count towards the limit
+    /// until the next flush.
     pub(super) fn forget_range_deletes(&mut self) {
         let may_write = self.may_forget_range_deletes()
             && self.has_manifest
@@ -63,7 +70,8 @@ impl Engine {
         }
     }
 
-    /// Whether the manifest has range deletes that the last edit kept for readers, and that no reader needs any more.
+    /// Whether the manifest has range deletes that the last edit kept for readers, and that no
+    /// reader needs any more.
     fn may_forget_range_deletes(&self) -> bool {
         let Some(kept_above) = self.range_deletes_kept_above else { return false };
         let last = self.durable.last_seq;
@@ -85,7 +93,8 @@ impl Engine {
         floor.max(self.oldest_readable_seq().next())
     }
 
-    /// Nobody can ask for what is hidden at this sequence number: the smallest of `last`, the oldest pin, and the number before the floor.
+    /// Nobody can ask for what is hidden at this sequence number: the smallest of `last`, the
+    /// oldest pin, and the number before the floor.
     pub(super) fn horizon(&self, last: SequenceNumber) -> SequenceNumber {
         let before = |floor: SequenceNumber| {
             if beachdb_base::planted!(HorizonIsFloor) { floor } else { floor.prev() }

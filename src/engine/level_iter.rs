@@ -72,7 +72,8 @@ impl LevelIter {
         if iter.valid() { Ok(()) } else { self.last_before(self.at) }
     }
 
-    /// Passes over what lies below `end` (`None` = everything) in the *present table*: the tables behind it may hold newer versions.
+    /// Passes over what lies below `end` (`None` = everything) in the *present table*: the tables
+    /// behind it may hold newer versions.
     pub fn pass(&mut self, end: Option<&[u8]>) -> Result<(), EngineError> {
         let largest = self.tables[self.at].meta.largest_key.as_slice();
         match end.filter(|end| largest >= *end) {

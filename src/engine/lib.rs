@@ -35,17 +35,23 @@
 //! | [`checkpoint`] | a copy of what is flushed, by hard links |
 //! | [`db`] | [`Db`]: the engine as a library, with its own log |
 //!
-//! [`Engine`] is single-threaded and deterministic. It blocks only in [`Engine::open`] and reads no clock. Its disk work is done by jobs, and the
-//! owner passes their completions to [`Engine::job_done`]. It has no log: the owner replays one from [`Engine::flushed_applied`] on, and releases
-//! it up to [`Engine::releasable`]. The daemon replays the Raft log; [`Db`] has its own log.
+//! [`Engine`] is single-threaded and deterministic. It blocks only in [`Engine::open`] and reads no
+//! clock. Its disk work is done by jobs, and the owner passes their completions to
+//! [`Engine::job_done`]. It has no log: the owner replays one from [`Engine::flushed_applied`] on,
+//! and releases it up to [`Engine::releasable`]. The daemon replays the Raft log; [`Db`] has its
+//! own log.
 //!
 //! Invariants:
-//! - `flushed_applied <= applied`, and `oldest_readable_seq <= last_seq`; none of them ever decreases.
-//! - Sequence numbers are assigned at apply, one per operation or transaction, in log order, and depend on nothing else.
-//! - All data in tables is older than all data in frozen memtables, which is older than all data in the active memtable.
-//!   Tables are ordered as [`version`] describes. So the first version found is the newest.
+//! - `flushed_applied <= applied`, and `oldest_readable_seq <= last_seq`; none of them ever
+//!   decreases.
+//! - Sequence numbers are assigned at apply, one per operation or transaction, in log order, and
+//!   depend on nothing else.
+//! - All data in tables is older than all data in frozen memtables, which is older than all data in
+//!   the active memtable. Tables are ordered as [`version`] describes. So the first version found
+//!   is the newest.
 //! - A read at a sequence number returns exactly the versions at or before it, or `SnapshotTooOld`.
-//! - `apply` never refuses an entry; [`Engine::write_room`] tells the owner when to stop accepting writes.
+//! - `apply` never refuses an entry; [`Engine::write_room`] tells the owner when to stop accepting
+//!   writes.
 
 mod changes;
 pub mod checkpoint;
@@ -125,7 +131,8 @@ use version::Version;
 /// How long a flush waits for a retry after the disk was full.
 const RETRY_NS: u64 = 1_000_000_000;
 
-/// The sequence numbers that were assigned to a batch. An empty batch has `last_seq` = `first_seq` - 1.
+/// The sequence numbers that were assigned to a batch. An empty batch has `last_seq` =
+/// `first_seq` - 1.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Applied {
     /// The sequence number of the first operation.
@@ -139,8 +146,9 @@ pub struct Applied {
 pub enum WriteRoom {
     /// Yes.
     Ok,
-    /// No: [`MAX_FROZEN_MEMTABLES`] memtables wait for their flush and the active one is full, or compaction is far
-    /// behind ([`Engine::pressure`]). Apply would still work, but memory use or the cost of reads would grow.
+    /// No: [`MAX_FROZEN_MEMTABLES`] memtables wait for their flush and the active one is full, or
+    /// compaction is far behind ([`Engine::pressure`]). Apply would still work, but memory use or
+    /// the cost of reads would grow.
     Stalled,
 }
 
@@ -175,7 +183,8 @@ pub enum JobOutcome {
     },
 }
 
-/// Rows under [`RESERVED_KEY_PREFIX`](beachdb_base::batch::RESERVED_KEY_PREFIX): keys, prefix included, and values.
+/// Rows under [`RESERVED_KEY_PREFIX`](beachdb_base::batch::RESERVED_KEY_PREFIX): keys, prefix
+/// included, and values.
 pub type InternalRows = Vec<(Vec<u8>, Bytes)>;
 
 /// What the engine's jobs return.
@@ -203,8 +212,8 @@ impl EngineOutput {
     }
 }
 
-/// The first final failure of any job. Every job checks it before it writes the manifest, because the owner may not have
-/// processed the failure yet.
+/// The first final failure of any job. Every job checks it before it writes the manifest, because
+/// the owner may not have processed the failure yet.
 #[derive(Clone, Default)]
 struct FirstFailure(Arc<OnceLock<String>>);
 
@@ -238,19 +247,21 @@ pub struct Engine {
     durable: Arc<State>,
     next_file: u64,
     snapshots: BTreeMap<SequenceNumber, usize>,
-    /// A flush or a compaction of this process may have dropped versions that are hidden at this sequence number, or lower ones.
+    /// A flush or a compaction of this process may have dropped versions that are hidden at this
+    /// sequence number, or lower ones.
     dropped_at: SequenceNumber,
     /// The history floor: every version from here on is kept. `None`: no history.
     history: Option<SequenceNumber>,
-    /// The last edit kept all range deletes above this number, because there was a history. `None`: it kept none for that reason.
+    /// The last edit kept all range deletes above this number, because there was a history. `None`:
+    /// it kept none for that reason.
     range_deletes_kept_above: Option<SequenceNumber>,
     /// `None` while a job has it.
     manifest: Option<Manifest>,
-    /// Whether a manifest that this process created is durable. The end of the previous manifest may exist only in the page
-    /// cache.
+    /// Whether a manifest that this process created is durable. The end of the previous manifest
+    /// may exist only in the page cache.
     has_manifest: bool,
-    /// Unreferenced files that an open on a full disk did not remove, because a power loss could make them necessary
-    /// again.
+    /// Unreferenced files that an open on a full disk did not remove, because a power loss could
+    /// make them necessary again.
     orphans: Vec<PathBuf>,
     flush: Flush,
     compaction: Compaction,
@@ -273,14 +284,15 @@ impl Engine {
         self.applied
     }
 
-    /// The last entry whose effects are in tables. The owner replays the log from the next entry on.
+    /// The last entry whose effects are in tables. The owner replays the log from the next entry
+    /// on.
     #[must_use]
     pub fn flushed_applied(&self) -> (LogIndex, Term) {
         self.durable.applied
     }
 
-    /// The owner may release the log up to this entry. It is [`Engine::flushed_applied`], or 0 after an open on a full disk, while a
-    /// power loss could still revert the manifest.
+    /// The owner may release the log up to this entry. It is [`Engine::flushed_applied`], or 0
+    /// after an open on a full disk, while a power loss could still revert the manifest.
     #[must_use]
     pub fn releasable(&self) -> LogIndex {
         if self.has_manifest { self.durable.applied.0 } else { LogIndex::ZERO }
@@ -298,10 +310,12 @@ impl Engine {
         self.durable.oldest_readable
     }
 
-    /// Applies log entry `index`. This changes only memory, never refuses an entry, and does not check conditions; the owner has checked them.
-    /// The user's batch is applied first. `None` means that the entry changes no user data: it is a duplicate write, or a condition failed. The
-    /// changed rows under the reserved prefix follow. Each operation gets the next sequence number. Returns the sequence numbers of the batch.
-    /// Entries must come in log order; an entry that was applied before is an error of the owner and stops the process.
+    /// Applies log entry `index`. This changes only memory, never refuses an entry, and does not
+    /// check conditions; the owner has checked them. The user's batch is applied first. `None`
+    /// means that the entry changes no user data: it is a duplicate write, or a condition failed.
+    /// The changed rows under the reserved prefix follow. Each operation gets the next sequence
+    /// number. Returns the sequence numbers of the batch. Entries must come in log order; an entry
+    /// that was applied before is an error of the owner and stops the process.
     pub fn apply(
         &mut self,
         index: LogIndex,
@@ -352,8 +366,9 @@ impl Engine {
         applied
     }
 
-    /// Applies log entry `index`, which contains a transaction: like [`Engine::apply`], but all changes have the same sequence number, those
-    /// of rows included. An entry without changes and rows gets none. The returned numbers are those of `changes`.
+    /// Applies log entry `index`, which contains a transaction: like [`Engine::apply`], but all
+    /// changes have the same sequence number, those of rows included. An entry without changes and
+    /// rows gets none. The returned numbers are those of `changes`.
     pub fn apply_txn(
         &mut self,
         index: LogIndex,
@@ -366,8 +381,9 @@ impl Engine {
         self.continue_entry(changes, internal)
     }
 
-    /// Makes further changes under the next sequence number, as [`Engine::apply_txn`] does. This is a part of applying the last entry,
-    /// and must follow it directly, so that a flush contains all of the entry or nothing of it.
+    /// Makes further changes under the next sequence number, as [`Engine::apply_txn`] does. This is
+    /// a part of applying the last entry, and must follow it directly, so that a flush contains all
+    /// of the entry or nothing of it.
     pub fn continue_entry(
         &mut self,
         changes: &[(Vec<u8>, TxnChange)],
@@ -423,7 +439,8 @@ impl Engine {
         self.active.insert(op.key(), self.last_seq, kind, value);
     }
 
-    /// Skips the sequence numbers up to `last`. This is a part of applying the last entry, and must follow it directly.
+    /// Skips the sequence numbers up to `last`. This is a part of applying the last entry, and must
+    /// follow it directly.
     pub fn skip_seqs(&mut self, last: SequenceNumber) {
         assert!(
             last >= self.last_seq,
@@ -487,14 +504,16 @@ impl Engine {
     /// Processes a completed job.
     ///
     /// # Errors
-    /// A table or the manifest could not be written or synced, and the cause is not a full disk. The engine no longer flushes,
-    /// compacts, or installs, and the process should stop. Reads still work.
+    /// A table or the manifest could not be written or synced, and the cause is not a full disk.
+    /// The engine no longer flushes, compacts, or installs, and the process should stop. Reads
+    /// still work.
     pub fn job_done(&mut self, completion: Completion) -> Result<JobOutcome, EngineError> {
         self.take(completion).inspect_err(|_| self.fail())
     }
 
-    /// Stops all installs, including those that wait in the manifest's lane ([`FirstFailure`]). If the sync of a directory fails, the
-    /// system reports the error only once, and the next sync may succeed although data was lost.
+    /// Stops all installs, including those that wait in the manifest's lane ([`FirstFailure`]). If
+    /// the sync of a directory fails, the system reports the error only once, and the next sync may
+    /// succeed although data was lost.
     fn fail(&mut self) {
         self.cancel_compaction();
         self.flush = Flush::Failed;
@@ -536,15 +555,16 @@ impl Engine {
         Ok(outcome)
     }
 
-    /// Whether an edit may be written: no job has the manifest, and no earlier edit waits for disk space.
+    /// Whether an edit may be written: no job has the manifest, and no earlier edit waits for disk
+    /// space.
     const fn manifest_is_free(&self) -> bool {
         self.manifest.is_some()
             && !matches!(self.flush, Flush::Waiting { then: Some(_), .. })
             && !self.compaction.holds_manifest()
     }
 
-    /// Submits the next edit that waits for the manifest. The edit of a flush is first, because it frees memory and log
-    /// segments.
+    /// Submits the next edit that waits for the manifest. The edit of a flush is first, because it
+    /// frees memory and log segments.
     fn go_on(&mut self) {
         self.install_flush();
         self.install_compaction();
@@ -552,8 +572,8 @@ impl Engine {
         self.forget_range_deletes();
     }
 
-    /// The new oldest readable sequence number of an edit that drops `dropped` versions that are hidden at `horizon`; `None` if it
-    /// does not change.
+    /// The new oldest readable sequence number of an edit that drops `dropped` versions that are
+    /// hidden at `horizon`; `None` if it does not change.
     fn readable_after(&self, dropped: u64, horizon: SequenceNumber) -> Option<SequenceNumber> {
         let rises = dropped > 0 && horizon > self.durable.oldest_readable;
         (rises && !beachdb_base::planted!(OldestReadableNotRaised)).then_some(horizon)
@@ -593,7 +613,8 @@ impl Engine {
         self.submit(Lane::Manifest, move || EngineOutput::Installed(Box::new(work.run())))
     }
 
-    /// Retries what a full disk stopped, one second later, and removes unused files. Call it regularly.
+    /// Retries what a full disk stopped, one second later, and removes unused files. Call it
+    /// regularly.
     pub fn tick(&mut self, now: Nanos) {
         self.sweep();
         self.tick_compaction(now);

@@ -1,8 +1,9 @@
 //! [`Lookups`]: statistics of the gets that the memtables could not answer.
 //!
-//! Counting must cost a get next to nothing, and several threads read one `Db`. A counter that all of them add to would be a line
-//! of memory that moves from core to core with every get. So each thread has a line of its own, as long as there are no more than
-//! [`LINES`] of them; it adds once or twice a get, and who wants the numbers adds up the lines.
+//! Counting must cost a get next to nothing, and several threads read one `Db`. A counter that all
+//! of them add to would be a line of memory that moves from core to core with every get. So each
+//! thread has a line of its own, as long as there are no more than [`LINES`] of them; it adds once
+//! or twice a get, and who wants the numbers adds up the lines.
 
 use beachdb_sstable::Probe;
 use std::cell::Cell;
@@ -20,7 +21,8 @@ pub struct LookupStats {
     pub missing: u64,
     /// Tables that the gets skipped because of a bloom filter.
     pub filtered: u64,
-    /// Tables that the gets searched although they did not contain the key: false positives of a filter.
+    /// Tables that the gets searched although they did not contain the key: false positives of a
+    /// filter.
     pub false_positives: u64,
 }
 
@@ -32,7 +34,8 @@ impl LookupStats {
     }
 }
 
-/// The counters of one thread, more or less. Two lines of memory, since processors fetch them in pairs.
+/// The counters of one thread, more or less. Two lines of memory, since processors fetch them in
+/// pairs.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 struct Line {

@@ -1,4 +1,5 @@
-//! The manifest: which tables are live, and since when. `proto-spec/manifest.md` is the home of its bytes.
+//! The manifest: which tables are live, and since when. `proto-spec/manifest.md` is the home of its
+//! bytes.
 //!
 //! ```text
 //! CURRENT ──names──▶ 0000000000000007.manifest
@@ -6,19 +7,20 @@
 //! ```
 //!
 //! Invariants (pitfalls 37 and 38):
-//! - A table is written, synced, and its name is durable before an edit names it; the edit is durable before the
-//!   engine counts on it, releases log, or deletes what the edit replaces.
-//! - A manifest is created under a temporary name with the whole state (a full edit, and more where one record cannot hold
-//!   all tables), synced, renamed, and its directory synced; then `CURRENT` is replaced the same way. So `CURRENT` always
-//!   names a manifest that is whole.
-//! - A manifest that was found is never appended to: opening starts a new one. So nothing that only a page cache
-//!   held is ever built upon.
-//! - A watermark follows every acknowledged edit. So damage to such an edit is an error, and never taken for a torn
-//!   tail.
-//! - A full disk leaves the old manifest in use; any other failed write and any failed sync is final.
+//! - A table is written, synced, and its name is durable before an edit names it; the edit is
+//!   durable before the engine counts on it, releases log, or deletes what the edit replaces.
+//! - A manifest is created under a temporary name with the whole state (a full edit, and more where
+//!   one record cannot hold all tables), synced, renamed, and its directory synced; then `CURRENT`
+//!   is replaced the same way. So `CURRENT` always names a manifest that is whole.
+//! - A manifest that was found is never appended to: opening starts a new one. So nothing that only
+//!   a page cache held is ever built upon.
+//! - A watermark follows every acknowledged edit. So damage to such an edit is an error, and never
+//!   taken for a torn tail.
+//! - A full disk leaves the old manifest in use; any other failed write and any failed sync is
+//!   final.
 //!
-//! It does not decide when to rotate, unless an edit is larger than a record, and it knows nothing about the tables beyond their
-//! [`TableMeta`].
+//! It does not decide when to rotate, unless an edit is larger than a record, and it knows nothing
+//! about the tables beyond their [`TableMeta`].
 //!
 //! [`TableMeta`]: super::edit::TableMeta
 
@@ -150,12 +152,13 @@ pub struct Replay {
     pub edits: u64,
     /// Why and where a torn tail was cut, when there was one.
     pub torn_tail: Option<String>,
-    /// Tables that were removed by edits without a following watermark. A power loss may revert these edits.
+    /// Tables that were removed by edits without a following watermark. A power loss may revert
+    /// these edits.
     pub may_return: BTreeSet<u64>,
 }
 
-/// Reads the manifest at `path`, which must be number `number`, and shows each valid edit to `visit`. A torn tail
-/// ends it; damage is an error, reported after the edits before it were shown.
+/// Reads the manifest at `path`, which must be number `number`, and shows each valid edit to
+/// `visit`. A torn tail ends it; damage is an error, reported after the edits before it were shown.
 pub fn replay(
     disk: &dyn Disk,
     path: &Path,
@@ -276,8 +279,9 @@ struct OpenManifest {
     edits: u64,
     /// Bytes that it began with: those of the whole state.
     first_bytes: u64,
-    /// An edit is in the writer's group and not durable: the disk was full. It waits until a block is free, and every other edit waits
-    /// after it. It is not cut off: after a power loss its bytes could return, and name tables that have been removed.
+    /// An edit is in the writer's group and not durable: the disk was full. It waits until a block
+    /// is free, and every other edit waits after it. It is not cut off: after a power loss its
+    /// bytes could return, and name tables that have been removed.
     pending: bool,
 }
 
@@ -310,9 +314,9 @@ impl Manifest {
         self.open.as_ref().map_or(0, |open| open.writer.durable_bytes() - open.first_bytes)
     }
 
-    /// Makes `change` durable, in a new manifest when there is none yet, this one has grown by `rotate_bytes`, or the edit is
-    /// larger than a record. After [`EngineError::is_disk_full`] nothing is lost and the same change may be installed again; any
-    /// other error is final.
+    /// Makes `change` durable, in a new manifest when there is none yet, this one has grown by
+    /// `rotate_bytes`, or the edit is larger than a record. After [`EngineError::is_disk_full`]
+    /// nothing is lost and the same change may be installed again; any other error is final.
     pub fn install(&mut self, change: &Change, rotate_bytes: u64) -> Result<(), EngineError> {
         if self.open.is_none() {
             return self.rotate(change.rotate_number, &change.state);
@@ -339,8 +343,9 @@ impl Manifest {
         open.writer.commit()?;
         open.edits += 1;
         open.pending = false;
-        // An empty group, only for its watermark: it says that the edit is durable, so that damage to the edit can
-        // never be taken for a torn write. Without it the last flush could vanish, its log being released already.
+        // An empty group, only for its watermark: it says that the edit is durable, so that damage
+        // to the edit can never be taken for a torn write. Without it the last flush could vanish,
+        // its log being released already.
         match open.writer.commit().map_err(EngineError::from) {
             Err(e) if e.is_disk_full() => {
                 log::warn!(
@@ -353,7 +358,8 @@ impl Manifest {
         Ok(())
     }
 
-    /// Creates manifest `number` with a full edit, and further edits if the state is large, and makes `CURRENT` name it.
+    /// Creates manifest `number` with a full edit, and further edits if the state is large, and
+    /// makes `CURRENT` name it.
     pub fn rotate(&mut self, number: u64, state: &State) -> Result<(), EngineError> {
         match self.try_rotate(number, state) {
             Ok((writer, edits)) => {
@@ -389,7 +395,8 @@ impl Manifest {
         writer.renamed(path);
         self.disk.sync_dir(&self.dir)?;
         let current = self.dir.join(CURRENT);
-        // A crash may have left one behind; unlike the manifest's, its name is not a new one each time.
+        // A crash may have left one behind; unlike the manifest's, its name is not a new one each
+        // time.
         if self.disk.exists(&tmp(&current))? {
             self.disk.remove(&tmp(&current))?;
         }

@@ -1,12 +1,15 @@
 //! Merging sources into one run of internal keys, forwards or backwards.
 //!
-//! [`Merge`] keeps its sources in the order of their current keys. A source is a memtable, a copied run of one, a table, or all
-//! tables of a level below 0; each is already in internal-key order. Beside the number of each source stands the [`Head`] of its
-//! key, so that most comparisons look at that list alone. The source that has moved is put where it belongs from the front on:
-//! one comparison for as long as it stays at the top, and none when it is the only one. In an LSM tree nearly all entries are in
-//! one or two sources, so that it seldom goes far; a heap was measured to be slower from two sources to six.
+//! [`Merge`] keeps its sources in the order of their current keys. A source is a memtable, a copied
+//! run of one, a table, or all tables of a level below 0; each is already in internal-key order.
+//! Beside the number of each source stands the [`Head`] of its key, so that most comparisons look
+//! at that list alone. The source that has moved is put where it belongs from the front on: one
+//! comparison for as long as it stays at the top, and none when it is the only one. In an LSM tree
+//! nearly all entries are in one or two sources, so that it seldom goes far; a heap was measured to
+//! be slower from two sources to six.
 //!
-//! Backwards is the reverse of internal-key order: keys descend, and of each key the oldest version comes first.
+//! Backwards is the reverse of internal-key order: keys descend, and of each key the oldest version
+//! comes first.
 
 use super::error::EngineError;
 use super::level_iter::LevelIter;
@@ -222,8 +225,8 @@ impl<'a> Merge<'a> {
         self.order[at] = moved;
     }
 
-    /// Forwards: goes on to the first entry at or after (`key`, `trailer`), which is not behind; seeks only the sources that
-    /// are.
+    /// Forwards: goes on to the first entry at or after (`key`, `trailer`), which is not behind;
+    /// seeks only the sources that are.
     pub fn seek_forward(&mut self, key: &[u8], trailer: u64) -> Result<(), EngineError> {
         debug_assert!(!self.back);
         while let Some(current) = self.key()
@@ -272,16 +275,16 @@ impl<'a> Merge<'a> {
         self.order.first().map_or(&[], |top| self.sources[top.source].value_slice())
     }
 
-    /// Every version in the table at the top is older than `seq`, so that all of them can be passed over where a range delete of
-    /// that number covers them.
+    /// Every version in the table at the top is older than `seq`, so that all of them can be passed
+    /// over where a range delete of that number covers them.
     #[must_use]
     pub fn top_is_older(&self, seq: u64) -> bool {
         self.order.first().is_some_and(|top| self.sources[top.source].newest_seq() < seq)
     }
 
-    /// Moves only the table at the top, over `start..end`: forwards to its first entry at or after `end` (`None`: there is none),
-    /// backwards to its last one before `start`. Of a level only the present table is passed over: what
-    /// [`Merge::top_is_older`] says is about that one.
+    /// Moves only the table at the top, over `start..end`: forwards to its first entry at or after
+    /// `end` (`None`: there is none), backwards to its last one before `start`. Of a level only the
+    /// present table is passed over: what [`Merge::top_is_older`] says is about that one.
     pub fn pass_top(&mut self, start: &[u8], end: Option<&[u8]>) -> Result<(), EngineError> {
         let Some(top) = self.order.first() else { return Ok(()) };
         match (&mut self.sources[top.source], self.back) {
@@ -305,12 +308,14 @@ impl<'a> Merge<'a> {
         self.order.remove(0);
     }
 
-    /// Takes another run of the active memtable in the place of source `number`. Seek it with [`Merge::continue_at`].
+    /// Takes another run of the active memtable in the place of source `number`. Seek it with
+    /// [`Merge::continue_at`].
     pub fn replace(&mut self, number: usize, source: Source<'a>) {
         self.sources[number] = source;
     }
 
-    /// Source `number` goes to where (`key`, `trailer`) is, in the direction of the others, which stay.
+    /// Source `number` goes to where (`key`, `trailer`) is, in the direction of the others, which
+    /// stay.
     pub fn continue_at(
         &mut self,
         number: usize,

@@ -8,11 +8,13 @@ use beachdb_sstable::{BloomPolicy, BuildOptions, Compression, FilterPolicy, NoFi
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// How many bytes the manifest may grow beyond its initial state before a new file with one full edit replaces it.
+/// How many bytes the manifest may grow beyond its initial state before a new file with one full
+/// edit replaces it.
 const MANIFEST_ROTATE_BYTES: u64 = 4 << 20;
 
-/// Entries between two restart points of a data block. On average a get reads half of them, from memory that is rarely in a processor
-/// cache. 16, as in other engines, would use 0.7 % less disk space.
+/// Entries between two restart points of a data block. On average a get reads half of them, from
+/// memory that is rarely in a processor cache. 16, as in other engines, would use 0.7 % less disk
+/// space.
 const RESTART_INTERVAL: usize = 8;
 
 /// Options of an engine. The defaults are those of the daemon.
@@ -20,9 +22,11 @@ const RESTART_INTERVAL: usize = 8;
 pub struct EngineOptions {
     /// The directory, which is created if it does not exist. The owner holds its lock.
     pub dir: PathBuf,
-    /// The memory size at which the active memtable is frozen and flushed. Values below 64 KiB are not useful.
+    /// The memory size at which the active memtable is frozen and flushed. Values below 64 KiB are
+    /// not useful.
     pub memtable_bytes: usize,
-    /// Size of a table's data blocks, from 64 bytes to 1 MiB; other values are changed to the nearest of these.
+    /// Size of a table's data blocks, from 64 bytes to 1 MiB; other values are changed to the
+    /// nearest of these.
     pub block_bytes: usize,
     /// Bits per key of a table's bloom filter, at most 64; 0 = no filter.
     pub bits_per_key: u32,

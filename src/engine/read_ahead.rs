@@ -5,8 +5,9 @@
 //!  a later lookup of a version ─▶ memtables ─▶ the kept TableVersions ─▶ tables
 //! ```
 //!
-//! Invariant: a result counts only while the set of tables is the one that was searched. Every later change of a key is then in a
-//! memtable or is a live range delete, and a lookup checks both first.
+//! Invariant: a result counts only while the set of tables is the one that was searched. Every
+//! later change of a key is then in a memtable or is a live range delete, and a lookup checks both
+//! first.
 
 use super::Engine;
 use super::lookups::Lookups;
@@ -17,7 +18,8 @@ use beachdb_sstable::Wanted;
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 
-/// The number of results that are kept. The keys of older ones are usually still in the block cache.
+/// The number of results that are kept. The keys of older ones are usually still in the block
+/// cache.
 const KEPT_RESULTS: usize = 8;
 
 /// A key that will be looked up soon.
@@ -49,8 +51,8 @@ pub struct TableVersions {
 }
 
 impl ReadAhead {
-    /// Looks up all keys. The disk gets their reads at the same time. A key that cannot be read is left out, so that its later lookup
-    /// reports the error.
+    /// Looks up all keys. The disk gets their reads at the same time. A key that cannot be read is
+    /// left out, so that its later lookup reports the error.
     #[must_use]
     pub fn run(self) -> TableVersions {
         let Self { tables, seq, mut keys, lookups } = self;
@@ -82,7 +84,8 @@ impl ReadAhead {
 pub(super) struct KeptVersions(VecDeque<TableVersions>);
 
 impl KeptVersions {
-    /// The newest version of `key` in `tables` for a reader at `seq`. The outer `None`: no result has it.
+    /// The newest version of `key` in `tables` for a reader at `seq`. The outer `None`: no result
+    /// has it.
     pub fn get(
         &self,
         tables: &Arc<Version>,

@@ -9,8 +9,10 @@
 //!
 //! Invariants:
 //! - Nothing here blocks but [`GetJob::run`] and [`Engine::internal_rows`].
-//! - The first version at or before the reader's sequence number counts; a range delete that is newer hides it.
-//! - What is pinned stays readable: flush and compaction keep every version that a reader at a pin can see.
+//! - The first version at or before the reader's sequence number counts; a range delete that is
+//!   newer hides it.
+//! - What is pinned stays readable: flush and compaction keep every version that a reader at a pin
+//!   can see.
 
 use super::error::EngineError;
 use super::lookups::Lookups;
@@ -81,16 +83,17 @@ pub struct GetJob {
 }
 
 impl GetJob {
-    /// Starts to read the first block that [`GetJob::run`] needs, without waiting for the disk. Called for several jobs before the first
-    /// of them runs, it lets the disk serve them at the same time.
+    /// Starts to read the first block that [`GetJob::run`] needs, without waiting for the disk.
+    /// Called for several jobs before the first of them runs, it lets the disk serve them at the
+    /// same time.
     pub fn prefetch(&self) {
         if let Some(live) = self.tables.first() {
             live.prefetch(&self.key, self.seq);
         }
     }
 
-    /// Looks the key up; with the value comes the sequence number that wrote it. Blocks on the disk. An error
-    /// concerns this get only.
+    /// Looks the key up; with the value comes the sequence number that wrote it. Blocks on the
+    /// disk. An error concerns this get only.
     pub fn run(self) -> Result<Option<(SequenceNumber, Bytes)>, EngineError> {
         Ok(self.run_versioned()?.map(|(version, value)| (version.modified, value)))
     }
@@ -100,7 +103,8 @@ impl GetJob {
         self.read(Fetch::Point)
     }
 
-    /// Like [`GetJob::run_versioned`], but keeps the block in the cache, because the key is needed again soon.
+    /// Like [`GetJob::run_versioned`], but keeps the block in the cache, because the key is needed
+    /// again soon.
     pub(super) fn run_ahead(self) -> Result<Option<VersionedValue>, EngineError> {
         self.read(Fetch::Ahead)
     }
@@ -122,33 +126,35 @@ impl GetJob {
 }
 
 impl Engine {
-    /// The rows under the reserved prefix as they are now, by ascending key, without the [links](LINKS_START) of leases.
-    /// Blocks on the disk: for the time before the
-    /// owner's loop begins.
+    /// The rows under the reserved prefix as they are now, by ascending key, without the
+    /// [links](LINKS_START) of leases. Blocks on the disk: for the time before the owner's loop
+    /// begins.
     pub fn internal_rows(&self) -> Result<InternalRows, EngineError> {
         self.each_internal_row().collect()
     }
 
-    /// The same rows one by one. Only a few thousand of them are in memory at a time. An error is the last item.
+    /// The same rows one by one. Only a few thousand of them are in memory at a time. An error is
+    /// the last item.
     pub fn each_internal_row(&self) -> impl Iterator<Item = Result<(Vec<u8>, Bytes), EngineError>> {
         let frozen = self.frozen.iter().map(|frozen| Arc::clone(&frozen.memtable)).collect();
         read_internal_rows(&self.active, frozen, &self.version, self.last_seq)
     }
 
-    /// Whether a table may hold rows under the reserved prefix, for all that is known without reading it.
+    /// Whether a table may hold rows under the reserved prefix, for all that is known without
+    /// reading it.
     #[must_use]
     pub fn may_have_internal_rows(&self) -> bool {
         self.version.tables().any(|t| t.overlaps(RESERVED_KEY_PREFIX, Some(RESERVED_KEY_END)))
     }
 
-    /// The newest version of `key` at `seq` (`None` = the last sequence number). Never blocks: what memtables, the filters
-    /// of open tables, and the block cache cannot answer is a job.
+    /// The newest version of `key` at `seq` (`None` = the last sequence number). Never blocks: what
+    /// memtables, the filters of open tables, and the block cache cannot answer is a job.
     pub fn get(&self, key: &[u8], seq: Option<SequenceNumber>) -> Result<Get, EngineError> {
         Ok(self.find(key, seq, Wanted::Value, Bytes::copy_from_slice)?.into())
     }
 
-    /// The same, with the version of the key. A value in a memtable is copied, but at most its first `most` bytes. What a table has is
-    /// returned whole, unless `most` is 0.
+    /// The same, with the version of the key. A value in a memtable is copied, but at most its
+    /// first `most` bytes. What a table has is returned whole, unless `most` is 0.
     pub fn get_versioned(
         &self,
         key: &[u8],
@@ -159,7 +165,8 @@ impl Engine {
         self.find(key, seq, wanted, |value| Bytes::copy_from_slice(&value[..value.len().min(most)]))
     }
 
-    /// The newest version of `key` now, for callers that want the sequence number that wrote it. A value in a memtable is left out.
+    /// The newest version of `key` now, for callers that want the sequence number that wrote it. A
+    /// value in a memtable is left out.
     pub fn get_seq(&self, key: &[u8]) -> Result<Get, EngineError> {
         Ok(self.find(key, None, Wanted::Value, |_| Bytes::new())?.into())
     }
@@ -197,7 +204,8 @@ impl Engine {
         std::iter::once(&self.active).chain(frozen).filter(|memtable| !memtable.is_empty())
     }
 
-    /// One slice of a scan. Never blocks: what memtables and, if the options say so, the block cache do not have of it is a job.
+    /// One slice of a scan. Never blocks: what memtables and, if the options say so, the block
+    /// cache do not have of it is a job.
     pub fn scan(&self, options: &ScanOptions) -> Result<Scan, EngineError> {
         let mut seq = self.check_seq(options.seq)?;
         if beachdb_base::planted!(ScanSeesNewer) {
@@ -219,8 +227,8 @@ impl Engine {
         Ok(seq)
     }
 
-    /// Pins the present state: what a read at the returned sequence number sees stays readable until
-    /// [`Engine::release_snapshot`]. Pins are counted, and forgotten at a restart.
+    /// Pins the present state: what a read at the returned sequence number sees stays readable
+    /// until [`Engine::release_snapshot`]. Pins are counted, and forgotten at a restart.
     pub fn snapshot(&mut self) -> SequenceNumber {
         let seq =
             if beachdb_base::planted!(TornScan) { self.last_seq.prev() } else { self.last_seq };
@@ -228,8 +236,9 @@ impl Engine {
         seq
     }
 
-    /// Pins the state at `seq`, as [`Engine::snapshot`] pins the present one. Returns `false` if a part of it may be gone: only a sequence
-    /// number that was assigned recently can still be pinned.
+    /// Pins the state at `seq`, as [`Engine::snapshot`] pins the present one. Returns `false` if a
+    /// part of it may be gone: only a sequence number that was assigned recently can still be
+    /// pinned.
     pub fn snapshot_at(&mut self, seq: SequenceNumber) -> bool {
         let is_whole =
             seq >= self.dropped_at.max(self.oldest_readable_seq()) && seq <= self.last_seq;

@@ -1,17 +1,23 @@
 //! Opening an engine's directory.
 //!
 //! 1. `CURRENT` names the manifest; without one the directory is new, unless it holds tables.
-//! 2. The manifest's edits add up to the state. A torn last edit was never counted on, and is dropped.
-//! 3. Every table of the state has to be there, with the length that the manifest says; a missing or longer or shorter one is
-//!    fatal: nothing has been changed so far. None is opened: other damage is an error of the read that meets it.
+//! 2. The manifest's edits add up to the state. A torn last edit was never counted on, and is
+//!    dropped.
+//! 3. Every table of the state has to be there, with the length that the manifest says; a missing
+//!    or longer or shorter one is fatal: nothing has been changed so far. None is opened: other
+//!    damage is an error of the read that meets it.
 //! 4. A new manifest with the whole state is written and `CURRENT` made to name it.
-//! 5. Files that the state does not name are removed: unfinished tables, old manifests, temporary files.
+//! 5. Files that the state does not name are removed: unfinished tables, old manifests, temporary
+//!    files.
 //!
-//! On a full disk 5 comes first, for these files may be what fills it; only what a power loss might ask for once more stays. When there
-//! is no room even so, 4 waits: the engine opens read-only and retries from [`Engine::tick`], before it flushes anything. Until
-//! then no log is released: the end of the manifest that was found may be in the page cache only. What is left of 5 comes behind it.
+//! On a full disk 5 comes first, for these files may be what fills it; only what a power loss might
+//! ask for once more stays. When there is no room even so, 4 waits: the engine opens read-only and
+//! retries from [`Engine::tick`], before it flushes anything. Until then no log is released: the
+//! end of the manifest that was found may be in the page cache only. What is left of 5 comes behind
+//! it.
 //!
-//! Time and memory grow with the number of tables (its lines in the manifest and in the directory), not with the data.
+//! Time and memory grow with the number of tables (its lines in the manifest and in the directory),
+//! not with the data.
 
 use super::compaction::{Compaction, Leveled};
 use super::edit::State;
@@ -30,12 +36,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 impl Engine {
-    /// Opens the engine in `options.dir`, creating it when there is none. Blocks. The owner holds the directory's lock.
+    /// Opens the engine in `options.dir`, creating it when there is none. Blocks. The owner holds
+    /// the directory's lock.
     ///
     /// # Errors
     /// [`EngineError::MissingTable`], [`EngineError::WrongTable`], [`EngineError::CurrentMissing`],
-    /// [`EngineError::Corrupt`], [`EngineError::Unsupported`], or an I/O error: nothing was changed, or only what the
-    /// next open repeats.
+    /// [`EngineError::Corrupt`], [`EngineError::Unsupported`], or an I/O error: nothing was
+    /// changed, or only what the next open repeats.
     pub fn open(env: &Env, options: EngineOptions) -> Result<Self, EngineError> {
         env.disk.create_dir_all(&options.dir)?;
         let Found { files, current, mut state, may_return, tables, version } =
@@ -79,7 +86,8 @@ impl Engine {
         Ok(Self { has_manifest, orphans: left, flush, read_only, ..engine })
     }
 
-    /// Opens the engine in `options.dir` for reading only. It never changes the directory, even if entries are applied. Blocks.
+    /// Opens the engine in `options.dir` for reading only. It never changes the directory, even if
+    /// entries are applied. Blocks.
     ///
     /// # Errors
     /// Those of [`Engine::open`] about what is in the directory.
@@ -91,8 +99,9 @@ impl Engine {
         Ok(Self { flush: Flush::Failed, read_only, ..engine })
     }
 
-    /// Opens every table once, and checks that it matches the manifest and that its index, filter, and properties are valid.
-    /// Data blocks are not read. Blocks on the disk. For callers that must not continue with a damaged table.
+    /// Opens every table once, and checks that it matches the manifest and that its index, filter,
+    /// and properties are valid. Data blocks are not read. Blocks on the disk. For callers that
+    /// must not continue with a damaged table.
     ///
     /// # Errors
     /// What is wrong with the first table with which something is.
@@ -219,8 +228,9 @@ fn new_state(options: &EngineOptions, files: &[DirEntry]) -> Result<State, Engin
     }
 }
 
-/// File numbers start at 1 and a manifest's must fit 32 bits; no directory gets as far as this in its life. A name with
-/// a higher number is somebody else's, and must not push ours to the end of the range.
+/// File numbers start at 1 and a manifest's must fit 32 bits; no directory gets as far as this in
+/// its life. A name with a higher number is somebody else's, and must not push ours to the end of
+/// the range.
 const FILE_NUMBER_MAX: u64 = 1 << 31;
 
 /// The number of a file of ours, finished or not.
@@ -235,8 +245,8 @@ fn is_manifest(name: &str) -> bool {
     LogKind::Manifest.parse_file_name(name).is_some()
 }
 
-/// What `state` does not name, but for the manifest and tables with these numbers. Files that are not ours are none of it, and
-/// `CURRENT.tmp` is removed by who makes a manifest.
+/// What `state` does not name, but for the manifest and tables with these numbers. Files that are
+/// not ours are none of it, and `CURRENT.tmp` is removed by who makes a manifest.
 fn orphans(
     options: &EngineOptions,
     files: &[DirEntry],

@@ -1,5 +1,5 @@
-//! A run: a bounded part of the active memtable as one reader sees it, copied, so that a job can merge it with
-//! tables while the memtable goes on changing.
+//! A run: a bounded part of the active memtable as one reader sees it, copied, so that a job can
+//! merge it with tables while the memtable goes on changing.
 
 use super::memtable::{EntryRef, MemIter, Memtable};
 use beachdb_base::SequenceNumber;
@@ -23,7 +23,8 @@ pub struct RunLimits {
     pub reverse: bool,
 }
 
-/// See the module. The newest version at or before the reader's sequence number of each key, tombstones included.
+/// See the module. The newest version at or before the reader's sequence number of each key,
+/// tombstones included.
 #[derive(Debug, Default)]
 pub struct Run {
     bytes: Vec<u8>,
@@ -41,8 +42,9 @@ struct Item {
 }
 
 impl Run {
-    /// Copies what a reader at `seq` sees of `table` in `start..end`, up to the limits. Also returns where it stopped when
-    /// a limit was met: forward the first key that is not covered, in reverse the last one that is.
+    /// Copies what a reader at `seq` sees of `table` in `start..end`, up to the limits. Also
+    /// returns where it stopped when a limit was met: forward the first key that is not covered, in
+    /// reverse the last one that is.
     #[must_use]
     pub fn copy(
         table: &Memtable,
@@ -154,8 +156,8 @@ fn is_put(entry: EntryRef<'_>) -> bool {
     entry.trailer as u8 != ValueKind::Delete as u8
 }
 
-/// From the oldest version of a key, goes to the last entry of the key before; returns the newest version at or behind
-/// `newest`. A few steps, then seeks.
+/// From the oldest version of a key, goes to the last entry of the key before; returns the newest
+/// version at or behind `newest`. A few steps, then seeks.
 fn newest_back<'a>(
     iter: &mut MemIter<&'a Memtable>,
     oldest: EntryRef<'a>,
@@ -176,7 +178,8 @@ fn newest_back<'a>(
     visible
 }
 
-/// Moves to the first entry of the next key: a few steps, then a seek, so that a hot key costs no more than that.
+/// Moves to the first entry of the next key: a few steps, then a seek, so that a hot key costs no
+/// more than that.
 fn skip_key(iter: &mut MemIter<&Memtable>, key: &[u8]) {
     for _ in 0..4 {
         iter.next();

@@ -1,16 +1,18 @@
 //! Scans, in bounded slices.
 //!
-//! A slice looks at no more than [`SCAN_SLICE_STEPS`] keys and ends when its entries or bytes are full; it then says
-//! at which key the next slice resumes. Every slice moves on by at least one key, so a scan always ends.
+//! A slice looks at no more than [`SCAN_SLICE_STEPS`] keys and ends when its entries or bytes are
+//! full; it then says at which key the next slice resumes. Every slice moves on by at least one
+//! key, so a scan always ends.
 //!
 //! | | forward | in reverse |
 //! |---|---|---|
 //! | order | ascending keys from the start of the range | descending keys from its end |
 //! | [`ScanSlice::resume`] | a key at or after which everything left lies: the next slice's start | one *before* which it lies: the next slice's end |
 //!
-//! What memory has is read at once: all of a slice for which no table may hold a key, else a few entries
-//! ([`ScanOptions::cached`]) for as long as their blocks are cached. The rest of the slice becomes a [`ScanJob`]: what was
-//! found, a copied [`Run`] of the active memtable, the frozen memtables, and the tables, all immutable.
+//! What memory has is read at once: all of a slice for which no table may hold a key, else a few
+//! entries ([`ScanOptions::cached`]) for as long as their blocks are cached. The rest of the slice
+//! becomes a [`ScanJob`]: what was found, a copied [`Run`] of the active memtable, the frozen
+//! memtables, and the tables, all immutable.
 
 use super::edit::MAX_LEVELS;
 use super::error::EngineError;
@@ -43,7 +45,8 @@ pub struct ScanOptions {
     pub end: Option<Vec<u8>>,
     /// Most entries in the slice; cut to [`MAX_SCAN_ENTRIES`].
     pub limit: usize,
-    /// Most key and value bytes in the slice, which one entry may exceed alone; cut to [`MAX_SCAN_BYTES`].
+    /// Most key and value bytes in the slice, which one entry may exceed alone; cut to
+    /// [`MAX_SCAN_BYTES`].
     pub max_bytes: usize,
     /// Whether values are left out (and not counted).
     pub keys_only: bool,
@@ -51,7 +54,8 @@ pub struct ScanOptions {
     pub reverse: bool,
     /// The sequence number to read at; `None` = the last one.
     pub seq: Option<SequenceNumber>,
-    /// Where tables may hold keys of the range: how many keys are looked at without a job, as far as all of it is in memory.
+    /// Where tables may hold keys of the range: how many keys are looked at without a job, as far
+    /// as all of it is in memory.
     pub cached: usize,
 }
 
@@ -101,8 +105,8 @@ pub struct ScanEntry {
 pub struct ScanSlice {
     /// The sequence number it was read at. Pin it to read the following slices of the same state.
     pub seq: SequenceNumber,
-    /// The entries, by ascending key, in reverse by descending key. May be empty although there is more: the slice met only
-    /// tombstones.
+    /// The entries, by ascending key, in reverse by descending key. May be empty although there is
+    /// more: the slice met only tombstones.
     pub entries: Vec<ScanEntry>,
     /// Where the next slice starts, in reverse where it ends; `None` when the range is done.
     pub resume: Option<Vec<u8>>,
@@ -137,7 +141,8 @@ impl Scan {
     }
 }
 
-/// The rest of a scan slice: pure, over immutable inputs, for [`Lane::Read`](beachdb_env::Lane::Read).
+/// The rest of a scan slice: pure, over immutable inputs, for
+/// [`Lane::Read`](beachdb_env::Lane::Read).
 #[derive(Debug)]
 pub struct ScanJob {
     /// What memory had of the slice.
@@ -201,7 +206,8 @@ impl ScanJob {
         Ok(false)
     }
 
-    /// Reads on, from all sources, at most so many keys and bytes; `active` is what there is of the active memtable.
+    /// Reads on, from all sources, at most so many keys and bytes; `active` is what there is of the
+    /// active memtable.
     fn read(
         &mut self,
         active: Source<'_>,
@@ -276,7 +282,8 @@ pub(super) fn start<'a>(
     Ok(Scan::NeedsDisk(Box::new(job)))
 }
 
-/// Adds what is visible in the options' range to `out`, until that is full or, with [`Found::Limit`], the steps are used up or the bytes exceeded.
+/// Adds what is visible in the options' range to `out`, until that is full or, with
+/// [`Found::Limit`], the steps are used up or the bytes exceeded.
 fn add_entries(
     out: &mut ScanSlice,
     mut visible: Visible<'_>,

@@ -5,9 +5,10 @@
 //!  manifest: every edit, and that they add up  ─▶  tables: existence, length, every block, every claim  ─▶  log: every record
 //! ```
 //!
-//! A damaged file does not end the verification: the error is recorded, and the next file follows. It covers the tables that were
-//! live at its start. It keeps only the file that it is reading. A table that compaction has replaced in the meantime is skipped,
-//! because compaction has checked all of its blocks and has read its outputs back.
+//! A damaged file does not end the verification: the error is recorded, and the next file follows.
+//! It covers the tables that were live at its start. It keeps only the file that it is reading. A
+//! table that compaction has replaced in the meantime is skipped, because compaction has checked
+//! all of its blocks and has read its outputs back.
 
 use super::edit::TableMeta;
 use super::error::EngineError;
@@ -27,8 +28,8 @@ const SCRUB_STEP_BYTES: u64 = 1 << 20;
 /// Most errors that a verification reports in detail; further ones are only counted.
 const MAX_SCRUB_FAULTS: usize = 16;
 
-/// How often the manifest is read before an error in it is reported, because a concurrent write or replacement may be
-/// the cause.
+/// How often the manifest is read before an error in it is reported, because a concurrent write or
+/// replacement may be the cause.
 const READINGS: u32 = 3;
 
 /// The progress and the results of a verification.
@@ -48,8 +49,8 @@ pub struct ScrubReport {
     pub segments: u64,
     /// Files that are damaged, missing, or cannot be read.
     pub damaged: u64,
-    /// The errors of the first of them, at most `MAX_SCRUB_FAULTS`, with file, offset, and the expected and found
-    /// data.
+    /// The errors of the first of them, at most `MAX_SCRUB_FAULTS`, with file, offset, and the
+    /// expected and found data.
     pub faults: Vec<String>,
 }
 
@@ -156,8 +157,8 @@ impl Scrub {
         self.report
     }
 
-    /// One step of a verification that reads at most `rate` bytes a second. Returns how many nanoseconds to wait before the next step;
-    /// `None`: everything was read. Blocks on the disk.
+    /// One step of a verification that reads at most `rate` bytes a second. Returns how many
+    /// nanoseconds to wait before the next step; `None`: everything was read. Blocks on the disk.
     pub fn step_at(&mut self, rate: Option<u64>) -> Option<u64> {
         // A tenth of a second's worth at a time, so that a low rate is no row of bursts.
         let slice = rate.map_or(SCRUB_STEP_BYTES, |rate| (rate / 10).clamp(1, SCRUB_STEP_BYTES));

@@ -1,13 +1,18 @@
 //! The durable state: what all version edits so far add up to.
 //!
-//! Invariants, each checked by [`State::apply`] and refused as an error (a damaged or foreign manifest must not panic):
-//! - numbers never go back; a table's file number is below the next one, its sequence numbers at or below the last one;
-//! - tables of level 0 overlap as they like, a higher number is newer; below, the tables of one level are disjoint;
-//! - an edit removes what is there and adds what is not; removals come first, so that one edit moves a table;
+//! Invariants, each checked by [`State::apply`] and refused as an error (a damaged or foreign
+//! manifest must not panic):
+//! - numbers never go back; a table's file number is below the next one, its sequence numbers at or
+//!   below the last one;
+//! - tables of level 0 overlap as they like, a higher number is newer; below, the tables of one
+//!   level are disjoint;
+//! - an edit removes what is there and adds what is not; removals come first, so that one edit
+//!   moves a table;
 //! - a range delete is there at most once, and there are at most [`MAX_STORED_RANGE_DELETES`].
 //!
-//! An edit costs what it changes, not what there is: a manifest with many edits over many tables opens in their sum. And what is said of a
-//! table is shared: the loop copies the state for each edit that it makes, 0.3 ms for 10,000 tables (3 ms if they were copied, too).
+//! An edit costs what it changes, not what there is: a manifest with many edits over many tables
+//! opens in their sum. And what is said of a table is shared: the loop copies the state for each
+//! edit that it makes, 0.3 ms for 10,000 tables (3 ms if they were copied, too).
 
 use super::edit::{MAX_LEVELS, RangeDelete, TableMeta, VersionEdit};
 use beachdb_base::limits::{
@@ -19,7 +24,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// About how much of a record tables may take: beside them it has room for all range deletes that may be live.
+/// About how much of a record tables may take: beside them it has room for all range deletes that
+/// may be live.
 const TABLE_BYTES_IN_EDIT: usize = MAX_RECORD_BYTES / 3;
 
 /// See the module.
@@ -33,8 +39,9 @@ pub struct State {
     pub oldest_readable: SequenceNumber,
     /// File numbers from here on are unused.
     pub next_file: u64,
-    /// What is applied is a snapshot of another replica at this entry, and nothing more: a log that does not hold it is
-    /// legitimately behind. Gone with the first flush that moves `applied` past it.
+    /// What is applied is a snapshot of another replica at this entry, and nothing more: a log that
+    /// does not hold it is legitimately behind. Gone with the first flush that moves `applied` past
+    /// it.
     pub installed: Option<(LogIndex, Term)>,
     /// The live tables by number. Changed by [`State::apply`] only.
     pub tables: BTreeMap<u64, Arc<TableMeta>>,
@@ -69,7 +76,8 @@ impl PartialEq for ByFirstKey {
 impl Eq for ByFirstKey {}
 
 impl State {
-    /// Adds one edit. The error says what contradicts the state; the state is then half changed and useless.
+    /// Adds one edit. The error says what contradicts the state; the state is then half changed and
+    /// useless.
     pub fn apply(&mut self, edit: &VersionEdit) -> Result<(), String> {
         if edit.full {
             *self = Self::default();
@@ -226,8 +234,8 @@ impl State {
         newest.chain(sorted).map(|table| &**table)
     }
 
-    /// Whether the numbers leave room to go on: what is read from a file may be anything, and the engine computes the
-    /// next ones from it. No state that BeachDB wrote gets there.
+    /// Whether the numbers leave room to go on: what is read from a file may be anything, and the
+    /// engine computes the next ones from it. No state that BeachDB wrote gets there.
     pub fn check_room(&self) -> Result<(), String> {
         for (what, found, max) in [
             ("applied index", self.applied.0.0, MAX_STORED_INDEX),
@@ -242,7 +250,8 @@ impl State {
         Ok(())
     }
 
-    /// The same in edits of which each fits a record of the manifest: a full one, and as many as it takes for the other tables.
+    /// The same in edits of which each fits a record of the manifest: a full one, and as many as it
+    /// takes for the other tables.
     #[must_use]
     pub fn to_edits(&self) -> Vec<VersionEdit> {
         let mut first = self.to_edit();

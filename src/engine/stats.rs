@@ -32,7 +32,8 @@ pub(super) struct Counters {
     pub drops: u64,
     pub tombstones_dropped: u64,
     pub history: VecDeque<Work>,
-    /// Key and value bytes of the operations applied, those of the replay too: their tables are written once more.
+    /// Key and value bytes of the operations applied, those of the replay too: their tables are
+    /// written once more.
     pub user_bytes: u64,
     pub stalls: Stalls,
     pub flushed: FlushedMemtables,
@@ -102,7 +103,8 @@ pub struct Work {
     pub reason: Option<Reason>,
     /// Whether the tables were moved to another level without being rewritten.
     pub moved: bool,
-    /// Whether the tables were dropped without being read, because range deletes hid all of their entries.
+    /// Whether the tables were dropped without being read, because range deletes hid all of their
+    /// entries.
     pub dropped: bool,
     /// From this level (a flush: 0) …
     pub level: u8,
@@ -251,7 +253,8 @@ pub struct EngineStats {
     pub flush_ms: u64,
     /// Versions that they left out because no reader could want them.
     pub versions_dropped: u64,
-    /// What the flush machinery does: `idle`, `building`, `installing`, `waiting for space`, or `failed`.
+    /// What the flush machinery does: `idle`, `building`, `installing`, `waiting for space`, or
+    /// `failed`.
     pub flush_state: &'static str,
     /// Snapshots pinned to be sent to other replicas.
     pub file_snapshots: u64,
@@ -267,11 +270,13 @@ pub struct EngineStats {
     pub installs: u64,
     /// Snapshots that were refused or did not fit on the disk.
     pub installs_failed: u64,
-    /// What the install of a snapshot does: `idle`, `checking`, `waiting for a flush`, `installing`, or `failed`.
+    /// What the install of a snapshot does: `idle`, `checking`, `waiting for a flush`,
+    /// `installing`, or `failed`.
     pub install_state: &'static str,
     /// The levels, those that are empty as well.
     pub levels: Vec<LevelStats>,
-    /// What compaction does: `idle`, `waiting for a pause` of the writers, `running`, `waiting for the manifest`, `installing`, `waiting for space`, or `failed`.
+    /// What compaction does: `idle`, `waiting for a pause` of the writers, `running`,
+    /// `waiting for the manifest`, `installing`, `waiting for space`, or `failed`.
     pub compaction_state: &'static str,
     /// The one that runs.
     pub compaction: Option<RunningCompaction>,
@@ -297,18 +302,19 @@ pub struct EngineStats {
     pub lookups: LookupStats,
     /// Key and value bytes that were written since the start, or replayed.
     pub user_bytes: u64,
-    /// Write amplification: table bytes that flushes and compactions have written since the start, over the user's bytes. The
-    /// log adds 1, and data in memtables is not included yet. `None` before the first write.
+    /// Write amplification: table bytes that flushes and compactions have written since the start,
+    /// over the user's bytes. The log adds 1, and data in memtables is not included yet. `None`
+    /// before the first write.
     pub write_amp: Option<f64>,
-    /// Read amplification of gets: the average number of tables that a get searches, with one block each. `None` before
-    /// the first get.
+    /// Read amplification of gets: the average number of tables that a get searches, with one block
+    /// each. `None` before the first get.
     pub read_amp: Option<f64>,
-    /// Read amplification of scans: the number of sorted runs that a scan merges in addition to the memtables. These are the
-    /// tables of level 0 and each deeper level with data.
+    /// Read amplification of scans: the number of sorted runs that a scan merges in addition to the
+    /// memtables. These are the tables of level 0 and each deeper level with data.
     pub sorted_runs: u64,
-    /// Space amplification: the size of all tables over the size of the deepest level with data, which is about the size of the
-    /// live data, including data that snapshots keep there. `None` while all tables are in level 0, because the size of the
-    /// live data is then unknown.
+    /// Space amplification: the size of all tables over the size of the deepest level with data,
+    /// which is about the size of the live data, including data that snapshots keep there. `None`
+    /// while all tables are in level 0, because the size of the live data is then unknown.
     pub space_amp: Option<f64>,
     /// The last flushes and compactions, oldest first.
     pub history: Vec<Work>,
@@ -326,21 +332,23 @@ pub struct FrozenSize {
 }
 
 impl Engine {
-    /// How many memtables with entries were frozen since the start, and the size of the last one: so that the owner
-    /// can tell that one was, without a list here that grows when nobody asks.
+    /// How many memtables with entries were frozen since the start, and the size of the last one:
+    /// so that the owner can tell that one was, without a list here that grows when nobody asks.
     #[must_use]
     pub const fn freezes(&self) -> (u64, FrozenSize) {
         (self.counters.freezes, self.last_frozen)
     }
 
-    /// How many compactions were installed since the start, and the last one, if nothing else was installed since.
+    /// How many compactions were installed since the start, and the last one, if nothing else was
+    /// installed since.
     #[must_use]
     pub fn last_compaction(&self) -> (u64, Option<&Work>) {
         let last = self.counters.history.back().filter(|work| work.reason.is_some());
         (self.counters.compactions, last)
     }
 
-    /// Records that writes were delayed for `ns` nanoseconds. The owner delays them, and calls this.
+    /// Records that writes were delayed for `ns` nanoseconds. The owner delays them, and calls
+    /// this.
     pub fn note_stall(&self, reason: StallReason, ns: u64) {
         self.counters.stalls.0[reason as usize].fetch_add(ns, Ordering::Relaxed);
     }

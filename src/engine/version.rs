@@ -7,16 +7,17 @@
 //!  level 6   [1: a…c] [8: d…h] …
 //! ```
 //!
-//! A read pins the `Arc<Version>` of its moment (or the tables it needs from it); installing a flush or a compaction
-//! makes a new version and leaves the old one to its readers.
+//! A read pins the `Arc<Version>` of its moment (or the tables it needs from it); installing a
+//! flush or a compaction makes a new version and leaves the old one to its readers.
 //!
 //! Invariants:
-//! - For any key, every version of it in a table is newer than every version of it in a table further down, and among tables
-//!   of level 0 the one with the higher number has the newer ones. So the first table that knows a key, asked from the
-//!   top, has its newest version.
-//! - Below level 0 all versions of a key are in one table of the level: at most one table of it is asked for a key, and a
-//!   scan reads the level's tables one after the other (`LevelIter`).
-//! - A table that moved to another level is another [`LiveTable`] of the same file; `hold` counts both.
+//! - For any key, every version of it in a table is newer than every version of it in a table
+//!   further down, and among tables of level 0 the one with the higher number has the newer ones.
+//!   So the first table that knows a key, asked from the top, has its newest version.
+//! - Below level 0 all versions of a key are in one table of the level: at most one table of it is
+//!   asked for a key, and a scan reads the level's tables one after the other (`LevelIter`).
+//! - A table that moved to another level is another [`LiveTable`] of the same file; `hold` counts
+//!   both.
 
 use super::edit::{MAX_LEVELS, State, TableMeta};
 use super::error::EngineError;
@@ -63,10 +64,12 @@ impl LiveTable {
         Self { meta: meta.clone(), table, hold: Arc::default() }
     }
 
-    /// The open table, which is checked to be the one of the manifest when it is opened. Blocks on the disk.
+    /// The open table, which is checked to be the one of the manifest when it is opened. Blocks on
+    /// the disk.
     ///
     /// # Errors
-    /// The file is damaged, another one, or unreadable. They concern this read: the next one tries again.
+    /// The file is damaged, another one, or unreadable. They concern this read: the next one tries
+    /// again.
     pub fn open(&self) -> Result<Arc<Table>, EngineError> {
         self.table.open(|table| {
             let wrong = |Difference { what, expected, found }| EngineError::WrongTable {
@@ -81,8 +84,8 @@ impl LiveTable {
         })
     }
 
-    /// An iterator over its entries, without a position until a seek. Blocks on the disk. With [`Fetch::MemoryOnly`] it
-    /// returns [`TableError::NotInMemory`] if the table is not open.
+    /// An iterator over its entries, without a position until a seek. Blocks on the disk. With
+    /// [`Fetch::MemoryOnly`] it returns [`TableError::NotInMemory`] if the table is not open.
     pub fn iter(&self, fetch: Fetch) -> Result<TableIter, EngineError> {
         if fetch != Fetch::MemoryOnly {
             return Ok(self.open()?.iter_with(fetch));
@@ -104,7 +107,8 @@ impl LiveTable {
             .unwrap_or(Err(TableError::NotInMemory))
     }
 
-    /// Starts to read the block that may hold `key`, without waiting for the disk; does nothing if the table is not open.
+    /// Starts to read the block that may hold `key`, without waiting for the disk; does nothing if
+    /// the table is not open.
     pub fn prefetch(&self, key: &[u8], seq: SequenceNumber) {
         self.table.if_open(|table| table.prefetch(key, seq));
     }
@@ -132,7 +136,8 @@ impl LiveTable {
         Arc::strong_count(table) == 1 && Arc::strong_count(&table.hold) == 1
     }
 
-    /// Whether it may hold the key of `probe`, which is in its range. Memory only; a table that is not open may.
+    /// Whether it may hold the key of `probe`, which is in its range. Memory only; a table that is
+    /// not open may.
     #[must_use]
     pub fn may_hold(&self, probe: &mut Probe) -> bool {
         self.table.if_open(|table| table.admits(probe)).unwrap_or(true)
@@ -217,8 +222,8 @@ impl Version {
         Self::default().with(&[], tables.into_iter().collect())
     }
 
-    /// The tables of `state`, whose files are in `dir` and are `files`, by name. None is opened: each has to be there, with the
-    /// length that the manifest says.
+    /// The tables of `state`, whose files are in `dir` and are `files`, by name. None is opened:
+    /// each has to be there, with the length that the manifest says.
     pub fn of_state(
         tables: &Arc<TableCache>,
         dir: &Path,
@@ -242,8 +247,8 @@ impl Version {
         Ok(Self::new(state.tables.values().map(live)))
     }
 
-    /// This version after an edit that removes these tables (level, number) and adds those. Levels that it does not touch
-    /// are shared.
+    /// This version after an edit that removes these tables (level, number) and adds those. Levels
+    /// that it does not touch are shared.
     #[must_use]
     pub fn with(&self, removed: &[(u8, u64)], added: Vec<Arc<LiveTable>>) -> Self {
         let mut touched: [Option<Vec<Arc<LiveTable>>>; MAX_LEVELS as usize] = Default::default();
@@ -284,7 +289,8 @@ impl Version {
         &self.levels[usize::from(level)]
     }
 
-    /// The tables whose key range holds `key`, newest first: those of level 0, then at most one of each level.
+    /// The tables whose key range holds `key`, newest first: those of level 0, then at most one of
+    /// each level.
     pub fn around<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = &'a Arc<LiveTable>> {
         let top = self.levels[0].iter().filter(move |t| {
             t.meta.smallest_key.as_slice() <= key && key <= t.meta.largest_key.as_slice()
@@ -296,7 +302,8 @@ impl Version {
         top.chain(below)
     }
 
-    /// The tables of a level below 0 whose key range meets `start..end`: a part of [`Version::level`].
+    /// The tables of a level below 0 whose key range meets `start..end`: a part of
+    /// [`Version::level`].
     #[must_use]
     pub fn overlapping(&self, level: u8, start: &[u8], end: Option<&[u8]>) -> Range<usize> {
         let tables = self.level(level);

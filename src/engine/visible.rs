@@ -1,12 +1,14 @@
-//! What a reader sees of a merge: of each key the newest version at or before the reader's sequence number, if it is a value
-//! and no range delete hides it. Forwards and backwards, a bounded number of keys at a time.
+//! What a reader sees of a merge: of each key the newest version at or before the reader's sequence
+//! number, if it is a value and no range delete hides it. Forwards and backwards, a bounded number
+//! of keys at a time.
 //!
-//! Nothing is allocated for a step: forwards, key and value are borrowed from the source that holds them; backwards the
-//! newest version of a key comes last, so key and value are kept in buffers that are used again and again, and a large value
-//! as a share of its block.
+//! Nothing is allocated for a step: forwards, key and value are borrowed from the source that holds
+//! them; backwards the newest version of a key comes last, so key and value are kept in buffers
+//! that are used again and again, and a large value as a share of its block.
 //!
-//! A table in which a range delete covers everything older is not read through: it goes to the end of what is covered. So a
-//! range delete costs a scan one seek in each table, however much lies under it.
+//! A table in which a range delete covers everything older is not read through: it goes to the end
+//! of what is covered. So a range delete costs a scan one seek in each table, however much lies
+//! under it.
 
 use super::error::EngineError;
 use super::merge::{Merge, Source};
@@ -40,8 +42,8 @@ pub struct Visible<'a> {
     /// The trailer at or behind which versions are old enough.
     newest: u64,
     back: bool,
-    /// Forwards: versions of this key are passed over, if `passing`; not kept when head and length tell it. Backwards: the key
-    /// that was looked at last.
+    /// Forwards: versions of this key are passed over, if `passing`; not kept when head and length
+    /// tell it. Backwards: the key that was looked at last.
     key: Vec<u8>,
     passing: Option<Passing>,
     /// Backwards: the entry found.
@@ -114,7 +116,8 @@ impl<'a> Visible<'a> {
         self.merge.replace(number, source);
     }
 
-    /// Another source takes the place of source `number`: it goes on at `key`, backwards before `key`, where the others are.
+    /// Another source takes the place of source `number`: it goes on at `key`, backwards before
+    /// `key`, where the others are.
     pub fn replace(
         &mut self,
         number: usize,
@@ -140,8 +143,9 @@ impl<'a> Visible<'a> {
         }
     }
 
-    /// Goes on to the next entry that the reader sees, in the direction of the last seek: forwards below `end`, backwards at or
-    /// after `start`. Takes one of `steps` for each key that it looks at, and for versions that are too new.
+    /// Goes on to the next entry that the reader sees, in the direction of the last seek: forwards
+    /// below `end`, backwards at or after `start`. Takes one of `steps` for each key that it looks
+    /// at, and for versions that are too new.
     #[inline]
     pub fn find(
         &mut self,
@@ -158,7 +162,8 @@ impl<'a> Visible<'a> {
         end: Option<&[u8]>,
         steps: &mut usize,
     ) -> Result<Found, EngineError> {
-        // How many more entries in a row are stepped over that are of the key that is passed over, or too new. Then it seeks.
+        // How many more entries in a row are stepped over that are of the key that is passed over,
+        // or too new. Then it seeks.
         let mut few = FEW_VERSIONS;
         loop {
             let Some((key, trailer)) = self.merge.key() else { return Ok(Found::End) };
@@ -239,7 +244,8 @@ impl<'a> Visible<'a> {
         }
     }
 
-    /// Backwards, from the oldest version of `self.key`: keeps the newest one that is old enough, and goes to the key before.
+    /// Backwards, from the oldest version of `self.key`: keeps the newest one that is old enough,
+    /// and goes to the key before.
     fn newest_of_key(&mut self) -> Result<Option<u64>, EngineError> {
         let mut newest = None;
         for _ in 0..FEW_VERSIONS {
@@ -319,8 +325,8 @@ impl<'a> Visible<'a> {
         stored
     }
 
-    /// After [`Found::Limit`]: where to go on. The first key not looked at, or not in every source; backwards, what is left lies
-    /// before what this returns, which is the key after that one.
+    /// After [`Found::Limit`]: where to go on. The first key not looked at, or not in every source;
+    /// backwards, what is left lies before what this returns, which is the key after that one.
     #[must_use]
     pub fn resume(&self) -> Vec<u8> {
         let mut key = self.merge.key().map(|(key, _)| key.to_vec()).unwrap_or_default();

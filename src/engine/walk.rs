@@ -1,11 +1,12 @@
 //! [`Walk`]: what one reader sees of the engine, from key to key, either way.
 //!
-//! It holds what is immutable (frozen memtables, tables, range deletes) for as long as it lives, and of the active memtable a
-//! bounded copy, a [`Run`]. At the run's end it asks for the engine again, for the next run; when the active memtable was
-//! frozen meanwhile, it takes all its sources anew. Its reader has pinned its sequence number, so that both show the same.
+//! It holds what is immutable (frozen memtables, tables, range deletes) for as long as it lives,
+//! and of the active memtable a bounded copy, a [`Run`]. At the run's end it asks for the engine
+//! again, for the next run; when the active memtable was frozen meanwhile, it takes all its sources
+//! anew. Its reader has pinned its sequence number, so that both show the same.
 //!
-//! It does not hold the engine between two calls: writers go on, and flushes and compactions are installed meanwhile; the files
-//! that it reads stay until it is dropped or renews its sources.
+//! It does not hold the engine between two calls: writers go on, and flushes and compactions are
+//! installed meanwhile; the files that it reads stay until it is dropped or renews its sources.
 
 use super::Engine;
 use super::edit::MAX_LEVELS;
@@ -50,7 +51,8 @@ pub struct Walk {
     visible: Visible<'static>,
     /// Which active memtable the run is of.
     generation: u64,
-    /// Forwards the run holds the keys below this one, backwards those from this one on; `None`: all in the bounds.
+    /// Forwards the run holds the keys below this one, backwards those from this one on; `None`:
+    /// all in the bounds.
     run_bound: Option<Vec<u8>>,
     run_entries: usize,
     back: bool,
@@ -76,7 +78,8 @@ impl Engine {
         self.counters.generations
     }
 
-    /// A walk of the keys from `start` up to and without `end` as a reader at `seq` sees them, which is pinned. Aim it first.
+    /// A walk of the keys from `start` up to and without `end` as a reader at `seq` sees them,
+    /// which is pinned. Aim it first.
     pub fn walk(&self, start: &[u8], end: Option<&[u8]>, seq: SequenceNumber) -> Walk {
         // No key is empty: the same range, and a legal seek.
         let start = if start.is_empty() { &[0] } else { start };
@@ -125,14 +128,15 @@ impl Engine {
 }
 
 impl Walk {
-    /// Prepares to go to the first entry at or after `key` that is in the bounds; [`Walk::go`] does. No I/O.
+    /// Prepares to go to the first entry at or after `key` that is in the bounds; [`Walk::go`]
+    /// does. No I/O.
     pub fn aim(&mut self, engine: &Engine, key: &[u8]) {
         let key = key.max(&self.start).to_vec();
         self.aim_at(engine, false, Some(key));
     }
 
-    /// Prepares to go to the last entry before `end` (`None` = the last of all) that is in the bounds; [`Walk::go`] does. No
-    /// I/O.
+    /// Prepares to go to the last entry before `end` (`None` = the last of all) that is in the
+    /// bounds; [`Walk::go`] does. No I/O.
     pub fn aim_before(&mut self, engine: &Engine, end: Option<&[u8]>) {
         let end = match (end, &self.end) {
             (Some(end), Some(own)) => Some(end.min(own)),

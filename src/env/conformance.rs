@@ -1,4 +1,5 @@
-//! What every [`Disk`] does, run against the real one in a temporary directory and the simulated one.
+//! What every [`Disk`] does, run against the real one in a temporary directory and the simulated
+//! one.
 //!
 //! The last test is differential: the same random calls on both must give the same answers.
 
@@ -383,7 +384,8 @@ impl Twins {
         match self.random.below(4) {
             0 | 1 => {
                 let data = vec![self.random.below(256) as u8; self.random.below(1500) as usize];
-                // What a read-only handle says differs in kind between kernels; that it refuses does not.
+                // What a read-only handle says differs in kind between kernels; that it refuses
+                // does not.
                 let results = (os.write_at(offset, &data), sim.write_at(offset, &data));
                 if !data.is_empty() {
                     assert_eq!(results.0.is_ok(), results.1.is_ok(), "{results:?}");

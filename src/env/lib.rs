@@ -1,5 +1,5 @@
-//! L1: time, random numbers, the file system, and background jobs. Each is a small trait with a real and a simulated
-//! implementation.
+//! L1: time, random numbers, the file system, and background jobs. Each is a small trait with a
+//! real and a simulated implementation.
 //!
 //! | trait | real ([`os`]) | simulated ([`sim`]) |
 //! |---|---|---|
@@ -8,11 +8,12 @@
 //! | [`Disk`], [`File`] | the file system | a crash model: un-synced data is lost, torn, or reordered |
 //! | [`Jobs`] | a helper thread or two for each lane | run at a chosen moment by the test |
 //!
-//! Architecture invariant: `std::fs`, `Instant::now`, `SystemTime::now`, threads, and random devices appear in
-//! `env::os` and nowhere else in this library.
+//! Architecture invariant: `std::fs`, `Instant::now`, `SystemTime::now`, threads, and random
+//! devices appear in `env::os` and nowhere else in this library.
 //!
-//! File I/O *blocks* at this level. Code that must not block, such as the event loop, puts it into a [`Job`]: a closure
-//! over immutable inputs that is submitted to a [`Lane`]. The completion, with the job's id, is returned as an event.
+//! File I/O *blocks* at this level. Code that must not block, such as the event loop, puts it into
+//! a [`Job`]: a closure over immutable inputs that is submitted to a [`Lane`]. The completion, with
+//! the job's id, is returned as an event.
 
 #[cfg(test)]
 mod conformance;
@@ -52,8 +53,8 @@ impl IoError {
     pub fn kind(&self) -> io::ErrorKind {
         self.source.kind()
     }
-    /// Whether the disk (or quota) is full, or the file has reached the largest size that this process may create. The caller may
-    /// free space and retry.
+    /// Whether the disk (or quota) is full, or the file has reached the largest size that this
+    /// process may create. The caller may free space and retry.
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
         use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
@@ -66,7 +67,8 @@ impl IoError {
         self.op == "link"
             && matches!(self.kind(), CrossesDevices | PermissionDenied | TooManyLinks | Unsupported)
     }
-    /// Whether the simulated machine crashed during this operation ([`sim::SimDisk`]); always `false` on a real disk.
+    /// Whether the simulated machine crashed during this operation ([`sim::SimDisk`]); always
+    /// `false` on a real disk.
     #[must_use]
     pub fn is_simulated_crash(&self) -> bool {
         self.source.get_ref().is_some_and(|e| e.is::<SimulatedCrash>())
@@ -117,45 +119,50 @@ pub struct DirEntry {
 
 /// A file system. All calls block.
 pub trait Disk: Send + Sync {
-    /// Opens a file. The name of a new file is durable only after [`Disk::sync_dir`] of its directory.
+    /// Opens a file. The name of a new file is durable only after [`Disk::sync_dir`] of its
+    /// directory.
     fn open(&self, path: &Path, mode: OpenMode) -> IoResult<Arc<dyn File>>;
-    /// Renames a file, replacing the target, or a directory, whose target may be an empty directory. The rename is
-    /// durable after [`Disk::sync_dir`] of both directories. The contents of a renamed directory must be synced
-    /// separately.
+    /// Renames a file, replacing the target, or a directory, whose target may be an empty
+    /// directory. The rename is durable after [`Disk::sync_dir`] of both directories. The contents
+    /// of a renamed directory must be synced separately.
     fn rename(&self, from: &Path, to: &Path) -> IoResult<()>;
     /// Removes a file. Durable after [`Disk::sync_dir`].
     fn remove(&self, path: &Path) -> IoResult<()>;
-    /// Gives the file `from` a second name, which must not exist yet. The name is durable after [`Disk::sync_dir`] of its
-    /// directory. Fails with `CrossesDevices` if the name is on another file system, and with an error of the file system
-    /// if it does not support links ([`IoError::needs_copy`]).
+    /// Gives the file `from` a second name, which must not exist yet. The name is durable after
+    /// [`Disk::sync_dir`] of its directory. Fails with `CrossesDevices` if the name is on another
+    /// file system, and with an error of the file system if it does not support links
+    /// ([`IoError::needs_copy`]).
     fn hard_link(&self, from: &Path, to: &Path) -> IoResult<()>;
     /// Removes an empty directory. Durable after [`Disk::sync_dir`] of its parent.
     fn remove_dir(&self, dir: &Path) -> IoResult<()>;
     /// The entries of a directory, sorted by name.
     fn list(&self, dir: &Path) -> IoResult<Vec<DirEntry>>;
-    /// Creates a directory and its parents; an existing directory is no error. The new names are durable when this
-    /// returns. This includes the name of a directory that exists already, because the process that created it may have
-    /// crashed before its sync.
+    /// Creates a directory and its parents; an existing directory is no error. The new names are
+    /// durable when this returns. This includes the name of a directory that exists already,
+    /// because the process that created it may have crashed before its sync.
     fn create_dir_all(&self, dir: &Path) -> IoResult<()>;
     /// Makes the directory's entries durable.
     fn sync_dir(&self, dir: &Path) -> IoResult<()>;
-    /// Takes an exclusive advisory lock on `path`, which is created if missing. The lock is held until the guard is dropped or the
-    /// process ends. Fails with `WouldBlock` if another process or this one holds the lock. A lock of this process is detected even if
-    /// the file was removed since.
+    /// Takes an exclusive advisory lock on `path`, which is created if missing. The lock is held
+    /// until the guard is dropped or the process ends. Fails with `WouldBlock` if another process
+    /// or this one holds the lock. A lock of this process is detected even if the file was removed
+    /// since.
     fn lock(&self, path: &Path) -> IoResult<Box<dyn LockGuard>>;
-    /// Bytes that this process can still use on the file system of `dir`; a larger number than any disk has if there is
-    /// no limit.
+    /// Bytes that this process can still use on the file system of `dir`; a larger number than any
+    /// disk has if there is no limit.
     fn free_bytes(&self, dir: &Path) -> IoResult<u64>;
     /// The size of the file system of `dir`; `None` if it is not known.
     fn total_bytes(&self, _dir: &Path) -> IoResult<Option<u64>> {
         Ok(None)
     }
-    /// How many more files the file system of `dir` can contain; `None` if only space limits the number.
+    /// How many more files the file system of `dir` can contain; `None` if only space limits the
+    /// number.
     fn free_inodes(&self, _dir: &Path) -> IoResult<Option<u64>> {
         Ok(None)
     }
-    /// Makes the file system overwrite files in place that are created in `dir` from now on, so that an overwrite needs no new space on a full
-    /// disk. Returns whether this also applies to the existing files with this extension, as far as the file system supports it.
+    /// Makes the file system overwrite files in place that are created in `dir` from now on, so
+    /// that an overwrite needs no new space on a full disk. Returns whether this also applies to
+    /// the existing files with this extension, as far as the file system supports it.
     fn overwrite_in_place(&self, _dir: &Path, _extension: &str) -> bool {
         true
     }
@@ -163,8 +170,9 @@ pub trait Disk: Send + Sync {
     fn hold_dir(&self, dir: &Path) -> IoResult<Arc<dyn HeldDir>>;
     /// Whether `path` exists.
     fn exists(&self, path: &Path) -> IoResult<bool>;
-    /// The path with all symbolic links resolved. It remains valid if the process changes its working directory or a link changes.
-    /// Returns `path` itself if links are not supported or the resolution fails.
+    /// The path with all symbolic links resolved. It remains valid if the process changes its
+    /// working directory or a link changes. Returns `path` itself if links are not supported or the
+    /// resolution fails.
     fn real_path(&self, path: &Path) -> PathBuf {
         path.to_path_buf()
     }
@@ -180,21 +188,23 @@ pub trait File: Send + Sync + fmt::Debug {
     fn is_empty(&self) -> IoResult<bool> {
         Ok(self.len()? == 0)
     }
-    /// Reads into `buf` from `offset`. Returns the number of bytes read, which is smaller than `buf` only at the end of
-    /// the file.
+    /// Reads into `buf` from `offset`. Returns the number of bytes read, which is smaller than
+    /// `buf` only at the end of the file.
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> IoResult<usize>;
     /// Writes all of `data` at `offset`. After an error any part of it may have been written.
     fn write_at(&self, offset: u64, data: &[u8]) -> IoResult<()>;
-    /// Starts writing `len` bytes from `offset` to the disk, without waiting. A later sync then has less to write, and delays syncs of
-    /// other files less. This is only a hint: a failed write is reported by the later sync.
+    /// Starts writing `len` bytes from `offset` to the disk, without waiting. A later sync then has
+    /// less to write, and delays syncs of other files less. This is only a hint: a failed write is
+    /// reported by the later sync.
     fn write_back(&self, _offset: u64, _len: u64) {}
-    /// Starts reading `len` bytes from `offset` into memory, without waiting. Several such reads run at the same time, and a later
-    /// [`File::read_at`] of the same bytes has less to wait for. This is only a hint.
+    /// Starts reading `len` bytes from `offset` into memory, without waiting. Several such reads
+    /// run at the same time, and a later [`File::read_at`] of the same bytes has less to wait for.
+    /// This is only a hint.
     fn read_soon(&self, _offset: u64, _len: u64) {}
     /// Sets the length; new bytes read as zero.
     fn set_len(&self, len: u64) -> IoResult<()>;
-    /// Makes the data and the length durable with `fdatasync`. After a failure the unsynced data may be lost: never
-    /// retry, stop the process (pitfall 19).
+    /// Makes the data and the length durable with `fdatasync`. After a failure the unsynced data
+    /// may be lost: never retry, stop the process (pitfall 19).
     fn sync_data(&self) -> IoResult<()>;
     /// Whether the file has no name any more. Its contents are then lost when the process ends.
     fn is_removed(&self) -> IoResult<bool> {
@@ -218,7 +228,8 @@ pub trait File: Send + Sync + fmt::Debug {
     }
 }
 
-/// A directory that is kept open ([`Disk::hold_dir`]), so that it cannot be confused with a new one at the same path.
+/// A directory that is kept open ([`Disk::hold_dir`]), so that it cannot be confused with a new one
+/// at the same path.
 pub trait HeldDir: Send + Sync + fmt::Debug {
     /// The present state of the directory.
     fn fate(&self) -> IoResult<DirFate>;
@@ -233,7 +244,8 @@ pub enum DirFate {
     ReadOnly,
     /// The directory was renamed to this path.
     Renamed(PathBuf),
-    /// The directory exists but has no path, because its file system was unmounted or another one was mounted over it.
+    /// The directory exists but has no path, because its file system was unmounted or another one
+    /// was mounted over it.
     Unmounted,
     /// The directory was removed.
     Removed,
@@ -255,15 +267,16 @@ impl fmt::Display for DirFate {
 
 /// Holds a lock taken with [`Disk::lock`] until it is dropped.
 pub trait LockGuard: Send + Sync + fmt::Debug {
-    /// Whether this process is a fork of the process that took the lock. The lock's resources then belong to the other
-    /// process.
+    /// Whether this process is a fork of the process that took the lock. The lock's resources then
+    /// belong to the other process.
     fn is_inherited(&self) -> bool {
         false
     }
 }
 
-/// The lanes of blocking work. Jobs of one lane run one after the other in the order they were submitted, except in
-/// [unordered](Lane::is_unordered) lanes, where several jobs may run at the same time. Lanes never wait for each other.
+/// The lanes of blocking work. Jobs of one lane run one after the other in the order they were
+/// submitted, except in [unordered](Lane::is_unordered) lanes, where several jobs may run at the
+/// same time. Lanes never wait for each other.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Lane {
     /// Log write + sync. At most one group in flight.
@@ -278,12 +291,13 @@ pub enum Lane {
     Read,
     /// Zero-filling spare segments, writing log groups back, deleting files.
     Maintenance,
-    /// Reads that this replica's apply or another replica waits for. They have their own lane, because all writes depend on
-    /// them, and clients may read without pause.
+    /// Reads that this replica's apply or another replica waits for. They have their own lane,
+    /// because all writes depend on them, and clients may read without pause.
     Replica,
     /// Name resolution, which may take many seconds.
     Names,
-    /// Linking or copying tables for a checkpoint. The target may be another file system, which may be slow or hang.
+    /// Linking or copying tables for a checkpoint. The target may be another file system, which may
+    /// be slow or hang.
     Checkpoint,
     /// Reloading the config file and certificates, which may also be on a slow file system.
     Settings,
@@ -353,15 +367,17 @@ pub struct Completion {
     pub finished_at: Nanos,
 }
 
-/// Runs blocking work in other threads. A panic in a job stops the process (real) or the test (simulated).
+/// Runs blocking work in other threads. A panic in a job stops the process (real) or the test
+/// (simulated).
 pub trait Jobs: Send + Sync {
     /// Queues `job` in `lane`.
     fn submit(&self, lane: Lane, job: Job) -> JobId;
-    /// Moves all present completions into `out`, in the order in which the jobs finished. Never blocks.
+    /// Moves all present completions into `out`, in the order in which the jobs finished. Never
+    /// blocks.
     fn poll(&self, out: &mut Vec<Completion>);
-    /// Blocks until a completion is ready, no job is outstanding, or `timeout` has passed. Returns whether a completion
-    /// is ready. The simulated implementation runs the next job instead of blocking. Must not be called by the event
-    /// loop.
+    /// Blocks until a completion is ready, no job is outstanding, or `timeout` has passed. Returns
+    /// whether a completion is ready. The simulated implementation runs the next job instead of
+    /// blocking. Must not be called by the event loop.
     fn wait(&self, timeout: Duration) -> bool;
     /// Whether [`Jobs::poll`] would return something; cheap.
     fn has_completions(&self) -> bool;

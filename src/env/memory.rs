@@ -6,9 +6,10 @@ use std::path::Path;
 /// What is read of a file; these have a few lines.
 const MAX_FILE_BYTES: usize = 64 << 10;
 
-/// The bytes of memory that this process may use: the machine's memory, or the smallest limit of its cgroup and the cgroups above it.
-/// `memory.high` counts as a limit: above it the kernel does not kill the process but reclaims memory until the process makes no
-/// progress. `None` if the system does not report it, like the simulated one.
+/// The bytes of memory that this process may use: the machine's memory, or the smallest limit of
+/// its cgroup and the cgroups above it. `memory.high` counts as a limit: above it the kernel does
+/// not kill the process but reclaims memory until the process makes no progress. `None` if the
+/// system does not report it, like the simulated one.
 #[must_use]
 pub fn memory_limit(disk: &dyn Disk) -> Option<u64> {
     let groups = read(disk, Path::new("/proc/self/cgroup")).unwrap_or_default();
@@ -23,8 +24,8 @@ fn machine_bytes(disk: &dyn Disk) -> Option<u64> {
     Some(kib << 10)
 }
 
-/// The limits of a cgroup and of those above it. `line` is one of `/proc/self/cgroup`: `4:memory:/docker/7f` in version 1, `0::/pod/7f`
-/// in version 2.
+/// The limits of a cgroup and of those above it. `line` is one of `/proc/self/cgroup`:
+/// `4:memory:/docker/7f` in version 1, `0::/pod/7f` in version 2.
 fn limits_of_group(disk: &dyn Disk, line: &str) -> Vec<u64> {
     let mut parts = line.splitn(3, ':').skip(1);
     let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else { return Vec::new() };

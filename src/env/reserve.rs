@@ -1,9 +1,10 @@
 //! [`Reserve`]: disk space that is reserved for the operations that a full node must still be able to do (pitfall 44):
 //! restart, accept deletes, flush, and compact.
 //!
-//! The owner measures the free space regularly, and accepts only deletes while it is *low*. This ends automatically when the reserve plus one
-//! eighth is free; the additional eighth prevents frequent changes. Space that the owner itself frees in the meantime is added to the
-//! reserve, so that flushes and compactions can use it, but puts cannot.
+//! The owner measures the free space regularly, and accepts only deletes while it is *low*. This
+//! ends automatically when the reserve plus one eighth is free; the additional eighth prevents
+//! frequent changes. Space that the owner itself frees in the meantime is added to the reserve, so
+//! that flushes and compactions can use it, but puts cannot.
 
 /// See the module.
 #[derive(Clone, Copy, Debug)]
@@ -17,7 +18,8 @@ pub struct Reserve {
     few_inodes: Option<u64>,
 }
 
-/// Several times the inodes that a flush, a compaction, and a new segment of the log need at the same time.
+/// Several times the inodes that a flush, a compaction, and a new segment of the log need at the
+/// same time.
 const INODES: u64 = 64;
 
 impl Reserve {
@@ -49,7 +51,8 @@ impl Reserve {
         self.few_inodes = free.filter(|free| self.bytes > 0 && *free < enough);
     }
 
-    /// Records that the owner has freed `bytes` while space was low. It uses them again when that has ended.
+    /// Records that the owner has freed `bytes` while space was low. It uses them again when that
+    /// has ended.
     pub const fn add(&mut self, bytes: u64) {
         self.added = self.added.saturating_add(bytes);
     }

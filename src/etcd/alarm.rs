@@ -1,7 +1,9 @@
 //! Maintenance.Alarm. There are two sources of alarms:
 //!
-//! - A node has NOSPACE while it refuses puts, and CORRUPT after a read error. Only this node reports them, and they end without a request.
-//! - A client raises NOSPACE to stop all puts of the cluster. Such an alarm is replicated, and stays until a client clears it.
+//! - A node has NOSPACE while it refuses puts, and CORRUPT after a read error. Only this node
+//!   reports them, and they end without a request.
+//! - A client raises NOSPACE to stop all puts of the cluster. Such an alarm is replicated, and
+//!   stays until a client clears it.
 
 use crate::call::Call;
 use crate::messages::{AlarmMember, AlarmRequest, AlarmResponse};

@@ -4,7 +4,8 @@
 //!  meta | meta | empty free list | the pages of each bucket, children first | the page with the list of buckets
 //! ```
 //!
-//! The first pages contain the length of the file. A caller that cannot seek therefore writes everything twice, and only counts at first.
+//! The first pages contain the length of the file. A caller that cannot seek therefore writes
+//! everything twice, and only counts at first.
 //!
 //! Invariants:
 //! - The writer holds one leaf, and one branch for each level of the tree.
@@ -44,7 +45,8 @@ pub(crate) struct BoltWriter {
 }
 
 impl BoltWriter {
-    /// `file_bytes`: what [`BoltWriter::finish`] has returned for the same content, or 0 for a run that only counts.
+    /// `file_bytes`: what [`BoltWriter::finish`] has returned for the same content, or 0 for a run
+    /// that only counts.
     pub fn new(file_bytes: u64) -> Self {
         let mut output = Vec::new();
         for number in 0..FREE_LIST_PAGE {

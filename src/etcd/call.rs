@@ -1,7 +1,7 @@
 //! [`Call`]: a task's handle on its call. It has everything that a task can wait for: a message, a reply, room to send, or a later time.
 //!
-//! A task that waits leaves its id where the awaited thing arrives, and [`Calls`](crate::Calls) polls it then. A task may be polled without
-//! a reason, so every wait checks its condition.
+//! A task that waits leaves its id where the awaited thing arrives, and [`Calls`](crate::Calls)
+//! polls it then. A task may be polled without a reason, so every wait checks its condition.
 
 use crate::codec::{Input, MessageLimits, error_json};
 use crate::login::Login;
@@ -29,7 +29,8 @@ use std::task::Poll;
 
 /// The longest request without values. It has two keys at most.
 const MAX_SHORT_MESSAGE_BYTES: usize = 64 << 10;
-/// The only request of a call may arrive after the deadline by one second for each of this many bytes, because a network may be slow.
+/// The only request of a call may arrive after the deadline by one second for each of this many
+/// bytes, because a network may be slow.
 const BYTES_PER_S: usize = 64 << 10;
 /// What a request counts besides its keys and values.
 const REQUEST_BYTES: usize = 48;
@@ -152,7 +153,8 @@ pub(crate) struct CallState {
     pub has_login: bool,
 }
 
-/// What the tasks of a connection share with [`Calls`](crate::Calls). No borrow of it lasts across a wait.
+/// What the tasks of a connection share with [`Calls`](crate::Calls). No borrow of it lasts across
+/// a wait.
 #[derive(Default)]
 pub(crate) struct Shared {
     pub now: Nanos,
@@ -166,7 +168,8 @@ pub(crate) struct Shared {
     pub sleepers: BTreeSet<TaskId>,
     /// Tasks that are to be dropped.
     pub ended: Vec<TaskId>,
-    /// Requests that wait for a place at the node, with their deadlines. A detached one has the null task.
+    /// Requests that wait for a place at the node, with their deadlines. A detached one has the
+    /// null task.
     pub unsent: VecDeque<(TaskId, Ask, Nanos)>,
     /// Watches need no place, and are sent at the end of the run.
     pub unsent_watches: VecDeque<(TaskId, Ask, Nanos)>,
@@ -174,7 +177,8 @@ pub(crate) struct Shared {
     pub last_request: u64,
     /// Tasks whose watches shall be answered now.
     pub hurried: BTreeSet<TaskId>,
-    /// The watches of dropped tasks. The node is asked to answer them immediately, which frees their places.
+    /// The watches of dropped tasks. The node is asked to answer them immediately, which frees
+    /// their places.
     pub abandoned: Vec<u64>,
     pub outputs: VecDeque<(CallId, Output)>,
     pub held_bytes: usize,
@@ -209,7 +213,8 @@ impl Shared {
         id
     }
 
-    /// The caller must release its borrow of `Shared` before it drops the task, because a task may use this state when it is dropped.
+    /// The caller must release its borrow of `Shared` before it drops the task, because a task may
+    /// use this state when it is dropped.
     pub fn remove_task(&mut self, id: TaskId) -> Option<Box<Task>> {
         drop(self.take_reply(id));
         let task = self.tasks.remove(id)?;
@@ -221,7 +226,8 @@ impl Shared {
         Some(task)
     }
 
-    /// Frees the memory of an earlier burst of calls. The ids then begin again, so none may be in use.
+    /// Frees the memory of an earlier burst of calls. The ids then begin again, so none may be in
+    /// use.
     pub fn shrink_if_idle(&mut self) {
         let has_ids = !self.calls.is_empty()
             || !self.tasks.is_empty()
@@ -252,7 +258,8 @@ impl Shared {
         Some(response)
     }
 
-    /// Ends a call without an output, and marks its tasks to be dropped. Returns `None` if the call has already ended.
+    /// Ends a call without an output, and marks its tasks to be dropped. Returns `None` if the call
+    /// has already ended.
     pub fn cancel(&mut self, id: CallId) -> Option<Box<CallState>> {
         let call = self.calls.get_mut(id)?.take()?;
         self.held_bytes -= call.input.len();
@@ -328,7 +335,8 @@ impl Drop for Held {
     }
 }
 
-/// A transaction that is sent to the node when this is dropped. It is *detached*: no task waits for its reply.
+/// A transaction that is sent to the node when this is dropped. It is *detached*: no task waits for
+/// its reply.
 pub(crate) struct Undo {
     held: Held,
     ask: Option<Ask>,
@@ -398,7 +406,8 @@ impl Call {
         self.header(self.view().last_seq)
     }
 
-    /// Starts another task of this call, which must not have ended. If the task fails, the call ends with its error.
+    /// Starts another task of this call, which must not have ended. If the task fails, the call
+    /// ends with its error.
     pub fn spawn(&self, work: impl Future<Output = Result<(), Status>> + 'static) -> TaskId {
         let shared = &mut *self.shared();
         let task = shared.add_task(self.id, Box::pin(work));
@@ -411,7 +420,8 @@ impl Call {
         self.shared().ended.push(task);
     }
 
-    /// Waits until `check` returns a value. It gets the state, and the id of this task to leave where it wants to be woken.
+    /// Waits until `check` returns a value. It gets the state, and the id of this task to leave
+    /// where it wants to be woken.
     pub async fn wait<T>(&self, mut check: impl FnMut(&mut Shared, TaskId) -> Option<T>) -> T {
         poll_fn(|_| {
             let shared = &mut *self.shared();
@@ -442,7 +452,8 @@ impl Call {
         .await;
     }
 
-    /// Waits for a leader, but only for three election timeouts. A client gives up a watch that ends for want of one.
+    /// Waits for a leader, but only for three election timeouts. A client gives up a watch that
+    /// ends for want of one.
     pub async fn leader(&self) -> Result<(), Status> {
         let until = self.now().plus(3 * self.view().election_timeout_ns);
         loop {
@@ -555,7 +566,8 @@ impl Call {
         shared.view.is_stranger || shared.borrows_login(self.id)
     }
 
-    /// Refuses a client that is no admin. A call that succeeds without a command to the node needs this.
+    /// Refuses a client that is no admin. A call that succeeds without a command to the node needs
+    /// this.
     pub fn require_admin(&self) -> Result<(), Status> {
         if self.view().is_admin { Ok(()) } else { Err(Status::PERMISSION_DENIED) }
     }
@@ -641,14 +653,16 @@ impl Call {
             Err(error) => return Err(Status::own(Code::InvalidArgument, error)),
         }
         if self.view().floor.is_none() {
-            // The change uses revisions. If the history began after them, a watch from revision 1 would fail.
+            // The change uses revisions. If the history began after them, a watch from revision 1
+            // would fail.
             crate::watch::history_floor(self, Rc::new((Vec::new(), vec![0]))).await?;
         }
         self.ask(Ask::Access(encoded)).await?;
         Ok(HeaderResponse { header: self.last_header() })
     }
 
-    /// Executes a transaction. `is_stale`: one without changes may read what this node has, without asking the leader.
+    /// Executes a transaction. `is_stale`: one without changes may read what this node has, without
+    /// asking the leader.
     pub async fn commit(&self, txn: Txn, is_stale: bool) -> Result<TxnResult, Status> {
         txn.check_user(self.view().max_txn_ops.min(MAX_BATCH_OPS))?;
         let ask =

@@ -1,10 +1,12 @@
 //! [`Calls`]: the calls of one connection, between its HTTP streams and the node.
 //!
 //! Invariants:
-//! - A call gets exactly one [`Output::End`] or [`Output::Whole`], and nothing after it, unless it is [closed](Calls::close) before.
+//! - A call gets exactly one [`Output::End`] or [`Output::Whole`], and nothing after it, unless it
+//!   is [closed](Calls::close) before.
 //! - The id of a call is valid until the call is closed.
 //! - A task runs only when something that it waits for has happened.
-//! - At most [`MAX_CONNECTION_IN_FLIGHT`] requests that are no watches are at the node. The others wait here.
+//! - At most [`MAX_CONNECTION_IN_FLIGHT`] requests that are no watches are at the node. The others
+//!   wait here.
 //! - [`Calls::held_bytes`] counts everything that a client can make grow.
 
 use crate::call::{Ask, Call, CallId, CallState, SealWanted, Sent, Shared};
@@ -60,7 +62,8 @@ pub struct NodeView {
     pub max_txn_ops: usize,
     /// Most memory that the calls of one connection may collect for their responses.
     pub max_held_bytes: usize,
-    /// The region of this port, unless it is region 1. The API needs one order of revisions, so only region 1 serves it.
+    /// The region of this port, unless it is region 1. The API needs one order of revisions, so
+    /// only region 1 serves it.
     pub further_region: Option<RegionId>,
     /// Whether the keys are split into several regions.
     pub has_other_regions: bool,
@@ -80,7 +83,8 @@ pub trait Backend {
     fn vouch_for_login(&mut self) {}
     /// A watch shall be answered now, even without a change.
     fn end_wait(&mut self, id: u64);
-    /// The user's verifier and the current time, which encrypt and check a login token. By default there are no users.
+    /// The user's verifier and the current time, which encrypt and check a login token. By default
+    /// there are no users.
     fn seal(&self, _user: &str) -> Seal {
         Seal { verifier: Verifier::NOBODY, unix_s: 0, salt: [0; 2] }
     }
@@ -91,7 +95,8 @@ pub trait Backend {
 pub enum Output {
     /// One response with its framing. The first one follows a head with status 200.
     Message(Bytes),
-    /// The end after such responses. In gRPC it is the trailers; in JSON the last message has said what went wrong.
+    /// The end after such responses. In gRPC it is the trailers; in JSON the last message has said
+    /// what went wrong.
     End(Status),
     /// The only response of a JSON call: its status with the text, and its body.
     Whole((u16, &'static str), Bytes),
@@ -153,7 +158,8 @@ impl Calls {
         }
     }
 
-    /// Forgets a call, because its last output was taken, or because its client has gone. Writes that are at the node continue.
+    /// Forgets a call, because its last output was taken, or because its client has gone. Writes
+    /// that are at the node continue.
     pub fn close(&mut self, id: CallId) {
         let shared = &mut *self.shared.borrow_mut();
         shared.cancel(id);
@@ -203,7 +209,8 @@ impl Calls {
         }
         self.drop_ended();
         let shared = &mut *self.shared.borrow_mut();
-        // The node writes a document immediately, and it can have megabytes. A run asks for one at most.
+        // The node writes a document immediately, and it can have megabytes. A run asks for one at
+        // most.
         let mut has_asked_for_document = false;
         while let Some((task, ask, deadline)) = shared
             .unsent
@@ -286,7 +293,8 @@ impl Calls {
         self.shared.borrow_mut().outputs.pop_front_if(|(of, _)| *of == id).map(|(_, output)| output)
     }
 
-    /// The server stops. The calls whose replies have arrived are answered, and the others end with an error.
+    /// The server stops. The calls whose replies have arrived are answered, and the others end with
+    /// an error.
     pub fn stop(&mut self) {
         while self.poll_next() {}
         let open: Vec<CallId> = self.shared.borrow().calls.keys().collect();
@@ -294,7 +302,8 @@ impl Calls {
         self.drop_ended();
     }
 
-    /// Whether the node works for a call, or has accepted a stream that is still open. A call that only waits for its client does not count.
+    /// Whether the node works for a call, or has accepted a stream that is still open. A call that
+    /// only waits for its client does not count.
     #[must_use]
     pub fn is_busy(&self) -> bool {
         let shared = self.shared.borrow();

@@ -1,4 +1,5 @@
-//! The services Cluster, Maintenance, and Health, and the pages `/version` and `/health`. A member's id is its node number.
+//! The services Cluster, Maintenance, and Health, and the pages `/version` and `/health`. A
+//! member's id is its node number.
 
 use crate::call::{Ask, Call, unexpected};
 use crate::messages::{
@@ -91,7 +92,8 @@ pub(crate) async fn move_leader(
     }
 }
 
-/// A checksum of all keys, values, and versions at a revision. It is equal on all nodes, and differs from etcd's.
+/// A checksum of all keys, values, and versions at a revision. It is equal on all nodes, and
+/// differs from etcd's.
 pub(crate) async fn hash(call: &Call, request: HashKvRequest) -> Result<HashKvResponse, Status> {
     if call.view().has_other_regions {
         let message = "the keys are split into regions, and a hash would cover only those of \
@@ -124,7 +126,8 @@ pub(crate) async fn hash(call: &Call, request: HashKvRequest) -> Result<HashKvRe
     Ok(HashKvResponse { header: call.last_header(), hash, compact_revision })
 }
 
-/// Why the node is not healthy; `None` if it has a leader that confirms a read. A refusal for want of a login shows that it works.
+/// Why the node is not healthy; `None` if it has a leader that confirms a read. A refusal for want
+/// of a login shows that it works.
 async fn illness(call: &Call) -> Option<&'static str> {
     if !call.view().has_leader {
         return Some("RAFT NO LEADER");

@@ -25,8 +25,8 @@ pub enum Codec {
     Json,
 }
 
-/// What a message may contain. Both limits are checked before it is decoded, because two bytes encode
-/// an operation that takes hundreds in memory.
+/// What a message may contain. Both limits are checked before it is decoded, because two bytes
+/// encode an operation that takes hundreds in memory.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MessageLimits {
     /// In JSON, a message may have a third more, because of base64.
@@ -41,7 +41,8 @@ pub(crate) struct MessageLimits {
 #[derive(Debug, Default)]
 pub(crate) struct Input {
     bytes: BytesMut,
-    /// Of JSON: how far the first message has been searched for its end, so that no byte is looked at twice.
+    /// Of JSON: how far the first message has been searched for its end, so that no byte is looked
+    /// at twice.
     scan: JsonScan,
 }
 
@@ -143,8 +144,8 @@ fn bad_request(why: impl std::fmt::Display) -> Status {
     Status::own(Code::InvalidArgument, format!("bad request: {why}"))
 }
 
-/// The number of compares and operations in an encoded transaction, nested ones included. `None` if it
-/// is malformed: prost would decode a list that overruns its parent before it notices this.
+/// The number of compares and operations in an encoded transaction, nested ones included. `None` if
+/// it is malformed: prost would decode a list that overruns its parent before it notices this.
 fn txn_items(mut bytes: &[u8], depth: usize) -> Option<usize> {
     use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
     /// prost refuses deeper messages.

@@ -1,4 +1,5 @@
-//! The services Lock and Election. Both are a queue of keys, as in the package `concurrency` of etcd's Go client and in `beachctl lock`.
+//! The services Lock and Election. Both are a queue of keys, as in the package `concurrency` of
+//! etcd's Go client and in `beachctl lock`.
 //!
 //! ```text
 //!  put NAME/LEASE ─▶ read the preceding key ─┬─ none ─▶ the caller holds the lock, or leads
@@ -8,8 +9,10 @@
 //!
 //! Invariants:
 //! - A call succeeds only if one linearizable read has shown its key as the oldest one.
-//! - A call that ends while it waits tries to delete its key. If this fails, the key ends with its lease.
-//! - Such a call never deletes the oldest key, because another call with the same lease may have succeeded.
+//! - A call that ends while it waits tries to delete its key. If this fails, the key ends with its
+//!   lease.
+//! - Such a call never deletes the oldest key, because another call with the same lease may have
+//!   succeeded.
 
 use crate::call::{Ask, Call, unexpected};
 use crate::messages::{
@@ -61,7 +64,8 @@ fn by_arrival(name: &[u8], sort_order: i32, limit: i64) -> RangeRequest {
     }
 }
 
-/// A transaction that runs `then` if the key was created at `revision`. Revision 0 means that the key does not exist.
+/// A transaction that runs `then` if the key was created at `revision`. Revision 0 means that the
+/// key does not exist.
 fn if_created(key: &[u8], revision: i64, then: TxnOp) -> Txn {
     let target = CompareTarget::Created(SequenceNumber(revision as u64));
     let compare = Compare { start: key.to_vec(), end: None, target, is: CompareIs::Equal };
@@ -124,7 +128,8 @@ async fn next_change(call: &Call, range: (Vec<u8>, Vec<u8>), after: i64) -> Resu
     }
 }
 
-/// Adds the caller's key to a queue. A key of an earlier call with the same lease keeps its place, and gets `value` if there is one.
+/// Adds the caller's key to a queue. A key of an earlier call with the same lease keeps its place,
+/// and gets `value` if there is one.
 async fn enqueue(
     call: &Call,
     name: Bytes,
@@ -252,7 +257,8 @@ pub(crate) async fn leader(call: &Call, request: QueueRequest) -> Result<LeaderR
         .ok_or(NO_LEADER)
 }
 
-/// Sends every new leader and every new value. After a temporary error, it skips to the current leader.
+/// Sends every new leader and every new value. After a temporary error, it skips to the current
+/// leader.
 pub(crate) async fn observe(call: &Call) -> Result<(), Status> {
     // A copy does not keep the memory of the whole message.
     let name = call.message::<QueueRequest>().await?.unwrap_or_default().name.to_vec();

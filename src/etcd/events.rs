@@ -1,7 +1,8 @@
 //! The changes of a range as etcd's events.
 //!
-//! An event may need the state before its revision: for `prev_kv`, and for the keys of a range that BeachDB's own protocol has deleted at
-//! once. Both are reads of the snapshot before the change. They can make the events much larger than the changes, so a batch may end early.
+//! An event may need the state before its revision: for `prev_kv`, and for the keys of a range that
+//! BeachDB's own protocol has deleted at once. Both are reads of the snapshot before the change.
+//! They can make the events much larger than the changes, so a batch may end early.
 
 use crate::call::{Call, Held};
 use crate::messages::{Event, KeyValue, WatchCreateRequest};
@@ -50,8 +51,9 @@ struct Batch<'a> {
     held: Held,
 }
 
-/// The events of the changes, and the last revision that they cover. [`Status::COMPACTED`]: the events of the first change's revision can
-/// no longer be read, or they are too large. A client then reads the keys again.
+/// The events of the changes, and the last revision that they cover. [`Status::COMPACTED`]: the
+/// events of the first change's revision can no longer be read, or they are too large. A client
+/// then reads the keys again.
 pub(crate) async fn events(
     call: &Call,
     Changes { changes, through }: Changes,
@@ -177,7 +179,8 @@ impl Batch<'_> {
                     for ((at, _), found) in part.iter().zip(result.ops) {
                         let event = &mut self.events[*at];
                         event.prev_kv = Found::of(Some(found))?.entries.pop().map(key_value);
-                        // BeachDB's own protocol may delete a key that does not exist. etcd has no such event.
+                        // BeachDB's own protocol may delete a key that does not exist. etcd has no
+                        // such event.
                         event.kv.take_if(|_| event.kind == DELETE && event.prev_kv.is_none());
                     }
                     lacking = &lacking[part.len()..];

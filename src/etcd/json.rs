@@ -1,7 +1,8 @@
 //! [`Json`]: the form of a field in etcd's JSON gateway.
 //!
-//! Integers of 64 bits are strings, bytes are base64, and enums are names. A field with its default value is left out. Requests may also
-//! have numbers for integers and enums, and `rangeEnd` for `range_end`. Unknown fields are ignored, as in protobuf.
+//! Integers of 64 bits are strings, bytes are base64, and enums are names. A field with its default
+//! value is left out. Requests may also have numbers for integers and enums, and `rangeEnd` for
+//! `range_end`. Unknown fields are ignored, as in protobuf.
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE_NO_PAD};

@@ -70,8 +70,8 @@ pub(crate) async fn txn(call: &Call, request: TxnRequest) -> Result<TxnResponse,
     Ok(TxnResponse { header, ..response })
 }
 
-/// etcd's limit on the lists of a transaction. A nested one may have what the longest list around it
-/// leaves. Operations that do nothing count, too.
+/// etcd's limit on the lists of a transaction. A nested one may have what the longest list around
+/// it leaves. Operations that do nothing count, too.
 fn check_lists(request: &TxnRequest, max_ops: usize) -> Result<(), Status> {
     let longest = request.compare.len().max(request.success.len()).max(request.failure.len());
     let left = max_ops.checked_sub(longest).ok_or(Status::TOO_MANY_OPS)?;

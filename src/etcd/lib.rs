@@ -1,4 +1,5 @@
-//! L3: version 3 of etcd's API as a client of the node. No I/O, no clock: the server brings bytes and the time.
+//! L3: version 3 of etcd's API as a client of the node. No I/O, no clock: the server brings bytes
+//! and the time.
 //!
 //! ```text
 //!  HTTP/2 or HTTP/1.1 ─▶ route ─▶ Calls ─▶ a task for each call ─▶ requests of BeachDB's protocol ─▶ node
@@ -23,11 +24,12 @@
 //! | `lease`, `cluster`, `alarm`, `snapshot` | the other services |
 //! | `bolt` | the file format of a snapshot |
 //!
-//! A *revision* is a sequence number, and every call of the service KV is one transaction. The node therefore applies its rights, limits,
-//! and deadlines to these calls as to all other requests.
+//! A *revision* is a sequence number, and every call of the service KV is one transaction. The node
+//! therefore applies its rights, limits, and deadlines to these calls as to all other requests.
 //!
-//! A task is an `async fn`, because one call may need several requests. [`Calls::run`] polls a task when its reply has arrived. There is
-//! no runtime and no thread, so the same inputs give the same outputs.
+//! A task is an `async fn`, because one call may need several requests. [`Calls::run`] polls a task
+//! when its reply has arrived. There is no runtime and no thread, so the same inputs give the same
+//! outputs.
 
 mod alarm;
 mod bolt;
@@ -58,5 +60,6 @@ pub use route::{Head, Opening, Refusal, is_etcd_path, route};
 pub use status::{Code, Status};
 pub use token::Seal;
 
-/// The version of etcd that BeachDB reports. Clients choose their features by it, and some accept only plain numbers.
+/// The version of etcd that BeachDB reports. Clients choose their features by it, and some accept
+/// only plain numbers.
 pub const ETCD_VERSION: &str = "3.5.33";

@@ -1,11 +1,12 @@
 //! Logins. etcd's password is the token of a BeachDB user.
 //!
-//! In etcd each call carries its login, but the node knows one user for each connection. So the first call with a login binds its
-//! connection to this user. A later call on this connection is refused unless it carries the same login. No call can therefore use the
-//! rights of another one, even if a proxy shares the connection between clients.
+//! In etcd each call carries its login, but the node knows one user for each connection. So the
+//! first call with a login binds its connection to this user. A later call on this connection is
+//! refused unless it carries the same login. No call can therefore use the rights of another one,
+//! even if a proxy shares the connection between clients.
 //!
-//! A [token](crate::token) expires only for new logins. A connection that has logged in with it can keep using it, because several
-//! clients never ask for a new one.
+//! A [token](crate::token) expires only for new logins. A connection that has logged in with it can
+//! keep using it, because several clients never ask for a new one.
 
 use crate::call::{Ask, Call};
 use crate::messages::{AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, Empty};
@@ -31,8 +32,8 @@ impl Login {
     }
 }
 
-/// Logs the connection in, unless that has happened. `is_proven`: a valid token has shown that the client
-/// does not guess.
+/// Logs the connection in, unless that has happened. `is_proven`: a valid token has shown that the
+/// client does not guess.
 async fn log_in(call: &Call, credentials: Credentials, is_proven: bool) -> Result<(), Status> {
     if *call.shared().login.credentials.get_or_insert_with(|| credentials.clone()) != credentials {
         // The client opens a new connection, and logs in there.
@@ -51,7 +52,8 @@ async fn log_in(call: &Call, credentials: Credentials, is_proven: bool) -> Resul
     login.has_succeeded |= result.is_ok();
     login.has_failed |= result.is_err();
     match result {
-        // The node lags, and may not know this user yet. A client retries only if the node is unavailable.
+        // The node lags, and may not know this user yet. A client retries only if the node is
+        // unavailable.
         Err(status) if status == Status::TOO_MANY_REQUESTS => {
             Err(Status { code: Code::Unavailable, ..status })
         }
@@ -69,7 +71,8 @@ async fn log_in_with_token(call: &Call, text: String) -> Result<(), Status> {
     Ok(())
 }
 
-/// Makes sure that a call runs with the rights of its own token, or of the client's certificate if it has none.
+/// Makes sure that a call runs with the rights of its own token, or of the client's certificate if
+/// it has none.
 pub(crate) async fn use_token(call: &Call, token: Option<String>) -> Result<(), Status> {
     match token {
         Some(token) if call.shared().login.token.as_ref() == Some(&token) => {
@@ -91,11 +94,13 @@ pub(crate) async fn authenticate(
     request: AuthenticateRequest,
 ) -> Result<AuthenticateResponse, Status> {
     if !call.view().requires_login {
-        // Another node may just have enabled logins. A read makes this node apply that change, which then refuses the read.
+        // Another node may just have enabled logins. A read makes this node apply that change,
+        // which then refuses the read.
         match call.commit(Txn::default(), false).await {
             _ if call.view().requires_login => {}
             Ok(_) => return Err(Status::AUTH_NOT_ENABLED),
-            // The node cannot tell whether logins are required. After `AUTH_NOT_ENABLED`, the client would continue without a login.
+            // The node cannot tell whether logins are required. After `AUTH_NOT_ENABLED`, the
+            // client would continue without a login.
             Err(status) => return Err(Status { code: Code::Unavailable, ..status }),
         }
     }

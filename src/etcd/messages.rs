@@ -1,6 +1,7 @@
 //! The messages of etcd's API. Field numbers, types, and names are those of its `.proto` files.
 //!
-//! A `oneof` is written as several optional fields, which is the same in protobuf and in JSON. Messages with equal fields share a type.
+//! A `oneof` is written as several optional fields, which is the same in protobuf and in JSON.
+//! Messages with equal fields share a type.
 
 use crate::json::{Json, read_field, write_field};
 use bytes::Bytes;
@@ -22,7 +23,8 @@ pub trait Message: prost::Message + Json {}
 
 impl<T: prost::Message + Json> Message for T {}
 
-/// A field is `[its attributes for prost] name: Type`, then `= "name"` if its name in JSON differs, and `; NAMES` for an enum.
+/// A field is `[its attributes for prost] name: Type`, then `= "name"` if its name in JSON differs,
+/// and `; NAMES` for an enum.
 macro_rules! messages {
     ($(#[$doc:meta] $name:ident { $([$($prost:tt)*] $field:ident: $type:ty $(= $json:literal)? $(; $names:ident)?,)* })*) => {$(
         #[$doc]
@@ -374,7 +376,8 @@ messages! {
         [bytes = "bytes", tag = "2"] key: Bytes,
         [bytes = "bytes", tag = "3"] range_end: Bytes,
     }
-    /// Lock.Lock, Election.Campaign, Election.Leader, and Election.Observe. Only a campaign has a value.
+    /// Lock.Lock, Election.Campaign, Election.Leader, and Election.Observe. Only a campaign has a
+    /// value.
     QueueRequest {
         [bytes = "bytes", tag = "1"] name: Bytes,
         [int64, tag = "2"] lease: i64,

@@ -1,7 +1,7 @@
 //! KV.Range, alone and within a transaction.
 //!
-//! One read of the node returns one page. A longer range is continued at the same revision. etcd sorts and filters the whole range before
-//! it applies the limit, and so does this module.
+//! One read of the node returns one page. A longer range is continued at the same revision. etcd
+//! sorts and filters the whole range before it applies the limit, and so does this module.
 
 use crate::call::{Call, Held, unexpected};
 use crate::messages::{KeyValue, RangeRequest, RangeResponse};
@@ -13,7 +13,8 @@ use beachdb_base::limits::MAX_KEY_BYTES;
 use beachdb_base::txn::{Entry, OpResult, Txn, TxnOp};
 use std::collections::VecDeque;
 
-/// Most bytes that one response collects. gRPC sends the length of a response first, so all of it is in memory at once.
+/// Most bytes that one response collects. gRPC sends the length of a response first, so all of it
+/// is in memory at once.
 const MAX_RANGE_BYTES: usize = 64 << 20;
 /// The memory of an entry in a response, besides its bytes in a reply.
 const ENTRY_BYTES: usize = 96;
@@ -28,7 +29,8 @@ pub(crate) const BY_CREATE: i32 = 2;
 const BY_MOD: i32 = 3;
 const BY_VALUE: i32 = 4;
 
-/// The keys of a request in the terms of a transaction: a key, or a range whose end is empty if it has none.
+/// The keys of a request in the terms of a transaction: a key, or a range whose end is empty if it
+/// has none.
 pub(crate) type Keys = (Vec<u8>, Option<Vec<u8>>);
 
 /// The keys that etcd's `key` and `range_end` name; `None` if the range is empty.
@@ -45,8 +47,8 @@ pub(crate) fn keys(key: &[u8], range_end: &[u8]) -> Result<Option<Keys>, Status>
     Ok(start.map(|start| (start, Some(end))))
 }
 
-/// A bound of a range as the node accepts it; `None` if it is after all keys. Clients append a zero byte to a key to name the next one,
-/// even if the key has the greatest length.
+/// A bound of a range as the node accepts it; `None` if it is after all keys. Clients append a zero
+/// byte to a key to name the next one, even if the key has the greatest length.
 pub(crate) fn bound(bound: &[u8]) -> Option<Vec<u8>> {
     match bound {
         [key @ .., 0] if key.len() == MAX_KEY_BYTES => prefix_end(key),
@@ -151,10 +153,11 @@ impl Read {
         found.more && found.entries.len() < self.wanted
     }
 
-    /// Adds the further pages to the first one, which showed the state at `seq` unless the read names a snapshot. A read with a
-    /// limit ends early if it needs too much memory.
+    /// Adds the further pages to the first one, which showed the state at `seq` unless the read
+    /// names a snapshot. A read with a limit ends early if it needs too much memory.
     ///
-    /// `held` is the memory of the whole response, with the first page. The further pages are added.
+    /// `held` is the memory of the whole response, with the first page. The further pages are
+    /// added.
     pub async fn complete(
         mut self,
         call: &Call,
@@ -185,8 +188,9 @@ impl Read {
     }
 }
 
-/// Fails if a task that has collected `bytes` for one response must stop. [`Status::TOO_MANY_REQUESTS`]: the other calls of its connection
-/// hold most of the memory, so a retry may succeed.
+/// Fails if a task that has collected `bytes` for one response must stop.
+/// [`Status::TOO_MANY_REQUESTS`]: the other calls of its connection hold most of the memory, so a
+/// retry may succeed.
 pub(crate) fn check_memory(call: &Call, bytes: usize) -> Result<(), Status> {
     let most = call.view().max_held_bytes;
     if bytes <= MAX_RANGE_BYTES && call.shared().held_bytes <= most {
@@ -258,7 +262,8 @@ pub(crate) fn response(request: &RangeRequest, found: Found) -> RangeResponse {
     RangeResponse { header: None, kvs, more, count }
 }
 
-/// How many keys the rest of recent paged lists has. Each page reports this number, and counting again would make a list quadratic.
+/// How many keys the rest of recent paged lists has. Each page reports this number, and counting
+/// again would make a list quadratic.
 #[derive(Default)]
 pub(crate) struct CountCache(VecDeque<((Keys, SequenceNumber), u64)>);
 
@@ -301,7 +306,8 @@ pub(crate) async fn range(call: &Call, request: RangeRequest) -> Result<RangeRes
     let known = call.shared().counts.take(&read);
     read.count &= known.is_none();
     let (mut found, seq) = match read.page(call, request.serializable).await {
-        // A client has seen the revision of a new cluster, and then the first write has begun the history. Nothing is compacted yet.
+        // A client has seen the revision of a new cluster, and then the first write has begun the
+        // history. Nothing is compacted yet.
         Err(status) if status == Status::COMPACTED && call.view().floor == Some(FIRST_CHANGE) => {
             read.page(call, true).await?
         }

@@ -1,4 +1,5 @@
-//! The calls of the service Auth that manage roles. The users with the role `root` are BeachDB's admins.
+//! The calls of the service Auth that manage roles. The users with the role `root` are BeachDB's
+//! admins.
 
 use crate::call::{Call, unexpected};
 use crate::messages::{

@@ -1,8 +1,9 @@
 //! [`route`]: which call an HTTP request is, and whether it may be made.
 //!
-//! A web page must not reach a database on the machine of its reader. Browsers send `Origin` with every POST, so such requests are refused.
-//! A page can also make its own name resolve to this machine. Without TLS and logins, a JSON request must therefore name the server in a way
-//! that no page controls.
+//! A web page must not reach a database on the machine of its reader. Browsers send `Origin` with
+//! every POST, so such requests are refused. A page can also make its own name resolve to this
+//! machine. Without TLS and logins, a JSON request must therefore name the server in a way that no
+//! page controls.
 
 use crate::{Code, Codec};
 use beachdb_base::limits::{DEFAULT_DEADLINE_MS, MAX_DEADLINE_MS};
@@ -142,7 +143,8 @@ pub fn is_etcd_path(target: &str) -> bool {
     matches!(path, "/version" | "/health") || PREFIXES.iter().any(|prefix| path.starts_with(prefix))
 }
 
-/// The call that a request makes. `accepts_name`: whether a JSON request may call the server by this host name.
+/// The call that a request makes. `accepts_name`: whether a JSON request may call the server by
+/// this host name.
 pub fn route(
     head: &impl Head,
     accepts_name: impl FnOnce(&str) -> bool,

@@ -1,4 +1,5 @@
-//! Maintenance.Snapshot: the keys and leases of one revision, as a file from which `etcdctl snapshot restore` creates an etcd.
+//! Maintenance.Snapshot: the keys and leases of one revision, as a file from which
+//! `etcdctl snapshot restore` creates an etcd.
 //!
 //! The file is a [bbolt database](crate::bolt), followed by its SHA-256. It has three buckets:
 //!
@@ -8,8 +9,9 @@
 //! | `lease` | the id | the id and the TTL |
 //! | `meta` | the two names of the last compaction | its revision |
 //!
-//! etcd orders `key` by the revision of each change, and sorting would need all keys in memory. All keys are therefore filed under the
-//! snapshot's revision, and the earlier ones are marked as compacted. Clients see only the `KeyValue`, which has the true revisions.
+//! etcd orders `key` by the revision of each change, and sorting would need all keys in memory. All
+//! keys are therefore filed under the snapshot's revision, and the earlier ones are marked as
+//! compacted. Clients see only the `KeyValue`, which has the true revisions.
 
 use crate::bolt::BoltWriter;
 use crate::call::{Ask, Call, Held};
@@ -27,7 +29,8 @@ use std::rc::Rc;
 
 /// Most bytes of the file in one response.
 const BLOB_BYTES: usize = 32 << 10;
-/// The TTL of a lease that has ended after the snapshot's revision. Its keys expire soon after a restore.
+/// The TTL of a lease that has ended after the snapshot's revision. Its keys expire soon after a
+/// restore.
 const ENDED_TTL_S: i64 = 1;
 /// The memory of one lease in [`Snapshot::leases`], about.
 const LEASE_BYTES: usize = 32;

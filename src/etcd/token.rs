@@ -4,9 +4,10 @@
 //! base64 of:  expiry in seconds since 1970 (8, big-endian) | name | space | password, masked
 //! ```
 //!
-//! The mask depends on the user's verifier, which every node has, and on the expiry and the name. A token that was changed yields a wrong
-//! password. A signature with the verifier would be simpler, but anyone who reads a backup could then make tokens. A backup together with
-//! any token, even an expired one, yields the password.
+//! The mask depends on the user's verifier, which every node has, and on the expiry and the name. A
+//! token that was changed yields a wrong password. A signature with the verifier would be simpler,
+//! but anyone who reads a backup could then make tokens. A backup together with any token, even an
+//! expired one, yields the password.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -89,8 +90,9 @@ impl LoginToken {
         &self.masked.user
     }
 
-    /// Decrypts the credentials; `None` if the token has expired. A wrong password is replaced by [`NO_PASSWORD`].
-    /// A truncated token decrypts to a prefix of the password, and the reply must not reveal anything about this prefix.
+    /// Decrypts the credentials; `None` if the token has expired. A wrong password is replaced by
+    /// [`NO_PASSWORD`]. A truncated token decrypts to a prefix of the password, and the reply must
+    /// not reveal anything about this prefix.
     pub fn open(self, seal: &Seal) -> Option<Credentials> {
         let mut credentials = self.masked.masked(seal, self.expiry_s);
         if !seal.verifier.fits(&credentials.password) {

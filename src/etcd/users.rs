@@ -1,4 +1,5 @@
-//! The calls of the service Auth that manage users. They are the users of `beachctl user`, and a password is a token that a person chose.
+//! The calls of the service Auth that manage users. They are the users of `beachctl user`, and a
+//! password is a token that a person chose.
 
 use crate::call::Call;
 use crate::messages::{
@@ -52,7 +53,8 @@ pub(crate) async fn enable(call: &Call, _: Empty) -> Result<HeaderResponse, Stat
         Err(status) if status == Status::USER_NOT_FOUND => Err(Status::NO_ROOT_USER),
         // etcdctl then creates the role, and assigns it.
         Err(status) if status == Status::ROLE_NOT_GRANTED => Err(Status::NO_ROOT_ROLE),
-        // `root` has no password. The node accepts `Require` only from a logged-in admin, so at least one admin can log in.
+        // `root` has no password. The node accepts `Require` only from a logged-in admin, so at
+        // least one admin can log in.
         Err(status) if status == Status::own(Code::InvalidArgument, AccessRefusal::NoToken) => {
             change(call, AccessChange::Require(true)).await
         }

@@ -1,7 +1,8 @@
 //! Watch.Watch: a stream with any number of watches.
 //!
-//! Each watch is a task with a cursor. It asks the node for the changes from the cursor on, but only when the client has taken what was sent
-//! before. A slow client therefore costs a cursor and one response for each watch.
+//! Each watch is a task with a cursor. It asks the node for the changes from the cursor on, but
+//! only when the client has taken what was sent before. A slow client therefore costs a cursor and
+//! one response for each watch.
 //!
 //! ```text
 //!  progress_request at revision R ─▶ every watch sends its events up to R, and stops ─▶ the response with R ─▶ all continue
@@ -9,7 +10,8 @@
 //!
 //! Invariants:
 //! - Every event before the cursor has been sent. A response never splits a revision.
-//! - A response without events never overtakes an event, and is never older than one. A client resumes after its revision.
+//! - A response without events never overtakes an event, and is never older than one. A client
+//!   resumes after its revision.
 //! - If the node has no room for a watch, it cancels only that watch. The other watches of the
 //!   stream continue.
 //! - `created` responses are in the order of their requests.
@@ -29,7 +31,8 @@ use std::rc::Rc;
 
 /// Bytes of changes that one response has, unless one revision has more.
 const RESPONSE_BYTES: u32 = 256 << 10;
-/// The time between two progress notifications of an idle watch. Kubernetes needs 5 s. A missing leader is noticed after this time, too.
+/// The time between two progress notifications of an idle watch. Kubernetes needs 5 s. A missing
+/// leader is noticed after this time, too.
 pub(crate) const PROGRESS_MS: u32 = 5_000;
 /// How long a watch that needs neither waits at the node.
 pub(crate) const WAIT_MS: u32 = 60_000;
@@ -133,7 +136,8 @@ fn bounds(request: &WatchCreateRequest) -> Result<(Vec<u8>, Vec<u8>), Status> {
     }
 }
 
-/// The node also judges the user's right to watch the range, and begins the history if there is none.
+/// The node also judges the user's right to watch the range, and begins the history if there is
+/// none.
 pub(crate) async fn history_floor(
     call: &Call,
     range: Rc<(Vec<u8>, Vec<u8>)>,
@@ -304,7 +308,8 @@ impl Watch {
                 Err(status) if status == Status::NO_LEADER && self.call.needs_leader => {
                     self.call.leader().await?
                 }
-                // The next step does not wait, so it moves the cursor even without a leader. Otherwise the floor could pass it.
+                // The next step does not wait, so it moves the cursor even without a leader.
+                // Otherwise the floor could pass it.
                 Err(status) if status == Status::NO_LEADER && had_waited => {}
                 Err(status)
                     if [Status::NO_LEADER, Status::TIMED_OUT, Status::TOO_MANY_REQUESTS]
@@ -363,7 +368,8 @@ impl Watch {
         Ok(())
     }
 
-    /// Waits while a `progress_request` waits only for other watches. Returns whether one waits for this watch.
+    /// Waits while a `progress_request` waits only for other watches. Returns whether one waits for
+    /// this watch.
     async fn pause_for_progress(&self) -> bool {
         std::future::poll_fn(|_| {
             let mut stream = self.stream.borrow_mut();

@@ -1,5 +1,6 @@
-//! Several whole nodes in one process, over simulated disks and a network that delivers at once or not at all: what only
-//! shows when they work together. Long runs with every fault are the simulator's (`tools`).
+//! Several whole nodes in one process, over simulated disks and a network that delivers at once or
+//! not at all: what only shows when they work together. Long runs with every fault are the
+//! simulator's (`tools`).
 
 use beachdb_base::LogIndex;
 use beachdb_base::Nanos;
@@ -105,8 +106,8 @@ fn a_cluster_goes_on_without_its_leader_and_loses_nothing_acknowledged() {
     assert_eq!(cluster.get(first, "a").as_deref(), Some("2"));
 }
 
-/// A former leader answers a pending write after it has learned which entry is committed at that index (Figure 8 of the
-/// Raft paper).
+/// A former leader answers a pending write after it has learned which entry is committed at that
+/// index (Figure 8 of the Raft paper).
 #[test]
 fn a_write_of_a_deposed_leader_is_answered_by_what_is_applied_at_its_index() {
     let (mut cluster, old) = Cluster::with_leader(3, |_| {});
@@ -173,7 +174,8 @@ fn tiny(config: &mut NodeConfig) {
     config.snapshot_chunk_bytes = 1 << 10;
 }
 
-/// Writes until the leader's log has been released below `index`, which it keeps while somebody up lacks it.
+/// Writes until the leader's log has been released below `index`, which it keeps while somebody up
+/// lacks it.
 fn outgrow(cluster: &mut Cluster, leader: u64, index: LogIndex) {
     cluster.pass(2_500);
     for n in 0..1_000 {
@@ -250,7 +252,8 @@ fn pitfall_27_a_transfer_goes_on_through_lost_pieces_and_restarts() {
     assert!((1..=3).any(|node| rewinds(node) > 0));
 }
 
-/// A leader keeps the log written during a snapshot transfer, so the follower catches up without a second snapshot.
+/// A leader keeps the log written during a snapshot transfer, so the follower catches up without a
+/// second snapshot.
 #[test]
 fn a_follower_needs_no_second_snapshot_for_what_is_written_while_the_first_one_comes() {
     let (mut cluster, leader) = Cluster::with_leader(3, |config| {
@@ -483,7 +486,8 @@ fn a_stale_read_asks_nobody_and_says_how_old_it_is() {
     assert!(staleness.age_ms.unwrap() <= 2 * heartbeat_ms);
 }
 
-/// A stale read at a snapshot that the node has not applied yet gets `BUSY`, because a retry can succeed.
+/// A stale read at a snapshot that the node has not applied yet gets `BUSY`, because a retry can
+/// succeed.
 #[test]
 fn a_stale_read_at_a_snapshot_that_comes_later_is_to_be_tried_again() {
     let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
@@ -562,7 +566,8 @@ fn a_follower_that_has_applied_nothing_yet_is_not_ready() {
     for node in 1..=3 {
         cluster.restart(node);
     }
-    // Node 3 has everything in its log and cannot read it back; it does not lead, but hears who does.
+    // Node 3 has everything in its log and cannot read it back; it does not lead, but hears who
+    // does.
     cluster.hold(3, beachdb_env::Lane::Replica, true);
     cluster.cut(3, 1);
     cluster.cut(3, 2);
@@ -752,8 +757,8 @@ fn pitfall_25_a_crash_at_any_write_of_an_install_leaves_the_old_state_or_the_new
     }
 }
 
-/// A full disk can keep the snapshot's manifest in the page cache only. The node keeps its log then, because a power
-/// loss could take the snapshot.
+/// A full disk can keep the snapshot's manifest in the page cache only. The node keeps its log
+/// then, because a power loss could take the snapshot.
 #[test]
 fn a_log_is_not_given_up_for_a_snapshot_that_a_full_disk_cannot_keep() {
     let mut refused = 0;

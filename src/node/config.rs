@@ -11,13 +11,15 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-/// Most requests that are admitted but not yet answered, over all connections; above it clients receive `BUSY`. Requests of an operator
-/// (ADMIN) may use the same amount again, here and of [`MAX_QUEUED_BYTES`].
+/// Most requests that are admitted but not yet answered, over all connections; above it clients
+/// receive `BUSY`. Requests of an operator (ADMIN) may use the same amount again, here and of
+/// [`MAX_QUEUED_BYTES`].
 const MAX_QUEUED_REQUESTS: usize = 65_536;
 /// Log bytes above the last flush that force a flush even when the memtable is small.
 const DEFAULT_LOG_BYTES_BEFORE_FLUSH: u64 = 512 << 20;
-/// Default for the log bytes that are kept for followers and for the snapshots that are sent to them. More are kept, up to the size of
-/// a snapshot, if as much disk space is free. Above that the log is released, and a follower that was too slow needs another snapshot.
+/// Default for the log bytes that are kept for followers and for the snapshots that are sent to
+/// them. More are kept, up to the size of a snapshot, if as much disk space is free. Above that the
+/// log is released, and a follower that was too slow needs another snapshot.
 const DEFAULT_MAX_HELD_LOG_BYTES: u64 = 1 << 30;
 
 /// Who belongs to the cluster before its log says so: read once, when the data directory is new.
@@ -28,9 +30,11 @@ pub enum Bootstrap {
     /// These; every one of them starts with the same list.
     Members(Membership),
     /// Those of this list, with their peer addresses, as soon as all of them are there; see
-    /// `node::formation`. Each is started with the same list, this node is in it, and it has two or more.
+    /// `node::formation`. Each is started with the same list, this node is in it, and it has two or
+    /// more.
     Initial(BTreeMap<NodeId, String>),
-    /// A cluster exists: wait until its leader sends a log or a snapshot, and campaign never before.
+    /// A cluster exists: wait until its leader sends a log or a snapshot, and campaign never
+    /// before.
     Join,
 }
 
@@ -45,15 +49,18 @@ pub struct NodeConfig {
     pub cluster_id: String,
     /// This node's number in it, not 0.
     pub node_id: NodeId,
-    /// A random number: the node's incarnation if this open creates the data directory, ignored otherwise.
+    /// A random number: the node's incarnation if this open creates the data directory, ignored
+    /// otherwise.
     pub new_incarnation: u64,
-    /// A random number: the uid of the cluster that this node forms, if it forms one; another number for every start.
+    /// A random number: the uid of the cluster that this node forms, if it forms one; another
+    /// number for every start.
     pub new_cluster: ClusterUid,
     /// Size at which a memtable is flushed.
     pub memtable_bytes: usize,
     /// Capacity of the block cache; index and filter of open tables count.
     pub cache_bytes: u64,
-    /// How new tables are stored. Nodes of a version before compression refuse tables with another one than none.
+    /// How new tables are stored. Nodes of a version before compression refuse tables with another
+    /// one than none.
     pub compression: Compression,
     /// Sizes of levels and tables: no setting of `beachd`, but tests make them small.
     pub compaction: CompactionOptions,
@@ -61,7 +68,8 @@ pub struct NodeConfig {
     pub segment_bytes: u64,
     /// Log bytes above the last flush that force one.
     pub log_bytes_before_flush: u64,
-    /// Free disk space below which puts are refused, so that a full node can still restart and free space.
+    /// Free disk space below which puts are refused, so that a full node can still restart and free
+    /// space.
     pub reserve_bytes: u64,
     /// The server's idle timeout, as HELLO tells it to clients.
     pub idle_timeout_ms: u32,
@@ -83,18 +91,20 @@ pub struct NodeConfig {
     pub raft: raft::Parameters,
     /// Log entries kept below the last flush, so that a follower a little behind needs no snapshot.
     pub log_tail_entries: u64,
-    /// Log bytes that are kept for followers and the snapshots on their way to them; above, see `DEFAULT_MAX_HELD_LOG_BYTES`.
+    /// Log bytes that are kept for followers and the snapshots on their way to them; above, see
+    /// `DEFAULT_MAX_HELD_LOG_BYTES`.
     pub max_held_log_bytes: u64,
     /// Size of the pieces in which a snapshot is sent.
     pub snapshot_chunk_bytes: usize,
     /// Most bytes a second of snapshots sent, all followers together; `None`: no bound.
     pub snapshot_rate: Option<u64>,
-    /// How long old versions stay readable, once a client has asked for history; 0: as short as possible.
+    /// How long old versions stay readable, once a client has asked for history; 0: as short as
+    /// possible.
     pub history_ns: u64,
     /// Most bytes of recent changes in memory. Watches search the tables for older ones.
     pub change_buffer_bytes: usize,
-    /// Sessions at once; see [`limits::MAX_SESSIONS`]. The same on every node, or they would evict different ones: no
-    /// setting of `beachd`, but tests make it small.
+    /// Sessions at once; see [`limits::MAX_SESSIONS`]. The same on every node, or they would evict
+    /// different ones: no setting of `beachd`, but tests make it small.
     pub max_sessions: usize,
     /// Whether clients must log in.
     pub logins: Logins,
@@ -113,7 +123,8 @@ pub struct Tuning {
     pub idle_timeout_ms: u32,
     /// Capacity of the block cache.
     pub cache_bytes: u64,
-    /// How long old versions stay readable, once a client has asked for history; 0: as short as possible.
+    /// How long old versions stay readable, once a client has asked for history; 0: as short as
+    /// possible.
     pub history_ns: u64,
     /// Size at which a memtable is flushed.
     pub memtable_bytes: usize,
@@ -124,8 +135,9 @@ pub struct Tuning {
 }
 
 impl NodeConfig {
-    /// The defaults of [`limits`] for a node in `dir`, with a uid for a new cluster that follows from `new_incarnation`. The reserve is one segment and one memtable: what a restart
-    /// may need.
+    /// The defaults of [`limits`] for a node in `dir`, with a uid for a new cluster that follows
+    /// from `new_incarnation`. The reserve is one segment and one memtable: what a restart may
+    /// need.
     #[must_use]
     pub fn new(
         dir: impl Into<PathBuf>,
@@ -169,8 +181,9 @@ impl NodeConfig {
         }
     }
 
-    /// What HELLO says of it between nodes: [`FEATURES`], and in the highest 16 bits for how many milliseconds it keeps to a leader
-    /// that reads by lease; 0: it may have forgotten that after a restart.
+    /// What HELLO says of it between nodes: [`FEATURES`], and in the highest 16 bits for how many
+    /// milliseconds it keeps to a leader that reads by lease; 0: it may have forgotten that after a
+    /// restart.
     #[must_use]
     pub fn features(&self) -> u64 {
         let raft = &self.raft;
@@ -197,7 +210,8 @@ pub enum Logins {
     Cluster,
     /// Always, also before the cluster says so.
     Required,
-    /// Authentication is off, whatever the cluster's setting: the way back in for the owner of the machine.
+    /// Authentication is off, whatever the cluster's setting: the way back in for the owner of the
+    /// machine.
     Off,
 }
 

@@ -1,8 +1,10 @@
-//! The real node (engine, Raft log, simulated disk) against a `BTreeMap`, through crashes at any moment.
+//! The real node (engine, Raft log, simulated disk) against a `BTreeMap`, through crashes at any
+//! moment.
 //!
-//! What is checked after every recovery: the state is that of a prefix of the proposed writes, in order, each whole or
-//! absent; the prefix holds every acknowledged write and everything that was ever read; every sequence number names
-//! the operation it always named; and a second recovery gives the same state.
+//! What is checked after every recovery: the state is that of a prefix of the proposed writes, in
+//! order, each whole or absent; the prefix holds every acknowledged write and everything that was
+//! ever read; every sequence number names the operation it always named; and a second recovery
+//! gives the same state.
 
 use super::*;
 use crate::testing::driver::SimDriver;
@@ -41,7 +43,8 @@ struct Write {
     acknowledged: bool,
 }
 
-/// A machine with a disk, a node on it while it is up, and the one client that knows what must be true.
+/// A machine with a disk, a node on it while it is up, and the one client that knows what must be
+/// true.
 struct World {
     env: Env,
     sim: SimHandles,
@@ -500,7 +503,8 @@ fn a_failed_manifest_sync_is_fatal() {
     world.crash(CrashKind::Process);
 }
 
-/// A read error fails only its own request. `STATUS` reports it until a check of all files finds no damage.
+/// A read error fails only its own request. `STATUS` reports it until a check of all files finds no
+/// damage.
 /// Guarantee: C7
 #[test]
 fn a_read_error_concerns_its_request_only_and_is_in_status_until_a_check_finds_nothing() {
@@ -537,7 +541,8 @@ fn a_read_error_concerns_its_request_only_and_is_in_status_until_a_check_finds_n
     assert_eq!(fault(&mut world), None);
 }
 
-/// A damaged table stops only entries that need a key from it. An earlier entry may write that key first.
+/// A damaged table stops only entries that need a key from it. An earlier entry may write that key
+/// first.
 #[test]
 fn what_cannot_be_read_stops_no_entry_before_the_one_that_needs_it() {
     let mut world = World::up(17);
@@ -686,7 +691,8 @@ fn a_large_log_forces_a_flush_and_its_segments_are_released() {
     world.crash(CrashKind::PowerLoss);
 }
 
-/// A node flushes when its log has many segments, because each start begins a new one and reads all of them.
+/// A node flushes when its log has many segments, because each start begins a new one and reads all
+/// of them.
 #[test]
 fn starts_do_not_pile_up_log_segments() {
     let mut world = World::new(21);
@@ -798,7 +804,8 @@ fn below_the_reserve_only_deletes_are_taken() {
     assert!(world.writes.last().unwrap().acknowledged);
 }
 
-/// A node that is low on space removes its spare log segments, and makes no spare that would use the reserve.
+/// A node that is low on space removes its spare log segments, and makes no spare that would use
+/// the reserve.
 /// Guarantee: F2
 #[test]
 fn below_the_reserve_the_log_has_no_spare_segments_and_their_space_is_not_for_puts() {
@@ -832,7 +839,8 @@ fn below_the_reserve_the_log_has_no_spare_segments_and_their_space_is_not_for_pu
     }
 }
 
-/// A starting node measures the free space before it makes a spare log segment, which could make it read-only.
+/// A starting node measures the free space before it makes a spare log segment, which could make it
+/// read-only.
 #[test]
 fn a_start_takes_no_segment_ahead_of_time_that_makes_the_node_low_on_space() {
     const RESERVE: u64 = 64 << 10;
@@ -937,8 +945,8 @@ fn files(world: &World, dir: &str) -> Vec<std::path::PathBuf> {
     list.into_iter().map(|file| dir.join(file.name)).collect()
 }
 
-/// A node does not start if its log is missing, because it could vote twice under its old incarnation. `IDENTITY`
-/// records that a log exists.
+/// A node does not start if its log is missing, because it could vote twice under its old
+/// incarnation. `IDENTITY` records that a log exists.
 /// Guarantee: C8
 #[test]
 fn a_node_whose_log_is_gone_does_not_begin_anew() {

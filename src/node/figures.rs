@@ -81,7 +81,8 @@ pub struct Tally {
     syncing: Option<(u64, Nanos)>,
 }
 
-/// What [`Tally`] counted within `RECENT_NS`, of each at most `RECENT_EVENTS`: totals say little about now.
+/// What [`Tally`] counted within `RECENT_NS`, of each at most `RECENT_EVENTS`: totals say little
+/// about now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize)]
 pub struct Recent {
     /// As in [`Tally`].
@@ -152,7 +153,8 @@ impl Tally {
     }
 }
 
-/// Answers since start-up, by request and outcome: a success, or the error's code. In STATS `{"GET":{"ok":7,"BUSY":1}}`.
+/// Answers since start-up, by request and outcome: a success, or the error's code. In STATS
+/// `{"GET":{"ok":7,"BUSY":1}}`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Outcomes(BTreeMap<(Opcode, Option<ErrorCode>), u64>);
 
@@ -166,7 +168,8 @@ impl Outcomes {
         *self.0.entry((opcode, code)).or_default() += 1;
     }
 
-    /// An answer that was counted as a success is `BUSY` after all. Both in one turn of the loop, so that no scrape sees a count go down.
+    /// An answer that was counted as a success is `BUSY` after all. Both in one turn of the loop,
+    /// so that no scrape sees a count go down.
     pub(crate) fn became_busy(&mut self, opcode: Opcode) {
         *self.0.entry((opcode, None)).or_default() -= 1;
         *self.0.entry((opcode, Some(ErrorCode::Busy))).or_default() += 1;

@@ -229,7 +229,8 @@ fn whoever_has_begun_tells_those_that_have_not() {
     assert_eq!(world.members(3), world.members(1));
 }
 
-/// A leader sends the first members to a node that lacks them, even after it has released the start of its log.
+/// A leader sends the first members to a node that lacks them, even after it has released the start
+/// of its log.
 /// Guarantee: N4
 #[test]
 fn the_first_members_are_told_also_when_the_log_begins_behind_them() {
@@ -251,8 +252,8 @@ fn the_first_members_are_told_also_when_the_log_begins_behind_them() {
     assert_eq!(world.members(3), world.members(leader));
 }
 
-/// Its log still begins with the members of the old cluster, which it has left: two that forgot them must not become that
-/// cluster again.
+/// Its log still begins with the members of the old cluster, which it has left: two that forgot
+/// them must not become that cluster again.
 #[test]
 fn a_recovered_node_tells_nobody_to_begin_the_old_cluster() {
     let mut world = World::form(&[1, 2, 3]);
@@ -312,7 +313,8 @@ fn a_former_that_forgot_is_told_what_it_formed() {
     assert_eq!(world.leaders().len(), 1);
 }
 
-/// Nodes that lose power while the cluster forms can form it again, because a blank node drops the unfinished uid.
+/// Nodes that lose power while the cluster forms can form it again, because a blank node drops the
+/// unfinished uid.
 /// Guarantee: N4
 #[test]
 fn a_uid_that_is_all_that_is_left_of_a_beginning_keeps_no_cluster_from_forming() {
@@ -345,7 +347,8 @@ fn a_former_whose_disk_was_wiped_forms_nothing_and_says_what_to_do() {
     let reason = world.reason(1);
     let expected = "the cluster knows node 1 with incarnation 0000000000000001, but this directory has incarnation 00000000000002bd";
     assert!(reason.contains(expected) && reason.contains("member replace 1"), "{reason}");
-    // The node may have been started in the wrong directory, and its data may be intact in another one.
+    // The node may have been started in the wrong directory, and its data may be intact in another
+    // one.
     assert!(reason.contains("another directory than data, start it with that"), "{reason}");
     assert_eq!(world.leaders().len(), 1, "the other two go on");
 }
@@ -458,7 +461,8 @@ fn a_node_without_a_majority_says_whom_it_misses() {
     assert!(reason.ends_with("; node 3: the other side's certificate has expired"), "{reason}");
 }
 
-/// A node that cannot connect to its leader reports why, such as the last error or a missing address.
+/// A node that cannot connect to its leader reports why, such as the last error or a missing
+/// address.
 #[test]
 fn a_node_that_cannot_answer_its_leader_says_why() {
     let mut world = World::new();
@@ -484,7 +488,8 @@ fn a_node_that_cannot_answer_its_leader_says_why() {
     }
 }
 
-/// A node that was removed while it was down reports this after most of the other members deny its membership.
+/// A node that was removed while it was down reports this after most of the other members deny its
+/// membership.
 #[test]
 fn a_node_that_was_removed_while_it_was_down_says_so() {
     let mut world = World::form(&[1, 2, 3]);

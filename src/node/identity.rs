@@ -1,4 +1,5 @@
-//! `DATA/IDENTITY`: whose data this is. A small text file, readable with `cat`. Normative: `proto-spec/data-dir.md`.
+//! `DATA/IDENTITY`: whose data this is. A small text file, readable with `cat`. Normative:
+//! `proto-spec/data-dir.md`.
 //!
 //! ```text
 //! beachdb-identity 1                   2 with *beginning*, which older versions do not know: they refuse the file by this number
@@ -15,14 +16,16 @@
 //! crc32c 5d1e0f2a
 //! ```
 //!
-//! The last line is the CRC32C of all bytes before it. The incarnation is a random number drawn when the directory
-//! is created: a node whose disk was wiped comes back with another one and is never taken for the old voter.
+//! The last line is the CRC32C of all bytes before it. The incarnation is a random number drawn
+//! when the directory is created: a node whose disk was wiped comes back with another one and is
+//! never taken for the old voter.
 //!
-//! Invariants: the file is written before anything else in the directory, whole (temporary name, sync, rename, sync
-//! of the directory), and never changed afterwards but by [`rejoin`](crate::directory::rejoin()), [`restore`](crate::directory::restore()),
-//! [`Recovery`](crate::Recovery), and the first start, which takes *beginning* away before the node says anything to anybody. A
-//! directory with data but without it is refused, as is one that has neither *beginning* nor a log: what this incarnation has
-//! promised was in that.
+//! Invariants: the file is written before anything else in the directory, whole (temporary name,
+//! sync, rename, sync of the directory), and never changed afterwards but by
+//! [`rejoin`](crate::directory::rejoin()), [`restore`](crate::directory::restore()),
+//! [`Recovery`](crate::Recovery), and the first start, which takes *beginning* away before the node
+//! says anything to anybody. A directory with data but without it is refused, as is one that has
+//! neither *beginning* nor a log: what this incarnation has promised was in that.
 
 use beachdb_base::{NodeId, ReplicaId, checksum};
 use beachdb_env::{Disk, IoError, LockGuard, OpenMode};
@@ -42,11 +45,13 @@ const PLAIN_VERSION: u32 = 1;
 pub(crate) const TEMP_NAME: &str = "IDENTITY.tmp";
 /// Locked by whoever works in the directory.
 pub(crate) const LOCK_NAME: &str = "LOCK";
-/// Where a replica has its data. Either may be a mount of its own, which is there before there is any.
+/// Where a replica has its data. Either may be a mount of its own, which is there before there is
+/// any.
 pub(crate) const PARTS: [&str; 2] = ["engine", "raft"];
 /// What an ext4 has in its own directory, for root alone.
 pub(crate) const LOST_FOUND: &str = "lost+found";
-/// What may be in a directory that is empty all the same: what a start leaves that got no further, and what a new ext4 has.
+/// What may be in a directory that is empty all the same: what a start leaves that got no further,
+/// and what a new ext4 has.
 const NOTHING: [&str; 3] = [LOCK_NAME, TEMP_NAME, LOST_FOUND];
 /// Longest file that is read.
 const MAX_BYTES: u64 = 4 << 10;
@@ -272,8 +277,9 @@ impl Identity {
         IdentityFile::decode(path, text)?.into_settled(path)
     }
 
-    /// Checks the directory's identity against `wanted`, or gives it that identity when it is empty.
-    /// Returns the one on disk, whose incarnation is the first one's, not `wanted`'s, and whether it is still to get its log.
+    /// Checks the directory's identity against `wanted`, or gives it that identity when it is
+    /// empty. Returns the one on disk, whose incarnation is the first one's, not `wanted`'s, and
+    /// whether it is still to get its log.
     pub fn open_or_create(
         disk: &dyn Disk,
         dir: &Path,
@@ -602,7 +608,8 @@ mod tests {
         );
     }
 
-    /// An `IDENTITY` file with a line that older versions do not know has a higher version, so they refuse it.
+    /// An `IDENTITY` file with a line that older versions do not know has a higher version, so they
+    /// refuse it.
     #[test]
     fn a_line_that_older_versions_do_not_know_has_a_version_of_its_own() {
         let settled = IdentityFile::settled(identity());

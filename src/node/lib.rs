@@ -1,10 +1,12 @@
-//! The node: Raft, the log, the state machine, and the protocol joined, without sockets. It decides which requests are admitted, what
-//! is proposed, what is applied, and when each reply is sent.
+//! The node: Raft, the log, the state machine, and the protocol joined, without sockets. It decides
+//! which requests are admitted, what is proposed, what is applied, and when each reply is sent.
 //!
-//! It is sans-I/O: [`Node::step`] takes the time and an [`Event`], and appends [`Action`]s. Blocking work leaves as jobs
-//! ([`beachdb_env::Jobs`]) and comes back as [`Event::JobDone`]. The server and the simulator are two drivers of it.
+//! It is sans-I/O: [`Node::step`] takes the time and an [`Event`], and appends [`Action`]s.
+//! Blocking work leaves as jobs ([`beachdb_env::Jobs`]) and comes back as [`Event::JobDone`]. The
+//! server and the simulator are two drivers of it.
 //!
-//! [`Node`] passes each event to its owner. Each folder owns its state and uses only those below it:
+//! [`Node`] passes each event to its owner. Each folder owns its state and uses only those below
+//! it:
 //!
 //! ```text
 //! directory/  opens the data directory, and checks, restores, or repairs that of a node that does not run
@@ -35,20 +37,23 @@
 //! ```
 //!
 //! # Invariants
-//! - The reply *Written* is sent only for an entry that is committed and applied. All writes of a turn are one group: one proposal,
-//!   one log submission.
-//! - The state of a follower comes only from committed entries, or from a snapshot that replaces all of it.
-//! - A reply reports the effect of a write. Before the proposal, a refusal is *not applied*. After it, a passed deadline is *unknown*.
-//!   Apply never looks at the clock, at deadlines, or at connections.
-//! - Reads are linearizable, except for stale reads. They wait for a read index that was taken after they arrived, and until its
-//!   entries are applied. So after a restart no read is served before the replay has reached a confirmed commit (pitfall 35).
+//! - The reply *Written* is sent only for an entry that is committed and applied. All writes of a
+//!   turn are one group: one proposal, one log submission.
+//! - The state of a follower comes only from committed entries, or from a snapshot that replaces
+//!   all of it.
+//! - A reply reports the effect of a write. Before the proposal, a refusal is *not applied*. After
+//!   it, a passed deadline is *unknown*. Apply never looks at the clock, at deadlines, or at
+//!   connections.
+//! - Reads are linearizable, except for stale reads. They wait for a read index that was taken
+//!   after they arrived, and until its entries are applied. So after a restart no read is served
+//!   before the replay has reached a confirmed commit (pitfall 35).
 //! - Every queue is bounded; a full one answers `BUSY` with a time to retry.
 //! - After a fatal effect the node answers nothing.
 //! - The same events at the same times give the same effects.
 //!
 //! # What it does not do
-//! The server owns bytes and connections, Raft decides what a quorum is, and the engine stores the data. The driver carries messages
-//! between nodes.
+//! The server owns bytes and connections, Raft decides what a quorum is, and the engine stores the
+//! data. The driver carries messages between nodes.
 
 mod cluster;
 mod config;

@@ -1,5 +1,5 @@
-//! A node that has lost its data directory, or may have: it takes no writes, keeps its promises to other nodes, and serves the
-//! reads that it can. See [`data_dir`](crate::replica::data_dir).
+//! A node that has lost its data directory, or may have: it takes no writes, keeps its promises to
+//! other nodes, and serves the reads that it can. See [`data_dir`](crate::replica::data_dir).
 
 use crate::node::Node;
 use crate::replica::Phase;
@@ -59,7 +59,8 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         times.into_iter().flatten().min().filter(|at| *at != Nanos::MAX)
     }
 
-    /// One event for a node whose directory is in doubt, in place of everything that a node does otherwise.
+    /// One event for a node whose directory is in doubt, in place of everything that a node does
+    /// otherwise.
     pub(crate) fn step_in_doubt(&mut self, now: Nanos, event: Event<'_>, out: &mut Vec<Action>) {
         let first = out.len();
         match event {

@@ -29,8 +29,8 @@ use beachdb_raft as raft;
 use beachdb_raft::message::Body;
 use beachdb_raft::{HardState, LogOutcome, LogStore, Message, Raft, Role};
 
-/// With at most this many requests in the queue, the event loop polls for a short time for the completion of their log
-/// group. With more, it sleeps.
+/// With at most this many requests in the queue, the event loop polls for a short time for the
+/// completion of their log group. With more, it sleeps.
 const FEW_REQUESTS: u64 = 4;
 
 /// See the module.
@@ -41,12 +41,14 @@ pub struct Node<L, S> {
     opened_at: Option<Nanos>,
     /// What recovery found, for STATUS.
     recovery: Vec<String>,
-    /// The wall clock of the machine, as the driver last reported it. Only for STATUS, like the settings.
+    /// The wall clock of the machine, as the driver last reported it. Only for STATUS, like the
+    /// settings.
     wall_ms: Option<u64>,
     settings: serde_json::Value,
     certificates: CertificateExpiry,
-    /// The last field, so that it is dropped after every handle on the jobs: the last of those waits for the helper threads. As
-    /// long as these may change files, no other process may open the directory.
+    /// The last field, so that it is dropped after every handle on the jobs: the last of those
+    /// waits for the helper threads. As long as these may change files, no other process may open
+    /// the directory.
     _lock: Option<Box<dyn LockGuard>>,
 }
 
@@ -75,8 +77,8 @@ pub struct Parts<L, S> {
 }
 
 impl<L: LogStore, S: StateMachine> Node<L, S> {
-    /// A node from its parts: a follower, which campaigns at its first step if it is the only voter, and replays its log if it knows
-    /// what is committed.
+    /// A node from its parts: a follower, which campaigns at its first step if it is the only
+    /// voter, and replays its log if it knows what is committed.
     pub fn from_parts(config: NodeConfig, env: Env, mut parts: Parts<L, S>) -> Self {
         let (lock, recovery) = (parts.lock.take(), std::mem::take(&mut parts.recovery));
         let requests = Requests::new(&config);
@@ -218,8 +220,9 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         error_reply(ErrorCode::BadRequest, proto::Effect::None, message)
     }
 
-    /// Whether reads are served, here, and writes, here or by the leader: the node has applied everything that was committed when it
-    /// started, and no snapshot is about to replace its state.
+    /// Whether reads are served, here, and writes, here or by the leader: the node has applied
+    /// everything that was committed when it started, and no snapshot is about to replace its
+    /// state.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.replica.is_ready()
@@ -243,13 +246,14 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.replica.is_blank()
     }
 
-    /// The nodes that this node should connect to, with their addresses: the other members, or while it knows of none those of
-    /// `--initial-cluster`.
+    /// The nodes that this node should connect to, with their addresses: the other members, or
+    /// while it knows of none those of `--initial-cluster`.
     pub fn wants_links(&self) -> impl Iterator<Item = (NodeId, &str)> {
         self.replica.wants_links()
     }
 
-    /// A check of the node numbers of `--initial-cluster`, while this node is blank and may form the cluster by it; else 0.
+    /// A check of the node numbers of `--initial-cluster`, while this node is blank and may form
+    /// the cluster by it; else 0.
     #[must_use]
     pub fn list_check(&self) -> u32 {
         self.replica.list_check()
@@ -267,14 +271,15 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.replica.members()
     }
 
-    /// The membership at the last durable state of the machine, and the entry that set it: a snapshot carries it.
+    /// The membership at the last durable state of the machine, and the entry that set it: a
+    /// snapshot carries it.
     #[must_use]
     pub fn durable_membership(&self) -> Option<&(LogIndex, Membership)> {
         self.replica.durable_membership()
     }
 
-    /// Refuses a request that the client of this connection may not send. The node does so itself; a driver asks about requests that
-    /// it answers without the node.
+    /// Refuses a request that the client of this connection may not send. The node does so itself;
+    /// a driver asks about requests that it answers without the node.
     ///
     /// # Errors
     /// The answer.
@@ -300,20 +305,22 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.requests.lease_user(&self.replica, conn).is_none()
     }
 
-    /// Whether this node is about to stop and has not transferred its leadership yet. The driver accepts clients until then, because
-    /// other nodes still redirect them here.
+    /// Whether this node is about to stop and has not transferred its leadership yet. The driver
+    /// accepts clients until then, because other nodes still redirect them here.
     #[must_use]
     pub fn is_handing_over(&self) -> bool {
         self.requests.is_handing_over(&self.replica)
     }
 
-    /// Stage times of requests. The server adds [`Stage::Respond`](beachdb_base::trace::Stage::Respond).
+    /// Stage times of requests. The server adds
+    /// [`Stage::Respond`](beachdb_base::trace::Stage::Respond).
     #[must_use]
     pub const fn stages_mut(&mut self) -> &mut StageStats {
         &mut self.requests.admission.stages
     }
 
-    /// The result of a read is not sent, because the driver has no room for it: its client receives `BUSY`.
+    /// The result of a read is not sent, because the driver has no room for it: its client receives
+    /// `BUSY`.
     pub fn read_refused(&mut self, opcode: proto::Opcode) {
         self.requests.admission.read_refused(opcode);
     }
@@ -341,7 +348,8 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.replica.region_map()
     }
 
-    /// Changes whenever [`Node::region`] has news for the other regions of the process; `None` if it has nothing for them. It is cheap.
+    /// Changes whenever [`Node::region`] has news for the other regions of the process; `None` if
+    /// it has nothing for them. It is cheap.
     #[must_use]
     pub fn region_version(&self) -> Option<RegionVersion> {
         self.replica.region_version()
@@ -377,7 +385,8 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         if self.replica.phase != Phase::Running {
             return;
         }
-        // The writes of this turn are already admitted. Raft replicates what it has received before the transfer.
+        // The writes of this turn are already admitted. Raft replicates what it has received before
+        // the transfer.
         self.requests.propose_all(&mut self.replica, now, out);
         self.replica.phase = Phase::Draining;
         self.cluster.cancel_introduction(&mut self.requests, now, out);
@@ -507,7 +516,8 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         }
     }
 
-    /// When [`Event::Tick`] is wanted at the latest; a time in the past means: now. `None` when only events matter.
+    /// When [`Event::Tick`] is wanted at the latest; a time in the past means: now. `None` when
+    /// only events matter.
     #[must_use]
     pub fn next_wakeup(&self) -> Option<Nanos> {
         if self.replica.phase == Phase::Stopped {
@@ -542,10 +552,11 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         times.into_iter().flatten().min().filter(|t| *t != Nanos::MAX)
     }
 
-    /// The number of the log group that at most `FEW_REQUESTS` requests wait for; `None` when none is in flight, many
-    /// wait, or there are other members. The driver may wait for it awake: putting a thread to sleep and waking it costs as
-    /// much as a fast disk's sync. Among several a write waits for the network anyway; and where they share two cores,
-    /// waiting awake tripled what a lone client waited (p50 0.33 ms without, 1.03 ms with).
+    /// The number of the log group that at most `FEW_REQUESTS` requests wait for; `None` when none
+    /// is in flight, many wait, or there are other members. The driver may wait for it awake:
+    /// putting a thread to sleep and waking it costs as much as a fast disk's sync. Among several a
+    /// write waits for the network anyway; and where they share two cores, waiting awake tripled
+    /// what a lone client waited (p50 0.33 ms without, 1.03 ms with).
     #[must_use]
     pub fn few_wait_for_log(&self) -> Option<u64> {
         let alone = self.replica.raft.membership().members().nth(1).is_none();
@@ -784,7 +795,8 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
                 self.replica.outbox.counters.dropped_no_room += 1;
                 return;
             }
-            // A heartbeat that stands elsewhere than at this log's end says too little of where the replay ends.
+            // A heartbeat that stands elsewhere than at this log's end says too little of where the
+            // replay ends.
             let says_end = !append.entries.is_empty() || append.prev.0 == self.replica.log.last().0;
             said = Some((message.term, append.commit, says_end));
         }
@@ -877,18 +889,21 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         }
     }
 
-    /// Says what STATUS is to show of the connections to other nodes and of the machine's clock, which the driver has.
+    /// Says what STATUS is to show of the connections to other nodes and of the machine's clock,
+    /// which the driver has.
     pub fn set_links(&mut self, links: Vec<LinkStatus>, wall_ms: u64) {
         self.cluster.links = links;
         self.wall_ms = Some(wall_ms);
     }
 
-    /// Says what STATUS is to show of the settings: nothing that is secret, for every client may ask.
+    /// Says what STATUS is to show of the settings: nothing that is secret, for every client may
+    /// ask.
     pub fn set_settings(&mut self, settings: serde_json::Value) {
         self.settings = settings;
     }
 
-    /// Says what STATUS and [`Figures`](crate::Figures) are to show of the certificates, which the driver has.
+    /// Says what STATUS and [`Figures`](crate::Figures) are to show of the certificates, which the
+    /// driver has.
     pub fn set_certificates(&mut self, certificates: CertificateExpiry) {
         self.certificates = certificates;
     }
@@ -924,7 +939,8 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         }
     }
 
-    /// Answers the requests whose deadline passed: a proposed write's effect is unknown, a read is given up.
+    /// Answers the requests whose deadline passed: a proposed write's effect is unknown, a read is
+    /// given up.
     pub(crate) fn expire(&mut self, now: Nanos, out: &mut Vec<Action>) {
         if now < self.requests.next_expiry_scan() {
             return;

@@ -1,5 +1,6 @@
-//! How many puts a second pass through the node alone, without sockets, and what waiting watches cost them. These are measurements, so they only
-//! run when asked: `cargo test --release -p beachdb-node --lib perf -- --ignored --nocapture --test-threads 1`.
+//! How many puts a second pass through the node alone, without sockets, and what waiting watches
+//! cost them. These are measurements, so they only run when asked: `cargo test --release -p
+//! beachdb-node --lib perf -- --ignored --nocapture --test-threads 1`.
 
 use super::*;
 use beachdb_base::batch::{BatchRef, WriteBatch};
@@ -62,7 +63,8 @@ fn watch(
     node.step(now, Event::Request { origin, request, deadline, received_at: now, bytes: 80 }, out);
 }
 
-/// Nanoseconds of the loop's processor time that a put takes while so many watches wait for keys and for ranges.
+/// Nanoseconds of the loop's processor time that a put takes while so many watches wait for keys
+/// and for ranges.
 fn put_ns(keys: u64, ranges: u64) -> f64 {
     let watches = keys + ranges;
     let dir = tempfile::tempdir_in(".").unwrap();

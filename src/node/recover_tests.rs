@@ -66,7 +66,8 @@ fn put(key: &str) -> bytes::Bytes {
     batch.as_bytes().to_vec().into()
 }
 
-/// The only node that is left of three: it has 60 keys, and 5 more in its log that it does not know to be committed.
+/// The only node that is left of three: it has 60 keys, and 5 more in its log that it does not know
+/// to be committed.
 fn minority() -> SimDisk {
     let disk = used();
     let members = Membership::of_voters([replica(1, 1), replica(2, 2), replica(3, OLD)]);
@@ -141,7 +142,8 @@ fn a_node_becomes_a_cluster_of_itself_with_all_that_its_log_holds() {
     check_serves(&disk, 99, true, "again");
 }
 
-/// A recovered cluster skips sequence numbers that lost writes may have used. A read at a skipped number fails.
+/// A recovered cluster skips sequence numbers that lost writes may have used. A read at a skipped
+/// number fails.
 /// Guarantee: B3
 #[test]
 fn sequence_numbers_of_what_was_lost_are_not_given_out_again() {
@@ -176,8 +178,8 @@ fn sequence_numbers_of_what_was_lost_are_not_given_out_again() {
     }
 }
 
-/// A recovered node flushes the features in use within about a second. Older software refuses them in a table, but not
-/// in the log.
+/// A recovered node flushes the features in use within about a second. Older software refuses them
+/// in a table, but not in the log.
 #[test]
 fn what_older_software_refuses_of_a_recovery_is_soon_in_a_table() {
     let disk = minority();
@@ -253,7 +255,8 @@ fn a_crash_at_any_step_of_a_recovery_leaves_the_old_node_or_one_that_a_second_ru
     assert!(old > 5 && refused > 10 && logged > 3, "{old} {refused} {logged}");
 }
 
-/// A repeated recovery writes the last entry again, because the first run may have left it in the page cache only.
+/// A repeated recovery writes the last entry again, because the first run may have left it in the
+/// page cache only.
 /// Guarantee: B7
 #[test]
 fn an_entry_that_the_first_run_could_not_sync_is_durable_behind_the_second() {
@@ -346,7 +349,8 @@ fn what_cannot_become_a_cluster_is_left_as_it_is() {
     assert!(disk.list(dir()).unwrap().iter().all(|e| e.name != "LOCK"), "not even a lock");
 }
 
-/// A recovery without a usable `IDENTITY` needs the node's number and the cluster's name. The log provides the rest.
+/// A recovery without a usable `IDENTITY` needs the node's number and the cluster's name. The log
+/// provides the rest.
 /// Guarantee: B7
 #[test]
 fn a_copy_without_its_identity_becomes_a_cluster_when_somebody_says_whose_it_is() {

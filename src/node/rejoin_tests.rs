@@ -132,8 +132,8 @@ fn checkpoints_in_the_data_directory_stay_where_they_are() {
     assert_eq!(files(&disk, checkpoint), before);
 }
 
-/// A rejoin asks the user to move a directory that is a separate mount, because no rename crosses file systems. The
-/// next run completes it.
+/// A rejoin asks the user to move a directory that is a separate mount, because no rename crosses
+/// file systems. The next run completes it.
 #[test]
 fn a_part_that_is_a_mount_of_its_own_is_moved_by_hand() {
     let (disk, dir, engine) = (used(), Path::new("data"), Path::new("data/engine"));
@@ -271,7 +271,8 @@ fn what_is_not_this_nodes_is_left_alone() {
     assert_eq!(files(&disk, dir), before);
 }
 
-/// A rejoin refuses a directory that has none of a node's files, such as the parent of the data directory.
+/// A rejoin refuses a directory that has none of a node's files, such as the parent of the data
+/// directory.
 #[test]
 fn a_directory_without_the_parts_of_a_node_has_nothing_to_give_up() {
     let (disk, above) = (SimDisk::new(1), Path::new("above"));

@@ -1,4 +1,5 @@
-//! Checkpoints of a node, what is made of them, a crash at every step of that, and checks of all files.
+//! Checkpoints of a node, what is made of them, a crash at every step of that, and checks of all
+//! files.
 
 use super::*;
 use crate::rejoin_tests::{Driver, OLD, files, machine, open, used};
@@ -60,7 +61,8 @@ fn stop(driver: Driver, sim: &SimHandles) {
     sim.jobs.abandon();
 }
 
-/// A disk with a checkpoint of a node that has 60 keys and `last`, durable as far as it was promised.
+/// A disk with a checkpoint of a node that has 60 keys and `last`, durable as far as it was
+/// promised.
 fn copied() -> SimDisk {
     let disk = used();
     let (mut driver, sim) = open(&disk).unwrap();
@@ -162,8 +164,8 @@ fn a_checkpoint_that_was_copied_here_a_moment_ago_is_restored_durably() {
     }
 }
 
-/// A restore that cannot sync a table asks for a new copy of the checkpoint. Data that a failed sync has lost may still
-/// read correctly.
+/// A restore that cannot sync a table asks for a new copy of the checkpoint. Data that a failed
+/// sync has lost may still read correctly.
 #[test]
 fn a_checkpoint_that_cannot_be_synced_is_not_to_be_restored_again() {
     let disk = copied();
@@ -266,7 +268,8 @@ fn a_damaged_checkpoint_is_refused_by_file_and_offset_and_nothing_is_made() {
     }
 }
 
-/// A restore refuses a checkpoint with writes in an embedded database's log, because no node reads that log.
+/// A restore refuses a checkpoint with writes in an embedded database's log, because no node reads
+/// that log.
 /// Guarantee: B2
 #[test]
 fn a_checkpoint_that_was_written_to_is_not_restored_without_that() {
@@ -369,7 +372,8 @@ fn a_late_checkpoint_is_made_all_the_same() {
     stop(driver, &sim);
 }
 
-/// Checkpoints have their own lane, so a file system that hangs does not delay flushes or the removal of files.
+/// Checkpoints have their own lane, so a file system that hangs does not delay flushes or the
+/// removal of files.
 #[test]
 fn a_checkpoint_that_hangs_keeps_no_other_work_waiting() {
     let disk = used();

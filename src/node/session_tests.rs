@@ -1,5 +1,5 @@
-//! Sessions: against a naive model after every random step, over both state machines, and through the whole node with
-//! crashes, restarts, and retries.
+//! Sessions: against a naive model after every random step, over both state machines, and through
+//! the whole node with crashes, restarts, and retries.
 
 use super::*;
 use crate::machine_tests::{Kind, Place};
@@ -115,7 +115,8 @@ fn sessions_behave_like_a_model_that_forgets_nothing_and_rows_alone_rebuild_them
         let max = 1 + random.below(6) as usize;
         let (mut sessions, mut model) = (Sessions::new(max), Model::default());
         let (mut rows, mut ops) = (Rows::new(), Vec::new());
-        // What each client would send next; clients of evicted sessions go on as if nothing had happened.
+        // What each client would send next; clients of evicted sessions go on as if nothing had
+        // happened.
         let mut next: BTreeMap<u64, u64> = BTreeMap::new();
         let (mut duplicates, mut refused, mut evicted) = (0, 0, 0);
         for index in 1..600 {
@@ -127,7 +128,8 @@ fn sessions_behave_like_a_model_that_forgets_nothing_and_rows_alone_rebuild_them
             } else {
                 let nth = random.below(next.len() as u64) as usize;
                 let (&client_id, next_sequence) = next.iter_mut().nth(nth).unwrap();
-                // Pipelined and out of order: some way ahead; a retry or a stale one: some way back.
+                // Pipelined and out of order: some way ahead; a retry or a stale one: some way
+                // back.
                 let sequence = match random.below(3) {
                     0 => *next_sequence + random.below(8),
                     1 => next_sequence.saturating_sub(random.below(8)).max(1),
@@ -629,8 +631,9 @@ fn no_read_shows_the_rows_of_sessions() {
     }
 }
 
-/// Clients with pipelined, lost, and repeated writes, and a node that crashes: in the end every write that was ever
-/// answered has one answer, and every counter has counted each of its writes once.
+/// Clients with pipelined, lost, and repeated writes, and a node that crashes: in the end every
+/// write that was ever answered has one answer, and every counter has counted each of its writes
+/// once.
 /// Guarantee: S2
 #[test]
 fn random_retries_through_crashes_apply_every_write_once() {

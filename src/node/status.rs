@@ -1,5 +1,5 @@
-//! What STATUS, STATS, and MEMBERS say. Their JSON is a stable interface: fields are added, never renamed or removed, and
-//! `schema` counts incompatible changes.
+//! What STATUS, STATS, and MEMBERS say. Their JSON is a stable interface: fields are added, never
+//! renamed or removed, and `schema` counts incompatible changes.
 
 use crate::replica::apply::ReplayStatus;
 use crate::replica::outbox::PeerCounters;
@@ -30,12 +30,14 @@ pub struct Status {
     pub node: u64,
     /// The cluster's name.
     pub cluster: String,
-    /// The cluster's uid, hexadecimal: drawn when it was formed; `null` while the node belongs to none.
+    /// The cluster's uid, hexadecimal: drawn when it was formed; `null` while the node belongs to
+    /// none.
     pub cluster_uid: Option<String>,
     /// The number of this region; absent if the cluster has never used regions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub region: Option<u64>,
-    /// Milliseconds since this process has formed the cluster with other nodes, on an empty directory; `null` if it has not.
+    /// Milliseconds since this process has formed the cluster with other nodes, on an empty
+    /// directory; `null` if it has not.
     pub formed_ms: Option<u64>,
     /// This node's incarnation, hexadecimal.
     pub incarnation: String,
@@ -63,8 +65,8 @@ pub struct Status {
     pub commit: u64,
     /// Everything up to here is applied.
     pub applied: u64,
-    /// Milliseconds since the node last knew that it had applied everything that its leader had committed, as a stale read
-    /// would tell; `null`: never since it started.
+    /// Milliseconds since the node last knew that it had applied everything that its leader had
+    /// committed, as a stale read would tell; `null`: never since it started.
     pub age_ms: Option<u64>,
     /// Everything up to here would be found by a restart without the log.
     pub flushed: u64,
@@ -72,30 +74,38 @@ pub struct Status {
     pub last_seq: u64,
     /// Reads below this sequence number get SNAPSHOT_TOO_OLD.
     pub oldest_readable_seq: u64,
-    /// All changes from this sequence number on are kept; `null`: there is no history, because no client has used it.
+    /// All changes from this sequence number on are kept; `null`: there is no history, because no
+    /// client has used it.
     pub history_floor: Option<u64>,
-    /// For how many milliseconds there have been changes above the floor; `null`: not known since the start of the node.
+    /// For how many milliseconds there have been changes above the floor; `null`: not known since
+    /// the start of the node.
     pub history_ms: Option<u64>,
-    /// Why this node cannot store puts; `null` if it can. The alarms of clients are only in `alarms`.
+    /// Why this node cannot store puts; `null` if it can. The alarms of clients are only in
+    /// `alarms`.
     pub read_only: Option<String>,
-    /// The member numbers of the alarms that clients have raised; absent if there are none. Puts are refused while there is one.
+    /// The member numbers of the alarms that clients have raised; absent if there are none. Puts
+    /// are refused while there is one.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub alarms: Vec<u64>,
     /// Free disk space as last measured; `null` before.
     pub disk_free_bytes: Option<u64>,
     /// The size of the file system; `null` if it is not known.
     pub disk_total_bytes: Option<u64>,
-    /// Why the files of this node are gone, or out of its reach, and what to do; `null` while they are in their place.
+    /// Why the files of this node are gone, or out of its reach, and what to do; `null` while they
+    /// are in their place.
     pub data_dir_lost: Option<String>,
     /// Milliseconds since the first event.
     pub uptime_ms: u64,
-    /// What the clock of the machine says, milliseconds since 1970, for people only; `null` where the driver has none.
+    /// What the clock of the machine says, milliseconds since 1970, for people only; `null` where
+    /// the driver has none.
     pub wall_ms: Option<u64>,
-    /// Which start of which system it runs on: nodes with the same one share a machine. `null` where the system does not say.
+    /// Which start of which system it runs on: nodes with the same one share a machine. `null`
+    /// where the system does not say.
     pub boot_id: Option<String>,
     /// Until when the ports show good certificates.
     pub certificates_not_after_s: CertificateExpiry,
-    /// The settings of the driver by name, `null` where it has none; see [`Node::set_settings`](crate::Node::set_settings).
+    /// The settings of the driver by name, `null` where it has none; see
+    /// [`Node::set_settings`](crate::Node::set_settings).
     pub settings: serde_json::Value,
     /// What waits.
     pub queue: QueueStatus,
@@ -111,8 +121,8 @@ pub struct Status {
     pub checkpoint: Option<CheckpointStatus>,
     /// The last check of all files, or the one that is under way; `null`: none since the start.
     pub verify: Option<VerifyStatus>,
-    /// The last read error of a table, for a client or for another node; `null`: there was none since the start, or a check of all
-    /// files that began later found no damage.
+    /// The last read error of a table, for a client or for another node; `null`: there was none
+    /// since the start, or a check of all files that began later found no damage.
     pub read_fault: Option<String>,
     /// Where the time goes.
     pub stages: Stages,
@@ -160,7 +170,8 @@ pub struct MemberStatus {
     pub progress: Option<ProgressStatus>,
 }
 
-/// A connection that this node dials, for STATUS. It sends messages on it; it receives on those that others dial.
+/// A connection that this node dials, for STATUS. It sends messages on it; it receives on those
+/// that others dial.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct LinkStatus {
     /// To which node.
@@ -181,7 +192,8 @@ pub struct LinkStatus {
     pub round_trip_us: Option<u64>,
     /// Bytes that the peer has not taken yet.
     pub queued_bytes: u64,
-    /// Whether the peer does not keep up: bytes wait for a second, or messages had to be dropped a moment ago.
+    /// Whether the peer does not keep up: bytes wait for a second, or messages had to be dropped a
+    /// moment ago.
     pub slow: bool,
     /// Messages sent on it since start-up.
     pub sent: u64,
@@ -257,7 +269,8 @@ pub struct MemoryStatus {
     pub memtable_bytes: u64,
 }
 
-/// When the certificates that the ports show expire, in seconds since 1970: of `client` and `peer` those that speak TLS.
+/// When the certificates that the ports show expire, in seconds since 1970: of `client` and `peer`
+/// those that speak TLS.
 pub type CertificateExpiry = BTreeMap<&'static str, u64>;
 
 /// One summary a stage, with their names.
@@ -319,7 +332,8 @@ pub struct ReadStats {
     pub oldest_wire_snapshot: Option<u64>,
     /// Watches that wait for a change, or whose reply is delayed.
     pub watches: u64,
-    /// Replies to watches that were delayed since the start, because their changes had many watchers.
+    /// Replies to watches that were delayed since the start, because their changes had many
+    /// watchers.
     pub delayed_watch_replies: u64,
 }
 

@@ -341,7 +341,8 @@ fn a_slow_log_does_not_delay_reads_and_they_see_what_was_acknowledged() {
     assert_eq!(scan.entries.len(), 1);
 }
 
-/// Writes that wait for the log cannot fill the request queue, so reads are admitted even with the least memory.
+/// Writes that wait for the log cannot fill the request queue, so reads are admitted even with the
+/// least memory.
 #[test]
 fn where_memory_is_short_writes_that_wait_for_the_log_leave_room_for_reads() {
     use beachdb_base::limits::{MIN_REQUEST_MEMORY_BYTES, RequestMemory};
@@ -485,7 +486,8 @@ fn a_paged_scan_sees_one_snapshot_while_writes_go_on() {
 }
 
 impl World {
-    /// The first page of three keys was read, and the second key written since; and what asks for the next page of the same snapshot.
+    /// The first page of three keys was read, and the second key written since; and what asks for
+    /// the next page of the same snapshot.
     fn in_mid_scan() -> (Self, ScanRequest<'static>) {
         let mut world = Self::ready();
         for key in ["a", "b", "c"] {
@@ -727,8 +729,8 @@ fn few_scans_run_at_once_and_the_others_wait_for_them() {
     }
 }
 
-/// The memory of multi-gets that wait for the disk is limited, because each holds the values already found. Further
-/// ones wait.
+/// The memory of multi-gets that wait for the disk is limited, because each holds the values
+/// already found. Further ones wait.
 #[test]
 fn what_reads_of_several_keys_hold_while_they_wait_for_the_disk_is_bounded() {
     use beachdb_proto::KeyList;
@@ -749,7 +751,8 @@ fn what_reads_of_several_keys_hold_while_they_wait_for_the_disk_is_bounded() {
     }
 }
 
-/// The bytes that disk reads have returned are limited, because two threads can read faster than the loop sends.
+/// The bytes that disk reads have returned are limited, because two threads can read faster than
+/// the loop sends.
 #[test]
 fn what_reads_have_found_on_the_disk_is_bounded_until_the_loop_takes_it() {
     use beachdb_base::limits::MAX_UNTAKEN_READ_BYTES;
@@ -771,7 +774,8 @@ fn what_reads_have_found_on_the_disk_is_bounded_until_the_loop_takes_it() {
     assert_eq!(first + others, gets.len());
 }
 
-/// The number of reads submitted to the disk is limited, so that each turn has little to check. The others follow.
+/// The number of reads submitted to the disk is limited, so that each turn has little to check. The
+/// others follow.
 #[test]
 fn few_reads_are_on_the_disk_at_once_and_the_others_follow() {
     use crate::requests::reads::disk::MAX_SUBMITTED_READS;
@@ -914,7 +918,8 @@ fn asked_for_a_snapshot(members: Membership) -> World {
     world
 }
 
-/// A node whose flushed state has another cluster's members flushes again before it sends a snapshot.
+/// A node whose flushed state has another cluster's members flushes again before it sends a
+/// snapshot.
 #[test]
 fn a_snapshot_with_the_members_of_another_cluster_is_not_sent_but_waits_for_a_flush() {
     let old = [1, 2].map(|node| ReplicaId { node: NodeId(node), incarnation: 6 });
@@ -923,8 +928,8 @@ fn a_snapshot_with_the_members_of_another_cluster_is_not_sent_but_waits_for_a_fl
     assert!(sender.wants_flush && sender.status(Nanos::ZERO).is_empty());
 }
 
-/// A node whose flushed state has no members flushes again before it sends a snapshot, because every receiver would
-/// refuse it.
+/// A node whose flushed state has no members flushes again before it sends a snapshot, because
+/// every receiver would refuse it.
 #[test]
 fn a_snapshot_of_nobody_is_not_sent_but_waits_for_a_flush() {
     let mut world = asked_for_a_snapshot(Membership::new());

@@ -1,5 +1,6 @@
-//! Every stage that the node times and every event that it knows is really recorded ([`Stage::Respond`] and [`Stage::Flush`] are the
-//! server's: `tests/black_box/daemon.rs`), and the stages of every request sum to its whole time.
+//! Every stage that the node times and every event that it knows is really recorded
+//! ([`Stage::Respond`] and [`Stage::Flush`] are the server's: `tests/black_box/daemon.rs`), and the
+//! stages of every request sum to its whole time.
 
 use super::*;
 use crate::testing::driver::SimDriver;

@@ -13,7 +13,8 @@ use beachdb_raft::{Message, Trace};
 use bytes::Bytes;
 use std::ops::RangeInclusive;
 
-/// Where a request came from; it comes back with the reply. Connection numbers are the server's and never reused.
+/// Where a request came from; it comes back with the reply. Connection numbers are the server's and
+/// never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Origin {
     /// The connection.
@@ -29,10 +30,11 @@ impl Origin {
     }
 }
 
-/// What happens to a node. One turn of the loop is any number of events and then [`Event::EndOfTurn`].
+/// What happens to a node. One turn of the loop is any number of events and then
+/// [`Event::EndOfTurn`].
 pub enum Event<'a> {
-    /// A request arrived. It is answered by exactly one [`Action::Reply`], in this step or a later one, unless its
-    /// connection closes first.
+    /// A request arrived. It is answered by exactly one [`Action::Reply`], in this step or a later
+    /// one, unless its connection closes first.
     Request {
         /// The client that receives the reply.
         origin: Origin,
@@ -45,7 +47,8 @@ pub enum Event<'a> {
         /// Its frame's length.
         bytes: usize,
     },
-    /// The client of a connection has proved to have a certificate with these names. Comes before its requests.
+    /// The client of a connection has proved to have a certificate with these names. Comes before
+    /// its requests.
     Certificate {
         /// The connection.
         conn: u64,
@@ -61,24 +64,26 @@ pub enum Event<'a> {
     EndWait(Origin),
     /// A job of this node finished.
     JobDone(Completion),
-    /// A message from another replica arrived. One that is not for this very replica is dropped and counted, and so is one from
-    /// another cluster.
+    /// A message from another replica arrived. One that is not for this very replica is dropped and
+    /// counted, and so is one from another cluster.
     Peer {
         /// The message.
         message: Message,
         /// The cluster that its sender said it belongs to, on the connection that it came on.
         cluster: ClusterUid,
-        /// It arrived at this machine after this time, as far as the driver knows: not later than now.
+        /// It arrived at this machine after this time, as far as the driver knows: not later than
+        /// now.
         after: Nanos,
     },
     /// The connection to this replica broke: what was on its way may be lost.
     PeerUnreachable(ReplicaId),
-    /// The connection for pieces of snapshots to this replica broke: those on their way may be lost.
+    /// The connection for pieces of snapshots to this replica broke: those on their way may be
+    /// lost.
     BulkLinkLost(ReplicaId),
     /// A part of a large message from this replica has arrived.
     PartArrived(ReplicaId),
-    /// A connection to this replica is up: from now on messages to it may arrive. Also when it says something else of itself
-    /// than before.
+    /// A connection to this replica is up: from now on messages to it may arrive. Also when it says
+    /// something else of itself than before.
     PeerUp(PeerFacts),
     /// A member that has begun its log says who the first members of the cluster are; see
     /// `node::formation`.
@@ -90,7 +95,8 @@ pub enum Event<'a> {
         /// The first members.
         members: Membership,
     },
-    /// The operator wants something of the cluster. Answered like a request, by one [`Action::Reply`] with opcode
+    /// The operator wants something of the cluster. Answered like a request, by one
+    /// [`Action::Reply`] with opcode
     /// [`Opcode::Admin`]: [`Response::Written`] when it is done, or an error that says what became of it.
     Admin {
         /// The client that receives the reply.
@@ -104,12 +110,15 @@ pub enum Event<'a> {
     Introduced {
         /// The effect's.
         token: u64,
-        /// Who answered at the address, with the addresses that it advertises; or why it cannot be added, for people.
+        /// Who answered at the address, with the addresses that it advertises; or why it cannot be
+        /// added, for people.
         result: Result<Member, String>,
     },
-    /// Time passed; wanted at [`Node::next_wakeup`](crate::Node::next_wakeup), harmless at any time.
+    /// Time passed; wanted at [`Node::next_wakeup`](crate::Node::next_wakeup), harmless at any
+    /// time.
     Tick,
-    /// All events of this turn are in: propose its writes as one group, start the log's job, serve its reads.
+    /// All events of this turn are in: propose its writes as one group, start the log's job, serve
+    /// its reads.
     EndOfTurn,
     /// Refuse new requests, finish the admitted ones, close the log, then [`Action::Drained`].
     Drain,
@@ -125,7 +134,8 @@ pub const FEATURE_RANGE_DELETES: u64 = 4;
 pub const FEATURE_PRESSURE: u64 = 8;
 /// The feature of nodes that apply changes of users, and ask who a client is.
 pub const FEATURE_USERS: u64 = 16;
-/// The feature of nodes that leave out sequence numbers where `beachd recover` or `restore` made a new cluster.
+/// The feature of nodes that leave out sequence numbers where `beachd recover` or `restore` made a
+/// new cluster.
 pub const FEATURE_SEQ_STEP: u64 = 32;
 /// The feature of nodes that apply transactions.
 pub const FEATURE_TXNS: u64 = 64;
@@ -137,7 +147,8 @@ pub const FEATURE_LEASES: u64 = 256;
 pub const FEATURE_PROPOSE: u64 = 512;
 /// The feature of nodes that apply KEYS entries, and run several regions.
 pub const FEATURE_REGIONS: u64 = 1_024;
-/// The feature of nodes that apply changes of roles and alarms, and accept changes of users from other nodes while they lead.
+/// The feature of nodes that apply changes of roles and alarms, and accept changes of users from
+/// other nodes while they lead.
 pub const FEATURE_ROLES: u64 = 2_048;
 /// The feature of nodes that give users equal shares of the sessions.
 pub const FEATURE_SESSION_SHARES: u64 = 4_096;
@@ -165,9 +176,11 @@ pub struct PeerFacts {
     pub replica: ReplicaId,
     /// The cluster that it belongs to; none: no one yet.
     pub cluster: ClusterUid,
-    /// Whether the node was blank: an empty log, term 0, no members known. It had not voted or acknowledged anything.
+    /// Whether the node was blank: an empty log, term 0, no members known. It had not voted or
+    /// acknowledged anything.
     pub blank: bool,
-    /// The incarnation by which its membership knows *this* node's number; 0: it is no member there.
+    /// The incarnation by which its membership knows *this* node's number; 0: it is no member
+    /// there.
     pub known: u64,
     /// What it can do: as in [`NodeConfig::features`](crate::NodeConfig::features).
     pub features: u64,
@@ -177,7 +190,8 @@ pub struct PeerFacts {
     pub client_address: String,
 }
 
-/// What an operator may want of the cluster. The leader does it; another node refuses with `NOT_LEADER`.
+/// What an operator may want of the cluster. The leader does it; another node refuses with
+/// `NOT_LEADER`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Admin {
     /// A new replica that gets the log and does not vote. Its node number must not be a member's.
@@ -204,8 +218,9 @@ pub enum Action {
         /// Where its time went up to now.
         path: Breakdown,
     },
-    /// An operator wants to add this node: connect to the address, shake hands, and tell who is there by
-    /// [`Event::Introduced`] with the same token. One at a time; the driver gives up by itself after a while.
+    /// An operator wants to add this node: connect to the address, shake hands, and tell who is
+    /// there by [`Event::Introduced`] with the same token. One at a time; the driver gives up by
+    /// itself after a while.
     Introduce {
         /// Comes back.
         token: u64,
@@ -216,10 +231,12 @@ pub enum Action {
     },
     /// Carry this to the replica it is addressed to. It may be lost, and need not stay in order.
     Send(Message),
-    /// This node belongs to a cluster from now on; once in a directory's life. Peers must hear of it before they are sent anything
-    /// that follows, and those of another cluster are not heard any more.
+    /// This node belongs to a cluster from now on; once in a directory's life. Peers must hear of
+    /// it before they are sent anything that follows, and those of another cluster are not heard
+    /// any more.
     Belongs(ClusterUid),
-    /// Tell this blank replica who the first members are ([`Event::Begin`] there), before anything that follows.
+    /// Tell this blank replica who the first members are ([`Event::Begin`] there), before anything
+    /// that follows.
     Begin {
         /// To whom.
         to: ReplicaId,
@@ -228,16 +245,20 @@ pub enum Action {
         /// The first members.
         members: Membership,
     },
-    /// Run the replica in this region's [directory](crate::region_dir), unless it runs already or was removed.
+    /// Run the replica in this region's [directory](crate::region_dir), unless it runs already or
+    /// was removed.
     StartRegion(RegionId),
-    /// This replica was removed from its region. Drain the node, drop it, and [delete its files](crate::clear_removed).
+    /// This replica was removed from its region. Drain the node, drop it, and [delete its
+    /// files](crate::clear_removed).
     Removed,
-    /// What happened inside, for checkers; only with [`NodeConfig::observe`](crate::NodeConfig::observe).
+    /// What happened inside, for checkers; only with
+    /// [`NodeConfig::observe`](crate::NodeConfig::observe).
     Observed(Observed),
-    /// Stop the process at once, without another reply: durability can no longer be promised. The node ignores all
-    /// further events.
+    /// Stop the process at once, without another reply: durability can no longer be promised. The
+    /// node ignores all further events.
     Fatal(FatalError),
-    /// The drain is complete and the log is closed: the process may exit 0. The node ignores all further events.
+    /// The drain is complete and the log is closed: the process may exit 0. The node ignores all
+    /// further events.
     Drained,
 }
 

@@ -1,8 +1,9 @@
-//! Bounds-checked reads of a frame's body, and the writes that go with them: shared by requests, replies, and peer frames.
+//! Bounds-checked reads of a frame's body, and the writes that go with them: shared by requests,
+//! replies, and peer frames.
 //!
 //! Bodies are rows of 8 bytes. A decoder checks how many bytes there are (`Reader::len_is`,
-//! `Reader::len_at_least`) before it reads fields at their offsets; what is reserved or padding must be zero
-//! (`Reader::zero`), so that every message has one spelling.
+//! `Reader::len_at_least`) before it reads fields at their offsets; what is reserved or padding
+//! must be zero (`Reader::zero`), so that every message has one spelling.
 
 use beachdb_base::SequenceNumber;
 use byteorder::{BigEndian, ByteOrder};

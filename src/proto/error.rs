@@ -1,7 +1,7 @@
 //! The error table. Normative: `proto-spec/errors.md`, which a test compares with this file.
 //!
-//! An error answers three questions: may the same request be sent again (`retryable`), is the connection still
-//! usable (`closes`), and what happened to the write ([`Effect`]).
+//! An error answers three questions: may the same request be sent again (`retryable`), is the
+//! connection still usable (`closes`), and what happened to the write ([`Effect`]).
 
 use super::Opcode;
 use beachdb_base::batch::BatchError;
@@ -84,7 +84,8 @@ macro_rules! error_codes {
             /// All of them, by number.
             pub const ALL: &'static [Self] = &[$(Self::$name,)+];
 
-            /// The code for a reply's status; `None` for 0 and for numbers this version does not know.
+            /// The code for a reply's status; `None` for 0 and for numbers this version does not
+            /// know.
             #[must_use]
             pub const fn from_u32(status: u32) -> Option<Self> {
                 match status { $($code => Some(Self::$name),)+ _ => None }
@@ -94,8 +95,8 @@ macro_rules! error_codes {
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$name => $text,)+ }
             }
-            /// Whether the same request may succeed later, so that a client may send it again when the
-            /// [`Effect`] allows.
+            /// Whether the same request may succeed later, so that a client may send it again when
+            /// the [`Effect`] allows.
             #[must_use]
             pub const fn retryable(self) -> bool {
                 match self { $(Self::$name => $retryable,)+ }
@@ -105,7 +106,8 @@ macro_rules! error_codes {
             pub const fn closes_connection(self) -> bool {
                 match self { $(Self::$name => $closes,)+ }
             }
-            /// The effects on a write that this error may report. Reads always report [`Effect::None`].
+            /// The effects on a write that this error may report. Reads always report
+            /// [`Effect::None`].
             #[must_use]
             pub const fn write_effects(self) -> &'static [Effect] {
                 match self { $(Self::$name => &[$(Effect::$effect),+],)+ }
@@ -155,13 +157,15 @@ error_codes! {
     ReservedKey = 22 "RESERVED_KEY" retryable=false closes=false effects=[NotApplied];
     /// HELLO named another cluster.
     WrongCluster = 23 "WRONG_CLUSTER" retryable=false closes=true effects=[NotApplied];
-    /// The session was never registered, or was evicted to make room: what became of earlier tries is not known any more.
+    /// The session was never registered, or was evicted to make room: what became of earlier tries
+    /// is not known any more.
     UnknownSession = 24 "UNKNOWN_SESSION" retryable=false closes=false effects=[NotApplied, Unknown];
     /// The sequence is below what the client said it needs no outcome of.
     SessionStale = 25 "SESSION_STALE" retryable=false closes=false effects=[Unknown];
     /// The sequence is a whole window above the oldest outcome that the client still waits for.
     SessionWindowFull = 26 "SESSION_WINDOW_FULL" retryable=false closes=false effects=[NotApplied];
-    /// The handshake of a peer has this node's own number: two nodes were given the same one, or a node dials itself.
+    /// The handshake of a peer has this node's own number: two nodes were given the same one, or a
+    /// node dials itself.
     DuplicateNode = 27 "DUPLICATE_NODE" retryable=false closes=true effects=[NotApplied];
     /// The handshake of a peer wants another node than this one.
     WrongNode = 28 "WRONG_NODE" retryable=false closes=true effects=[NotApplied];
@@ -176,7 +180,8 @@ error_codes! {
 
     /// A queue is full, or writes stall on a flush. `retry_after_ms` says when to try again.
     Busy = 32 "BUSY" retryable=true closes=false effects=[NotApplied];
-    /// The deadline passed: before propose (not applied), or while waiting for the commit (unknown).
+    /// The deadline passed: before propose (not applied), or while waiting for the commit
+    /// (unknown).
     DeadlineExceeded = 33 "DEADLINE_EXCEEDED" retryable=true closes=false effects=[NotApplied, Applied, Unknown];
     /// This node is not the leader, or no leader is known yet.
     NotLeader = 34 "NOT_LEADER" retryable=true closes=false effects=[NotApplied, Unknown];
@@ -279,14 +284,16 @@ pub struct ErrorReply {
     pub effect: Effect,
     /// How long to wait before trying again; 0 = no advice.
     pub retry_after_ms: u32,
-    /// With [`ErrorCode::NotLeader`]: where clients reach the leader, `HOST:PORT`; empty when it is not known, and with
-    /// every other code. At most [`MAX_ADDRESS_BYTES`] of printable ASCII; another one does not go on the wire.
+    /// With [`ErrorCode::NotLeader`]: where clients reach the leader, `HOST:PORT`; empty when it is
+    /// not known, and with every other code. At most [`MAX_ADDRESS_BYTES`] of printable ASCII;
+    /// another one does not go on the wire.
     pub leader: String,
     /// With [`ErrorCode::ConditionFailed`], and only then: which one, and what its key has.
     pub condition: Option<Box<ConditionFailed>>,
     /// With [`ErrorCode::Moved`], and only then: the region that has the key, if the node knows it.
     pub owner: Option<Box<Region>>,
-    /// What was expected and found, for a person. At most [`MAX_ERROR_MESSAGE_BYTES`] go on the wire.
+    /// What was expected and found, for a person. At most [`MAX_ERROR_MESSAGE_BYTES`] go on the
+    /// wire.
     pub message: String,
 }
 
@@ -316,7 +323,8 @@ impl ErrorReply {
         self.code.retryable() && matches!(self.effect, Effect::None | Effect::NotApplied)
     }
 
-    /// The leader's address as it is sent. An address that a member of a cluster cannot have is omitted.
+    /// The leader's address as it is sent. An address that a member of a cluster cannot have is
+    /// omitted.
     #[must_use]
     pub fn wire_leader(&self) -> &str {
         let sound = self.leader.len() <= MAX_ADDRESS_BYTES

@@ -1,8 +1,9 @@
-//! Frames and batches in words: every row of bytes with its meaning, and decoded messages as JSON. The opcode shows whether a frame
-//! is one between nodes.
+//! Frames and batches in words: every row of bytes with its meaning, and decoded messages as JSON.
+//! The opcode shows whether a frame is one between nodes.
 //!
-//! `beachctl frame explain`, the examples in `proto-spec/client.md` and `peer.md` (a test compares them), and the vectors use this
-//! module; it reads bodies by their `layout`, not with the codec, so that it can show the good part of a bad frame.
+//! `beachctl frame explain`, the examples in `proto-spec/client.md` and `peer.md` (a test compares
+//! them), and the vectors use this module; it reads bodies by their `layout`, not with the codec,
+//! so that it can show the good part of a bad frame.
 //!
 //! ```text
 //! 00000000  00 00 00 21 01 03 00 00  length 33, version 1, GET request, flags none
@@ -35,7 +36,8 @@ pub use json::{
     peer_frame_json,
 };
 
-/// Longest run of key or value rows that is shown in full, if not all are asked for; the middle of a longer one is left out.
+/// Longest run of key or value rows that is shown in full, if not all are asked for; the middle of
+/// a longer one is left out.
 const SHOWN_ROWS: usize = 8;
 
 /// Rows of bytes with their meaning, and the first fault found in them.
@@ -242,8 +244,8 @@ fn explain_header(rows: &mut Rows<'_>, h: &FrameHeader, crc: u32) {
     rows.row(8, format_args!("{word}, {sum}"));
 }
 
-/// Reads a body by its layout, up to where it cannot be read. Returns what it is called, and its fields as JSON if they are
-/// wanted.
+/// Reads a body by its layout, up to where it cannot be read. Returns what it is called, and its
+/// fields as JSON if they are wanted.
 fn read_body(
     rows: &mut Rows<'_>,
     h: &FrameHeader,
@@ -264,7 +266,8 @@ fn read_body(
     (kind, walk.into_json())
 }
 
-/// Explains one batch; `full`: all of it, however long, else of long keys and values only both ends.
+/// Explains one batch; `full`: all of it, however long, else of long keys and values only both
+/// ends.
 #[must_use]
 pub fn explain_batch(bytes: &[u8], full: bool) -> Explained {
     let mut rows = Rows::new(bytes, full);

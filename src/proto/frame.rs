@@ -22,8 +22,8 @@ use byteorder::{BigEndian, ByteOrder};
 pub const HEADER_BYTES: usize = 24;
 /// The frame carries no checksum: for frames typed by hand, and on loopback only.
 pub const FLAG_NO_CRC: u16 = 0x0001;
-/// In a GET or SCAN: the applied state of this node is enough, however old it is. In the reply: the age of the state precedes the
-/// body.
+/// In a GET or SCAN: the applied state of this node is enough, however old it is. In the reply: the
+/// age of the state precedes the body.
 pub const FLAG_STALE: u16 = 0x0002;
 /// In a request that reads or writes keys: remember what it waits for, so that TRACE can tell.
 pub const FLAG_EXPLAIN: u16 = 0x0004;
@@ -65,8 +65,8 @@ pub enum CrcPolicy {
 pub enum Decoded<'a> {
     /// Not all of the frame is there.
     Incomplete {
-        /// How many bytes the input must have before it is worth asking again: the header's, or the whole frame's.
-        /// Never more than [`MAX_FRAME_BYTES`].
+        /// How many bytes the input must have before it is worth asking again: the header's, or the
+        /// whole frame's. Never more than [`MAX_FRAME_BYTES`].
         need: usize,
     },
     /// A frame whose checksum holds.
@@ -80,7 +80,8 @@ pub enum Decoded<'a> {
     },
 }
 
-/// Why bytes are not a frame. After any of these the stream has no known frame boundary: answer, then close.
+/// Why bytes are not a frame. After any of these the stream has no known frame boundary: answer,
+/// then close.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FrameError {
     /// The length is shorter than a header.
@@ -167,8 +168,8 @@ impl FrameError {
     }
 }
 
-/// Finds the frame at the front of `input`. Checks the length before anything else, so that a caller never reserves
-/// memory for one that is refused. Copies and allocates nothing.
+/// Finds the frame at the front of `input`. Checks the length before anything else, so that a
+/// caller never reserves memory for one that is refused. Copies and allocates nothing.
 pub fn decode(input: &[u8], crc: CrcPolicy) -> Result<Decoded<'_>, FrameError> {
     let Some(length) = input.first_chunk::<4>().map(|b| u32::from_be_bytes(*b)) else {
         return Ok(Decoded::Incomplete { need: HEADER_BYTES });

@@ -27,11 +27,12 @@
 //! anything that fails           ERR CODE effect=… [retry_after_ms=N] message
 //! ```
 //!
-//! `IF…` is a condition on the key: `IFABSENT`, `IFEXISTS`, or `IFSEQ n`, with the `seq` that GET showed. When it does not hold, the answer
-//! is `ERR CONDITION_FAILED` with `present=N` (0: the key is absent).
+//! `IF…` is a condition on the key: `IFABSENT`, `IFEXISTS`, or `IFSEQ n`, with the `seq` that GET
+//! showed. When it does not hold, the answer is `ERR CONDITION_FAILED` with `present=N` (0: the key
+//! is absent).
 //!
-//! Commands and `LIMIT` may be in any case; tokens are as in [`super::text`]. A PUT becomes the same one-operation
-//! batch that a binary PUT carries. Normative: `proto-spec/text-protocol.md`.
+//! Commands and `LIMIT` may be in any case; tokens are as in [`super::text`]. A PUT becomes the
+//! same one-operation batch that a binary PUT carries. Normative: `proto-spec/text-protocol.md`.
 
 mod help;
 mod lease;
@@ -471,8 +472,8 @@ pub const fn hex_reply(on: bool) -> &'static str {
     if on { "OK hex=on\n" } else { "OK hex=off\n" }
 }
 
-/// Appends a frame as HEX shows it: `what` and its length, then its rows with their meaning, each line after a `#`. Of one above
-/// `MAX_SHOWN_FRAME_BYTES` it is only said how long it is.
+/// Appends a frame as HEX shows it: `what` and its length, then its rows with their meaning, each
+/// line after a `#`. Of one above `MAX_SHOWN_FRAME_BYTES` it is only said how long it is.
 pub fn show_frame(out: &mut Vec<u8>, what: &str, frame: &[u8]) {
     if frame.len() > MAX_SHOWN_FRAME_BYTES {
         let line = format!("# {what} as a frame, {} bytes: too long to show\n", frame.len());

@@ -1,5 +1,6 @@
-//! The layouts of frame bodies, one table for clients and one for peers. [`explain`](crate::explain) prints frames by them and
-//! creates their JSON, and the tables of the Wireshark dissector (`proto-spec/beachdb.lua`) are generated from them.
+//! The layouts of frame bodies, one table for clients and one for peers.
+//! [`explain`](crate::explain) prints frames by them and creates their JSON, and the tables of the
+//! Wireshark dissector (`proto-spec/beachdb.lua`) are generated from them.
 //!
 //! ```text
 //! u32("limit", "limit {} entries").filter("scan.limit", "Limit")
@@ -10,22 +11,25 @@
 //!  └ its type
 //! ```
 //!
-//! Numbers are big-endian. `explain` ends a row after 8 bytes, and before a field that is not a number. In the tables, a line is a
-//! row.
+//! Numbers are big-endian. `explain` ends a row after 8 bytes, and before a field that is not a
+//! number. In the tables, a line is a row.
 //!
-//! The codec does not use the tables: it decodes by hand, because it serves every request. Tests compare both readings of the same
-//! frames.
+//! The codec does not use the tables: it decodes by hand, because it serves every request. Tests
+//! compare both readings of the same frames.
 //!
 //! # To add an opcode
 //! 1. Add it to [`Opcode`] in `lib.rs`.
-//! 2. Write its codec: a variant of [`Request`](crate::Request) and, if no other fits, one of [`Response`](crate::Response). The
-//!    compiler lists the places that have to know it.
-//! 3. Describe both bodies in `layout/client.rs`. `explain`, the JSON, and the dissector then know the opcode. To show something of
-//!    it in Wireshark's column Info, add a text to `INFO` in `proto-spec/beachdb.lua`.
-//! 4. Add a sample of each to `requests_round_trip` and `any_response` in `tests.rs`. They fail if codec and layout disagree.
+//! 2. Write its codec: a variant of [`Request`](crate::Request) and, if no other fits, one of
+//!    [`Response`](crate::Response). The compiler lists the places that have to know it.
+//! 3. Describe both bodies in `layout/client.rs`. `explain`, the JSON, and the dissector then know
+//!    the opcode. To show something of it in Wireshark's column Info, add a text to `INFO` in
+//!    `proto-spec/beachdb.lua`.
+//! 4. Add a sample of each to `requests_round_trip` and `any_response` in `tests.rs`. They fail if
+//!    codec and layout disagree.
 //! 5. Describe what it means in `proto-spec`, with an example frame in `tests/proto_spec.rs`.
-//! 6. Run `BEACH_BLESS=1 cargo test -p beachdb-proto --lib layout` and `BEACH_BLESS=1 cargo test --test proto_spec`. They write the
-//!    tables of the dissector and the examples of the pages. Review the difference.
+//! 6. Run `BEACH_BLESS=1 cargo test -p beachdb-proto --lib layout` and
+//!    `BEACH_BLESS=1 cargo test --test proto_spec`. They write the tables of the dissector and the
+//!    examples of the pages. Review the difference.
 //!
 //! An opcode between nodes takes the same steps with [`PeerOpcode`], `peer/`, and `layout/peer.rs`.
 
@@ -52,20 +56,23 @@ pub(crate) use client::{ERROR, STALE};
 /// A field of a body.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Field {
-    /// The name in JSON, and for the fields that refer to this one. If it is empty, JSON does not have the field.
+    /// The name in JSON, and for the fields that refer to this one. If it is empty, JSON does not
+    /// have the field.
     pub(crate) name: &'static str,
-    /// What `explain` prints. In the text of a number, `{}` is the number, `{x}` the same in hex, and `{i}` the position in the list.
+    /// What `explain` prints. In the text of a number, `{}` is the number, `{x}` the same in hex,
+    /// and `{i}` the position in the list.
     pub(crate) text: &'static str,
-    /// The dissector's field without `beachdb.`, and its title. For a list: texts with names of fields, separated by `|`; the first one
-    /// whose fields are all there is the title of an element.
+    /// The dissector's field without `beachdb.`, and its title. For a list: texts with names of
+    /// fields, separated by `|`; the first one whose fields are all there is the title of an
+    /// element.
     #[cfg_attr(not(test), expect(dead_code, reason = "a test generates the dissector's tables"))]
     pub(crate) filter: (&'static str, &'static str),
     /// The type.
     pub(crate) kind: Kind,
 }
 
-/// Values of a number with a text of their own: `explain`'s, then after `|` the one in JSON, then after `|` the dissector's. A part
-/// that is absent is the same as the one before it.
+/// Values of a number with a text of their own: `explain`'s, then after `|` the one in JSON, then
+/// after `|` the dissector's. A part that is absent is the same as the one before it.
 pub(crate) type Words = &'static [(u64, &'static str)];
 
 /// The type of a field.
@@ -73,11 +80,13 @@ pub(crate) type Words = &'static [(u64, &'static str)];
 pub(crate) enum Kind {
     /// A number of so many bytes; 0: a varint.
     Number(usize, Words, Json),
-    /// Bits from the lowest one on, by name. JSON has the first one always, and each other one only if it is set.
+    /// Bits from the lowest one on, by name. JSON has the first one always, and each other one only
+    /// if it is set.
     Flags(usize, &'static [&'static str]),
     /// A bit for each opcode; 0: all opcodes.
     Opcodes,
-    /// What a peer understands, a bit each, and in the highest 16 bits for how many ms it keeps to a leader.
+    /// What a peer understands, a bit each, and in the highest 16 bits for how many ms it keeps to
+    /// a leader.
     Features,
     /// As many bytes as the named number says; without a name, all that are left.
     Bytes(Option<&'static str>, Data),
@@ -85,13 +94,15 @@ pub(crate) enum Kind {
     Padding,
     /// As many elements as the number with the list's name says.
     List(&'static [Field]),
-    /// Fields that are an object of their own in JSON; without a name, they are fields of the same object.
+    /// Fields that are an object of their own in JSON; without a name, they are fields of the same
+    /// object.
     Object(&'static [Field]),
     /// Fields in as many bytes as the number with this one's name says.
     Part(&'static [Field]),
     /// A transaction or its result, whose operations can contain the same fields again.
     Nested(Nested),
-    /// Fields that depend on the number with this one's name. A value without a case cannot be read further.
+    /// Fields that depend on the number with this one's name. A value without a case cannot be read
+    /// further.
     Case(&'static [(u64, &'static [Field])]),
 }
 

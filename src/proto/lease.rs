@@ -20,7 +20,8 @@ pub enum LeaseRequest<'a> {
     Grant {
         /// Its id; 0 = the server chooses one that no lease had before.
         id: LeaseId,
-        /// Its time to live, at most [`MAX_LEASE_TTL_MS`]. The server raises one that would not outlast an election.
+        /// Its time to live, at most [`MAX_LEASE_TTL_MS`]. The server raises one that would not
+        /// outlast an election.
         ttl_ms: u64,
     },
     /// End a lease, and delete its keys.
@@ -46,7 +47,8 @@ pub enum LeaseRequest<'a> {
 pub struct LeaseIds<'a>(&'a [[u8; 8]]);
 
 impl<'a> LeaseIds<'a> {
-    /// Ids as [`u64::to_be_bytes`] writes them. The server refuses a list that is empty or too long.
+    /// Ids as [`u64::to_be_bytes`] writes them. The server refuses a list that is empty or too
+    /// long.
     #[must_use]
     pub const fn new(ids: &'a [[u8; 8]]) -> Self {
         Self(ids)

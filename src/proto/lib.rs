@@ -1,4 +1,5 @@
-//! L2: bytes <-> types of the client protocol, and of the one between nodes. No I/O, no clock, no state.
+//! L2: bytes <-> types of the client protocol, and of the one between nodes. No I/O, no clock, no
+//! state.
 //!
 //! | module | what |
 //! |---|---|
@@ -20,7 +21,8 @@
 //! | [`explain`] | frames in words and as JSON, for people and tests |
 //! | [`text`] | tokens quoted with `\xNN` escapes |
 //!
-//! Normative: `proto-spec/client.md`, `proto-spec/peer.md`, and `proto-spec/errors.md`; worked frames: `proto-spec/vectors/`.
+//! Normative: `proto-spec/client.md`, `proto-spec/peer.md`, and `proto-spec/errors.md`; worked
+//! frames: `proto-spec/vectors/`.
 //!
 //! ```text
 //!  byte  0        4         5         6         8
@@ -31,15 +33,17 @@
 //! ```
 //!
 //! Invariants:
-//! - A decoder never panics, never allocates, and never reads past the length it checked. Requests borrow from the
-//!   receive buffer; replies are slices of it ([`bytes::Bytes`]).
-//! - There is one spelling of every frame: reserved bits and padding are zero and checked. The exception is
-//!   [`frame::FLAG_NO_CRC`], which the receiver must allow.
+//! - A decoder never panics, never allocates, and never reads past the length it checked. Requests
+//!   borrow from the receive buffer; replies are slices of it ([`bytes::Bytes`]).
+//! - There is one spelling of every frame: reserved bits and padding are zero and checked. The
+//!   exception is [`frame::FLAG_NO_CRC`], which the receiver must allow.
 //! - A PUT, DELETE, or WRITE body *is* the batch that the log will hold ([`beachdb_base::batch`]).
 //!
-//! What it does not do: decide whether a request is admitted, correlate replies with requests, or keep snapshots.
+//! What it does not do: decide whether a request is admitted, correlate replies with requests, or
+//! keep snapshots.
 
-/// An enum of opcodes, each with its byte and its name in docs and messages. The bytes are consecutive.
+/// An enum of opcodes, each with its byte and its name in docs and messages. The bytes are
+/// consecutive.
 macro_rules! opcodes {
     ($(#[$doc:meta])* $type:ident { $($(#[$what:meta])* $name:ident = $byte:literal $text:literal;)+ }) => {
         $(#[$doc])*
@@ -104,8 +108,8 @@ pub use trace::TraceRequest;
 pub const PROTOCOL_VERSION: u8 = 1;
 /// Set in the opcode of every reply.
 pub const REPLY_BIT: u8 = 0x80;
-/// The opcode of a reply that answers no request in particular: the connection is about to be closed, and the
-/// error says why. Its request id is 0.
+/// The opcode of a reply that answers no request in particular: the connection is about to be
+/// closed, and the error says why. Its request id is 0.
 pub const CONNECTION_OPCODE: u8 = 0;
 
 opcodes! {
@@ -167,7 +171,8 @@ opcodes! {
 impl Opcode {
     const LAST: Self = Self::ALL[Self::ALL.len() - 1];
 
-    /// The opcode for a request's byte; `None` for one this version does not know (replies included).
+    /// The opcode for a request's byte; `None` for one this version does not know (replies
+    /// included).
     #[must_use]
     pub const fn from_u8(byte: u8) -> Option<Self> {
         match byte {
@@ -182,8 +187,8 @@ impl Opcode {
         matches!(self, Self::Status | Self::Stats | Self::Members | Self::Users | Self::Trace)
     }
 
-    /// Whether it goes through the log, so that its failure has an [`Effect`] to report. Clients do not send such a request again after
-    /// a lost reply.
+    /// Whether it goes through the log, so that its failure has an [`Effect`] to report. Clients do
+    /// not send such a request again after a lost reply.
     #[must_use]
     pub const fn is_write(self) -> bool {
         match self {
@@ -233,8 +238,8 @@ pub enum Wire {
     Unknown,
 }
 
-/// Classifies the first bytes of a message. A text line can be distinguished from HTTP only when it is complete, so ask again with
-/// the whole line. Until then it is [`Wire::Inline`].
+/// Classifies the first bytes of a message. A text line can be distinguished from HTTP only when it
+/// is complete, so ask again with the whole line. Until then it is [`Wire::Inline`].
 #[must_use]
 pub fn classify(input: &[u8]) -> Wire {
     match input.first() {
@@ -258,8 +263,8 @@ fn is_http_request_line(line: &[u8]) -> bool {
     let Some(head) = VERSIONS.iter().find_map(|v| line.strip_suffix(*v)) else {
         return false;
     };
-    // METHOD SP target, where a method is upper-case letters: "PUT k HTTP/1.1" has the same shape as an inline
-    // PUT, so the target must look like one ("/…", "*", "http://…").
+    // METHOD SP target, where a method is upper-case letters: "PUT k HTTP/1.1" has the same shape
+    // as an inline PUT, so the target must look like one ("/…", "*", "http://…").
     let mut parts = head.splitn(2, |&b| b == b' ');
     let method = parts.next().unwrap_or_default();
     let target = parts.next().unwrap_or_default();
@@ -270,8 +275,8 @@ fn is_http_request_line(line: &[u8]) -> bool {
 }
 
 impl Wire {
-    /// What to send before closing the connection, in the words of the protocol the client spoke; `None` for what
-    /// is not refused.
+    /// What to send before closing the connection, in the words of the protocol the client spoke;
+    /// `None` for what is not refused.
     #[must_use]
     pub fn refusal(self) -> Option<Vec<u8>> {
         const HELP: &str = "This is BeachDB's client port. It speaks binary frames (proto-spec/client.md) and text \

@@ -1,7 +1,8 @@
 //! The body of MONITOR: which requests of others a client wants to see.
 //!
 //! Its fields: `layout/client.rs`.
-//! An outcome is a status: 0 = OK, or an error's code; `fffffffe` is any error, `ffffffff` whatever comes.
+//! An outcome is a status: 0 = OK, or an error's code; `fffffffe` is any error, `ffffffff` whatever
+//! comes.
 
 use super::body::{Fault, put_u64s};
 use beachdb_base::limits::MAX_MONITOR_KEY_BYTES;

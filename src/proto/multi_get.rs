@@ -1,7 +1,7 @@
 //! The bodies of MULTI_GET: several keys read at one sequence number.
 //!
-//! Their fields: `layout/client.rs`; worked frames: `proto-spec/client.md`. The keys of a request borrow from the receive buffer,
-//! and are checked once: walking them cannot fail.
+//! Their fields: `layout/client.rs`; worked frames: `proto-spec/client.md`. The keys of a request
+//! borrow from the receive buffer, and are checked once: walking them cannot fail.
 
 use super::body::{BodyError, Fault, Reader, padding, put_padded, put_u64s};
 use beachdb_base::SequenceNumber;
@@ -30,7 +30,8 @@ impl KeyList {
         Ok(list)
     }
 
-    /// Adds a key. On an error the list is unchanged; how many there are is checked by the one who gets the request.
+    /// Adds a key. On an error the list is unchanged; how many there are is checked by the one who
+    /// gets the request.
     pub fn push(&mut self, key: &[u8]) -> Result<(), BatchError> {
         check_key(key)?;
         self.bytes.extend_from_slice(&(key.len() as u16).to_be_bytes());
@@ -130,7 +131,8 @@ pub(super) enum RequestFault {
 pub struct MultiGetReply {
     /// The sequence number that all were read at.
     pub at: SequenceNumber,
-    /// For each key in the order of the request: the sequence number that wrote its value, and the value; `None`: it has none.
+    /// For each key in the order of the request: the sequence number that wrote its value, and the
+    /// value; `None`: it has none.
     pub values: Vec<Option<(SequenceNumber, Bytes)>>,
 }
 

@@ -1,4 +1,5 @@
-//! Frames between nodes: the handshake of a connection, and the messages of raft. Normative: `proto-spec/peer.md`.
+//! Frames between nodes: the handshake of a connection, and the messages of raft. Normative:
+//! `proto-spec/peer.md`.
 //!
 //! ```text
 //!  byte  0        4         5         6         8
@@ -8,20 +9,20 @@
 //! body   …
 //! ```
 //!
-//! The fields of the bodies: `layout/peer.rs`. A refusal has opcode 80 and the body of an error on the client port; then the
-//! connection is closed.
+//! The fields of the bodies: `layout/peer.rs`. A refusal has opcode 80 and the body of an error on
+//! the client port; then the connection is closed.
 //!
-//! Messages do not say from whom and to whom: a connection carries them one way, between the two replicas of its
-//! handshake.
+//! Messages do not say from whom and to whom: a connection carries them one way, between the two
+//! replicas of its handshake.
 //!
 //! # Invariants
-//! - Payloads of entries are forwarded as the bytes they arrived in: [`encode`] copies each once, into the frame;
-//!   [`decode`] slices the frame.
-//! - The decoder never panics, reserves no memory for a count that the bytes do not back, and takes one spelling of each
-//!   message.
+//! - Payloads of entries are forwarded as the bytes they arrived in: [`encode`] copies each once,
+//!   into the frame; [`decode`] slices the frame.
+//! - The decoder never panics, reserves no memory for a count that the bytes do not back, and takes
+//!   one spelling of each message.
 //!
-//! What it does not do: judge whether a message makes sense. That is `raft::Message::check`, which raft
-//! calls itself: this module does not know raft.
+//! What it does not do: judge whether a message makes sense. That is `raft::Message::check`, which
+//! raft calls itself: this module does not know raft.
 
 mod decode;
 mod encode;
@@ -52,7 +53,8 @@ pub const FIRST_PEER_OPCODE: u8 = 0x40;
 // `frame` knows one version.
 const _: () = assert!(PEER_PROTOCOL_VERSION == PROTOCOL_VERSION);
 
-/// Where in the features of HELLO a number begins: for how many milliseconds the sender keeps to a leader that reads by lease.
+/// Where in the features of HELLO a number begins: for how many milliseconds the sender keeps to a
+/// leader that reads by lease.
 pub const LEASE_SHIFT: u32 = 48;
 
 /// Bytes of HELLO, and of its reply, before the texts.
@@ -69,7 +71,8 @@ const REFUSAL_BYTES: usize = 16;
 pub(super) const FLAG_BLANK: u8 = 1;
 
 opcodes! {
-    /// What a peer frame is. Its byte is the frame's opcode; the replies to HELLO and PING have [`REPLY_BIT`] added.
+    /// What a peer frame is. Its byte is the frame's opcode; the replies to HELLO and PING have
+    /// [`REPLY_BIT`] added.
     PeerOpcode {
         /// The first frame of the one who dials.
         Hello = 0x40 "HELLO";
@@ -109,13 +112,15 @@ opcodes! {
 }
 
 impl PeerOpcode {
-    /// The opcode for a frame's byte without [`REPLY_BIT`]; `None` for one this version does not know.
+    /// The opcode for a frame's byte without [`REPLY_BIT`]; `None` for one this version does not
+    /// know.
     #[must_use]
     pub fn from_u8(byte: u8) -> Option<Self> {
         Self::ALL.get(usize::from(byte.checked_sub(FIRST_PEER_OPCODE)?)).copied()
     }
 
-    /// What a frame with this opcode byte is, and whether it is a reply: HELLO and PING have one of their own.
+    /// What a frame with this opcode byte is, and whether it is a reply: HELLO and PING have one of
+    /// their own.
     #[must_use]
     pub fn of_frame(byte: u8) -> Option<(Self, bool)> {
         let opcode = Self::from_u8(byte & !REPLY_BIT)?;
@@ -183,7 +188,8 @@ pub struct PeerHello {
     pub max_version: u8,
     /// What the connection is for.
     pub lane: Lane,
-    /// What it understands beyond its version, a bit each; bits that the receiver does not know are ignored.
+    /// What it understands beyond its version, a bit each; bits that the receiver does not know are
+    /// ignored.
     pub features: u64,
     /// Who it is; the node is not 0.
     pub replica: ReplicaId,
@@ -191,7 +197,8 @@ pub struct PeerHello {
     pub wanted: NodeId,
     /// Its log is empty, its term 0, and it knows no membership.
     pub blank: bool,
-    /// While it is blank and to form a cluster: a check of the node numbers of its `--initial-cluster`; else 0.
+    /// While it is blank and to form a cluster: a check of the node numbers of its
+    /// `--initial-cluster`; else 0.
     pub list: u32,
     /// The cluster that it belongs to; none: no one yet.
     pub cluster_uid: ClusterUid,
@@ -201,7 +208,8 @@ pub struct PeerHello {
     pub peer_address: String,
     /// Where clients reach it, `HOST:PORT`; as in a [`Membership`].
     pub client_address: String,
-    /// Its program and version, `beachd 0.1.0`, for people: printable ASCII, at most [`MAX_PEER_TEXT_BYTES`].
+    /// Its program and version, `beachd 0.1.0`, for people: printable ASCII, at most
+    /// [`MAX_PEER_TEXT_BYTES`].
     pub software: String,
 }
 
@@ -228,7 +236,8 @@ pub struct PeerWelcome {
     pub replica: ReplicaId,
     /// As [`PeerHello::blank`].
     pub blank: bool,
-    /// The incarnation under which its membership knows the node that dialed; 0 = it is no member there.
+    /// The incarnation under which its membership knows the node that dialed; 0 = it is no member
+    /// there.
     pub known: u64,
     /// As [`PeerHello::cluster_uid`].
     pub cluster_uid: ClusterUid,
@@ -268,7 +277,8 @@ pub enum PeerFrame {
     Pong(PeerPong),
     /// To a blank node: this cluster begins with this membership.
     Begin(ClusterUid, Membership),
-    /// What follows on this connection is of this cluster: the sender has begun, or was added, since HELLO.
+    /// What follows on this connection is of this cluster: the sender has begun, or was added,
+    /// since HELLO.
     Cluster(ClusterUid),
     /// A message of raft, with its term.
     Raft(Term, PeerMessage),
@@ -329,8 +339,8 @@ pub enum AppendAnswer {
     Rejected {
         /// Its index.
         prev: LogIndex,
-        /// The term of the entry that is there instead, and the first index of that term; term 0: the log ends before it,
-        /// and the index is the one after its last entry.
+        /// The term of the entry that is there instead, and the first index of that term; term 0:
+        /// the log ends before it, and the index is the one after its last entry.
         conflict: (Term, LogIndex),
     },
 }
@@ -350,7 +360,8 @@ pub enum SnapshotAnswer {
     },
     /// Not now.
     Refused {
-        /// Why, for people; at most [`MAX_ERROR_MESSAGE_BYTES`](super::error::MAX_ERROR_MESSAGE_BYTES) go on the wire.
+        /// Why, for people; at most
+        /// [`MAX_ERROR_MESSAGE_BYTES`](super::error::MAX_ERROR_MESSAGE_BYTES) go on the wire.
         reason: String,
     },
 }
@@ -412,7 +423,8 @@ pub enum PeerMessage {
         session: u64,
         /// The append's.
         round: u64,
-        /// How much the sender wants writes slowed down, from 0, not at all, to 255. Only for who says in HELLO that it knows this field.
+        /// How much the sender wants writes slowed down, from 0, not at all, to 255. Only for who
+        /// says in HELLO that it knows this field.
         pressure: u8,
         /// Whether it fitted.
         answer: AppendAnswer,
@@ -518,7 +530,8 @@ impl PeerMessage {
     }
 }
 
-/// Why a frame is not one of a peer. The connection is of no use afterwards: answer [`PeerError::reply`], then close it.
+/// Why a frame is not one of a peer. The connection is of no use afterwards: answer
+/// [`PeerError::reply`], then close it.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PeerError {
     /// Its bytes are not one whole frame.

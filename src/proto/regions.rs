@@ -1,4 +1,5 @@
-//! The reply to REGIONS, and the commands of ADMIN about regions. Normative: `proto-spec/regions.md`.
+//! The reply to REGIONS, and the commands of ADMIN about regions. Normative:
+//! `proto-spec/regions.md`.
 
 use super::body::Fault;
 use super::text;
@@ -20,10 +21,12 @@ const CONTENT_AT: usize = 16;
 /// A command of ADMIN about regions. `beachctl region` sends them in the right order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RegionRequest<'a> {
-    /// Region 1 issues a new region number, which is greater than this one. The reply has it as its last sequence number.
+    /// Region 1 issues a new region number, which is greater than this one. The reply has it as its
+    /// last sequence number.
     Reserve(RegionId),
-    /// The node checks whether it could take part in a split at this key. It flushes its memtables. The two sequence numbers of the
-    /// reply are the bytes of its tables before the key, and of all its tables.
+    /// The node checks whether it could take part in a split at this key. It flushes its memtables.
+    /// The two sequence numbers of the reply are the bytes of its tables before the key, and of all
+    /// its tables.
     CheckSplit(&'a [u8]),
     /// The region gives its keys from `key` on to a new region.
     Split {
@@ -34,9 +37,11 @@ pub enum RegionRequest<'a> {
         /// The node that campaigns first in the child; 0 = the parent's leader.
         leader: NodeId,
     },
-    /// The node's process starts an empty replica of this region, which waits to be added. Nothing happens if it has a replica already.
+    /// The node's process starts an empty replica of this region, which waits to be added. Nothing
+    /// happens if it has a replica already.
     Host(RegionId),
-    /// The replica with this incarnation is no longer a member. It stops, and its files are deleted.
+    /// The replica with this incarnation is no longer a member. It stops, and its files are
+    /// deleted.
     Drop(u64),
     /// The region stores this [record](Region::encode) of another region.
     Locate(&'a [u8]),

@@ -67,7 +67,8 @@ pub enum Request<'a> {
         /// The batch.
         batch: BatchRef<'a>,
     },
-    /// Apply a transaction, the only operation of this batch. The node checks [what it may contain](beachdb_base::txn::Txn::check_user).
+    /// Apply a transaction, the only operation of this batch. The node checks [what it may
+    /// contain](beachdb_base::txn::Txn::check_user).
     Txn(BatchRef<'a>),
     /// Read a page of a range or prefix.
     Scan(ScanRequest<'a>),
@@ -94,7 +95,8 @@ pub enum Request<'a> {
     Register,
     /// Who belongs to the cluster, as JSON.
     Members,
-    /// The regions that the node knows, as JSON. From now on, this connection gets `MOVED` for the keys of other regions.
+    /// The regions that the node knows, as JSON. From now on, this connection gets `MOVED` for the
+    /// keys of other regions.
     Regions,
     /// Change who belongs to the cluster, or who leads.
     Admin(AdminRequest<'a>),
@@ -108,14 +110,17 @@ pub enum Request<'a> {
     Monitor(MonitorRequest<'a>),
     /// Begin, renew, end, or read leases.
     Lease(LeaseRequest<'a>),
-    /// Read the changes of a range in the order of their sequence numbers. If there are none, wait for some.
+    /// Read the changes of a range in the order of their sequence numbers. If there are none, wait
+    /// for some.
     Watch {
-        /// The first sequence number that the client has not seen. 0 = the one after the last that the node has applied when the request
-        /// arrives. Such a request waits, too.
+        /// The first sequence number that the client has not seen. 0 = the one after the last that
+        /// the node has applied when the request arrives. Such a request waits, too.
         from: SequenceNumber,
-        /// How long to wait for a change; 0 = reply at once, also to a request from 0. The deadline of the request is later by this time.
+        /// How long to wait for a change; 0 = reply at once, also to a request from 0. The deadline
+        /// of the request is later by this time.
         wait_ms: u32,
-        /// Most bytes of changes wanted; 0 = as many as the server returns. The changes of one sequence number may exceed it.
+        /// Most bytes of changes wanted; 0 = as many as the server returns. The changes of one
+        /// sequence number may exceed it.
         max_bytes: u32,
         /// The first key; empty = the first of all.
         start: &'a [u8],
@@ -131,7 +136,8 @@ pub enum AdminRequest<'a> {
     Add {
         /// Its number, not 0.
         node: NodeId,
-        /// Where its peers reach it, `HOST:PORT`: 1 ..= [`MAX_ADDRESS_BYTES`] bytes of printable ASCII without spaces.
+        /// Where its peers reach it, `HOST:PORT`: 1 ..= [`MAX_ADDRESS_BYTES`] bytes of printable
+        /// ASCII without spaces.
         peer_address: &'a str,
     },
     /// This member votes from now on.
@@ -151,17 +157,20 @@ pub enum AdminRequest<'a> {
         /// Bytes a second that it reads at most; 0: no bound.
         rate: u64,
     },
-    /// The node that is asked, leader or not, begins to compact what it has of a range of keys, down to the last level.
+    /// The node that is asked, leader or not, begins to compact what it has of a range of keys,
+    /// down to the last level.
     Compact {
         /// The first key, at most [`MAX_KEY_BYTES`]; empty: the first of all.
         start: &'a [u8],
         /// The first key past them, after `start`; empty: there is none.
         end: &'a [u8],
     },
-    /// A change of users or their permissions: the bytes of an [`AccessChange`](beachdb_base::access::AccessChange), which the node
-    /// decodes. 1 ..= [`MAX_ACCESS_CHANGE_BYTES`].
+    /// A change of users or their permissions: the bytes of an
+    /// [`AccessChange`](beachdb_base::access::AccessChange), which the node decodes. 1 ..=
+    /// [`MAX_ACCESS_CHANGE_BYTES`].
     Access(Secret<'a>),
-    /// The history starts at this sequence number, not 0: no node can be asked for an older snapshot or change from now on.
+    /// The history starts at this sequence number, not 0: no node can be asked for an older
+    /// snapshot or change from now on.
     TrimHistory(SequenceNumber),
     /// The node that is asked closes these client connections, except the one of this request.
     Disconnect(ClientFilter<'a>),
@@ -169,7 +178,8 @@ pub enum AdminRequest<'a> {
     Region(RegionRequest<'a>),
 }
 
-/// Selects client connections. Each text is 1 ..= [`MAX_ADDRESS_BYTES`] bytes of printable ASCII without spaces.
+/// Selects client connections. Each text is 1 ..= [`MAX_ADDRESS_BYTES`] bytes of printable ASCII
+/// without spaces.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ClientFilter<'a> {
     /// The one from `IP:PORT`, or all from `IP`.
@@ -187,9 +197,11 @@ pub struct HelloRequest<'a> {
     pub max_version: u8,
     /// What the client calls itself, for logs.
     pub name: &'a str,
-    /// The cluster the client expects: `NAME`, `UID`, or `NAME/UID`; empty = any. Another one is refused with `WRONG_CLUSTER`.
+    /// The cluster the client expects: `NAME`, `UID`, or `NAME/UID`; empty = any. Another one is
+    /// refused with `WRONG_CLUSTER`.
     pub cluster: &'a str,
-    /// A node that does not lead is to refuse the writes of this connection with `NOT_LEADER`, and not to forward them.
+    /// A node that does not lead is to refuse the writes of this connection with `NOT_LEADER`, and
+    /// not to forward them.
     pub redirect: bool,
 }
 
@@ -208,7 +220,8 @@ impl HelloRequest<'_> {
 /// Which keys a scan covers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ScanRange<'a> {
-    /// `start ..` up to and without `end`; an empty `start` is the first key, an empty `end` is past the last.
+    /// `start ..` up to and without `end`; an empty `start` is the first key, an empty `end` is
+    /// past the last.
     Range {
         /// The first key.
         start: &'a [u8],
@@ -224,14 +237,17 @@ pub enum ScanRange<'a> {
 pub struct ScanRequest<'a> {
     /// Which keys.
     pub range: ScanRange<'a>,
-    /// Where the page before ended (its reply's resume key): this page has the keys from it on, of a reverse scan those
-    /// below it. Empty = from the start of the range, of a reverse scan from its end.
+    /// Where the page before ended (its reply's resume key): this page has the keys from it on, of
+    /// a reverse scan those below it. Empty = from the start of the range, of a reverse scan from
+    /// its end.
     pub resume: &'a [u8],
-    /// Read as of this sequence number; 0 = now, and the reply names the snapshot for the next pages.
+    /// Read as of this sequence number; 0 = now, and the reply names the snapshot for the next
+    /// pages.
     pub snapshot: SequenceNumber,
     /// Most entries wanted in this page; 0 = as many as the server gives.
     pub limit: u32,
-    /// Most key and value bytes wanted in this page; 0 = as many as the server gives. One entry may exceed it.
+    /// Most key and value bytes wanted in this page; 0 = as many as the server gives. One entry may
+    /// exceed it.
     pub max_bytes: u32,
     /// Leave the values out.
     pub keys_only: bool,
@@ -254,7 +270,8 @@ impl<'a> ScanRequest<'a> {
         }
     }
 
-    /// The lowest key to look at: the start of the range, or the resume key of a forward scan, whichever is later.
+    /// The lowest key to look at: the start of the range, or the resume key of a forward scan,
+    /// whichever is later.
     #[must_use]
     pub fn first_key(&self) -> &'a [u8] {
         let start = match self.range {
@@ -264,8 +281,8 @@ impl<'a> ScanRequest<'a> {
         if self.reverse { start } else { start.max(self.resume) }
     }
 
-    /// The first key past what is to be looked at, `None` when there is none: the end of the range, or the resume key of a
-    /// reverse scan, whichever is lower.
+    /// The first key past what is to be looked at, `None` when there is none: the end of the range,
+    /// or the resume key of a reverse scan, whichever is lower.
     #[must_use]
     pub fn end_key(&self) -> Option<Vec<u8>> {
         let end = self.range_end();
@@ -437,7 +454,8 @@ impl<'a> Request<'a> {
         )
     }
 
-    /// Decodes the body of a frame: as [`Request::decode`], and the flags STALE and EXPLAIN, which only some may have.
+    /// Decodes the body of a frame: as [`Request::decode`], and the flags STALE and EXPLAIN, which
+    /// only some may have.
     pub fn decode_frame(header: &FrameHeader, body: &'a [u8]) -> Result<Self, RequestError> {
         let request = Self::decode(header.opcode, body)?;
         if header.flags & frame::FLAG_EXPLAIN != 0 && !request.may_be_explained() {
@@ -453,8 +471,8 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Decodes the body of a frame with this opcode byte and no flag that changes its meaning. Borrows from `body`; copies and allocates nothing unless
-    /// there is an error to describe.
+    /// Decodes the body of a frame with this opcode byte and no flag that changes its meaning.
+    /// Borrows from `body`; copies and allocates nothing unless there is an error to describe.
     pub fn decode(opcode: u8, body: &'a [u8]) -> Result<Self, RequestError> {
         let opcode = match Opcode::from_u8(opcode) {
             Some(known) => known,
@@ -491,8 +509,9 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Appends the request as a frame to `out`. `deadline_ms` 0 asks for the server's default. The caller keeps the
-    /// lengths within the limits (the decoder at the other end checks them); only the frame's is checked here.
+    /// Appends the request as a frame to `out`. `deadline_ms` 0 asks for the server's default. The
+    /// caller keeps the lengths within the limits (the decoder at the other end checks them); only
+    /// the frame's is checked here.
     pub fn encode(
         &self,
         out: &mut Vec<u8>,

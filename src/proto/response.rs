@@ -27,7 +27,8 @@ const CONDITION_FAILED_BYTES: usize = 32;
 const NEVER: u64 = u64::MAX;
 const SCAN_KEYS_ONLY: u16 = 0x0001;
 
-/// A reply; bytes in it are slices of the receive buffer, or of the memtable or block they come from.
+/// A reply; bytes in it are slices of the receive buffer, or of the memtable or block they come
+/// from.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Response {
     /// To HELLO.
@@ -48,8 +49,9 @@ pub enum Response {
         /// The last operation applied when it was read (the snapshot, when one was named).
         applied: SequenceNumber,
     },
-    /// To PUT, DELETE, WRITE: committed, applied, and durable on a majority. To ADMIN: done; a change of the members is an
-    /// entry of the log, a transfer has none of its own and tells the last one applied.
+    /// To PUT, DELETE, WRITE: committed, applied, and durable on a majority. To ADMIN: done; a
+    /// change of the members is an entry of the log, a transfer has none of its own and tells the
+    /// last one applied.
     Written {
         /// The log entry that holds the batch.
         index: LogIndex,
@@ -93,10 +95,12 @@ pub enum Response {
     Changes {
         /// The first sequence number that a WATCH can ask for.
         floor: SequenceNumber,
-        /// The changes, and the sequence number up to which they are complete. The next request asks for the one after it.
+        /// The changes, and the sequence number up to which they are complete. The next request
+        /// asks for the one after it.
         changes: Changes,
     },
-    /// To LEASE_GRANT, LEASE_RENEW, LEASE_GET, and LEASE_LIST. LEASE_REVOKE gets [`Response::Written`].
+    /// To LEASE_GRANT, LEASE_RENEW, LEASE_GET, and LEASE_LIST. LEASE_REVOKE gets
+    /// [`Response::Written`].
     Leases(LeaseReply),
     /// To anything.
     Error(ErrorReply),
@@ -107,8 +111,8 @@ pub enum Response {
 pub struct Staleness {
     /// Every log entry up to this one is applied.
     pub applied_index: LogIndex,
-    /// Milliseconds since the node last knew that it had applied everything that its leader had committed; `None`: it has not
-    /// known that since it started.
+    /// Milliseconds since the node last knew that it had applied everything that its leader had
+    /// committed; `None`: it has not known that since it started.
     pub age_ms: Option<u64>,
 }
 
@@ -119,7 +123,8 @@ pub struct Registered {
     pub client_id: u64,
     /// The last operation applied when it began.
     pub applied: SequenceNumber,
-    /// Writes whose outcome the client may want at once: a sequence this far above *acked below* is refused.
+    /// Writes whose outcome the client may want at once: a sequence this far above *acked below* is
+    /// refused.
     pub window: u32,
 }
 
@@ -154,12 +159,14 @@ pub struct HelloReply {
     pub snapshot_ttl_ms: u32,
     /// The cluster's id.
     pub cluster: String,
-    /// The server's program and version, `beachd 0.1.0`. After a split, it also names the region: `beachd 0.1.0 region 2`.
+    /// The server's program and version, `beachd 0.1.0`. After a split, it also names the region:
+    /// `beachd 0.1.0 region 2`.
     pub server: String,
 }
 
 impl HelloReply {
-    /// The region that this port serves; `None` if the cluster was never split. It is 0 while a new replica does not know its region.
+    /// The region that this port serves; `None` if the cluster was never split. It is 0 while a new
+    /// replica does not know its region.
     #[must_use]
     pub fn region(&self) -> Option<RegionId> {
         self.server.rsplit_once(" region ")?.1.parse().ok().map(RegionId)
@@ -206,8 +213,8 @@ pub struct ScanReply {
     pub keys_only: bool,
     /// The entries, by key; of a reverse scan by descending key.
     pub entries: Vec<ScanEntry>,
-    /// Where the next page begins: with this key or the next one there is, of a reverse scan with the one before it; `None` =
-    /// the range is exhausted.
+    /// Where the next page begins: with this key or the next one there is, of a reverse scan with
+    /// the one before it; `None` = the range is exhausted.
     pub resume: Option<Vec<u8>>,
 }
 
@@ -234,8 +241,8 @@ pub struct ResponseError {
 
 impl Response {
     /// Appends the reply as a frame to `out`. `opcode` is the request's byte (known or not), or
-    /// [`CONNECTION_OPCODE`]. A reply that does not fit in a frame becomes an `INTERNAL` error, so that the client
-    /// always gets an answer.
+    /// [`CONNECTION_OPCODE`]. A reply that does not fit in a frame becomes an `INTERNAL` error, so
+    /// that the client always gets an answer.
     pub fn encode(&self, out: &mut Vec<u8>, opcode: u8, request_id: u64) {
         let status = match self {
             Self::Error(error) => error.code.status(),
@@ -308,8 +315,9 @@ impl Response {
         }
     }
 
-    /// Decodes a reply frame. Slices `body`, copies no value. A status this version does not know becomes
-    /// [`ErrorCode::Internal`] with the number in the message, so that newer servers can be understood.
+    /// Decodes a reply frame. Slices `body`, copies no value. A status this version does not know
+    /// becomes [`ErrorCode::Internal`] with the number in the message, so that newer servers can be
+    /// understood.
     pub fn decode(header: &FrameHeader, body: &Bytes) -> Result<Self, ResponseError> {
         Self::decode_body(header, body)
             .map_err(|source| ResponseError { opcode: header.opcode, source })

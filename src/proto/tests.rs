@@ -686,7 +686,8 @@ proptest! {
     }
 }
 
-/// Keys and values can be copied from `sst_dump` and `wal_dump`, which escape an apostrophe as `\'`.
+/// Keys and values can be copied from `sst_dump` and `wal_dump`, which escape an apostrophe as
+/// `\'`.
 #[test]
 fn what_the_dump_tools_write_can_be_read() {
     let all: Vec<u8> = (0..=255).collect();

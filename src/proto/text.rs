@@ -6,8 +6,9 @@
 //! escapes  \xNN  \\  \"  \'  \n  \r  \t  (anything else after a backslash is an error)
 //! ```
 //!
-//! The inline commands, `beachctl`'s arguments and batch files, and the dump tools all write bytes this way. A single quote is an
-//! ordinary character in an inline command. The lines that `beachctl` reads may have words in single quotes, too.
+//! The inline commands, `beachctl`'s arguments and batch files, and the dump tools all write bytes
+//! this way. A single quote is an ordinary character in an inline command. The lines that
+//! `beachctl` reads may have words in single quotes, too.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -229,8 +230,8 @@ pub fn to_hex(bytes: &[u8]) -> String {
     })
 }
 
-/// Bytes from hex digits, spaces and line ends between them ignored; `None` when something else is there or a digit
-/// is missing.
+/// Bytes from hex digits, spaces and line ends between them ignored; `None` when something else is
+/// there or a digit is missing.
 #[must_use]
 pub fn from_hex(text: &str) -> Option<Vec<u8>> {
     let digits: Vec<u8> = text
@@ -241,7 +242,8 @@ pub fn from_hex(text: &str) -> Option<Vec<u8>> {
     let pairs = digits.chunks_exact(2);
     pairs.remainder().is_empty().then(|| digits.chunks_exact(2).map(|p| p[0] * 16 + p[1]).collect())
 }
-/// A message in which control characters are escaped, so that it cannot change the screen of a terminal.
+/// A message in which control characters are escaped, so that it cannot change the screen of a
+/// terminal.
 #[must_use]
 pub fn without_controls(message: &str) -> Cow<'_, str> {
     if !message.contains(char::is_control) {

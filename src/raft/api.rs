@@ -24,8 +24,9 @@ pub struct Config {
 pub struct Parameters {
     /// A leader speaks to every follower at least this often.
     pub heartbeat_ns: u64,
-    /// The shortest election timeout; each one is drawn from this to twice this. Also the time of check-quorum, of
-    /// stickiness, of a transfer, and the shortest time after which a disk hangs (pitfall 20).
+    /// The shortest election timeout; each one is drawn from this to twice this. Also the time of
+    /// check-quorum, of stickiness, of a transfer, and the shortest time after which a disk hangs
+    /// (pitfall 20).
     pub election_timeout_ns: u64,
     /// Most appends in flight to one follower.
     pub max_inflight_messages: usize,
@@ -35,8 +36,9 @@ pub struct Parameters {
     pub max_append_bytes: usize,
     /// Most payload bytes above the commit index; more are refused at propose.
     pub max_uncommitted_bytes: usize,
-    /// Reads without a round while a lease holds, given how much faster than real time one clock may run
-    /// against another, in millionths; `None` (the default) always asks a quorum. See [`Raft::trust_leases`](super::Raft::trust_leases).
+    /// Reads without a round while a lease holds, given how much faster than real time one clock
+    /// may run against another, in millionths; `None` (the default) always asks a quorum. See
+    /// [`Raft::trust_leases`](super::Raft::trust_leases).
     pub lease_drift_ppm: Option<u32>,
 }
 
@@ -45,10 +47,12 @@ pub struct Parameters {
 pub struct Start {
     /// The last hard state that was persisted.
     pub hard_state: HardState,
-    /// Everything up to here was committed once. The state machine holds it, or the driver applies it without being told.
+    /// Everything up to here was committed once. The state machine holds it, or the driver applies
+    /// it without being told.
     pub applied: LogIndex,
-    /// The memberships in force from the log's baseline on, each with the index of the entry that set it (0: the first
-    /// one of the cluster), oldest first. Empty, or an empty membership: it waits to be added and never campaigns.
+    /// The memberships in force from the log's baseline on, each with the index of the entry that
+    /// set it (0: the first one of the cluster), oldest first. Empty, or an empty membership: it
+    /// waits to be added and never campaigns.
     pub memberships: Vec<(LogIndex, Membership)>,
 }
 
@@ -79,7 +83,8 @@ impl Role {
     }
 }
 
-/// The driver's name for a read (one id may stand for all reads of a turn). Unique within a run of the process.
+/// The driver's name for a read (one id may stand for all reads of a turn). Unique within a run of
+/// the process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, serde::Serialize)]
 pub struct ReadId(pub u64);
 
@@ -97,7 +102,8 @@ pub enum Change {
 /// What happens to a replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// Time passed; wanted at [`Raft::next_deadline`](super::Raft::next_deadline), harmless at any time.
+    /// Time passed; wanted at [`Raft::next_deadline`](super::Raft::next_deadline), harmless at any
+    /// time.
     Tick,
     /// A message arrived.
     Message(Message),
@@ -106,16 +112,16 @@ pub enum Event {
     Propose(Vec<Bytes>),
     /// Change the membership. Answered like a propose of one entry.
     ProposeChange(Change),
-    /// Hand leadership over, to this voter or (`None`) to the one that has most of the log. Answered by
-    /// [`Action::TransferStarted`] or [`Action::ProposeRefused`]; proposals are refused until it ends, at most one election
-    /// timeout later.
+    /// Hand leadership over, to this voter or (`None`) to the one that has most of the log.
+    /// Answered by [`Action::TransferStarted`] or [`Action::ProposeRefused`]; proposals are refused
+    /// until it ends, at most one election timeout later.
     Transfer(Option<NodeId>),
     /// Everything up to this id is durable.
     Persisted(IoId),
     /// The state machine has applied everything up to here.
     Applied(LogIndex),
-    /// A linearizable read begins now (§8), on any role: a follower asks the leader. Answered, now or later, by
-    /// [`Action::ReadReady`] or [`Action::ReadRefused`].
+    /// A linearizable read begins now (§8), on any role: a follower asks the leader. Answered, now
+    /// or later, by [`Action::ReadReady`] or [`Action::ReadRefused`].
     Read(ReadId),
     /// The entries that [`Action::Fetch`] asked for; `None`: they are not there any more.
     Fetched {
@@ -128,8 +134,8 @@ pub enum Event {
     },
     /// The connection to this replica broke: what was in flight may be lost.
     PeerUnreachable(ReplicaId),
-    /// A part of a large message from this replica has arrived. Its heartbeats wait until the whole message has been
-    /// sent.
+    /// A part of a large message from this replica has arrived. Its heartbeats wait until the whole
+    /// message has been sent.
     PartArrived(ReplicaId),
     /// Leader's driver: send this piece. Dropped when the session is not the current one.
     SendChunk {
@@ -138,7 +144,8 @@ pub enum Event {
         /// The piece, with its session.
         chunk: SnapshotChunk,
     },
-    /// Leader's driver: the transfer of this session was given up; go on by probing, and ask again if needed.
+    /// Leader's driver: the transfer of this session was given up; go on by probing, and ask again
+    /// if needed.
     SnapshotFailed {
         /// To whom it was.
         to: ReplicaId,
@@ -153,7 +160,8 @@ pub enum Event {
         reply: SnapshotReply,
     },
     /// Follower's driver: the state machine now has the state of the snapshot, durably. The log was
-    /// [reset](super::LogStore::reset) if it did not contain (index, term). The log view includes this.
+    /// [reset](super::LogStore::reset) if it did not contain (index, term). The log view includes
+    /// this.
     SnapshotInstalled {
         /// The last entry in it.
         index: LogIndex,
@@ -236,7 +244,8 @@ pub enum Action {
     /// Make this durable and report it.
     Persist(Persist),
     /// Send this, but not before everything up to `after` is durable, and not at all if
-    /// [`Raft::term`](super::Raft::term) is by then another one than right after the step that said so.
+    /// [`Raft::term`](super::Raft::term) is by then another one than right after the step that said
+    /// so.
     Send {
         /// The message.
         message: Message,
@@ -252,7 +261,8 @@ pub enum Action {
     },
     /// Nothing was appended.
     ProposeRefused(ProposeError),
-    /// The hand-over has begun; it ends with a [`Action::RoleChange`] or, failed, with proposals being taken again.
+    /// The hand-over has begun; it ends with a [`Action::RoleChange`] or, failed, with proposals
+    /// being taken again.
     TransferStarted {
         /// To whom.
         to: ReplicaId,
@@ -298,7 +308,8 @@ pub enum Action {
         /// As in [`LogView::entries`](super::LogView::entries).
         max_bytes: usize,
     },
-    /// This follower needs what the log no longer has: begin sending a snapshot (or go on with the one for it).
+    /// This follower needs what the log no longer has: begin sending a snapshot (or go on with the
+    /// one for it).
     SnapshotNeeded {
         /// Who.
         to: ReplicaId,
@@ -310,8 +321,8 @@ pub enum Action {
         /// Who.
         to: ReplicaId,
     },
-    /// This follower has lost entries that it had acknowledged as durable, and is sent them again: its disk loses writes, or was put back
-    /// to an earlier time.
+    /// This follower has lost entries that it had acknowledged as durable, and is sent them again:
+    /// its disk loses writes, or was put back to an earlier time.
     LogLost {
         /// Who.
         follower: ReplicaId,
@@ -332,8 +343,8 @@ pub enum Action {
         /// The piece.
         chunk: SnapshotChunk,
     },
-    /// Something happened that must never happen (two leaders in one term, a conflict with a committed entry): stop
-    /// the process. Nothing comes after it.
+    /// Something happened that must never happen (two leaders in one term, a conflict with a
+    /// committed entry): stop the process. Nothing comes after it.
     Fatal {
         /// What, for people.
         reason: String,

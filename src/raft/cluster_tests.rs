@@ -1,5 +1,5 @@
-//! A few replicas over logs in memory, with a network that the test controls. The random clusters, the paper's figures,
-//! and the golden traces are in `testscripts`.
+//! A few replicas over logs in memory, with a network that the test controls. The random clusters,
+//! the paper's figures, and the golden traces are in `testscripts`.
 
 use super::message::{Body, Message};
 use super::testing::doubles::{NoJobs, learner, replica};
@@ -296,8 +296,8 @@ fn terms_are_compared_before_anything_else() {
     assert!(cluster.raft(cluster.leader()).term() > Term(99));
 }
 
-/// A leader campaigns until its own removal is committed (Raft thesis, section 4.2.2). A voter without that entry could
-/// not win.
+/// A leader campaigns until its own removal is committed (Raft thesis, section 4.2.2). A voter
+/// without that entry could not win.
 #[test]
 fn a_removal_that_only_the_removed_leader_has_does_not_stop_the_cluster() {
     let mut cluster = Cluster::new(2);
@@ -314,7 +314,8 @@ fn a_removal_that_only_the_removed_leader_has_does_not_stop_the_cluster() {
     assert!(cluster.raft(other).commit() >= cluster.raft(other).membership_index());
 }
 
-/// Bug it guards against: a lone voter begins a round at every heartbeat, and a silent learner never answers one.
+/// Bug it guards against: a lone voter begins a round at every heartbeat, and a silent learner
+/// never answers one.
 #[test]
 fn a_silent_learner_does_not_hold_up_a_lone_voter() {
     let mut cluster = Cluster::new(1);
@@ -330,7 +331,8 @@ fn a_silent_learner_does_not_hold_up_a_lone_voter() {
     assert!(!status.followers[0].recent && !status.followers[0].caught_up, "{status}");
 }
 
-/// A pending read is confirmed when the last other voter is removed, because a single voter needs no replies.
+/// A pending read is confirmed when the last other voter is removed, because a single voter needs
+/// no replies.
 #[test]
 fn a_read_that_waits_for_its_round_is_answered_when_the_last_other_voter_is_removed() {
     let mut cluster = Cluster::new(2);

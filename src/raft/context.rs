@@ -1,7 +1,8 @@
 //! [`Context`]: what one step works with, and the log as it stands *within* the step.
 //!
-//! The [`LogView`] shows what earlier steps asked to persist. A leader also sends what this very step appended, before
-//! the driver has even submitted it, so the context looks at the step's own [`Action::Persist`]s too.
+//! The [`LogView`] shows what earlier steps asked to persist. A leader also sends what this very
+//! step appended, before the driver has even submitted it, so the context looks at the step's own
+//! [`Action::Persist`]s too.
 
 use super::{Action, Entry, LogView, Persist, Trace};
 use beachdb_base::{LogIndex, Nanos, Term};
@@ -66,8 +67,8 @@ impl<'a> Context<'a> {
         self.log.term(index)
     }
 
-    /// Entries `lo..=hi`, this step's included, at most `max_bytes` of payload but at least one; `None` when they are
-    /// not in memory. For a leader, whose steps truncate nothing.
+    /// Entries `lo..=hi`, this step's included, at most `max_bytes` of payload but at least one;
+    /// `None` when they are not in memory. For a leader, whose steps truncate nothing.
     pub fn entries(&self, lo: LogIndex, hi: LogIndex, max_bytes: usize) -> Option<Vec<Entry>> {
         let stored = self.log.last().0;
         let mut entries = Vec::new();

@@ -59,8 +59,8 @@ pub struct Raft {
     pub(super) hard_state_dirty: bool,
     /// Who leads this term, when that is known.
     pub(super) leader: Option<ReplicaId>,
-    /// The answers to its candidacy in this term, its own yes included once that is durable. `None`: it did not stand since it came up, or the
-    /// term is decided.
+    /// The answers to its candidacy in this term, its own yes included once that is durable.
+    /// `None`: it did not stand since it came up, or the term is decided.
     pub(super) votes: Option<BTreeMap<ReplicaId, bool>>,
     /// The answers to this pre-candidate, its own yes included.
     pub(super) pre_votes: BTreeMap<ReplicaId, bool>,
@@ -91,9 +91,10 @@ pub struct Raft {
 }
 
 impl Raft {
-    /// A replica as it comes up: a follower with what it remembers. `applied` is what the state machine holds, which
-    /// was committed once. When the log's last term is above the hard state's (a crash tore the hard state off),
-    /// the term is raised to it and the vote cleared (pitfall 3).
+    /// A replica as it comes up: a follower with what it remembers. `applied` is what the state
+    /// machine holds, which was committed once. When the log's last term is above the hard state's
+    /// (a crash tore the hard state off), the term is raised to it and the vote cleared (pitfall
+    /// 3).
     #[must_use]
     pub fn new(config: &Config, start: Start, log: &dyn LogView) -> Self {
         let Config { id, seed, settings, trace: traced } = *config;
@@ -173,7 +174,8 @@ impl Raft {
         self.memberships.index()
     }
 
-    /// The membership in force at `index`, with the entry that set it; `None` below the log's baseline.
+    /// The membership in force at `index`, with the entry that set it; `None` below the log's
+    /// baseline.
     #[must_use]
     pub fn membership_at(&self, index: LogIndex) -> Option<&(LogIndex, Membership)> {
         self.memberships.at(index)
@@ -350,7 +352,8 @@ impl Raft {
         self.send(from, reply, ctx);
     }
 
-    /// Sends a message that tells no more than the term and the vote: not before those are durable (pitfall 2).
+    /// Sends a message that tells no more than the term and the vote: not before those are durable
+    /// (pitfall 2).
     pub(super) fn send(&mut self, to: ReplicaId, body: Body, ctx: &mut Context<'_>) {
         if self.hard_state_dirty {
             self.persist(None, Vec::new(), ctx);
@@ -373,7 +376,8 @@ impl Raft {
         ctx.out.push(Action::Send { message, after });
     }
 
-    /// Hands out entries (that `last` already counts) and the hard state, if it changed, to be made durable.
+    /// Hands out entries (that `last` already counts) and the hard state, if it changed, to be made
+    /// durable.
     pub(super) fn persist(
         &mut self,
         truncate_from: Option<LogIndex>,
@@ -465,8 +469,8 @@ impl Raft {
         self.hand_out(ctx);
     }
 
-    /// What is committed is applied when it is durable here as well, so that the state machine never gets ahead of the
-    /// log on its own disk.
+    /// What is committed is applied when it is durable here as well, so that the state machine
+    /// never gets ahead of the log on its own disk.
     pub(super) fn hand_out(&mut self, ctx: &mut Context<'_>) {
         let durable =
             if beachdb_base::planted!(ApplyBeforeDurable) { self.commit } else { self.durable };

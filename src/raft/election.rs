@@ -1,12 +1,13 @@
-//! Elections (§5.2, §5.4.1), with pre-vote (§9.6 of the thesis), stickiness and check-quorum (§6, §4.2.3), and the
-//! transfer of leadership (§3.10).
+//! Elections (§5.2, §5.4.1), with pre-vote (§9.6 of the thesis), stickiness and check-quorum (§6,
+//! §4.2.3), and the transfer of leadership (§3.10).
 //!
-//! These are one design (pitfall 5). *Pre-vote*: nobody raises its term before a majority said that it would vote, so
-//! a cut-off replica does not come back with a high term. *Stickiness*: whoever heard a leader within the shortest
-//! election timeout neither votes nor raises its term for another candidate, so a replica that misses messages (or was
-//! removed) cannot depose a leader that a majority hears. *Check-quorum*: a leader that did not hear a majority for an
-//! election timeout steps down, or stickiness would keep a one-way cut-off leader for ever. *Transfer*: the leader
-//! asks for the election, so the successor's votes bypass pre-vote and stickiness.
+//! These are one design (pitfall 5). *Pre-vote*: nobody raises its term before a majority said that
+//! it would vote, so a cut-off replica does not come back with a high term. *Stickiness*: whoever
+//! heard a leader within the shortest election timeout neither votes nor raises its term for
+//! another candidate, so a replica that misses messages (or was removed) cannot depose a leader
+//! that a majority hears. *Check-quorum*: a leader that did not hear a majority for an election
+//! timeout steps down, or stickiness would keep a one-way cut-off leader for ever. *Transfer*: the
+//! leader asks for the election, so the successor's votes bypass pre-vote and stickiness.
 
 use super::context::Context;
 use super::message::Body;
@@ -41,7 +42,8 @@ impl Raft {
         } else if self.memberships.is_lone_voter(self.id()) {
             self.campaign(false, "the only voter", ctx);
         } else if self.persisting.holds_vote() {
-            // A new term would cancel the election that this vote is for, and the next vote has to wait as long.
+            // A new term would cancel the election that this vote is for, and the next vote has to
+            // wait as long.
             if self.role != Role::Candidate {
                 self.become_follower(self.term(), None, "its vote is not durable yet", ctx);
             }
@@ -55,7 +57,8 @@ impl Raft {
         }
     }
 
-    /// Ends the election timeout of a node that knows no leader, so that the next tick starts a pre-vote.
+    /// Ends the election timeout of a node that knows no leader, so that the next tick starts a
+    /// pre-vote.
     pub const fn hasten_election(&mut self) {
         if self.leader.is_none() {
             self.timers.election = Nanos::ZERO;
@@ -80,7 +83,8 @@ impl Raft {
         }
     }
 
-    /// §5.2: a new term, a vote for oneself; the vote counts, and others are asked, when it is durable.
+    /// §5.2: a new term, a vote for oneself; the vote counts, and others are asked, when it is
+    /// durable.
     fn campaign(&mut self, transfer: bool, reason: &'static str, ctx: &mut Context<'_>) {
         if self.term().0 >= MAX_STORED_INDEX {
             // Only a peer that made a term up gets here; nobody would believe a higher one.
@@ -107,7 +111,8 @@ impl Raft {
         self.memberships.voters().iter().copied().filter(|v| *v != self.id()).collect()
     }
 
-    /// §5.4.1: whether a log that ends at `theirs` is at least as good as this one (pitfall 4: the term decides first).
+    /// §5.4.1: whether a log that ends at `theirs` is at least as good as this one (pitfall 4: the
+    /// term decides first).
     fn is_up_to_date(&self, theirs: (LogIndex, Term)) -> bool {
         let rank = |(index, term): (LogIndex, Term)| {
             if beachdb_base::planted!(LongerLogWins) { (Term::ZERO, index) } else { (term, index) }
@@ -201,8 +206,9 @@ impl Raft {
         self.send(from, Body::VoteReply { granted: refused.is_none() }, ctx);
     }
 
-    /// An answer to its candidacy. It counts until the term is decided, even after the election timeout: on a slow disk a vote takes long. After a
-    /// restart it does not: this replica may have led the term, and lost entries that others have.
+    /// An answer to its candidacy. It counts until the term is decided, even after the election
+    /// timeout: on a slow disk a vote takes long. After a restart it does not: this replica may
+    /// have led the term, and lost entries that others have.
     pub(super) fn vote_reply(&mut self, from: ReplicaId, granted: bool, ctx: &mut Context<'_>) {
         let Some(votes) = &mut self.votes else { return };
         votes.insert(from, granted);
@@ -247,8 +253,8 @@ impl Raft {
             Ok(to) => {
                 let deadline = ctx.now.plus(self.settings.election_timeout_ns);
                 self.lead.transfer = Some(Transfer { to, deadline, sent: false });
-                // The successor's election bypasses stickiness, now or when a delayed message arrives, so the lease is
-                // over for this term (pitfall 34).
+                // The successor's election bypasses stickiness, now or when a delayed message
+                // arrives, so the lease is over for this term (pitfall 34).
                 self.lead.reads.void_lease();
                 ctx.trace(|| Trace::Transfer { to, what: "begins" });
                 ctx.out.push(Action::TransferStarted { to });
@@ -270,7 +276,8 @@ impl Raft {
         Ok(to)
     }
 
-    /// The voter that has most of the log, of those that were heard lately. While this leader's disk hangs, one whose disk does not.
+    /// The voter that has most of the log, of those that were heard lately. While this leader's
+    /// disk hangs, one whose disk does not.
     fn best_successor(&self, now: Nanos) -> Option<ReplicaId> {
         let rank = |(replica, progress): (&ReplicaId, &Progress)| {
             let heard = progress.is_recent(now, self.settings.election_timeout_ns);

@@ -1,9 +1,9 @@
 //! L2: the Raft algorithm, pure.
 //!
-//! [`Raft::step`] takes the time, one [`Event`], and a view of the log, and appends [`Action`]s. It does no I/O, reads
-//! no clock, and draws its random numbers from a seed; the same events give the same effects. The node is one driver
-//! of it, the simulator another. "§n" is a section of the extended Raft paper (Ongaro and Ousterhout, 2014),
-//! "thesis n" one of Ongaro's dissertation.
+//! [`Raft::step`] takes the time, one [`Event`], and a view of the log, and appends [`Action`]s. It
+//! does no I/O, reads no clock, and draws its random numbers from a seed; the same events give the
+//! same effects. The node is one driver of it, the simulator another. "§n" is a section of the
+//! extended Raft paper (Ongaro and Ousterhout, 2014), "thesis n" one of Ongaro's dissertation.
 //!
 //! ```text
 //!            Tick, Propose, Read, Persisted(io)              Persist ──► LogStore ──► Lane::Log ──► Persisted(io)
@@ -27,11 +27,12 @@
 //!       └───────────────────────────────────────────────────────────────────────────────────────────┘
 //!          a higher term; no majority heard (check-quorum); removed; its disk hangs, and another can lead
 //! ```
-//! A candidate's votes count until its term ends. On slow disks they may come after its timeout, when it is a follower or pre-candidate again.
+//! A candidate's votes count until its term ends. On slow disks they may come after its timeout,
+//! when it is a follower or pre-candidate again.
 //!
-//! A replica without a vote (a learner, a removed replica, or one that waits to be added) stays a follower. One
-//! exception: a replica whose removal may not be committed still campaigns, because it may be the only one that can win
-//! (thesis 4.2.2).
+//! A replica without a vote (a learner, a removed replica, or one that waits to be added) stays a
+//! follower. One exception: a replica whose removal may not be committed still campaigns, because
+//! it may be the only one that can win (thesis 4.2.2).
 //!
 //! # Where to find what
 //! | file | what | source |
@@ -49,60 +50,72 @@
 //!
 //! # Contract with the driver
 //! - It carries out the effects in order, and all of a step's before the next step.
-//! - It reports [`Event::Persisted`] for a [`Persist`] only when everything in it is durable, and those in order.
-//! - It sends a message with `after` only when that is durable, and drops it if the term has changed meanwhile. Messages
-//!   may be lost, doubled, late, and out of order.
+//! - It reports [`Event::Persisted`] for a [`Persist`] only when everything in it is durable, and
+//!   those in order.
+//! - It sends a message with `after` only when that is durable, and drops it if the term has
+//!   changed meanwhile. Messages may be lost, doubled, late, and out of order.
 //! - It applies entries in index order up to the newest [`Action::Apply`], and answers a read at
 //!   [`Action::ReadReady`]'s index only when that index is applied.
 //! - It answers every [`Action::Fetch`], sooner or later, with [`Event::Fetched`].
-//! - Installing a snapshot, it resets the log and reports [`Event::SnapshotInstalled`] with no other event between. A
-//!   snapshot at or below the newest [`Action::Apply`] is never installed.
-//! - The hard state and the memberships given to [`Raft::new`] are the last that were persisted, everything in the log is
-//!   then durable, and `applied` never exceeds what was once committed. [`Config::seed`] is another one in every run.
+//! - Installing a snapshot, it resets the log and reports [`Event::SnapshotInstalled`] with no
+//!   other event between. A snapshot at or below the newest [`Action::Apply`] is never installed.
+//! - The hard state and the memberships given to [`Raft::new`] are the last that were persisted,
+//!   everything in the log is then durable, and `applied` never exceeds what was once committed.
+//!   [`Config::seed`] is another one in every run.
 //! - After [`Action::Fatal`] it stops the process.
 //!
 //! # Invariants
-//! - *Election safety* (§5.2): at most one leader in a term, because a vote is durable before it is sent (pitfall 2)
-//!   and counts only from a voter of the membership in force. Two leaders are [`Action::Fatal`] (pitfall 7).
-//! - *Leader append-only, log matching* (§5.3): a leader truncates nothing; a follower truncates only at an entry that
-//!   conflicts (pitfall 8), and one at or below its commit index is [`Action::Fatal`].
-//! - *Persist before counting.* A vote and a match index count only when their [`IoId`] completed. This applies to
-//!   every replica, including the leader and a lone voter (pitfall 15). A completion proves only what is still in the
-//!   log (pitfall 16).
+//! - *Election safety* (§5.2): at most one leader in a term, because a vote is durable before it is
+//!   sent (pitfall 2) and counts only from a voter of the membership in force. Two leaders are
+//!   [`Action::Fatal`] (pitfall 7).
+//! - *Leader append-only, log matching* (§5.3): a leader truncates nothing; a follower truncates
+//!   only at an entry that conflicts (pitfall 8), and one at or below its commit index is
+//!   [`Action::Fatal`].
+//! - *Persist before counting.* A vote and a match index count only when their [`IoId`] completed.
+//!   This applies to every replica, including the leader and a lone voter (pitfall 15). A
+//!   completion proves only what is still in the log (pitfall 16).
 //! - *Only the current term commits by counting* (§5.4.2, pitfall 1); older entries commit with it.
-//! - *Nothing is believed that this exchange did not establish*: a follower commits what the message verified (pitfall 9),
-//!   a leader takes answers of its term and the follower's session (pitfalls 10 and 11), and a read is confirmed by
-//!   a round that began after it arrived (pitfall 33).
-//! - *Reads and membership changes wait for a commit of the leader's own term* (pitfalls 29 and 32).
-//! - `handed out <= commit <= last`, `durable <= last`, on a leader `match < next`; `commit`, `term`, and `match` never
-//!   go back. The first three are asserted at the end of every step.
-//! - No input of a peer makes it panic: what passes [`Message::check`] has numbers that cannot overflow.
+//! - *Nothing is believed that this exchange did not establish*: a follower commits what the
+//!   message verified (pitfall 9), a leader takes answers of its term and the follower's session
+//!   (pitfalls 10 and 11), and a read is confirmed by a round that began after it arrived (pitfall
+//!   33).
+//! - *Reads and membership changes wait for a commit of the leader's own term* (pitfalls 29 and
+//!   32).
+//! - `handed out <= commit <= last`, `durable <= last`, on a leader `match < next`; `commit`,
+//!   `term`, and `match` never go back. The first three are asserted at the end of every step.
+//! - No input of a peer makes it panic: what passes [`Message::check`] has numbers that cannot
+//!   overflow.
 //!
 //! # Bounds
-//! Bytes not committed ([`Parameters::max_uncommitted_bytes`]: refused, not queued); appends and bytes in flight per follower;
-//! two rounds of reads; one transfer; one membership change. Persists in flight are bounded by what the driver
-//! proposes and peers send: appends of one leader are bounded by its window.
+//! Bytes not committed ([`Parameters::max_uncommitted_bytes`]: refused, not queued); appends and
+//! bytes in flight per follower; two rounds of reads; one transfer; one membership change. Persists
+//! in flight are bounded by what the driver proposes and peers send: appends of one leader are
+//! bounded by its window.
 //!
 //! # Deliberate divergences
-//! - *A leader sends before its own sync* (thesis 10.2.1) and counts itself when it is done. Entries are nevertheless
-//!   applied only when they are durable *here*, so that a state machine never has more than its log after a crash.
-//! - *Stickiness is measured from the last message of a leader*, whatever other messages arrived since; leases depend
-//!   on it.
-//! - *A lease needs the answer of every voter*, not of a majority, and a committed membership: see `reads`.
-//! - *After a transfer began there is no lease for the rest of the term*: the successor's election bypasses
-//!   stickiness, and the word to it may arrive late.
-//! - *A removed leader, and one whose disk hangs while another can lead* (pitfall 20), name a successor like a
-//!   transfer does, instead of leaving everybody to a timeout. A replica whose disk hangs neither campaigns nor grants a pre-vote.
-//! - *A replica whose vote is not durable yet* grants no pre-vote for a later term and begins none: that would cancel the election in which it
-//!   votes, and on slow disks the next one as well.
+//! - *A leader sends before its own sync* (thesis 10.2.1) and counts itself when it is done.
+//!   Entries are nevertheless applied only when they are durable *here*, so that a state machine
+//!   never has more than its log after a crash.
+//! - *Stickiness is measured from the last message of a leader*, whatever other messages arrived
+//!   since; leases depend on it.
+//! - *A lease needs the answer of every voter*, not of a majority, and a committed membership: see
+//!   `reads`.
+//! - *After a transfer began there is no lease for the rest of the term*: the successor's election
+//!   bypasses stickiness, and the word to it may arrive late.
+//! - *A removed leader, and one whose disk hangs while another can lead* (pitfall 20), name a
+//!   successor like a transfer does, instead of leaving everybody to a timeout. A replica whose
+//!   disk hangs neither campaigns nor grants a pre-vote.
+//! - *A replica whose vote is not durable yet* grants no pre-vote for a later term and begins none:
+//!   that would cancel the election in which it votes, and on slow disks the next one as well.
 //! - *A lone voter* does not wait for a timeout, and reads without a round. Nobody else could lead.
-//! - *Heartbeats use `match`* as their previous index, not `next - 1`. The reply then never waits for a sync, so a slow
-//!   disk delays neither reads nor check-quorum.
-//! - *A part of a large entry counts as a heartbeat* ([`Event::PartArrived`]), because heartbeats wait until the entry has
-//!   been sent. The follower keeps its leader, and informs it. This confirms neither a read nor a lease. Sent bytes are no
-//!   such sign for the leader: they may fill the buffers of a dead peer, or reach a peer whose replies do not arrive.
-//! - *A stranger's request is answered* as the paper says (the receiver's membership may be old); nothing is sent to a
-//!   stranger unasked, and its answers count for nothing.
+//! - *Heartbeats use `match`* as their previous index, not `next - 1`. The reply then never waits
+//!   for a sync, so a slow disk delays neither reads nor check-quorum.
+//! - *A part of a large entry counts as a heartbeat* ([`Event::PartArrived`]), because heartbeats
+//!   wait until the entry has been sent. The follower keeps its leader, and informs it. This
+//!   confirms neither a read nor a lease. Sent bytes are no such sign for the leader: they may fill
+//!   the buffers of a dead peer, or reach a peer whose replies do not arrive.
+//! - *A stranger's request is answered* as the paper says (the receiver's membership may be old);
+//!   nothing is sent to a stranger unasked, and its answers count for nothing.
 
 mod api;
 mod context;

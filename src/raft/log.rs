@@ -1,5 +1,5 @@
-//! The log as raft and node see it: [`LogView`] to read, [`LogStore`] to write, and [`MemLog`], their in-memory twin.
-//! The real one is [`raft_log`](beachdb_raft_log), over segments on the disk.
+//! The log as raft and node see it: [`LogView`] to read, [`LogStore`] to write, and [`MemLog`],
+//! their in-memory twin. The real one is [`raft_log`](beachdb_raft_log), over segments on the disk.
 
 use super::{Entry, HardState, IoId, Persist};
 use beachdb_base::{ClusterUid, LogIndex, Membership, MembershipHistory, Nanos, Term};
@@ -10,57 +10,63 @@ use std::sync::Arc;
 
 /// The log, to read. What was submitted is visible at once, durable or not.
 pub trait LogView {
-    /// The index of the first entry that is still there; one more than the baseline's when there is none.
-    /// The *baseline* is the last released entry, (0, 0) in a log that has never released any.
+    /// The index of the first entry that is still there; one more than the baseline's when there is
+    /// none. The *baseline* is the last released entry, (0, 0) in a log that has never released
+    /// any.
     fn first_index(&self) -> LogIndex;
     /// Index and term of the last entry; the baseline when there is none.
     fn last(&self) -> (LogIndex, Term);
     /// The term of an entry or of the baseline; `None` for what is neither.
     fn term(&self, index: LogIndex) -> Option<Term>;
-    /// The entries from `lo` up to and including `hi`, cut after the first one that reaches `max_bytes` of payload:
-    /// at least one entry, at most the range. `None` when they are not all in memory; [`LogStore::read_job`] then
-    /// has them. Never touches the disk.
+    /// The entries from `lo` up to and including `hi`, cut after the first one that reaches
+    /// `max_bytes` of payload: at least one entry, at most the range. `None` when they are not all
+    /// in memory; [`LogStore::read_job`] then has them. Never touches the disk.
     fn entries(&self, lo: LogIndex, hi: LogIndex, max_bytes: usize) -> Option<Vec<Entry>>;
 }
 
 /// Entries read back from the disk, off the loop.
 pub type ReadEntries<E> = Box<dyn FnOnce() -> Result<Vec<Entry>, E> + Send>;
 
-/// The log, to write. Nothing here blocks: writing and syncing are jobs in [`Lane::Log`], at most one at a time.
+/// The log, to write. Nothing here blocks: writing and syncing are jobs in [`Lane::Log`], at most
+/// one at a time.
 pub trait LogStore: LogView {
-    /// What can go wrong. After an error from [`LogStore::job_done`] the log is unusable: stop the process.
+    /// What can go wrong. After an error from [`LogStore::job_done`] the log is unusable: stop the
+    /// process.
     type Error: std::error::Error + Send + Sync + 'static;
 
     /// Adds to the pending group; memory only. Panics when the entries do not follow on the log.
     fn submit(&mut self, persist: Persist);
 
-    /// Starts the job of the pending group, if there is one and no other is in flight. Called at the end of every
-    /// turn of the loop and after every completion.
+    /// Starts the job of the pending group, if there is one and no other is in flight. Called at
+    /// the end of every turn of the loop and after every completion.
     fn kick(&mut self);
 
-    /// Takes a completion. It does *not* start the next group: the caller does, with [`LogStore::kick`], when it has
-    /// added what the completion leads to.
+    /// Takes a completion. It does *not* start the next group: the caller does, with
+    /// [`LogStore::kick`], when it has added what the completion leads to.
     fn job_done(&mut self, done: Completion) -> Result<LogOutcome, Self::Error>;
 
     /// A job that reads entries back from the disk, with the bounds of [`LogView::entries`].
     /// All of `lo..=hi` must be durable and in the log.
     fn read_job(&self, lo: LogIndex, hi: LogIndex, max_bytes: usize) -> ReadEntries<Self::Error>;
 
-    /// Says that everything up to `index` is applied: its entries may leave memory (they stay on disk).
+    /// Says that everything up to `index` is applied: its entries may leave memory (they stay on
+    /// disk).
     fn applied_to(&mut self, index: LogIndex);
 
-    /// Releases the entries up to `index`: a job recycles or deletes the whole segments below it. `index` must be
-    /// durable and applied. An index that is lower than before is ignored.
+    /// Releases the entries up to `index`: a job recycles or deletes the whole segments below it.
+    /// `index` must be durable and applied. An index that is lower than before is ignored.
     fn release_to(&mut self, index: LogIndex);
 
-    /// Discards all entries and goes on behind `baseline` (not below the present one) with the membership in force there
-    /// and the index of the entry that set it; the hard state stays. For a state machine that stands at `baseline`
-    /// because it was installed. At any time, also with groups in flight: their [`IoId`]s complete in order. Becomes
-    /// durable with, and in front of, whatever is submitted next.
+    /// Discards all entries and goes on behind `baseline` (not below the present one) with the
+    /// membership in force there and the index of the entry that set it; the hard state stays. For
+    /// a state machine that stands at `baseline` because it was installed. At any time, also with
+    /// groups in flight: their [`IoId`]s complete in order. Becomes durable with, and in front of,
+    /// whatever is submitted next.
     fn reset(&mut self, baseline: (LogIndex, Term), membership: (LogIndex, Membership));
 
-    /// A snapshot was installed whose last entry is `at`, with the membership in force there and the index of the entry that set it. A log
-    /// that holds this entry keeps it and what follows (pitfall 23); any other is [reset](LogStore::reset). Returns whether it was.
+    /// A snapshot was installed whose last entry is `at`, with the membership in force there and
+    /// the index of the entry that set it. A log that holds this entry keeps it and what follows
+    /// (pitfall 23); any other is [reset](LogStore::reset). Returns whether it was.
     fn installed(&mut self, at: (LogIndex, Term), membership: (LogIndex, Membership)) -> bool {
         let is_held = self.term(at.0) == Some(at.1);
         if is_held {
@@ -72,36 +78,43 @@ pub trait LogStore: LogView {
         !is_held
     }
 
-    /// The members of the cluster before any entry changed them. The log of a node that joins does not know them, and no entry has them.
-    /// Ignored when an entry set `membership`. Becomes durable as after a [reset](LogStore::reset).
+    /// The members of the cluster before any entry changed them. The log of a node that joins does
+    /// not know them, and no entry has them. Ignored when an entry set `membership`. Becomes
+    /// durable as after a [reset](LogStore::reset).
     fn set_first_members(&mut self, membership: (LogIndex, Membership));
 
-    /// How far the log is committed for certain: as far as it was [applied](LogStore::applied_to), and after a restart as far as the disk
-    /// recorded that. `None`: the log has entries, and no record says how many of them are committed.
+    /// How far the log is committed for certain: as far as it was [applied](LogStore::applied_to),
+    /// and after a restart as far as the disk recorded that. `None`: the log has entries, and no
+    /// record says how many of them are committed.
     fn committed(&self) -> Option<LogIndex>;
 
-    /// The cluster that this log is of, from now on; stays through resets. Becomes durable with, and in front of, whatever is
-    /// submitted next.
+    /// The cluster that this log is of, from now on; stays through resets. Becomes durable with,
+    /// and in front of, whatever is submitted next.
     fn set_cluster(&mut self, cluster: ClusterUid);
 
-    /// The first membership of a cluster, before anything else is in the log; empty: this node waits to be added.
+    /// The first membership of a cluster, before anything else is in the log; empty: this node
+    /// waits to be added.
     fn bootstrap(&mut self, membership: Membership) {
         assert_eq!(self.last(), (LogIndex::ZERO, Term::ZERO), "the log has a beginning");
         self.reset((LogIndex::ZERO, Term::ZERO), (LogIndex::ZERO, membership));
     }
 
-    /// Lets the next group use the space held back for a full disk. For writes that free space (deletes).
+    /// Lets the next group use the space held back for a full disk. For writes that free space
+    /// (deletes).
     fn use_reserve(&mut self);
 
-    /// How much space may be taken ahead of time from now on, for segments to come. `None`: it is short, and a job in
-    /// [`Lane::Maintenance`] gives back what was taken: that of so many segments.
+    /// How much space may be taken ahead of time from now on, for segments to come. `None`: it is
+    /// short, and a job in [`Lane::Maintenance`] gives back what was taken: that of so many
+    /// segments.
     fn allow_spares(&mut self, room: Option<u64>) -> u64;
 
-    /// Asks for the clean end: once nothing is pending, the next [`LogStore::kick`] writes and syncs a final
-    /// watermark, and [`LogOutcome::Closed`] comes back. Nothing may be submitted after it.
+    /// Asks for the clean end: once nothing is pending, the next [`LogStore::kick`] writes and
+    /// syncs a final watermark, and [`LogOutcome::Closed`] comes back. Nothing may be submitted
+    /// after it.
     fn close(&mut self);
 
-    /// The number of the group in flight, counted since the log was opened; `None` while the log is at rest.
+    /// The number of the group in flight, counted since the log was opened; `None` while the log is
+    /// at rest.
     fn in_flight(&self) -> Option<u64>;
 
     /// [`LogStats::live_bytes`] alone: cheap enough for every completion.
@@ -124,7 +137,8 @@ pub enum LogOutcome {
     Nothing,
     /// A group is durable.
     Durable(DurableGroup),
-    /// The disk is full. Nothing is lost: the group is pending again and the next [`LogStore::kick`] retries it.
+    /// The disk is full. Nothing is lost: the group is pending again and the next
+    /// [`LogStore::kick`] retries it.
     DiskFull,
     /// The final watermark is durable; see [`LogStore::close`].
     Closed,
@@ -168,7 +182,8 @@ pub struct LogStats {
     pub syncs: u64,
 }
 
-/// The first of `entries` whose payloads together reach `max_bytes`, at least one; see [`LogView::entries`].
+/// The first of `entries` whose payloads together reach `max_bytes`, at least one; see
+/// [`LogView::entries`].
 pub fn take_entries<'a>(entries: impl Iterator<Item = &'a Entry>, max_bytes: usize) -> Vec<Entry> {
     let mut out = Vec::new();
     let mut bytes = 0;
@@ -182,8 +197,9 @@ pub fn take_entries<'a>(entries: impl Iterator<Item = &'a Entry>, max_bytes: usi
     out
 }
 
-/// A log in memory, for tests of raft and node that are not about the disk. Its "sync" is an empty job in
-/// [`Lane::Log`], so that its timing is that of the given [`Jobs`]. `DiskFull` never happens.
+/// A log in memory, for tests of raft and node that are not about the disk. Its "sync" is an empty
+/// job in [`Lane::Log`], so that its timing is that of the given [`Jobs`]. `DiskFull` never
+/// happens.
 pub struct MemLog {
     jobs: Arc<dyn Jobs>,
     hard_state: HardState,
@@ -356,7 +372,8 @@ impl LogStore for MemLog {
         self.bytes = 0;
         self.memberships.reset(membership);
         self.applied = baseline.0;
-        // Three records, as in the real one; they are durable with what is submitted next, or alone.
+        // Three records, as in the real one; they are durable with what is submitted next, or
+        // alone.
         self.pending.get_or_insert_default().records += 3;
     }
 
@@ -445,7 +462,8 @@ mod tests {
         outcome
     }
 
-    /// What the completion of the job in flight makes durable: up to which persist, how many records and bytes.
+    /// What the completion of the job in flight makes durable: up to which persist, how many
+    /// records and bytes.
     fn durable(jobs: &SimJobs, log: &mut MemLog) -> (Option<u64>, u64, u64) {
         match complete(jobs, log) {
             LogOutcome::Durable(group) => {

@@ -1,12 +1,13 @@
-//! Who belongs to the cluster: the history that a replica keeps, and the changes a leader makes (§6; §4 of the
-//! thesis).
+//! Who belongs to the cluster: the history that a replica keeps, and the changes a leader makes
+//! (§6; §4 of the thesis).
 //!
-//! One server at a time, so that any majority of the old voters and any of the new ones share one. A replica uses the
-//! newest membership in its log, committed or not; a truncation takes it back. A leader begins a change only when an
-//! entry of its own term is committed (pitfall 29, the 2015 bug of the single-server change) and no other is in flight.
-//! A new member is a learner first, and votes when its rounds of catching up are short. Nobody is removed while no majority of
-//! those that would be left answers. A removed leader leads, without counting itself, until its removal is committed (§6;
-//! pitfall 30).
+//! One server at a time, so that any majority of the old voters and any of the new ones share one.
+//! A replica uses the newest membership in its log, committed or not; a truncation takes it back. A
+//! leader begins a change only when an entry of its own term is committed (pitfall 29, the 2015 bug
+//! of the single-server change) and no other is in flight. A new member is a learner first, and
+//! votes when its rounds of catching up are short. Nobody is removed while no majority of those
+//! that would be left answers. A removed leader leads, without counting itself, until its removal
+//! is committed (§6; pitfall 30).
 
 use super::context::Context;
 use super::progress::Progress;
@@ -71,8 +72,9 @@ impl Memberships {
         self.voters.contains(&replica)
     }
 
-    /// Whether `replica` may ask for votes: it votes, or it did until a change that may not be committed. Such a one
-    /// may be the only replica that can win, since nobody else has the change (thesis 4.2.2); it does not count itself.
+    /// Whether `replica` may ask for votes: it votes, or it did until a change that may not be
+    /// committed. Such a one may be the only replica that can win, since nobody else has the change
+    /// (thesis 4.2.2); it does not count itself.
     pub fn may_campaign(&self, replica: ReplicaId, commit: LogIndex) -> bool {
         let before = || self.history.before_newest().is_some_and(|(_, m)| m.is_voter(replica));
         self.is_voter(replica) || (self.index() > commit && before())
@@ -106,7 +108,8 @@ impl Memberships {
         self.history.release(index);
     }
 
-    /// A snapshot at `index` has this one. What the log holds above it stays in force when the log was kept.
+    /// A snapshot at `index` has this one. What the log holds above it stays in force when the log
+    /// was kept.
     pub fn install(&mut self, index: LogIndex, membership: (LogIndex, Membership), log_kept: bool) {
         if beachdb_base::planted!(MembershipNotInstalled) {
             return;
@@ -194,8 +197,8 @@ impl Raft {
         Ok(next)
     }
 
-    /// Only those that are left can commit a removal, or take it back. Who has not answered yet since this replica leads is as
-    /// silent as who does not answer any more.
+    /// Only those that are left can commit a removal, or take it back. Who has not answered yet
+    /// since this replica leads is as silent as who does not answer any more.
     fn check_majority_of(&self, next: &Membership, ctx: &Context<'_>) -> Result<(), ProposeError> {
         let timeout = self.settings.election_timeout_ns;
         let is_silent = |p: &Progress| {
@@ -250,7 +253,8 @@ impl Raft {
         }
     }
 
-    /// Followers are exactly the members but this replica. A new one gets a session of its own (pitfall 11).
+    /// Followers are exactly the members but this replica. A new one gets a session of its own
+    /// (pitfall 11).
     pub(super) fn follow_membership(&mut self, ctx: &mut Context<'_>) {
         let members: Vec<ReplicaId> = self
             .memberships

@@ -1,4 +1,5 @@
-//! What replicas say to each other. The bytes are `proto`'s business, who carries them the driver's.
+//! What replicas say to each other. The bytes are `proto`'s business, who carries them the
+//! driver's.
 //!
 //! | message | from → to | answer | §  |
 //! |---|---|---|---|
@@ -12,9 +13,9 @@
 //!
 //! The last pair is between the owners of two replicas, who decide what is proposed. Raft drops it.
 //!
-//! Every message carries the sender's term, except the pre-vote pair: a [`Body::PreVote`] carries the term the sender
-//! *would* campaign in, and a granted [`Body::PreVoteReply`] echoes it; a refused one carries the refuser's own
-//! term (pitfall 6).
+//! Every message carries the sender's term, except the pre-vote pair: a [`Body::PreVote`] carries
+//! the term the sender *would* campaign in, and a granted [`Body::PreVoteReply`] echoes it; a
+//! refused one carries the refuser's own term (pitfall 6).
 
 use super::{Entry, ReadId};
 use beachdb_base::limits::MAX_STORED_INDEX;
@@ -22,9 +23,10 @@ use beachdb_base::{LogIndex, Membership, ReplicaId, Term};
 use bytes::Bytes;
 use std::sync::Arc;
 
-/// A message between two replicas. One that is addressed to another replica is dropped by the receiver. Answers count
-/// only for the very replica (node *and* incarnation) that the membership names; requests of any replica are answered,
-/// since a receiver whose log is behind may not know the sender's newest incarnation yet.
+/// A message between two replicas. One that is addressed to another replica is dropped by the
+/// receiver. Answers count only for the very replica (node *and* incarnation) that the membership
+/// names; requests of any replica are answered, since a receiver whose log is behind may not know
+/// the sender's newest incarnation yet.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Message {
     /// The sender.
@@ -99,8 +101,8 @@ impl Body {
 }
 
 impl Message {
-    /// Whether the message makes sense by itself. A peer may send anything; what passes cannot make the
-    /// arithmetic overflow, and its entries are a piece of some log.
+    /// Whether the message makes sense by itself. A peer may send anything; what passes cannot make
+    /// the arithmetic overflow, and its entries are a piece of some log.
     pub fn check(&self) -> Result<(), &'static str> {
         let believable = |number: u64| number <= MAX_STORED_INDEX;
         let (index, term) = match &self.body {
@@ -172,16 +174,18 @@ impl Message {
 /// See [`Body::Append`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Append {
-    /// The leader's replication session with this follower; replies carry it back, and replies of another session
-    /// are ignored (pitfall 11).
+    /// The leader's replication session with this follower; replies carry it back, and replies of
+    /// another session are ignored (pitfall 11).
     pub session: u64,
-    /// The leader's confirmation round, rising within a term: a reply confirms reads of rounds up to this (pitfall 33).
+    /// The leader's confirmation round, rising within a term: a reply confirms reads of rounds up
+    /// to this (pitfall 33).
     pub round: u64,
     /// The entry before the first one.
     pub prev: (LogIndex, Term),
     /// Entries `prev + 1`, `prev + 2`, …
     pub entries: Vec<Entry>,
-    /// The leader's commit index. The receiver commits to at most what this message verified (pitfall 9).
+    /// The leader's commit index. The receiver commits to at most what this message verified
+    /// (pitfall 9).
     pub commit: LogIndex,
 }
 
@@ -194,7 +198,8 @@ pub struct AppendReply {
     pub round: u64,
     /// Whether it fitted.
     pub outcome: AppendOutcome,
-    /// How much the sender's owner wants writes slowed down, from 0, not at all, to 255. Raft says 0, and looks at no other's.
+    /// How much the sender's owner wants writes slowed down, from 0, not at all, to 255. Raft says
+    /// 0, and looks at no other's.
     pub pressure: u8,
 }
 
@@ -210,8 +215,8 @@ pub enum AppendOutcome {
     Rejected {
         /// The append's `prev` index: an answer to an older probe is told by it.
         prev: LogIndex,
-        /// Where to go on (pitfall 13): the term of the conflicting entry, if it has one there, and the first index of
-        /// that term in its log; without one, the index after its last entry.
+        /// Where to go on (pitfall 13): the term of the conflicting entry, if it has one there, and
+        /// the first index of that term in its log; without one, the index after its last entry.
         conflict: (Option<Term>, LogIndex),
     },
 }
@@ -221,13 +226,15 @@ pub enum AppendOutcome {
 pub struct Proposal {
     /// A random number that the sender keeps until it restarts.
     pub run: u64,
-    /// Ascends within a run, from 1. With 0 the batches may be lost or repeated, and there is no reply.
+    /// Ascends within a run, from 1. With 0 the batches may be lost or repeated, and there is no
+    /// reply.
     pub number: u64,
     /// The last entry that the sender had applied when it checked the rights of the writers.
     pub applied: LogIndex,
     /// Whether the sender requires its clients to log in.
     pub requires_login: bool,
-    /// The payloads, in order. Without any, the sender asks for the outcome of an earlier message with this number.
+    /// The payloads, in order. Without any, the sender asks for the outcome of an earlier message
+    /// with this number.
     pub batches: Vec<Bytes>,
 }
 
@@ -238,13 +245,15 @@ pub struct ProposalReply {
     pub run: u64,
     /// The proposal's.
     pub number: u64,
-    /// The index of the first appended batch; the other appended ones follow it. 0: none was appended.
+    /// The index of the first appended batch; the other appended ones follow it. 0: none was
+    /// appended.
     pub first: LogIndex,
     /// The sender of the proposal applies this entry before it sends the next one.
     pub wait_for: LogIndex,
     /// It also waits for this long.
     pub pause_ms: u32,
-    /// So many batches, from the first on, were appended or refused. The others were not appended, and may be proposed again.
+    /// So many batches, from the first on, were appended or refused. The others were not appended,
+    /// and may be proposed again.
     pub decided: u32,
     /// The refused ones among them, in ascending order.
     pub refusals: Vec<Refusal>,
@@ -270,11 +279,13 @@ pub struct SnapshotMeta {
     pub index: LogIndex,
     /// Its term.
     pub term: Term,
-    /// The membership in force at `index`, and the index of the entry that set it (0: the first one).
+    /// The membership in force at `index`, and the index of the entry that set it (0: the first
+    /// one).
     pub membership: (LogIndex, Membership),
     /// Bytes of the stream that the chunks cut: all files, one after the other.
     pub bytes: u64,
-    /// The state machine's own description: which files, their lengths and properties. `proto-spec/snapshot.md`.
+    /// The state machine's own description: which files, their lengths and properties.
+    /// `proto-spec/snapshot.md`.
     pub body: Bytes,
 }
 
@@ -314,7 +325,8 @@ pub enum SnapshotOutcome {
         /// The offset.
         offset: u64,
     },
-    /// The snapshot is installed or was not needed: the receiver's log and state are now at least at this point.
+    /// The snapshot is installed or was not needed: the receiver's log and state are now at least
+    /// at this point.
     Installed {
         /// Matches the leader's log up to here.
         index: LogIndex,

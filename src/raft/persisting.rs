@@ -1,8 +1,10 @@
-//! Which [`Persist`](super::Persist)s are on their way to the disk, and what each one proves when it completes.
+//! Which [`Persist`](super::Persist)s are on their way to the disk, and what each one proves when
+//! it completes.
 //!
-//! Invariant: a proof never speaks of an entry that is not in the log any more. A truncation cuts all proofs in flight
-//! down to what stays, so that the completion of an old write never acknowledges a newer entry at the same index
-//! (pitfall 16, the ABA of asynchronous appends); what an old leader's write and the log still share is proved by it.
+//! Invariant: a proof never speaks of an entry that is not in the log any more. A truncation cuts
+//! all proofs in flight down to what stays, so that the completion of an old write never
+//! acknowledges a newer entry at the same index (pitfall 16, the ABA of asynchronous appends); what
+//! an old leader's write and the log still share is proved by it.
 
 use super::IoId;
 use beachdb_base::{LogIndex, Nanos, Term};
@@ -96,8 +98,9 @@ impl Persisting {
         self.newest(|proof| proof.voted).is_some()
     }
 
-    /// Since when the disk has completed nothing, while a persist waits for it (pitfall 20). The disk takes one sync after the other, so a
-    /// persist that was issued during a sync has not waited for its own yet.
+    /// Since when the disk has completed nothing, while a persist waits for it (pitfall 20). The
+    /// disk takes one sync after the other, so a persist that was issued during a sync has not
+    /// waited for its own yet.
     pub fn stalled_since(&self) -> Option<Nanos> {
         self.in_flight.front().map(|f| f.issued_at.max(self.completed_at))
     }

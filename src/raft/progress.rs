@@ -11,19 +11,22 @@
 //!         └──────────────────────────────────────────────────────────────────────────────┘
 //!                      the entries it needs are not in the log any more
 //! ```
-//! *Probe*: one append at a time (at most one a heartbeat when nobody answers), to find where the logs agree.
-//! *Replicate*: `next` runs ahead of the answers, within a window of messages and bytes. *Snapshot*: nothing but
-//! heartbeats until the state machine's snapshot is installed.
+//! *Probe*: one append at a time (at most one a heartbeat when nobody answers), to find where the
+//! logs agree. *Replicate*: `next` runs ahead of the answers, within a window of messages and
+//! bytes. *Snapshot*: nothing but heartbeats until the state machine's snapshot is installed.
 //!
-//! An append that has no answer may be lost, or the follower's disk is slow. An append without entries that follows on it tells which: a
-//! follower that lacks the entries rejects it at once, and one that has them accepts it when they are durable. So entries are sent again
-//! only when they, or the connection, are known to be lost.
+//! An append that has no answer may be lost, or the follower's disk is slow. An append without
+//! entries that follows on it tells which: a follower that lacks the entries rejects it at once,
+//! and one that has them accepts it when they are durable. So entries are sent again only when
+//! they, or the connection, are known to be lost.
 //!
-//! A follower without room for entries drops them, and answers heartbeats. So after a loss one append is sent at a time until `match` rises, and each
-//! further loss doubles the time to the next one.
+//! A follower without room for entries drops them, and answers heartbeats. So after a loss one
+//! append is sent at a time until `match` rises, and each further loss doubles the time to the next
+//! one.
 //!
-//! Invariants: `match < next`, and `match` never goes back within a session (pitfall 10); answers of another session change nothing
-//! (pitfall 11). A follower that has lost what it acknowledged gets a new session.
+//! Invariants: `match < next`, and `match` never goes back within a session (pitfall 10); answers
+//! of another session change nothing (pitfall 11). A follower that has lost what it acknowledged
+//! gets a new session.
 
 use beachdb_base::{LogIndex, Nanos};
 use std::collections::VecDeque;
@@ -71,7 +74,8 @@ impl Window {
         self.bytes += bytes;
     }
 
-    /// Everything up to `matched` was accepted. When the newest of these appends was sent, if there is one.
+    /// Everything up to `matched` was accepted. When the newest of these appends was sent, if there
+    /// is one.
     pub fn answered(&mut self, matched: LogIndex) -> Option<Nanos> {
         let mut newest = None;
         while let Some((_, bytes, at)) = self.sent.pop_front_if(|(last, ..)| *last <= matched) {
@@ -110,8 +114,9 @@ impl Window {
     }
 }
 
-/// The catching up of a learner in rounds (§4.2.1 of the thesis): a round ends when the learner has what the leader
-/// had when the round began. A learner whose last round was shorter than an election timeout may be promoted.
+/// The catching up of a learner in rounds (§4.2.1 of the thesis): a round ends when the learner has
+/// what the leader had when the round began. A learner whose last round was shorter than an
+/// election timeout may be promoted.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CatchUp {
     target: LogIndex,
@@ -144,13 +149,16 @@ pub(super) struct Progress {
     pub session: u64,
     pub state: ProgressState,
     pub matched: LogIndex,
-    /// The newest round when that became known: what is sent in later ones finds the follower with all of it.
+    /// The newest round when that became known: what is sent in later ones finds the follower with
+    /// all of it.
     matched_in: u64,
     pub next: LogIndex,
     pub window: Window,
-    /// When `matched` last moved on, or a part of an append arrived: such a stream is not lost, however long each answer takes.
+    /// When `matched` last moved on, or a part of an append arrived: such a stream is not lost,
+    /// however long each answer takes.
     pub moved_at: Nanos,
-    /// When the follower was last asked whether it has what was sent, and how often since it last answered: the next time takes longer.
+    /// When the follower was last asked whether it has what was sent, and how often since it last
+    /// answered: the next time takes longer.
     pub asked: (Nanos, u32),
     /// What it was asked for at a heartbeat, and the first entry that it lacked then.
     lacks: (LogIndex, LogIndex),
@@ -174,7 +182,8 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// A follower of which nothing is known: probed just before `next`, while the leader's log ends at `last`.
+    /// A follower of which nothing is known: probed just before `next`, while the leader's log ends
+    /// at `last`.
     pub fn new(session: u64, now: Nanos, next: LogIndex, last: LogIndex) -> Self {
         Self {
             session,
@@ -218,8 +227,8 @@ impl Progress {
         self.fetching = None;
     }
 
-    /// On with streaming, after what was sent: that may be on its way to a slow disk, and is not sent again before the follower says that it
-    /// has not got it.
+    /// On with streaming, after what was sent: that may be on its way to a slow disk, and is not
+    /// sent again before the follower says that it has not got it.
     pub fn replicate(&mut self) {
         self.state = ProgressState::Replicate;
         self.next = self.window.last().unwrap_or_default().max(self.matched).next();
@@ -242,12 +251,14 @@ impl Progress {
         }
     }
 
-    /// How long the follower needs to make an append durable: as long as for the last one, or for one that it has not answered yet.
+    /// How long the follower needs to make an append durable: as long as for the last one, or for
+    /// one that it has not answered yet.
     pub fn append_ns(&self, now: Nanos) -> u64 {
         self.append_ns.max(self.window.oldest().map_or(0, |sent_at| now.since(sent_at)))
     }
 
-    /// Whether entries may be sent now, if the window has room for them. After the first loss that is so at once.
+    /// Whether entries may be sent now, if the window has room for them. After the first loss that
+    /// is so at once.
     pub fn may_send(&self, now: Nanos, heartbeat_ns: u64) -> bool {
         let (times, sent_at) = self.lost;
         let pause_ns = match times {
@@ -258,7 +269,8 @@ impl Progress {
         self.window.messages() == 0 && now.since(sent_at) >= pause_ns
     }
 
-    /// Whether it should be asked now if it has what was sent: it has said nothing of that for `patience_ns`, and longer each time.
+    /// Whether it should be asked now if it has what was sent: it has said nothing of that for
+    /// `patience_ns`, and longer each time.
     pub fn is_to_be_asked(&mut self, now: Nanos, patience_ns: u64) -> bool {
         let (asked_at, times) = self.asked;
         let patience_ns = patience_ns.saturating_mul(1 << times.min(ASKED_DOUBLINGS));
@@ -278,8 +290,9 @@ impl Progress {
         self.asked.1 = 0;
     }
 
-    /// Whether what it lacks may still be on its way: the question, which is small, overtakes entries that wait for a slow link. Those that are
-    /// lost are lacking at the next heartbeat, too.
+    /// Whether what it lacks may still be on its way: the question, which is small, overtakes
+    /// entries that wait for a slow link. Those that are lost are lacking at the next heartbeat,
+    /// too.
     pub fn may_be_on_its_way(&mut self, prev: LogIndex, first: LogIndex) -> bool {
         let is_answer = self.state == ProgressState::Replicate && self.lacks.0 == prev;
         if !is_answer || self.lacks.1 == first {
@@ -291,7 +304,8 @@ impl Progress {
         true
     }
 
-    /// It accepted everything up to `matched`; `round` is the newest one. Returns whether that was news.
+    /// It accepted everything up to `matched`; `round` is the newest one. Returns whether that was
+    /// news.
     pub fn accepted(&mut self, matched: LogIndex, round: u64) -> bool {
         self.window.answered(matched);
         let news = matched > self.matched;
@@ -303,7 +317,8 @@ impl Progress {
         news
     }
 
-    /// Whether a rejection at `prev` is about what is being asked now, and not an answer to something older (pitfall 10).
+    /// Whether a rejection at `prev` is about what is being asked now, and not an answer to
+    /// something older (pitfall 10).
     pub fn rejection_is_current(&self, prev: LogIndex) -> bool {
         match self.state {
             ProgressState::Probe => prev.next() == self.next && prev > self.matched,
@@ -312,8 +327,9 @@ impl Progress {
         }
     }
 
-    /// Whether a rejection at `prev` of what was sent in `round` shows that the follower has lost entries that it had acknowledged as
-    /// durable: they were known to be there before that round began.
+    /// Whether a rejection at `prev` of what was sent in `round` shows that the follower has lost
+    /// entries that it had acknowledged as durable: they were known to be there before that round
+    /// began.
     pub fn has_lost(&self, prev: LogIndex, round: u64) -> bool {
         self.state != ProgressState::Snapshot && prev <= self.matched && round > self.matched_in
     }

@@ -8,7 +8,8 @@ pub(super) fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// The highest value that a majority has reached, given every voter's; the lowest there is without voters.
+/// The highest value that a majority has reached, given every voter's; the lowest there is without
+/// voters.
 pub(super) fn agreed<T: Copy + Ord + Default>(values: impl Iterator<Item = T>) -> T {
     let mut sorted: Vec<T> = values.collect();
     sorted.sort_unstable();

@@ -1,20 +1,25 @@
 //! Linearizable reads without a log entry (§8; §6.4 of the thesis).
 //!
-//! A leader notes its commit index when a read arrives, and answers when a majority has confirmed a round that *began
-//! after* that: every append carries the newest round, and its answer confirms that round and all before, within the
-//! (term, session) it was sent in (pitfall 33). All reads of a step share a round, and what arrives while
-//! [`ROUNDS_IN_FLIGHT`] are out shares the next one. Before the leader has committed in its own term it does not know
-//! what is committed, and reads wait for that (pitfall 32). A lone voter is its own majority.
+//! A leader notes its commit index when a read arrives, and answers when a majority has confirmed a
+//! round that *began after* that: every append carries the newest round, and its answer confirms
+//! that round and all before, within the (term, session) it was sent in (pitfall 33). All reads of
+//! a step share a round, and what arrives while [`ROUNDS_IN_FLIGHT`] are out shares the next one.
+//! Before the leader has committed in its own term it does not know what is committed, and reads
+//! wait for that (pitfall 32). A lone voter is its own majority.
 //!
-//! *Lease* (an option): after a round that every voter has answered, no other leader can be elected for one election timeout from
-//! when the round was *sent*, because they stick to this leader for that long. It assumes that no clock
-//! runs faster than another by more than [`Parameters::lease_drift_ppm`](super::Parameters), that every replica has it set, with no shorter an
-//! election timeout ([`Raft::trust_leases`]), and that the time of a step is taken after what it is about was received. It ends with the
-//! term, and for the rest of the term when a transfer begins (pitfall 34). There is none while a change of the members is not committed:
-//! others may elect than those who answered. A majority's answers would do if nobody forgot them; but a voter that is restarted with
-//! other settings votes at once, and a leader that is cut off does not hear of it. So one such voter is not enough to elect another leader.
+//! *Lease* (an option): after a round that every voter has answered, no other leader can be elected
+//! for one election timeout from when the round was *sent*, because they stick to this leader for
+//! that long. It assumes that no clock runs faster than another by more than
+//! [`Parameters::lease_drift_ppm`](super::Parameters), that every replica has it set, with no
+//! shorter an election timeout ([`Raft::trust_leases`]), and that the time of a step is taken after
+//! what it is about was received. It ends with the term, and for the rest of the term when a
+//! transfer begins (pitfall 34). There is none while a change of the members is not committed:
+//! others may elect than those who answered. A majority's answers would do if nobody forgot them;
+//! but a voter that is restarted with other settings votes at once, and a leader that is cut off
+//! does not hear of it. So one such voter is not enough to elect another leader.
 //!
-//! *Followers* ask the leader for an index. They give up when the term or the leader changes, or after an election timeout.
+//! *Followers* ask the leader for an index. They give up when the term or the leader changes, or
+//! after an election timeout.
 
 use super::context::Context;
 use super::message::Body;
@@ -52,7 +57,8 @@ pub(super) struct LeaderReads {
     waiting: VecDeque<(u64, Reader, LogIndex)>,
     /// When the newest confirmed round was sent.
     confirmed_at: Option<Nanos>,
-    /// A round that gives a lease when every voter has answered it, and when it was sent. Then it is the next one's turn.
+    /// A round that gives a lease when every voter has answered it, and when it was sent. Then it
+    /// is the next one's turn.
     offered: Option<(u64, Nanos)>,
     /// When the newest round was sent that gave a lease.
     leased_at: Option<Nanos>,
@@ -111,8 +117,8 @@ impl LeaderReads {
 /// The reads that a follower asked its leader about, by the name on the wire.
 #[derive(Debug, Default)]
 pub(super) struct Forwarded {
-    /// The last name given. It begins at random, so that an answer to a question of before a restart is not taken for
-    /// an answer to a new one.
+    /// The last name given. It begins at random, so that an answer to a question of before a
+    /// restart is not taken for an answer to a new one.
     name: u64,
     asked: BTreeMap<u64, (ReadId, Nanos)>,
 }
@@ -147,8 +153,9 @@ impl Raft {
         }
     }
 
-    /// When a leader last knew that it led, and so what was committed: when it sent the last round that a majority has
-    /// confirmed. `None` on others, and before it has committed in its own term.
+    /// When a leader last knew that it led, and so what was committed: when it sent the last round
+    /// that a majority has confirmed. `None` on others, and before it has committed in its own
+    /// term.
     #[must_use]
     pub fn confirmed_at(&self, now: Nanos) -> Option<Nanos> {
         if !self.committed_in_term() {
@@ -161,7 +168,8 @@ impl Raft {
         }
     }
 
-    /// Reads that wait in this leader, its followers' among them: for its first commit of the term, or for others to confirm that it leads.
+    /// Reads that wait in this leader, its followers' among them: for its first commit of the term,
+    /// or for others to confirm that it leads.
     #[must_use]
     pub fn waiting_reads(&self) -> usize {
         self.lead.reads.len()
@@ -180,7 +188,8 @@ impl Raft {
         }
     }
 
-    /// Whether all other members are known to keep to a lease of this replica. As long as the driver does not say, they are.
+    /// Whether all other members are known to keep to a lease of this replica. As long as the
+    /// driver does not say, they are.
     pub const fn trust_leases(&mut self, trusted: bool) {
         self.trusts_leases = trusted;
     }

@@ -1,8 +1,8 @@
-//! Replication (§5.3) and commitment (§5.4.2): what a leader sends, what a follower does with it, and what the answers
-//! mean.
+//! Replication (§5.3) and commitment (§5.4.2): what a leader sends, what a follower does with it,
+//! and what the answers mean.
 //!
-//! All sending happens in one place, [`Raft::lead_on`], at the end of every step of a leader: handlers change what is
-//! known of the followers, and then everything that can be sent is sent.
+//! All sending happens in one place, [`Raft::lead_on`], at the end of every step of a leader:
+//! handlers change what is known of the followers, and then everything that can be sent is sent.
 
 use super::context::Context;
 use super::message::{Append, AppendOutcome, AppendReply, Body};
@@ -15,10 +15,11 @@ use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Appends with entries in flight beyond which only full ones are sent: the rest waits and travels together
-/// (pitfall 14: deep pipelines defeat batching around the follower's sync).
+/// Appends with entries in flight beyond which only full ones are sent: the rest waits and travels
+/// together (pitfall 14: deep pipelines defeat batching around the follower's sync).
 const PIPELINE_MESSAGES: usize = 2;
-/// But for this many in each heartbeat's time: what comes to a follower during a slow sync is in the next one.
+/// But for this many in each heartbeat's time: what comes to a follower during a slow sync is in
+/// the next one.
 const PIPELINE_PER_HEARTBEAT: u64 = 4;
 /// A follower that has not answered an append for this many heartbeats is asked whether it has it.
 const ASK_AFTER_HEARTBEATS: u64 = 2;
@@ -87,7 +88,8 @@ impl Uncommitted {
 }
 
 impl Raft {
-    /// §5.2: it won. §8: a new leader appends a no-op, so that something of its own term can commit.
+    /// §5.2: it won. §8: a new leader appends a no-op, so that something of its own term can
+    /// commit.
     pub(super) fn lead(&mut self, ctx: &mut Context<'_>) {
         self.role = Role::Leader;
         self.leader = Some(self.id());
@@ -118,7 +120,8 @@ impl Raft {
         self.role == Role::Leader && self.commit >= self.lead.no_op
     }
 
-    /// §5.3 and §5.4.2: what a majority holds durably is committed, if it is of the current term (pitfall 1).
+    /// §5.3 and §5.4.2: what a majority holds durably is committed, if it is of the current term
+    /// (pitfall 1).
     pub(super) fn advance_commit(&mut self, ctx: &mut Context<'_>) {
         let reached = quorum::agreed(self.memberships.voters().iter().map(|v| self.match_of(*v)));
         let own_term =
@@ -131,7 +134,8 @@ impl Raft {
         self.reads_after_commit(ctx);
     }
 
-    /// How far a voter's log is known to equal this leader's, durably. Its own counts only what is synced (pitfall 15).
+    /// How far a voter's log is known to equal this leader's, durably. Its own counts only what is
+    /// synced (pitfall 15).
     fn match_of(&self, voter: ReplicaId) -> LogIndex {
         if voter == self.id() {
             return if beachdb_base::planted!(LeaderCountsUnsynced) {
@@ -194,7 +198,8 @@ impl Raft {
         voters.iter().filter(heard).count() >= quorum::majority(voters.len())
     }
 
-    /// An append without entries, whatever the window (pitfall 12). Its `prev` is the last entry that matches, so the answer waits for no sync.
+    /// An append without entries, whatever the window (pitfall 12). Its `prev` is the last entry
+    /// that matches, so the answer waits for no sync.
     pub(super) fn send_heartbeat(&mut self, to: ReplicaId, ctx: &mut Context<'_>) {
         let Some(progress) = self.lead.followers.get_mut(&to) else { return };
         let at = progress.matched;
@@ -210,7 +215,8 @@ impl Raft {
         self.settings.heartbeat_ns.saturating_mul(ASK_AFTER_HEARTBEATS)
     }
 
-    /// At a heartbeat pauses end, a probe is repeated, and a follower that is silent about what was sent is asked for it.
+    /// At a heartbeat pauses end, a probe is repeated, and a follower that is silent about what was
+    /// sent is asked for it.
     fn ask_again(&mut self, to: ReplicaId, ctx: &mut Context<'_>) {
         let patience_ns = self.patience_ns();
         let Some(progress) = self.lead.followers.get_mut(&to) else { return };
@@ -229,8 +235,8 @@ impl Raft {
         }
     }
 
-    /// An append without entries that stands just before `next`: it is rejected at once by a follower that lacks what is before, and accepted
-    /// when that is durable.
+    /// An append without entries that stands just before `next`: it is rejected at once by a
+    /// follower that lacks what is before, and accepted when that is durable.
     fn ask(&mut self, to: ReplicaId, ctx: &mut Context<'_>) {
         let Some(progress) = self.lead.followers.get_mut(&to) else { return };
         let at = progress.next.prev();
@@ -366,7 +372,8 @@ impl Raft {
         ctx.out.push(Action::Fetch { to, session, lo, hi, max_bytes });
     }
 
-    /// Entries came from the disk. They are still right: a leader truncates nothing, and the session is of this term.
+    /// Entries came from the disk. They are still right: a leader truncates nothing, and the
+    /// session is of this term.
     pub(super) fn fetched(
         &mut self,
         to: ReplicaId,
@@ -414,8 +421,8 @@ impl Raft {
         }
     }
 
-    /// A part of a large entry has arrived, and heartbeats wait behind it: that costs neither this follower its leader nor, since
-    /// it is told, the leader this follower.
+    /// A part of a large entry has arrived, and heartbeats wait behind it: that costs neither this
+    /// follower its leader nor, since it is told, the leader this follower.
     pub(super) fn part_arrived(&mut self, peer: ReplicaId, ctx: &mut Context<'_>) {
         if self.leader != Some(peer) {
             return;
@@ -462,8 +469,9 @@ impl Raft {
         self.send_after(after, from, self.term(), Body::AppendReply(reply), ctx);
     }
 
-    /// Whether the log has an entry equal to `prev`; else where to go on (pitfall 13). What is committed equals the log
-    /// of every leader, so there is nothing to compare, and it may be released.
+    /// Whether the log has an entry equal to `prev`; else where to go on (pitfall 13). What is
+    /// committed equals the log of every leader, so there is nothing to compare, and it may be
+    /// released.
     fn fits(
         &self,
         prev: (LogIndex, Term),
@@ -484,7 +492,8 @@ impl Raft {
         }
     }
 
-    /// Appends what is new in `entries`, truncating only at a conflict (pitfall 8). False when they cannot be taken.
+    /// Appends what is new in `entries`, truncating only at a conflict (pitfall 8). False when they
+    /// cannot be taken.
     fn take(&mut self, from: ReplicaId, mut entries: Vec<Entry>, ctx: &mut Context<'_>) -> bool {
         let mut known = 0;
         let mut conflict = None;
@@ -664,8 +673,8 @@ impl Raft {
     }
 }
 
-/// The last index in `floor..ceiling` that `holds`, which must hold up to some point and not after it; `floor` when it
-/// holds nowhere above.
+/// The last index in `floor..ceiling` that `holds`, which must hold up to some point and not after
+/// it; `floor` when it holds nowhere above.
 fn last_where(floor: LogIndex, ceiling: LogIndex, holds: impl Fn(LogIndex) -> bool) -> LogIndex {
     let (mut low, mut high) = (floor.0, ceiling.0.max(floor.0));
     while high - low > 1 {

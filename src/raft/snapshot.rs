@@ -1,9 +1,11 @@
-//! Snapshots (§7), as far as raft is concerned: when a follower needs one, that its pieces pass between the two drivers
-//! within one replication session, and what an installed one does to log, commit index, and membership.
+//! Snapshots (§7), as far as raft is concerned: when a follower needs one, that its pieces pass
+//! between the two drivers within one replication session, and what an installed one does to log,
+//! commit index, and membership.
 //!
-//! The drivers handle the data, the send rate, and the retries. A leader's driver receives [`Action::SnapshotNeeded`],
-//! sends with [`Event::SendChunk`](super::Event), and receives the replies as [`Action::SnapshotAck`]. A follower's
-//! driver receives [`Action::SnapshotChunk`] and replies with [`Event::ReplyToChunk`](super::Event).
+//! The drivers handle the data, the send rate, and the retries. A leader's driver receives
+//! [`Action::SnapshotNeeded`], sends with [`Event::SendChunk`](super::Event), and receives the
+//! replies as [`Action::SnapshotAck`]. A follower's driver receives [`Action::SnapshotChunk`] and
+//! replies with [`Event::ReplyToChunk`](super::Event).
 
 use super::context::Context;
 use super::message::{Body, SnapshotChunk, SnapshotOutcome, SnapshotReply};
@@ -13,7 +15,8 @@ use super::{Action, Raft};
 use beachdb_base::{LogIndex, Membership, ReplicaId, Term};
 
 impl Raft {
-    /// The log no longer has what this follower needs (pitfall 28: nor does a new leader know what that is).
+    /// The log no longer has what this follower needs (pitfall 28: nor does a new leader know what
+    /// that is).
     pub(super) fn need_snapshot(&mut self, to: ReplicaId, ctx: &mut Context<'_>) {
         let Some(progress) = self.lead.followers.get_mut(&to) else { return };
         progress.snapshot();
@@ -55,8 +58,8 @@ impl Raft {
         }
     }
 
-    /// A piece from the leader. One of a snapshot that is not newer than what is committed here is not needed
-    /// (pitfall 24).
+    /// A piece from the leader. One of a snapshot that is not newer than what is committed here is
+    /// not needed (pitfall 24).
     pub(super) fn chunk_from(
         &mut self,
         from: ReplicaId,
@@ -126,8 +129,8 @@ impl Raft {
         self.advance_commit(ctx);
     }
 
-    /// The state machine has the state of the snapshot, and the log was reset unless it contained the snapshot's last
-    /// entry (pitfall 23).
+    /// The state machine has the state of the snapshot, and the log was reset unless it contained
+    /// the snapshot's last entry (pitfall 23).
     pub(super) fn snapshot_installed(
         &mut self,
         snapshot: (LogIndex, Term),

@@ -53,7 +53,8 @@ pub struct FollowerStatus {
     pub in_flight: usize,
     /// Payload bytes in flight.
     pub in_flight_bytes: usize,
-    /// How long it needs to make an append durable: as long as for the last one, or for one that it has not answered yet.
+    /// How long it needs to make an append durable: as long as for the last one, or for one that it
+    /// has not answered yet.
     pub append_ns: u64,
     /// When it answered last.
     pub heard: Nanos,

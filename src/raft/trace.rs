@@ -1,6 +1,7 @@
 //! [`Trace`]: the events of a replica, as text and, for checkers, as JSON lines.
 //!
-//! The text is compact and stable: golden files hold it. As JSON every event is one object with an `event` field.
+//! The text is compact and stable: golden files hold it. As JSON every event is one object with an
+//! `event` field.
 
 use super::message::{AppendOutcome, Body, Message, SnapshotOutcome};
 use super::progress::{Progress, ProgressState};

@@ -99,8 +99,8 @@ fn commit_is_unknown_behind_entries_of_older_software() {
     assert_eq!(committed(&host.open().unwrap().0), Some(93));
 }
 
-/// A crash, or a failed write or sync, at every operation of a life: a restart never takes for committed what was not applied before, and
-/// what it takes for committed is in the log.
+/// A crash, or a failed write or sync, at every operation of a life: a restart never takes for
+/// committed what was not applied before, and what it takes for committed is in the log.
 #[test]
 fn commit_is_never_recorded_too_high() {
     // Appends, applies, truncates what is not applied, and releases; what was applied at the crash.

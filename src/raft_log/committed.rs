@@ -1,8 +1,9 @@
 //! [`Committed`]: how far the log is committed for certain, and the record of that for a restart.
 //!
-//! Raft loses the commit index in a crash and learns it again from the next leader. A node that starts while no leader can be elected
-//! would have nothing to show, although its log holds everything. So the log records how far it was applied: an applied entry is on the
-//! disks of a quorum and on this one, and is never truncated.
+//! Raft loses the commit index in a crash and learns it again from the next leader. A node that
+//! starts while no leader can be elected would have nothing to show, although its log holds
+//! everything. So the log records how far it was applied: an applied entry is on the disks of a
+//! quorum and on this one, and is never truncated.
 //!
 //! ```text
 //!   group │ entries 8 … 10 │ commit 7, the log ends at 10 │   written and synced together
@@ -10,9 +11,11 @@
 //! ```
 //!
 //! Invariants:
-//! - The record never needs a sync of its own, except in a clean close. After a power loss it may be too low, never too high.
-//! - It counts only while the log ends where it says. Older software keeps the record and appends entries after it. The commit index of such a
-//!   log is unknown, and so is that of a log whose last group was cut off before its record.
+//! - The record never needs a sync of its own, except in a clean close. After a power loss it may
+//!   be too low, never too high.
+//! - It counts only while the log ends where it says. Older software keeps the record and appends
+//!   entries after it. The commit index of such a log is unknown, and so is that of a log whose
+//!   last group was cut off before its record.
 //! - While the commit index is unknown, no record is written.
 
 use beachdb_base::{LogIndex, Term};
@@ -31,7 +34,8 @@ pub struct CommitRecord {
 pub(super) struct Committed {
     /// Everything up to here is committed.
     to: LogIndex,
-    /// The commit index is unknown until it reaches this entry, the last one when the log was opened.
+    /// The commit index is unknown until it reaches this entry, the last one when the log was
+    /// opened.
     unknown_to: LogIndex,
     /// The newest record in the log.
     written: Option<CommitRecord>,

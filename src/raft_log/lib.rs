@@ -1,4 +1,5 @@
-//! L3: the Raft log over [`beachdb_wal`]. It *is* the daemon's write-ahead log: an entry is written once.
+//! L3: the Raft log over [`beachdb_wal`]. It *is* the daemon's write-ahead log: an entry is written
+//! once.
 //!
 //! ```text
 //!   Raft ─ Persist{io} ─▶ submit ─▶ wal pending group ─ kick ─▶ Lane::Log: write + one sync ─▶ job_done ─▶ Durable(io)
@@ -18,17 +19,20 @@
 //! | how far the log is committed | state, slot [`SLOT_COMMIT`], at the end of a group |
 //!
 //! Invariants:
-//! - `baseline <= released to <= applied`, and `baseline < first <= last + 1`; entries are contiguous.
+//! - `baseline <= released to <= applied`, and `baseline < first <= last + 1`; entries are
+//!   contiguous.
 //! - [`IoId`]s complete in order, each when its records and all before them are durable.
-//! - Hard state, truncation, and entries of one [`Persist`] share one sync and are recovered as a prefix in that order.
-//! - The baseline and the membership at it are durable before a segment that held entries up to it is given up; state
-//!   survives every release, because the wal carries it into each new segment.
-//! - A reset truncates everything, then sets the membership, then the baseline. After a crash in between, the log is empty
-//!   after either the old baseline or the new one. The node's state machine is already at the new baseline, so the node
-//!   resets the log again.
+//! - Hard state, truncation, and entries of one [`Persist`] share one sync and are recovered as a
+//!   prefix in that order.
+//! - The baseline and the membership at it are durable before a segment that held entries up to it
+//!   is given up; state survives every release, because the wal carries it into each new segment.
+//! - A reset truncates everything, then sets the membership, then the baseline. After a crash in
+//!   between, the log is empty after either the old baseline or the new one. The node's state
+//!   machine is already at the new baseline, so the node resets the log again.
 //!
 //! What it does not do: it does not decide what is committed, nor when to release, and it does not
-//! judge whether its entries fit the engine's applied (index, term): the node does, and calls [`LogStore::reset`].
+//! judge whether its entries fit the engine's applied (index, term): the node does, and calls
+//! [`LogStore::reset`].
 
 #[cfg(test)]
 mod commit_tests;
@@ -72,13 +76,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Payload bytes of applied Raft entries that are kept in memory; older ones are read from the disk.
+/// Payload bytes of applied Raft entries that are kept in memory; older ones are read from the
+/// disk.
 pub(crate) const RAFT_LOG_MEMORY_BYTES: usize = 8 << 20;
 
 /// How long the making of spares waits after the disk was full.
 const SPARE_RETRY_NS: u64 = 1_000_000_000;
 
-/// How long after the last group the log records how far it is committed, if no other group has done so.
+/// How long after the last group the log records how far it is committed, if no other group has
+/// done so.
 const COMMIT_RECORD_DELAY_NS: u64 = 100_000_000;
 
 /// What to do about a number that no log reaches.
@@ -94,8 +100,8 @@ pub struct RaftLogRecovery {
     pub first: LogIndex,
     /// Index and term of the last entry (or the baseline).
     pub last: (LogIndex, Term),
-    /// The memberships from the baseline on, each with the index of the entry that set it, oldest first. Empty in a log
-    /// that was never begun ([`LogStore::bootstrap`]).
+    /// The memberships from the baseline on, each with the index of the entry that set it, oldest
+    /// first. Empty in a log that was never begun ([`LogStore::bootstrap`]).
     pub memberships: Vec<(LogIndex, Membership)>,
     /// No later entry changes users.
     pub users_changed: LogIndex,
@@ -161,7 +167,8 @@ impl RaftLog {
     /// Opens the log in `dir`, creating it when there is none.
     ///
     /// # Errors
-    /// [`RaftLogError::is_corruption`] ones when the log is damaged: nothing has been changed then. I/O errors.
+    /// [`RaftLogError::is_corruption`] ones when the log is damaged: nothing has been changed then.
+    /// I/O errors.
     pub fn open(
         env: &Env,
         dir: &Path,
@@ -486,7 +493,8 @@ impl LogStore for RaftLog {
         );
         let files: BTreeMap<u64, PathBuf> =
             self.writer.segment_files().map(|(id, path, _)| (id, path.to_path_buf())).collect();
-        // More than hold `max_bytes`, also of small entries, and not all that follow: those may be gigabytes.
+        // More than hold `max_bytes`, also of small entries, and not all that follow: those may be
+        // gigabytes.
         let most = 4 * (max_bytes / MARK_EVERY_BYTES + 1);
         let parts: Vec<(PathBuf, Mark, LogIndex)> = self
             .shape
@@ -604,7 +612,8 @@ impl LogStore for RaftLog {
     }
 }
 
-/// Reads entries from `lo` on: from each part's mark to its last index, until `max_bytes` of payload are reached.
+/// Reads entries from `lo` on: from each part's mark to its last index, until `max_bytes` of
+/// payload are reached.
 fn read_entries(
     disk: &dyn Disk,
     parts: &[(PathBuf, Mark, LogIndex)],
@@ -734,7 +743,8 @@ impl Replay {
         }
     }
 
-    /// Refuses an index or term after which there is no next one: a valid checksum does not make it a true one.
+    /// Refuses an index or term after which there is no next one: a valid checksum does not make it
+    /// a true one.
     fn check_room(&self, record: &Record<'_>) -> Result<(), WalError> {
         let (at, payload) = (record.pos.offset(), RECORD_HEADER_BYTES as u64);
         let numbers = match (record.kind, record.index) {
@@ -782,7 +792,8 @@ impl Replay {
         if let Some(first) = read_state(dir, slots, SLOT_MEMBERSHIP, expected, decode_membership)? {
             memberships.reset(first);
         }
-        // The oldest segment may still contain released entries, and the slot may be ahead of the baseline.
+        // The oldest segment may still contain released entries, and the slot may be ahead of the
+        // baseline.
         memberships.extend(std::mem::take(&mut self.memberships));
         memberships.release(baseline.0);
         let users_changed = self.users_changed;

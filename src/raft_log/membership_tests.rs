@@ -1,4 +1,5 @@
-//! Memberships and resets: what a release, a truncation, a crash, a full disk, and damage leave of them.
+//! Memberships and resets: what a release, a truncation, a crash, a full disk, and damage leave of
+//! them.
 
 use super::tests::{DIR, Host, completed, entry, membership, read_all, replica};
 use super::*;
@@ -124,7 +125,8 @@ fn every_segment_begins_with_hard_state_baseline_and_membership() {
     }
 }
 
-/// A reset with a group in flight and one pending, and a persist behind it. Gives back what completed.
+/// A reset with a group in flight and one pending, and a persist behind it. Gives back what
+/// completed.
 fn reset_in_flight(host: &mut Host) -> Vec<u64> {
     let Ok((mut log, _)) = host.open() else { return Vec::new() };
     let hard_state = Some(HardState { term: Term(3), vote: Some(replica(4)) });
@@ -297,7 +299,8 @@ fn a_membership_slot_that_is_none_is_refused() {
     assert!(error.to_string().contains("slot 3: expected an index and a membership"), "{error}");
 }
 
-/// A log that began without members takes them from a snapshot whose last entry it holds, and keeps what follows that entry.
+/// A log that began without members takes them from a snapshot whose last entry it holds, and keeps
+/// what follows that entry.
 #[test]
 fn first_members_of_a_joining_log_come_with_a_snapshot() {
     let mut host = Host::new(1);

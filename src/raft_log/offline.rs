@@ -1,5 +1,6 @@
-//! The log without a loop: reading it without changing a byte, and writing to it on the calling thread. For commands that
-//! work on the data directory of a node that is not running ([`node::Recovery`](beachdb_node::Recovery)).
+//! The log without a loop: reading it without changing a byte, and writing to it on the calling
+//! thread. For commands that work on the data directory of a node that is not running
+//! ([`node::Recovery`](beachdb_node::Recovery)).
 
 use super::{RaftLog, RaftLogError, RaftLogRecovery, Replay, Slots, shape::Shape};
 use beachdb_base::{LogIndex, Term};
@@ -60,18 +61,19 @@ impl LogView for LogImage {
 }
 
 impl RaftLog {
-    /// Records all submitted entries as committed. Only for entries that every voter has from its creation on.
+    /// Records all submitted entries as committed. Only for entries that every voter has from its
+    /// creation on.
     pub fn commit_all(&mut self) {
         self.committed.applied_to(self.shape.last().0);
         self.record_commit();
     }
 
-    /// Writes and syncs what was submitted, and the clean end, on this thread. For a log that was never
-    /// [kicked](beachdb_raft::LogStore::kick). Blocks.
+    /// Writes and syncs what was submitted, and the clean end, on this thread. For a log that was
+    /// never [kicked](beachdb_raft::LogStore::kick). Blocks.
     ///
     /// # Errors
-    /// I/O errors; a full disk is one. A prefix of what was submitted may be in the log then, in the order of
-    /// [`Persist`](beachdb_raft::Persist).
+    /// I/O errors; a full disk is one. A prefix of what was submitted may be in the log then, in
+    /// the order of [`Persist`](beachdb_raft::Persist).
     pub fn close_blocking(mut self) -> Result<(), RaftLogError> {
         assert!(self.in_flight.is_none(), "a group is in flight");
         self.writer.sync_blocking()?;

@@ -8,8 +8,9 @@
 //!      marks:   41: seg 7 @ 64 │ 66: seg 7 @ 65600 │ 93: seg 8 @ 96
 //! ```
 //!
-//! Invariant: between a mark and the next one (or the end of what is durable) the entries follow each other in one
-//! segment, without a truncation between them; so a reader that starts at a mark meets them in order.
+//! Invariant: between a mark and the next one (or the end of what is durable) the entries follow
+//! each other in one segment, without a truncation between them; so a reader that starts at a mark
+//! meets them in order.
 
 use beachdb_base::{LogIndex, Term};
 use beachdb_wal::{LogPos, MARK_EVERY_BYTES};
@@ -71,7 +72,8 @@ impl Shape {
         }
     }
 
-    /// Drops the entries at and above `from`. Marks stay until a position behind the truncation replaces them.
+    /// Drops the entries at and above `from`. Marks stay until a position behind the truncation
+    /// replaces them.
     pub fn truncate(&mut self, from: LogIndex) {
         if from > self.last {
             return;
@@ -128,7 +130,8 @@ impl Shape {
         self.marks.push_back(Mark { index, pos });
     }
 
-    /// Where to start reading for each of the first `most` parts of `lo..=hi`: a mark, and the last index to read from it.
+    /// Where to start reading for each of the first `most` parts of `lo..=hi`: a mark, and the last
+    /// index to read from it.
     pub fn plan(&self, lo: LogIndex, hi: LogIndex, most: usize) -> Vec<(Mark, LogIndex)> {
         let start = self.marks.partition_point(|mark| mark.index <= lo).saturating_sub(1);
         let mut parts = Vec::new();

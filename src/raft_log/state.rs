@@ -15,7 +15,8 @@
 //!  8  index and term of the log's last entry: the record counts while the log ends there
 //! ```
 //!
-//! Big-endian, eight bytes each but for the membership; `aux` is the format of the slot, 1. `proto-spec/wal.md` has an example.
+//! Big-endian, eight bytes each but for the membership; `aux` is the format of the slot, 1.
+//! `proto-spec/wal.md` has an example.
 
 use super::CommitRecord;
 use beachdb_base::{ClusterUid, LogIndex, Membership, NodeId, ReplicaId, Term};
@@ -45,7 +46,8 @@ pub enum RaftLogError {
     /// The record log below failed.
     #[error(transparent)]
     Wal(#[from] WalError),
-    /// Entries are missing, though every record is whole: a segment file was removed, or files of two logs mixed.
+    /// Entries are missing, though every record is whole: a segment file was removed, or files of
+    /// two logs mixed.
     #[error(
         "{}: the Raft log is not contiguous: expected entry {expected}, found {found}; a segment is missing or \
          belongs to another log; put the right one back, or restore the directory from a backup; on a member of a \

@@ -1,4 +1,5 @@
-//! The Raft log on the simulated disk. Resets and memberships: [`membership_tests`](super::membership_tests).
+//! The Raft log on the simulated disk. Resets and memberships:
+//! [`membership_tests`](super::membership_tests).
 
 use super::*;
 use beachdb_base::{NodeId, ReplicaId};
@@ -351,7 +352,8 @@ fn a_missing_first_segment_is_a_gap() {
     assert!(matches!(error, RaftLogError::Gap { expected: LogIndex(1), .. }), "{error}");
 }
 
-/// A record whose numbers are at the end of their range is reported as damage, because the next number does not fit.
+/// A record whose numbers are at the end of their range is reported as damage, because the next
+/// number does not fit.
 #[test]
 fn numbers_without_room_for_the_next_one_are_refused_by_name() {
     const MAX: u64 = u64::MAX;
@@ -404,8 +406,8 @@ fn memberships_of(log: &[Entry], baseline: u64) -> Vec<(LogIndex, Membership)> {
     all[first..].to_vec()
 }
 
-/// A random run until its planned crash: appends, truncations, votes, applies, releases. Gives back the model after
-/// every persist, which of them completed, and the highest index released.
+/// A random run until its planned crash: appends, truncations, votes, applies, releases. Gives back
+/// the model after every persist, which of them completed, and the highest index released.
 fn random_run(host: &mut Host, seed: u64) -> (Vec<Model>, usize, u64) {
     let mut random = SimRandom::new(seed);
     let (mut model, mut history) = (Model::default(), vec![Model::default()]);
@@ -475,7 +477,8 @@ fn random_runs_crashed_anywhere_recover_to_a_persist_boundary_or_a_prefix_of_one
             let found = read_all(&log);
             let first = log.first_index().0;
             assert!(first <= released + 1, "{context}: first {first}, released {released}");
-            // A whole persist, and of the next one a prefix: perhaps the truncation, and some of the entries.
+            // A whole persist, and of the next one a prefix: perhaps the truncation, and some of
+            // the entries.
             let end = first as usize - 1 + found.len();
             let fits = |model: &Model, next: Option<&Model>| {
                 let holds =

@@ -1,14 +1,17 @@
 //! The next connection of a listener, on every port.
 //!
-//! accept(2) also reports errors that a connection had before it was accepted. They end that connection alone: the next one is taken at
-//! once. Other errors, most often a lack of descriptors or memory, end the attempt, and the caller pauses.
+//! accept(2) also reports errors that a connection had before it was accepted. They end that
+//! connection alone: the next one is taken at once. Other errors, most often a lack of descriptors
+//! or memory, end the attempt, and the caller pauses.
 
 use std::io::{self, ErrorKind};
 
-/// Failed connections that are passed over in one call. An error that never ends must not keep the loop.
+/// Failed connections that are passed over in one call. An error that never ends must not keep the
+/// loop.
 const MAX_FAILED: usize = 64;
 
-/// What accept(2) reports about one connection: its network is gone, it was reset, or a firewall forbids it.
+/// What accept(2) reports about one connection: its network is gone, it was reset, or a firewall
+/// forbids it.
 const OF_ONE_CONNECTION: &[i32] = &[
     libc::ECONNABORTED,
     libc::ECONNRESET,

@@ -1,6 +1,7 @@
 //! [`Budget`]: the memory and the log space of the process, and the equal share that each region gets.
 //!
-//! The shares of memory change whenever a region starts or ends. A log keeps the segment size of its start.
+//! The shares of memory change whenever a region starts or ends. A log keeps the segment size of
+//! its start.
 
 use crate::config::{Config, settings};
 use beachdb_base::limits::{
@@ -57,7 +58,8 @@ impl<'a> Budget<'a> {
         }
     }
 
-    /// The free space that a restart of all regions may need: for each one a memtable, and a segment or the largest group and its table.
+    /// The free space that a restart of all regions may need: for each one a memtable, and a
+    /// segment or the largest group and its table.
     fn reserve_bytes(self) -> u64 {
         self.regions
             * (self.segment_bytes().max(2 * MAX_GROUP_BYTES as u64) + self.memtable_bytes())

@@ -4,15 +4,17 @@
 //! --data-dir DIR   >   BEACHD_DATA_DIR=DIR   >   data-dir = "DIR" in the file   >   the default
 //! ```
 //!
-//! - `settings` has the table of all settings, with their defaults, ranges, and help. [`Values`] holds the value of each setting.
-//! - [`Cli`] is the command line, with the environment as a fallback (clap reads both). [`Given`] has its values and the config
-//!   file, which can be read again. [`Config`] is the result: complete, checked, with addresses resolved.
-//! - A key in the file that is no setting is an error that names the file and the line; so is a value of a wrong form. All problems
-//!   are reported together ([`Problems`]).
+//! - `settings` has the table of all settings, with their defaults, ranges, and help. [`Values`]
+//!   holds the value of each setting.
+//! - [`Cli`] is the command line, with the environment as a fallback (clap reads both). [`Given`]
+//!   has its values and the config file, which can be read again. [`Config`] is the result:
+//!   complete, checked, with addresses resolved.
+//! - A key in the file that is no setting is an error that names the file and the line; so is a
+//!   value of a wrong form. All problems are reported together ([`Problems`]).
 //! - Everything refused here is wrong usage: exit code 2, before anything was opened or changed.
 //!
-//! What it does not do: it never touches the data directory, and it does not resolve the names of other nodes: whoever dials
-//! them does, each time.
+//! What it does not do: it never touches the data directory, and it does not resolve the names of
+//! other nodes: whoever dials them does, each time.
 
 mod addresses;
 pub(super) mod exposure;
@@ -107,17 +109,23 @@ pub struct Cli {
 pub enum Command {
     /// Check a checkpoint, and create a new single-node cluster from it
     Restore(RestoreArgs),
-    /// Check every block of a checkpoint, or of a data directory that is not in use; changes nothing
+    /// Check every block of a checkpoint, or of a data directory that is not in use; changes
+    /// nothing
     Verify(VerifyArgs),
-    /// Move the damaged data of this node aside, so that the node can return to its cluster as a new member
+    /// Move the damaged data of this node aside, so that the node can return to its cluster as a
+    /// new member
     Rejoin(RejoinArgs),
-    /// Turn this node into a new single-node cluster if a majority of the voters is permanently lost; can lose acknowledged writes
+    /// Turn this node into a new single-node cluster if a majority of the voters is permanently
+    /// lost; can lose acknowledged writes
     Recover(RecoverArgs),
-    /// Report every problem in the settings, with file and line; exit code 0 or 2. Does not open the data directory
+    /// Report every problem in the settings, with file and line; exit code 0 or 2. Does not open
+    /// the data directory
     CheckConfig(ShowArgs),
-    /// Print every setting with its value and origin, as a config file or as JSON. Does not open the data directory
+    /// Print every setting with its value and origin, as a config file or as JSON. Does not open
+    /// the data directory
     PrintConfig(ShowArgs),
-    /// Check whether the node on this machine is alive; exit code 0 or 1. Use this as the health check of a container
+    /// Check whether the node on this machine is alive; exit code 0 or 1. Use this as the health
+    /// check of a container
     Health(HealthArgs),
 }
 
@@ -226,7 +234,8 @@ impl Config {
         s.set_default(&ELECTION_TIMEOUT, Some(Value::Time(election_timeout)));
         s.set_default(&CACHE, Some(Value::Number(cache(memory))));
         s.set_default(&REQUEST_MEMORY, Some(Value::Number(request_memory(memory))));
-        // The identity comes first among the problems, then the addresses, the timing, and the rest.
+        // The identity comes first among the problems, then the addresses, the timing, and the
+        // rest.
         let is_timing = |name: &str| ["heartbeat", "election-timeout"].contains(&name);
         let mut checks = Checks(s.errors(|name| name == "node-id"));
         let formation = addresses::formation(s);
@@ -304,7 +313,8 @@ impl Config {
         self.settings.get(key)
     }
 
-    /// What is accepted and looks like a mistake, a sentence each. [`Given::warnings`] has the others.
+    /// What is accepted and looks like a mistake, a sentence each. [`Given::warnings`] has the
+    /// others.
     #[must_use]
     pub fn warnings(&self) -> &[String] {
         &self.warnings
@@ -340,13 +350,15 @@ impl Config {
     }
 }
 
-/// The default: a sixteenth of the memory, in whole MiB. A block in the cache saves a job on another thread, even if the kernel has it, too.
+/// The default: a sixteenth of the memory, in whole MiB. A block in the cache saves a job on
+/// another thread, even if the kernel has it, too.
 fn cache(memory: Option<u64>) -> u64 {
     const MOST: u64 = 1 << 30;
     ((memory.unwrap_or_default() >> 24) << 20).clamp(limits::DEFAULT_CACHE_BYTES, MOST)
 }
 
-/// The default: half of the memory there is, in whole MiB. The other half is for memtables, the cache, and the program.
+/// The default: half of the memory there is, in whole MiB. The other half is for memtables, the
+/// cache, and the program.
 fn request_memory(memory: Option<u64>) -> u64 {
     let half = memory.map_or(u64::MAX, |bytes| (bytes >> 21) << 20);
     half.clamp(limits::MIN_REQUEST_MEMORY_BYTES, limits::MAX_REQUEST_MEMORY_BYTES)

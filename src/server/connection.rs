@@ -1,4 +1,5 @@
-//! One client connection as a state machine: bytes in, requests out; responses in, bytes out. It has no socket.
+//! One client connection as a state machine: bytes in, requests out; responses in, bytes out. It
+//! has no socket.
 //!
 //! ```text
 //!            ┌─ first byte 00 ──────▶ binary: frames, pipelined, answered by request id ─┐
@@ -8,20 +9,28 @@
 //! ```
 //!
 //! Invariants:
-//! - `pending` holds the bytes that are not yet parsed: less than one frame, or what had arrived when the connection
-//!   was paused. A frame's length is checked against the limit before `pending` grows for it.
-//! - *Paused* means that no further request is taken: too many are in flight, by number, by their bytes, or for the size of their replies, too
-//!   many reply bytes are unsent, a login is delayed, or an inline command has no answer yet. Pausing never drops bytes; the server stops reading and TCP does the rest.
-//! - *Watches* take no place of other requests, because they may wait for minutes. They have a limit of their own. A text connection, which
-//!   has one command in flight, waits for them like for all others.
-//! - *Refused together*: of what is refused at once a few take no place in a turn, so that they leave in one write, which costs more than
-//!   they do.
-//! - *In rounds*: one call takes at most [`REQUESTS_PER_ROUND`] requests; what is left over waits for [`Connection::resume`], behind the
-//!   other connections. A request for a document ends the round.
-//! - Every request handed to the [`Sink`] gets exactly one [`Connection::reply`], or the connection goes away.
-//! - *Closing* takes no further input; what is in flight is still answered and sent before the connection is finished.
-//! - *Goodbye*: when the server stops, the last frame of a connection is the error `SHUTTING_DOWN` about no request in particular. All that
-//!   was taken is answered before it, so a client knows that the rest was not, and sends it elsewhere.
+//! - `pending` holds the bytes that are not yet parsed: less than one frame, or what had arrived
+//!   when the connection was paused. A frame's length is checked against the limit before `pending`
+//!   grows for it.
+//! - *Paused* means that no further request is taken: too many are in flight, by number, by their
+//!   bytes, or for the size of their replies, too many reply bytes are unsent, a login is delayed,
+//!   or an inline command has no answer yet. Pausing never drops bytes; the server stops reading
+//!   and TCP does the rest.
+//! - *Watches* take no place of other requests, because they may wait for minutes. They have a
+//!   limit of their own. A text connection, which has one command in flight, waits for them like
+//!   for all others.
+//! - *Refused together*: of what is refused at once a few take no place in a turn, so that they
+//!   leave in one write, which costs more than they do.
+//! - *In rounds*: one call takes at most [`REQUESTS_PER_ROUND`] requests; what is left over waits
+//!   for [`Connection::resume`], behind the other connections. A request for a document ends the
+//!   round.
+//! - Every request handed to the [`Sink`] gets exactly one [`Connection::reply`], or the connection
+//!   goes away.
+//! - *Closing* takes no further input; what is in flight is still answered and sent before the
+//!   connection is finished.
+//! - *Goodbye*: when the server stops, the last frame of a connection is the error `SHUTTING_DOWN`
+//!   about no request in particular. All that was taken is answered before it, so a client knows
+//!   that the rest was not, and sends it elsewhere.
 //!
 //! What it does not do: admit requests (the node does) and read clocks (the loop brings the time).
 
@@ -46,20 +55,24 @@ use beachdb_proto::{
 };
 use std::time::Duration;
 
-/// The time to receive a request is `--frame-timeout` plus one second for each of this many bytes received, because a large request takes
-/// long over a slow network. A request that stops arriving gets no extra time, because it occupies memory. The same applies between nodes.
+/// The time to receive a request is `--frame-timeout` plus one second for each of this many bytes
+/// received, because a large request takes long over a slow network. A request that stops arriving
+/// gets no extra time, because it occupies memory. The same applies between nodes.
 const FRAME_BYTES_PER_S: usize = 64 << 10;
-/// The longest frame that is buffered for a client that must still log in; HELLO and AUTH fit. A longer one that does not arrive at
-/// once is skipped and answered with `UNAUTHENTICATED`.
+/// The longest frame that is buffered for a client that must still log in; HELLO and AUTH fit. A
+/// longer one that does not arrive at once is skipped and answered with `UNAUTHENTICATED`.
 pub(crate) const MAX_LOGIN_FRAME_BYTES: usize = 4 << 10;
 
-/// A half-received frame at least this large may be skipped when the server is short of input memory.
+/// A half-received frame at least this large may be skipped when the server is short of input
+/// memory.
 const SKIP_FROM_BYTES: usize = 64 << 10;
 /// After a large request, the beginning of the next one keeps at most this much of its memory.
 const SPARE_BYTES: usize = 16 << 10;
-/// Requests that a fresh connection may have in flight: the replies to so few fit in the output, however large.
+/// Requests that a fresh connection may have in flight: the replies to so few fit in the output,
+/// however large.
 const FIRST_WINDOW: usize = 4;
-/// The entries in the result of a transaction with changes may have so many bytes even if the output has no room for them.
+/// The entries in the result of a transaction with changes may have so many bytes even if the
+/// output has no room for them.
 const LARGE_RESULT_BYTES: usize = 4 << 10;
 /// An inline command's id; there is only ever one of them in flight.
 const INLINE_ID: u64 = 0;
@@ -98,7 +111,8 @@ pub trait Sink {
     fn request(&mut self, incoming: Incoming<'_>);
     /// Whether the client must log in first: no large frame is collected for it.
     fn is_stranger(&self) -> bool;
-    /// The error of this request, the last one, if it is already refused. The reply is sent at the end of the turn, like all others.
+    /// The error of this request, the last one, if it is already refused. The reply is sent at the
+    /// end of the turn, like all others.
     fn refusal(&self, _request_id: u64) -> Option<ErrorCode> {
         None
     }
@@ -133,8 +147,8 @@ pub trait Sink {
 pub struct Timeouts {
     /// Nothing in flight and no byte in either direction.
     pub idle: u64,
-    /// From the first byte of a request to its last, beside what `FRAME_BYTES_PER_S` gives a large one that comes, and between two moments
-    /// at which the client takes reply bytes.
+    /// From the first byte of a request to its last, beside what `FRAME_BYTES_PER_S` gives a large
+    /// one that comes, and between two moments at which the client takes reply bytes.
     pub frame: u64,
 }
 
@@ -162,7 +176,8 @@ pub enum Patience {
 pub struct Connection {
     crc: CrcPolicy,
     wire: Wire,
-    /// Of a client of etcd's API, until the connection closes. Such a connection has no `pending` and no `in_flight`.
+    /// Of a client of etcd's API, until the connection closes. Such a connection has no `pending`
+    /// and no `in_flight`.
     etcd: Option<Box<EtcdPort>>,
     pending: Vec<u8>,
     /// `pending` is not worth parsing before it has this many bytes.
@@ -174,7 +189,8 @@ pub struct Connection {
     in_flight: InFlight,
     /// Those in flight that were refused in this turn.
     refused: usize,
-    /// Whether the last HELLO was refused, and whether the last AUTH has not reached the node. A client counts later writes as refused.
+    /// Whether the last HELLO was refused, and whether the last AUTH has not reached the node. A
+    /// client counts later writes as refused.
     has_failed_hello: bool,
     has_invalid_auth: bool,
     /// An AUTH waits for its check.
@@ -185,7 +201,8 @@ pub struct Connection {
     shows_frames: bool,
     /// For the text command in flight, should it find nothing.
     hint: Option<String>,
-    /// Most requests in flight, as far as this client has earned it: one more with every reply, and half with a `BUSY`.
+    /// Most requests in flight, as far as this client has earned it: one more with every reply, and
+    /// half with a `BUSY`.
     window: usize,
     /// The largest reply lately.
     large_reply: usize,
@@ -198,16 +215,18 @@ pub struct Connection {
     most_etcd_bytes: usize,
     input_ended: bool,
     closing: bool,
-    /// The server stops: after the last reply, the client receives `SHUTTING_DOWN` for its other requests.
+    /// The server stops: after the last reply, the client receives `SHUTTING_DOWN` for its other
+    /// requests.
     leaving: bool,
     /// When the first byte of the incomplete request came.
     partial_since: Option<Nanos>,
     /// Bytes received of the incomplete request, even if they are skipped.
     partial_bytes: usize,
-    /// When it was last found paused, or with bytes in its socket that waited for their turn: until then the rest of that request could
-    /// not be read.
+    /// When it was last found paused, or with bytes in its socket that waited for their turn: until
+    /// then the rest of that request could not be read.
     paused_at: Nanos,
-    /// When bytes last came. What waits here behind a pause has its deadline from then on, and its time is counted.
+    /// When bytes last came. What waits here behind a pause has its deadline from then on, and its
+    /// time is counted.
     received_at: Nanos,
     /// The last byte in, or the last request answered.
     active_at: Nanos,
@@ -263,7 +282,8 @@ impl Connection {
         }
     }
 
-    /// Bytes came in. `now` is when the loop learned of them: under load they wait for their turn, and deadlines do not wait.
+    /// Bytes came in. `now` is when the loop learned of them: under load they wait for their turn,
+    /// and deadlines do not wait.
     pub fn receive(&mut self, now: Nanos, fresh: &[u8], sink: &mut impl Sink) {
         (self.active_at, self.received_at) = (now, now);
         if self.etcd.is_some() {
@@ -282,8 +302,8 @@ impl Connection {
         self.watch_partial(now);
     }
 
-    /// The client does not use TLS, but this port requires it: replies with an error in the protocol of the client, which begins
-    /// with `fresh`.
+    /// The client does not use TLS, but this port requires it: replies with an error in the
+    /// protocol of the client, which begins with `fresh`.
     pub fn ask_for_tls(&mut self, now: Nanos, fresh: &[u8]) {
         if self.closing {
             return;
@@ -341,10 +361,11 @@ impl Connection {
         self.resume(now, sink);
     }
 
-    /// `BUSY` instead of what a read has found, when the largest reply has no room beside the unsent ones: small replies had earned the
-    /// client more requests in flight than have room for large ones. It reads that behind those, and then there is room again. Or when
-    /// there is no room beside those to all clients (`has_room`). A transaction that has changed something keeps a small result, and a
-    /// large one is replaced by an error that says that it was applied.
+    /// `BUSY` instead of what a read has found, when the largest reply has no room beside the
+    /// unsent ones: small replies had earned the client more requests in flight than have room for
+    /// large ones. It reads that behind those, and then there is room again. Or when there is no
+    /// room beside those to all clients (`has_room`). A transaction that has changed something
+    /// keeps a small result, and a large one is replaced by an error that says that it was applied.
     pub fn refusal(&self, response: &Response, has_room: bool) -> Option<Response> {
         let waiting = self.etcd.as_ref().map_or(0, |etcd| etcd.unsent_bytes());
         let fits = self.output.len() + waiting <= self.most_output_bytes
@@ -366,7 +387,8 @@ impl Connection {
                     .then_some(Response::Error(error));
             }
             Response::Txn(result) => result.entry_bytes() > 0,
-            // A grant has one lease and no keys. All other requests with this reply may be repeated.
+            // A grant has one lease and no keys. All other requests with this reply may be
+            // repeated.
             Response::Leases(reply) => reply.leases.len() > 1 || !reply.keys.is_empty(),
             // The client asks again from the same sequence number.
             Response::Changes { changes, .. } => !changes.changes.is_empty(),
@@ -376,7 +398,8 @@ impl Connection {
         is_read.then(|| Response::Error(ErrorReply::new(ErrorCode::Busy, Effect::None, message)))
     }
 
-    /// The answer to a request that was given to the sink. Returns whether the client may ask later what the request waited for.
+    /// The answer to a request that was given to the sink. Returns whether the client may ask later
+    /// what the request waited for.
     pub fn reply(
         &mut self,
         now: Nanos,
@@ -421,8 +444,8 @@ impl Connection {
         });
         let size = self.output.len() - before;
         self.large_reply = size.max(self.large_reply - self.large_reply / 16);
-        // A client whose requests are refused is read more slowly: requests that wait in its socket cost nothing, and a refusal
-        // does.
+        // A client whose requests are refused is read more slowly: requests that wait in its socket
+        // cost nothing, and a refusal does.
         self.window = match response {
             Response::Error(error) if error.code == ErrorCode::Busy => {
                 (self.window / 2).max(FIRST_WINDOW)
@@ -438,9 +461,9 @@ impl Connection {
         self.refuse_frame(now, 0, error);
     }
 
-    /// The server has sent its last reply. Takes no further input, and tells the client that its requests without a reply were not
-    /// processed: those that are held here in part or during a pause, those still on the network, and those that reached the node
-    /// after its end.
+    /// The server has sent its last reply. Takes no further input, and tells the client that its
+    /// requests without a reply were not processed: those that are held here in part or during a
+    /// pause, those still on the network, and those that reached the node after its end.
     pub fn say_goodbye(&mut self, now: Nanos) {
         if self.closing && !self.leaving {
             // The client has already received the reason why the connection ends.
@@ -452,8 +475,8 @@ impl Connection {
         self.close_gently();
     }
 
-    /// The goodbye, once everything that was taken is answered. A text client, which has one command in flight, reads it in the
-    /// answer to that.
+    /// The goodbye, once everything that was taken is answered. A text client, which has one
+    /// command in flight, reads it in the answer to that.
     fn end_leaving(&mut self, now: Nanos) {
         if !self.leaving || !self.in_flight.is_empty() {
             return;
@@ -475,7 +498,8 @@ impl Connection {
         self.partial_since = None;
     }
 
-    /// Whether the loop should serve this connection again in the same turn. Never for etcd's API, whose ready responses are sent first.
+    /// Whether the loop should serve this connection again in the same turn. Never for etcd's API,
+    /// whose ready responses are sent first.
     #[must_use]
     pub fn wants_another_round(&self) -> bool {
         self.etcd.is_none() && self.can_resume()
@@ -486,7 +510,8 @@ impl Connection {
         self.etcd.as_ref().map_or(self.pending.len(), |etcd| etcd.held_bytes())
     }
 
-    /// All memory that the client makes the node hold: its input, its unanswered requests, and its replies.
+    /// All memory that the client makes the node hold: its input, its unanswered requests, and its
+    /// replies.
     pub fn memory_bytes(&self) -> usize {
         self.held_bytes() + self.in_flight.bytes() + self.output.held_bytes()
     }
@@ -506,10 +531,12 @@ impl Connection {
         self.etcd.as_ref().filter(|etcd| etcd.is_http2()).map(|_| now.since(self.active_at))
     }
 
-    /// What its held bytes cost the others: their number, times the nanoseconds since the incomplete request began.
+    /// What its held bytes cost the others: their number, times the nanoseconds since the
+    /// incomplete request began.
     pub fn input_cost(&self, now: Nanos) -> u64 {
         if let Some(etcd) = &self.etcd {
-            // Its watches may rightly be old, so only its size counts, like that of a request that has waited for a second.
+            // Its watches may rightly be old, so only its size counts, like that of a request that
+            // has waited for a second.
             return cost(etcd.held_bytes(), 1_000_000_000);
         }
         cost(self.pending.len(), now.since(self.partial_since.unwrap_or(now)))
@@ -525,7 +552,8 @@ impl Connection {
         cost(self.output.held_bytes(), now.since(self.taken_at))
     }
 
-    /// Unsent replies, to send them. The caller says afterwards that bytes were taken: [`Connection::taken`].
+    /// Unsent replies, to send them. The caller says afterwards that bytes were taken:
+    /// [`Connection::taken`].
     pub fn output_mut(&mut self) -> &mut Output {
         &mut self.output
     }
@@ -555,7 +583,8 @@ impl Connection {
             && self.output.is_empty()
     }
 
-    /// When the last byte came or the last request was answered, if none is in flight and the client has taken all replies.
+    /// When the last byte came or the last request was answered, if none is in flight and the
+    /// client has taken all replies.
     pub fn idle_since(&self) -> Option<Nanos> {
         (!self.is_busy() && self.output.is_empty()).then_some(self.active_at)
     }
@@ -575,7 +604,8 @@ impl Connection {
         self.paused_at = now;
     }
 
-    /// Gives up on a client that is silent or deaf for too long, and gives back memory while it idles.
+    /// Gives up on a client that is silent or deaf for too long, and gives back memory while it
+    /// idles.
     pub fn check_time(&mut self, now: Nanos, timeouts: Timeouts) -> Patience {
         if let Some(etcd) = &mut self.etcd {
             if etcd.blocked_since().is_some_and(|since| now.since(since) > timeouts.frame) {
@@ -608,15 +638,17 @@ impl Connection {
         Patience::Told
     }
 
-    /// Whether the incomplete request, which could come since `begun`, takes too long, or has stopped coming.
+    /// Whether the incomplete request, which could come since `begun`, takes too long, or has
+    /// stopped coming.
     fn is_slow(&self, now: Nanos, begun: Nanos, timeouts: Timeouts) -> bool {
         let more_s = (self.partial_bytes / FRAME_BYTES_PER_S) as u64;
         now.since(begun) > timeouts.frame + more_s * 1_000_000_000
             || now.since(begun.max(self.received_at)) > timeouts.frame
     }
 
-    /// Drops a large half-received frame: answers it `BUSY` now, to come again in `retry_after_ms`, and skips the rest of it as it comes. The way out when
-    /// all connections together hold too many input bytes. False when there is no such frame.
+    /// Drops a large half-received frame: answers it `BUSY` now, to come again in `retry_after_ms`,
+    /// and skips the rest of it as it comes. The way out when all connections together hold too
+    /// many input bytes. False when there is no such frame.
     pub fn skip_partial_frame(&mut self, now: Nanos, retry_after_ms: u32) -> bool {
         let large = self.wire == Wire::Binary && self.starved && self.need >= SKIP_FROM_BYTES;
         let Some(head) = self.pending.first_chunk().filter(|_| large) else { return false };
@@ -632,7 +664,8 @@ impl Connection {
         true
     }
 
-    /// Ends the connection if it holds half a request: the way out where that cannot be skipped, as a line of text.
+    /// Ends the connection if it holds half a request: the way out where that cannot be skipped, as
+    /// a line of text.
     pub fn refuse_partial(&mut self, now: Nanos) -> bool {
         let is_partial =
             (self.starved || self.etcd.is_some()) && !self.closing && self.held_bytes() > 0;
@@ -662,8 +695,9 @@ impl Connection {
             || self.output.len() >= CONNECTION_OUTPUT_SOFT_BYTES
     }
 
-    /// As many requests as have replies that fit in the output together, judged by the last ones; so a client that asks
-    /// for large values faster than it takes them waits, and is not closed. And a few that are refused.
+    /// As many requests as have replies that fit in the output together, judged by the last ones;
+    /// so a client that asks for large values faster than it takes them waits, and is not closed.
+    /// And a few that are refused.
     fn most_in_flight(&self) -> usize {
         let fitting = CONNECTION_OUTPUT_SOFT_BYTES / self.large_reply.max(1);
         self.window.min(fitting).max(1) + self.refused.min(FIRST_WINDOW)
@@ -680,8 +714,9 @@ impl Connection {
         }
     }
 
-    /// Whether `pending`, now with `fresh` at its end, is still one line without an end. To look for that from the beginning of the line whenever
-    /// a byte comes would take the square of its length.
+    /// Whether `pending`, now with `fresh` at its end, is still one line without an end. To look
+    /// for that from the beginning of the line whenever a byte comes would take the square of its
+    /// length.
     fn is_line_open(&self, fresh: &[u8], sink: &impl Sink) -> bool {
         let most = if sink.is_stranger() { MAX_LOGIN_FRAME_BYTES } else { MAX_INLINE_BYTES };
         self.starved && self.speaks_text() && self.pending.len() <= most && !fresh.contains(&b'\n')
@@ -719,7 +754,8 @@ impl Connection {
         }
     }
 
-    /// Takes requests from `input` until it is exhausted or the connection pauses; returns the bytes used.
+    /// Takes requests from `input` until it is exhausted or the connection pauses; returns the
+    /// bytes used.
     fn parse(&mut self, now: Nanos, input: &[u8], sink: &mut impl Sink) -> usize {
         let mut used = 0;
         self.round_left = if sink.has_time() { REQUESTS_PER_ROUND } else { 0 };

@@ -5,11 +5,14 @@
 //!  bytes ◀─ `http2` or `http1` ◀─ Calls ◀─ replies
 //! ```
 //!
-//! The transports know where requests and responses begin and end. [`beachdb_etcd`] knows what they mean.
+//! The transports know where requests and responses begin and end. [`beachdb_etcd`] knows what they
+//! mean.
 //!
 //! Invariants:
-//! - Work happens only in [`EtcdPort::drive`], so the loop's budgets apply. A reply only makes the connection runnable.
-//! - [`EtcdPort::held_bytes`] changes only there, in [`EtcdPort::abandon`], and in [`EtcdPort::reply`].
+//! - Work happens only in [`EtcdPort::drive`], so the loop's budgets apply. A reply only makes the
+//!   connection runnable.
+//! - [`EtcdPort::held_bytes`] changes only there, in [`EtcdPort::abandon`], and in
+//!   [`EtcdPort::reply`].
 
 mod authority;
 mod http1;
@@ -26,9 +29,11 @@ use beachdb_proto::{Request, Response};
 use http1::Http1;
 use http2::Http2;
 
-/// Most memory for a client that has not logged in. Its first call has its login and its request together.
+/// Most memory for a client that has not logged in. Its first call has its login and its request
+/// together.
 const MAX_STRANGER_BYTES: usize = 2 << 20;
-/// So many bytes of responses may wait for the client's flow control without a time limit, as those of a slow watch do.
+/// So many bytes of responses may wait for the client's flow control without a time limit, as those
+/// of a slow watch do.
 const MAX_BLOCKED_BYTES: usize = 1 << 20;
 
 /// What `http1` and `http2` have in common.
@@ -108,7 +113,8 @@ pub struct EtcdPort {
 }
 
 impl EtcdPort {
-    /// The port for a connection that begins with this HTTP request line; `None` if it is not of the API.
+    /// The port for a connection that begins with this HTTP request line; `None` if it is not of
+    /// the API.
     pub fn of_request(first_bytes: &[u8]) -> Option<Self> {
         let mut words = first_bytes.splitn(3, |byte| *byte == b' ').map(std::str::from_utf8);
         let transport: Box<dyn Transport> = match (words.next()?.ok()?, words.next()?.ok()?) {
@@ -160,7 +166,8 @@ impl EtcdPort {
         self.held_bytes += self.calls.held_bytes() - before;
     }
 
-    /// Cancels all calls after a disconnect, and tries to delete the keys of waiting Lock and Campaign calls.
+    /// Cancels all calls after a disconnect, and tries to delete the keys of waiting Lock and
+    /// Campaign calls.
     pub fn abandon(&mut self, now: Nanos, sink: &mut impl Sink) {
         self.calls.cancel_all();
         self.calls.run(now, &mut Node { sink, now });
@@ -204,7 +211,8 @@ impl EtcdPort {
         self.transport.is_finished()
     }
 
-    /// Whether a client that has closed its sending side still waits for a response. Only a client of HTTP/1.1 may.
+    /// Whether a client that has closed its sending side still waits for a response. Only a client
+    /// of HTTP/1.1 may.
     pub fn has_work(&self) -> bool {
         self.is_runnable() || self.calls.has_requests()
     }

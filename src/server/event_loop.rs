@@ -11,28 +11,34 @@
 //! ```
 //!
 //! Invariants:
-//! - *Fair*: a connection gets one read of at most `READ_BUDGET_BYTES` a turn, and has its requests admitted in rounds, so many
-//!   ([`REQUESTS_PER_ROUND`](beachdb_base::limits::REQUESTS_PER_ROUND)) before the others have theirs. The connection's remaining requests
-//!   wait in `ready`, and a turn does not block in `poll` while `ready` has connections. A turn serves clients for [`TURN_BUDGET`]
-//!   at most. The rest of a batch then only keeps its bytes. If the budget is too short for all
-//!   ready connections, users take turns. mio is edge-triggered: `readable` remembers the edge
-//!   until a read would block.
-//! - *Batched*: small reads and writes of plain connections share their system calls ([`SocketBatch`]).
-//! - *Submit, then write*: the log group of a turn is on its way to the disk before the replies of the turn are encoded
-//!   and sent (the other order cost 15 %).
-//! - *Peers first*: what comes from other nodes is taken before the clients have their turn, and leaves before the replies, so
-//!   that heartbeats and acknowledgements never wait behind thousands of clients.
-//! - *Received, then timed*: the node receives messages of other nodes, and serves the reads of a turn, with a time that is taken
-//!   after the bytes were read. Leases rely on this: the process may be paused between a look at the clock and a read. Sent
-//!   messages carry an earlier time.
-//! - *Bounded*: connections, bytes held of half-received requests, unsent bytes of each connection and of all; see
-//!   [`beachdb_base::limits`]. Running out of file descriptors pauses accepting for [`ACCEPT_PAUSE`]; it never spins.
-//! - It sleeps when there is nothing to do, but for [`AWAKE`] at most while a log group that only a few requests wait for
-//!   is in flight: a lone client would pay for the sleep and the wake-up with every write.
-//! - A connection is known to the node by a key with a generation in it, so that a late answer never reaches the
-//!   connection that has taken the slot since.
+//! - *Fair*: a connection gets one read of at most `READ_BUDGET_BYTES` a turn, and has its requests
+//!   admitted in rounds, so many ([`REQUESTS_PER_ROUND`](beachdb_base::limits::REQUESTS_PER_ROUND))
+//!   before the others have theirs. The connection's remaining requests wait in `ready`, and a turn
+//!   does not block in `poll` while `ready` has connections. A turn serves clients for
+//!   [`TURN_BUDGET`] at most. The rest of a batch then only keeps its bytes. If the budget is too
+//!   short for all ready connections, users take turns. mio is edge-triggered: `readable` remembers
+//!   the edge until a read would block.
+//! - *Batched*: small reads and writes of plain connections share their system calls
+//!   ([`SocketBatch`]).
+//! - *Submit, then write*: the log group of a turn is on its way to the disk before the replies of
+//!   the turn are encoded and sent (the other order cost 15 %).
+//! - *Peers first*: what comes from other nodes is taken before the clients have their turn, and
+//!   leaves before the replies, so that heartbeats and acknowledgements never wait behind thousands
+//!   of clients.
+//! - *Received, then timed*: the node receives messages of other nodes, and serves the reads of a
+//!   turn, with a time that is taken after the bytes were read. Leases rely on this: the process
+//!   may be paused between a look at the clock and a read. Sent messages carry an earlier time.
+//! - *Bounded*: connections, bytes held of half-received requests, unsent bytes of each connection
+//!   and of all; see [`beachdb_base::limits`]. Running out of file descriptors pauses accepting for
+//!   [`ACCEPT_PAUSE`]; it never spins.
+//! - It sleeps when there is nothing to do, but for [`AWAKE`] at most while a log group that only a
+//!   few requests wait for is in flight: a lone client would pay for the sleep and the wake-up with
+//!   every write.
+//! - A connection is known to the node by a key with a generation in it, so that a late answer
+//!   never reaches the connection that has taken the slot since.
 //!
-//! What it does not do: decide anything about requests. It never touches a file, and never waits for one.
+//! What it does not do: decide anything about requests. It never touches a file, and never waits
+//! for one.
 
 mod accepting;
 mod clients;
@@ -96,15 +102,18 @@ const SIGNAL: usize = 2;
 const HTTP: usize = 16;
 
 const EVENTS_PER_POLL: usize = 1_024;
-/// How long a turn serves connections before it proposes the writes, carries out the effects, and sends the replies.
+/// How long a turn serves connections before it proposes the writes, carries out the effects, and
+/// sends the replies.
 const TURN_BUDGET: u64 = 10_000_000;
 /// Connections accepted in one turn.
 const ACCEPTS_PER_TURN: usize = 256;
 /// How long accepting rests after it failed for want of descriptors or memory.
 const ACCEPT_PAUSE: u64 = 100_000_000;
-/// The loop stood still when it comes back this much later than it wanted to: the process was stopped, or the machine.
+/// The loop stood still when it comes back this much later than it wanted to: the process was
+/// stopped, or the machine.
 const STOOD_STILL: u64 = 500_000_000;
-/// How long the loop waits awake for a log group that only a few requests wait for; longer than a fast disk's sync.
+/// How long the loop waits awake for a log group that only a few requests wait for; longer than a
+/// fast disk's sync.
 const AWAKE: u64 = 300_000;
 /// Connections above the limit that may stay open until they have received the error.
 const MAX_REFUSED: usize = 64;
@@ -389,8 +398,8 @@ fn wall_ms() -> u64 {
 }
 
 impl<S: Service> EventLoop<S> {
-    /// Puts the loop together. SIGHUP among `signals` has the settings read again; each other one asks it to drain, the second one to
-    /// give up.
+    /// Puts the loop together. SIGHUP among `signals` has the settings read again; each other one
+    /// asks it to drain, the second one to give up.
     pub fn new(
         poll: Poll,
         (listener, http): (TcpListener, Option<HttpPort>),
@@ -468,7 +477,8 @@ impl<S: Service> EventLoop<S> {
             let timeout = self.timeout(slept_at);
             let mut polled = self.poll.poll(&mut events, timeout);
             while polled.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::Interrupted) {
-                // A signal ended the sleep, or the process was paused: what has arrived meanwhile is handled before the timers.
+                // A signal ended the sleep, or the process was paused: what has arrived meanwhile
+                // is handled before the timers.
                 polled = self.poll.poll(&mut events, Some(Duration::ZERO));
             }
             polled?;
@@ -495,7 +505,8 @@ impl<S: Service> EventLoop<S> {
         if self.has_more_http() {
             self.serve_http(now, HTTP);
         }
-        // Connections that are left over from the last turn come first. A connection that has new input queues after them.
+        // Connections that are left over from the last turn come first. A connection that has new
+        // input queues after them.
         for event in events {
             self.take_event(now, event)?;
         }
@@ -508,11 +519,12 @@ impl<S: Service> EventLoop<S> {
         self.shed_input(now);
         self.shed_http2(now);
         if self.service.next_wakeup().is_some_and(|at| at <= now) {
-            // The time after the reads: the requests of this turn were checked before a change of users that is applied now, and
-            // must not seem to be later.
+            // The time after the reads: the requests of this turn were checked before a change of
+            // users that is applied now, and must not seem to be later.
             self.service.step(self.clock.now(), Event::Tick, &mut self.effects);
         }
-        // Likewise: neither a lease nor what says how old it is may leave out a pause between the beginning of the turn and the reads.
+        // Likewise: neither a lease nor what says how old it is may leave out a pause between the
+        // beginning of the turn and the reads.
         self.service.step(self.clock.now(), Event::EndOfTurn, &mut self.effects);
         self.stop_accepting();
         self.told = Told::default();
@@ -541,8 +553,9 @@ impl<S: Service> EventLoop<S> {
         Ok(())
     }
 
-    /// Whether to wait awake for the log group in flight: a sleep and a wake-up would double what a lone client waits.
-    /// Only while few requests wait (many keep the loop busy anyway), and no longer than [`AWAKE`] for one group.
+    /// Whether to wait awake for the log group in flight: a sleep and a wake-up would double what a
+    /// lone client waits. Only while few requests wait (many keep the loop busy anyway), and no
+    /// longer than [`AWAKE`] for one group.
     fn stays_awake(&mut self, now: Nanos) -> bool {
         let is_crowded = self.link.as_ref().is_some_and(|link| link.is_crowded);
         let Some(group) = self.service.few_wait_for_log().filter(|_| !is_crowded) else {
@@ -869,7 +882,8 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// Prints the `ready` line once. While the node is not ready, the log says now and then what it waits for.
+    /// Prints the `ready` line once. While the node is not ready, the log says now and then what it
+    /// waits for.
     fn announce(&mut self, now: Nanos) -> Result<(), ServerError> {
         if !self.service.is_ready() {
             self.explain(now);
@@ -914,7 +928,8 @@ impl<S: Service> EventLoop<S> {
     }
 }
 
-/// Clients connect and disconnect all the time, so an error of a connection is logged for debugging only.
+/// Clients connect and disconnect all the time, so an error of a connection is logged for debugging
+/// only.
 fn log_failed(doing: &str, key: LinkKey, error: &io::Error) {
     let (connection, error) = (key.number(), error.to_string());
     log::debug!(

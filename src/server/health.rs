@@ -1,6 +1,8 @@
-//! `beachd health`: asks the node on this machine whether it is alive. The health check of a container runs it.
+//! `beachd health`: asks the node on this machine whether it is alive. The health check of a
+//! container runs it.
 //!
-//! It asks for `/healthz`, as `curl` would. A node that has lost its quorum is alive: to restart it would not help.
+//! It asks for `/healthz`, as `curl` would. A node that has lost its quorum is alive: to restart it
+//! would not help.
 
 use beachdb_base::address::Address;
 use std::io::{self, Read, Write};

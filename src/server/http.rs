@@ -1,4 +1,5 @@
-//! The HTTP port: pages for probes, scrapers, and people. The event loop serves it with everything else.
+//! The HTTP port: pages for probes, scrapers, and people. The event loop serves it with everything
+//! else.
 //!
 //! | page | content | status |
 //! |---|---|---|
@@ -14,11 +15,14 @@
 //! | `page`, `date` | the pages, and the bytes of an answer |
 //!
 //! # Invariants
-//! - Answers come in the order of the requests. A connection gets one answer a turn, so a client that sends many requests at once does not
-//!   keep the loop.
-//! - At most [`MAX_HTTP_CONNECTIONS`] connections, which hold at most [`MAX_HTTP_REQUEST_BYTES`](beachdb_base::limits::MAX_HTTP_REQUEST_BYTES) of
-//!   input each, and one read more. At the limit the connection makes room that has waited for its client the longest.
-//! - An exchange that is not over after 5 s is cut. So is a connection that stays open without a request for 75 s.
+//! - Answers come in the order of the requests. A connection gets one answer a turn, so a client
+//!   that sends many requests at once does not keep the loop.
+//! - At most [`MAX_HTTP_CONNECTIONS`] connections, which hold at most
+//!   [`MAX_HTTP_REQUEST_BYTES`](beachdb_base::limits::MAX_HTTP_REQUEST_BYTES) of input each, and
+//!   one read more. At the limit the connection makes room that has waited for its client the
+//!   longest.
+//! - An exchange that is not over after 5 s is cut. So is a connection that stays open without a
+//!   request for 75 s.
 //!
 //! The port changes nothing, and it is no data API. Keep it on loopback or a private network.
 
@@ -156,8 +160,9 @@ impl HttpPort {
         self.has_more = true;
     }
 
-    /// A free place. When only those for refusals are left, the connection that has waited for its client the longest loses its own: no
-    /// request has come on it, or the client has the answer and does not close.
+    /// A free place. When only those for refusals are left, the connection that has waited for its
+    /// client the longest loses its own: no request has come on it, or the client has the answer
+    /// and does not close.
     fn find_place(&mut self) -> Option<usize> {
         let free = self.connections.iter().position(Option::is_none);
         if free.is_some_and(|free| free < MAX_HTTP_CONNECTIONS) {

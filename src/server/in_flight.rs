@@ -1,8 +1,9 @@
 //! The requests of one connection that have no reply yet: their ids, and how many bytes they took.
 //!
-//! An id may be used again after it was answered. While it is in flight, a second request with it is refused
-//! (`DUPLICATE_REQUEST_ID`), because two replies with one id could not be distinguished. Clients count upwards and replies come
-//! mostly in order, so both operations look at one end first; the worst case is one pass over
+//! An id may be used again after it was answered. While it is in flight, a second request with it
+//! is refused (`DUPLICATE_REQUEST_ID`), because two replies with one id could not be distinguished.
+//! Clients count upwards and replies come mostly in order, so both operations look at one end
+//! first; the worst case is one pass over
 //! [`MAX_CONNECTION_IN_FLIGHT`](beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT) numbers.
 
 use std::collections::VecDeque;

@@ -1,7 +1,7 @@
 //! [`LastLook`]: what the end of the process may say of the data.
 //!
-//! "Every acknowledged write is safe" is only said of files that are there. The node looks every second ([`beachdb_node`]); a failure may be
-//! the first sign of what happened since.
+//! "Every acknowledged write is safe" is only said of files that are there. The node looks every
+//! second ([`beachdb_node`]); a failure may be the first sign of what happened since.
 
 use beachdb_env::{DirFate, Disk, HeldDir, os};
 use std::path::{Path, PathBuf};

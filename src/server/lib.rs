@@ -1,4 +1,5 @@
-//! L5: the daemon: sockets, settings, signals, and the loops that each drive a [`node`](beachdb_node).
+//! L5: the daemon: sockets, settings, signals, and the loops that each drive a
+//! [`node`](beachdb_node).
 //!
 //! | module | what |
 //! |---|---|
@@ -25,9 +26,9 @@
 //! | [`rejoin`] | the command `beachd rejoin` |
 //! | [`restore`] | the commands `beachd restore` and `beachd verify` |
 //!
-//! Architecture invariant: this is the only crate that uses mio, and with `client` the only one that
-//! knows sockets. It decides nothing about data: whatever it answers by itself, it answers because the bytes were no
-//! request, or because a bound of its own was reached.
+//! Architecture invariant: this is the only crate that uses mio, and with `client` the only one
+//! that knows sockets. It decides nothing about data: whatever it answers by itself, it answers
+//! because the bytes were no request, or because a bound of its own was reached.
 
 mod accept;
 mod budget;
@@ -180,10 +181,11 @@ fn what_to_do(error: &ServerError, look: LastLook) -> String {
 
 /// Runs the daemon until it is stopped. `Ok` after a clean drain.
 ///
-/// Ports are opened before the data directory is touched, and the `ready` line is printed on stdout when the node
-/// takes requests. `restore`: what a new data directory is made of first.
+/// Ports are opened before the data directory is touched, and the `ready` line is printed on stdout
+/// when the node takes requests. `restore`: what a new data directory is made of first.
 ///
-/// The process must end afterwards: helper threads may still be at work, and the data directory stays locked.
+/// The process must end afterwards: helper threads may still be at work, and the data directory
+/// stays locked.
 pub fn run(reloader: Reloader, restore: Option<&RestoreArgs>) -> Result<(), ServerError> {
     let result = serve(reloader, restore);
     // The thread that writes the last lines ends with the process.
@@ -192,8 +194,8 @@ pub fn run(reloader: Reloader, restore: Option<&RestoreArgs>) -> Result<(), Serv
 }
 
 fn serve(reloader: Reloader, restore: Option<&RestoreArgs>) -> Result<(), ServerError> {
-    // First of all, who stops a node that has not begun to serve need not wait. Without a handler these do nothing to the first process of a
-    // container.
+    // First of all, who stops a node that has not begun to serve need not wait. Without a handler
+    // these do nothing to the first process of a container.
     let is_starting = Arc::new(AtomicBool::new(true));
     for signal in [SIGTERM, SIGINT] {
         // A new data directory that was not finished is no success.
@@ -267,7 +269,8 @@ fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// What was given, or where it listens; nothing if that is every address of the machine, or a port yet to be picked.
+/// What was given, or where it listens; nothing if that is every address of the machine, or a port
+/// yet to be picked.
 fn advertised(given: Option<&String>, listen: SocketAddr) -> String {
     match given {
         Some(given) => given.clone(),
@@ -292,7 +295,8 @@ fn warn_of_little_memory(config: &Config, memory: Option<u64>) {
     }
 }
 
-/// As many connections as asked for, or as the descriptors allow beside log segments and tables. Regions share the descriptors.
+/// As many connections as asked for, or as the descriptors allow beside log segments and tables.
+/// Regions share the descriptors.
 fn connections_within(wanted: usize, descriptors: u64, regions: usize) -> usize {
     let descriptors = descriptors / regions.max(1) as u64;
     let reserved = config::RESERVED_DESCRIPTORS.min(descriptors / 4);
@@ -306,7 +310,8 @@ fn connections_within(wanted: usize, descriptors: u64, regions: usize) -> usize 
     room.min(wanted)
 }
 
-/// A line on stdout. One that is closed is no reason to stop serving, nor one that takes nothing: then a thread waits for it.
+/// A line on stdout. One that is closed is no reason to stop serving, nor one that takes nothing:
+/// then a thread waits for it.
 fn print_line(line: String) {
     let print = move || {
         // Who waits for this line may look into the log then. The same terminal may take neither.

@@ -13,7 +13,8 @@ use std::os::fd::BorrowedFd;
 /// What one read takes in a batch, or while the server holds many bytes of half-received requests.
 pub const SMALL_READ_BYTES: usize = 4 << 10;
 
-/// Whether each of a connection's last two reads was large. One is not enough, because the rest of a large request is a small read.
+/// Whether each of a connection's last two reads was large. One is not enough, because the rest of
+/// a large request is a small read.
 #[derive(Default)]
 pub struct ReadSizes([bool; 2]);
 
@@ -58,8 +59,9 @@ pub const EVENTS: Interest = Interest::READABLE.add(Interest::WRITABLE);
 
 /// Whether a short read has emptied a socket, so that the next byte brings the next edge.
 ///
-/// There are two exceptions, after which the socket is read until it would block: the end of the stream brings no edge of its own, and a read
-/// stops in front of an urgent byte, whatever comes after that.
+/// There are two exceptions, after which the socket is read until it would block: the end of the
+/// stream brings no edge of its own, and a read stops in front of an urgent byte, whatever comes
+/// after that.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ShortReads {
     /// The other side has closed its end.
@@ -78,7 +80,8 @@ impl ShortReads {
         event.is_readable() || closed
     }
 
-    /// One read. `readable` says afterwards whether there may be more without another edge. `None`: nothing there now.
+    /// One read. `readable` says afterwards whether there may be more without another edge. `None`:
+    /// nothing there now.
     pub fn read(
         &mut self,
         from: &mut Transport,

@@ -1,15 +1,17 @@
-//! The process log on stderr. Its filter can change while the daemon runs, no place in the source can flood it, and no request
-//! waits for it.
+//! The process log on stderr. Its filter can change while the daemon runs, no place in the source
+//! can flood it, and no request waits for it.
 //!
-//! A line of the log says one event: `area: what happened key=value key="a value of several words"`. The words are always the same
-//! for the same event, so that they can be searched for; what differs is in the fields. Never a key or value of the database.
-//! `tests/layering.rs` looks at every line in the source.
+//! A line of the log says one event: `area: what happened key=value key="a value of several
+//! words"`. The words are always the same for the same event, so that they can be searched for;
+//! what differs is in the fields. Never a key or value of the database. `tests/layering.rs` looks
+//! at every line in the source.
 //!
-//! From one place in the source at most [`LINES`] lines are written in [`WINDOW_NS`]. The number of the suppressed ones is logged
-//! before the next line of any place. `debug` and `trace` are not limited.
+//! From one place in the source at most [`LINES`] lines are written in [`WINDOW_NS`]. The number of
+//! the suppressed ones is logged before the next line of any place. `debug` and `trace` are not
+//! limited.
 //!
-//! A separate thread writes the lines ([`Lines`]), because stderr can block for any length of time: a stopped terminal, a pipe
-//! without a reader, or a file on a busy disk.
+//! A separate thread writes the lines ([`Lines`]), because stderr can block for any length of time:
+//! a stopped terminal, a pipe without a reader, or a file on a busy disk.
 
 use beachdb_base::Nanos;
 use beachdb_base::RegionId;
@@ -29,8 +31,9 @@ use std::time::Duration;
 const LINES: u64 = 20;
 /// From the first line of a place on, for so long its lines are counted.
 const WINDOW_NS: u64 = 10_000_000_000;
-/// Lines that wait for stderr. If the buffer is full, the next line waits until half of the lines are written, for at most
-/// [`PATIENCE`]. After that it is dropped, as are all further lines until half of them are written.
+/// Lines that wait for stderr. If the buffer is full, the next line waits until half of the lines
+/// are written, for at most [`PATIENCE`]. After that it is dropped, as are all further lines until
+/// half of them are written.
 const WAITING_LINES: usize = 1_024;
 /// See [`WAITING_LINES`].
 const PATIENCE: Duration = Duration::from_millis(100);
@@ -90,7 +93,8 @@ impl Logging {
     }
 }
 
-/// The module as users name it in a filter and read it in the log: `beachdb::engine` for the crate `beachdb_engine`.
+/// The module as users name it in a filter and read it in the log: `beachdb::engine` for the crate
+/// `beachdb_engine`.
 fn public_module(target: &str) -> Cow<'_, str> {
     match target.strip_prefix("beachdb_") {
         Some(rest) => format!("beachdb::{rest}").into(),
@@ -295,7 +299,8 @@ fn logger(filter: &str, lines: &Lines) -> env_logger::Logger {
         .build()
 }
 
-/// Whether it is a filter: `LEVEL` or `MODULE=LEVEL`, several with commas between; empty parts mean nothing.
+/// Whether it is a filter: `LEVEL` or `MODULE=LEVEL`, several with commas between; empty parts mean
+/// nothing.
 ///
 /// # Errors
 /// What is wrong with it, in words.
@@ -352,7 +357,8 @@ mod tests {
         assert!(!logging.enabled(&of("beachdb_engine")));
     }
 
-    /// A blocked stderr delays the server for at most `PATIENCE`. Further lines are dropped and counted.
+    /// A blocked stderr delays the server for at most `PATIENCE`. Further lines are dropped and
+    /// counted.
     #[test]
     fn nobody_waits_for_a_stderr_that_takes_nothing() {
         let (env, sim) = beachdb_env::sim::env(1);
@@ -384,7 +390,8 @@ mod tests {
         assert!(sim.clock.now() <= Nanos(PATIENCE.as_nanos() as u64), "only one of them waits");
     }
 
-    /// The process waits at most two seconds for its last lines, even if a slow stderr still accepts some.
+    /// The process waits at most two seconds for its last lines, even if a slow stderr still
+    /// accepts some.
     #[test]
     fn the_last_lines_of_a_slow_stderr_hold_up_the_end_for_two_seconds() {
         let (env, sim) = beachdb_env::sim::env(1);

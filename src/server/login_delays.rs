@@ -1,8 +1,8 @@
 //! [`LoginDelays`]: slows down the guessing of passwords.
 //!
-//! After a few failed logins from one address, every login from there waits before the node checks it.
-//! A right password waits, too, because a guesser would otherwise know the result from the silence. Other
-//! addresses are not affected.
+//! After a few failed logins from one address, every login from there waits before the node checks
+//! it. A right password waits, too, because a guesser would otherwise know the result from the
+//! silence. Other addresses are not affected.
 //!
 //! Invariants:
 //! - The delay does not depend on the name, so it does not reveal which users exist.

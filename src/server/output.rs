@@ -5,14 +5,16 @@
 //!           ▲ sent
 //! ```
 //!
-//! Replies are encoded straight into the tail; a full tail becomes a chunk, so that a large backlog is neither
-//! copied to grow nor kept once a part of it is sent. One vectored write sends up to [`MAX_SLICES`] chunks.
+//! Replies are encoded straight into the tail; a full tail becomes a chunk, so that a large backlog
+//! is neither copied to grow nor kept once a part of it is sent. One vectored write sends up to
+//! [`MAX_SLICES`] chunks.
 //!
-//! Bytes are sent in the order in which they were appended. So a reply is sent when the total of sent bytes reaches what the total of
-//! appended bytes was after it. Refusals and text help are in both totals, although no request is followed for them.
+//! Bytes are sent in the order in which they were appended. So a reply is sent when the total of
+//! sent bytes reaches what the total of appended bytes was after it. Refusals and text help are in
+//! both totals, although no request is followed for them.
 //!
-//! Invariants: `len` is the number of unsent bytes; `sent` counts inside the front chunk; no empty chunk is queued.
-//! It does not know limits: whoever fills it asks [`Output::len`].
+//! Invariants: `len` is the number of unsent bytes; `sent` counts inside the front chunk; no empty
+//! chunk is queued. It does not know limits: whoever fills it asks [`Output::len`].
 
 use super::request_records::RequestRecord;
 use beachdb_base::Nanos;
@@ -20,8 +22,8 @@ use beachdb_base::trace::Stage;
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, Write};
 
-/// Most unread replies of one connection whose time is measured until the last byte is sent. For further replies the measurement
-/// ends when they are ready to be sent.
+/// Most unread replies of one connection whose time is measured until the last byte is sent. For
+/// further replies the measurement ends when they are ready to be sent.
 const MAX_FOLLOWED_REPLIES: usize = 128;
 
 /// A tail this long becomes a chunk.
@@ -40,7 +42,8 @@ pub struct Output {
     len: usize,
     /// Bytes sent since the connection was last idle.
     total_sent: u64,
-    /// Requests whose replies are not sent completely, each with the `total_sent` at which its reply is.
+    /// Requests whose replies are not sent completely, each with the `total_sent` at which its
+    /// reply is.
     followed: VecDeque<(u64, RequestRecord)>,
 }
 
@@ -50,7 +53,8 @@ impl Output {
         self.len
     }
 
-    /// The memory of the unsent replies. A chunk is freed only when all of it is sent, and it may be one large reply.
+    /// The memory of the unsent replies. A chunk is freed only when all of it is sent, and it may
+    /// be one large reply.
     pub const fn held_bytes(&self) -> usize {
         self.len + self.sent
     }
@@ -92,7 +96,8 @@ impl Output {
         Ok(true)
     }
 
-    /// The reply to this request was appended last. False if it is not followed, because `MAX_FOLLOWED_REPLIES` others are.
+    /// The reply to this request was appended last. False if it is not followed, because
+    /// `MAX_FOLLOWED_REPLIES` others are.
     pub fn follow(&mut self, request: &RequestRecord) -> bool {
         let has_room = self.followed.len() < MAX_FOLLOWED_REPLIES;
         if has_room {
@@ -101,7 +106,8 @@ impl Output {
         has_room
     }
 
-    /// Calls `finish` with each followed request whose reply was sent since the last call. Its time ends `at` this moment.
+    /// Calls `finish` with each followed request whose reply was sent since the last call. Its time
+    /// ends `at` this moment.
     pub fn each_replied(&mut self, at: Nanos, mut finish: impl FnMut(&RequestRecord)) {
         while let Some((end, request)) = self.followed.front_mut() {
             if *end > self.total_sent {

@@ -6,17 +6,20 @@
 //!                                       └──▶ refusal ─▶ closing
 //! ```
 //!
-//! Connections are one-way: a node sends messages on those that it dialed, and receives on those that it accepted.
+//! Connections are one-way: a node sends messages on those that it dialed, and receives on those
+//! that it accepted.
 //!
 //! # Invariants
-//! - Nothing is sent before the handshake is complete, but HELLO. An unexpected frame is refused: the other side receives the
-//!   reason, and the connection ends.
-//! - A dialed link that hears no PONG for [`DEAD_NS`] is dead, unless the peer takes bytes meanwhile; an accepted one on which
-//!   nothing arrives for [`SILENT_NS`] as well. So a peer that vanished without a word is noticed on both sides.
+//! - Nothing is sent before the handshake is complete, but HELLO. An unexpected frame is refused:
+//!   the other side receives the reason, and the connection ends.
+//! - A dialed link that hears no PONG for [`DEAD_NS`] is dead, unless the peer takes bytes
+//!   meanwhile; an accepted one on which nothing arrives for [`SILENT_NS`] as well. So a peer that
+//!   vanished without a word is noticed on both sides.
 //! - A frame that does not end is given up ([`inbox`]): who drips bytes holds no memory for long.
 //! - Unsent bytes and half-received frames are bounded ([`outbound`], [`inbox`]).
 //!
-//! What it does not do: it knows no sockets, no other links, and nothing of what raft means by its messages.
+//! What it does not do: it knows no sockets, no other links, and nothing of what raft means by its
+//! messages.
 
 mod inbox;
 mod outbound;
@@ -33,7 +36,8 @@ use inbox::Inbox;
 use outbound::Outbound;
 use std::io::{self, Write};
 
-/// No frame of a handshake is longer, nor any that the dialed side sends. So a stranger cannot make this node hold more memory.
+/// No frame of a handshake is longer, nor any that the dialed side sends. So a stranger cannot make
+/// this node hold more memory.
 const MAX_HANDSHAKE_BYTES: usize = 4 << 10;
 /// From the first byte of a connection to the end of its handshake.
 pub const HANDSHAKE_NS: u64 = 3_000_000_000;
@@ -47,7 +51,8 @@ const SILENT_NS: u64 = 10_000_000_000;
 const CLOSING_NS: u64 = 1_000_000_000;
 /// A link whose oldest bytes wait, or whose PONG is late, for this long is called slow.
 const SLOW_NS: u64 = 1_000_000_000;
-/// [`Heard::Part`] is reported at most this often; no election timeout is shorter than five times that.
+/// [`Heard::Part`] is reported at most this often; no election timeout is shorter than five times
+/// that.
 const PART_NS: u64 = 10_000_000;
 /// After a message had to be dropped, a link is called slow for this long.
 const SLOW_AFTER_DROP_NS: u64 = 10_000_000_000;
@@ -167,7 +172,8 @@ impl PeerLink {
         Self::new(now, Side::Accepted)
     }
 
-    /// Bytes arrived. Decoded messages are appended to `heard`. After an error the link sends its unsent frames and ends.
+    /// Bytes arrived. Decoded messages are appended to `heard`. After an error the link sends its
+    /// unsent frames and ends.
     pub fn receive(
         &mut self,
         now: Nanos,
@@ -216,7 +222,8 @@ impl PeerLink {
         }
     }
 
-    /// The connecting node does not use TLS, but this port requires it: replies with an error. `first`: its first byte.
+    /// The connecting node does not use TLS, but this port requires it: replies with an error.
+    /// `first`: its first byte.
     pub fn ask_for_tls(&mut self, now: Nanos, first: u8) -> Broken {
         if self.stage == Stage::Closing {
             return Broken::Nonsense("it was already refused".into());
@@ -385,7 +392,8 @@ impl PeerLink {
             (_, Stage::Greeting | Stage::Judging) => return self.since.plus(HANDSHAKE_NS),
             (Side::Dialed, Stage::Up) => match self.asked_at {
                 None => Nanos::MAX,
-                // A peer that takes what waited lives, too: its answer comes when it has read up to the question.
+                // A peer that takes what waited lives, too: its answer comes when it has read up to
+                // the question.
                 Some(at) => at.max(self.moved_at).plus(DEAD_NS),
             },
             (Side::Accepted, Stage::Up) => self.heard_at.plus(SILENT_NS),
@@ -422,7 +430,8 @@ impl PeerLink {
         self.inbox.held()
     }
 
-    /// Whether HELLO arrived and is to be answered. Not if more bytes followed it: those have ended the link.
+    /// Whether HELLO arrived and is to be answered. Not if more bytes followed it: those have ended
+    /// the link.
     pub fn awaits_answer(&self) -> bool {
         self.stage == Stage::Judging
     }
@@ -457,7 +466,8 @@ impl PeerLink {
         self.round_trip_ns
     }
 
-    /// Whether the peer does not keep up: bytes wait, a PONG is late, or messages had to be dropped.
+    /// Whether the peer does not keep up: bytes wait, a PONG is late, or messages had to be
+    /// dropped.
     pub fn is_slow(&self, now: Nanos) -> bool {
         let waits = self.blocked && now.since(self.moved_at) >= SLOW_NS;
         let late = self.asked_at.is_some_and(|at| now.since(at) >= SLOW_NS);

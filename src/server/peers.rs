@@ -6,9 +6,10 @@
 //!  readable sockets, within a budget ─▶ frames ─▶ Event::{Peer, Begin, PeerUp, PeerUnreachable}
 //! ```
 //!
-//! Every node dials every other member, and every node that has dialed it (so that a node that waits to be added can answer). It
-//! *sends* on the connections that it dialed and *receives* on those that it accepted. There are two lanes to each peer: `raft`
-//! always, `bulk` for pieces of snapshots while there are any, so that a heartbeat never waits for them.
+//! Every node dials every other member, and every node that has dialed it (so that a node that
+//! waits to be added can answer). It *sends* on the connections that it dialed and *receives* on
+//! those that it accepted. There are two lanes to each peer: `raft` always, `bulk` for pieces of
+//! snapshots while there are any, so that a heartbeat never waits for them.
 //!
 //! | file | what |
 //! |---|---|
@@ -20,22 +21,27 @@
 //! | `backoff`, `quiet` | when to try again; not to say everything twice |
 //!
 //! # Invariants
-//! - A message leaves only on a link whose handshake named the very replica that it is addressed to (pitfall 31), and only
-//!   after the node has heard of the link ([`Peers::activate`]): what the node says to a new link comes first.
+//! - A message leaves only on a link whose handshake named the very replica that it is addressed to
+//!   (pitfall 31), and only after the node has heard of the link ([`Peers::activate`]): what the
+//!   node says to a new link comes first.
 //! - The end of a link that was up is reported to the node once.
-//! - Nodes of two clusters do not talk, whatever the clusters' names (`clusters`). A node that comes to belong to one says so on
-//!   each link before it sends anything else ([`Peers::belongs`]).
-//! - What is read from a socket that had been read empty arrived after that: each message carries that time. Messages that waited
-//!   while the process was paused are dropped ([`Peers::stood_still`]), so that an old message does not make an old state look
-//!   fresh.
-//! - Bounded: connections, bytes of unsent frames, bytes read in one turn; see [`beachdb_base::limits`]. Nothing here blocks: names are
-//!   resolved in a lane of their own, sockets never wait.
-//! - Tokens are never reused while the process lives (four billion connections), so a late event never reaches another connection.
+//! - Nodes of two clusters do not talk, whatever the clusters' names (`clusters`). A node that
+//!   comes to belong to one says so on each link before it sends anything else
+//!   ([`Peers::belongs`]).
+//! - What is read from a socket that had been read empty arrived after that: each message carries
+//!   that time. Messages that waited while the process was paused are dropped
+//!   ([`Peers::stood_still`]), so that an old message does not make an old state look fresh.
+//! - Bounded: connections, bytes of unsent frames, bytes read in one turn; see
+//!   [`beachdb_base::limits`]. Nothing here blocks: names are resolved in a lane of their own,
+//!   sockets never wait.
+//! - Tokens are never reused while the process lives (four billion connections), so a late event
+//!   never reaches another connection.
 //!
 //! What it does not do: understand raft's messages, or decide who belongs to the cluster.
 
-/// Logs a line, given as to `format!`, unless the same was said lately. A macro, so that each caller is a place of its own to the log,
-/// which bounds the lines of every place: else many of one kind would hide another.
+/// Logs a line, given as to `format!`, unless the same was said lately. A macro, so that each
+/// caller is a place of its own to the log, which bounds the lines of every place: else many of one
+/// kind would hide another.
 macro_rules! say {
     ($level:ident, $peers:expr, $now:expr, $($line:tt)+) => {
         if let Some(line) = $peers.quiet.say($now, &format!($($line)+)) {
@@ -142,7 +148,8 @@ struct Socket {
 }
 
 enum Kind {
-    /// We dialed it. `connected`: the kernel says so. `said`: the cluster uid that this node last sent on it.
+    /// We dialed it. `connected`: the kernel says so. `said`: the cluster uid that this node last
+    /// sent on it.
     Dialed { purpose: Purpose, connected: bool, said: ClusterUid },
     /// It dialed us, from this address; who it is, when it has said so.
     Accepted { address: SocketAddr, from: Option<Dialer> },
@@ -248,7 +255,8 @@ impl Peers {
         self.tls = tls;
     }
 
-    /// Members are looked for at these addresses, too, when they do not answer where the membership has them.
+    /// Members are looked for at these addresses, too, when they do not answer where the membership
+    /// has them.
     pub fn set_list(&mut self, list: BTreeMap<NodeId, String>) {
         self.list_of_start = list;
     }
@@ -282,8 +290,8 @@ impl Peers {
         }
     }
 
-    /// A turn's work before the clients have theirs: accepts, dials, and reads, within a budget. What it comes to is appended to
-    /// `happened`.
+    /// A turn's work before the clients have theirs: accepts, dials, and reads, within a budget.
+    /// What it comes to is appended to `happened`.
     pub fn turn(
         &mut self,
         now: Nanos,
@@ -299,8 +307,9 @@ impl Peers {
         happened.append(&mut self.happened);
     }
 
-    /// The process or the machine was paused. Messages that the peers sent meanwhile wait in the sockets on both sides, and look as
-    /// if they arrived now. So the peers must dial again: messages on the new connections are new.
+    /// The process or the machine was paused. Messages that the peers sent meanwhile wait in the
+    /// sockets on both sides, and look as if they arrived now. So the peers must dial again:
+    /// messages on the new connections are new.
     pub fn stood_still(&mut self, now: Nanos) {
         let is_raft = |socket: &Socket| {
             matches!(
@@ -350,7 +359,8 @@ impl Peers {
         self.dial_all(now);
     }
 
-    /// Reads one connection after the other, again and again, until nothing is left or the budget is used up.
+    /// Reads one connection after the other, again and again, until nothing is left or the budget
+    /// is used up.
     fn read_all(&mut self, now: Nanos, standing: &dyn Standing, scratch: &mut [u8]) {
         let mut left = PEER_TURN_BYTES;
         while left > 0
@@ -559,7 +569,8 @@ impl Peers {
         }
     }
 
-    /// The node is about to know of this link: messages may leave on it. False when it has ended meanwhile.
+    /// The node is about to know of this link: messages may leave on it. False when it has ended
+    /// meanwhile.
     pub fn activate(&mut self, now: Nanos, token: usize, replica: ReplicaId) -> bool {
         let Some(slot) = self.slot_of(token) else { return false };
         slot.replica = Some(replica);

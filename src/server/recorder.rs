@@ -6,13 +6,15 @@
 //!  a panic ─▶ a thread of its own, 2 s at most ──┘
 //! ```
 //!
-//! The node owns the only ring of events, and the loop records its own events there too. The engine keeps its last flushes and compactions
-//! itself (`history` in STATS), because it also runs without a node.
+//! The node owns the only ring of events, and the loop records its own events there too. The engine
+//! keeps its last flushes and compactions itself (`history` in STATS), because it also runs without
+//! a node.
 //!
 //! Invariants:
-//! - The loop never waits for a disk, and whoever panics waits for it, and for who reads stderr, for 2 s at most each: neither keeps a broken
-//!   process alive.
-//! - A panic in here while a panic is written out ends that thread, and changes nothing about how the process ends.
+//! - The loop never waits for a disk, and whoever panics waits for it, and for who reads stderr,
+//!   for 2 s at most each: neither keeps a broken process alive.
+//! - A panic in here while a panic is written out ends that thread, and changes nothing about how
+//!   the process ends.
 //! - A file has its name when all of it is there. The newest `MAX_TRACE_FILES` are kept.
 
 use super::counters::Counters;
@@ -28,8 +30,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// An iteration of the event loop that takes at least this long is recorded as a trace event, because no client was
-/// served in that time.
+/// An iteration of the event loop that takes at least this long is recorded as a trace event,
+/// because no client was served in that time.
 const SLOW_TURN_NS: u64 = 100_000_000;
 /// Most files of trace events in a node's data directory; a new one replaces the oldest.
 const MAX_TRACE_FILES: usize = 8;
@@ -62,7 +64,8 @@ impl Dumper {
     /// The events up to now.
     pub fn dump(&self, reason: DumpReason) -> Vec<u8> {
         let ReplicaId { node, incarnation } = self.replica;
-        // First the events, which go on meanwhile: none of them is later than the header says, or more than it counts.
+        // First the events, which go on meanwhile: none of them is later than the header says, or
+        // more than it counts.
         let records = self.events.records();
         let recorded = self.events.recorded();
         let (at, wall) = (self.clock.now(), os::wall_clock());
@@ -71,8 +74,9 @@ impl Dumper {
         dump::encode(&header, &records)
     }
 
-    /// Writes them to the next file, and removes the oldest ones. Two that do so at once (one of them panics) may take the same number:
-    /// then the later one is kept, and it has the events of both.
+    /// Writes them to the next file, and removes the oldest ones. Two that do so at once (one of
+    /// them panics) may take the same number: then the later one is kept, and it has the events of
+    /// both.
     fn write(&self, disk: &dyn Disk, reason: DumpReason) -> IoResult<PathBuf> {
         let node = self.replica.node.0;
         let path = |number: u64| self.dir.join(format!("trace-{node}-{number}.btrace"));
@@ -145,7 +149,8 @@ pub fn write_on_panic(dumper: Dumper) {
 /// See the module.
 pub struct Recorder {
     dumper: Dumper,
-    /// Longer than this is too long for more than one request in a hundred: nanoseconds; `u64::MAX`: nothing is.
+    /// Longer than this is too long for more than one request in a hundred: nanoseconds;
+    /// `u64::MAX`: nothing is.
     p99_bound: u64,
     /// The window began then, with so many requests since, and so many of them too long.
     window: (Nanos, u64, u64),
@@ -240,7 +245,8 @@ impl Recorder {
         }
     }
 
-    /// At the end of a window in which more than one request in a hundred took too long: what is to be recorded.
+    /// At the end of a window in which more than one request in a hundred took too long: what is to
+    /// be recorded.
     pub fn slow_requests(&mut self, now: Nanos) -> Option<TraceEvent> {
         let (since, requests, slow) = self.window;
         if now.since(since) < WINDOW {
@@ -358,7 +364,8 @@ mod tests {
         assert!(told.contains("on purpose") && told.contains("trace-3-1.btrace"), "{told}");
     }
 
-    /// Its clock panics: the process ends as it would have without a recorder, by an unwinding panic and not by an abort.
+    /// Its clock panics: the process ends as it would have without a recorder, by an unwinding
+    /// panic and not by an abort.
     #[test]
     fn a_panic_in_the_recorder_changes_nothing_about_the_first_one() {
         let output = panic_in(Path::new(""));

@@ -1,8 +1,8 @@
-//! `beachd recover --force-new-cluster`: shows what a node holds and what making it a new cluster can lose, asks, does it
-//! ([`beachdb_node::Recovery`]), and says what comes next.
+//! `beachd recover --force-new-cluster`: shows what a node holds and what making it a new cluster
+//! can lose, asks, does it ([`beachdb_node::Recovery`]), and says what comes next.
 //!
-//! The plan and one question go to stdout; errors go to stderr. Without `--yes` it continues only after the cluster's name on
-//! stdin. Exit codes: 0 done, 1 failed or not confirmed, 2 wrong usage.
+//! The plan and one question go to stdout; errors go to stderr. Without `--yes` it continues only
+//! after the cluster's name on stdin. Exit codes: 0 done, 1 failed or not confirmed, 2 wrong usage.
 
 use super::next_steps::Host;
 use super::rejoin::is_confirmed;
@@ -39,7 +39,8 @@ pub struct RecoverArgs {
     /// New name for the cluster, so that it refuses nodes and clients of the old cluster
     #[arg(long, value_name = "NAME", value_parser = cluster_id)]
     pub new_cluster_id: Option<String>,
-    /// Number of this node; required, with --new-cluster-id, if IDENTITY is lost or damaged, otherwise only checked
+    /// Number of this node; required, with --new-cluster-id, if IDENTITY is lost or damaged,
+    /// otherwise only checked
     #[arg(long, value_name = "N")]
     pub node_id: Option<u64>,
     /// Address that clients are redirected to [default: unchanged]
@@ -48,7 +49,8 @@ pub struct RecoverArgs {
     /// Address that other nodes connect to [default: unchanged]
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     pub advertise_peer: Option<String>,
-    /// Delete KEY and all later keys; use this if the replica missed a split that gave them to another region
+    /// Delete KEY and all later keys; use this if the replica missed a split that gave them to
+    /// another region
     #[arg(long, value_name = "KEY", value_parser = crate::restore::range_end)]
     pub range_end: Option<Box<[u8]>>,
     /// Do not ask for confirmation

@@ -1,7 +1,8 @@
 //! [`RefusedClients`]: refused certificates, logins, and requests, counted by user and cause.
 //!
 //! Invariants:
-//! - There are at most [`MAX_ENTRIES`] entries. A name that no login has proved is chosen by the client, so such entries are dropped first.
+//! - There are at most [`MAX_ENTRIES`] entries. A name that no login has proved is chosen by the
+//!   client, so such entries are dropped first.
 //! - A name that may be a token is not kept, because a client may have swapped the two.
 
 use beachdb_base::Nanos;

@@ -41,7 +41,8 @@ pub(crate) struct Process {
     /// Stdin was a terminal at the start.
     pub on_terminal: bool,
     pub compactions: Arc<LaneLimit>,
-    /// Whether the `ready` line is still to be printed by a further region, because the process has no first one.
+    /// Whether the `ready` line is still to be printed by a further region, because the process has
+    /// no first one.
     pub lacks_ready_line: AtomicBool,
 }
 
@@ -73,7 +74,8 @@ pub(crate) struct Unopened {
 }
 
 impl Unopened {
-    /// Opens the ports, and reads the certificates. `signals` have been collected since the caller began.
+    /// Opens the ports, and reads the certificates. `signals` have been collected since the caller
+    /// began.
     pub fn bind(
         process: &Process,
         reloader: &Reloader,
@@ -86,14 +88,16 @@ impl Unopened {
         let of_jobs = Arc::clone(&waker);
         let wake = Arc::new(move || {
             if let Err(e) = of_jobs.wake() {
-                // The loop would sleep forever beside finished work. Abort instead, so that the failure is visible.
+                // The loop would sleep forever beside finished work. Abort instead, so that the
+                // failure is visible.
                 eprintln!("beachd: cannot wake the event loop: {e}");
                 std::process::abort();
             }
         });
         let Env { clock, jobs, .. } = os::env_with_wake(wake);
         let env = Env { clock, disk: reloader.disk(), jobs: process.compactions.apply(jobs) };
-        // The thread for SIGHUP is there from now on: if none could be had then, that would end a healthy process.
+        // The thread for SIGHUP is there from now on: if none could be had then, that would end a
+        // healthy process.
         env.jobs.submit(Lane::Settings, Box::new(|| Box::new(())));
         env.jobs.wait(Duration::MAX);
         env.jobs.poll(&mut Vec::new());
@@ -101,7 +105,8 @@ impl Unopened {
         Ok(Self { poll, waker, ports, signals, env, certificates })
     }
 
-    /// Opens the node, and runs its loop until it is drained. `opened` is called when the loop takes over SIGTERM and SIGINT.
+    /// Opens the node, and runs its loop until it is drained. `opened` is called when the loop
+    /// takes over SIGTERM and SIGINT.
     pub fn run(
         self,
         regions: &Arc<Regions>,
@@ -180,8 +185,9 @@ impl Unopened {
         }
         // A closed terminal ends the loops, too.
         regions.stop();
-        // Dropping it would wait for the helper threads: for a compaction of minutes whose result is no longer needed, or for a thread
-        // that is stuck in the kernel or in a resolver. The end of the process ends them, and harms the data no more than a kill.
+        // Dropping it would wait for the helper threads: for a compaction of minutes whose result
+        // is no longer needed, or for a thread that is stuck in the kernel or in a resolver. The
+        // end of the process ends them, and harms the data no more than a kill.
         std::mem::forget(event_loop);
         result.map_err(|error| match error {
             ServerError::Region { .. } => error,
@@ -192,7 +198,8 @@ impl Unopened {
     }
 }
 
-/// Runs the replica in `DATA/regions/n`, if there is one. The job of another loop that has created it may hold its lock a moment longer.
+/// Runs the replica in `DATA/regions/n`, if there is one. The job of another loop that has created
+/// it may hold its lock a moment longer.
 pub(crate) fn run_when_unlocked(
     regions: &Arc<Regions>,
     region: RegionId,

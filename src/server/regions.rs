@@ -7,7 +7,8 @@
 //! ```
 //!
 //! Invariants:
-//! - A request to start a region is never lost. If its thread is about to end, the thread looks at the directory once more.
+//! - A request to start a region is never lost. If its thread is about to end, the thread looks at
+//!   the directory once more.
 //! - Every loop receives the signals itself. No region starts after SIGTERM.
 //! - An error of any region ends the process.
 
@@ -131,7 +132,8 @@ impl Regions {
         self.table().failure.take()
     }
 
-    /// Runs the replicas of these regions, unless they run already. All are counted before the first one takes its share.
+    /// Runs the replicas of these regions, unless they run already. All are counted before the
+    /// first one takes its share.
     pub fn start(self: &Arc<Self>, regions: &[RegionId], reloader: &Reloader) -> io::Result<()> {
         let new: Vec<RegionId> = self.change(|table| {
             let is_new = |region: &RegionId| {
@@ -170,8 +172,9 @@ impl Regions {
         }
     }
 
-    /// The main thread has no region, or no longer. Returns when the process was asked to stop and all other loops have ended.
-    /// They have `drain_timeout` for that, even if they are still opening their directories.
+    /// The main thread has no region, or no longer. Returns when the process was asked to stop and
+    /// all other loops have ended. They have `drain_timeout` for that, even if they are still
+    /// opening their directories.
     pub fn wait(&self, drain_timeout: Duration) -> Result<(), ServerError> {
         if self.table().threads.is_empty() && self.is_stopping() {
             return self.take_failure().map_or(Ok(()), Err);

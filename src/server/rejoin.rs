@@ -1,8 +1,8 @@
-//! `beachd rejoin`: explains what giving up a copy means, asks, does it ([`beachdb_node::rejoin`]), and says what comes
-//! next.
+//! `beachd rejoin`: explains what giving up a copy means, asks, does it ([`beachdb_node::rejoin`]),
+//! and says what comes next.
 //!
-//! The plan and one question go to stdout; errors go to stderr. Without `--yes` it continues only after `yes` on stdin. Exit codes:
-//! 0 done, 1 failed or not confirmed, 2 wrong usage.
+//! The plan and one question go to stdout; errors go to stderr. Without `--yes` it continues only
+//! after `yes` on stdin. Exit codes: 0 done, 1 failed or not confirmed, 2 wrong usage.
 
 use super::next_steps::Host;
 use beachdb_base::NodeId;

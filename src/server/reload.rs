@@ -5,8 +5,9 @@
 //!                                               └─▶ bad: nothing changes, the log says every problem
 //! ```
 //!
-//! Flags and environment are those of the start, and win over the file as they did then. The reading is a job, because a
-//! file system may hang, in a lane of its own; a signal that comes meanwhile has it read once more afterwards.
+//! Flags and environment are those of the start, and win over the file as they did then. The
+//! reading is a job, because a file system may hang, in a lane of its own; a signal that comes
+//! meanwhile has it read once more afterwards.
 //!
 //! What it does not do: put anything but the log's filter in force. The event loop does.
 
@@ -75,7 +76,8 @@ impl Reloader {
         self.at_work = Some(jobs.submit(Lane::Settings, job));
     }
 
-    /// Takes the completion of its job, and passes on any other. True: [`Reloader::config`] has changed.
+    /// Takes the completion of its job, and passes on any other. True: [`Reloader::config`] has
+    /// changed.
     pub fn job_done(&mut self, done: Completion, jobs: &dyn Jobs) -> Result<bool, Completion> {
         if self.at_work != Some(done.id) {
             return Err(done);

@@ -7,20 +7,24 @@
 //!                                       until its next MONITOR
 //! ```
 //!
-//! Every answered request has a record while its reply is sent. Nothing is kept of most requests afterwards: a ring of all requests
-//! would lose a slow one within milliseconds, and each request would be copied once more.
+//! Every answered request has a record while its reply is sent. Nothing is kept of most requests
+//! afterwards: a ring of all requests would lose a slow one within milliseconds, and each request
+//! would be copied once more.
 //!
 //! Invariants:
-//! - *Bounded*: each ring has a fixed number of requests. Explained requests do not displace slow ones.
-//! - *No data*: values are never kept. Keys are kept only while a connection monitors requests, up to [`MAX_MONITOR_KEY_BYTES`] of each,
-//!   and shown only if it asks for them.
-//! - *One entry for one cause*: a slow sync makes thousands of requests slow, and they must not displace a request that was slow for
-//!   another reason. So of requests with the same opcode that waited longest for the same stage and ended in the same second, only the
-//!   slowest is kept, and the others are counted.
-//! - *No request waits for a monitor*: requests that do not fit into its ring are dropped and counted. Without a monitor, a request costs
-//!   one look at an empty map.
+//! - *Bounded*: each ring has a fixed number of requests. Explained requests do not displace slow
+//!   ones.
+//! - *No data*: values are never kept. Keys are kept only while a connection monitors requests, up
+//!   to [`MAX_MONITOR_KEY_BYTES`] of each, and shown only if it asks for them.
+//! - *One entry for one cause*: a slow sync makes thousands of requests slow, and they must not
+//!   displace a request that was slow for another reason. So of requests with the same opcode that
+//!   waited longest for the same stage and ended in the same second, only the slowest is kept, and
+//!   the others are counted.
+//! - *No request waits for a monitor*: requests that do not fit into its ring are dropped and
+//!   counted. Without a monitor, a request costs one look at an empty map.
 //!
-//! The node counts requests and the time of its stages itself, because simulations run it without a server.
+//! The node counts requests and the time of its stages itself, because simulations run it without a
+//! server.
 
 use crate::caller::Caller;
 use beachdb_base::batch::Op;
@@ -34,10 +38,11 @@ use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Request, Response, Sc
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Most requests that are tracked until their replies while a connection monitors them. More are dropped, and counted
-/// for all monitoring connections.
+/// Most requests that are tracked until their replies while a connection monitors them. More are
+/// dropped, and counted for all monitoring connections.
 const MAX_MONITORED_REQUESTS: usize = 16_384;
-/// Most slow requests that a node records, each with all of its stages; a new one replaces the oldest.
+/// Most slow requests that a node records, each with all of its stages; a new one replaces the
+/// oldest.
 const MAX_SLOW_REQUESTS: usize = 128;
 /// The same limit for requests whose clients ask for the time of each stage.
 const MAX_EXPLAINED_REQUESTS: usize = 64;
@@ -78,7 +83,8 @@ impl RequestRecord {
     }
 }
 
-/// What slow requests with one cause have in common: the second in which they ended, and what they waited for.
+/// What slow requests with one cause have in common: the second in which they ended, and what they
+/// waited for.
 type Cause = (u64, Opcode, Stage);
 
 /// A slow or explained request.
@@ -214,7 +220,8 @@ pub struct RequestRecords {
     explained: VecDeque<Explained>,
     /// By connection.
     monitors: BTreeMap<u64, Monitor>,
-    /// The beginnings of the first keys of unanswered requests that a monitor may match, by connection and request id.
+    /// The beginnings of the first keys of unanswered requests that a monitor may match, by
+    /// connection and request id.
     monitored_keys: BTreeMap<(u64, u64), Box<[u8]>>,
 }
 
@@ -311,7 +318,8 @@ impl RequestRecords {
         json!({"schema": 1, "node": self.node.0, "request": request}).to_string()
     }
 
-    /// Answers MONITOR: the requests that were answered since this connection last sent it with the same filter.
+    /// Answers MONITOR: the requests that were answered since this connection last sent it with the
+    /// same filter.
     pub fn monitor(&mut self, now: Nanos, conn: u64, wanted: &MonitorRequest<'_>) -> Response {
         if !self.monitors.contains_key(&conn) && self.monitors.len() >= MAX_MONITORS {
             let message = format!("turn: {MAX_MONITORS} connections already monitor this node");

@@ -54,7 +54,8 @@ pub struct RestoreArgs {
     /// Only create the data directory, print the command that starts the node, and exit
     #[arg(long)]
     pub no_start: bool,
-    /// For a region that was split after the checkpoint: drop its keys from KEY on, which belong to another region now
+    /// For a region that was split after the checkpoint: drop its keys from KEY on, which belong to
+    /// another region now
     #[arg(long, value_name = "KEY", value_parser = range_end)]
     pub range_end: Option<Box<[u8]>>,
     /// Read settings from this TOML file
@@ -127,7 +128,8 @@ pub fn run(
     Ok(())
 }
 
-/// The same for a daemon that starts on the new directory. Says in the log what it does: stdout is for the `ready` line.
+/// The same for a daemon that starts on the new directory. Says in the log what it does: stdout is
+/// for the `ready` line.
 pub(super) fn before_start(
     args: &RestoreArgs,
     config: &Config,

@@ -19,7 +19,8 @@ use beachdb_raft::LogStore;
 pub trait Service: Standing {
     /// One event in; its effects are appended to `effects`.
     fn step(&mut self, now: Nanos, event: Event<'_>, effects: &mut Vec<Action>);
-    /// `Err` with the answer when the client of this connection may not send this request: asked about those that the loop answers.
+    /// `Err` with the answer when the client of this connection may not send this request: asked
+    /// about those that the loop answers.
     fn check_access(&mut self, conn: u64, request: &Request<'_>) -> Result<(), Response>;
     /// Whether the client of this connection must log in before it may ask for anything.
     fn is_stranger(&self, conn: u64) -> bool;
@@ -27,7 +28,8 @@ pub trait Service: Standing {
     fn next_wakeup(&self) -> Option<Nanos>;
     /// The loop's part of what requests wait for took this long.
     fn measured(&mut self, stage: Stage, ns: u64);
-    /// The result of this read is not sent, because the output has no room for it: its client receives `BUSY`.
+    /// The result of this read is not sent, because the output has no room for it: its client
+    /// receives `BUSY`.
     fn read_refused(&mut self, opcode: Opcode);
     /// For the flight recorder.
     fn record(&mut self, now: Nanos, event: TraceEvent);
@@ -41,7 +43,8 @@ pub trait Service: Standing {
     fn few_wait_for_log(&self) -> Option<u64>;
     /// Its Raft role, for the `ready` line.
     fn role(&self) -> &'static str;
-    /// Its status as one JSON document for a page without authentication: the reply to STATUS, without the settings.
+    /// Its status as one JSON document for a page without authentication: the reply to STATUS,
+    /// without the settings.
     fn status(&self, now: Nanos) -> String;
     /// What its status is to show of the connections to other nodes, and of the machine's clock.
     fn set_links(&mut self, links: Vec<LinkStatus>, wall_ms: u64);

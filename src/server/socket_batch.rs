@@ -1,12 +1,15 @@
 //! [`SocketBatch`]: one system call that receives from many sockets, or sends to them, through io_uring.
 //!
-//! With many clients, each request needs one receive and one send. A batch saves the cost of entering the kernel for each of them
-//! (`docs/benchmarks.md`, *Sockets*).
+//! With many clients, each request needs one receive and one send. A batch saves the cost of
+//! entering the kernel for each of them (`docs/benchmarks.md`, *Sockets*).
 //!
 //! Invariants:
-//! - No operation waits, and none outlives its call. The loop still learns from mio which sockets are ready, and the kernel keeps no buffer.
-//! - Each result is that of a non-blocking `recv` or `send`. `Interrupted` means that nothing was done.
-//! - If the kernel refuses io_uring, at the start or later, batches are off. The loop then makes a call for each socket.
+//! - No operation waits, and none outlives its call. The loop still learns from mio which sockets
+//!   are ready, and the kernel keeps no buffer.
+//! - Each result is that of a non-blocking `recv` or `send`. `Interrupted` means that nothing was
+//!   done.
+//! - If the kernel refuses io_uring, at the start or later, batches are off. The loop then makes a
+//!   call for each socket.
 
 #[cfg(target_os = "linux")]
 mod ring;
@@ -35,7 +38,8 @@ use ring::Ring;
 use std::io;
 use std::os::fd::BorrowedFd;
 
-/// Most sockets in a batch. A larger batch saves little more. It also inflates the measured latency of its first reply.
+/// Most sockets in a batch. A larger batch saves little more. It also inflates the measured latency
+/// of its first reply.
 pub const MAX_SOCKETS: usize = 32;
 
 /// What is done with one socket.

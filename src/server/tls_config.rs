@@ -16,7 +16,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The default name in the certificates of nodes. It is not an address, because the address of a node can change.
+/// The default name in the certificates of nodes. It is not an address, because the address of a
+/// node can change.
 pub const PEER_NAME: &str = "beachdb-node";
 
 const DAY_S: u64 = 86_400;
@@ -201,8 +202,8 @@ impl TlsConfig {
         self.reading.push(jobs.submit(Lane::Settings, job));
     }
 
-    /// Takes the completion of [`TlsConfig::read_again`], and passes on any other. `Ok` with the certificates when all are good; those
-    /// of the client port are in use from now on.
+    /// Takes the completion of [`TlsConfig::read_again`], and passes on any other. `Ok` with the
+    /// certificates when all are good; those of the client port are in use from now on.
     pub fn job_done(&mut self, done: Completion) -> Result<Option<Certificates>, Completion> {
         let Some(at) = self.reading.iter().position(|job| *job == done.id) else {
             return Err(done);
@@ -240,7 +241,8 @@ mod tests {
     use super::*;
     use beachdb_env::sim;
 
-    /// Certificates are read in their own lane, so a file system that hangs delays neither flushes nor removals.
+    /// Certificates are read in their own lane, so a file system that hangs delays neither flushes
+    /// nor removals.
     #[test]
     fn certificates_that_cannot_be_read_for_now_keep_no_other_work_waiting() {
         let (env, sim) = sim::env(1);

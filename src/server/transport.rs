@@ -1,8 +1,8 @@
 //! A socket with or without TLS: what connections read from and write to.
 //!
-//! Invariants: reads and writes never block, and [`Transport::note_read`] tells exactly when the next edge has to be waited for.
-//! Of a client that does not speak TLS on a port that does, nothing is taken but its first words, to answer it in its own
-//! language ([`Transport::is_plain_on_tls`]).
+//! Invariants: reads and writes never block, and [`Transport::note_read`] tells exactly when the
+//! next edge has to be waited for. Of a client that does not speak TLS on a port that does, nothing
+//! is taken but its first words, to answer it in its own language ([`Transport::is_plain_on_tls`]).
 
 use crate::tls_config::Place;
 use beachdb_base::Nanos;
@@ -124,8 +124,8 @@ impl Transport {
         }
     }
 
-    /// Says that nothing more will be sent, and closes this end. False: the socket has not taken that yet; once more at the next edge, when
-    /// [`Transport::is_unsent`] is over.
+    /// Says that nothing more will be sent, and closes this end. False: the socket has not taken
+    /// that yet; once more at the next edge, when [`Transport::is_unsent`] is over.
     pub fn shutdown(&mut self) -> io::Result<bool> {
         if let Some(tls) = &mut self.tls {
             match tls.close(&mut self.socket) {
@@ -136,8 +136,9 @@ impl Transport {
         self.socket.shutdown(Shutdown::Write).map(|()| true)
     }
 
-    /// Interprets a read into `room` bytes, of a socket that mio reports by edges. `readable` says afterwards whether there may be more
-    /// without another edge; `read_closed` is whether the other end has said that it is done. `None`: nothing there now.
+    /// Interprets a read into `room` bytes, of a socket that mio reports by edges. `readable` says
+    /// afterwards whether there may be more without another edge; `read_closed` is whether the
+    /// other end has said that it is done. `None`: nothing there now.
     pub fn note_read(
         &self,
         readable: &mut bool,
@@ -147,8 +148,9 @@ impl Transport {
     ) -> io::Result<Option<usize>> {
         match read {
             Ok(n) => {
-                // A short read has emptied the socket, and the next byte brings the next edge; but the end of the
-                // stream brings none after the edge it came with. TLS knows whether it has kept something.
+                // A short read has emptied the socket, and the next byte brings the next edge; but
+                // the end of the stream brings none after the edge it came with. TLS knows whether
+                // it has kept something.
                 let more = match &self.tls {
                     None => n == room,
                     Some(tls) => tls.may_have_more(),

@@ -5,10 +5,11 @@
 //! entry:    varint shared | varint unshared | varint value length | key suffix (unshared) | trailer (8) | value
 //! ```
 //!
-//! `shared` is the *whole* common prefix of the user key with the one before it, and 0 at a restart point; restart
-//! points are every `restart_interval`-th entry, and their offsets (from the start of the payload) make a binary
-//! search possible. Trailers are not compressed. That `shared` is always the whole common prefix is part of the
-//! format: [`Block::find`] decides most steps from it alone, without looking at the key.
+//! `shared` is the *whole* common prefix of the user key with the one before it, and 0 at a restart
+//! point; restart points are every `restart_interval`-th entry, and their offsets (from the start
+//! of the payload) make a binary search possible. Trailers are not compressed. That `shared` is
+//! always the whole common prefix is part of the format: [`Block::find`] decides most steps from it
+//! alone, without looking at the key.
 
 use super::error::Fault;
 use super::format::{
@@ -26,7 +27,8 @@ use std::sync::Arc;
 /// Values up to this share of the memory that they lie in, one of so many, are copied out of it.
 const COPIED_VALUE_SHARE: usize = 4;
 const CACHE_LINE_BYTES: usize = 64;
-/// A block of the usual size has about so many lines between two restart points; large values are not worth asking for.
+/// A block of the usual size has about so many lines between two restart points; large values are
+/// not worth asking for.
 const MAX_PREFETCH_LINES: usize = 40;
 /// What is asked for of a block before the one in front of it has been read.
 const AHEAD_BYTES: usize = 4 * CACHE_LINE_BYTES;
@@ -34,7 +36,8 @@ const AHEAD_BYTES: usize = 4 * CACHE_LINE_BYTES;
 const MAX_WALK_LINES: usize = 4;
 /// With so few restart points all are asked for before the first is looked at.
 const FEW_RESTARTS: usize = 12;
-/// So many restart points are known without a look at the payload: all that a block of the usual size has.
+/// So many restart points are known without a look at the payload: all that a block of the usual
+/// size has.
 const NEAR_RESTARTS: usize = 7;
 /// This one is not: there is none, or it lies further behind than 16 bits tell.
 const FAR: u16 = u16::MAX;
@@ -116,7 +119,8 @@ impl BlockWriter {
         out.extend_from_slice(value);
     }
 
-    /// Ends the open block; `base` is the place in the file of the first byte of `out`. `scratch` is a buffer to reuse.
+    /// Ends the open block; `base` is the place in the file of the first byte of `out`. `scratch`
+    /// is a buffer to reuse.
     pub(super) fn finish(
         &mut self,
         out: &mut Vec<u8>,
@@ -150,8 +154,8 @@ pub(super) struct Block {
     restarts: u32,
     /// Bytes of the memory that the payload keeps alive.
     part_of: usize,
-    /// The first restart points, or [`FAR`]. They are in the payload as well, at its end: a look there would wait for memory, and the one at
-    /// the keys would wait for that.
+    /// The first restart points, or [`FAR`]. They are in the payload as well, at its end: a look
+    /// there would wait for memory, and the one at the keys would wait for that.
     near: [u16; NEAR_RESTARTS],
     block_type: BlockType,
 }
@@ -210,7 +214,8 @@ impl Block {
         Self { part_of: bytes, ..self }
     }
 
-    /// The same, to be kept for long: a copy, in a frame if there are any, or, if its payload is alone in its memory and needs none, that.
+    /// The same, to be kept for long: a copy, in a frame if there are any, or, if its payload is
+    /// alone in its memory and needs none, that.
     pub(super) fn kept(&self, frames: Option<&Arc<Frames>>) -> Self {
         let len = self.payload.len();
         if self.part_of == len && (frames.is_none() || Frames::bytes_for(len) == len) {
@@ -232,8 +237,8 @@ impl Block {
         Fault::new(self.offset + pos as u64, self.block_type.name(), expected, found)
     }
 
-    /// The bytes of a value, to keep: one that is little of the memory that it lies in is copied, so that who keeps it does not keep
-    /// all of that; a larger one shares it.
+    /// The bytes of a value, to keep: one that is little of the memory that it lies in is copied,
+    /// so that who keeps it does not keep all of that; a larger one shares it.
     pub(super) fn value(&self, range: Range<usize>) -> Bytes {
         if range.len() <= self.part_of / COPIED_VALUE_SHARE {
             Bytes::copy_from_slice(&self.payload[range])
@@ -333,8 +338,9 @@ impl Block {
         Ok(low)
     }
 
-    /// The position from which on a key is looked for when `before` restart points sort before it. The entries up to the next
-    /// one will be read one after the other, each to know where the next one is: all of them are asked for now.
+    /// The position from which on a key is looked for when `before` restart points sort before it.
+    /// The entries up to the next one will be read one after the other, each to know where the next
+    /// one is: all of them are asked for now.
     fn will_read(&self, before: usize) -> usize {
         let pos = self.restart(before.saturating_sub(1));
         let end = if before < self.restarts() { self.restart(before) } else { self.entries_end() };
@@ -356,12 +362,16 @@ impl Block {
         lines.for_each(|at| prefetch(&self.payload, at + AHEAD_BYTES));
     }
 
-    /// The newest version of exactly `user_key` at or after `trailer` in the order: its trailer and value.
+    /// The newest version of exactly `user_key` at or after `trailer` in the order: its trailer and
+    /// value.
     ///
-    /// Never builds a key. `matched` is how many bytes of `user_key` the last key (which sorts before the target)
-    /// has in common with it; as `shared` is the *whole* common prefix of neighbours,
-    /// - shared > matched: the key differs from the target where the last one did, so it is still before it;
-    /// - 0 < shared < matched: the key left the common prefix, upwards: the target is not in the block;
+    /// Never builds a key. `matched` is how many bytes of `user_key` the last key (which sorts
+    /// before the target) has in common with it; as `shared` is the *whole* common prefix of
+    /// neighbours,
+    /// - shared > matched: the key differs from the target where the last one did, so it is still
+    ///   before it;
+    /// - 0 < shared < matched: the key left the common prefix, upwards: the target is not in the
+    ///   block;
     /// - else (also at restart points, where shared is 0) compare from `shared` on.
     pub(super) fn find(
         &self,
@@ -397,14 +407,16 @@ impl Block {
     }
 }
 
-/// A position in a block, with its key decompressed into a buffer that is reused from entry to entry.
+/// A position in a block, with its key decompressed into a buffer that is reused from entry to
+/// entry.
 ///
-/// Steps forward cost one entry. A step back has to decode from the restart point before, so it keeps what it meets on
-/// the way in `behind`: a walk backwards decodes every entry once.
+/// Steps forward cost one entry. A step back has to decode from the restart point before, so it
+/// keeps what it meets on the way in `behind`: a walk backwards decodes every entry once.
 pub(super) struct Cursor {
     block: Block,
     key: Vec<u8>,
-    /// Of `key`. It comes from the bytes of the block: to read it from the key that was just written would wait for that.
+    /// Of `key`. It comes from the bytes of the block: to read it from the key that was just
+    /// written would wait for that.
     head: Head,
     trailer: u64,
     value: Range<usize>,
@@ -477,8 +489,8 @@ impl Cursor {
         Ok(true)
     }
 
-    /// Steps to the next entry with one of these sequence numbers; `false` if the rest of the block has none. Other entries cost a look at
-    /// their lengths and trailers.
+    /// Steps to the next entry with one of these sequence numbers; `false` if the rest of the block
+    /// has none. Other entries cost a look at their lengths and trailers.
     pub(super) fn advance_to(&mut self, seqs: &Range<u64>) -> Result<bool, Fault> {
         // The key at `known` can be built: it shares nothing, or only bytes of the present key.
         let (mut known, mut at) = (self.next, self.next);
@@ -551,7 +563,8 @@ impl Cursor {
         Ok(())
     }
 
-    /// Steps to the first entry at or after (user key, trailer); `false` when there is none in the block.
+    /// Steps to the first entry at or after (user key, trailer); `false` when there is none in the
+    /// block.
     pub(super) fn seek(&mut self, user_key: &[u8], trailer: u64) -> Result<bool, Fault> {
         self.seek_near(user_key, trailer)?;
         while self.advance()? {
@@ -562,7 +575,8 @@ impl Cursor {
         Ok(false)
     }
 
-    /// Steps to the last entry at or before (user key, trailer); `false` when there is none in the block.
+    /// Steps to the last entry at or before (user key, trailer); `false` when there is none in the
+    /// block.
     pub(super) fn seek_for_prev(&mut self, user_key: &[u8], trailer: u64) -> Result<bool, Fault> {
         self.seek_near(user_key, trailer)?;
         while self.advance()? {

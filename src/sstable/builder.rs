@@ -1,7 +1,8 @@
 //! Builds a table from entries in order.
 //!
-//! Memory: one write chunk, the block being built, the index (one key per data block), and 8 bytes per distinct
-//! user key for the filter. The file is written front to back in chunks of [`WRITE_CHUNK_BYTES`], never rewritten.
+//! Memory: one write chunk, the block being built, the index (one key per data block), and 8 bytes
+//! per distinct user key for the filter. The file is written front to back in chunks of
+//! [`WRITE_CHUNK_BYTES`], never rewritten.
 
 use super::block::{BlockWriter, common_prefix};
 use super::error::TableError;
@@ -31,7 +32,8 @@ pub const BLOCK_BYTES_RANGE: std::ops::RangeInclusive<usize> = 64..=1 << 20;
 /// How a table is built. Readers need none of it.
 #[derive(Clone, Debug)]
 pub struct BuildOptions {
-    /// Payload size at which a data block is ended, 64 bytes … 1 MiB. Only a block with a single entry is larger.
+    /// Payload size at which a data block is ended, 64 bytes … 1 MiB. Only a block with a single
+    /// entry is larger.
     pub block_bytes: usize,
     /// Entries between restart points, 1 or more.
     pub restart_interval: usize,
@@ -69,8 +71,9 @@ struct Unindexed {
 
 /// Builds one table into an empty file.
 ///
-/// After an error the builder is poisoned and the file is rubbish: remove it. [`TableBuilder::finish`] makes the
-/// file's *bytes* durable; its directory entry is the caller's (pitfall 37).
+/// After an error the builder is poisoned and the file is rubbish: remove it.
+/// [`TableBuilder::finish`] makes the file's *bytes* durable; its directory entry is the caller's
+/// (pitfall 37).
 pub struct TableBuilder {
     file: Arc<dyn File>,
     options: BuildOptions,
@@ -240,9 +243,10 @@ impl TableBuilder {
         if self.out.len() >= WRITE_CHUNK_BYTES { self.write_out() } else { Ok(()) }
     }
 
-    /// Adds a finished block to the index under a separator: at or after its last key, before the next block's
-    /// first. Between different user keys that is the shortest prefix of the *next* key that is above the last one,
-    /// before all of its versions; otherwise (or at the end) the last key itself.
+    /// Adds a finished block to the index under a separator: at or after its last key, before the
+    /// next block's first. Between different user keys that is the shortest prefix of the *next*
+    /// key that is above the last one, before all of its versions; otherwise (or at the end) the
+    /// last key itself.
     fn add_to_index(&mut self, block: &Unindexed, next_key: Option<&[u8]>) {
         let last = &self.last_key[..];
         let (separator, trailer) = match next_key {

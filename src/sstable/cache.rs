@@ -6,28 +6,33 @@
 //!  new, and known to the ghosts ─────────────────────▶            └─ not asked for: out
 //! ```
 //!
-//! That is S3-FIFO (Yang et al., *FIFO queues are all you need for cache eviction*, SOSP 2023): two queues and three bits
-//! of use a block. A hit moves nothing, so it is one probe of a table of tags and one small write under a lock that
-//! hardly anybody else wants. It was taken over a plain CLOCK because a pass over everything only goes through the small
-//! queue, and over a crate because what is evicted must be the same in every run of the simulator: no random seeds.
+//! That is S3-FIFO (Yang et al., *FIFO queues are all you need for cache eviction*, SOSP 2023): two
+//! queues and three bits of use a block. A hit moves nothing, so it is one probe of a table of tags
+//! and one small write under a lock that hardly anybody else wants. It was taken over a plain CLOCK
+//! because a pass over everything only goes through the small queue, and over a crate because what
+//! is evicted must be the same in every run of the simulator: no random seeds.
 //!
-//! One thing is added. To copy a block into a full cache and to free another one takes a good part of the time that it took to read it from
-//! the system's memory, and is for nothing where single reads go all over much more than the cache holds. So while none of the blocks that
-//! leave the small queue was asked for again, most of those that would come in leave only their key, with the ghosts. Not while a few were:
-//! a read that goes to the disk for it costs more than many copies.
+//! One thing is added. To copy a block into a full cache and to free another one takes a good part
+//! of the time that it took to read it from the system's memory, and is for nothing where single
+//! reads go all over much more than the cache holds. So while none of the blocks that leave the
+//! small queue was asked for again, most of those that would come in leave only their key, with the
+//! ghosts. Not while a few were: a read that goes to the disk for it costs more than many copies.
 //!
 //! Invariants:
-//! - Bytes of blocks, what each costs beside its payload, and what open tables hold in memory ([`BlockCache::charge`]) stay
-//!   within the capacity; only open tables may exceed it, and who opens them bounds those ([`super::tables`]).
-//! - Blocks read for a scan ([`Fetch::Scan`]) live in the small queue and leave no ghosts, so that scans have a tenth of
-//!   the capacity at most of what would else hold blocks that were asked for twice; and of those the unused go first. A long scan forwards, of more than a
-//!   dozen blocks that are not here, takes only room that is free.
-//! - A read from memory only ([`Fetch::MemoryOnly`]) never waits: a block that another thread has locked counts as not
-//!   in memory.
+//! - Bytes of blocks, what each costs beside its payload, and what open tables hold in memory
+//!   ([`BlockCache::charge`]) stay within the capacity; only open tables may exceed it, and who
+//!   opens them bounds those ([`super::tables`]).
+//! - Blocks read for a scan ([`Fetch::Scan`]) live in the small queue and leave no ghosts, so that
+//!   scans have a tenth of the capacity at most of what would else hold blocks that were asked for
+//!   twice; and of those the unused go first. A long scan forwards, of more than a dozen blocks
+//!   that are not here, takes only room that is free.
+//! - A read from memory only ([`Fetch::MemoryOnly`]) never waits: a block that another thread has
+//!   locked counts as not in memory.
 //! - Same calls, same contents: hashes are fixed, and there is no clock.
 //!
-//! What it does not do: read (that is `Table::fetch_data_block`), or know which tables are live. Numbers of tables are never
-//! used twice, so a block of a table that is gone is no danger; [`BlockCache::forget`] frees its memory at once.
+//! What it does not do: read (that is `Table::fetch_data_block`), or know which tables are live.
+//! Numbers of tables are never used twice, so a block of a table that is gone is no danger;
+//! [`BlockCache::forget`] frees its memory at once.
 
 use super::block::Block;
 use super::frames::{CHUNK_BYTES, Frames};
@@ -42,22 +47,26 @@ pub enum Fetch {
     /// For single keys: what is read is kept, as far as such blocks are asked for again.
     #[default]
     Point,
-    /// For single keys that are read ahead: what is read is always kept, because it will be asked for again soon.
+    /// For single keys that are read ahead: what is read is always kept, because it will be asked
+    /// for again soon.
     Ahead,
     /// For scans: what is read is kept with the least claim to stay.
     Scan,
     /// For those who read everything once (compaction): the cache is looked at and left as it is.
     Once,
-    /// The disk is not touched: what is not in memory is [`TableError::NotInMemory`](super::TableError::NotInMemory).
+    /// The disk is not touched: what is not in memory is
+    /// [`TableError::NotInMemory`](super::TableError::NotInMemory).
     MemoryOnly,
 }
 
-/// What an entry costs beside its payload: slot, tag, queue, and the payload's own header and count.
+/// What an entry costs beside its payload: slot, tag, queue, and the payload's own header and
+/// count.
 const ENTRY_OVERHEAD: usize = 192;
 /// Smallest part of the capacity that gets a lock of its own.
 const SHARD_BYTES_MIN: u64 = 2 << 20;
 const SHARDS_MAX: u64 = 16;
-/// How much smaller the capacity becomes at once: nobody waits longer for a shard than it takes to free its part of this.
+/// How much smaller the capacity becomes at once: nobody waits longer for a shard than it takes to
+/// free its part of this.
 const SHRINK_STEP_BYTES: u64 = 16 << 20;
 /// As many as 16 GiB hold: a capacity may be any number, and this is memory from the start.
 const GHOSTS_MAX: u64 = 1 << 22;
@@ -119,7 +128,8 @@ impl BlockCache {
         self.capacity.load(Ordering::Relaxed)
     }
 
-    /// Changes the bound, and frees what is above it: not for the loop. The number of locks stays that of the first capacity.
+    /// Changes the bound, and frees what is above it: not for the loop. The number of locks stays
+    /// that of the first capacity.
     pub fn resize(&self, capacity: u64) {
         while self.capacity() != capacity {
             let step = capacity.max(self.capacity().saturating_sub(SHRINK_STEP_BYTES));
@@ -146,7 +156,8 @@ impl BlockCache {
         self.charged.load(Ordering::Relaxed)
     }
 
-    /// Whether about so many bytes are free. One shard stands for all, because blocks are spread evenly.
+    /// Whether about so many bytes are free. One shard stands for all, because blocks are spread
+    /// evenly.
     pub(super) fn has_room_for(&self, bytes: u64) -> bool {
         let shard = lock(&self.shards[0]);
         let free = shard.capacity.saturating_sub(shard.small_bytes + shard.main_bytes);
@@ -175,8 +186,9 @@ impl BlockCache {
         self.with(number, offset, fetch, Block::clone)
     }
 
-    /// Looks at the block at `offset` of table `number`, under the lock of its shard: `look` is short, waits for nothing, and does
-    /// not use the cache. To clone the block instead would wait for the line of memory that its count of users is in.
+    /// Looks at the block at `offset` of table `number`, under the lock of its shard: `look` is
+    /// short, waits for nothing, and does not use the cache. To clone the block instead would wait
+    /// for the line of memory that its count of users is in.
     #[inline]
     pub(super) fn with<R>(
         &self,
@@ -245,7 +257,8 @@ impl BlockCache {
         shard.push(hash, Slot { number, offset, block, weight, uses: 0, in_main, is_scan });
     }
 
-    /// Where copies of blocks go. A cache that is smaller than a chunk of frames has none: it would take more than all of its capacity.
+    /// Where copies of blocks go. A cache that is smaller than a chunk of frames has none: it would
+    /// take more than all of its capacity.
     fn frames(&self) -> Option<&Arc<Frames>> {
         (self.capacity() >= CHUNK_BYTES as u64).then_some(&self.frames)
     }
@@ -292,17 +305,20 @@ impl Drop for Charge {
     }
 }
 
-/// How many evicted blocks a shard of so many bytes remembers: about as many as it holds, up to [`GHOSTS_MAX`].
+/// How many evicted blocks a shard of so many bytes remembers: about as many as it holds, up to
+/// [`GHOSTS_MAX`].
 fn ghosts_for(capacity: u64) -> usize {
     (capacity / 4096).min(GHOSTS_MAX).next_power_of_two() as usize
 }
 
-/// A panic elsewhere leaves a shard as it was: each change of one is made of steps that do not fail.
+/// A panic elsewhere leaves a shard as it was: each change of one is made of steps that do not
+/// fail.
 fn lock(shard: &Mutex<Shard>) -> MutexGuard<'_, Shard> {
     shard.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Mixes table number and offset; fixed, so that runs repeat. The high bits choose the shard, the low ones the place.
+/// Mixes table number and offset; fixed, so that runs repeat. The high bits choose the shard, the
+/// low ones the place.
 #[inline]
 fn hash(number: u64, offset: u64) -> u64 {
     let mixed = u128::from(number ^ 0x9e37_79b9_7f4a_7c15)
@@ -328,8 +344,8 @@ struct Slot {
 #[derive(Debug)]
 struct Shard {
     capacity: usize,
-    /// Open addressing, linear probing: tag (high half of the hash) | slot + 1; 0 = empty. A power of two, at most half
-    /// full.
+    /// Open addressing, linear probing: tag (high half of the hash) | slot + 1; 0 = empty. A power
+    /// of two, at most half full.
     table: Vec<(u32, u32)>,
     slots: Vec<Slot>,
     free: Vec<u32>,
@@ -337,10 +353,11 @@ struct Shard {
     main: VecDeque<u32>,
     small_bytes: usize,
     main_bytes: usize,
-    /// Tags of blocks that were evicted from the small queue or kept out, each at the place that its hash has: the next one
-    /// there replaces it.
+    /// Tags of blocks that were evicted from the small queue or kept out, each at the place that
+    /// its hash has: the next one there replaces it.
     ghosts: Vec<u32>,
-    /// Blocks of single reads that left the small queue without being asked for again, since one left it that was.
+    /// Blocks of single reads that left the small queue without being asked for again, since one
+    /// left it that was.
     unused: u32,
     /// Blocks that were kept out since one was let in.
     kept_out: u32,
@@ -416,7 +433,8 @@ impl Shard {
         known
     }
 
-    /// Whether a block of `weight` that was read for a single key comes in; if not, it comes in when it is read again soon.
+    /// Whether a block of `weight` that was read for a single key comes in; if not, it comes in
+    /// when it is read again soon.
     fn lets_in(&mut self, hash: u64, weight: usize) -> bool {
         let has_room = self.small_bytes + self.main_bytes + weight <= self.capacity;
         if has_room || self.unused < UNUSED_MIN || self.is_known(hash) {

@@ -45,8 +45,8 @@ impl fmt::Display for Fault {
 /// Why a table cannot be built or read.
 #[derive(Debug, thiserror::Error)]
 pub enum TableError {
-    /// The disk failed. A failed read is an error of that one request; a full disk may be retried with a new
-    /// file once there is space; a failed sync must stop the process.
+    /// The disk failed. A failed read is an error of that one request; a full disk may be retried
+    /// with a new file once there is space; a failed sync must stop the process.
     #[error(transparent)]
     Io(#[from] IoError),
     /// The file is not a table at all.
@@ -135,8 +135,8 @@ pub enum TableError {
         /// Bytes in the value.
         value_len: usize,
     },
-    /// A read that may not touch the disk ([`Fetch::MemoryOnly`](super::Fetch::MemoryOnly)) would have to: repeat it in a
-    /// job. Not a failure.
+    /// A read that may not touch the disk ([`Fetch::MemoryOnly`](super::Fetch::MemoryOnly)) would
+    /// have to: repeat it in a job. Not a failure.
     #[error("a block of the table is not in memory, and this read may not touch the disk")]
     NotInMemory,
     /// The builder was finished without an entry: a table holds at least one.

@@ -1,7 +1,8 @@
 //! Filters: a few bits per key that answer "surely not here" without reading a block.
 //!
-//! A filter sees only the 64-bit [`key_hash`] of user keys, so that a lookup hashes its key once (that, and what a bloom
-//! filter makes of it, is a [`Probe`]) and asks every table's filter with the result. The footer names which filter a table has:
+//! A filter sees only the 64-bit [`key_hash`] of user keys, so that a lookup hashes its key once
+//! (that, and what a bloom filter makes of it, is a [`Probe`]) and asks every table's filter with
+//! the result. The footer names which filter a table has:
 //!
 //! | id | filter |
 //! |---|---|
@@ -17,13 +18,15 @@
 //! 24  …  bitmap: bit i is byte i / 8, mask 1 << (i % 8)
 //! ```
 //!
-//! The probes of a hash, exactly: `x` = its 8 bytes little-endian; `h0`, `h1` = SipHash-1-3 of `x` under the first
-//! and second half of the seed; probe 0 = h0, probe 1 = h1, probe i = (h0 + i·h1 mod 2^64) mod (2^64 − 59); each
-//! mod the number of bits. The crate would take any `Hash`, but std's slice `Hash` adds a native-endian length, so
-//! [`HashedKey`] feeds it those 8 bytes and nothing else.
+//! The probes of a hash, exactly: `x` = its 8 bytes little-endian; `h0`, `h1` = SipHash-1-3 of `x`
+//! under the first and second half of the seed; probe 0 = h0, probe 1 = h1, probe i = (h0 + i·h1
+//! mod 2^64) mod (2^64 − 59); each mod the number of bits. The crate would take any `Hash`, but
+//! std's slice `Hash` adds a native-endian length, so [`HashedKey`] feeds it those 8 bytes and
+//! nothing else.
 //!
-//! The crate builds the bitmap. Questions are answered here, from the bytes of the block as they are: the crate would
-//! copy them, and hash the key again for every table. A test asks both (`the_crate_and_the_reader_agree`).
+//! The crate builds the bitmap. Questions are answered here, from the bytes of the block as they
+//! are: the crate would copy them, and hash the key again for every table. A test asks both
+//! (`the_crate_and_the_reader_agree`).
 
 use super::error::Fault;
 use super::format::BlockType;
@@ -39,8 +42,8 @@ use std::hash::{Hash, Hasher};
 pub const FILTER_NONE: u8 = 0;
 /// The id of [`BloomPolicy`].
 pub const FILTER_BLOOM: u8 = 1;
-/// The seed of every bloom filter, two SipHash keys. The halves must differ: equal ones make `h0 = h1` and
-/// quadruple the false positives (measured, 0.82 % to 3.3 %).
+/// The seed of every bloom filter, two SipHash keys. The halves must differ: equal ones make
+/// `h0 = h1` and quadruple the false positives (measured, 0.82 % to 3.3 %).
 pub const BLOOM_SEED: [u8; 32] = *b"BeachDB bloom #0beachdb BLOOM #1";
 /// Bytes before the bitmap.
 pub const BLOOM_HEADER_BYTES: usize = 24;
@@ -55,11 +58,13 @@ pub const DEFAULT_BITS_PER_KEY: u32 = 10;
 pub trait FilterPolicy: Send + Sync + fmt::Debug {
     /// The id that goes into the footer.
     fn id(&self) -> u8;
-    /// The payload of the filter block for the hashes of all distinct user keys; empty for id 0 only.
+    /// The payload of the filter block for the hashes of all distinct user keys; empty for id 0
+    /// only.
     fn build(&self, hashes: &[u64]) -> Vec<u8>;
 }
 
-/// A key as filters see it, made once for a lookup. It remembers how the lookup went, so that whoever counts does so once a lookup.
+/// A key as filters see it, made once for a lookup. It remembers how the lookup went, so that
+/// whoever counts does so once a lookup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Probe {
     hash: u64,
@@ -121,8 +126,8 @@ pub struct FilterSummary {
     pub bits_set: u64,
 }
 
-/// Opens the filter with `id` from the payload of its block, which begins at `offset` in the file. `None` when the
-/// id is not known.
+/// Opens the filter with `id` from the payload of its block, which begins at `offset` in the file.
+/// `None` when the id is not known.
 pub fn open(
     id: u8,
     payload: Bytes,
@@ -173,7 +178,8 @@ impl Default for BloomPolicy {
 }
 
 impl BloomPolicy {
-    /// A filter with about `bits_per_key` bits for each distinct user key, 1 … [`MAX_BITS_PER_KEY`].
+    /// A filter with about `bits_per_key` bits for each distinct user key, 1 …
+    /// [`MAX_BITS_PER_KEY`].
     ///
     /// # Panics
     /// When it is outside those bounds.
@@ -223,11 +229,13 @@ impl Hash for HashedKey {
     }
 }
 
-/// The crate's own header before its bitmap: version (1) | length (8, LE) | probes (4, LE) | seed (32).
+/// The crate's own header before its bitmap: version (1) | length (8, LE) | probes (4, LE) | seed
+/// (32).
 const CRATE_HEADER_BYTES: usize = 45;
 
-/// A crate filter with this bitmap and exactly this number of probes (its own constructor would compute one with
-/// floating point). `bitmap` is not empty and `probes` is not 0: the crate would divide by zero (pitfall 47).
+/// A crate filter with this bitmap and exactly this number of probes (its own constructor would
+/// compute one with floating point). `bitmap` is not empty and `probes` is not 0: the crate would
+/// divide by zero (pitfall 47).
 fn assemble(probes: u32, bitmap: &[u8]) -> Bloom<HashedKey> {
     assert!(!bitmap.is_empty() && probes > 0);
     let mut bytes = Vec::with_capacity(CRATE_HEADER_BYTES + bitmap.len());
@@ -277,7 +285,8 @@ impl BloomReader {
         Ok(Self { probes, bits, inverse: u64::MAX / bits, payload })
     }
 
-    /// `sum` mod the number of bits. A division takes longer than all else that a probe does; this quotient is the right one, or one less.
+    /// `sum` mod the number of bits. A division takes longer than all else that a probe does; this
+    /// quotient is the right one, or one less.
     fn bit(&self, sum: u64) -> u64 {
         let quotient = (u128::from(sum) * u128::from(self.inverse)) >> 64;
         let rest = sum - quotient as u64 * self.bits;

@@ -1,4 +1,5 @@
-//! The constants and fixed parts of a table file, shared by builder and reader (`proto-spec/sstable.md`).
+//! The constants and fixed parts of a table file, shared by builder and reader
+//! (`proto-spec/sstable.md`).
 //!
 //! ```text
 //! FILE HEADER (16)                        BLOCK HEADER (12)
@@ -21,8 +22,8 @@
 //! 56  8  magic "BEACHSST"
 //! ```
 //!
-//! All integers are big-endian. A checksum that begins with the offset of what it sums rejects a block that is
-//! intact but at the wrong place, and a footer of a file that lost or gained bytes.
+//! All integers are big-endian. A checksum that begins with the offset of what it sums rejects a
+//! block that is intact but at the wrong place, and a footer of a file that lost or gained bytes.
 
 use super::error::Fault;
 #[cfg(doc)]
@@ -36,8 +37,9 @@ use std::collections::BTreeMap;
 pub const MAGIC: [u8; 8] = *b"BEACHSST";
 /// The format version of the file header, and of a footer without [`FORMAT_VERSION_VERSIONED`].
 pub const FORMAT_VERSION: u8 = 1;
-/// The format version in the footer of a table that has entries of kind [`Versioned`](ValueKind::Versioned). Programs that do not know
-/// them refuse such a table, and report its version.
+/// The format version in the footer of a table that has entries of kind
+/// [`Versioned`](ValueKind::Versioned). Programs that do not know them refuse such a table, and
+/// report its version.
 pub const FORMAT_VERSION_VERSIONED: u8 = 2;
 /// Bytes before the first block.
 pub const FILE_HEADER_BYTES: usize = 16;
@@ -49,18 +51,21 @@ pub const FOOTER_BYTES: usize = 64;
 pub const MIN_FILE_BYTES: u64 = (FILE_HEADER_BYTES + FOOTER_BYTES + 3 * BLOCK_HEADER_BYTES) as u64;
 /// The compression id of blocks stored as they are.
 pub const COMPRESSION_NONE: u8 = 0;
-/// The compression id of LZ4 blocks: the length before compression (4 bytes), then what LZ4 made of the payload.
+/// The compression id of LZ4 blocks: the length before compression (4 bytes), then what LZ4 made of
+/// the payload.
 pub const COMPRESSION_LZ4: u8 = 1;
-/// Longest payload of a data block before compression: one entry with the longest key and value, and what is around it.
-/// A stored length above it is damage, and nothing is allocated for it.
+/// Longest payload of a data block before compression: one entry with the longest key and value,
+/// and what is around it. A stored length above it is damage, and nothing is allocated for it.
 pub const MAX_DATA_BYTES: usize = {
     let single = MAX_KEY_BYTES + MAX_VALUE_BYTES + 64;
     if single > 1 << 20 { single } else { 1 << 20 }
 };
-/// The trailer of an index separator that lies strictly between two user keys: it sorts before every version.
+/// The trailer of an index separator that lies strictly between two user keys: it sorts before
+/// every version.
 pub const SEPARATOR_TRAILER: u64 = u64::MAX;
 
-/// How the data blocks of a table are stored. Readers need no setting: footer and block headers say it.
+/// How the data blocks of a table are stored. Readers need no setting: footer and block headers say
+/// it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[repr(u8)]
 pub enum Compression {
@@ -193,8 +198,8 @@ fn block_crc(offset: u64, header_rest: &[u8], payload: &[u8]) -> u32 {
     checksum::extend(checksum::extend(checksum::seeded(offset), header_rest), payload)
 }
 
-/// Compresses the payload behind the header in `block` (from `start` on in `out`) when that saves at least an eighth of it.
-/// `scratch` is a buffer to reuse.
+/// Compresses the payload behind the header in `block` (from `start` on in `out`) when that saves
+/// at least an eighth of it. `scratch` is a buffer to reuse.
 pub(super) fn compress_block(out: &mut Vec<u8>, start: usize, scratch: &mut Vec<u8>) -> u8 {
     let payload = &out[start + BLOCK_HEADER_BYTES..];
     let room = lz4_flex::block::get_maximum_output_size(payload.len());
@@ -210,8 +215,8 @@ pub(super) fn compress_block(out: &mut Vec<u8>, start: usize, scratch: &mut Vec<
     COMPRESSION_LZ4
 }
 
-/// The payload that `compress_block` made `stored` of, from the block at `offset`. Allocates no more than
-/// [`MAX_DATA_BYTES`], and no more than so many bytes can become.
+/// The payload that `compress_block` made `stored` of, from the block at `offset`. Allocates no
+/// more than [`MAX_DATA_BYTES`], and no more than so many bytes can become.
 pub fn decompress(stored: &[u8], offset: u64) -> Result<Vec<u8>, Fault> {
     let what = BlockType::Data.name();
     let at = offset + BLOCK_HEADER_BYTES as u64;
@@ -234,7 +239,8 @@ pub fn decompress(stored: &[u8], offset: u64) -> Result<Vec<u8>, Fault> {
     }
 }
 
-/// Fills the header in the first bytes of `block`, whose payload is complete, for its place at `offset`.
+/// Fills the header in the first bytes of `block`, whose payload is complete, for its place at
+/// `offset`.
 ///
 /// # Panics
 /// When the payload is 4 GiB or larger.
@@ -275,8 +281,8 @@ impl BlockHeader {
     }
 }
 
-/// Checks a whole block (header and payload) that was read from `handle`, and returns how its payload is stored: only data
-/// blocks may be compressed.
+/// Checks a whole block (header and payload) that was read from `handle`, and returns how its
+/// payload is stored: only data blocks may be compressed.
 pub fn check_block(
     block: &[u8],
     block_type: BlockType,

@@ -5,14 +5,17 @@
 //!   chunk 1 │ frame │ free  │ free  │ …
 //! ```
 //!
-//! Which cached block is asked for next is anybody's guess, so each look at one waits for its memory, and before that for the way there: on a
-//! virtual machine finding out where a page of 4 KiB lies takes longer than reading it (325 against 178 ns in 128 MiB, with pages of
-//! 2 MiB, on the reference machine). Allocators leave that to the system, and the system, unasked, does nothing.
+//! Which cached block is asked for next is anybody's guess, so each look at one waits for its
+//! memory, and before that for the way there: on a virtual machine finding out where a page of 4
+//! KiB lies takes longer than reading it (325 against 178 ns in 128 MiB, with pages of 2 MiB, on
+//! the reference machine). Allocators leave that to the system, and the system, unasked, does
+//! nothing.
 //!
 //! Invariants:
-//! - A frame is written once, by who claimed it, before anybody else has it; a chunk lives for as long as one of its frames is claimed.
-//! - The lowest free frame is claimed first. So when the cache is to become smaller, the chunks at the end run empty while blocks come and go, and
-//!   an empty chunk is given back, all but one.
+//! - A frame is written once, by who claimed it, before anybody else has it; a chunk lives for as
+//!   long as one of its frames is claimed.
+//! - The lowest free frame is claimed first. So when the cache is to become smaller, the chunks at
+//!   the end run empty while blocks come and go, and an empty chunk is given back, all but one.
 
 use bytes::Bytes;
 use std::alloc::{Layout, handle_alloc_error};
@@ -95,7 +98,8 @@ impl Frames {
 
 impl AsRef<[u8]> for Frame {
     fn as_ref(&self) -> &[u8] {
-        // SAFETY: `len` bytes were written when it was claimed, and its chunk lives for as long as it is.
+        // SAFETY: `len` bytes were written when it was claimed, and its chunk lives for as long as
+        // it is.
         unsafe { std::slice::from_raw_parts(self.memory.as_ptr(), self.len) }
     }
 }
@@ -149,13 +153,15 @@ impl Chunk {
         let (protection, flags) =
             (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
         // Twice as much, so that an aligned chunk is in it; the rest is given back untouched.
-        // SAFETY: a new mapping at an address that the kernel chooses; it touches no memory of ours.
+        // SAFETY: a new mapping at an address that the kernel chooses; it touches no memory of
+        // ours.
         let mapped =
             unsafe { libc::mmap(std::ptr::null_mut(), 2 * CHUNK_BYTES, protection, flags, -1, 0) };
         let memory = NonNull::new(mapped.cast::<u8>()).filter(|_| mapped != libc::MAP_FAILED);
         let Some(mapped) = memory else { handle_alloc_error(Layout::new::<[u8; CHUNK_BYTES]>()) };
         let before = mapped.as_ptr().align_offset(CHUNK_BYTES);
-        // SAFETY: all three ranges are parts of the mapping just made, and the two that are unmapped are not used.
+        // SAFETY: all three ranges are parts of the mapping just made, and the two that are
+        // unmapped are not used.
         let memory = unsafe {
             let memory = mapped.add(before);
             if before > 0 {
@@ -225,7 +231,8 @@ mod tests {
         let block = [7; FRAME_BYTES - 96];
         let mut held: Vec<Bytes> = (0..8 * FRAMES).map(|_| frames.copy(&block)).collect();
         assert_eq!(chunks(&frames), 8);
-        // Half of the blocks go, here and there; then each that comes takes the place of one that was there.
+        // Half of the blocks go, here and there; then each that comes takes the place of one that
+        // was there.
         let mut n = 0;
         held.retain(|_| {
             n += 1;

@@ -7,12 +7,13 @@
 //!  handles:     offset, length, place in the index block
 //! ```
 //!
-//! A binary search over 30,000 separators waits for fifteen cache lines one after the other, twice each (restart
-//! point, key). Here a search reads one node of two lines on each of four levels. Numbers that are equal say nothing, and
-//! only then the separators are compared.
+//! A binary search over 30,000 separators waits for fifteen cache lines one after the other, twice
+//! each (restart point, key). Here a search reads one node of two lines on each of four levels.
+//! Numbers that are equal say nothing, and only then the separators are compared.
 //!
-//! Memory: about 27 bytes a data block beside the index block itself. A table of 64 MiB has 16,000 blocks of 4 KiB: one
-//! level of index stays below a megabyte, which is why the format needs no second one.
+//! Memory: about 27 bytes a data block beside the index block itself. A table of 64 MiB has 16,000
+//! blocks of 4 KiB: one level of index stays below a megabyte, which is why the format needs no
+//! second one.
 
 use super::block::Block;
 use super::error::Fault;
@@ -28,7 +29,8 @@ const FANOUT: usize = 16;
 struct Node([u64; FANOUT]);
 
 impl Node {
-    /// How many of its numbers are below `prefix`. All are looked at: their lines come at once, and nothing is guessed.
+    /// How many of its numbers are below `prefix`. All are looked at: their lines come at once, and
+    /// nothing is guessed.
     #[inline]
     fn below(&self, prefix: u64) -> usize {
         self.0.iter().map(|&p| usize::from(p < prefix)).sum()
@@ -50,7 +52,8 @@ pub(super) struct Index {
     places: Box<[Place]>,
     /// Bytes at the start of every separator; they are those of the first one.
     common: Vec<u8>,
-    /// The root first; the last level has the prefixes of all separators, filled up with the largest number.
+    /// The root first; the last level has the prefixes of all separators, filled up with the
+    /// largest number.
     levels: Vec<Box<[Node]>>,
 }
 

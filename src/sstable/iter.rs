@@ -10,10 +10,12 @@ use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// So many steps after a seek it is taken for a walk, and the next block is looked for ahead of time.
+/// So many steps after a seek it is taken for a walk, and the next block is looked for ahead of
+/// time.
 const WALK_STEPS: u32 = 8;
 
-/// A position in a table, or none. Holds one data block, on a longer walk the next one as well if the cache has it, and one key buffer.
+/// A position in a table, or none. Holds one data block, on a longer walk the next one as well if
+/// the cache has it, and one key buffer.
 ///
 /// Over either end, and after an error, the iterator is at no position; seek again to use it.
 pub struct TableIter {
@@ -62,7 +64,8 @@ impl TableIter {
     }
 
     /// Moves to the first entry at or after (user key, trailer); see
-    /// [`seek_trailer`](beachdb_base::internal_key::seek_trailer) for the trailer that a reader at a sequence number wants.
+    /// [`seek_trailer`](beachdb_base::internal_key::seek_trailer) for the trailer that a reader at
+    /// a sequence number wants.
     pub fn seek(&mut self, user_key: &[u8], trailer: u64) -> Result<(), TableError> {
         self.steps = 0;
         self.read_ahead.begin();
@@ -78,8 +81,9 @@ impl TableIter {
         }
     }
 
-    /// Moves to the last entry at or before (user key, trailer), in the order of [`compare`](beachdb_base::internal_key::compare): with trailer 0
-    /// that is the oldest version of the last key at or before `user_key`.
+    /// Moves to the last entry at or before (user key, trailer), in the order of
+    /// [`compare`](beachdb_base::internal_key::compare): with trailer 0 that is the oldest version
+    /// of the last key at or before `user_key`.
     pub fn seek_for_prev(&mut self, user_key: &[u8], trailer: u64) -> Result<(), TableError> {
         let i = self.table.index.before(user_key, trailer);
         if !self.open(i)? {
@@ -108,8 +112,9 @@ impl TableIter {
         self.settle()
     }
 
-    /// Steps to the next entry of this block with one of these sequence numbers. If there is none, it steps to the first entry of the next
-    /// block, whatever its number is, so that the caller can end at a key. This is cheaper than [`Self::next`] if few entries have them.
+    /// Steps to the next entry of this block with one of these sequence numbers. If there is none,
+    /// it steps to the first entry of the next block, whatever its number is, so that the caller
+    /// can end at a key. This is cheaper than [`Self::next`] if few entries have them.
     ///
     /// # Panics
     /// When the iterator is not [valid](Self::valid).
@@ -228,7 +233,8 @@ impl TableIter {
         self.settle()
     }
 
-    /// Puts the cursor before the first entry of block `i`, at no position yet; `false` when there is no such block.
+    /// Puts the cursor before the first entry of block `i`, at no position yet; `false` when there
+    /// is no such block.
     fn open(&mut self, i: usize) -> Result<bool, TableError> {
         self.valid = false;
         if i >= self.table.data_blocks() {

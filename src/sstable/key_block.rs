@@ -1,7 +1,8 @@
-//! A key block: a data block without its values, made when a lookup needs only the version of a key. It exists only in the cache.
+//! A key block: a data block without its values, made when a lookup needs only the version of a
+//! key. It exists only in the cache.
 //!
-//! Transactions and conditions ask for the version of each key that they name. With values of 256 bytes, the cache holds the versions of
-//! ten times as many keys in this form.
+//! Transactions and conditions ask for the version of each key that they name. With values of 256
+//! bytes, the cache holds the versions of ten times as many keys in this form.
 
 use super::block::Block;
 use super::error::Fault;
@@ -10,14 +11,16 @@ use super::table::check_entry;
 use beachdb_base::key_version::header_len;
 use beachdb_base::varint;
 
-/// Where the cache has the key block of a data block. No block begins there, because blocks are longer than one byte.
+/// Where the cache has the key block of a data block. No block begins there, because blocks are
+/// longer than one byte.
 pub(super) const fn cache_offset(handle: BlockHandle) -> u64 {
     handle.offset + 1
 }
 
 /// The key block of `block`. Each value is cut off after its header.
 ///
-/// `None` if that saves less than half of the block. Also `None` if the block is damaged: only the data block can report the right offset.
+/// `None` if that saves less than half of the block. Also `None` if the block is damaged: only the
+/// data block can report the right offset.
 pub(super) fn of(block: &Block) -> Option<Block> {
     let payload = without_values(block).ok().flatten()?;
     Block::new(payload.into_boxed_slice().into(), 0, BlockType::Data).ok()

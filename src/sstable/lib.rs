@@ -1,4 +1,5 @@
-//! Sorted tables: immutable files of (user key, sequence number, kind) → value, newest version of a key first.
+//! Sorted tables: immutable files of (user key, sequence number, kind) → value, newest version of a
+//! key first.
 //!
 //! Normative byte layout, worked example, and vectors: `proto-spec/sstable.md`. In short:
 //!
@@ -30,14 +31,15 @@
 //!
 //! Invariants:
 //! - Same input, same bytes: nothing in a file depends on its name, number, time, or process.
-//! - Every byte is covered: by an exact comparison (file header) or by a CRC32C that also covers the length,
-//!   type, and offset of what it sums. A flipped, missing, or misplaced byte is an error, never other data.
+//! - Every byte is covered: by an exact comparison (file header) or by a CRC32C that also covers
+//!   the length, type, and offset of what it sums. A flipped, missing, or misplaced byte is an
+//!   error, never other data.
 //! - Keys are strictly increasing in the order of [`beachdb_base::internal_key`], across blocks.
 //! - A decoder never panics and never allocates by a length it has not checked against the file's.
 //! - A data block is larger than `block_bytes` only when it holds a single entry.
 //!
-//! What this room does not do: it does not name files, sync directories, or know which tables are live (`engine`);
-//! it does not decide what a tombstone hides (the engine's merge does).
+//! What this room does not do: it does not name files, sync directories, or know which tables are
+//! live (`engine`); it does not decide what a tombstone hides (the engine's merge does).
 
 mod block;
 pub mod builder;

@@ -6,8 +6,9 @@
 //!   reads           └── 16 KiB ────┴────── 32 KiB ──────┴── … up to 64 KiB
 //! ```
 //!
-//! A short walk reads little too much, and a long one makes few calls. The blocks of one read share its memory, which is used again for the
-//! next read but one: by then nobody looks at them any more, if nobody kept a value.
+//! A short walk reads little too much, and a long one makes few calls. The blocks of one read share
+//! its memory, which is used again for the next read but one: by then nobody looks at them any
+//! more, if nobody kept a value.
 
 use super::format::{BLOCK_HEADER_BYTES, BlockHandle};
 use beachdb_env::{File, IoResult};
@@ -15,7 +16,8 @@ use bytes::{Bytes, BytesMut};
 
 /// The first read of a walk.
 const FIRST_BYTES: usize = 16 << 10;
-/// The largest one. A call takes 0.5 us on the reference machine, and copying 64 KiB about 30: more would save nothing.
+/// The largest one. A call takes 0.5 us on the reference machine, and copying 64 KiB about 30: more
+/// would save nothing.
 const MOST_BYTES: usize = 64 << 10;
 
 /// Who read more than this since the walk began is on a long one.
@@ -55,8 +57,8 @@ impl ReadAhead {
         self.walked > SHORT_BYTES
     }
 
-    /// The block at `handle` as it is stored, with its header, and the bytes of memory that it is a part of. Reads at most up to
-    /// `end`, where the data blocks end.
+    /// The block at `handle` as it is stored, with its header, and the bytes of memory that it is a
+    /// part of. Reads at most up to `end`, where the data blocks end.
     pub fn read(
         &mut self,
         file: &dyn File,

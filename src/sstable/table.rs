@@ -1,7 +1,8 @@
 //! Opens a table and reads from it.
 //!
-//! Index, filter, and properties are read once, checked, and held in memory; data blocks are taken from the block cache, or
-//! read when they are needed, by positional reads, so that one [`Table`] serves many threads.
+//! Index, filter, and properties are read once, checked, and held in memory; data blocks are taken
+//! from the block cache, or read when they are needed, by positional reads, so that one [`Table`]
+//! serves many threads.
 
 use super::block::{Block, Cursor};
 use super::cache::{BlockCache, Charge, Fetch};
@@ -27,7 +28,8 @@ use std::sync::Arc;
 /// Most bytes that [`Table::prefetch`] reads.
 const MAX_PREFETCH_BYTES: u64 = 64 << 10;
 
-/// Blocks that are read together to warm the cache. So many of the usual size fit into one read of a [`ReadAhead`].
+/// Blocks that are read together to warm the cache. So many of the usual size fit into one read of
+/// a [`ReadAhead`].
 const NEIGHBORS: usize = 15;
 /// A smaller table is warm soon anyway.
 const MIN_BLOCKS_FOR_NEIGHBORS: usize = 128;
@@ -67,7 +69,8 @@ impl fmt::Debug for Table {
 impl Table {
     /// Opens the table in `file`. `number` is the engine's name for it; it is not in the file.
     ///
-    /// Reads and checks everything but the data blocks. Memory: the index and the filter, about 2 % of the file.
+    /// Reads and checks everything but the data blocks. Memory: the index and the filter, about 2 %
+    /// of the file.
     pub fn open(file: Arc<dyn File>, number: u64) -> Result<Self, TableError> {
         Self::open_with(file, number, None)
     }
@@ -188,11 +191,13 @@ impl Table {
         admits
     }
 
-    /// The newest version of `user_key` at or below `seq`, tombstones included. `probe` is made of that key, once for a
-    /// lookup in many tables. Reads at most one block, perhaps with its neighbors; a value above a quarter of it shares its memory.
+    /// The newest version of `user_key` at or below `seq`, tombstones included. `probe` is made of
+    /// that key, once for a lookup in many tables. Reads at most one block, perhaps with its
+    /// neighbors; a value above a quarter of it shares its memory.
     ///
     /// # Errors
-    /// With [`Fetch::MemoryOnly`] also [`TableError::NotInMemory`], when a block would have to be read.
+    /// With [`Fetch::MemoryOnly`] also [`TableError::NotInMemory`], when a block would have to be
+    /// read.
     pub fn get(
         &self,
         user_key: &[u8],
@@ -241,10 +246,12 @@ impl Table {
         Ok(found)
     }
 
-    /// Reads data block `i` with its neighbors, while the cache has free room for the whole table. After a start or a compaction, the cache
-    /// is then warm after far fewer misses. The neighbors are cached like the blocks of a scan.
+    /// Reads data block `i` with its neighbors, while the cache has free room for the whole table.
+    /// After a start or a compaction, the cache is then warm after far fewer misses. The neighbors
+    /// are cached like the blocks of a scan.
     ///
-    /// `None` means that the caller reads the block alone, so that a damaged neighbor fails no lookup.
+    /// `None` means that the caller reads the block alone, so that a damaged neighbor fails no
+    /// lookup.
     #[cold]
     fn read_with_neighbors(&self, i: usize, fetch: Fetch) -> Option<Block> {
         let is_wanted = fetch == Fetch::Point && self.index.len() >= MIN_BLOCKS_FOR_NEIGHBORS;
@@ -279,8 +286,8 @@ impl Table {
         Ok(block)
     }
 
-    /// Starts to read the block in which [`Table::get`] would look, without waiting for the disk. Of a block with a large value, only
-    /// the beginning is read.
+    /// Starts to read the block in which [`Table::get`] would look, without waiting for the disk.
+    /// Of a block with a large value, only the beginning is read.
     pub fn prefetch(&self, user_key: &[u8], seq: SequenceNumber) {
         let i = self.block_of(user_key, seq);
         if i < self.index.len() {
@@ -319,13 +326,14 @@ impl Table {
         TableIter::new(Arc::clone(self), fetch)
     }
 
-    /// Reads every block from the disk, whatever the cache has, and checks everything the file claims: checksums, order, separators, counts, filter.
+    /// Reads every block from the disk, whatever the cache has, and checks everything the file
+    /// claims: checksums, order, separators, counts, filter.
     pub fn verify(&self) -> Result<(), TableError> {
         verify::verify(self)
     }
 
-    /// The separator of data block `i`, which exists (at or after its last key, before the next block's first), and its
-    /// handle, which lies in the data area.
+    /// The separator of data block `i`, which exists (at or after its last key, before the next
+    /// block's first), and its handle, which lies in the data area.
     ///
     /// # Panics
     /// When there is no such block.
@@ -335,8 +343,8 @@ impl Table {
         (key, trailer, self.index.handle(i))
     }
 
-    /// Shows the entries of data block `i` (user key, trailer, value) in order. For dumps of tables of which some
-    /// blocks are damaged; readers use [`Self::iter`].
+    /// Shows the entries of data block `i` (user key, trailer, value) in order. For dumps of tables
+    /// of which some blocks are damaged; readers use [`Self::iter`].
     pub fn for_each_in_block(
         &self,
         i: usize,
@@ -352,8 +360,8 @@ impl Table {
         Ok(())
     }
 
-    /// The one place where data blocks are fetched: from the cache, or from the disk and then into the cache. Who walks reads
-    /// `ahead`.
+    /// The one place where data blocks are fetched: from the cache, or from the disk and then into
+    /// the cache. Who walks reads `ahead`.
     #[inline]
     pub(super) fn fetch_data_block(
         &self,
@@ -413,7 +421,8 @@ fn seek_trailer(seq: SequenceNumber) -> u64 {
     internal_key::seek_trailer(seq).min(u64::MAX - 1)
 }
 
-/// The sequence number and the kind of an entry. It is damaged if its kind is unknown, or if the header before its value is not valid.
+/// The sequence number and the kind of an entry. It is damaged if its kind is unknown, or if the
+/// header before its value is not valid.
 #[inline]
 pub(super) fn check_entry(
     block: &Block,
@@ -496,7 +505,8 @@ pub(super) fn read_footer(file: &dyn File, bytes: u64) -> Result<Footer, TableEr
     Ok(footer)
 }
 
-/// Reads and checks one block that is never compressed, whose handle lies inside the file, and returns its payload.
+/// Reads and checks one block that is never compressed, whose handle lies inside the file, and
+/// returns its payload.
 pub(super) fn read_block(
     file: &dyn File,
     block_type: BlockType,

@@ -6,17 +6,20 @@
 //!  TableCache: ring of open slots, oldest first ── one too many: the first that was not used since the last look is closed
 //! ```
 //!
-//! So the time to open an engine does not depend on the number of tables, and a directory may contain more tables than a
-//! process may have open files. The eviction policy is CLOCK: a use sets a flag, and a check clears it.
+//! So the time to open an engine does not depend on the number of tables, and a directory may
+//! contain more tables than a process may have open files. The eviction policy is CLOCK: a use sets
+//! a flag, and a check clears it.
 //!
 //! Invariants:
-//! - At most `max_open` tables are kept open, and they use at most three quarters of the block cache's capacity (at least
-//!   16 MiB) in memory. If all of them are in use, a further table is opened for one reader only, and closed afterwards.
-//! - A table that is not open costs its name. Nothing is remembered of a failed opening: the next read tries again.
+//! - At most `max_open` tables are kept open, and they use at most three quarters of the block
+//!   cache's capacity (at least 16 MiB) in memory. If all of them are in use, a further table is
+//!   opened for one reader only, and closed afterwards.
+//! - A table that is not open costs its name. Nothing is remembered of a failed opening: the next
+//!   read tries again.
 //! - [`LazyTable::if_open`] neither blocks nor touches the disk.
 //!
-//! What it does not do: keep files from being removed. Whoever holds a `LazyTable` of a table that no version names any more
-//! keeps the engine from removing it, so that it can still be opened.
+//! What it does not do: keep files from being removed. Whoever holds a `LazyTable` of a table that
+//! no version names any more keeps the engine from removing it, so that it can still be opened.
 
 use super::cache::BlockCache;
 use super::error::TableError;
@@ -124,8 +127,8 @@ impl TableCache {
         open > self.max_open || self.blocks.charged() > bytes_max
     }
 
-    /// Takes `slot`, which is being opened, into the ring, after it closed others if they are too many; `false` when there is
-    /// no room.
+    /// Takes `slot`, which is being opened, into the ring, after it closed others if they are too
+    /// many; `false` when there is no room.
     fn admit(&self, slot: &Arc<Slot>) -> bool {
         self.opened.fetch_add(1, Ordering::Relaxed);
         let mut ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
@@ -190,8 +193,8 @@ impl LazyTable {
         Some(look(table))
     }
 
-    /// The table; opened, and shown to `check` first, when it is not open. Blocks on the disk. Hold it only for one read: it
-    /// stays open for as long.
+    /// The table; opened, and shown to `check` first, when it is not open. Blocks on the disk. Hold
+    /// it only for one read: it stays open for as long.
     pub fn open<E: From<TableError>>(
         &self,
         check: impl FnOnce(&Table) -> Result<(), E>,

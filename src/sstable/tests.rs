@@ -1,5 +1,5 @@
-//! Tests of the room as a whole; formats in `format`, blocks in `block`, filters in `filter` are exercised through
-//! the builder and the reader.
+//! Tests of the room as a whole; formats in `format`, blocks in `block`, filters in `filter` are
+//! exercised through the builder and the reader.
 
 use super::*;
 use crate::format::FOOTER_BYTES;
@@ -800,7 +800,8 @@ fn a_read_from_memory_only_says_what_needs_the_disk_and_never_touches_it() {
     }
     assert_eq!(file.operations(), opened + 2);
 
-    // An iterator that comes to a block which is not there has no position, and can be sought again.
+    // An iterator that comes to a block which is not there has no position, and can be sought
+    // again.
     let mut iter = table.iter_with(Fetch::MemoryOnly);
     iter.seek(b"apple", u64::MAX).unwrap();
     let mut steps = 0;

@@ -1,6 +1,7 @@
 //! Checks every claim a table makes, and walks the blocks of one that is damaged.
 //!
-//! Errors appear in logs and on pages without access control, so they contain no keys. `sst_dump` shows the data at an offset.
+//! Errors appear in logs and on pages without access control, so they contain no keys. `sst_dump`
+//! shows the data at an offset.
 
 use super::block::{Block, Cursor};
 use super::cache::Fetch;
@@ -67,7 +68,8 @@ impl Verification {
         self.expected_offset
     }
 
-    /// Checks the next blocks, at least one and about `max_bytes`; whether all were, and what the table says about all of them.
+    /// Checks the next blocks, at least one and about `max_bytes`; whether all were, and what the
+    /// table says about all of them.
     ///
     /// # Errors
     /// The first fault, or a failed read. Then the verification is over.
@@ -118,7 +120,8 @@ fn shown(key: &[u8], trailer: u64) -> String {
     format!("a key of {} bytes @ {trailer:#x}", key.len())
 }
 
-/// Entries in order, after the separator of the block before; restart points as claimed; each key in the filter.
+/// Entries in order, after the separator of the block before; restart points as claimed; each key
+/// in the filter.
 fn verify_block(
     table: &Table,
     block: Block,
@@ -251,8 +254,9 @@ pub struct WalkedBlock {
     pub payload: Bytes,
 }
 
-/// Reads the blocks of a file from the front, trusting neither footer nor index, until the footer's place, the
-/// first fault, or `visit` says `false`. For `sst_dump` on damaged files: block headers carry their length for this.
+/// Reads the blocks of a file from the front, trusting neither footer nor index, until the footer's
+/// place, the first fault, or `visit` says `false`. For `sst_dump` on damaged files: block headers
+/// carry their length for this.
 pub fn walk(
     file: &dyn File,
     visit: &mut dyn FnMut(WalkedBlock) -> bool,

@@ -1,6 +1,8 @@
-//! What the programs share that speak to a person: text in columns, lines on stderr, man pages, and completions.
+//! What the programs share that speak to a person: text in columns, lines on stderr, man pages, and
+//! completions.
 
-/// A line on stderr. The standard macro of this name panics if stderr is closed, and the exit code is lost.
+/// A line on stderr. The standard macro of this name panics if stderr is closed, and the exit code
+/// is lost.
 #[macro_export]
 macro_rules! eprintln {
     ($($line:tt)*) => {

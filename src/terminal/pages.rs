@@ -1,7 +1,8 @@
 //! Man pages and shell completions, generated from the clap definitions of the command line.
 //!
-//! Every program of `tools` and `loadgen` reads its command line with [`parse`], and so accepts `--write-pages PREFIX` as its only
-//! argument. It writes the files below PREFIX, where man, bash, zsh, and fish look for them:
+//! Every program of `tools` and `loadgen` reads its command line with [`parse`], and so accepts
+//! `--write-pages PREFIX` as its only argument. It writes the files below PREFIX, where man, bash,
+//! zsh, and fish look for them:
 //!
 //! ```text
 //! share/man/man1/PROGRAM.1  PROGRAM-COMMAND.1 …
@@ -10,7 +11,8 @@
 //! share/fish/vendor_completions.d/PROGRAM.fish
 //! ```
 //!
-//! `beachd` does not include this, to stay small: `beachctl` writes the pages of both. `scripts/install-pages.sh` runs them all.
+//! `beachd` does not include this, to stay small: `beachctl` writes the pages of both.
+//! `scripts/install-pages.sh` runs them all.
 
 use clap::builder::Resettable::Reset;
 use clap::{Command, Parser};
@@ -23,7 +25,8 @@ use std::path::Path;
 /// The argument that asks for the pages.
 const FLAG: &str = "--write-pages";
 
-/// [`Parser::parse`]; but with `--write-pages PREFIX` it writes the program's pages, prints where, and ends the process.
+/// [`Parser::parse`]; but with `--write-pages PREFIX` it writes the program's pages, prints where,
+/// and ends the process.
 #[must_use]
 pub fn parse<C: Parser>() -> C {
     parse_beside::<C>(&[])

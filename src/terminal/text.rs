@@ -20,8 +20,8 @@ pub fn size(n: u64) -> String {
     if unit == "B" { format!("{n}B") } else { format!("{value:.1}{unit}") }
 }
 
-/// Rows of equal length with their columns aligned: the first `left` ones to the left, the others, which are numbers, to the
-/// right. One line a row, without spaces at the end.
+/// Rows of equal length with their columns aligned: the first `left` ones to the left, the others,
+/// which are numbers, to the right. One line a row, without spaces at the end.
 #[must_use]
 pub fn columns(rows: &[Vec<String>], left: usize) -> String {
     let count = rows.first().map_or(0, Vec::len);
@@ -38,8 +38,8 @@ pub fn columns(rows: &[Vec<String>], left: usize) -> String {
     out
 }
 
-/// Text in lines that fit into a terminal of 80 columns, words kept whole. Each line but the first begins with `indent` spaces; the
-/// first one is meant to follow a prefix of that width.
+/// Text in lines that fit into a terminal of 80 columns, words kept whole. Each line but the first
+/// begins with `indent` spaces; the first one is meant to follow a prefix of that width.
 #[must_use]
 pub fn folded(text: &str, indent: usize) -> String {
     let (mut out, mut at) = (String::new(), indent);

@@ -1,4 +1,5 @@
-//! L2: TLS. Certificates and keys from PEM files, and one connection's encryption over a socket that it is lent.
+//! L2: TLS. Certificates and keys from PEM files, and one connection's encryption over a socket
+//! that it is lent.
 //!
 //! | file | what |
 //! |---|---|
@@ -10,8 +11,9 @@
 //! | `pem` | certificates and keys from files, and why there are none in a file |
 //!
 //! Invariants:
-//! - TLS 1.3 only. No tickets, no resumption, no early data: every connection proves who it is, so that certificates which are
-//!   replaced or have expired do not live on, and nothing can be replayed.
+//! - TLS 1.3 only. No tickets, no resumption, no early data: every connection proves who it is, so
+//!   that certificates which are replaced or have expired do not live on, and nothing can be
+//!   replayed.
 //! - No private key reaches a log or an error message: errors name files.
 //!
 //! What it does not do: open sockets, watch files, or decide what a name may do.
@@ -46,7 +48,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use webpki::KeyUsage;
 
-/// The protocol versions that are offered and accepted, even if another crate enables older ones in the library.
+/// The protocol versions that are offered and accepted, even if another crate enables older ones in
+/// the library.
 const VERSIONS: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];
 
 /// Where systems keep the certificates of public authorities, for a client that names none.
@@ -75,7 +78,8 @@ pub enum TlsError {
     },
 }
 
-/// The files of a certificate and its private key, PEM. The first certificate is one's own; those that signed it may follow.
+/// The files of a certificate and its private key, PEM. The first certificate is one's own; those
+/// that signed it may follow.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Identity {
     /// Certificates.
@@ -91,7 +95,8 @@ pub struct Clients<'a> {
     pub ca: &'a Path,
     /// Their issuer must have a revocation list in this file, and must not have revoked them.
     pub crl: Option<&'a Path>,
-    /// The name that they must contain. If it is set, the server's own certificate must allow both serverAuth and clientAuth.
+    /// The name that they must contain. If it is set, the server's own certificate must allow both
+    /// serverAuth and clientAuth.
     pub name: Option<&'a str>,
 }
 
@@ -167,14 +172,15 @@ impl ServerTls {
         Ok(Self { config: Arc::new(config), not_after_s, refused, has_list })
     }
 
-    /// Whether a CA that is still trusted had a revocation list in `earlier`, and has none now. All of
-    /// its clients would be refused.
+    /// Whether a CA that is still trusted had a revocation list in `earlier`, and has none now. All
+    /// of its clients would be refused.
     #[must_use]
     pub fn has_lost_a_list(&self, earlier: &Self) -> bool {
         self.has_list.iter().any(|(ca, has)| !has && earlier.has_list.get(ca) == Some(&true))
     }
 
-    /// Selects the first of these protocols that a client offers (ALPN). A client that offers none is accepted, too.
+    /// Selects the first of these protocols that a client offers (ALPN). A client that offers none
+    /// is accepted, too.
     #[must_use]
     pub fn with_protocols(mut self, protocols: &[&str]) -> Self {
         Arc::make_mut(&mut self.config).alpn_protocols =
@@ -190,8 +196,9 @@ impl ServerTls {
         ))
     }
 
-    /// When the first certificate of its chain expires, in seconds since 1970. Those of the authorities that the other side trusts do not
-    /// count: rustls looks at their keys, and not at their dates.
+    /// When the first certificate of its chain expires, in seconds since 1970. Those of the
+    /// authorities that the other side trusts do not count: rustls looks at their keys, and not at
+    /// their dates.
     #[must_use]
     pub const fn not_after_s(&self) -> Option<u64> {
         self.not_after_s
@@ -209,8 +216,9 @@ pub struct ClientTls {
 }
 
 impl ClientTls {
-    /// Reads the files. `ca`: who signs the certificates of servers; none: the authorities that this system trusts. `identity`:
-    /// what to show a server that asks. `name`: the name that a server's certificate must have; none: that of its address.
+    /// Reads the files. `ca`: who signs the certificates of servers; none: the authorities that
+    /// this system trusts. `identity`: what to show a server that asks. `name`: the name that a
+    /// server's certificate must have; none: that of its address.
     pub fn load(
         disk: &dyn Disk,
         ca: Option<&Path>,
@@ -238,8 +246,8 @@ impl ClientTls {
         Ok(Self { config: Arc::new(config), name, called: BTreeMap::new() })
     }
 
-    /// For callers that resolve names themselves: the server at `address` is `endpoint`, `HOST:PORT`, and must have a certificate
-    /// for that name.
+    /// For callers that resolve names themselves: the server at `address` is `endpoint`,
+    /// `HOST:PORT`, and must have a certificate for that name.
     #[must_use]
     pub fn calling(mut self, address: String, endpoint: &str) -> Self {
         self.called.insert(address, endpoint.to_owned());
@@ -294,7 +302,8 @@ fn mismatch(identity: &Identity, why: &rustls::Error) -> TlsError {
     }
 }
 
-/// Checks that the first certificate in a file is valid at this time, which counts from 1970. The others may be spares that no client needs.
+/// Checks that the first certificate in a file is valid at this time, which counts from 1970. The
+/// others may be spares that no client needs.
 pub fn check_dates(disk: &dyn Disk, path: &Path, now: Duration) -> Result<(), TlsError> {
     let chain = read_certificates(disk, path)?;
     let Ok(own) = webpki::EndEntityCert::try_from(&chain[0]) else { return Ok(()) };
@@ -309,8 +318,8 @@ pub fn check_dates(disk: &dyn Disk, path: &Path, now: Duration) -> Result<(), Tl
     Err(bad(path, &why))
 }
 
-/// When a certificate expires, in seconds since 1970. Whoever verifies one looks at its dates first, and says so when it has expired:
-/// who signed it, and what it is for, would come later.
+/// When a certificate expires, in seconds since 1970. Whoever verifies one looks at its dates
+/// first, and says so when it has expired: who signed it, and what it is for, would come later.
 fn not_after_s(certificate: &CertificateDer<'_>) -> Option<u64> {
     let certificate = webpki::EndEntityCert::try_from(certificate).ok()?;
     let at = UnixTime::since_unix_epoch(Duration::MAX);
@@ -329,7 +338,8 @@ fn read_identity(
     Ok((read_certificates(disk, &identity.cert)?, read_key(disk, &identity.key)?))
 }
 
-/// Checks that a certificate may be used as a server's, and as a client's too if `both`. One without extendedKeyUsage may be used as either.
+/// Checks that a certificate may be used as a server's, and as a client's too if `both`. One
+/// without extendedKeyUsage may be used as either.
 fn check_usage(own: &CertificateDer<'_>, path: &Path, both: bool) -> Result<(), TlsError> {
     let needed = [("serverAuth", KeyUsage::server_auth()), ("clientAuth", KeyUsage::client_auth())];
     let needed = &needed[..if both { 2 } else { 1 }];
@@ -347,7 +357,8 @@ fn check_usage(own: &CertificateDer<'_>, path: &Path, both: bool) -> Result<(), 
     Err(bad(path, &why))
 }
 
-/// Whether extendedKeyUsage permits this usage, or is absent. webpki checks it after the dates and before the signature.
+/// Whether extendedKeyUsage permits this usage, or is absent. webpki checks it after the dates and
+/// before the signature.
 fn may_be_used(own: &CertificateDer<'_>, usage: KeyUsage) -> bool {
     let Some((at_s, own)) = not_after_s(own).zip(webpki::EndEntityCert::try_from(own).ok()) else {
         return true;

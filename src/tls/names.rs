@@ -10,8 +10,8 @@ use rustls::{
 };
 use std::sync::Arc;
 
-/// The names that a certificate is for, in lower case. A wildcard is ignored, because its owner would be every user under that
-/// domain.
+/// The names that a certificate is for, in lower case. A wildcard is ignored, because its owner
+/// would be every user under that domain.
 pub(super) fn of(certificate: &CertificateDer<'_>) -> Vec<String> {
     let Ok(own) = webpki::EndEntityCert::try_from(certificate) else { return Vec::new() };
     let is_for = |name: &&str| {
@@ -21,14 +21,15 @@ pub(super) fn of(certificate: &CertificateDer<'_>) -> Vec<String> {
     own.valid_dns_names().filter(is_for).map(str::to_ascii_lowercase).collect()
 }
 
-/// The first name of a certificate that is not trusted. Such a certificate may have thousands, and the time of [`of`] is quadratic.
+/// The first name of a certificate that is not trusted. Such a certificate may have thousands, and
+/// the time of [`of`] is quadratic.
 fn first(certificate: &CertificateDer<'_>) -> Option<String> {
     let own = webpki::EndEntityCert::try_from(certificate).ok()?;
     own.valid_dns_names().next().map(str::to_ascii_lowercase)
 }
 
-/// Takes whoever `authority` takes, if the certificate is for `name` as well, if that is set: by the rules for servers, which look at its alternative
-/// names and never at the common name.
+/// Takes whoever `authority` takes, if the certificate is for `name` as well, if that is set: by
+/// the rules for servers, which look at its alternative names and never at the common name.
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
     pub(super) authority: Arc<dyn ClientCertVerifier>,
@@ -132,7 +133,8 @@ fn bad(why: &Bad) -> String {
     }
 }
 
-/// `a.example` of `DnsName("a.example")`, which is how names come with an error. Whoever asked for the certificate chose them.
+/// `a.example` of `DnsName("a.example")`, which is how names come with an error. Whoever asked for
+/// the certificate chose them.
 fn bare(name: &str) -> String {
     let inner = name.split_once('(').and_then(|(_, rest)| rest.strip_suffix(')')).unwrap_or(name);
     inner.trim_matches('"').escape_debug().to_string()

@@ -1,6 +1,7 @@
 //! Certificates and keys in PEM files, as certificate authorities, editors, and Windows save them.
 //!
-//! Invariant: an error names the file and its fault, and quotes nothing of it: it may hold a private key.
+//! Invariant: an error names the file and its fault, and quotes nothing of it: it may hold a
+//! private key.
 
 use super::TlsError;
 use beachdb_base::text_reader::TextReader;
@@ -11,7 +12,8 @@ use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::Path;
 
-/// Largest file of certificates or keys; the list of a system's authorities is about 220 KiB. A longer one is refused.
+/// Largest file of certificates or keys; the list of a system's authorities is about 220 KiB. A
+/// longer one is refused.
 const MAX_PEM_BYTES: u64 = 4 << 20;
 
 /// The first byte of every certificate and key in DER, and of PKCS #12.
@@ -43,7 +45,8 @@ pub(super) fn read_key(disk: &dyn Disk, path: &Path) -> Result<PrivateKeyDer<'st
         .map_err(|_| bad(path, &format!("the file contains no private key ({})", expected(&text))))
 }
 
-/// The revocation lists in a file, at least one. Certificate authorities publish a single list in DER.
+/// The revocation lists in a file, at least one. Certificate authorities publish a single list in
+/// DER.
 pub(super) fn read_revocations(
     disk: &dyn Disk,
     path: &Path,

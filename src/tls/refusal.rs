@@ -43,8 +43,8 @@ impl SessionError {
     }
 }
 
-/// The name in the certificate that a verifier has just refused, because rustls drops such a certificate. The session that has called the
-/// verifier takes it at once.
+/// The name in the certificate that a verifier has just refused, because rustls drops such a
+/// certificate. The session that has called the verifier takes it at once.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RefusedName(Arc<Mutex<Option<String>>>);
 

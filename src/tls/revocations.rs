@@ -10,8 +10,8 @@ use webpki::{BorrowedCertRevocationList, CertRevocationList, RawPublicKeyEntity}
 const SEQUENCE: u8 = 0x30;
 const BIT_STRING: u8 = 0x03;
 
-/// Whether `list` names one of the `authorities` as its issuer, but lacks its signature. Other issuers
-/// may be intermediate CAs, whose keys only the clients have.
+/// Whether `list` names one of the `authorities` as its issuer, but lacks its signature. Other
+/// issuers may be intermediate CAs, whose keys only the clients have.
 pub(super) fn is_forged(
     list: &CertificateRevocationListDer<'_>,
     authorities: &RootCertStore,

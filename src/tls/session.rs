@@ -6,16 +6,19 @@
 //! ```
 //!
 //! Invariants:
-//! - [`Session::may_have_more`] is false only when the socket was seen to be empty *and* no plaintext is left inside: a caller that
-//!   waits for an edge then misses nothing.
-//! - One [`Session::read`] takes about [`TLS_READ_BYTES`] from the socket, or does one step of a handshake, whatever waits there: also who
-//!   sends records with nothing in them cannot keep the caller.
-//! - Nothing is encrypted before all that was encrypted earlier has left, so that at most one write's worth is held.
-//! - The end of the stream counts only if the other side sent `close_notify`. Any other end is an error, so that an attacker on the
-//!   network cannot truncate the stream.
+//! - [`Session::may_have_more`] is false only when the socket was seen to be empty *and* no
+//!   plaintext is left inside: a caller that waits for an edge then misses nothing.
+//! - One [`Session::read`] takes about [`TLS_READ_BYTES`] from the socket, or does one step of a
+//!   handshake, whatever waits there: also who sends records with nothing in them cannot keep the
+//!   caller.
+//! - Nothing is encrypted before all that was encrypted earlier has left, so that at most one
+//!   write's worth is held.
+//! - The end of the stream counts only if the other side sent `close_notify`. Any other end is an
+//!   error, so that an attacker on the network cannot truncate the stream.
 //!
-//! [`Session::read`] is for a socket that does not block and is reported by edges. For one that blocks there are
-//! [`Session::handshake`] and [`Session::wait`]; its timeouts are `WouldBlock`. A handshake can go on after that on any socket.
+//! [`Session::read`] is for a socket that does not block and is reported by edges. For one that
+//! blocks there are [`Session::handshake`] and [`Session::wait`]; its timeouts are `WouldBlock`. A
+//! handshake can go on after that on any socket.
 
 use super::names;
 use super::refusal::{RefusedName, SessionError};
@@ -52,8 +55,8 @@ impl Session {
         Self { tls, more: true, cost: 0, progress: false, refused }
     }
 
-    /// On a blocking socket: continues the handshake by at most one read, so that the caller can keep a deadline. Returns whether
-    /// the handshake is complete.
+    /// On a blocking socket: continues the handshake by at most one read, so that the caller can
+    /// keep a deadline. Returns whether the handshake is complete.
     pub fn handshake<S: Read + Write>(&mut self, socket: &mut S) -> io::Result<bool> {
         self.flush(socket)?;
         if self.tls.is_handshaking() {
@@ -66,8 +69,9 @@ impl Session {
         Ok(!self.tls.is_handshaking())
     }
 
-    /// On a socket that blocks: plaintext into `out`, what there is already or what one read brings. 0: the other side has said that it is
-    /// done. `Interrupted`: that read brought none yet; ask again, if there is time.
+    /// On a socket that blocks: plaintext into `out`, what there is already or what one read
+    /// brings. 0: the other side has said that it is done. `Interrupted`: that read brought none
+    /// yet; ask again, if there is time.
     pub fn wait<S: Read + Write>(&mut self, socket: &mut S, out: &mut [u8]) -> io::Result<usize> {
         if let Some(n) = self.plaintext(out)? {
             return Ok(n);
@@ -77,9 +81,10 @@ impl Session {
         self.plaintext(out)?.ok_or_else(|| ErrorKind::Interrupted.into())
     }
 
-    /// Plaintext into `out`, as much as there is and fits, within the bound of one call. 0: the other side has said that it is done.
-    /// `WouldBlock`: there is none now. `Interrupted`: enough was done for once, and it brought none; there may be more. The handshake goes
-    /// on in here, too.
+    /// Plaintext into `out`, as much as there is and fits, within the bound of one call. 0: the
+    /// other side has said that it is done. `WouldBlock`: there is none now. `Interrupted`: enough
+    /// was done for once, and it brought none; there may be more. The handshake goes on in here,
+    /// too.
     pub fn read<S: Read + Write>(&mut self, socket: &mut S, out: &mut [u8]) -> io::Result<usize> {
         (self.more, self.cost) = (true, 0);
         let mut filled = 0;
@@ -124,7 +129,8 @@ impl Session {
         }
     }
 
-    /// Plaintext that is inside; 0: that was all there will be; none: more must come from the socket.
+    /// Plaintext that is inside; 0: that was all there will be; none: more must come from the
+    /// socket.
     fn plaintext(&mut self, out: &mut [u8]) -> io::Result<Option<usize>> {
         match self.tls.reader().read(out) {
             Ok(n) => Ok(Some(n)),
@@ -166,19 +172,22 @@ impl Session {
         }
     }
 
-    /// Whether another read may bring something without the socket having more to tell. Meaningful after a read.
+    /// Whether another read may bring something without the socket having more to tell. Meaningful
+    /// after a read.
     #[must_use]
     pub const fn may_have_more(&self) -> bool {
         self.more
     }
 
-    /// What the last read cost, in bytes: those that it took from the socket, and [`TLS_HANDSHAKE_COST_BYTES`] for keys and certificates.
+    /// What the last read cost, in bytes: those that it took from the socket, and
+    /// [`TLS_HANDSHAKE_COST_BYTES`] for keys and certificates.
     #[must_use]
     pub const fn cost(&self) -> usize {
         self.cost
     }
 
-    /// Takes bytes to send. `WouldBlock`: none, because what was taken earlier has not left, or the handshake is not over.
+    /// Takes bytes to send. `WouldBlock`: none, because what was taken earlier has not left, or the
+    /// handshake is not over.
     pub fn write<S: Write>(&mut self, socket: &mut S, bytes: &[IoSlice<'_>]) -> io::Result<usize> {
         self.flush(socket)?;
         if self.tls.is_handshaking() {
@@ -221,7 +230,8 @@ impl Session {
         self.tls.is_handshaking()
     }
 
-    /// The names that the certificate of the other side is for. None before the handshake is over, or when it showed no certificate.
+    /// The names that the certificate of the other side is for. None before the handshake is over,
+    /// or when it showed no certificate.
     #[must_use]
     pub fn peer_names(&self) -> Vec<String> {
         match self.tls.peer_certificates() {
@@ -230,7 +240,8 @@ impl Session {
         }
     }
 
-    /// Says that nothing more will be sent. `WouldBlock`: the socket has not taken that; [`Session::flush`] it.
+    /// Says that nothing more will be sent. `WouldBlock`: the socket has not taken that;
+    /// [`Session::flush`] it.
     pub fn close<S: Write>(&mut self, socket: &mut S) -> io::Result<()> {
         self.tls.send_close_notify();
         self.flush(socket)

@@ -1,4 +1,5 @@
-//! Certificates on a simulated disk. The tests of this crate and of those above it include this file.
+//! Certificates on a simulated disk. The tests of this crate and of those above it include this
+//! file.
 
 use super::Identity;
 use beachdb_env::sim::{self, SimHandles};

@@ -245,7 +245,8 @@ fn one_read_takes_a_bounded_part_of_what_is_there_and_the_rest_needs_no_edge() {
         shake(&mut client, &mut server, &mut ends).unwrap();
         let [c, s] = &mut ends;
         let mut sent = 0;
-        // As if it never stopped: with one byte in each record, most of what comes is not plaintext.
+        // As if it never stopped: with one byte in each record, most of what comes is not
+        // plaintext.
         while c.outbound.len() < 300_000 {
             sent += client.write(c, &[IoSlice::new(&vec![7; piece])]).unwrap();
         }

@@ -1,5 +1,6 @@
-//! Recovery of segments that continue an older one before the end of its records. Earlier releases wrote them, so that a write without a sync
-//! did not wait for one when its segment was full. `proto-spec/wal.md` describes them.
+//! Recovery of segments that continue an older one before the end of its records. Earlier releases
+//! wrote them, so that a write without a sync did not wait for one when its segment was full.
+//! `proto-spec/wal.md` describes them.
 
 use super::segment::new_group;
 use super::tests::{open_log, segment, shared};
@@ -116,7 +117,8 @@ fn continued_segment_loses_a_suffix_when_the_power_fails() {
     assert!(lengths.last() == Some(&11), "{lengths:?}");
 }
 
-/// The process dies before the directory is synced, and the power fails while the log is opened again.
+/// The process dies before the directory is synced, and the power fails while the log is opened
+/// again.
 #[test]
 fn continued_segment_survives_a_power_loss_at_every_change_of_a_recovery() {
     for seed in 0..30 {

@@ -1,9 +1,10 @@
-//! A scripted workload on the simulated disk, crashed before every change, failed at every change, and flipped at
-//! every byte.
+//! A scripted workload on the simulated disk, crashed before every change, failed at every change,
+//! and flipped at every byte.
 //!
-//! The oracle is the list of appended records. After any crash the log must hold exactly the first `k` of them for
-//! some `k`: at least what was reported durable (after a process crash: at least what was reported written), and
-//! whatever `k` is, a power loss right after that open must not change it.
+//! The oracle is the list of appended records. After any crash the log must hold exactly the first
+//! `k` of them for some `k`: at least what was reported durable (after a process crash: at least
+//! what was reported written), and whatever `k` is, a power loss right after that open must not
+//! change it.
 
 use super::*;
 use beachdb_env::sim::{CrashKind, FailKind, FailOn, FailPoint, SimDisk, SimRandom};
@@ -67,7 +68,8 @@ struct Oracle {
 }
 
 impl Oracle {
-    /// The number of ops that the log holds, or a panic that says why it holds none of the allowed prefixes.
+    /// The number of ops that the log holds, or a panic that says why it holds none of the allowed
+    /// prefixes.
     fn check(&self, content: &Content, at_least: usize, context: &str) -> usize {
         let found = content.clone().above(self.floor);
         let fits = |k: &usize| Content::of(&self.ops[..*k]).above(self.floor) == found;
@@ -79,7 +81,8 @@ impl Oracle {
     }
 }
 
-/// Runs the script until it ends or the log fails for good; failures by a full disk are tried again `patience` times.
+/// Runs the script until it ends or the log fails for good; failures by a full disk are tried again
+/// `patience` times.
 struct Script {
     options: Options,
     steps: u64,
@@ -226,7 +229,8 @@ fn retried(patience: u32, mut f: impl FnMut() -> Result<(), WalError>) -> Result
     }
 }
 
-/// Opens after a crash, checks, loses power at once, checks that nothing changed, appends, and checks again.
+/// Opens after a crash, checks, loses power at once, checks that nothing changed, appends, and
+/// checks again.
 fn check_recovery(
     disk: &SimDisk,
     options: &Options,
@@ -316,7 +320,8 @@ fn a_crash_at_every_change_of_a_recovery_leaves_a_recoverable_log() {
                     format!("crash {crash_at}, change {change}, seed {seed}, {kind:?}; {report}");
                 let (_, _, content) =
                     open_log(&disk, &script.options).unwrap_or_else(|e| panic!("{context}: {e}"));
-                // Power loss during recovery may take what was never durable, but not after it was shown.
+                // Power loss during recovery may take what was never durable, but not after it was
+                // shown.
                 let at_least = match kind {
                     CrashKind::Process => oracle.written,
                     CrashKind::PowerLoss if crashed => oracle.durable,
@@ -346,7 +351,8 @@ fn a_failure_of_every_operation_loses_nothing_durable() {
                         "preallocate {preallocate}, sync every {sync_every}, change {change}, {error:?}, forever {forever}"
                     );
                     if error == FailKind::Enospc && !forever {
-                        // Retried, and nothing lost. (Only open itself reports a full disk and leaves the retry to its caller.)
+                        // Retried, and nothing lost. (Only open itself reports a full disk and
+                        // leaves the retry to its caller.)
                         let at_open = matches!(&result, Err(WalError::Io(e)) if e.is_disk_full());
                         assert!(result.is_ok() || at_open, "{context}: {result:?}");
                         assert!(at_open || oracle.ops == complete.ops, "{context}");
@@ -356,7 +362,8 @@ fn a_failure_of_every_operation_loses_nothing_durable() {
                         let disk = disk.fork(change);
                         disk.crash(kind);
                         disk.restart();
-                        // A failed sync may have dropped what was written: only what is durable is promised.
+                        // A failed sync may have dropped what was written: only what is durable is
+                        // promised.
                         let power = CrashKind::PowerLoss;
                         check_recovery(
                             &disk,
@@ -406,7 +413,8 @@ fn small_log(close: bool) -> (SimDisk, Options, Oracle, LogPos) {
     (disk, script.options, oracle, last)
 }
 
-/// Damage in the last group without a watermark looks like a torn write. A cleanly closed log has no such group.
+/// Damage in the last group without a watermark looks like a torn write. A cleanly closed log has
+/// no such group.
 /// Guarantee: C5
 #[test]
 fn every_flipped_byte_is_detected_or_harmless_except_in_the_last_group_without_a_watermark() {

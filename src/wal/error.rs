@@ -5,8 +5,8 @@ use beachdb_base::limits::MAX_RECORD_BYTES;
 use beachdb_env::IoError;
 use std::path::{Path, PathBuf};
 
-/// Why the bytes at some offset are not a record. Whether that is the log's end, a torn write, or damage is decided
-/// by the watermarks ([`super::recovery`]), never by the fault itself.
+/// Why the bytes at some offset are not a record. Whether that is the log's end, a torn write, or
+/// damage is decided by the watermarks ([`super::recovery`]), never by the fault itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RecordFault {
     /// The file ends where a record could start.
@@ -109,10 +109,12 @@ fn hex(bytes: &[u8]) -> String {
 /// A failed log operation.
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
-    /// An operation of the file system failed. After [`super::open`]: nothing was lost; retry when the cause is gone.
+    /// An operation of the file system failed. After [`super::open`]: nothing was lost; retry when
+    /// the cause is gone.
     #[error(transparent)]
     Io(#[from] IoError),
-    /// The disk is full, and nothing is lost: the group is pending again. Free space, then take the next group.
+    /// The disk is full, and nothing is lost: the group is pending again. Free space, then take the
+    /// next group.
     #[error(
         "{source}; the records stay in memory, and the write can be retried when there is space"
     )]
@@ -120,8 +122,8 @@ pub enum WalError {
         /// The refused operation.
         source: IoError,
     },
-    /// An earlier write or sync failed, and the log accepts no more writes. Everything that was reported durable is
-    /// durable; restart to recover.
+    /// An earlier write or sync failed, and the log accepts no more writes. Everything that was
+    /// reported durable is durable; restart to recover.
     #[error(
         "the log accepts no writes after its first failure; restart to recover; the failure: {first}"
     )]
@@ -193,8 +195,8 @@ pub enum WalError {
     },
 }
 
-/// What to do about damage in a log. A member of a cluster must not use a backup, because it would forget votes and
-/// acknowledgements that it has sent since.
+/// What to do about damage in a log. A member of a cluster must not use a backup, because it would
+/// forget votes and acknowledgements that it has sent since.
 pub(super) const ADVICE: &str = "synced data has changed; keep the file, inspect it with wal_dump, and restore the \
     directory from a backup; on a member of a cluster, run beachd rejoin instead";
 

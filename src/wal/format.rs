@@ -12,11 +12,12 @@
 //! 56  reserved, zero
 //! ```
 //!
-//! Integers are big-endian. A record's checksum is seeded with its position and covers the header after the
-//! checksum field and the payload.
+//! Integers are big-endian. A record's checksum is seeded with its position and covers the header
+//! after the checksum field and the payload.
 //!
-//! The position can be guessed. So a client that controls a value and the moment of a power loss can make the value look like a later group,
-//! and recovery then refuses a log that is only torn. A random seed for each log would prevent this, and needs a new format version.
+//! The position can be guessed. So a client that controls a value and the moment of a power loss
+//! can make the value look like a later group, and recovery then refuses a log that is only torn. A
+//! random seed for each log would prevent this, and needs a new format version.
 
 use super::error::{ADVICE, RecordFault, WalError};
 use beachdb_base::checksum;
@@ -101,7 +102,8 @@ impl LogPos {
     /// Before everything.
     pub const ZERO: Self = Self(0);
 
-    /// The position at `offset` of `segment`. Both must fit 32 bits: 2^32 segments are 256 PiB written.
+    /// The position at `offset` of `segment`. Both must fit 32 bits: 2^32 segments are 256 PiB
+    /// written.
     #[must_use]
     pub fn new(segment: u64, offset: u64) -> Self {
         assert!(segment <= u64::from(u32::MAX), "segment id {segment} does not fit");
@@ -134,13 +136,15 @@ impl fmt::Display for LogPos {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u8)]
 pub enum RecordKind {
-    /// Starts an append group. `aux` is the position up to which the log was durable when it was written.
+    /// Starts an append group. `aux` is the position up to which the log was durable when it was
+    /// written.
     Group = 1,
     /// The owner's data at `index`. `aux` is the term in the Raft log, 0 in the WAL.
     Data = 2,
     /// Drops all data with an index >= `index` before it.
     Truncate = 3,
-    /// The owner's state in slot `index`; the newest of a slot wins. Carried into every new segment.
+    /// The owner's state in slot `index`; the newest of a slot wins. Carried into every new
+    /// segment.
     State = 4,
 }
 
@@ -262,7 +266,8 @@ pub(super) struct RawHeader {
     pub kind: RecordKind,
 }
 
-/// Checks the fixed fields of a header and the limits of its length, so that the payload may be read.
+/// Checks the fixed fields of a header and the limits of its length, so that the payload may be
+/// read.
 pub(super) fn check_header(header: &[u8; RECORD_HEADER_BYTES]) -> Result<RawHeader, RecordFault> {
     if header[8..12] != MARKER {
         let zeros = header.iter().all(|&b| b == 0);
@@ -280,7 +285,8 @@ pub(super) fn check_header(header: &[u8; RECORD_HEADER_BYTES]) -> Result<RawHead
     Ok(RawHeader { len: len as usize, kind })
 }
 
-/// Decodes the whole record in `bytes` (header, payload, padding; exactly [`record_bytes`] long) at `pos`.
+/// Decodes the whole record in `bytes` (header, payload, padding; exactly [`record_bytes`] long) at
+/// `pos`.
 pub(super) fn decode_record(
     bytes: &[u8],
     raw: RawHeader,
@@ -317,12 +323,13 @@ pub struct SegmentHeader {
     pub id: u64,
     /// The lowest index that data in it may have had when it was made: one past the data before it.
     pub first_index: u64,
-    /// The position in an older segment where this one takes over: what is there and after it no longer counts,
-    /// what is before it is durable. Zero for the first segment and for manifests.
+    /// The position in an older segment where this one takes over: what is there and after it no
+    /// longer counts, what is before it is durable. Zero for the first segment and for manifests.
     pub continues: LogPos,
     /// The offset up to which this file was written and synced before it got its name.
     pub born_durable_to: u64,
-    /// The id that the file had in its life before, 0 for a fresh file. Bytes of that life may follow the log's end.
+    /// The id that the file had in its life before, 0 for a fresh file. Bytes of that life may
+    /// follow the log's end.
     pub recycled_from: u64,
 }
 

@@ -1,7 +1,8 @@
 //! [`GroupJob`]: the blocking half of a write to the log. It writes one group, syncs it, and begins a new segment when the present one
 //! is full.
 //!
-//! Nothing here is known to the [`Writer`](super::Writer) before [`Writer::group_done`](super::Writer::group_done).
+//! Nothing here is known to the [`Writer`](super::Writer) before
+//! [`Writer::group_done`](super::Writer::group_done).
 
 use super::Options;
 use super::format::{self, LogPos, SEGMENT_HEADER_BYTES, SegmentHeader};
@@ -13,7 +14,8 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Blocking work on the log: write a group, sync it, with a new segment when it does not fit in the present one.
+/// Blocking work on the log: write a group, sync it, with a new segment when it does not fit in the
+/// present one.
 pub struct GroupJob {
     pub(super) group: Option<Box<Group>>,
     pub(super) work: Work,
@@ -76,7 +78,8 @@ impl Failure {
     }
 }
 
-/// Syncs the newest segment. Only another process removes it, and then a sync does not make its records durable.
+/// Syncs the newest segment. Only another process removes it, and then a sync does not make its
+/// records durable.
 fn sync_with_name(file: &dyn File, ahead: Option<&SyncAhead>) -> Result<(), Failure> {
     match ahead {
         Some(ahead) => ahead.sync(file)?,
@@ -213,8 +216,8 @@ pub(super) fn temporary_path(options: &Options, id: u64) -> PathBuf {
     options.dir.join(format!("{}.tmp", options.kind.file_name(id)))
 }
 
-/// Writes `content` to the spare `path`, or to a new file which is then zero-filled to a short segment's length, and
-/// syncs it. Returns the file and its length.
+/// Writes `content` to the spare `path`, or to a new file which is then zero-filled to a short
+/// segment's length, and syncs it. Returns the file and its length.
 pub(super) fn new_segment_file(
     disk: &dyn Disk,
     options: &Options,
@@ -241,9 +244,10 @@ pub(super) fn new_segment_file(
     Ok((file, file_bytes))
 }
 
-/// Writes zeros over `from..to` of `file`. In small pieces: a page cache folio is as large as the write that made it,
-/// and ext4 walks all 4 KiB blocks of the folio at each small write into it later. Pieces of 16 KiB instead of 1 MiB
-/// take `beach-bench fillrandom` from 3.6 to 2.4 us (median) and from 2.9 to 1.3 s of kernel time for 1 M puts.
+/// Writes zeros over `from..to` of `file`. In small pieces: a page cache folio is as large as the
+/// write that made it, and ext4 walks all 4 KiB blocks of the folio at each small write into it
+/// later. Pieces of 16 KiB instead of 1 MiB take `beach-bench fillrandom` from 3.6 to 2.4 us
+/// (median) and from 2.9 to 1.3 s of kernel time for 1 M puts.
 pub(super) fn fill_with_zeros(file: &dyn File, from: u64, to: u64) -> IoResult<()> {
     let zeros = vec![0u8; to.saturating_sub(from).min(16 << 10) as usize];
     let mut at = from;

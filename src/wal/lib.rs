@@ -1,5 +1,6 @@
-//! L2: the segmented record log. The embedded engine's WAL, the Raft log, and (one file at a time, through
-//! [`segment`]) the manifest are written with it. `proto-spec/wal.md` is the home of the byte layout.
+//! L2: the segmented record log. The embedded engine's WAL, the Raft log, and (one file at a time,
+//! through [`segment`]) the manifest are written with it. `proto-spec/wal.md` is the home of the
+//! byte layout.
 //!
 //! ```text
 //!   append ─▶ pending group ─▶ next_group() ─▶ GroupJob::run: seal (CRC), write, sync ─▶ group_done() ─▶ durable
@@ -11,21 +12,28 @@
 //! ```
 //!
 //! Invariants:
-//! - **Append-only.** Nothing that was written is overwritten, but by itself; dropping a suffix is a [`RecordKind::Truncate`] record.
-//! - **A segment's name means its first bytes are durable.** A new segment is written and synced under another name,
-//!   then renamed, then its directory is synced; only then does anything in it count as durable.
-//! - **Only the newest segment has unsynced records.** A full segment is synced before the next one begins.
-//! - **A checksum holds in one place only.** It is seeded with the record's position (a never-reused segment id and
-//!   the offset), so what a recycled segment held before, or a copied or misplaced record, never validates.
-//! - **Watermarks decide.** Each group says up to where the log was durable when it was written ([`Record::aux`] of a
-//!   [`RecordKind::Group`]). A bad record below a later watermark is damage and an error; at or above the highest one
-//!   it is a torn write, and the log is cut there.
-//! - **Recovery does not trust the page cache.** Records above the highest watermark are copied into a new segment
-//!   (on a full disk written again where they are) and synced before the owner sees them.
-//! - `durable_to <= written <= written + in flight + pending`, in that order of time, never otherwise.
+//! - **Append-only.** Nothing that was written is overwritten, but by itself; dropping a suffix is
+//!   a [`RecordKind::Truncate`] record.
+//! - **A segment's name means its first bytes are durable.** A new segment is written and synced
+//!   under another name, then renamed, then its directory is synced; only then does anything in it
+//!   count as durable.
+//! - **Only the newest segment has unsynced records.** A full segment is synced before the next one
+//!   begins.
+//! - **A checksum holds in one place only.** It is seeded with the record's position (a
+//!   never-reused segment id and the offset), so what a recycled segment held before, or a copied
+//!   or misplaced record, never validates.
+//! - **Watermarks decide.** Each group says up to where the log was durable when it was written
+//!   ([`Record::aux`] of a [`RecordKind::Group`]). A bad record below a later watermark is damage
+//!   and an error; at or above the highest one it is a torn write, and the log is cut there.
+//! - **Recovery does not trust the page cache.** Records above the highest watermark are copied
+//!   into a new segment (on a full disk written again where they are) and synced before the owner
+//!   sees them.
+//! - `durable_to <= written <= written + in flight + pending`, in that order of time, never
+//!   otherwise.
 //!
-//! What it does not do: it has no thread and no clock (the owner runs the jobs), it takes no lock on its directory,
-//! it does not interpret payloads, and it does not check that indexes are contiguous.
+//! What it does not do: it has no thread and no clock (the owner runs the jobs), it takes no lock
+//! on its directory, it does not interpret payloads, and it does not check that indexes are
+//! contiguous.
 
 mod error;
 mod format;
@@ -65,12 +73,14 @@ pub struct Options {
     pub kind: LogKind,
     /// The directory; created if missing. The owner holds its lock.
     pub dir: PathBuf,
-    /// The size of a segment. A group that does not fit starts the next one; a larger group gets a larger segment.
-    /// Groups without a sync make a segment longer first.
+    /// The size of a segment. A group that does not fit starts the next one; a larger group gets a
+    /// larger segment. Groups without a sync make a segment longer first.
     pub segment_bytes: u64,
-    /// Whether segments are zero-filled ahead of use, so that a sync changes no metadata (1.7 x faster here).
+    /// Whether segments are zero-filled ahead of use, so that a sync changes no metadata (1.7 x
+    /// faster here).
     pub preallocate: bool,
-    /// How many released segments are kept for recycling instead of being deleted. Only those of one to two times the usual size are.
+    /// How many released segments are kept for recycling instead of being deleted. Only those of
+    /// one to two times the usual size are.
     pub max_spares: usize,
 }
 

@@ -1,4 +1,5 @@
-//! Spares, released segments, and early write-back: work that no write waits for, on [`beachdb_env::Lane::Maintenance`].
+//! Spares, released segments, and early write-back: work that no write waits for, on
+//! [`beachdb_env::Lane::Maintenance`].
 //!
 //! ```text
 //!   (fresh) ── zero-fill, sync ──▶ spare ── rotation: write, sync, rename ──▶ segment ── release ──▶ removed
@@ -6,18 +7,22 @@
 //!                                    └──────────── rename, sync directory ─────────────────┘ (recycled)
 //! ```
 //!
-//! The next segment is always there, unless the owner has noticed that nobody writes and has all spares removed
-//! ([`Writer::shed_spares`]): from then on until a segment is begun, one is made when the present segment is half full. Or it has said that space
-//! is short ([`Writer::allow_spares`]): then there are none until it is not, and new ones only where they leave enough.
+//! The next segment is always there, unless the owner has noticed that nobody writes and has all
+//! spares removed ([`Writer::shed_spares`]): from then on until a segment is begun, one is made
+//! when the present segment is half full. Or it has said that space is short
+//! ([`Writer::allow_spares`]): then there are none until it is not, and new ones only where they
+//! leave enough.
 //!
-//! A released segment is recycled only while there are fewer than [`Options::max_spares`](crate::Options::max_spares) spares.
+//! A released segment is recycled only while there are fewer than
+//! [`Options::max_spares`](crate::Options::max_spares) spares.
 //!
 //! Invariants:
-//! - Segments are released oldest first, with the directory synced after each, so that a crash never leaves a gap.
+//! - Segments are released oldest first, with the directory synced after each, so that a crash
+//!   never leaves a gap.
 //! - A recycled segment loses its name durably before a byte of it is overwritten.
 //! - A spare is made only while the disk has twice its size free: it never takes the last space.
-//! - Spares of an earlier process are removed at open, never used: a rotation that crashed may have written records
-//!   of a segment id into one that the next rotation uses again.
+//! - Spares of an earlier process are removed at open, never used: a rotation that crashed may have
+//!   written records of a segment id into one that the next rotation uses again.
 
 use super::error::WalError;
 use super::format::LogPos;
@@ -83,8 +88,9 @@ const WRITE_BACK_BYTES: u64 = 512 << 10;
 /// An unsynced segment is synced in the background when only this much room is left in it.
 const SYNC_AHEAD_BYTES: u64 = 2 << 20;
 
-/// Writes unsynced groups to the disk before their segment is full, so that the sync of the full segment has little left to write. This may
-/// wait for the disk, so the writer of the groups does not do it.
+/// Writes unsynced groups to the disk before their segment is full, so that the sync of the full
+/// segment has little left to write. This may wait for the disk, so the writer of the groups does
+/// not do it.
 #[derive(Debug, Default)]
 pub(super) struct WriteBack {
     /// Everything before this was written back or synced.
@@ -96,8 +102,8 @@ pub(super) struct WriteBack {
     pub sync: Option<Arc<SyncAhead>>,
 }
 
-/// Syncs a segment in the background and for the log itself, one after the other. After a failure every later sync fails, because the system
-/// may report it only once.
+/// Syncs a segment in the background and for the log itself, one after the other. After a failure
+/// every later sync fails, because the system may report it only once.
 #[derive(Debug, Default)]
 pub(super) struct SyncAhead {
     failure: Mutex<Option<String>>,
@@ -197,8 +203,9 @@ impl MaintenanceJob {
     pub fn run(self) -> MaintenanceDone {
         match self.work {
             Work::Fill { path, bytes, reserve } => {
-                // A spare counts only in this process, and its name is made durable when it becomes a segment. The
-                // reserve is found again by its name, so it gets it when it is whole.
+                // A spare counts only in this process, and its name is made durable when it becomes
+                // a segment. The reserve is found again by its name, so it gets it when it is
+                // whole.
                 let made = if reserve { path.with_extension("tmp") } else { path.clone() };
                 let mut result = check_free(&*self.disk, &path, bytes, reserve)
                     .and_then(|()| fill(&*self.disk, &made, bytes));
@@ -237,7 +244,8 @@ impl MaintenanceJob {
                 MaintenanceDone { work: Done::WriteBack, result: Ok(()) }
             }
             Work::SyncAhead { path, sync } => {
-                // The system reports a failed write once for each open file. So the log's own sync fails too, even much later.
+                // The system reports a failed write once for each open file. So the log's own sync
+                // fails too, even much later.
                 let result = match self.disk.open(&path, OpenMode::Read) {
                     Ok(file) => sync.sync(&*file),
                     // It was released in the meantime.
@@ -250,8 +258,9 @@ impl MaintenanceJob {
     }
 }
 
-/// A spare is a convenience: it must not take what a flush needs in order to release segments, nor fill the disk and
-/// fail again at every retry, with everybody else's writes failing meanwhile. So it leaves as much as it takes.
+/// A spare is a convenience: it must not take what a flush needs in order to release segments, nor
+/// fill the disk and fail again at every retry, with everybody else's writes failing meanwhile. So
+/// it leaves as much as it takes.
 fn check_free(
     disk: &dyn Disk,
     path: &std::path::Path,
@@ -292,7 +301,8 @@ fn release(disk: &dyn Disk, dir: &std::path::Path, victim: &mut Victim) -> Resul
 }
 
 impl Writer {
-    /// Work that writes unsynced groups back, or makes a spare or the reserve, if there is any and it is not under way.
+    /// Work that writes unsynced groups back, or makes a spare or the reserve, if there is any and
+    /// it is not under way.
     pub fn maintenance(&mut self) -> Option<MaintenanceJob> {
         if self.is_stopped() {
             return None;
@@ -330,8 +340,8 @@ impl Writer {
         Some(MaintenanceJob { disk: Arc::clone(&self.disk), work })
     }
 
-    /// Removes all spare segments while the log is not written to. `None` if there are none. [`Writer::maintenance`] creates new ones
-    /// in time.
+    /// Removes all spare segments while the log is not written to. `None` if there are none.
+    /// [`Writer::maintenance`] creates new ones in time.
     pub fn shed_spares(&mut self) -> Option<MaintenanceJob> {
         self.spares.shed = true;
         if self.spares.ready.is_empty() {
@@ -341,20 +351,22 @@ impl Writer {
         Some(MaintenanceJob { disk: Arc::clone(&self.disk), work: Work::Shed { spares } })
     }
 
-    /// The space that new spares may take from now on. `None`: it is short, so those that there are give theirs back, as by
-    /// [`Writer::shed_spares`], and released segments are removed.
+    /// The space that new spares may take from now on. `None`: it is short, so those that there are
+    /// give theirs back, as by [`Writer::shed_spares`], and released segments are removed.
     pub fn allow_spares(&mut self, room: Option<u64>) -> Option<MaintenanceJob> {
         self.spares.room = room;
         if room.is_some() { None } else { self.shed_spares() }
     }
 
-    /// Lets [`Writer::maintenance`] try again after a full disk. Call it now and then, not every turn.
+    /// Lets [`Writer::maintenance`] try again after a full disk. Call it now and then, not every
+    /// turn.
     pub const fn retry_maintenance(&mut self) {
         self.spares.backing_off = false;
     }
 
-    /// Gives up the segments in which all data has an index below `index`: removed, or recycled as spares. Never the
-    /// newest one, and never one behind a segment that is kept. `None` when there is nothing to do now.
+    /// Gives up the segments in which all data has an index below `index`: removed, or recycled as
+    /// spares. Never the newest one, and never one behind a segment that is kept. `None` when there
+    /// is nothing to do now.
     pub fn release_below(&mut self, index: u64) -> Option<MaintenanceJob> {
         if self.spares.releasing || self.is_stopped() {
             return None;
@@ -385,8 +397,8 @@ impl Writer {
     ///
     /// # Errors
     /// [`WalError::DiskFull`]: no spare for now; [`Writer::maintenance`] waits for [`Writer::retry_maintenance`] or a
-    /// release. Other failures to remove leave the segment in the log, to be released again later. A failed sync
-    /// stops the writer.
+    /// release. Other failures to remove leave the segment in the log, to be released again later.
+    /// A failed sync stops the writer.
     pub fn maintenance_done(&mut self, done: MaintenanceDone) -> Result<(), WalError> {
         match done.work {
             Done::Fill { path, reserve } => {

@@ -1,5 +1,5 @@
-//! Opening a log: which segments count, where the log ends, and making sure that what is shown to the owner is on
-//! the disk and not only in the page cache.
+//! Opening a log: which segments count, where the log ends, and making sure that what is shown to
+//! the owner is on the disk and not only in the page cache.
 //!
 //! ```text
 //!   chain: newest segment ─continues▶ older ─continues▶ … ─▶ oldest that is there
@@ -14,9 +14,10 @@
 //!            room, and the new segment continues at B
 //! ```
 //!
-//! D is the highest watermark in any valid group of the newest segment, before or behind the fault, and at least
-//! its birth mark. In every older segment all records below the position where the next one takes over must be
-//! valid. A newest segment without data is replaced as a whole, so that restarts without writes pile up none.
+//! D is the highest watermark in any valid group of the newest segment, before or behind the fault,
+//! and at least its birth mark. In every older segment all records below the position where the
+//! next one takes over must be valid. A newest segment without data is replaced as a whole, so that
+//! restarts without writes pile up none.
 
 use super::Options;
 use super::error::{ADVICE, RecordFault, WalError};
@@ -42,7 +43,8 @@ const RECOVERY_PROGRESS_BYTES: u64 = 256 << 20;
 /// What recovery shows records to.
 pub type Visit<'v> = dyn FnMut(Record<'_>) -> Result<(), WalError> + 'v;
 
-/// The valid segments of a log, oldest first, and the other files in its directory. Reading it changes nothing.
+/// The valid segments of a log, oldest first, and the other files in its directory. Reading it
+/// changes nothing.
 #[derive(Debug)]
 pub struct Chain {
     /// The segments that count, oldest first.
@@ -185,7 +187,8 @@ pub struct RecoveryReport {
     pub durable_to: LogPos,
     /// Where the valid records ended.
     pub end: LogPos,
-    /// Records above `durable_to` that were written again: into the new segment, or in place if the disk was full.
+    /// Records above `durable_to` that were written again: into the new segment, or in place if the
+    /// disk was full.
     pub copied_records: u64,
     /// Bytes after `end` that are not zero, if there were any. They are no longer part of the log.
     pub cut: Option<Cut>,
@@ -196,8 +199,8 @@ pub struct RecoveryReport {
 }
 
 impl RecoveryReport {
-    /// Whether the log was closed, or no write was in progress when its process ended. Bytes after the end of a
-    /// recycled segment do not matter.
+    /// Whether the log was closed, or no write was in progress when its process ended. Bytes after
+    /// the end of a recycled segment do not matter.
     #[must_use]
     pub fn was_clean(&self) -> bool {
         self.cut.as_ref().is_none_or(|cut| cut.recycled) && self.copied_records == 0
@@ -223,14 +226,14 @@ impl fmt::Display for RecoveryReport {
     }
 }
 
-/// Opens the log in `options.dir`, creating it when there is none, and shows every record that counts to `visit`,
-/// oldest first, group headers left out. A record is durable when it is shown. State records may be shown twice; the
-/// last one of a slot is the newest.
+/// Opens the log in `options.dir`, creating it when there is none, and shows every record that
+/// counts to `visit`, oldest first, group headers left out. A record is durable when it is shown.
+/// State records may be shown twice; the last one of a slot is the newest.
 ///
 /// # Errors
-/// [`WalError::Corrupt`] and [`WalError::MissingSegment`] when bytes that were durable are not there;
-/// [`WalError::WrongKind`] and [`WalError::NewerVersion`] for foreign files; I/O errors; and what `visit` returns.
-/// When damage is found nothing in the directory has been changed.
+/// [`WalError::Corrupt`] and [`WalError::MissingSegment`] when bytes that were durable are not
+/// there; [`WalError::WrongKind`] and [`WalError::NewerVersion`] for foreign files; I/O errors; and
+/// what `visit` returns. When damage is found nothing in the directory has been changed.
 pub fn open(
     disk: &Arc<dyn Disk>,
     mut options: Options,
@@ -281,8 +284,8 @@ impl Contents {
     }
 }
 
-/// Shows what [`open`] would show, and changes nothing. A record at the end may be one that only the page cache has: a
-/// crash of the machine can still take it, until the log is opened.
+/// Shows what [`open`] would show, and changes nothing. A record at the end may be one that only
+/// the page cache has: a crash of the machine can still take it, until the log is opened.
 ///
 /// # Errors
 /// Those of [`open`] about what is in the files.
@@ -387,7 +390,8 @@ impl<'a, 'v> Recovery<'a, 'v> {
     /// Judges the newest segment, then shows everything below its watermark.
     fn read_durable(&mut self, chain: &Chain) -> Result<Tail, WalError> {
         let Some((newest, older)) = chain.segments.split_last() else { return Ok(Tail::None) };
-        // What came before the oldest segment was given up, or is missing: the owner can tell by the index.
+        // What came before the oldest segment was given up, or is missing: the owner can tell by
+        // the index.
         self.next_index = chain.segments[0].header.first_index;
         let mut reader = newest.reader(&**self.disk)?;
         let mut has_data = false;
@@ -439,7 +443,8 @@ impl<'a, 'v> Recovery<'a, 'v> {
         self.segments.push_back(Segment { id, path, used, file_bytes, max_data });
     }
 
-    /// Shows the records up to `limit`, all of which were durable. Returns the highest index of data among them.
+    /// Shows the records up to `limit`, all of which were durable. Returns the highest index of
+    /// data among them.
     fn show_until(
         &mut self,
         reader: &mut SegmentReader,
@@ -485,8 +490,8 @@ impl<'a, 'v> Recovery<'a, 'v> {
         Ok(())
     }
 
-    /// Makes the segment that is written to from now on, with everything in it that was not known to be durable,
-    /// and then shows it.
+    /// Makes the segment that is written to from now on, with everything in it that was not known
+    /// to be durable, and then shows it.
     fn start_new_segment(&mut self, tail: &mut Tail) -> Result<(Arc<dyn File>, LogPos), WalError> {
         let id = tail.newest_id() + 1;
         let mut made = self.make_segment(tail, id, self.options.preallocate);
@@ -522,8 +527,9 @@ impl<'a, 'v> Recovery<'a, 'v> {
         Ok((file, LogPos::new(id, end)))
     }
 
-    /// For a disk without room for a copy of what lies above the watermark: writes the same bytes to the same place, syncs, and shows them. A crash
-    /// in the middle leaves what was there. The new segment then continues behind them and has nothing to copy.
+    /// For a disk without room for a copy of what lies above the watermark: writes the same bytes
+    /// to the same place, syncs, and shows them. A crash in the middle leaves what was there. The
+    /// new segment then continues behind them and has nothing to copy.
     fn write_tail_again(&mut self, tail: &mut Tail) -> Result<(), WalError> {
         let Tail::Kept { segment, end } = tail else { return Ok(()) };
         let from = end.watermark.durable_to.offset();
@@ -546,7 +552,8 @@ impl<'a, 'v> Recovery<'a, 'v> {
         Ok(())
     }
 
-    /// Gives back what the newest segment has behind its records, mostly zeros: it may be the last space that there is.
+    /// Gives back what the newest segment has behind its records, mostly zeros: it may be the last
+    /// space that there is.
     fn cut_zeros(&self, tail: &Tail) -> Result<(), WalError> {
         if let Tail::Kept { segment, end } | Tail::Replaced { segment, end } = tail {
             self.disk.open(&segment.path, OpenMode::ReadWrite)?.set_len(end.end)?;
@@ -554,8 +561,8 @@ impl<'a, 'v> Recovery<'a, 'v> {
         Ok(())
     }
 
-    /// Writes and syncs the new segment under its temporary name. Returns the file, the end of its records, and its
-    /// length.
+    /// Writes and syncs the new segment under its temporary name. Returns the file, the end of its
+    /// records, and its length.
     fn make_segment(
         &mut self,
         tail: &Tail,

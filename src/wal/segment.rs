@@ -1,5 +1,5 @@
-//! One segment file: [`SegmentReader`] streams its records, [`scan`] reads it whole and judges its end, and
-//! [`SegmentWriter`] writes a log that is a single file (the manifest).
+//! One segment file: [`SegmentReader`] streams its records, [`scan`] reads it whole and judges its
+//! end, and [`SegmentWriter`] writes a log that is a single file (the manifest).
 //!
 //! A reader holds one window of the file in memory: 256 KiB, or the one record that is larger.
 
@@ -31,7 +31,8 @@ pub struct SegmentReader {
 }
 
 impl SegmentReader {
-    /// Reads the header of `file`, which must be of `kind` (`None`: of any kind), and stands before its first record.
+    /// Reads the header of `file`, which must be of `kind` (`None`: of any kind), and stands before
+    /// its first record.
     pub fn open(file: Arc<dyn File>, kind: Option<LogKind>) -> Result<Self, WalError> {
         let file_len = file.len()?.min(MAX_FILE_BYTES);
         let mut bytes = [0u8; SEGMENT_HEADER_BYTES];
@@ -66,7 +67,8 @@ impl SegmentReader {
         self.offset = offset;
     }
 
-    /// The next record, or why there is none; the reader then stays where it is. The outer error is a failed read.
+    /// The next record, or why there is none; the reader then stays where it is. The outer error is
+    /// a failed read.
     pub fn next_record(&mut self) -> IoResult<Result<Record<'_>, RecordFault>> {
         let at = self.offset;
         let have = self.file_len.saturating_sub(at);
@@ -100,14 +102,15 @@ impl SegmentReader {
             .inspect(|_| self.offset = at + need))
     }
 
-    /// The next record; what is not a record is corruption, because the log is known to be durable here.
+    /// The next record; what is not a record is corruption, because the log is known to be durable
+    /// here.
     pub fn expect_record(&mut self) -> Result<Record<'_>, WalError> {
         let (file, offset) = (Arc::clone(&self.file), self.offset);
         self.next_record()?.map_err(|fault| WalError::corrupt(file.path(), offset, fault))
     }
 
-    /// The first valid group header at or after `from`. Groups are found by their marker at any multiple of 8,
-    /// whatever is before them.
+    /// The first valid group header at or after `from`. Groups are found by their marker at any
+    /// multiple of 8, whatever is before them.
     pub fn find_group(&mut self, from: u64) -> IoResult<Option<Watermark>> {
         self.find_group_before(from, u64::MAX)
     }
@@ -134,8 +137,8 @@ impl SegmentReader {
         Ok(None)
     }
 
-    /// Raises `watermark` to the highest one in valid groups at or after `from`, without looking much behind `until`.
-    /// Returns where to go on.
+    /// Raises `watermark` to the highest one in valid groups at or after `from`, without looking
+    /// much behind `until`. Returns where to go on.
     pub(super) fn raise_watermark(
         &mut self,
         watermark: &mut Watermark,
@@ -164,7 +167,8 @@ impl SegmentReader {
         Ok(true)
     }
 
-    /// Whether a record stands by now where `end` found none: somebody writes to the file. Everything is read anew from here on.
+    /// Whether a record stands by now where `end` found none: somebody writes to the file.
+    /// Everything is read anew from here on.
     pub fn has_grown(&mut self, end: &ScanEnd) -> IoResult<bool> {
         self.file_len = self.file.len()?.min(MAX_FILE_BYTES);
         self.window.clear();
@@ -243,8 +247,9 @@ impl ScanEnd {
     }
 }
 
-/// Reads one segment to its end, showing every record (groups too) to `visit`, and says how it ends. Damage is in
-/// the answer ([`ScanEnd::check`] makes it an error); errors are failed reads and what `visit` returns.
+/// Reads one segment to its end, showing every record (groups too) to `visit`, and says how it
+/// ends. Damage is in the answer ([`ScanEnd::check`] makes it an error); errors are failed reads
+/// and what `visit` returns.
 pub fn scan(
     reader: &mut SegmentReader,
     visit: &mut dyn FnMut(Record<'_>) -> Result<(), WalError>,
@@ -270,8 +275,9 @@ pub fn scan(
     Ok(ScanEnd { end: reader.offset, fault, watermark })
 }
 
-/// Writes a log that is one file: create it under a temporary name, rename it when its start is durable
-/// ([`SegmentWriter::create`] syncs it), then append and [`SegmentWriter::commit`]. Blocking; for a job.
+/// Writes a log that is one file: create it under a temporary name, rename it when its start is
+/// durable ([`SegmentWriter::create`] syncs it), then append and [`SegmentWriter::commit`].
+/// Blocking; for a job.
 #[derive(Debug)]
 pub struct SegmentWriter {
     file: Arc<dyn File>,
@@ -285,8 +291,9 @@ pub struct SegmentWriter {
 }
 
 impl SegmentWriter {
-    /// Creates `path` as file `id` of `kind`, holding one group of `records` (kind, index, aux, payload), and syncs
-    /// it. The caller renames it, says so ([`SegmentWriter::renamed`]), and syncs the directory.
+    /// Creates `path` as file `id` of `kind`, holding one group of `records` (kind, index, aux,
+    /// payload), and syncs it. The caller renames it, says so ([`SegmentWriter::renamed`]), and
+    /// syncs the directory.
     pub fn create(
         disk: &dyn Disk,
         path: &Path,
@@ -328,8 +335,8 @@ impl SegmentWriter {
         format::put_record(&mut self.group, kind, index, aux, payload);
     }
 
-    /// Writes the group and syncs the file. After [`WalError::DiskFull`] it may be called again with the same group.
-    /// After any other error the writer accepts no more groups.
+    /// Writes the group and syncs the file. After [`WalError::DiskFull`] it may be called again
+    /// with the same group. After any other error the writer accepts no more groups.
     pub fn commit(&mut self) -> Result<(), WalError> {
         if self.failed {
             return Err(WalError::Poisoned {
@@ -381,8 +388,8 @@ mod tests {
     use super::*;
     use beachdb_env::sim::{FailKind, FailOn, FailPoint, OpKind, SimDisk};
 
-    /// Segment 1 of a log, with one group for each of these offsets: up to there, it says, the log was durable.
-    /// A group has 72 bytes, 40 of them a record of data.
+    /// Segment 1 of a log, with one group for each of these offsets: up to there, it says, the log
+    /// was durable. A group has 72 bytes, 40 of them a record of data.
     fn segment_with(watermarks: &[u64]) -> Vec<u8> {
         let header = SegmentHeader {
             kind: LogKind::Wal,

@@ -1,4 +1,5 @@
-//! Behaviour of the log, one rule a test. Crashes at every change and flips of every byte: `crash_tests`.
+//! Behaviour of the log, one rule a test. Crashes at every change and flips of every byte:
+//! `crash_tests`.
 
 use super::segment::{SegmentReader, SegmentWriter, scan};
 use super::*;
@@ -208,7 +209,8 @@ fn a_written_and_unsynced_group_survives_the_process_but_not_the_machine() {
     }
 }
 
-/// Unsynced groups make a segment four times longer than usual. So 38 groups of 104 bytes fit instead of 9.
+/// Unsynced groups make a segment four times longer than usual. So 38 groups of 104 bytes fit
+/// instead of 9.
 #[test]
 fn rotation_syncs_the_segment_that_unsynced_groups_have_filled() {
     let filled = |seed| {
@@ -454,7 +456,8 @@ fn states_are_carried_past_the_release_of_their_segment() {
     assert_eq!(writer.state(5), Some((0, b"five".as_slice())));
 }
 
-/// Records of one size, so that in a recycled segment the old ones stand exactly where new ones would.
+/// Records of one size, so that in a recycled segment the old ones stand exactly where new ones
+/// would.
 #[test]
 fn stale_records_of_a_recycled_segment_are_never_replayed() {
     let disk = SimDisk::new(1);
@@ -560,7 +563,8 @@ fn the_reserve_lets_a_full_node_restart_and_delete() {
     assert_eq!(open_with(&disk, &options).unwrap().2, [1, 2, 3]);
 }
 
-/// The log can use its reserve for the current segment too, which has no zeros to overwrite if the disk was full.
+/// The log can use its reserve for the current segment too, which has no zeros to overwrite if the
+/// disk was full.
 /// Guarantee: F1
 #[test]
 fn the_reserve_makes_room_in_the_present_segment_too() {
@@ -638,7 +642,8 @@ fn the_zeros_of_the_newest_segment_are_room_to_open_a_full_disk() {
     }
 }
 
-/// A failed sync during the release of the reserve is final, because a power loss may take the released space again.
+/// A failed sync during the release of the reserve is final, because a power loss may take the
+/// released space again.
 #[test]
 fn a_failed_sync_while_the_reserve_is_given_back_is_final_and_loses_nothing() {
     let disk = SimDisk::new(1);
@@ -1077,8 +1082,9 @@ fn the_worked_example_of_the_spec_is_what_is_written() {
     assert_eq!(disk.read_file(segment(1)).unwrap(), example_of_the_spec());
 }
 
-/// `cargo test --release -p beachdb-wal --lib tests::rate -- --ignored --nocapture`: appends of 130 bytes (a put of
-/// a 16-byte key and a 72-byte value in its batch) in groups, written and synced on the real disk.
+/// `cargo test --release -p beachdb-wal --lib tests::rate -- --ignored --nocapture`: appends of 130
+/// bytes (a put of a 16-byte key and a 72-byte value in its batch) in groups, written and synced on
+/// the real disk.
 #[test]
 #[ignore = "a measurement"]
 fn rate() {

@@ -1,9 +1,10 @@
 //! [`LogCheck`]: reads every record of a log that is in use, in bounded steps, and changes nothing.
 //!
-//! Records that must be there are those below the point where the next segment takes over, and in the newest segment those
-//! below its highest watermark; what is behind may be a write in flight. The writer goes on meanwhile: segments may be released
-//! or recycled under the reader, so what looks like damage counts only when the segment is still part of the log, and a second
-//! reading of it from its start finds it again.
+//! Records that must be there are those below the point where the next segment takes over, and in
+//! the newest segment those below its highest watermark; what is behind may be a write in flight.
+//! The writer goes on meanwhile: segments may be released or recycled under the reader, so what
+//! looks like damage counts only when the segment is still part of the log, and a second reading of
+//! it from its start finds it again.
 
 use super::error::{RecordFault, WalError};
 use super::format::{LogKind, LogPos};
@@ -46,7 +47,8 @@ impl LogCheck {
         let mut reading = 1;
         let left = loop {
             match Chain::read(&*disk, kind, &dir) {
-                // A segment may have been released between the list of names and the look at its header.
+                // A segment may have been released between the list of names and the look at its
+                // header.
                 Err(_) if reading < READINGS => reading += 1,
                 chain => break chain?.segments.into(),
             }
@@ -122,7 +124,8 @@ impl LogCheck {
         Ok(true)
     }
 
-    /// The same of the newest segment: its records, then the rest of the file for groups that say that more was durable.
+    /// The same of the newest segment: its records, then the rest of the file for groups that say
+    /// that more was durable.
     fn read_newest(
         &mut self,
         segment: &ChainSegment,
@@ -148,7 +151,8 @@ impl LogCheck {
             let looked_to = reader.raise_watermark(&mut watermark, from, until)?;
             if until >= reader.file_len() {
                 let end = ScanEnd { end: reader.offset(), fault, watermark };
-                // Data that was missing during the read may exist now, because the writer continues.
+                // Data that was missing during the read may exist now, because the writer
+                // continues.
                 let mut again = segment.reader(&*self.disk)?;
                 again.seek(end.end);
                 if end.is_damage() && again.next_record()?.is_ok() {

@@ -40,7 +40,8 @@ fn a_check_reads_everything_that_counts_in_small_steps() {
         assert_eq!((check.segments, check.bytes), (writer.segments() as u64, bytes), "{max_bytes}");
     }
 
-    // In an older segment, and in the newest one: no step reads more than it should. The first groups have 80 bytes.
+    // In an older segment, and in the newest one: no step reads more than it should. The first
+    // groups have 80 bytes.
     for records in [60, 3] {
         let (disk, _writer) = log_of(records);
         let mut check = check_of(&disk);
@@ -82,7 +83,8 @@ fn a_check_of_a_disk_that_reads_no_more_comes_to_its_end() {
     assert_eq!(check.segments, 0);
 }
 
-/// A check reports an unreadable header only if a second read fails too, because the segment may have been released.
+/// A check reports an unreadable header only if a second read fails too, because the segment may
+/// have been released.
 #[test]
 fn a_segment_that_is_gone_when_the_check_begins_is_no_damage() {
     let (disk, _writer) = log_of(60);

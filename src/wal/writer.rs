@@ -1,5 +1,6 @@
-//! The writing half of a log: records collect in a pending group (a memcpy each), [`Writer::next_group`] closes it
-//! into a [`GroupJob`] that a helper lane runs (checksums, write, sync), and [`Writer::group_done`] makes it count.
+//! The writing half of a log: records collect in a pending group (a memcpy each),
+//! [`Writer::next_group`] closes it into a [`GroupJob`] that a helper lane runs (checksums, write,
+//! sync), and [`Writer::group_done`] makes it count.
 //!
 //! ```text
 //!             append            next_group              GroupJob::run              group_done
@@ -8,13 +9,14 @@
 //!   └───────┘       └─────────┘         └───────────┘                     └──────┘  ──▶  other failure: stopped
 //! ```
 //!
-//! A group without a sync is written in the same way, but not synced, so `durable_to` does not move. A full segment is always synced before the
-//! next one begins. Each new segment costs several syncs, so unsynced groups make the present one up to [`UNSYNCED_GROWTH`] times longer first.
+//! A group without a sync is written in the same way, but not synced, so `durable_to` does not
+//! move. A full segment is always synced before the next one begins. Each new segment costs several
+//! syncs, so unsynced groups make the present one up to [`UNSYNCED_GROWTH`] times longer first.
 //!
 //! Invariants:
 //! - At most one group is in flight; groups are written in the order of their records.
-//! - A group that met a full disk is written again *with the same bytes at the same place*, or in a segment with a
-//!   new id; so no bytes of the failed attempt can be taken for records later.
+//! - A group that met a full disk is written again *with the same bytes at the same place*, or in a
+//!   segment with a new id; so no bytes of the failed attempt can be taken for records later.
 //! - The watermark of a group is what was durable before it was submitted.
 //! - A failed sync is never retried, whatever its reason.
 
@@ -150,8 +152,9 @@ impl fmt::Debug for Group {
     }
 }
 
-/// Where a data record is: a sparse index for owners that read entries back. Every first data record of a group, every
-/// first one after a truncation, and one in about [`MARK_EVERY_BYTES`] has one.
+/// Where a data record is: a sparse index for owners that read entries back. Every first data
+/// record of a group, every first one after a truncation, and one in about [`MARK_EVERY_BYTES`] has
+/// one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DataMark {
     /// The record's index.
@@ -165,7 +168,8 @@ pub struct DataMark {
 /// How much longer than usual a segment becomes before an unsynced group begins the next one.
 const UNSYNCED_GROWTH: u64 = 4;
 
-/// A buffer up to this size is always used again; a larger one only while groups fill a quarter of it.
+/// A buffer up to this size is always used again; a larger one only while groups fill a quarter of
+/// it.
 const SPARE_BYTES: usize = 1 << 20;
 
 /// About how far apart [`DataMark`]s of one group are.
@@ -230,11 +234,12 @@ impl Writer {
         }
     }
 
-    /// Adds a record to the pending group: a copy in memory, nothing is written. Panics when the payload is longer
-    /// than [`beachdb_base::limits::MAX_RECORD_BYTES`] or the kind may have none; owners check their input before.
+    /// Adds a record to the pending group: a copy in memory, nothing is written. Panics when the
+    /// payload is longer than [`beachdb_base::limits::MAX_RECORD_BYTES`] or the kind may have none;
+    /// owners check their input before.
     ///
-    /// A [`RecordKind::State`] record is also carried into every later segment, so that releasing old segments never
-    /// loses the newest value of a slot.
+    /// A [`RecordKind::State`] record is also carried into every later segment, so that releasing
+    /// old segments never loses the newest value of a slot.
     pub fn append(&mut self, kind: RecordKind, index: u64, aux: u64, payload: &[u8]) -> AppendId {
         assert_ne!(kind, RecordKind::Group, "groups are made by the writer");
         let bytes = record_bytes(payload.len());
@@ -267,14 +272,15 @@ impl Writer {
         self.queue.push_back(std::mem::replace(&mut self.pending, fresh));
     }
 
-    /// The next group to write and sync, for [`beachdb_env::Lane::Log`]. `None` while one is in flight, when nothing
-    /// waits for a write or a sync, or after a fatal failure.
+    /// The next group to write and sync, for [`beachdb_env::Lane::Log`]. `None` while one is in
+    /// flight, when nothing waits for a write or a sync, or after a fatal failure.
     pub fn next_group(&mut self) -> Option<GroupJob> {
         self.take_group(true)
     }
 
-    /// Like [`Writer::next_group`], without the sync: what is written survives the process, not the machine, until a
-    /// later synced group (or one with nothing but the sync, which `next_group` then gives).
+    /// Like [`Writer::next_group`], without the sync: what is written survives the process, not the
+    /// machine, until a later synced group (or one with nothing but the sync, which `next_group`
+    /// then gives).
     pub fn next_group_unsynced(&mut self) -> Option<GroupJob> {
         self.take_group(false)
     }
@@ -306,9 +312,10 @@ impl Writer {
         None
     }
 
-    /// The next job on the way to a clean close: first what [`Writer::next_group`] gives, then a last group that only
-    /// carries the watermark, so that the next start knows that the tail is whole. `None` when there is nothing to do
-    /// (or a job is in flight). Call it, run the job, and call it again until it is `None`.
+    /// The next job on the way to a clean close: first what [`Writer::next_group`] gives, then a
+    /// last group that only carries the watermark, so that the next start knows that the tail is
+    /// whole. `None` when there is nothing to do (or a job is in flight). Call it, run the job, and
+    /// call it again until it is `None`.
     pub fn close(&mut self) -> Option<GroupJob> {
         if let Some(job) = self.next_group() {
             return Some(job);
@@ -343,7 +350,8 @@ impl Writer {
         if sync { usual } else { usual.max(grown.min(MAX_SEGMENT_BYTES)) }
     }
 
-    /// Whether a group of one record with this payload fits in the newest segment without making it longer.
+    /// Whether a group of one record with this payload fits in the newest segment without making it
+    /// longer.
     #[must_use]
     pub fn has_room_for(&self, payload_bytes: usize) -> bool {
         self.end_with(RECORD_HEADER_BYTES + record_bytes(payload_bytes)) <= self.capacity(true)
@@ -357,7 +365,8 @@ impl Writer {
             let reserve = std::mem::take(&mut self.use_reserve).then(|| Box::new(self.reserve()));
             Work::Append { file: Arc::clone(&self.file), at: self.written_to, reserve }
         } else {
-            // The job syncs the old segment first, so the new one may say that all of it is durable.
+            // The job syncs the old segment first, so the new one may say that all of it is
+            // durable.
             format::set_watermark(&mut group.bytes, self.written_to);
             Work::Rotate(Box::new(self.rotation()))
         };
@@ -369,7 +378,8 @@ impl Writer {
         GroupJob { group: Some(group), work, sync, ahead }
     }
 
-    /// With the space of the reserve the present segment becomes as long as a short one, so that the next groups fit, too.
+    /// With the space of the reserve the present segment becomes as long as a short one, so that
+    /// the next groups fit, too.
     fn reserve(&self) -> Reserve {
         let file_bytes = self.segments.back().map_or(0, |current| current.file_bytes);
         let short = self.options.segment_bytes.min(LOG_SHORT_SEGMENT_BYTES);
@@ -413,8 +423,8 @@ impl Writer {
         }
     }
 
-    /// Takes the outcome of the group in flight. Ok: every append with an id up to the answer is durable (or, after
-    /// [`Writer::next_group_unsynced`], written).
+    /// Takes the outcome of the group in flight. Ok: every append with an id up to the answer is
+    /// durable (or, after [`Writer::next_group_unsynced`], written).
     ///
     /// # Errors
     /// [`WalError::DiskFull`]: nothing is lost, the group waits to be written again. Any other error stops the writer
@@ -501,7 +511,8 @@ impl Writer {
         matches!(self.state, State::Stopped { .. })
     }
 
-    /// Writes and syncs everything that is pending, on this thread. For the embedded engine's close, and tests.
+    /// Writes and syncs everything that is pending, on this thread. For the embedded engine's
+    /// close, and tests.
     pub fn sync_blocking(&mut self) -> Result<AppendId, WalError> {
         self.check()?;
         while let Some(job) = self.next_group() {
@@ -515,7 +526,8 @@ impl Writer {
         self.check()?;
         while let Some(job) = self.close() {
             match self.group_done(job.run()) {
-                // All records are durable. Only the last watermark is missing, and the next start does not need it.
+                // All records are durable. Only the last watermark is missing, and the next start
+                // does not need it.
                 Err(WalError::DiskFull { .. }) if self.is_all_durable() => return Ok(()),
                 done => done?,
             };
@@ -535,8 +547,8 @@ impl Writer {
         }
     }
 
-    /// Lets the next group use the space of the reserve file when the disk is full. For writes that free space (deletes);
-    /// [`Writer::maintenance`] makes a new reserve when there is room.
+    /// Lets the next group use the space of the reserve file when the disk is full. For writes that
+    /// free space (deletes); [`Writer::maintenance`] makes a new reserve when there is room.
     pub const fn use_reserve(&mut self) {
         self.use_reserve = true;
     }
@@ -561,7 +573,8 @@ impl Writer {
     pub const fn written_to(&self) -> LogPos {
         self.written_to
     }
-    /// Where the last written group's header is; its records follow it without a gap, in the order of their appends.
+    /// Where the last written group's header is; its records follow it without a gap, in the order
+    /// of their appends.
     #[must_use]
     pub const fn last_group(&self) -> Option<LogPos> {
         self.last_group
@@ -571,8 +584,8 @@ impl Writer {
     pub fn last_marks(&self) -> &[DataMark] {
         &self.last_marks
     }
-    /// One past the newest data written, after truncations. After recovery also of data in segments that are gone: an
-    /// owner that does not hold everything below misses a segment.
+    /// One past the newest data written, after truncations. After recovery also of data in segments
+    /// that are gone: an owner that does not hold everything below misses a segment.
     #[must_use]
     pub const fn next_index(&self) -> u64 {
         self.next_index
@@ -608,7 +621,8 @@ impl Writer {
     }
 }
 
-/// The group at the start of a new segment that carries the state of the log; empty when there is none.
+/// The group at the start of a new segment that carries the state of the log; empty when there is
+/// none.
 pub(super) fn preamble(states: &States, durable_to: LogPos) -> Vec<u8> {
     if states.is_empty() || beachdb_base::planted!(StateNotCarried) {
         return Vec::new();

@@ -6,7 +6,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-/// `beachd` with these words and variables and no others, in this directory: exit code, stdout, and stderr.
+/// `beachd` with these words and variables and no others, in this directory: exit code, stdout, and
+/// stderr.
 fn run(dir: &Path, variables: &[(&str, &str)], words: &[&str]) -> (Option<i32>, String, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_beachd"));
     command.env_clear().envs(variables.iter().copied()).current_dir(dir).args(words);
@@ -66,7 +67,8 @@ fn every_address_is_checked() {
     }
 }
 
-/// A leading `~` is the home directory in every path. The path is refused if a directory named `~` contains it too.
+/// A leading `~` is the home directory in every path. The path is refused if a directory named `~`
+/// contains it too.
 #[test]
 fn a_tilde_is_the_home_directory_in_every_path() {
     let (dir, home) = (temp(), temp());

@@ -9,15 +9,17 @@ use bytes::Bytes;
 use std::fs;
 use std::time::Instant;
 
-/// The log grows by 256 values of 1 MiB, the data by a few: so many keys are written again and again.
+/// The log grows by 256 values of 1 MiB, the data by a few: so many keys are written again and
+/// again.
 const VALUE: usize = 1 << 20;
 const VALUES: u64 = 256;
 const KEYS: u64 = 16;
 /// What may be in flight on the connection of the writer.
 const WINDOW: usize = 8;
-/// By how much more a node may grow while one does not listen: half of what it is not told. What the leader may keep for it is
-/// what waits on its link (`PEER_OUTPUT_BYTES`, 24 MiB); it reads the log's past for it in pieces of at most 1 MiB. The rest is
-/// that the others' writes go on faster or slower beside it, so that more or fewer memtables and requests are there at once.
+/// By how much more a node may grow while one does not listen: half of what it is not told. What
+/// the leader may keep for it is what waits on its link (`PEER_OUTPUT_BYTES`, 24 MiB); it reads the
+/// log's past for it in pieces of at most 1 MiB. The rest is that the others' writes go on faster
+/// or slower beside it, so that more or fewer memtables and requests are there at once.
 const MORE: u64 = 128 << 20;
 
 /// `VmHWM`: the most memory that it ever had.
@@ -60,7 +62,8 @@ fn dump(cluster: &Cluster, node: u64) -> Vec<(Bytes, Bytes)> {
     entries.map(|entry| entry.map(|e| (e.key, e.value)).expect("it answers")).collect()
 }
 
-/// Writes all of it to a new cluster, one follower of which is stopped or not; the most that one of the others grew by.
+/// Writes all of it to a new cluster, one follower of which is stopped or not; the most that one of
+/// the others grew by.
 fn growth(with_one_stopped: bool) -> u64 {
     let mut cluster = Cluster::prepared(3);
     // Small memtables do not hide what else there is.

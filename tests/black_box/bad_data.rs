@@ -1,5 +1,6 @@
-//! Data directories that cannot be used: each is refused with exit code 1 and a message that names the file and what to
-//! do; a damaged table that is found only by reading fails the reads it must and no others.
+//! Data directories that cannot be used: each is refused with exit code 1 and a message that names
+//! the file and what to do; a damaged table that is found only by reading fails the reads it must
+//! and no others.
 
 use crate::common::{self, Daemon, copy_dir, files, is_root, program, refused, skip};
 use beachdb::base::checksum::{crc32c, extend};
@@ -17,7 +18,8 @@ fn key(n: u32) -> Vec<u8> {
     format!("key{n:06}").into_bytes()
 }
 
-/// A directory with everything in it: tables, a manifest, a log with more than the tables hold; closed cleanly.
+/// A directory with everything in it: tables, a manifest, a log with more than the tables hold;
+/// closed cleanly.
 fn full_directory(under: &Path) -> PathBuf {
     let data = under.join("good");
     let daemon = Daemon::start(&data, ARGS);
@@ -78,8 +80,8 @@ fn assert_refused(data: &Path, file: &str, words: &[&str]) {
     }
 }
 
-/// A table is opened by the first read of it: the daemon starts, reads that need it fail with its name, and a check of the
-/// directory names what is wrong.
+/// A table is opened by the first read of it: the daemon starts, reads that need it fail with its
+/// name, and a check of the directory names what is wrong.
 fn assert_found_by_reading(data: &Path, file: &str, words: &[&str]) {
     let mut daemon = Daemon::start(data, ARGS);
     let mut client = daemon.connect();

@@ -1,5 +1,6 @@
-//! Bad input on the client port of the real daemon: whatever one client sends, it gets a clear answer, the daemon does
-//! not panic and does not grow, and other clients go on. What is random is in `random_bytes`.
+//! Bad input on the client port of the real daemon: whatever one client sends, it gets a clear
+//! answer, the daemon does not panic and does not grow, and other clients go on. What is random is
+//! in `random_bytes`.
 
 use crate::common::{self, Daemon, frame_of, netcat, seal};
 use beachdb::limits;
@@ -254,7 +255,8 @@ fn many_half_sent_giants_are_bounded_together_and_answered_busy() {
     daemon.assert_well();
 }
 
-/// Unfinished requests that hold the most memory for the longest time are dropped when the request memory is full.
+/// Unfinished requests that hold the most memory for the longest time are dropped when the request
+/// memory is full.
 /// Guarantee: M5
 #[test]
 fn requests_that_are_never_finished_make_room_for_those_of_others() {
@@ -301,7 +303,8 @@ fn a_burst_of_gets_of_large_values_waits_for_its_reader_and_takes_bounded_memory
     daemon.assert_well();
 }
 
-/// A client that requests more than it reads gets `BUSY` for some requests, and its connection stays open.
+/// A client that requests more than it reads gets `BUSY` for some requests, and its connection
+/// stays open.
 #[test]
 fn who_asks_for_more_than_it_takes_is_told_so_and_goes_on() {
     const GETS: u64 = 100;
@@ -370,7 +373,8 @@ fn a_client_that_never_reads_is_bounded_and_closed_and_others_go_on() {
     daemon.assert_well();
 }
 
-/// Clients that have left the most replies unread for the longest time are disconnected when the reply memory is full.
+/// Clients that have left the most replies unread for the longest time are disconnected when the
+/// reply memory is full.
 /// Guarantee: M7
 #[test]
 fn clients_that_never_read_make_room_for_the_replies_to_others() {

@@ -1,6 +1,6 @@
-//! A node that is far behind is sent a snapshot, on real processes: while writes go on and at no more than the bound;
-//! through broken connections and a receiver that stands still, without sending anything twice; and only when the receiver
-//! has room for it.
+//! A node that is far behind is sent a snapshot, on real processes: while writes go on and at no
+//! more than the bound; through broken connections and a receiver that stands still, without
+//! sending anything twice; and only when the receiver has room for it.
 
 use crate::common::cluster::{Cluster, free_address};
 use crate::common::small_disk::SmallDisk;
@@ -43,7 +43,8 @@ fn number(value: &serde_json::Value) -> u64 {
     value.as_u64().unwrap_or_else(|| panic!("{value} is no number"))
 }
 
-/// What node 3 is sent and has, by its own account and that of who leads; and that it was one transfer.
+/// What node 3 is sent and has, by its own account and that of who leads; and that it was one
+/// transfer.
 fn assert_complete(cluster: &Cluster) -> (serde_json::Value, serde_json::Value) {
     wait_until("the install", || snapshots(cluster, 3)["received"]["installed"] == 1);
     cluster.settle();
@@ -62,14 +63,16 @@ fn assert_complete(cluster: &Cluster) -> (serde_json::Value, serde_json::Value) 
 #[test]
 fn a_far_behind_node_catches_up_at_the_bound_while_writes_go_on() {
     let _alone = crate::alone();
-    // One slow sync, or a machine that stands still once, costs a run its bounds of time. What is looked for costs each run them.
+    // One slow sync, or a machine that stands still once, costs a run its bounds of time. What is
+    // looked for costs each run them.
     assert!((0..5).any(|_| catches_up_at_the_bound()), "five times");
 }
 
 /// Whether the bounds of time were kept.
 fn catches_up_at_the_bound() -> bool {
     const RATE: u64 = 12 << 20;
-    // A machine that stands still for a moment elects nobody else, who would begin the transfer anew.
+    // A machine that stands still for a moment elects nobody else, who would begin the transfer
+    // anew.
     let settings = ["--snapshot-rate", "12MiB", "--election-timeout", "3s"];
     let mut cluster = one_far_behind(&settings);
     let leader = cluster.leader();
@@ -120,7 +123,8 @@ fn catches_up_at_the_bound() -> bool {
     let is_kept = written > 100
         && (0.8..=1.2).contains(&(rate / RATE as f64))
         && (0.7..=1.3).contains(&(told as f64 / RATE as f64))
-        // What is promised is 50 ms (scripts/bench/catch-up.sh measures it); a test machine may be busy otherwise.
+        // What is promised is 50 ms (scripts/bench/catch-up.sh measures it); a test machine may be
+        // busy otherwise.
         && longest < Duration::from_secs(1);
     assert!(written > 0, "writes go on");
     let (sent, received) = assert_complete(&cluster);
@@ -168,7 +172,8 @@ impl Breaker {
     }
 }
 
-/// Until one side ends, or `most` bytes have passed: then both are closed in mid-stream, and it is true.
+/// Until one side ends, or `most` bytes have passed: then both are closed in mid-stream, and it is
+/// true.
 fn pass_on(mut from: TcpStream, mut to: TcpStream, most: impl Fn() -> usize) -> bool {
     let (mut buffer, mut passed) = (vec![0; 64 << 10], 0);
     let full = loop {
@@ -257,12 +262,14 @@ fn is_told_and_helped() -> bool {
         }
     };
     cluster.nodes[2].wrap = disk.wrap().to_vec();
-    // Nobody else is elected while the machine stands still for a second. With more, the attempts would be far apart.
+    // Nobody else is elected while the machine stands still for a second. With more, the attempts
+    // would be far apart.
     let settings = ["--memtable-size", "1MiB", "--election-timeout", "2s"];
     cluster.args = settings.map(String::from).to_vec();
     let list = cluster.list();
     begin(&mut cluster, &list);
-    // What is left is less than the snapshot, which has 50 MiB or more: it is made when the log gives up what node 3 needs.
+    // What is left is less than the snapshot, which has 50 MiB or more: it is made when the log
+    // gives up what node 3 needs.
     disk.fill(40 << 20);
     cluster.spawn(3);
     let mut told = serde_json::Value::Null;

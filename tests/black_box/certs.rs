@@ -48,7 +48,8 @@ impl Authority {
         self.issue_as(NOT_AFTER_S, usages, file, names)
     }
 
-    /// The same for every purpose, valid for so many seconds after the beginning of 1970. After [`NOT_AFTER_S`], it is not valid yet.
+    /// The same for every purpose, valid for so many seconds after the beginning of 1970. After
+    /// [`NOT_AFTER_S`], it is not valid yet.
     pub fn issue_until(&self, not_after_s: u64, file: &str, names: &[&str]) -> Identity {
         self.issue_as(not_after_s, &[], file, names)
     }

@@ -1,4 +1,5 @@
-//! Checkpoints of a cluster under load, a new cluster made of one and grown, and checks of files, with the real binaries.
+//! Checkpoints of a cluster under load, a new cluster made of one and grown, and checks of files,
+//! with the real binaries.
 
 use crate::common::cluster::Cluster;
 use crate::common::small_disk::SmallDisk;
@@ -102,7 +103,8 @@ fn a_checkpoint_taken_under_load_becomes_a_cluster_that_grows_and_knows_the_old_
         "{log}"
     );
     let found = contents(new.node(1).listen);
-    // A prefix of what was written one after the other, with everything from before the checkpoint was asked for.
+    // A prefix of what was written one after the other, with everything from before the checkpoint
+    // was asked for.
     let count = found.len() as u64;
     assert!(before < count && count <= written, "{before} {count} {written}");
     for n in 0..count {

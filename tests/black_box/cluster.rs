@@ -1,4 +1,5 @@
-//! A cluster of real processes: it forms, elects, replicates, fails over, and refuses whom it should.
+//! A cluster of real processes: it forms, elects, replicates, fails over, and refuses whom it
+//! should.
 
 use crate::common::cluster::{Cluster, Node, free_address};
 use crate::common::{self, PATIENCE, http_get, netcat, wait_until};
@@ -215,7 +216,8 @@ fn every_line_of_the_log_has_one_shape_and_none_shows_a_key_or_a_value() {
     assert!(!logs.contains("secret"), "{logs}");
 }
 
-/// ADMIN at whoever leads, until it is done: what must come first (a commit in the term, catching up) takes a moment.
+/// ADMIN at whoever leads, until it is done: what must come first (a commit in the term, catching
+/// up) takes a moment.
 pub fn admin(cluster: &Cluster, request: AdminRequest<'_>) {
     let begin = std::time::Instant::now();
     let mut may_be_done = false;
@@ -355,7 +357,8 @@ fn a_member_that_moved_is_found_when_it_comes_back() {
     cluster.spawn(moved);
     cluster.wait_ready(&[moved]);
     cluster.settle();
-    // It can lead from there, and clients are told where that is. On a slow machine another one may lead again soon.
+    // It can lead from there, and clients are told where that is. On a slow machine another one may
+    // lead again soon.
     let address = cluster.node(moved).listen.to_string();
     wait_until("a follower names the new address of the leader", || {
         if cluster.leader() != moved {
@@ -450,7 +453,8 @@ fn a_second_node_with_the_same_number_is_refused_by_the_first() {
     }
 }
 
-/// Opens a connection to the peer port, says these frames, and reads until it is closed or patience ends.
+/// Opens a connection to the peer port, says these frames, and reads until it is closed or patience
+/// ends.
 fn say(to: SocketAddr, frames: &[PeerFrame]) -> Vec<PeerFrame> {
     let mut bytes = Vec::new();
     for frame in frames {

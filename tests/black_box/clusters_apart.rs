@@ -1,5 +1,5 @@
-//! Clusters that have one name and must not mix, on real processes: formed apart, made by `beachd recover`, or begun from
-//! different lists.
+//! Clusters that have one name and must not mix, on real processes: formed apart, made by
+//! `beachd recover`, or begun from different lists.
 
 use crate::common::cluster::Cluster;
 use crate::common::{self, program, wait_until};
@@ -72,7 +72,8 @@ fn beachd(command: &[&str], data: &Path) -> String {
     text
 }
 
-/// The two that are left of the old cluster come back, on the addresses that the new one of the same name knows.
+/// The two that are left of the old cluster come back, on the addresses that the new one of the
+/// same name knows.
 /// Guarantee: N5
 #[test]
 fn what_is_left_of_a_cluster_is_refused_by_the_one_that_recover_made() {
@@ -97,14 +98,16 @@ fn what_is_left_of_a_cluster_is_refused_by_the_one_that_recover_made() {
         wait_for_word(&cluster, node, "belongs to another cluster with the same name, uid");
         wait_for_word(&cluster, node, words);
     }
-    // Two of three serve the old cluster among themselves, as `recover` says; nothing of it reaches the new one.
+    // Two of three serve the old cluster among themselves, as `recover` says; nothing of it reaches
+    // the new one.
     let mut wire = cluster.node(3).connect();
     assert!(!matches!(wire.put(b"k", b"new").response, beachdb::proto::Response::Error(_)));
     assert_eq!(cluster.get(1, b"k").as_deref(), Some(&b"old"[..]));
     assert_eq!(cluster.node(3).field("role"), "leader");
 }
 
-/// A node that has run `beachd rejoin` refuses to form a new cluster, because its old data may still be recovered.
+/// A node that has run `beachd rejoin` refuses to form a new cluster, because its old data may
+/// still be recovered.
 /// Guarantee: N5
 #[test]
 fn what_gave_up_the_data_of_a_lost_cluster_forms_no_empty_one() {
@@ -159,8 +162,8 @@ fn nodes_that_were_given_different_lists_refuse_to_form_and_both_say_so() {
     }
 }
 
-/// Two processes on copies of one directory look like one replica. No node can refuse either of them, but the log
-/// reports both.
+/// Two processes on copies of one directory look like one replica. No node can refuse either of
+/// them, but the log reports both.
 /// Guarantee: N6
 #[test]
 fn a_directory_that_is_copied_and_run_twice_is_found_out() {

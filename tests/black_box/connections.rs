@@ -1,5 +1,5 @@
-//! Many connections: ten thousand that are idle cost little, the one above the limit is told, and running out of file
-//! descriptors neither spins nor stops the daemon.
+//! Many connections: ten thousand that are idle cost little, the one above the limit is told, and
+//! running out of file descriptors neither spins nor stops the daemon.
 
 mod batches;
 mod tcp_options;

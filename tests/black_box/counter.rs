@@ -1,5 +1,6 @@
-//! A counter that clients raise by compare-and-set while the daemon is killed with -9 again and again: no increment that was
-//! acknowledged is lost, none counts twice, and no two clients are told the same number.
+//! A counter that clients raise by compare-and-set while the daemon is killed with -9 again and
+//! again: no increment that was acknowledged is lost, none counts twice, and no two clients are
+//! told the same number.
 
 use crate::common::{Daemon, Wire, batch_ref};
 use beachdb::base::SequenceNumber;

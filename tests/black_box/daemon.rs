@@ -1,5 +1,5 @@
-//! The daemon as a person meets it: one command starts it, text lines work in netcat, HTTP pages tell its state, wrong
-//! settings are refused with a reason, and SIGTERM ends it cleanly.
+//! The daemon as a person meets it: one command starts it, text lines work in netcat, HTTP pages
+//! tell its state, wrong settings are refused with a reason, and SIGTERM ends it cleanly.
 
 use crate::common::{self, Daemon, Wire, command, http_get, netcat, program, refused};
 use beachdb::proto::{ErrorCode, Opcode, Request, Response};
@@ -16,7 +16,8 @@ fn temp() -> tempfile::TempDir {
     tempfile::tempdir().expect("a temporary directory")
 }
 
-/// Compares with a file under `tests/golden`; `BEACH_BLESS=1` writes it instead, to be reviewed as code.
+/// Compares with a file under `tests/golden`; `BEACH_BLESS=1` writes it instead, to be reviewed as
+/// code.
 fn assert_golden(name: &str, actual: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name);
     if std::env::var_os("BEACH_BLESS").is_some() {
@@ -546,7 +547,8 @@ fn sigterm_answers_what_was_admitted_and_exits_0_and_everything_is_there_again()
         client.send_raw(&bytes);
         let begin = Instant::now();
         daemon.signal(signal);
-        // Each request is answered, written or refused; or it was not taken, says the last frame. Then the stream ends.
+        // Each request is answered, written or refused; or it was not taken, says the last frame.
+        // Then the stream ends.
         let (mut answered, mut written) = (BTreeSet::new(), 0);
         loop {
             let reply = client.reply();
@@ -577,14 +579,15 @@ fn sigterm_answers_what_was_admitted_and_exits_0_and_everything_is_there_again()
     }
 }
 
-/// A signal ends a start at once. `beachd` handles it itself, because a container's first process ignores signals
-/// without a handler.
+/// A signal ends a start at once. `beachd` handles it itself, because a container's first process
+/// ignores signals without a handler.
 /// Guarantee: M10
 #[test]
 fn a_signal_ends_a_start_at_once() {
     let dir = temp();
     let (data, path) = (dir.path().join("data"), dir.path().join("certificate"));
-    // This process has a lease on the file, so the start waits for its certificate. By default, SIGURG is ignored.
+    // This process has a lease on the file, so the start waits for its certificate. By default,
+    // SIGURG is ignored.
     const F_SETSIG: i32 = 10;
     let file = fs::File::create(&path).expect("a file");
     let fd = std::os::fd::AsRawFd::as_raw_fd(&file);
@@ -638,7 +641,8 @@ fn stops_beside_idle_connections() -> Duration {
     took
 }
 
-/// A client that sends during a stop receives the outcome of every write, so it can retry at another node.
+/// A client that sends during a stop receives the outcome of every write, so it can retry at
+/// another node.
 /// Guarantee: M10
 #[test]
 fn a_client_that_sends_through_a_stop_learns_what_became_of_every_write() {
@@ -722,7 +726,8 @@ fn a_client_that_sends_through_a_stop_learns_what_became_of_every_write() {
 fn many_pipelining_clients_at_once_are_all_answered() {
     let dir = temp();
     let mut daemon = Daemon::start(&dir.path().join("data"), &[]);
-    // Forty clients with 25 requests each, all at once: every one is answered. From 1,024 on a slow disk may make some wait too long.
+    // Forty clients with 25 requests each, all at once: every one is answered. From 1,024 on a slow
+    // disk may make some wait too long.
     let listen = daemon.listen;
     let threads: Vec<_> = (0..40_u64)
         .map(|n| {

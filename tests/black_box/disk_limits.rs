@@ -1,4 +1,5 @@
-//! Limits of a disk other than its free bytes: inodes, and the largest file that a process may write.
+//! Limits of a disk other than its free bytes: inodes, and the largest file that a process may
+//! write.
 
 use crate::common::small_disk::SmallDisk;
 use crate::common::{self, Daemon, is_root, skip, wait_until};

@@ -271,7 +271,8 @@ fn certificates_that_expire_soon_are_told_until_sighup_brings_others() {
     wait_until("the new ones", || is_told(NOT_AFTER_S));
 }
 
-/// A certificate for the wrong purpose is refused at the start. Nodes need both, because they also connect as clients.
+/// A certificate for the wrong purpose is refused at the start. Nodes need both, because they also
+/// connect as clients.
 #[test]
 fn a_certificate_for_another_purpose_is_refused_by_name() {
     use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
@@ -307,7 +308,8 @@ fn a_certificate_for_another_purpose_is_refused_by_name() {
     }
 }
 
-/// The nodes will check each other: in `node.pem`, `node.key`, and `ca.pem` is what they all show and trust.
+/// The nodes will check each other: in `node.pem`, `node.key`, and `ca.pem` is what they all show
+/// and trust.
 fn certify_nodes(cluster: &mut Cluster) -> Authority {
     let ca = Authority::new(cluster.dir.path(), "ca");
     let node = ca.issue("node", &["beachdb-node"]);

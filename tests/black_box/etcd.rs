@@ -1,4 +1,5 @@
-//! etcd's API on the client port: through `etcdctl`, as JSON, and with clients that misbehave. `scripts/compat/etcd-e2e.sh` runs etcd's own tests.
+//! etcd's API on the client port: through `etcdctl`, as JSON, and with clients that misbehave.
+//! `scripts/compat/etcd-e2e.sh` runs etcd's own tests.
 
 mod election;
 mod guards;

@@ -1,4 +1,5 @@
-//! What a request waited for: the flag EXPLAIN, TRACE, and the slow log, asked of real nodes; and the flight recorder's files.
+//! What a request waited for: the flag EXPLAIN, TRACE, and the slow log, asked of real nodes; and
+//! the flight recorder's files.
 
 use crate::common::cluster::Cluster;
 use crate::common::{Daemon, Wire, metric, wait_until};
@@ -118,7 +119,8 @@ fn what_cannot_be_explained_is_refused_and_the_connection_goes_on() {
             other => panic!("{other:?}"),
         };
     nothing(&mut wire);
-    // A fast request without the flag is not remembered, and one of another connection is nobody's business.
+    // A fast request without the flag is not remembered, and one of another connection is nobody's
+    // business.
     wire.put(b"k", b"v").written();
     nothing(&mut wire);
     let mut other = client(daemon.listen);

@@ -1,4 +1,5 @@
-//! The client library against a cluster of real processes: it finds the leader, also a new one, and a session writes once.
+//! The client library against a cluster of real processes: it finds the leader, also a new one, and
+//! a session writes once.
 
 use crate::common::cluster::Cluster;
 use crate::common::{PATIENCE, wait_until};
@@ -45,7 +46,8 @@ fn a_client_that_only_reads_stays_with_its_follower() {
     assert_eq!(client.endpoint(), at);
 }
 
-/// Each writer appends its count to its own key, by sessions; every leader in turn is killed under them.
+/// Each writer appends its count to its own key, by sessions; every leader in turn is killed under
+/// them.
 #[test]
 fn sessions_lose_nothing_and_repeat_nothing_while_leaders_are_killed() {
     let mut cluster = Cluster::start(3);
@@ -96,7 +98,8 @@ fn sessions_lose_nothing_and_repeat_nothing_while_leaders_are_killed() {
     }
 }
 
-/// Without a session a write whose answer is lost is unknown, and is not sent again; everything else is retried.
+/// Without a session a write whose answer is lost is unknown, and is not sent again; everything
+/// else is retried.
 #[test]
 fn plain_writes_through_a_failover_are_done_or_unknown() {
     let mut cluster = Cluster::start_patient(3);
@@ -163,10 +166,12 @@ fn read_at_a_follower_of_a_frozen_leader_is_not_sent_there() {
 }
 
 /// Both figures, with release binaries and the settings as they are by default:
-/// `cargo test --release --test black_box failover -- --ignored --nocapture`. `BEACH_ROUNDS` (20), `BEACH_ELECTION_TIMEOUT` (1s).
+/// `cargo test --release --test black_box failover -- --ignored --nocapture`. `BEACH_ROUNDS` (20),
+/// `BEACH_ELECTION_TIMEOUT` (1s).
 ///
-/// One writer puts one value after the other, with a client that follows the leader. The time of a failover or a hand-over is the
-/// longest between two acknowledged writes, from the last one before SIGKILL or SIGTERM to the leader on.
+/// One writer puts one value after the other, with a client that follows the leader. The time of a
+/// failover or a hand-over is the longest between two acknowledged writes, from the last one before
+/// SIGKILL or SIGTERM to the leader on.
 #[test]
 #[ignore = "a measurement"]
 fn failovers_and_hand_overs_take() {

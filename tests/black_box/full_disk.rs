@@ -1,6 +1,6 @@
-//! A full disk, on a small file system of its own: writes are refused with a reason, reads and deletes go on, a full node can
-//! be restarted, and when there is space again it takes writes again by itself. Clusters of full and slow disks are in
-//! `tools/tests/cluster_history/disks.rs`.
+//! A full disk, on a small file system of its own: writes are refused with a reason, reads and
+//! deletes go on, a full node can be restarted, and when there is space again it takes writes again
+//! by itself. Clusters of full and slow disks are in `tools/tests/cluster_history/disks.rs`.
 
 use crate::common::small_disk::SmallDisk;
 use crate::common::{self, Daemon, is_root, skip};
@@ -38,7 +38,8 @@ fn a_full_disk_refuses_writes_serves_reads_and_heals_by_itself() {
             Response::Error(e) if e.code == ErrorCode::Busy => {
                 thread::sleep(Duration::from_millis(10))
             }
-            // In the log's hands when the disk filled up between two looks at it: it waits for space.
+            // In the log's hands when the disk filled up between two looks at it: it waits for
+            // space.
             Response::Error(e)
                 if (e.code, e.effect) == (ErrorCode::DeadlineExceeded, Effect::Unknown)
                     && !caught =>

@@ -1,5 +1,6 @@
-//! kill -9 while clients write, again and again on one directory: everything acknowledged is there after the restart,
-//! nothing is there that was never sent, a batch is there whole or not at all, and recovering twice gives the same.
+//! kill -9 while clients write, again and again on one directory: everything acknowledged is there
+//! after the restart, nothing is there that was never sent, a batch is there whole or not at all,
+//! and recovering twice gives the same.
 
 use crate::common::{Daemon, Wire, batch_of, batch_ref};
 use beachdb::limits::{MAX_BATCH_BYTES, MAX_VALUE_BYTES};
@@ -124,7 +125,8 @@ fn kill_9_in_mid_load_keeps_everything_acknowledged() {
         }
         acknowledged += acks.load(Ordering::Relaxed);
         assert!(acks.load(Ordering::Relaxed) > 0, "nothing was written in round {round}");
-        // Recovered once, and killed again right away; recovered twice: the same to the last sequence number.
+        // Recovered once, and killed again right away; recovered twice: the same to the last
+        // sequence number.
         let daemon = Daemon::start(&data, &["--memtable-size", "1MiB"]);
         let once = daemon.connect().dump();
         daemon.kill();

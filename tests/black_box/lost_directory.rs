@@ -1,5 +1,6 @@
-//! A data directory that is removed, unmounted, or mounted read-only while `beachd` runs: it takes no writes any more, says why, and calls nothing
-//! safe that it cannot see. A member of a cluster hands over, and neither votes nor acknowledges.
+//! A data directory that is removed, unmounted, or mounted read-only while `beachd` runs: it takes
+//! no writes any more, says why, and calls nothing safe that it cannot see. A member of a cluster
+//! hands over, and neither votes nor acknowledges.
 
 use crate::common::cluster::Cluster;
 use crate::common::small_disk::SmallDisk;

@@ -1,6 +1,8 @@
-//! Black-box tests of the real `beachd`, alone and in clusters: one program, so that they are compiled and linked once.
+//! Black-box tests of the real `beachd`, alone and in clusters: one program, so that they are
+//! compiled and linked once.
 //!
-//! Each test has its own processes, directories, and ports. `cargo test --test black_box -- failover::` runs those of one file.
+//! Each test has its own processes, directories, and ports.
+//! `cargo test --test black_box -- failover::` runs those of one file.
 #![allow(
     clippy::disallowed_methods,
     reason = "black-box tests use the file system, clocks, and threads"
@@ -54,7 +56,8 @@ mod users;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Waits until no other test runs that needs much of the machine, and keeps those away until the result is dropped.
+/// Waits until no other test runs that needs much of the machine, and keeps those away until the
+/// result is dropped.
 fn alone() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
     ALONE.lock().unwrap_or_else(PoisonError::into_inner)

@@ -1,4 +1,5 @@
-//! `/metrics` of real nodes, read by a parser of its own: it knows the text format of Prometheus and nothing of beachd's code.
+//! `/metrics` of real nodes, read by a parser of its own: it knows the text format of Prometheus
+//! and nothing of beachd's code.
 
 use crate::common::cluster::Cluster;
 use crate::common::{Daemon, http_get, wait_until};

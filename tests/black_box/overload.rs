@@ -1,4 +1,5 @@
-//! Clients that ask for more than their share, and what others see of it; and the wire as an independent program reads it.
+//! Clients that ask for more than their share, and what others see of it; and the wire as an
+//! independent program reads it.
 
 use crate::common::{self, Daemon, batch_of, batch_ref, frame_of, netcat, skip};
 use beachdb::limits::MAX_CONNECTION_IN_FLIGHT;
@@ -52,7 +53,8 @@ fn one_client_with_a_thousand_puts_in_flight_does_not_starve_another() {
         done.store(true, Ordering::Relaxed);
         during
     });
-    // A put waits for the group in flight and for its own; each has at most one window of the other client's. Time has no part in it.
+    // A put waits for the group in flight and for its own; each has at most one window of the other
+    // client's. Time has no part in it.
     let most = 4 * POLITE * in_flight;
     assert!(during < most, "{during} answers to the rude one during {POLITE} puts, at most {most}");
     daemon.assert_well();
@@ -66,7 +68,8 @@ fn clients_that_vanish_without_a_word_leave_no_descriptor_behind() {
     let timeouts = ["--idle-timeout", "3s", "--frame-timeout", "3s"];
     let mut daemon = Daemon::start(&dir.path().join("data"), &timeouts);
     let before = daemon.sockets();
-    // For the server a machine that lost its power is one that neither sends, nor reads, nor closes.
+    // For the server a machine that lost its power is one that neither sends, nor reads, nor
+    // closes.
     let gone: Vec<_> = (0..60)
         .map(|i| {
             let mut client = daemon.connect();

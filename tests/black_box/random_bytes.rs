@@ -1,7 +1,9 @@
-//! Random bytes, and what is nearly right, on each port of real daemons. Whatever strangers send is answered or cut off, others are served
-//! all the while, and then it is the same process, with no more memory and no more connections than before.
+//! Random bytes, and what is nearly right, on each port of real daemons. Whatever strangers send is
+//! answered or cut off, others are served all the while, and then it is the same process, with no
+//! more memory and no more connections than before.
 //!
-//! `BEACH_SEED` picks other bytes; with `BEACH_SOCKET_SECONDS` each test goes on for so long (`scripts/nightly.sh socket`).
+//! `BEACH_SEED` picks other bytes; with `BEACH_SOCKET_SECONDS` each test goes on for so long
+//! (`scripts/nightly.sh socket`).
 
 use crate::common::cluster::{Cluster, Node};
 use crate::common::{self, Daemon, PATIENCE, frame_of, http_get, seal, wait_until};
@@ -20,10 +22,12 @@ use std::time::{Duration, Instant};
 /// What a daemon may grow by, however long it goes on: its memtables are of 1 MiB.
 const GROWTH_BYTES: u64 = 64 << 20;
 const SMALL: [&str; 2] = ["--memtable-size", "1MiB"];
-/// The term of forged messages between nodes. Who says them belongs to no cluster, so no node may come to it.
+/// The term of forged messages between nodes. Who says them belongs to no cluster, so no node may
+/// come to it.
 const FORGED_TERM: u64 = 1 << 40;
 
-/// A stranger's turn, then that of the others, who must be served; in 300 rounds, or for as long as it is told.
+/// A stranger's turn, then that of the others, who must be served; in 300 rounds, or for as long as
+/// it is told.
 fn attack(
     daemon: &Daemon,
     mut stranger: impl FnMut(&mut SimRandom, u64),
@@ -103,10 +107,12 @@ fn random_bytes_never_harm_the_daemon_or_its_other_clients() {
     let (mut other, port) = (daemon.connect(), daemon.listen);
     let stranger = |random: &mut SimRandom, round: u64| {
         let mut bytes = any_bytes(random);
-        // Half of them look like frames or mutated frames, so that they come further than the first byte.
+        // Half of them look like frames or mutated frames, so that they come further than the first
+        // byte.
         if round.is_multiple_of(2) {
             let mut frame = frame_of(any(random, &requests), round);
-            // Half of those have a body that is wrong under a checksum that is right: it comes as far as the request's decoder.
+            // Half of those have a body that is wrong under a checksum that is right: it comes as
+            // far as the request's decoder.
             let forged = round.is_multiple_of(4);
             let first = if forged { HEADER_BYTES } else { 0 };
             let at = first + random.below((frame.len() - first) as u64) as usize;
@@ -122,7 +128,8 @@ fn random_bytes_never_harm_the_daemon_or_its_other_clients() {
     daemon.assert_well();
 }
 
-/// Puts length and checksum of a frame between nodes right, and has it say [`FORGED_TERM`] if it says one.
+/// Puts length and checksum of a frame between nodes right, and has it say [`FORGED_TERM`] if it
+/// says one.
 fn forge(frame: &mut [u8]) {
     if frame.len() < HEADER_BYTES {
         return;

@@ -1,5 +1,6 @@
-//! Range deletes and compare-and-set over the wire, with the real binaries: over kill -9, restarts, and changes of the leader, and in
-//! a checkpoint. `tools/tests/beachctl.rs` has them by command, `counter.rs` counts by compare-and-set.
+//! Range deletes and compare-and-set over the wire, with the real binaries: over kill -9, restarts,
+//! and changes of the leader, and in a checkpoint. `tools/tests/beachctl.rs` has them by command,
+//! `counter.rs` counts by compare-and-set.
 
 use crate::common::cluster::Cluster;
 use crate::common::{Daemon, PATIENCE, netcat, program, wait_until};
@@ -65,7 +66,8 @@ fn what_is_typed_into_netcat_deletes_a_range_and_compares_and_both_hold_over_kil
     assert_eq!(daemon.connect().dump().len(), 1_001);
 }
 
-/// The key under `slot/` and the value of `turn`, which are always written together; nothing else is there.
+/// The key under `slot/` and the value of `turn`, which are always written together; nothing else
+/// is there.
 fn slot_and_turn(client: &mut Client) -> (String, u64) {
     let entries: Vec<_> =
         client.scan(ScanOptions::default()).map(|entry| entry.expect("a scan")).collect();
@@ -76,7 +78,8 @@ fn slot_and_turn(client: &mut Client) -> (String, u64) {
     (keys[0].clone(), text(&entries[1].value).parse().expect("a number"))
 }
 
-/// Each write has a condition on the last one, deletes a range with what that put, and puts something else there.
+/// Each write has a condition on the last one, deletes a range with what that put, and puts
+/// something else there.
 #[test]
 fn range_deletes_in_batches_with_conditions_are_whole_through_changes_of_the_leader() {
     let mut cluster = Cluster::prepared(3);

@@ -1,5 +1,5 @@
-//! Data directories of released versions, as `tests/released/make.sh` made them: today's programs find every key and value in them, know
-//! their users, and write on.
+//! Data directories of released versions, as `tests/released/make.sh` made them: today's programs
+//! find every key and value in them, know their users, and write on.
 
 use crate::common::cluster::Cluster;
 use crate::common::{Daemon, PATIENCE, program, refused, wait_until};
@@ -19,7 +19,8 @@ use std::process::Command;
 
 type Contents = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// The last key that was written to the node that was alone: its log has it, and neither its checkpoint nor the cluster.
+/// The last key that was written to the node that was alone: its log has it, and neither its
+/// checkpoint nor the cluster.
 const LAST: &[u8] = b"only in the log";
 
 /// The directories of one release.
@@ -164,7 +165,8 @@ fn released_checkpoint_becomes_a_node() {
     }
 }
 
-/// The third member had been given up by `beachd rejoin`: only such a directory has an `IDENTITY` of version 2.
+/// The third member had been given up by `beachd rejoin`: only such a directory has an `IDENTITY`
+/// of version 2.
 /// Guarantee: B10
 #[test]
 fn released_cluster_takes_its_third_member_back() {

@@ -1,4 +1,5 @@
-//! Exactly-once writes on the real `beachd`: retries over cut connections, kill -9, eviction, and what reads show.
+//! Exactly-once writes on the real `beachd`: retries over cut connections, kill -9, eviction, and
+//! what reads show.
 
 use crate::common::{Daemon, batch_ref};
 use crate::users::user;
@@ -138,7 +139,8 @@ fn who_begins_sessions_without_end_makes_nobody_lose_his() {
     daemon.connect().register();
 }
 
-/// Passes bytes on, and cuts every connection after a number of bytes from the server that grows slowly.
+/// Passes bytes on, and cuts every connection after a number of bytes from the server that grows
+/// slowly.
 fn cutting_proxy(to: SocketAddr) -> (SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let at = listener.local_addr().unwrap();

@@ -8,7 +8,8 @@ use crate::common::{metric, skip, wait_until};
 use std::thread;
 use std::time::Duration;
 
-/// Much longer than an election timeout here. A process that is killed meanwhile ends only after it, because `strace` holds it.
+/// Much longer than an election timeout here. A process that is killed meanwhile ends only after
+/// it, because `strace` holds it.
 const HANGS: Duration = Duration::from_secs(12);
 
 /// Delays each sync of these nodes while the result lives.

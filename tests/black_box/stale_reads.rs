@@ -29,7 +29,8 @@ fn stale(response: &Response) -> (u64, Option<Duration>) {
 /// How long a message between nodes may be on its way on this machine.
 const ON_ITS_WAY: Duration = Duration::from_millis(5);
 
-/// A stale read contains every write that was acknowledged before its age began, even right after a pause.
+/// A stale read contains every write that was acknowledged before its age began, even right after a
+/// pause.
 /// Guarantee: R4
 #[test]
 fn a_follower_that_was_stopped_does_not_take_what_waited_for_it_for_new() {
@@ -84,8 +85,9 @@ fn a_follower_that_was_stopped_does_not_take_what_waited_for_it_for_new() {
             if answers == 1 {
                 first_ages.push(age);
             }
-            // The answer is not from before this. Its age is cut to whole milliseconds, and does not include the way of the leader's message
-            // through the network, which takes a moment on a busy machine.
+            // The answer is not from before this. Its age is cut to whole milliseconds, and does
+            // not include the way of the leader's message through the network, which takes a moment
+            // on a busy machine.
             let began = asked_at.checked_sub(age + Duration::from_millis(1) + ON_ITS_WAY);
             let acked = acked.lock().expect("no panic");
             let next = acked.get(count as usize + 1);
@@ -115,7 +117,8 @@ fn a_follower_that_was_stopped_does_not_take_what_waited_for_it_for_new() {
     assert!(first_ages.iter().all(|age| *age > Duration::from_millis(1_500)), "{first_ages:?}");
 }
 
-/// A node that restarts alone serves stale reads of all acknowledged writes, because its log records the commit index.
+/// A node that restarts alone serves stale reads of all acknowledged writes, because its log
+/// records the commit index.
 /// Guarantee: R11
 #[test]
 fn stale_read_of_the_only_node_that_is_back_sees_what_was_acknowledged() {

@@ -1,5 +1,6 @@
-//! Nodes that are no members, by the dozen, on the peer port of real processes: they take neither the members' places nor the
-//! memory, and are not all dialed. And nodes that say one thing and then another.
+//! Nodes that are no members, by the dozen, on the peer port of real processes: they take neither
+//! the members' places nor the memory, and are not all dialed. And nodes that say one thing and
+//! then another.
 
 use crate::cluster::admin;
 use crate::common::cluster::Cluster;
@@ -67,8 +68,8 @@ fn refusal(answer: Option<&PeerFrame>) -> Option<ErrorCode> {
     }
 }
 
-/// With a new cluster. A node that stood still for half a second gives up whoever has dialed it, and with them what `test` needs: after a
-/// failure in which node 1 did that, it is done again.
+/// With a new cluster. A node that stood still for half a second gives up whoever has dialed it,
+/// and with them what `test` needs: after a failure in which node 1 did that, it is done again.
 fn unless_it_stood_still(start: impl Fn() -> Cluster, test: impl Fn(&mut Cluster)) {
     let stood_still = |cluster: &Cluster| {
         let daemon = cluster.node(1).daemon.as_ref().expect("it runs");

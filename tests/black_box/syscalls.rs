@@ -1,5 +1,5 @@
-//! What the system answers to a daemon is changed by `strace`, by limits, or in its C library: each fault has the consequence that
-//! `docs/testing.md` lists, and nothing acknowledged is lost.
+//! What the system answers to a daemon is changed by `strace`, by limits, or in its C library: each
+//! fault has the consequence that `docs/testing.md` lists, and nothing acknowledged is lost.
 
 use crate::common::cgroup::MemoryCgroup;
 use crate::common::cluster::Cluster;
@@ -44,7 +44,8 @@ fn assert_stopped_by_a_sync(daemon: &mut Daemon, strace: &Strace) {
     assert_eq!(daemon.wait().expect("it stops").code(), Some(1), "{}", daemon.log());
     let log = daemon.log();
     assert!(log.contains("fatal: ") && log.contains("fdatasync"), "{log}");
-    // The kernel says it once and takes the pages for clean: a second try would succeed and mean nothing.
+    // The kernel says it once and takes the pages for clean: a second try would succeed and mean
+    // nothing.
     let failed = strace.injected();
     let file = |line: &String| Some(line.split_once('<')?.1.split_once('>')?.0.to_owned());
     let named: Vec<String> = failed.iter().filter_map(file).collect();
@@ -186,7 +187,8 @@ fn a_failed_read_of_a_table_is_an_error_of_that_read_only() {
         padding += 1;
         !tables().is_empty()
     });
-    // Its keys are read from memory until it is installed, and from another table after a compaction.
+    // Its keys are read from memory until it is installed, and from another table after a
+    // compaction.
     daemon.wait_for_rest(&data);
     daemon.terminate();
     // Nothing of it is in a cache now.
@@ -248,7 +250,8 @@ fn writes_that_are_cut_short_are_completed_and_nothing_is_lost() {
     let mut daemon = Daemon::start_under(&["env", &library], &data, ARGS);
     let mut client = daemon.connect();
     fill(&mut client, 0..50);
-    // Too large for the memory through which the log takes small ones; and memtables of 1 MiB become tables.
+    // Too large for the memory through which the log takes small ones; and memtables of 1 MiB
+    // become tables.
     let large = |n: u8| (format!("large{n}").into_bytes(), vec![n; 300_000]);
     for (key, value) in (0..12).map(large) {
         wait_until("a large write", || {
@@ -267,7 +270,8 @@ fn writes_that_are_cut_short_are_completed_and_nothing_is_lost() {
     assert_all_there(&data, 50);
 }
 
-/// Writes large values from key `first` on until so many are acknowledged or nobody answers; returns how many were.
+/// Writes large values from key `first` on until so many are acknowledged or nobody answers;
+/// returns how many were.
 fn fill_large(daemon: &Daemon, first: u32, many: u32) -> u32 {
     let Ok(mut client) = Wire::connect(daemon.listen) else { return 0 };
     let (begin, mut done) = (Instant::now(), 0);
@@ -284,7 +288,8 @@ fn fill_large(daemon: &Daemon, first: u32, many: u32) -> u32 {
     done
 }
 
-/// With enough memory it serves. With less it ends, in its start or later, and says what it could not have.
+/// With enough memory it serves. With less it ends, in its start or later, and says what it could
+/// not have.
 #[test]
 fn without_enough_memory_it_says_so_and_loses_nothing_acknowledged() {
     const WRITES: u32 = 100;
@@ -311,7 +316,8 @@ fn without_enough_memory_it_says_so_and_loses_nothing_acknowledged() {
             Err(log) => log,
         };
         // Where not even the program can be loaded, the kernel says nothing.
-        // The others are Rust's, ours, and those of glibc, whose own words depend on what it lacked memory for.
+        // The others are Rust's, ours, and those of glibc, whose own words depend on what it lacked
+        // memory for.
         let reasons = [
             "memory allocation of",
             "os error 11",
@@ -346,7 +352,8 @@ fn killed_for_the_memory_of_its_cgroup_it_loses_nothing_acknowledged() {
     assert_all_there(&data, acknowledged);
 }
 
-/// With the bounds of a machine that has much, the replies alone would take more memory than there is.
+/// With the bounds of a machine that has much, the replies alone would take more memory than there
+/// is.
 #[test]
 fn clients_that_send_much_and_take_nothing_do_not_have_it_killed_for_the_memory_of_its_cgroup() {
     let group = match MemoryCgroup::new(512 << 20) {
@@ -389,7 +396,8 @@ fn clients_that_send_much_and_take_nothing_do_not_have_it_killed_for_the_memory_
     assert_eq!(group.killed(), Some(0), "{}", daemon.log());
 }
 
-/// Wall time is in no decision: elections and deadlines go by the monotonic clock. A jump shows in the logs and nowhere else.
+/// Wall time is in no decision: elections and deadlines go by the monotonic clock. A jump shows in
+/// the logs and nowhere else.
 #[test]
 fn a_cluster_whose_wall_clocks_jump_goes_on_and_only_its_logs_show_it() {
     // Seconds, a century ahead or half of one back, and how lines of the log begin then.

@@ -1,4 +1,5 @@
-//! Transactions over the wire: as typed into netcat, as a file of `beachctl`, and through the client library.
+//! Transactions over the wire: as typed into netcat, as a file of `beachctl`, and through the
+//! client library.
 
 use crate::common::cluster::Cluster;
 use crate::common::{Daemon, PATIENCE, netcat, wait_until};
@@ -17,7 +18,8 @@ fn client(at: SocketAddr) -> Client {
     Client::with_options(options).expect("beachd listens")
 }
 
-/// A node that already has a history. The start of the history has a sequence number of its own, so those of the next writes are known.
+/// A node that already has a history. The start of the history has a sequence number of its own, so
+/// those of the next writes are known.
 fn with_history(dir: &tempfile::TempDir) -> Daemon {
     let daemon = Daemon::start(&dir.path().join("data"), &[]);
     client(daemon.listen).changes(&WatchOptions::key(b"k")).expect("the history begins");
@@ -65,7 +67,8 @@ END count=0 snapshot=5
     daemon.terminate();
 }
 
-/// Two keys always add up to 100 for a reader, whatever eight clients move between them at the same time.
+/// Two keys always add up to 100 for a reader, whatever eight clients move between them at the same
+/// time.
 #[test]
 fn concurrent_compare_and_set_of_two_keys() {
     const CLIENTS: u32 = 8;
@@ -154,7 +157,8 @@ fn transactions_of_the_client_library() {
     daemon.terminate();
 }
 
-/// Each transaction of a session is applied once, and a retry gets the result of the first try, while leaders are killed.
+/// Each transaction of a session is applied once, and a retry gets the result of the first try,
+/// while leaders are killed.
 #[test]
 fn session_transactions_over_killed_leaders() {
     const ROUNDS: u64 = 3;

@@ -1,5 +1,5 @@
-//! Real input: Unicode's `UnicodeData.txt` (34,000 lines in Debian's package `unicode-data`), keyed by code point.
-//! Where the file is not installed the tests say so and pass.
+//! Real input: Unicode's `UnicodeData.txt` (34,000 lines in Debian's package `unicode-data`), keyed
+//! by code point. Where the file is not installed the tests say so and pass.
 
 use crate::common::{Daemon, batch_of, batch_ref, program, skip};
 use beachdb::client::Client;
@@ -25,7 +25,8 @@ fn lines(test: &str) -> Option<Vec<(String, String)>> {
     Some(text.lines().map(|l| line(l).expect("CODE;NAME;…")).collect())
 }
 
-/// `beachctl load --tsv`, where the workspace has built it; else the same lines through the client library.
+/// `beachctl load --tsv`, where the workspace has built it; else the same lines through the client
+/// library.
 fn load(daemon: &Daemon, lines: &[(String, String)], dir: &Path) {
     let endpoint = daemon.listen.to_string();
     let beachctl = Path::new(env!("CARGO_BIN_EXE_beachd")).with_file_name("beachctl");

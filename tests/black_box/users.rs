@@ -1,4 +1,5 @@
-//! Who may do what, over the wire: every request of every kind of user, on keys that are his and on others.
+//! Who may do what, over the wire: every request of every kind of user, on keys that are his and on
+//! others.
 
 use crate::certs::Authority;
 use crate::common::cluster::Cluster;

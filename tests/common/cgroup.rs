@@ -5,7 +5,8 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, io, thread};
 
-/// Files of a cgroup: the most memory, what keeps it from swapping, and how many processes were killed.
+/// Files of a cgroup: the most memory, what keeps it from swapping, and how many processes were
+/// killed.
 type Files = [&'static str; 3];
 const VERSION_1: Files = ["memory.limit_in_bytes", "memory.swappiness", "memory.oom_control"];
 const VERSION_2: Files = ["memory.max", "memory.swap.max", "memory.events"];
@@ -26,7 +27,8 @@ impl MemoryCgroup {
         };
         let own = Path::new(root).join(path.trim_start_matches('/'));
         let mut why = String::new();
-        // Version 2 sets no limits below a cgroup that has processes itself, and a container may have its own at the root.
+        // Version 2 sets no limits below a cgroup that has processes itself, and a container may
+        // have its own at the root.
         for parent in own.ancestors().take_while(|at| at.starts_with(root)) {
             let name = format!("beachd-{}-{}", std::process::id(), super::unique());
             let group = Self { at: parent.join(name), files };

@@ -1,9 +1,10 @@
-//! Several real `beachd` processes on loopback, which form a cluster: each with its own directory and ports picked
-//! beforehand (bound, noted, and let go), killed by their own handles.
+//! Several real `beachd` processes on loopback, which form a cluster: each with its own directory
+//! and ports picked beforehand (bound, noted, and let go), killed by their own handles.
 //!
-//! Timing: heartbeats of 20 ms and elections of 500 ms, so that a failover takes a moment and not seconds; a test machine, or its disk, may
-//! stall for longer than that, so tests wait for what must happen in the end and never assert that nobody was elected anew. Those that
-//! cannot do without are patient ([`Cluster::be_patient`]).
+//! Timing: heartbeats of 20 ms and elections of 500 ms, so that a failover takes a moment and not
+//! seconds; a test machine, or its disk, may stall for longer than that, so tests wait for what
+//! must happen in the end and never assert that nobody was elected anew. Those that cannot do
+//! without are patient ([`Cluster::be_patient`]).
 
 pub use super::ports::free_address;
 
@@ -24,7 +25,8 @@ const FAST: [&str; 4] = ["--heartbeat", "20ms", "--election-timeout", "500ms"];
 /// What a daemon says whose port is taken.
 const PORT_IN_USE: &str = "Address already in use";
 
-/// Gives up on what stands still, and not on what takes long: a slow disk may have tens of megabytes to write.
+/// Gives up on what stands still, and not on what takes long: a slow disk may have tens of
+/// megabytes to write.
 struct Patience {
     begin: Instant,
     /// Since when nothing has changed.
@@ -55,7 +57,8 @@ pub struct Place {
     pub peer: SocketAddr,
     /// The HTTP port.
     pub http: SocketAddr,
-    /// A program that runs the daemon in its own place (so that the process id stays), with its arguments; nothing = none.
+    /// A program that runs the daemon in its own place (so that the process id stays), with its
+    /// arguments; nothing = none.
     pub wrap: Vec<String>,
 }
 
@@ -85,7 +88,8 @@ pub struct Node {
     pub http: SocketAddr,
     /// The process.
     pub daemon: Option<Daemon>,
-    /// Settings of this node alone, in place of those that all have: names and values, as in [`Cluster::args`].
+    /// Settings of this node alone, in place of those that all have: names and values, as in
+    /// [`Cluster::args`].
     pub own: Vec<String>,
     /// The program that it runs, when that is not the `beachd` to test.
     pub program: Option<PathBuf>,
@@ -199,7 +203,8 @@ impl Cluster {
         cluster
     }
 
-    /// The same, for a test in which nobody may be elected but whom it makes lead: see [`Cluster::be_patient`].
+    /// The same, for a test in which nobody may be elected but whom it makes lead: see
+    /// [`Cluster::be_patient`].
     pub fn start_patient(nodes: u64) -> Self {
         let mut cluster = Self::prepared(nodes);
         cluster.be_patient();
@@ -207,8 +212,8 @@ impl Cluster {
         cluster
     }
 
-    /// Nodes that are started from now on elect nobody anew when the machine stands still for a moment. Their first election takes
-    /// seconds, too.
+    /// Nodes that are started from now on elect nobody anew when the machine stands still for a
+    /// moment. Their first election takes seconds, too.
     pub fn be_patient(&mut self) {
         let at = self.args.iter().position(|arg| arg == "--election-timeout");
         self.args[at.expect("the fast one") + 1] = "3s".to_owned();
@@ -265,12 +270,14 @@ impl Cluster {
         (node.daemon, node.args) = (Some(daemon), args);
     }
 
-    /// Waits until these nodes serve. One whose port another process has for the moment is started again.
+    /// Waits until these nodes serve. One whose port another process has for the moment is started
+    /// again.
     pub fn wait_ready(&mut self, ids: &[u64]) {
         let mut patience = Patience::new();
         loop {
             let lasts = patience.lasts(ids.iter().map(|id| self.node(*id).progress()).collect());
-            // All in turn: one that waits for the others to form the cluster is not ready before they run.
+            // All in turn: one that waits for the others to form the cluster is not ready before
+            // they run.
             if ids.iter().filter(|id| !self.is_ready(**id, lasts)).count() == 0 {
                 return;
             }
@@ -327,7 +334,8 @@ impl Cluster {
         self.leader_of(&self.running().map(|node| node.id).collect::<Vec<_>>())
     }
 
-    /// The one of these nodes that leads and that they all follow, whatever the others think; waits for it.
+    /// The one of these nodes that leads and that they all follow, whatever the others think; waits
+    /// for it.
     pub fn leader_of(&self, ids: &[u64]) -> u64 {
         let mut found = 0;
         wait_until("an election", || {
@@ -348,7 +356,8 @@ impl Cluster {
         self.running().map(|node| node.id).find(|id| *id != leader).expect("a follower")
     }
 
-    /// Writes through whoever leads; tries again while it was certainly not applied, or is a put of the same again anyway.
+    /// Writes through whoever leads; tries again while it was certainly not applied, or is a put of
+    /// the same again anyway.
     pub fn put(&self, key: &[u8], value: &[u8]) {
         let begin = Instant::now();
         // One that is stopped takes connections and requests too, and never answers.
@@ -411,15 +420,17 @@ impl Cluster {
         found
     }
 
-    /// On this connection, or, when the server is busy or has lost the leadership on a slow machine, until it is written.
+    /// On this connection, or, when the server is busy or has lost the leadership on a slow
+    /// machine, until it is written.
     pub fn put_on(&self, wire: &mut Wire, key: &[u8], value: &[u8]) {
         if !matches!(wire.put(key, value).response, Response::Written { .. }) {
             self.put(key, value);
         }
     }
 
-    /// Writes about 70 MiB, `key-0` to `key-1399`: more than two segments of the log, and enough entries that its tail is not
-    /// all there is. A node that is down meanwhile needs a snapshot, if the memtables are small (`--memtable-size 1MiB`).
+    /// Writes about 70 MiB, `key-0` to `key-1399`: more than two segments of the log, and enough
+    /// entries that its tail is not all there is. A node that is down meanwhile needs a snapshot,
+    /// if the memtables are small (`--memtable-size 1MiB`).
     pub fn outgrow(&self) {
         let mut wire = self.node(self.leader()).connect();
         let large = vec![7; 256 << 10];

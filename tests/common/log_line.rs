@@ -1,4 +1,5 @@
-//! The one shape of the log's lines: `area: what happened key=value key="a value of several words"`.
+//! The one shape of the log's lines: `area: what happened key=value key="a value of several
+//! words"`.
 
 /// Why a line, without time and module, has another shape.
 pub fn check(line: &str) -> Result<(), String> {

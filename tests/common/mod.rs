@@ -1,7 +1,8 @@
-//! The black-box tests' hands: start the real `beachd`, speak its protocol byte by byte, stop it or kill it.
+//! The black-box tests' hands: start the real `beachd`, speak its protocol byte by byte, stop it or
+//! kill it.
 //!
-//! Every daemon has its own temporary directory and ports picked by the system, and is killed by its own handle, so
-//! that tests run side by side and clean up after a failure.
+//! Every daemon has its own temporary directory and ports picked by the system, and is killed by
+//! its own handle, so that tests run side by side and clean up after a failure.
 
 #![allow(dead_code, reason = "each test binary uses its own part of this module")]
 #![allow(
@@ -37,8 +38,8 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How long anything may take before a test gives up: generous, because CI machines stall, and an election or a restart waits for one slow
-/// sync after the other.
+/// How long anything may take before a test gives up: generous, because CI machines stall, and an
+/// election or a restart waits for one slow sync after the other.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A running `beachd`.
@@ -53,7 +54,8 @@ pub struct Daemon {
     log: PathBuf,
 }
 
-/// The `beachd` to test, when it is not this package's: tests of another package say where it is before they start one.
+/// The `beachd` to test, when it is not this package's: tests of another package say where it is
+/// before they start one.
 pub static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
 
 fn beachd_program() -> &'static Path {
@@ -63,8 +65,8 @@ fn beachd_program() -> &'static Path {
     })
 }
 
-/// `beachd` with system-picked ports, `data`, and no setting from the environment. `wrap`: a program that runs it,
-/// with its arguments.
+/// `beachd` with system-picked ports, `data`, and no setting from the environment. `wrap`: a
+/// program that runs it, with its arguments.
 pub fn command(wrap: &[&str], data: &Path, args: &[&str]) -> Command {
     command_of(beachd_program(), wrap, data, args)
 }
@@ -95,7 +97,8 @@ pub fn command_of(beachd: &Path, wrap: &[&str], data: &Path, args: &[&str]) -> C
     command
 }
 
-/// Runs `beachd` on `data` when it is expected not to start: its exit code and what it wrote to stderr.
+/// Runs `beachd` on `data` when it is expected not to start: its exit code and what it wrote to
+/// stderr.
 pub fn refused(data: &Path, args: &[&str]) -> (Option<i32>, String) {
     let mut child = command(&[], data, args)
         .stdout(Stdio::null())
@@ -180,7 +183,8 @@ impl Daemon {
         })
     }
 
-    /// Starts `command`, whose ports these are, and does not wait for it to be ready. Its `ready` line is in its log.
+    /// Starts `command`, whose ports these are, and does not wait for it to be ready. Its `ready`
+    /// line is in its log.
     pub fn spawn(mut command: Command, data: &Path, listen: SocketAddr, http: SocketAddr) -> Self {
         let (log, file) = log_file(data);
         let stdout = file.try_clone().expect("a second handle");
@@ -273,7 +277,8 @@ impl Daemon {
         assert_eq!(witness.get(b"witness").as_deref(), Some(&b"sees"[..]));
     }
 
-    /// Waits until it has flushed and compacted all that it would by itself: then its tables are those that the manifest names, and stay.
+    /// Waits until it has flushed and compacted all that it would by itself: then its tables are
+    /// those that the manifest names, and stay.
     pub fn wait_for_rest(&self, data: &Path) {
         let is_table = |path: &&PathBuf| path.extension().is_some_and(|e| e == "sst");
         wait_until("the end of flushes and compactions", || {
@@ -336,8 +341,8 @@ fn log_file(data: &Path) -> (PathBuf, fs::File) {
     (log, file)
 }
 
-/// Asserts that every line that `beachd` has logged has the shape of [`log_line`]. What else is on stderr, a last word or
-/// half a line, counts for nothing.
+/// Asserts that every line that `beachd` has logged has the shape of [`log_line`]. What else is on
+/// stderr, a last word or half a line, counts for nothing.
 pub fn assert_log_shape(stderr: &str) {
     let whole = stderr.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
     for line in whole.filter(|line| line.starts_with('[') && line.contains(" beachd")) {
@@ -384,7 +389,8 @@ impl Reply {
     }
 }
 
-/// A read that a signal does not end: a child that stops, or `SIGTERM` to the process group, may interrupt it.
+/// A read that a signal does not end: a child that stops, or `SIGTERM` to the process group, may
+/// interrupt it.
 pub fn read_some(from: &mut impl Read, into: &mut [u8]) -> io::Result<usize> {
     loop {
         match from.read(into) {

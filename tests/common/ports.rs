@@ -1,10 +1,12 @@
-//! Ports that are picked before a program listens on them: for nodes that must know each other's, or keep theirs when they come back.
+//! Ports that are picked before a program listens on them: for nodes that must know each other's,
+//! or keep theirs when they come back.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// The first port that [`free_address`] gives, and how many there are. They are below those that the system gives to
-/// connections, so that the port of a node that is down for a while is still its own when it comes back.
+/// The first port that [`free_address`] gives, and how many there are. They are below those that
+/// the system gives to connections, so that the port of a node that is down for a while is still
+/// its own when it comes back.
 const PORTS: (u16, u16) = (20_000, 12_000);
 
 /// A port nobody has now. Another process may take it before we do.

@@ -6,7 +6,8 @@ use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// Each write to a file takes the first half of what it is given, and says so. The first one leaves a line on standard error.
+/// Each write to a file takes the first half of what it is given, and says so. The first one leaves
+/// a line on standard error.
 pub const SHORT_WRITES: &str = r#"
 #include <sys/syscall.h>
 #include <unistd.h>
@@ -28,7 +29,8 @@ int statvfs(const char *path, struct statvfs *space) {
 }
 "#;
 
-/// Who looks at the free space does not come back from the second look. That leaves a line on standard error.
+/// Who looks at the free space does not come back from the second look. That leaves a line on
+/// standard error.
 pub const HANGING_SPACE: &str = r#"
 #include <sys/statvfs.h>
 #include <unistd.h>
@@ -44,8 +46,8 @@ int statvfs(const char *path, struct statvfs *space) {
 }
 "#;
 
-/// The clock of the wall is ahead by the seconds in the file `$WALL_CLOCK`, if there is one, and the one that goes on while the machine is
-/// suspended by those in `$BOOT_CLOCK`.
+/// The clock of the wall is ahead by the seconds in the file `$WALL_CLOCK`, if there is one, and
+/// the one that goes on while the machine is suspended by those in `$BOOT_CLOCK`.
 pub const CLOCKS: &str = r#"
 #include <fcntl.h>
 #include <stdlib.h>
@@ -67,7 +69,8 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
 }
 "#;
 
-/// Compiles `source` into `dir`; returns the word with which `env` loads it into a program. `Err` says why it cannot be done here.
+/// Compiles `source` into `dir`; returns the word with which `env` loads it into a program. `Err`
+/// says why it cannot be done here.
 pub fn preload(dir: &Path, source: &str) -> Result<String, String> {
     let library = dir.join(format!("preload-{}.so", super::unique()));
     let mut cc = Command::new("cc")

@@ -3,8 +3,8 @@
 use std::ffi::OsStr;
 use std::process::Command;
 
-/// Starts `path` without the settings in the user's environment, and in a directory that only tests write to: `./beachd-data` is not
-/// the user's there.
+/// Starts `path` without the settings in the user's environment, and in a directory that only tests
+/// write to: `./beachd-data` is not the user's there.
 pub fn program(path: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(path);
     let ours = ["BEACHD_", "BEACHCTL_"];

@@ -7,7 +7,8 @@
 //!                      balloon: all that the daemon shall not have
 //! ```
 //!
-//! It is mounted in a namespace of its own, so it needs root, nobody else sees it, and it goes away with the test.
+//! It is mounted in a namespace of its own, so it needs root, nobody else sees it, and it goes away
+//! with the test.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};

@@ -16,8 +16,8 @@ pub struct Strace {
 }
 
 impl Strace {
-    /// Does `what` to these `calls` of a process, and of `files` only, if there are any: `error=EIO`, `delay_enter=300000` (microseconds), …
-    /// `Err` says why it cannot be done here.
+    /// Does `what` to these `calls` of a process, and of `files` only, if there are any:
+    /// `error=EIO`, `delay_enter=300000` (microseconds), … `Err` says why it cannot be done here.
     pub fn inject(pid: u32, calls: &str, what: &str, files: &[PathBuf]) -> Result<Self, String> {
         let log = std::env::temp_dir().join(format!("beachd-{pid}-{}.strace", super::unique()));
         let mut strace = Command::new("strace");
@@ -76,7 +76,8 @@ impl Drop for Strace {
     }
 }
 
-/// What runs a program that is killed in the `nth` of these calls of any of its threads. The program has the process id of the child.
+/// What runs a program that is killed in the `nth` of these calls of any of its threads. The
+/// program has the process id of the child.
 pub fn killed_at(calls: &str, nth: u32) -> Vec<String> {
     let (trace, inject) =
         (format!("trace={calls}"), format!("inject={calls}:signal=KILL:when={nth}"));

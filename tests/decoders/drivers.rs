@@ -1,14 +1,16 @@
-//! One driver for each decoder: it takes any bytes, and panics when a promise of the decoder does not hold.
+//! One driver for each decoder: it takes any bytes, and panics when a promise of the decoder does
+//! not hold.
 //!
-//! Two callers share this file: `tests/decoders.rs` (mutated seeds, stable toolchain, in every test run) and
-//! `tests/fuzz` (cargo-fuzz, coverage-guided). What is checked besides "does not panic":
+//! Two callers share this file: `tests/decoders.rs` (mutated seeds, stable toolchain, in every test
+//! run) and `tests/fuzz` (cargo-fuzz, coverage-guided). What is checked besides "does not panic":
 //! - what decodes also encodes, and gives the same bytes or the same value again;
 //! - what verifies can be read in full, in order.
 //!
-//! Random bytes do not get past a checksum, so files and frames are tried twice: as they are, and with their
-//! checksums put right ([`both`]), as if somebody had forged them.
+//! Random bytes do not get past a checksum, so files and frames are tried twice: as they are, and
+//! with their checksums put right ([`both`]), as if somebody had forged them.
 //!
-//! A fuzzer runs each of them many million times: no work is done twice, and no log, table, or cache is larger than what is checked needs.
+//! A fuzzer runs each of them many million times: no work is done twice, and no log, table, or
+//! cache is larger than what is checked needs.
 //!
 //! Drivers whose input is a plan and not what a decoder reads are in [`structured`].
 
@@ -143,8 +145,8 @@ pub fn batch(data: &[u8]) {
     assert_eq!(again.as_bytes(), data, "one spelling");
 }
 
-/// `node::Replicated`: rows under the reserved prefix, as key length (1), key, value length (1), value; in any order, as
-/// no state machine gives them.
+/// `node::Replicated`: rows under the reserved prefix, as key length (1), key, value length (1),
+/// value; in any order, as no state machine gives them.
 pub fn internal_rows(data: &[u8]) {
     let rows = rows_in(data);
     for max_sessions in [1, MAX_SESSIONS] {
@@ -178,7 +180,8 @@ pub fn frame(data: &[u8]) {
     both(data, &with_good_frame_sum(data)).for_each(one_frame);
 }
 
-/// Puts length, version, flags, and checksum of a frame right. Flags that say what the body is stay.
+/// Puts length, version, flags, and checksum of a frame right. Flags that say what the body is
+/// stay.
 fn with_good_frame_sum(data: &[u8]) -> Vec<u8> {
     let mut forged = data.to_vec();
     if data.len() >= HEADER_BYTES {
@@ -194,14 +197,16 @@ fn with_good_frame_sum(data: &[u8]) -> Vec<u8> {
     forged
 }
 
-/// `proto::explain`: every row of a frame. Of what is none only the header: what it is forged into has the same body.
+/// `proto::explain`: every row of a frame. Of what is none only the header: what it is forged into
+/// has the same body.
 fn explain_frame(data: &[u8]) {
     let found = frame::decode(data, CrcPolicy::OptionalOnLoopback);
     let is_frame = matches!(found, Ok(Decoded::Frame { .. }));
     drop(explain(if is_frame { data } else { &data[..data.len().min(HEADER_BYTES)] }));
 }
 
-/// `proto::peer` and `node::wire`: what decodes has one spelling, and raft's messages come back from raft's own form.
+/// `proto::peer` and `node::wire`: what decodes has one spelling, and raft's messages come back
+/// from raft's own form.
 pub fn peer_frame(data: &[u8]) {
     for data in both(data, &with_good_frame_sum(data)) {
         explain_frame(data);
@@ -338,7 +343,8 @@ pub fn inline_text(data: &[u8]) {
     }
 }
 
-/// `server::http_answer`: whatever comes is waited for, within the limit, or answered with a whole reply.
+/// `server::http_answer`: whatever comes is waited for, within the limit, or answered with a whole
+/// reply.
 pub fn http(data: &[u8]) {
     struct Fixed;
     impl Pages for Fixed {
@@ -468,7 +474,8 @@ pub fn raft_log_segment(data: &[u8]) {
     }
 }
 
-/// `engine::edit`: a version edit has one spelling, and what can be applied can be written as one full edit.
+/// `engine::edit`: a version edit has one spelling, and what can be applied can be written as one
+/// full edit.
 pub fn edit(data: &[u8]) {
     let Ok(edit) = VersionEdit::decode(data) else { return };
     assert_eq!(edit.encode(), data, "one spelling of {edit:?}");
@@ -666,7 +673,8 @@ fn with_good_table_sums(data: &[u8]) -> Vec<u8> {
     out
 }
 
-/// `sstable`: properties, filters, and compressed blocks, whose checksums cost the fuzzer effort above.
+/// `sstable`: properties, filters, and compressed blocks, whose checksums cost the fuzzer effort
+/// above.
 pub fn sstable_parts(data: &[u8]) {
     if let Ok(payload) = format::decompress(data, 100) {
         assert!(payload.len() <= 255 * data.len(), "no more than the bytes can stand for");

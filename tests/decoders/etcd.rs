@@ -1,4 +1,5 @@
-//! The decoders of etcd's API: HTTP/1.1, HTTP/2, gRPC, protobuf, and JSON, through a connection of the server.
+//! The decoders of etcd's API: HTTP/1.1, HTTP/2, gRPC, protobuf, and JSON, through a connection of
+//! the server.
 
 use beachdb_base::change::Changes;
 use beachdb_base::txn::TxnResult;
@@ -108,8 +109,8 @@ fn conversation(call: usize, is_grpc: bool, message: &[u8]) -> Vec<u8> {
     .concat()
 }
 
-/// The first byte chooses the form of the rest: the bytes of a connection, a protobuf message, or JSON. The second one chooses the call, and
-/// the size of the pieces in which the bytes arrive.
+/// The first byte chooses the form of the rest: the bytes of a connection, a protobuf message, or
+/// JSON. The second one chooses the call, and the size of the pieces in which the bytes arrive.
 pub fn calls(data: &[u8]) {
     let [form, call, rest @ ..] = data else { return };
     let rest = &rest[..rest.len().min(8 << 10)];

@@ -1,4 +1,5 @@
-//! Good inputs for each decoder, from the vectors of `proto-spec` and from the encoders, and how they are mutated.
+//! Good inputs for each decoder, from the vectors of `proto-spec` and from the encoders, and how
+//! they are mutated.
 
 use beachdb_base::access::{AccessChange, Rights, User, Verifier};
 use beachdb_base::batch::{BatchRef, WriteBatch};
@@ -127,8 +128,8 @@ fn plans() -> Vec<Vec<u8>> {
     (0..16).map(|_| (0..200).map(|_| random.below(256) as u8).collect()).collect()
 }
 
-/// Three choices, and what a client sends: frames without checksums, which stay valid when they are changed, lines, and another
-/// protocol.
+/// Three choices, and what a client sends: frames without checksums, which stay valid when they are
+/// changed, lines, and another protocol.
 fn conversations() -> Vec<Vec<u8>> {
     let batch = batch();
     let batch = BatchRef::parse(batch.as_bytes()).unwrap();
@@ -154,7 +155,8 @@ fn conversations() -> Vec<Vec<u8>> {
     out
 }
 
-/// Of a member, of one that joins, and with everything under way; the driver puts the checksum of the last one right.
+/// Of a member, of one that joins, and with everything under way; the driver puts the checksum of
+/// the last one right.
 fn identities() -> Vec<Vec<u8>> {
     let member = Identity {
         cluster_id: "beach".into(),
@@ -525,7 +527,8 @@ fn table_parts() -> Vec<Vec<u8>> {
     let mut out: Vec<_> = payloads.map(|f| unhex(f["payload_hex"].as_str().unwrap())).collect();
     // The properties of the worked example (proto-spec/sstable.md).
     out.push(tables()[0][0x12e..0x281].to_vec());
-    // The payload of the first data block of the compressed one, which is 12 bytes behind its header at 16.
+    // The payload of the first data block of the compressed one, which is 12 bytes behind its
+    // header at 16.
     let table = lz4_table();
     let len = u32::from_be_bytes(table[24..28].try_into().unwrap()) as usize;
     out.push(table[28..28 + len].to_vec());

@@ -1,8 +1,8 @@
-//! Drivers whose input is not what a decoder reads, but a plan: which batch to build, what to do with a database, how a
-//! client's bytes are cut.
+//! Drivers whose input is not what a decoder reads, but a plan: which batch to build, what to do
+//! with a database, how a client's bytes are cut.
 //!
-//! Each byte is a choice ([`Plan`]). So every input is a valid plan, and a fuzzer that changes, adds, or removes bytes changes,
-//! adds, or removes steps.
+//! Each byte is a choice ([`Plan`]). So every input is a valid plan, and a fuzzer that changes,
+//! adds, or removes bytes changes, adds, or removes steps.
 
 use beachdb_base::batch::{BatchRef, Op, WriteBatch};
 use beachdb_base::conditions::{Condition, Expect};
@@ -63,7 +63,8 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// `base::batch`: what was put into a batch is read from it. Then some of its bytes are changed or cut off.
+/// `base::batch`: what was put into a batch is read from it. Then some of its bytes are changed or
+/// cut off.
 pub fn built_batch(data: &[u8]) {
     let mut plan = Plan(data);
     let mut batch = WriteBatch::new();
@@ -126,7 +127,8 @@ const MAX_STEPS: usize = 100;
 type Row = (SequenceNumber, Bytes);
 type State = BTreeMap<Vec<u8>, Row>;
 
-/// `engine::Db`, on the simulated disk, does what a `BTreeMap` does: through flushes, compactions, restarts, and crashes.
+/// `engine::Db`, on the simulated disk, does what a `BTreeMap` does: through flushes, compactions,
+/// restarts, and crashes.
 pub fn database(data: &[u8]) {
     let mut plan = Plan(data);
     let mut life = Life::new(plan.byte().into());
@@ -153,7 +155,8 @@ impl Life {
     fn new(seed: u64) -> Self {
         let (env, sim) = sim::env(seed);
         sim.disk.forget_operations();
-        // One in 16 has room for a large page, which takes the system longer to clear than all the rest.
+        // One in 16 has room for a large page, which takes the system longer to clear than all the
+        // rest.
         let cache_bytes = if seed % 16 == 15 { 2 << 20 } else { 16 << 10 };
         let db = Some(open(&env, cache_bytes));
         Self { env, sim, cache_bytes, db, states: vec![State::new()], snapshots: VecDeque::new() }
@@ -259,8 +262,8 @@ impl Life {
         check_scan(&self.db().snapshot(), self.now(), &start, end.as_deref());
     }
 
-    /// Another process opens the database, after this one closed it or died: so many changes of the disk after the begin of a
-    /// compaction, or behind that.
+    /// Another process opens the database, after this one closed it or died: so many changes of the
+    /// disk after the begin of a compaction, or behind that.
     fn restart(&mut self, crash: Option<(CrashKind, u64)>) {
         self.snapshots.clear();
         let db = self.db.take().expect("it is open");
@@ -288,11 +291,13 @@ impl Life {
     }
 }
 
-/// So small that a few steps fill a memtable, segments, and levels; and no smaller, or each write waits until all is compacted.
+/// So small that a few steps fill a memtable, segments, and levels; and no smaller, or each write
+/// waits until all is compacted.
 fn open(env: &Env, cache_bytes: u64) -> Db {
     let options = DbOptions {
         env: Some(env.clone()),
-        // A memtable of a few entries takes a little less than a quarter of it, and is not flushed when the database opens.
+        // A memtable of a few entries takes a little less than a quarter of it, and is not flushed
+        // when the database opens.
         memtable_bytes: 72 << 10,
         segment_bytes: 8 << 10,
         block_bytes: 256,
@@ -351,15 +356,16 @@ fn check_scan(snapshot: &Snapshot, state: &State, start: &[u8], end: Option<&[u8
     assert_eq!(snapshot.scan(start, end).backward().map(row).collect::<Vec<_>>(), expected);
 }
 
-/// A client of [`connection`] sends no more. (A request of HTTP that is too long for a text line is known as one only when it comes
-/// whole.)
+/// A client of [`connection`] sends no more. (A request of HTTP that is too long for a text line is
+/// known as one only when it comes whole.)
 const MAX_STREAM_BYTES: usize = 4096;
 /// Time stands still, but for a look at how long a client was silent.
 const NOW: Nanos = Nanos(1);
 const LATER: Nanos = Nanos(1_000);
 
-/// `server::connection`: what is asked and answered does not depend on how the bytes are cut, and every conversation comes to its
-/// end, also when the server stops, has no memory, or loses its patience in the middle.
+/// `server::connection`: what is asked and answered does not depend on how the bytes are cut, and
+/// every conversation comes to its end, also when the server stops, has no memory, or loses its
+/// patience in the middle.
 pub fn connection(data: &[u8]) {
     let mut plan = Plan(data);
     let (cut, from, what) = (1 + plan.below(64), plan.below(256), plan.below(3));
@@ -398,7 +404,8 @@ pub fn connection(data: &[u8]) {
     }
 }
 
-/// Requests as they came, each as a frame and with its numbers behind it, and those that have no answer yet.
+/// Requests as they came, each as a frame and with its numbers behind it, and those that have no
+/// answer yet.
 #[derive(Default)]
 struct Asked {
     all: Vec<u8>,
@@ -420,8 +427,8 @@ impl Sink for Asked {
     }
 }
 
-/// A client sends `stream` in pieces of `cut` bytes. It is answered, and takes the answers, only when nothing else can go on. Returns
-/// what it asked and what it was told.
+/// A client sends `stream` in pieces of `cut` bytes. It is answered, and takes the answers, only
+/// when nothing else can go on. Returns what it asked and what it was told.
 fn converse(
     stream: &[u8],
     cut: usize,

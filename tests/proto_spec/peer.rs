@@ -222,7 +222,8 @@ fn the_peer_frame_vectors_hold_every_worked_example() {
 fn explaining_a_bad_frame_between_nodes_names_the_fault() {
     for vector in vectors("vectors/peer-frames-reject.json", "frames") {
         let bytes = hex_of(&vector);
-        // Frames of the client protocol are good ones elsewhere, connection errors (80) with a request id among them.
+        // Frames of the client protocol are good ones elsewhere, connection errors (80) with a
+        // request id among them.
         let of_clients = bytes.get(5).is_some_and(|opcode| PeerOpcode::of_frame(*opcode).is_none());
         assert!(explain(&bytes).fault.is_some() || of_clients, "{vector}");
     }

@@ -61,12 +61,14 @@ fn the_exit_code_is_the_same_when_stderr_takes_nothing() {
     assert_eq!(ended.expect("it runs").code(), Some(2), "no command was given");
 }
 
-/// A server that has this answer to a PUT, and breaks the connection when it is asked for anything else. Where it is.
+/// A server that has this answer to a PUT, and breaks the connection when it is asked for anything
+/// else. Where it is.
 fn serve_puts(answer: Response) -> String {
     serve(move |opcode| (opcode == Opcode::Put.byte()).then(|| answer.clone()))
 }
 
-/// Starts a server that calls `answer` with the opcode of each request, and closes the connection if there is no answer. Returns its address.
+/// Starts a server that calls `answer` with the opcode of each request, and closes the connection
+/// if there is no answer. Returns its address.
 fn serve(mut answer: impl FnMut(u8) -> Option<Response> + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let endpoint = listener.local_addr().expect("bound").to_string();
@@ -620,7 +622,8 @@ fn a_frame_typed_by_hand_is_answered() {
     assert_eq!(decoded["reply"]["value"], "sand");
 }
 
-/// Ctrl-Z and `fg` end a wait for an answer, as a terminal that changes its size does at the prompt.
+/// Ctrl-Z and `fg` end a wait for an answer, as a terminal that changes its size does at the
+/// prompt.
 #[test]
 fn a_monitor_that_is_stopped_and_continued_misses_nothing() {
     let daemon = Beachd::start();
@@ -654,7 +657,8 @@ fn a_monitor_that_is_stopped_and_continued_misses_nothing() {
     child.wait().unwrap();
 }
 
-/// What `beachctl` prints on a terminal, which util-linux's `script` makes; `None` when there is no `script`.
+/// What `beachctl` prints on a terminal, which util-linux's `script` makes; `None` when there is no
+/// `script`.
 fn on_terminal(daemon: &Beachd, args: &str, terminal: &str, input: &str) -> Option<String> {
     let beachctl = common::beachctl_program().display();
     // A prompt that misses its `quit` would wait forever.
@@ -722,7 +726,8 @@ fn exactly_once_writes_go_through_a_session() {
     assert_eq!(daemon.ctl(&["scan"]).ok(), "a\t1\nb\t2\nk\tw\n", "internal rows are not user data");
 }
 
-/// One event of every kind, and of one that is not known yet, every 10 ms; the dump was made 10 ms after the last one.
+/// One event of every kind, and of one that is not known yet, every 10 ms; the dump was made 10 ms
+/// after the last one.
 fn dump_of(node: u64, wall_ns: u64) -> Vec<u8> {
     let numbers = |kind| match kind {
         1 => [3, 3, node],

@@ -1,4 +1,5 @@
-//! `beach-crash` as people run it: it passes on the real thing, finds planted bugs, and replays what it found.
+//! `beach-crash` as people run it: it passes on the real thing, finds planted bugs, and replays
+//! what it found.
 
 #![expect(clippy::disallowed_methods, reason = "a test that starts a program and reads its files")]
 
@@ -68,7 +69,8 @@ fn planted_bug_is_found(bug: &str, wanted: &str) {
 
 #[test]
 fn an_acknowledgement_before_the_write_is_found_and_replayed() {
-    // A lost delete is a key that "must not exist; found", any other change one "which was acknowledged; found".
+    // A lost delete is a key that "must not exist; found", any other change one "which was
+    // acknowledged; found".
     planted_bug_is_found("early-ack", "; found ");
 }
 
@@ -95,8 +97,8 @@ fn it_is_killed_at_the_points_that_are_asked_for() {
     assert_eq!(output.status.code(), Some(2), "{}", text(&output));
 }
 
-/// `BEACH_SEED` picks other moments of each step; with `BEACH_SNAPSHOT_ROUNDS` it is done again with the seeds that follow
-/// (`scripts/nightly.sh kill`).
+/// `BEACH_SEED` picks other moments of each step; with `BEACH_SNAPSHOT_ROUNDS` it is done again
+/// with the seeds that follow (`scripts/nightly.sh kill`).
 #[test]
 fn a_follower_that_is_killed_at_each_step_of_a_snapshot_catches_up() {
     black_box::PROGRAM.get_or_init(|| common::beachd_program().into());
@@ -115,7 +117,8 @@ fn kill_at_each_step_of_a_snapshot(random: &mut SimRandom) {
     cluster.form();
     cluster.kill(3);
     cluster.outgrow();
-    // The snapshot has more than 32 chunks of 1 MiB. It is sent as soon as the log has released a segment, which may be during the load.
+    // The snapshot has more than 32 chunks of 1 MiB. It is sent as soon as the log has released a
+    // segment, which may be during the load.
     let steps = [
         ("snapshot_mid_table", 1 + random.below(32)),
         ("snapshot_mid_install", 1 + random.below(2)),
@@ -200,7 +203,8 @@ fn without_power_it_keeps_what_was_synced_and_the_machine_is_as_before() {
     black_box::wait_until("the loop device goes", || loop_devices(dir.path()).is_empty());
 }
 
-/// Ctrl-C ends it after the cycle, and SIGKILL at once: either way the kernel takes file system and processes along.
+/// Ctrl-C ends it after the cycle, and SIGKILL at once: either way the kernel takes file system and
+/// processes along.
 #[test]
 fn whatever_ends_a_run_it_leaves_no_file_system_and_no_process() {
     for signal in ["INT", "KILL"] {

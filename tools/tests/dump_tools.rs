@@ -1,5 +1,5 @@
-//! The three real dump tools on data that a real database wrote: together they account for every write, and each
-//! names the file and the offset of a flipped byte in its kind of file.
+//! The three real dump tools on data that a real database wrote: together they account for every
+//! write, and each names the file and the offset of a flipped byte in its kind of file.
 #![expect(clippy::disallowed_methods, reason = "tests read and write files directly")]
 
 use beachdb_base::batch::WriteBatch;
@@ -152,7 +152,8 @@ fn a_data_directory_leads_to_its_log_and_tables() {
     assert!(String::from_utf8_lossy(&output.stderr).contains(&tables));
 }
 
-/// Flips bytes of `file` one at a time, every `step`-th below `end`, and expects `tool` to name file and offset.
+/// Flips bytes of `file` one at a time, every `step`-th below `end`, and expects `tool` to name
+/// file and offset.
 fn flip(tool: &str, file: &Path, end: usize, step: usize) {
     assert!(end / step > 20, "{} flips in {}", end / step, file.display());
     let good = std::fs::read(file).unwrap();
@@ -175,7 +176,8 @@ fn flip(tool: &str, file: &Path, end: usize, step: usize) {
     std::fs::write(file, &good).unwrap();
 }
 
-/// The offset up to which a segment is known to be durable. After it, a flipped byte looks like a torn write.
+/// The offset up to which a segment is known to be durable. After it, a flipped byte looks like a
+/// torn write.
 fn durable_to(file: &Path) -> usize {
     let dump = documents(WAL_DUMP, &["--json"], file);
     let end = of_type(&dump, "end").last().unwrap();

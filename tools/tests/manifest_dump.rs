@@ -1,6 +1,8 @@
-//! The real `manifest_dump` on the manifest of `proto-spec/vectors/manifest.json`, whole and damaged.
+//! The real `manifest_dump` on the manifest of `proto-spec/vectors/manifest.json`, whole and
+//! damaged.
 //!
-//! `BEACH_BLESS=1 cargo test -p beach-tools --test manifest_dump` rewrites the golden outputs and the vector.
+//! `BEACH_BLESS=1 cargo test -p beach-tools --test manifest_dump` rewrites the golden outputs and
+//! the vector.
 #![expect(clippy::disallowed_methods, reason = "tests read and write files directly")]
 
 use beachdb_base::{LogIndex, SequenceNumber, Term};
@@ -80,7 +82,8 @@ fn run(dir: &Path, args: &[&str]) -> Output {
     Command::new(tool).args(args).current_dir(dir).output().unwrap()
 }
 
-/// Runs the tool on the vector's directory after `change`, and checks that it changes nothing itself.
+/// Runs the tool on the vector's directory after `change`, and checks that it changes nothing
+/// itself.
 fn dump(args: &[&str], change: impl Fn(&Path)) -> Output {
     let dir = tempfile::tempdir().unwrap();
     build(dir.path());
@@ -122,8 +125,8 @@ fn edit_file(path: PathBuf, change: impl Fn(&mut Vec<u8>)) {
     std::fs::write(path, bytes).unwrap();
 }
 
-/// Behind the two flushes: a flush with two range deletes, then a compaction of everything into levels 5 and 6 that applies
-/// the older range delete and moves a table.
+/// Behind the two flushes: a flush with two range deletes, then a compaction of everything into
+/// levels 5 and 6 that applies the older range delete and moves a table.
 fn compact(dir: &Path) {
     let mut manifest = Manifest::new(Arc::new(OsDisk::new()), dir.to_path_buf());
     let keys: (&[u8], &[u8]) = (b"n", b"q");
@@ -187,7 +190,8 @@ fn levels_and_range_deletes_are_shown() {
     golden("levels.json", &dump(&["--json", "."], compact), 0);
 }
 
-/// Flushes, a compaction, a move, a flush of nothing but a no-op, and a compaction that leaves nothing.
+/// Flushes, a compaction, a move, a flush of nothing but a no-op, and a compaction that leaves
+/// nothing.
 fn live(dir: &Path) {
     let path = dir.join(MANIFEST);
     std::fs::remove_file(path).unwrap();

@@ -1,4 +1,5 @@
-//! The real `beachctl` against clusters of real `beachd`: members, leadership, a wiped disk, and the status of all nodes.
+//! The real `beachctl` against clusters of real `beachd`: members, leadership, a wiped disk, and
+//! the status of all nodes.
 
 #![allow(clippy::disallowed_methods, reason = "black-box tests start programs and keep time")]
 
@@ -37,7 +38,8 @@ impl Node {
             ("--peer-listen", self.peer.to_string()),
             ("--http", "off".to_owned()),
             ("--heartbeat", "20ms".to_owned()),
-            // A transfer has as long as this, and so has a sync of the leader's disk, also on a busy machine.
+            // A transfer has as long as this, and so has a sync of the leader's disk, also on a
+            // busy machine.
             ("--election-timeout", "3s".to_owned()),
         ];
         let child = program(beachd_program())
@@ -282,7 +284,8 @@ fn a_wiped_node_is_replaced_by_one_command_and_one_that_is_only_down_is_not() {
     assert_eq!(roles(&cluster.members()).len(), 3);
     let data = cluster.node(wiped).data.clone();
     std::fs::rename(&data, data.with_extension("old")).unwrap();
-    // A node that has formed its own cluster cannot replace the member, so the member is not removed.
+    // A node that has formed its own cluster cannot replace the member, so the member is not
+    // removed.
     let others = cluster.nodes.iter().filter(|node| node.id != wiped);
     let others: Vec<String> = others.map(|node| node.listen.to_string()).collect();
     cluster.node(wiped).start(&[]);
@@ -346,7 +349,8 @@ fn status_of_one_endpoint_shows_every_member_and_marks_who_does_not_answer() {
         let nodes = document["nodes"].as_array().unwrap();
         nodes.iter().filter(|node| node["status"]["leader"] == leader).count() == 2
     });
-    // A stale read needs no other node: it works with the last node, after that has what the other two wrote.
+    // A stale read needs no other node: it works with the last node, after that has what the other
+    // two wrote.
     let last = (1..=3).find(|id| *id != leader && *id != dead).unwrap();
     let at = cluster.node(last).listen.to_string();
     let stale = || Cluster::ctl_at(&at, &["get", "--stale", "beach"]);

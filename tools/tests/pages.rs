@@ -1,4 +1,5 @@
-//! Every program here, and `beachd`, has man pages that man takes without a warning, and completions.
+//! Every program here, and `beachd`, has man pages that man takes without a warning, and
+//! completions.
 #![expect(clippy::disallowed_methods, reason = "tests read and write files directly")]
 
 #[path = "common/mod.rs"]

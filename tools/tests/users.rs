@@ -57,7 +57,8 @@ fn users_are_added_log_in_and_may_do_what_was_granted() {
     refused(&ctl_as(&daemon, "app", &["user", "list"]), "app is not an admin");
 
     ctl_as(&daemon, "root", &["user", "grant", "app", "more/", "--write"]).ok();
-    // The reply lists the remaining grants, because a grant that does not exist is revoked without an error.
+    // The reply lists the remaining grants, because a grant that does not exist is revoked without
+    // an error.
     let mistyped = ctl_as(&daemon, "root", &["user", "revoke", "app", "shared"]).ok();
     assert!(mistyped.contains(r#"remaining grants: read and write "app/""#), "{mistyped}");
     assert!(mistyped.contains(r#"read "shared/""#), "{mistyped}");
@@ -104,7 +105,8 @@ fn users_are_added_log_in_and_may_do_what_was_granted() {
     for wrong in [&["--user", "app", "status"][..], &["--token-file", "app", "status"]] {
         assert_eq!(beachctl(wrong, b"").code, Some(2), "{wrong:?}");
     }
-    // The shell empties the token file in `user token root > root.token`, so the login fails. The error explains this.
+    // The shell empties the token file in `user token root > root.token`, so the login fails. The
+    // error explains this.
     std::fs::write(daemon.scratch().join("root"), "").expect("a file");
     let emptied = ctl_as(&daemon, "root", &["user", "token", "root"]);
     assert_eq!(emptied.code, Some(2), "{emptied:?}");
@@ -130,7 +132,8 @@ fn watch_needs_the_right_to_read_its_whole_range() {
     }
 }
 
-/// A new token is printed on stderr if stdout cannot be written, because the old token is no longer valid.
+/// A new token is printed on stderr if stdout cannot be written, because the old token is no longer
+/// valid.
 #[test]
 fn a_token_that_stdout_does_not_take_is_not_lost() {
     let daemon = Beachd::start();

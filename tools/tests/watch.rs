@@ -81,7 +81,8 @@ fn watch_prints_each_change_once_over_a_crash_until_a_signal() {
         format!("{txn}\tput\tjob/2\ta\n{txn}\tput\tjob/3\tb\n{range}\tdelrange\tjob/\tjob/3\n");
     assert_eq!(watch.lines(3), expected);
 
-    // Not SIGINT: a test that runs in the background of a script ignores it, and so do its children.
+    // Not SIGINT: a test that runs in the background of a script ignores it, and so do its
+    // children.
     signal(&watch.child, libc::SIGTERM);
     assert_eq!(watch.child.wait().expect("it ends").signal(), Some(libc::SIGTERM));
     let (mut rest, mut remarks) = (String::new(), String::new());

@@ -1,9 +1,10 @@
-//! The embedded engines that BeachDB is compared with. They implement the trait of `beach-bench`. [`turns`] describes the run, and [`table`] the
-//! resulting table.
+//! The embedded engines that BeachDB is compared with. They implement the trait of `beach-bench`.
+//! [`turns`] describes the run, and [`table`] the resulting table.
 //!
 //! # Settings and differences
-//! All engines have the same memtable, cache, block size, filter bits, and compression ([`EngineOptions`]). Everything else is the default of the
-//! engine, in particular the number of background threads.
+//! All engines have the same memtable, cache, block size, filter bits, and compression
+//! ([`EngineOptions`]). Everything else is the default of the engine, in particular the number of
+//! background threads.
 //!
 //! | | without a sync, a write is | a settled engine |
 //! |---|---|---|

@@ -1,4 +1,5 @@
-//! `beach-bench-peers`: runs the workloads of `beach-bench` on BeachDB, RocksDB, fjall, and redb in turn. See `--help` and the library.
+//! `beach-bench-peers`: runs the workloads of `beach-bench` on BeachDB, RocksDB, fjall, and redb in
+//! turn. See `--help` and the library.
 
 use beach_engines::turns::{self, Plan, Row, Step};
 use beach_engines::{Kind, table};
@@ -34,7 +35,8 @@ struct Args {
     /// Number of rounds
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Use 10 million keys, a cache of 64 MiB, and 1 million reads and overwrites; skip the workloads with syncs
+    /// Use 10 million keys, a cache of 64 MiB, and 1 million reads and overwrites; skip the
+    /// workloads with syncs
     #[arg(long)]
     large: bool,
     /// Run only these steps [default: all]

@@ -1,7 +1,8 @@
-//! redb, a copy-on-write B+tree, with the cache of `beach-bench`. It has no memtable, blocks, filter, or compression to set.
+//! redb, a copy-on-write B+tree, with the cache of `beach-bench`. It has no memtable, blocks,
+//! filter, or compression to set.
 //!
-//! A write is a transaction. Without a sync it uses `Durability::None`, so the write is lost if the process ends. redb has no mode that is closer to
-//! the other engines. Settling commits durably.
+//! A write is a transaction. Without a sync it uses `Durability::None`, so the write is lost if the
+//! process ends. redb has no mode that is closer to the other engines. Settling commits durably.
 #![expect(clippy::disallowed_methods, reason = "makes the directory of another database")]
 
 use beach_loadgen::embedded::engine::text;

@@ -1,6 +1,7 @@
 //! RocksDB with the settings of `beach-bench`.
 //!
-//! Reads use pinned slices and raw iterators, so that the binding copies nothing. The options of reads and writes are created only once.
+//! Reads use pinned slices and raw iterators, so that the binding copies nothing. The options of
+//! reads and writes are created only once.
 
 use beach_loadgen::embedded::engine::text;
 use beach_loadgen::embedded::{Compression, Engine, EngineOptions, Pairs};
@@ -97,7 +98,8 @@ impl Engine for Rocksdb {
         self.db.wait_for_compact(&wait).map_err(text)
     }
 
-    /// From "Cumulative compaction: 1.23 GB write, …", which includes flushes and has steps of ten megabytes.
+    /// From "Cumulative compaction: 1.23 GB write, …", which includes flushes and has steps of ten
+    /// megabytes.
     fn table_bytes_written(&self) -> Option<u64> {
         let stats = self.db.property_value("rocksdb.stats").ok()??;
         let line = stats.lines().find_map(|l| l.strip_prefix("Cumulative compaction: "))?;

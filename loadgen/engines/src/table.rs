@@ -1,5 +1,6 @@
-//! Makes a Markdown table from the results, for `docs/benchmarks.md`. It has medians over the rounds, and medians of the ratios *within* a round.
-//! Each row also has its target. In a large run the targets for ratios are 20 % lower.
+//! Makes a Markdown table from the results, for `docs/benchmarks.md`. It has medians over the
+//! rounds, and medians of the ratios *within* a round. Each row also has its target. In a large run
+//! the targets for ratios are 20 % lower.
 
 use crate::Kind;
 use crate::turns::{Row, Step};
@@ -179,7 +180,8 @@ fn peak_mib(r: &BenchResult) -> Option<f64> {
     Some(r.peak_rss_bytes as f64 / MIB)
 }
 
-/// Throughput divided by that of a raw file. BeachDB's log is zero-filled, and the logs of the others grow.
+/// Throughput divided by that of a raw file. BeachDB's log is zero-filled, and the logs of the
+/// others grow.
 fn over_raw(r: &BenchResult) -> Option<f64> {
     let raw = if r.engine == Kind::Beachdb.name() {
         r.raw_zero_filled_ops_s
@@ -225,7 +227,8 @@ pub fn markdown(rows: &[Row], engines: &[Kind], large: bool) -> String {
     out
 }
 
-/// Compares each engine with its results in an earlier run, for example with fewer keys: now ÷ then.
+/// Compares each engine with its results in an earlier run, for example with fewer keys: now ÷
+/// then.
 #[must_use]
 pub fn growth(rows: &[Row], then: &[Row], engines: &[Kind]) -> String {
     let mut out = String::from("| now ÷ then |");

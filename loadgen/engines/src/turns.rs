@@ -1,5 +1,6 @@
-//! The run: rounds in which the engines take turns. Each step runs in its own child process, so that its memory does not include that of other steps.
-//! All file systems are synced before each child.
+//! The run: rounds in which the engines take turns. Each step runs in its own child process, so
+//! that its memory does not include that of other steps. All file systems are synced before each
+//! child.
 //!
 //! | step | workloads of the child | starts from | leaves |
 //! |---|---|---|---|
@@ -12,7 +13,8 @@
 //! | `exit` | overwrite of a quarter of the keys, at most 250,000; a sync; then the process ends without closing | all keys | all keys, not closed |
 //! | `reopen` | reopen | all keys | nothing |
 //!
-//! So a reopen finds the same unflushed writes in every engine. The order of the engines changes with each round.
+//! So a reopen finds the same unflushed writes in every engine. The order of the engines changes
+//! with each round.
 
 use crate::Kind;
 use beach_loadgen::embedded::process;
@@ -168,7 +170,8 @@ fn child(plan: &Plan, task: &Task, mut each: impl FnMut(BenchResult)) -> Result<
     if status.success() { Ok(()) } else { Err(format!("the child ended with {status}")) }
 }
 
-/// Runs the task of a child process. Does not return, because it may have to end without closing anything.
+/// Runs the task of a child process. Does not return, because it may have to end without closing
+/// anything.
 pub fn be_child(task: &str) -> ! {
     let outcome = serde_json::from_str(task).map_err(|e| format!("invalid task: {e}")).and_then(
         |task: Task| {

@@ -1,4 +1,5 @@
-//! The driver for etcd: `clients × pipeline` tasks on one thread, each with one request in flight, over `conns` connections.
+//! The driver for etcd: `clients × pipeline` tasks on one thread, each with one request in flight,
+//! over `conns` connections.
 //!
 //! ```text
 //!   task ──▶ its turn ──▶ next operation ──▶ call over its connection ──▶ record ──▶ repeat
@@ -6,12 +7,16 @@
 //! ```
 //!
 //! Invariants:
-//! - In a closed loop a task always has its turn. In an open loop it waits for the schedule of `beach_loadgen::schedule`: the task that has waited
-//!   longest takes the next request. If all tasks are busy, the request keeps its scheduled time, and its latency includes the delay.
+//! - In a closed loop a task always has its turn. In an open loop it waits for the schedule of
+//!   `beach_loadgen::schedule`: the task that has waited longest takes the next request. If all
+//!   tasks are busy, the request keeps its scheduled time, and its latency includes the delay.
 //! - One thread does everything, as in `beach_loadgen::driver`. Its processor time is `client_cpu`.
-//! - Connections go to the leader, unless `spread` is set. A follower forwards puts and asks the leader before it reads. This extra hop would make
-//!   comparisons unfair. The leader is looked up when a connection is opened. If the leader changes later, requests are forwarded and do not fail.
-//! - If a connection breaks, its requests in flight fail, and it is opened again. A refused operation is not retried.
+//! - Connections go to the leader, unless `spread` is set. A follower forwards puts and asks the
+//!   leader before it reads. This extra hop would make comparisons unfair. The leader is looked up
+//!   when a connection is opened. If the leader changes later, requests are forwarded and do not
+//!   fail.
+//! - If a connection breaks, its requests in flight fail, and it is opened again. A refused
+//!   operation is not retried.
 
 use crate::messages::{self, Status};
 use crate::rpc::{self, Failure};
@@ -121,9 +126,11 @@ struct Shared {
     reconnects: Cell<u64>,
     /// There is only one thread, and no borrow is held across an await.
     run: RefCell<Option<Run>>,
-    /// The schedule of an open loop. The mutex is fair: tasks get it in the order of their requests.
+    /// The schedule of an open loop. The mutex is fair: tasks get it in the order of their
+    /// requests.
     turns: Mutex<Option<Turns>>,
-    /// When the run was ended early; `u64::MAX` if it was not. Requests that were due before are still sent, until the run is given up.
+    /// When the run was ended early; `u64::MAX` if it was not. Requests that were due before are
+    /// still sent, until the run is given up.
     ended_at: Cell<u64>,
     /// The run is given up.
     stop: Cell<bool>,
@@ -164,7 +171,8 @@ impl Driver {
         Ok(Self { runtime, local, shared })
     }
 
-    /// Runs operations of `workload` until the end and waits for the last replies. Returns the workload.
+    /// Runs operations of `workload` until the end and waits for the last replies. Returns the
+    /// workload.
     pub fn run(
         &self,
         workload: Workload,
@@ -234,7 +242,8 @@ impl Driver {
 }
 
 impl Turns {
-    /// Waits until the next request is due and returns its scheduled time. `None` if there is none before the end, or if the run is given up.
+    /// Waits until the next request is due and returns its scheduled time. `None` if there is none
+    /// before the end, or if the run is given up.
     async fn next(&mut self, shared: &Shared) -> Option<u64> {
         let intended = self.begin + self.schedule.next();
         let mut slept = false;
@@ -267,7 +276,8 @@ impl Turns {
         Some(intended)
     }
 
-    /// Counts the scheduled requests that were not sent before the end of the run, which may be early.
+    /// Counts the scheduled requests that were not sent before the end of the run, which may be
+    /// early.
     fn finish(mut self, end: u64, recorder: &mut Recorder) -> RunSummary {
         while self.begin + self.schedule.next() < end {
             let intended = self.begin + self.schedule.next();
@@ -330,7 +340,8 @@ impl Shared {
         rpc::head(endpoint, self.options.tls.is_some(), method)
     }
 
-    /// Drives connection `link`. If it breaks, opens it again to the leader, or else to the next endpoint.
+    /// Drives connection `link`. If it breaks, opens it again to the leader, or else to the next
+    /// endpoint.
     async fn keep_open(self: Rc<Self>, link: usize, mut io: Connection) {
         let mut at = self.links[link].number;
         loop {
@@ -475,7 +486,8 @@ impl Shared {
         }
     }
 
-    /// The send time of the next request, and whether it comes from a schedule. `None` if the schedule has ended.
+    /// The send time of the next request, and whether it comes from a schedule. `None` if the
+    /// schedule has ended.
     async fn turn(&self) -> Option<(u64, bool)> {
         match &mut *self.turns.lock().await {
             Some(turns) => turns.next(self).await.map(|intended| (intended, true)),
@@ -551,7 +563,8 @@ impl Run {
         }
     }
 
-    /// The next operation and its request; `None` if the run is over. Requests that were due before the end are still sent after it.
+    /// The next operation and its request; `None` if the run is over. Requests that were due before
+    /// the end are still sent after it.
     fn next(&mut self, now: u64, is_scheduled: bool) -> Option<(Op, Bytes)> {
         let op = match self.until {
             Until::Elapsed { .. } if now >= self.end && !is_scheduled => return None,
@@ -594,7 +607,8 @@ impl Run {
         messages::put(key, value)
     }
 
-    /// Computes the share of the processor once, at the end of the run. After the wait for the last replies it would be too small.
+    /// Computes the share of the processor once, at the end of the run. After the wait for the last
+    /// replies it would be too small.
     fn take_client_cpu(&mut self, now: u64) {
         if let Some(before) = self.cpu_before.take() {
             let busy = clock::thread_cpu().saturating_sub(before);

@@ -1,4 +1,5 @@
-//! `beach-loadgen-etcd`: `beach-loadgen --target etcd`, as a separate build. See `--help`; `lib.rs` lists the modules.
+//! `beach-loadgen-etcd`: `beach-loadgen --target etcd`, as a separate build. See `--help`; `lib.rs`
+//! lists the modules.
 
 use beach_loadgen::args::{EtcdArgs, PaceArgs, RunArgs};
 use beach_loadgen::outputs::say;

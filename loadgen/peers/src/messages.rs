@@ -14,7 +14,8 @@
 //!   ResponseHeader  1 cluster_id  2 member_id  3 revision  4 raft_term
 //! ```
 //!
-//! From `etcd/api/etcdserverpb/rpc.proto`, which is the same in 3.4 to 3.6. Unknown fields are skipped, as protobuf requires.
+//! From `etcd/api/etcdserverpb/rpc.proto`, which is the same in 3.4 to 3.6. Unknown fields are
+//! skipped, as protobuf requires.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use std::collections::BTreeMap;
@@ -49,7 +50,8 @@ fn put_fields(out: &mut BytesMut, key: &[u8], value: &[u8]) {
     bytes_field(out, 2, value);
 }
 
-/// A `TxnRequest` that puts all of these without a condition, framed. etcd refuses one that puts a key twice.
+/// A `TxnRequest` that puts all of these without a condition, framed. etcd refuses one that puts a
+/// key twice.
 #[must_use]
 pub fn batch(puts: &BTreeMap<Vec<u8>, Vec<u8>>) -> Bytes {
     let payload: usize = puts.iter().map(|(key, value)| key.len() + value.len() + 24).sum();
@@ -279,7 +281,8 @@ impl<'a> Iterator for Fields<'a> {
 mod tests {
     use super::*;
 
-    // What etcdctl 3.4.23 and etcd 3.4.23 sent each other: DATA frames, between two nodes of a cluster of three.
+    // What etcdctl 3.4.23 and etcd 3.4.23 sent each other: DATA frames, between two nodes of a
+    // cluster of three.
     const PUT_REQUEST: &str = "00000000190a106b65793a303030303030303030303037120568656c6c6f";
     const PUT_RESPONSE: &str = "000000001b0a19089b8b87afaaed9ae47d10f3e780cac1d1b4cfd10118032002";
     const GET_REQUEST: &str = "00000000120a106b65793a303030303030303030303037";

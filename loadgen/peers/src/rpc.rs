@@ -7,8 +7,9 @@
 //!                                                          HEADERS grpc-status 0, END_STREAM
 //! ```
 //!
-//! Calls have no `grpc-timeout`, because etcd would need a timer for each request. etcd's own benchmark tool does not send it either. To give
-//! up, the caller drops the call, which resets the stream.
+//! Calls have no `grpc-timeout`, because etcd would need a timer for each request. etcd's own
+//! benchmark tool does not send it either. To give up, the caller drops the call, which resets the
+//! stream.
 
 use beach_loadgen::stats::ErrorKind;
 use beach_loadgen::workload::OpKind;
@@ -62,7 +63,8 @@ impl Failure {
             Self::Status { code, message } => {
                 let kind = match code {
                     DEADLINE_EXCEEDED if !write => ErrorKind::Deadline,
-                    // "etcdserver: request timed out", "etcdserver: leader changed": the put may be in the log.
+                    // "etcdserver: request timed out", "etcdserver: leader changed": the put may be
+                    // in the log.
                     DEADLINE_EXCEEDED | UNAVAILABLE if write => ErrorKind::Unknown,
                     RESOURCE_EXHAUSTED if message.contains("too many requests") => ErrorKind::Busy,
                     _ => ErrorKind::Refused,

@@ -1,4 +1,5 @@
-//! A socket with or without TLS for tokio. The driver of `beach_loadgen` has the same for mio, also with `beachdb_tls::Session`.
+//! A socket with or without TLS for tokio. The driver of `beach_loadgen` has the same for mio, also
+//! with `beachdb_tls::Session`.
 
 use beachdb_client::ClientTls;
 use beachdb_tls::Session;
@@ -17,7 +18,8 @@ pub struct Socket {
     tls: Option<Box<Session>>,
 }
 
-/// The socket for the TLS session. An operation that must wait returns `WouldBlock`, and wakes the task later.
+/// The socket for the TLS session. An operation that must wait returns `WouldBlock`, and wakes the
+/// task later.
 struct Lent<'a, 'b> {
     tcp: &'a mut TcpStream,
     task: &'a mut Context<'b>,

@@ -1,5 +1,5 @@
-//! Runs the whole program against a new etcd with temporary data and a free port. The tests are skipped with a message if etcd is not installed
-//! (`apt-get install etcd-server`).
+//! Runs the whole program against a new etcd with temporary data and a free port. The tests are
+//! skipped with a message if etcd is not installed (`apt-get install etcd-server`).
 #![expect(
     clippy::disallowed_methods,
     reason = "waits for a real process, and ends it during a run"
@@ -240,7 +240,8 @@ fn counts_a_pause_in_full(etcd: &Etcd) -> bool {
     assert!(summary.client_cpu > 0.0, "{summary:?}");
     // Requests that were due during the pause waited for the server, not for this program.
     let on_time = recorder.pacing_errors().len();
-    // 100 requests were due during the pause, and 8 of them could be sent. The others waited for a free client.
+    // 100 requests were due during the pause, and 8 of them could be sent. The others waited for a
+    // free client.
     let (meant, sent) = (recorder.latencies(OpKind::Get), recorder.service_times(OpKind::Get));
     let slow = meant.value_at_quantile(0.85);
     let [meant, sent] = [meant, sent].map(|all| all.count_between(200_000_000, u64::MAX));

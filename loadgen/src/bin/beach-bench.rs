@@ -1,5 +1,5 @@
-//! `beach-bench`: benchmarks of the embedded engine, and of the machine's limits (`probe`, `ideal`). See `--help`; `lib.rs` lists
-//! the modules.
+//! `beach-bench`: benchmarks of the embedded engine, and of the machine's limits (`probe`,
+//! `ideal`). See `--help`; `lib.rs` lists the modules.
 
 use beach_loadgen::args::parse_size;
 use beach_loadgen::embedded::{
@@ -119,9 +119,11 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Measure the limits of this machine: append + fdatasync, requests over loopback, and an ideal server
+    /// Measure the limits of this machine: append + fdatasync, requests over loopback, and an ideal
+    /// server
     ///
-    /// The ideal server syncs each request to a log and replies, and does nothing else. It is measured alone and with two followers.
+    /// The ideal server syncs each request to a log and replies, and does nothing else. It is
+    /// measured alone and with two followers.
     Probe {
         /// Directory for temporary files; use the file system of the data directory
         #[arg(long, default_value = ".")]
@@ -158,7 +160,8 @@ enum Command {
         /// Size of the log; a full log is overwritten from the start
         #[arg(long, default_value = "256MiB", value_parser = parse_bytes)]
         log_size: u64,
-        /// Number of followers; the server replies after a majority of all nodes, including itself, has synced
+        /// Number of followers; the server replies after a majority of all nodes, including itself,
+        /// has synced
         #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=ideal::MAX_FOLLOWERS as u64))]
         followers: u64,
     },

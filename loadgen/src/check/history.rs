@@ -1,7 +1,8 @@
 //! [`History`]: all requests and replies, and the checks that are possible immediately.
 //!
-//! An operation takes 48 bytes, and each of its keys takes 24 more. These are its *facts*: the number of the key, the number of the value,
-//! and the sequence number. The facts of a write are added with the request, those of a read with the reply.
+//! An operation takes 48 bytes, and each of its keys takes 24 more. These are its *facts*: the
+//! number of the key, the number of the value, and the sequence number. The facts of a write are
+//! added with the request, those of a read with the reply.
 
 use super::judge::Findings;
 use crate::clock;
@@ -14,14 +15,16 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-/// Largest history in bytes, enough for about 3.5 million gets. Judging takes less than the same amount again. For a key with very many
-/// concurrent writes, it briefly takes up to 512 MiB ([`beach_register`]).
+/// Largest history in bytes, enough for about 3.5 million gets. Judging takes less than the same
+/// amount again. For a key with very many concurrent writes, it briefly takes up to 512 MiB
+/// ([`beach_register`]).
 pub const HISTORY_BYTES_MAX: usize = 256 << 20;
 /// Memory of a key besides its bytes: its entry in the map, and the read at the end of the run.
 const KEY_BYTES: usize = 48 + size_of::<Operation>() + size_of::<Fact>();
 /// The key has no value. The values of this run are numbered from 1.
 pub(super) const NOTHING: u64 = 0;
-/// Marks a value from before the run or from another client. The other bits are its sequence number.
+/// Marks a value from before the run or from another client. The other bits are its sequence
+/// number.
 pub(super) const FOREIGN: u64 = 1 << 63;
 /// Used instead of a key: the range has no end.
 pub(super) const NO_END: u32 = u32::MAX;
@@ -199,7 +202,8 @@ impl History {
         self.open.insert(header.request_id, open);
     }
 
-    /// Records that the write with the id `before` is retried with the id `id`. Both are one operation.
+    /// Records that the write with the id `before` is retried with the id `id`. Both are one
+    /// operation.
     pub fn asked_again(&mut self, before: u64, id: u64) {
         if let Some(open) = self.open.remove(&before) {
             self.open.insert(id, open);
@@ -218,7 +222,8 @@ impl History {
         let Open { op: at, floor, repeats } = open;
         let (ret, mut op) = (self.moment(), self.ops[at as usize]);
         match (op.kind, reply) {
-            // The error concerns only this attempt. The outcome of the write is unknown until an attempt succeeds.
+            // The error concerns only this attempt. The outcome of the write is unknown until an
+            // attempt succeeds.
             (_, Response::Error(_)) if repeats => {
                 self.open.insert(header.request_id, open);
                 return Ok(());

@@ -1,8 +1,9 @@
 //! Judges a whole [`History`]. The parent module describes the two judges.
 //!
-//! The total order follows from the sequence numbers in the replies. If the reply to a write was lost, the first read that saw the write
-//! determines its place, and that of its whole batch. A write that no read saw has no place and needs none. So every key has an ordered list
-//! of versions. Each read must return the last version up to the sequence number at which it read.
+//! The total order follows from the sequence numbers in the replies. If the reply to a write was
+//! lost, the first read that saw the write determines its place, and that of its whole batch. A
+//! write that no read saw has no place and needs none. So every key has an ordered list of
+//! versions. Each read must return the last version up to the sequence number at which it read.
 
 use super::history::{FOREIGN, Fact, History, Kind, NO_END, NOTHING, Operation, Outcome};
 use beach_register::{Action, Answer};
@@ -37,11 +38,13 @@ pub struct Verdict {
     pub keys: u64,
     /// Keys that were written.
     pub written_keys: u64,
-    /// Written keys that were read after their last write: all of them, unless some could not be read at the end of the run.
+    /// Written keys that were read after their last write: all of them, unless some could not be
+    /// read at the end of the run.
     pub read_back_keys: u64,
     /// Writes with an unknown outcome.
     pub unknown_writes: u64,
-    /// Keys whose history was too complex for the black box, so that only the total order judged them.
+    /// Keys whose history was too complex for the black box, so that only the total order judged
+    /// them.
     pub undecided_keys: u64,
     /// Number of wrong replies. Both judges may count the same one.
     pub violations: u64,
@@ -245,7 +248,8 @@ fn versions(facts: &[Fact]) -> Vec<Version> {
     versions
 }
 
-/// The history of one key for the black box. A value from before the run is a write before all others.
+/// The history of one key for the black box. A value from before the run is a write before all
+/// others.
 fn register(
     history: &History,
     facts: &[Fact],
@@ -302,7 +306,8 @@ fn judge_batches(history: &History, findings: &mut Findings) {
     }
 }
 
-/// Scans must return all keys of their range that existed at their sequence number. Returns the number of keys at the end.
+/// Scans must return all keys of their range that existed at their sequence number. Returns the
+/// number of keys at the end.
 fn judge_scans(history: &History, findings: &mut Findings) -> u64 {
     let mut ranks = vec![0; history.keys.len()];
     for (rank, number) in history.keys.values().enumerate() {

@@ -6,19 +6,24 @@
 //!                                                                   └──▶ --history FILE
 //! ```
 //!
-//! Every write has a unique value ([`crate::stamp`]). So the value that a read returns identifies the write, and every byte is compared.
-//! After the run, each key that it wrote is read once more. So a lost write is found even if no operation of the run read the key. Two judges
-//! examine the same history:
-//! - *the black box* ([`beach_register`]) uses only requests, replies, and times. It checks that each key is linearizable.
-//! - *the total order* trusts the sequence numbers in the replies and checks everything against them. Each operation comes after all
-//!   operations that were answered before it began. Each read returns the value at its sequence number. A scan returns all keys. A batch is
-//!   visible as a whole or not at all.
+//! Every write has a unique value ([`crate::stamp`]). So the value that a read returns identifies
+//! the write, and every byte is compared. After the run, each key that it wrote is read once more.
+//! So a lost write is found even if no operation of the run read the key. Two judges examine the
+//! same history:
+//! - *the black box* ([`beach_register`]) uses only requests, replies, and times. It checks that
+//!   each key is linearizable.
+//! - *the total order* trusts the sequence numbers in the replies and checks everything against
+//!   them. Each operation comes after all operations that were answered before it began. Each read
+//!   returns the value at its sequence number. A scan returns all keys. A batch is visible as a
+//!   whole or not at all.
 //!
 //! No other client may write these keys during the run. Values from before the run are allowed.
 //!
-//! Memory is bounded ([`history::HISTORY_BYTES_MAX`]). If the history is full, the run ends early, and the report names this reason.
+//! Memory is bounded ([`history::HISTORY_BYTES_MAX`]). If the history is full, the run ends early,
+//! and the report names this reason.
 //!
-//! **`--history FILE`** writes one JSON object per line and operation, in the order of the calls, for other checkers:
+//! **`--history FILE`** writes one JSON object per line and operation, in the order of the calls,
+//! for other checkers:
 //!
 //! ```text
 //! {"op":"put"|"batch"|"get"|"scan",

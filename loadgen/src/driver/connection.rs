@@ -1,4 +1,5 @@
-//! One connection: its slots, each with at most one request in flight, and the bytes that wait on either side.
+//! One connection: its slots, each with at most one request in flight, and the bytes that wait on
+//! either side.
 
 use super::socket::Socket;
 use crate::follow::Course;
@@ -66,7 +67,8 @@ pub(super) struct Connection {
     pub(super) serial: u64,
     /// Sends nothing before this time: after BUSY, or until it is opened again.
     pub(super) paused_until: u64,
-    /// The node is not the leader: the address of the leader that it named, and the pause that it advised, in ms.
+    /// The node is not the leader: the address of the leader that it named, and the pause that it
+    /// advised, in ms.
     pub(super) leaving: Option<(String, u32)>,
 }
 
@@ -119,7 +121,8 @@ impl Connection {
         protocol.encode(&op, id, workload, &mut self.out);
     }
 
-    /// The second half of a read-modify-write, whose slot was just released. Returns the id of its request.
+    /// The second half of a read-modify-write, whose slot was just released. Returns the id of its
+    /// request.
     pub(super) fn write_back<P: Protocol>(
         &mut self,
         protocol: &mut P,
@@ -133,7 +136,8 @@ impl Connection {
         id
     }
 
-    /// Retries the request of `slot`, which was sent on this or another connection. There must be a free slot.
+    /// Retries the request of `slot`, which was sent on this or another connection. There must be a
+    /// free slot.
     pub(super) fn send_again<P: Protocol>(&mut self, protocol: &mut P, slot: &Slot, now: u64) {
         let index = self.free.pop().expect("the caller checked that a slot is free");
         let id = self.occupy::<P>(index, Slot { sent: now, ..*slot });

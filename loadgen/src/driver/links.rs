@@ -14,7 +14,8 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
 impl<P: Protocol> Driver<P> {
-    /// Closes connection `i` if its node is not the leader and no reply is open. It is then opened to another node.
+    /// Closes connection `i` if its node is not the leader and no reply is open. It is then opened
+    /// to another node.
     pub(super) fn leave(&mut self, i: usize, now: u64) {
         let connection = &mut self.connections[i];
         if connection.free.len() < connection.slots.len() {
@@ -115,8 +116,8 @@ impl<P: Protocol> Driver<P> {
         }
     }
 
-    /// Called once a second. Gives up a connection if its oldest request is far over its deadline, or if it cannot be established in time.
-    /// The next attempt uses the next endpoint.
+    /// Called once a second. Gives up a connection if its oldest request is far over its deadline,
+    /// or if it cannot be established in time. The next attempt uses the next endpoint.
     pub(super) fn give_up_on_silence(&mut self, run: &mut Run<'_>, now: u64) {
         let timeout = self.options.timeout.as_nanos() as u64;
         for i in 0..self.connections.len() {
@@ -148,8 +149,8 @@ impl<P: Protocol> Driver<P> {
     }
 }
 
-/// Connects to the first endpoint that replies, starting with number `at`. Endpoints that did not reply to an earlier connection are tried
-/// last, because each may take the whole timeout.
+/// Connects to the first endpoint that replies, starting with number `at`. Endpoints that did not
+/// reply to an earlier connection are tried last, because each may take the whole timeout.
 pub(super) fn connect_somewhere(
     at: usize,
     options: &DriverOptions,

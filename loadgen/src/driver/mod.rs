@@ -1,5 +1,5 @@
-//! The client side: one thread with one mio loop and hundreds of connections, each with up to `pipeline` requests in
-//! flight.
+//! The client side: one thread with one mio loop and hundreds of connections, each with up to
+//! `pipeline` requests in flight.
 //!
 //! ```text
 //!   closed loop   reply ──▶ record(now - sent) ──▶ next operation on the same connection, one write per wake-up
@@ -7,19 +7,25 @@
 //! ```
 //!
 //! Invariants:
-//! - A slot holds at most one request. The request id is (serial << 16 | slot) and is never reused on a connection. The serials of
-//!   connection `i` start at `i << 32`, so ids are unique among all connections for 4 billion requests on each.
-//! - In an open loop a late request keeps its scheduled time. So a stall of the server shows in every request that was due during the stall
-//!   (no coordinated omission). If a request is due before the end but finds no free slot, it is sent after the end or counts as an error.
-//! - If a connection breaks, its requests in flight fail. The driver counts this and reconnects to the next endpoint.
-//! - If a node replies that it is not the leader, its connection sends no further requests and waits for the open replies. Then the driver
-//!   reconnects to the leader that the node named ([`crate::follow`]).
-//! - A refused or lost operation is an error and is not retried. The exception is a write of a read-modify-write in a session
-//!   ([`crate::sessions`]). It is retried on any connection, before new operations, until it succeeds or its deadline passes.
+//! - A slot holds at most one request. The request id is (serial << 16 | slot) and is never reused
+//!   on a connection. The serials of connection `i` start at `i << 32`, so ids are unique among all
+//!   connections for 4 billion requests on each.
+//! - In an open loop a late request keeps its scheduled time. So a stall of the server shows in
+//!   every request that was due during the stall (no coordinated omission). If a request is due
+//!   before the end but finds no free slot, it is sent after the end or counts as an error.
+//! - If a connection breaks, its requests in flight fail. The driver counts this and reconnects to
+//!   the next endpoint.
+//! - If a node replies that it is not the leader, its connection sends no further requests and
+//!   waits for the open replies. Then the driver reconnects to the leader that the node named
+//!   ([`crate::follow`]).
+//! - A refused or lost operation is an error and is not retried. The exception is a write of a
+//!   read-modify-write in a session ([`crate::sessions`]). It is retried on any connection, before
+//!   new operations, until it succeeds or its deadline passes.
 //!
-//! The load generator shares the machine with the server, so it must be cheap. It reads the clock twice per wake-up of a connection
-//! instead of once per request, and writes all requests of a wake-up with one call. It sleeps if there is nothing to do, unless
-//! [`DriverOptions::spin`] is set. In an open loop it wakes up a little before a request is due.
+//! The load generator shares the machine with the server, so it must be cheap. It reads the clock
+//! twice per wake-up of a connection instead of once per request, and writes all requests of a
+//! wake-up with one call. It sleeps if there is nothing to do, unless [`DriverOptions::spin`] is
+//! set. In an open loop it wakes up a little before a request is due.
 
 mod connection;
 mod links;
@@ -63,7 +69,8 @@ const TIMER: Token = Token(usize::MAX - 1);
 /// Settings of a [`Driver`].
 #[derive(Clone, Debug)]
 pub struct DriverOptions {
-    /// Addresses of the servers. Connections use them in turn, and move to the leader that a node names.
+    /// Addresses of the servers. Connections use them in turn, and move to the leader that a node
+    /// names.
     pub endpoints: Vec<SocketAddr>,
     /// Number of connections.
     pub clients: usize,
@@ -104,8 +111,8 @@ pub struct Driver<P: Protocol> {
 }
 
 impl<P: Protocol> Driver<P> {
-    /// Opens all connections and waits until they are established. After a signal to end, it opens no further ones, and the next run ends
-    /// immediately.
+    /// Opens all connections and waits until they are established. After a signal to end, it opens
+    /// no further ones, and the next run ends immediately.
     pub fn connect(protocol: P, options: DriverOptions) -> Result<Self, String> {
         let fail = |what: &str, e: io::Error| format!("{what}: {e}");
         let poll = Poll::new().map_err(|e| fail("epoll", e))?;
@@ -116,8 +123,8 @@ impl<P: Protocol> Driver<P> {
         let mut connections = Vec::with_capacity(options.clients);
         let mut silent = BTreeSet::new();
         for i in 0..options.clients {
-            // Blocking connects, one after the other. So a full accept queue drops no connection, and an unreachable server causes one clear
-            // error.
+            // Blocking connects, one after the other. So a full accept queue drops no connection,
+            // and an unreachable server causes one clear error.
             let connected = connect_somewhere(i, &options, &mut silent);
             if options.stop.load(Ordering::Relaxed) {
                 break;
@@ -156,9 +163,10 @@ impl<P: Protocol> Driver<P> {
         self.protocol
     }
 
-    /// Gets each of these keys once, so that `--check` sees their final values. Keys that cannot be read are no error here, because the
-    /// protocol records which keys were read. The signal that ended the run does not end this, but a second signal ends the process. It
-    /// gives up if no read succeeds for a while.
+    /// Gets each of these keys once, so that `--check` sees their final values. Keys that cannot be
+    /// read are no error here, because the protocol records which keys were read. The signal that
+    /// ended the run does not end this, but a second signal ends the process. It gives up if no
+    /// read succeeds for a while.
     pub fn read_back(&mut self, workload: &mut Workload, keys: &[u64]) -> Result<(), String> {
         let patience_ns = self.options.timeout.as_nanos() as u64;
         let (mut recorder, until) =
@@ -244,7 +252,8 @@ impl<P: Protocol> Driver<P> {
         }
     }
 
-    /// The reason to end the run early, if there is one. Also records whether there is a connection.
+    /// The reason to end the run early, if there is one. Also records whether there is a
+    /// connection.
     fn reason_to_end(&mut self, run: &Run<'_>, now: u64) -> Option<EndedEarly> {
         if self.connections.iter().any(|c| c.connected) {
             self.last_standing = now;
@@ -278,7 +287,8 @@ impl<P: Protocol> Driver<P> {
     /// Closed loop: every free slot of connection `i` gets the next operation.
     fn fill(&mut self, run: &mut Run<'_>, i: usize) {
         self.send_again(run);
-        // Read the clock again: the time since the last replies was spent on recording them, not on the server.
+        // Read the clock again: the time since the last replies was spent on recording them, not on
+        // the server.
         let now = clock::now();
         let connection = &mut self.connections[i];
         if !connection.takes_more(now) || now >= run.end {
@@ -297,9 +307,11 @@ impl<P: Protocol> Driver<P> {
             return Ok(());
         }
         let now = clock::now();
-        // There are two cases. If a request found no slot before, a reply leads here, and the requests that became due since then waited for
-        // the server. Otherwise the timer leads here, and the requests that became due since then waited for this thread, even if some find
-        // no slot now because all are sent at once. But if not even the first one finds a slot, all of them waited for the server.
+        // There are two cases. If a request found no slot before, a reply leads here, and the
+        // requests that became due since then waited for the server. Otherwise the timer leads
+        // here, and the requests that became due since then waited for this thread, even if some
+        // find no slot now because all are sent at once. But if not even the first one finds a
+        // slot, all of them waited for the server.
         let was_starved = std::mem::take(&mut run.starved);
         if was_starved {
             run.starved_until = now;
@@ -311,7 +323,8 @@ impl<P: Protocol> Driver<P> {
                 break;
             }
             if intended > now {
-                // Set the timer only once for each request: this can take tens of microseconds on a virtual machine.
+                // Set the timer only once for each request: this can take tens of microseconds on a
+                // virtual machine.
                 if run.timer_for != intended && !self.options.spin {
                     let armed = self.timer.arm(run.sleep_before(intended, now));
                     armed.map_err(|e| format!("timerfd_settime: {e}"))?;
@@ -333,7 +346,8 @@ impl<P: Protocol> Driver<P> {
             if intended > run.starved_until {
                 in_time.push((i, intended));
             } else if intended <= run.overslept_until {
-                // It found no slot when this thread woke up. Only the delay until then is caused by this thread.
+                // It found no slot when this thread woke up. Only the delay until then is caused by
+                // this thread.
                 run.recorder.pacing_error(intended, run.overslept_until - intended);
             }
             let op = run.workload.next_op();
@@ -449,7 +463,8 @@ impl<P: Protocol> Driver<P> {
                 self.fill(run, i);
             }
             self.flush(run, i); // in an open loop, the writes of read-modify-writes
-            // Otherwise the next bytes cause a new event. If the connection was closed after these bytes, there is no further event.
+            // Otherwise the next bytes cause a new event. If the connection was closed after these
+            // bytes, there is no further event.
             if !more && !ends {
                 return;
             }

@@ -12,7 +12,8 @@ use crate::workload::{Op, OpKind, Workload};
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// The loop wakes up at most this long before a request is due, so that the wake-up time of a processor does not delay the request.
+/// The loop wakes up at most this long before a request is due, so that the wake-up time of a
+/// processor does not delay the request.
 const EARLY_NS_MAX: u64 = 200_000;
 /// The loop is awake early for at most 1 / `EARLY_PART` of the time until the request.
 const EARLY_PART: u64 = 20;
@@ -51,7 +52,8 @@ pub enum Until {
 }
 
 impl Until {
-    /// The measured time of a run that begins at `begin`. A run without a fixed end is measured from its beginning.
+    /// The measured time of a run that begins at `begin`. A run without a fixed end is measured
+    /// from its beginning.
     #[must_use]
     pub const fn window(self, begin: u64) -> Range<u64> {
         match self {
@@ -111,7 +113,8 @@ impl WriteBacks {
 pub struct RunSummary {
     /// Number of operations that the schedule had in the window (open loop; 0 in a closed loop).
     pub scheduled: u64,
-    /// Number of these operations that were sent before the end of the run. The others are sent while the run waits for the last replies.
+    /// Number of these operations that were sent before the end of the run. The others are sent
+    /// while the run waits for the last replies.
     pub sent: u64,
     /// The largest delay of the sender behind its schedule, in nanoseconds.
     pub max_lag_ns: u64,
@@ -161,10 +164,12 @@ pub(super) struct Run<'a> {
     last_done: u64,
     /// The schedule of an open loop.
     pub(super) schedule: Option<Schedule>,
-    /// The request that the timer is set for, and when the timer fires: a little earlier. `u64::MAX`: the request is due.
+    /// The request that the timer is set for, and when the timer fires: a little earlier.
+    /// `u64::MAX`: the request is due.
     pub(super) timer_for: u64,
     pub(super) awake_from: u64,
-    /// A request is due and waits for a free slot. Requests due before `starved_until` also waited for one.
+    /// A request is due and waits for a free slot. Requests due before `starved_until` also waited
+    /// for one.
     pub(super) starved: bool,
     pub(super) starved_until: u64,
     /// Requests due before this time had a free slot, but this thread was late.
@@ -220,7 +225,8 @@ impl<'a> Run<'a> {
 
     /// Ends the run now, unless it has ended. An incomplete preload is an error.
     pub(super) fn end_early(&mut self, now: u64, why: EndedEarly) -> Result<(), String> {
-        // With a full history there is no hurry, and every further reply leaves one unknown outcome less.
+        // With a full history there is no hurry, and every further reply leaves one unknown outcome
+        // less.
         if why != EndedEarly::Full {
             self.patience_ns = self.patience_ns.min(INTERRUPTED_PATIENCE_NS);
         }
@@ -270,8 +276,9 @@ impl<'a> Run<'a> {
         self.schedule.as_ref().is_some_and(|schedule| self.begin + schedule.next() < self.end)
     }
 
-    /// Computes the share of the processor and the state of the connections, once, when the run is finished. After the wait for the last
-    /// replies the share would be too small, and some connections closed.
+    /// Computes the share of the processor and the state of the connections, once, when the run is
+    /// finished. After the wait for the last replies the share would be too small, and some
+    /// connections closed.
     pub(super) fn take_stock(&mut self, now: u64, connected: bool) {
         if let Some(before) = self.cpu_before.take() {
             self.summary.disconnected = !connected;
@@ -301,7 +308,8 @@ impl<'a> Run<'a> {
         self.summary.sent += u64::from(measured && now < self.end);
     }
 
-    /// After the run: counts the scheduled requests that were never sent, because no slot became free before the run was given up.
+    /// After the run: counts the scheduled requests that were never sent, because no slot became
+    /// free before the run was given up.
     pub(super) fn count_unsent(&mut self) {
         let (Some(schedule), Until::Elapsed { .. }) = (&mut self.schedule, self.until) else {
             return;
@@ -328,7 +336,8 @@ impl<'a> Run<'a> {
         self.workload.answered(&slot.op);
         self.recorder.error(kind, slot.start, detail);
         match self.until {
-            // The server would refuse it again, for example because of a damaged block. The verdict of --check counts the unread key.
+            // The server would refuse it again, for example because of a damaged block. The verdict
+            // of --check counts the unread key.
             Until::Written { .. } if self.read_back.is_some() && kind == ErrorKind::Refused => {
                 self.written += 1;
             }

@@ -13,7 +13,8 @@ pub(super) struct Socket {
 }
 
 impl Socket {
-    /// Wraps a connection to `endpoint`, which may still be in progress. Reads and writes continue the TLS handshake.
+    /// Wraps a connection to `endpoint`, which may still be in progress. Reads and writes continue
+    /// the TLS handshake.
     pub(super) fn new(
         tcp: TcpStream,
         endpoint: SocketAddr,
@@ -27,8 +28,8 @@ impl Socket {
         &mut self.tcp
     }
 
-    /// Whether more bytes may be available without another event, after a read of `got` bytes into a buffer of `room` bytes. A short read
-    /// means that the socket is empty (epoll(7)).
+    /// Whether more bytes may be available without another event, after a read of `got` bytes into
+    /// a buffer of `room` bytes. A short read means that the socket is empty (epoll(7)).
     pub(super) fn may_have_more(&self, got: usize, room: usize) -> bool {
         self.tls.as_ref().map_or(got == room, |tls| tls.may_have_more())
     }

@@ -524,7 +524,8 @@ mod tests {
         let parent = tempfile::tempdir().unwrap();
         let fill = options(1000, parent.path().join("db"), &[FillRandom]);
         results(&BenchOptions { leave: Leave::Closed, ..fill.clone() });
-        // In a process of its own it would exit now; the lock is this process's until then, so this test closes.
+        // In a process of its own it would exit now; the lock is this process's until then, so this
+        // test closes.
         let again = BenchOptions { existing: true, leave: Leave::Closed, ..fill.clone() };
         let unsettled = BenchOptions { settle: false, writes: Some(200), ..again.clone() };
         assert_eq!(results(&BenchOptions { workloads: vec![Overwrite], ..unsettled })[0].ops, 200);

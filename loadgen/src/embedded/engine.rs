@@ -1,5 +1,6 @@
 //! [`Engine`]: the operations that the workloads need from an embedded key-value store, and [`Beachdb`]. The implementations for
-//! other stores are in a separate build (`loadgen/engines`). Errors are text, because a benchmark only prints them.
+//! other stores are in a separate build (`loadgen/engines`). Errors are text, because a benchmark
+//! only prints them.
 #![expect(clippy::disallowed_methods, reason = "waits until a database is settled")]
 
 use beachdb_base::batch::WriteBatch;
@@ -82,8 +83,9 @@ impl Pairs {
 
 /// An embedded store, driven by one thread.
 ///
-/// Without `sync`, a write has at least reached the operating system when it returns, so it survives a crash of the process. The
-/// documentation of an implementation names exceptions. With `sync`, the write is on the disk.
+/// Without `sync`, a write has at least reached the operating system when it returns, so it
+/// survives a crash of the process. The documentation of an implementation names exceptions. With
+/// `sync`, the write is on the disk.
 pub trait Engine: Sized {
     /// Its name in reports.
     const NAME: &'static str;
@@ -100,7 +102,8 @@ pub trait Engine: Sized {
     fn sync(&self) -> Result<(), String>;
     /// Passes a value to `look`, with as few copies as the engine allows.
     fn get<R>(&self, key: &[u8], look: impl FnOnce(&[u8]) -> R) -> Result<Option<R>, String>;
-    /// Passes up to `limit` entries from `start` on to `each`, in order, with as few copies as the engine allows.
+    /// Passes up to `limit` entries from `start` on to `each`, in order, with as few copies as the
+    /// engine allows.
     fn scan(
         &self,
         start: &[u8],
@@ -109,7 +112,8 @@ pub trait Engine: Sized {
     ) -> Result<(), String>;
     /// Flushes the memtables and waits until the engine has no background work left.
     fn settle(&self) -> Result<(), String>;
-    /// Bytes of tables that flushes and compactions have written since the store was opened, if the engine counts them.
+    /// Bytes of tables that flushes and compactions have written since the store was opened, if the
+    /// engine counts them.
     fn table_bytes_written(&self) -> Option<u64>;
     /// Closes the store cleanly.
     fn close(self) -> Result<(), String>;
@@ -204,7 +208,8 @@ impl Engine for Beachdb {
         Ok(())
     }
 
-    /// [`Db::tick`] installs the results of finished jobs and starts the next ones, as any other call would.
+    /// [`Db::tick`] installs the results of finished jobs and starts the next ones, as any other
+    /// call would.
     fn settle(&self) -> Result<(), String> {
         self.db.flush().map_err(text)?;
         let mut idle = 0;

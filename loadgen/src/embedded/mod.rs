@@ -13,18 +13,23 @@
 //! | `reopen` | existing data, closed | open and get one key |
 //! | `filteronly` | nothing | the part of `readmissing` that BeachDB's bloom filter takes: hash a missing key and check one filter |
 //!
-//! "Existing data" is the data of the workload before. If there is none, all keys are written in shuffled order and settled first,
-//! without being measured. Results are checked: a read with a wrong result fails the run.
+//! "Existing data" is the data of the workload before. If there is none, all keys are written in
+//! shuffled order and settled first, without being measured. Results are checked: a read with a
+//! wrong result fails the run.
 //!
-//! After every workload that writes, the engine is settled ([`Engine::settle`]). This does not count in `ops_s` and the latencies,
-//! but in all costs. The workloads that follow read tables.
+//! After every workload that writes, the engine is settled ([`Engine::settle`]). This does not
+//! count in `ops_s` and the latencies, but in all costs. The workloads that follow read tables.
 //!
-//! - `write_amp`: bytes the process wrote to storage (`/proc/self/io`, log, its zero-filled segments, and tables
-//!   together) per byte of keys and values written. `table_write_amp`: the part that flushes and compactions wrote, as the engine counts it.
-//! - `read_amp`: bytes read through system calls, cached by the kernel or not, per byte of keys and values returned.
+//! - `write_amp`: bytes the process wrote to storage (`/proc/self/io`, log, its zero-filled
+//!   segments, and tables together) per byte of keys and values written. `table_write_amp`: the
+//!   part that flushes and compactions wrote, as the engine counts it.
+//! - `read_amp`: bytes read through system calls, cached by the kernel or not, per byte of keys and
+//!   values returned.
 //! - `space_amp`: bytes in the directory per byte of live keys and values.
-//! - `cpu_us`: processor time of all threads for one operation, this program's own included (about 0.1 µs).
-//! - `raw_*`: append + fdatasync of as many bytes in the same directory, before and after the workload: the cost of a sync at that time.
+//! - `cpu_us`: processor time of all threads for one operation, this program's own included (about
+//!   0.1 µs).
+//! - `raw_*`: append + fdatasync of as many bytes in the same directory, before and after the
+//!   workload: the cost of a sync at that time.
 //!
 //! ```text
 //!   run ──▶ Bench (the workloads) ──▶ Engine ◀── Beachdb | loadgen/engines: RocksDB, fjall, redb

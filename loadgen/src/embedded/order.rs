@@ -1,8 +1,9 @@
-//! A pseudo-random permutation of the numbers below n that takes no memory. For ten million keys, a shuffled list would take half of the memory
-//! that is measured for an engine.
+//! A pseudo-random permutation of the numbers below n that takes no memory. For ten million keys, a
+//! shuffled list would take half of the memory that is measured for an engine.
 //!
-//! A Feistel network of four rounds permutes the numbers below the next power of four. A result outside the range is permuted again until it is
-//! in the range, which takes 1 to 4 steps (Black and Rogaway, "Ciphers with Arbitrary Finite Domains", 2002).
+//! A Feistel network of four rounds permutes the numbers below the next power of four. A result
+//! outside the range is permuted again until it is in the range, which takes 1 to 4 steps (Black
+//! and Rogaway, "Ciphers with Arbitrary Finite Domains", 2002).
 
 /// A permutation of `0..n`.
 #[derive(Clone, Debug)]

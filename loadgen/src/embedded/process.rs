@@ -84,7 +84,8 @@ pub fn disk_bytes(dir: &Path) -> io::Result<u64> {
     Ok(total)
 }
 
-/// The same, after waiting until the size is stable: an engine may remove obsolete files with a short delay.
+/// The same, after waiting until the size is stable: an engine may remove obsolete files with a
+/// short delay.
 pub fn settled_disk_bytes(dir: &Path) -> io::Result<u64> {
     let mut bytes = disk_bytes(dir)?;
     let mut same = 0;

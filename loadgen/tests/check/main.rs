@@ -37,7 +37,8 @@ struct Ran {
     lines: Vec<Value>,
 }
 
-/// Runs four clients on a few keys until the history has `bytes` bytes, then reads all keys back. One key exists before the run.
+/// Runs four clients on a few keys until the history has `bytes` bytes, then reads all keys back.
+/// One key exists before the run.
 fn run(operations: &str, lie: Lie, bytes: usize) -> Ran {
     let spec = format!(
         "name = check\nversion = 1\n{operations}\nbatch-keys = 3\nscan-length = 1..9\nvalue-size = 40"
@@ -217,6 +218,7 @@ fn a_full_history_ends_the_run_and_is_judged() {
     let Ran { verdict, summary, lines, .. } = run(MIXED, Lie::Nothing, 10_000);
     assert_eq!(summary.ended_early, Some(EndedEarly::Full));
     assert_eq!(verdict.first_violations, [""; 0], "{verdict}");
-    // An operation takes 48 bytes and the size of its facts. Operations in flight are still added to a full history.
+    // An operation takes 48 bytes and the size of its facts. Operations in flight are still added
+    // to a full history.
     assert!((20..=220).contains(&lines.len()), "{verdict}");
 }

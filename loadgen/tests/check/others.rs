@@ -17,7 +17,8 @@ fn run(endpoint: SocketAddr, more: &[&str]) -> (Option<i32>, String) {
     (status.code(), String::from_utf8(stderr).unwrap())
 }
 
-/// A run overwrites the keys of other programs only with `--overwrite`. It recognizes its own keys by their values.
+/// A run overwrites the keys of other programs only with `--overwrite`. It recognizes its own keys
+/// by their values.
 #[test]
 fn keys_of_others_are_not_overwritten() {
     let store = Arc::new(Mutex::new(Store::with(b"key:000007", (5, Bytes::from_static(b"old")))));
@@ -33,7 +34,8 @@ fn keys_of_others_are_not_overwritten() {
     let (_, said) = run(endpoint, &["--key-prefix", "me:"]);
     assert!(said.contains("in use: it has keys such as key:000007"), "{said}");
     assert_eq!(keys().len(), 21);
-    // The keys of its earlier run cause no further message, and are deleted together with those of this run.
+    // The keys of its earlier run cause no further message, and are deleted together with those of
+    // this run.
     let (_, said) = run(endpoint, &["--key-prefix", "me:", "--clean-up"]);
     assert_eq!(said, "clean-up: 20 keys deleted\n");
     assert_eq!(keys(), ["key:000007"]);

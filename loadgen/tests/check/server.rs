@@ -19,7 +19,8 @@ use std::thread;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lie {
     Nothing,
-    /// The server closes the connection instead of replying. The write may be applied. This is not a wrong reply.
+    /// The server closes the connection instead of replying. The write may be applied. This is not
+    /// a wrong reply.
     NoAnswer,
     /// A get returns the value before the last one, and reports the current state as its source.
     StaleValue,
@@ -44,7 +45,8 @@ pub struct Store {
     pub seq: u64,
     /// The versions of each key with their sequence numbers.
     keys: BTreeMap<Vec<u8>, Vec<(u64, Bytes)>>,
-    /// The sequence numbers of each write in a session, by client id and the write's number in the session.
+    /// The sequence numbers of each write in a session, by client id and the write's number in the
+    /// session.
     applied: BTreeMap<(u64, u64), (u64, u64)>,
     requests: u64,
     /// The user that must log in first on each connection.

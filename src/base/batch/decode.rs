@@ -1,4 +1,5 @@
-//! Reading a batch: [`BatchRef::parse`] checks all of its bytes once, so that walking it cannot fail. The layout is in the module above.
+//! Reading a batch: [`BatchRef::parse`] checks all of its bytes once, so that walking it cannot
+//! fail. The layout is in the module above.
 
 use super::{
     BATCH_HEADER_BYTES, BATCH_VERSION, BatchError, FLAG_CONDITIONS, FLAG_RANGE_DELETES,
@@ -33,24 +34,26 @@ pub enum Op<'a> {
         /// The key.
         key: &'a [u8],
     },
-    /// Delete every key from `start` up to and without `end`, except those under [`RESERVED_KEY_PREFIX`].
+    /// Delete every key from `start` up to and without `end`, except those under
+    /// [`RESERVED_KEY_PREFIX`].
     DeleteRange {
         /// The first key; empty = the first of all.
         start: &'a [u8],
         /// The first key past the range; empty = there is none.
         end: &'a [u8],
     },
-    /// A transaction, as [`Txn::encode`](crate::txn::Txn::encode) writes it; its encoding is checked, not what it changes. It is alone
-    /// in its batch.
+    /// A transaction, as [`Txn::encode`](crate::txn::Txn::encode) writes it; its encoding is
+    /// checked, not what it changes. It is alone in its batch.
     Txn(&'a [u8]),
     /// Nothing; see [`kind::NO_OP`].
     NoOp,
     /// A session begins; see [`kind::REGISTER`].
     Register,
-    /// The members from here on, as [`Membership::encode`](crate::Membership::encode) writes them; their length is
-    /// checked, not what they say.
+    /// The members from here on, as [`Membership::encode`](crate::Membership::encode) writes them;
+    /// their length is checked, not what they say.
     Membership(&'a [u8]),
-    /// A change of who may do what, as [`AccessChange::encode`](crate::access::AccessChange::encode) writes it; its length is
+    /// A change of who may do what, as
+    /// [`AccessChange::encode`](crate::access::AccessChange::encode) writes it; its length is
     /// checked, not what it says.
     Access(Secret<'a>),
     /// Versions below this sequence number are no longer needed; see [`kind::FLOOR`].
@@ -70,7 +73,8 @@ pub struct BatchRef<'a> {
 }
 
 impl<'a> BatchRef<'a> {
-    /// Validates all of `bytes` as one batch. Allocates nothing, except for a change of leases or regions.
+    /// Validates all of `bytes` as one batch. Allocates nothing, except for a change of leases or
+    /// regions.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, BatchError> {
         if bytes.len() > MAX_BATCH_BYTES {
             return Err(BatchError::TooLarge { ops: 0, bytes: bytes.len() as u64 });
@@ -130,7 +134,8 @@ impl<'a> BatchRef<'a> {
         Ok(batch)
     }
 
-    /// The batch in `bytes`, which [`BatchRef::parse`] has accepted before. Walking any other bytes panics.
+    /// The batch in `bytes`, which [`BatchRef::parse`] has accepted before. Walking any other bytes
+    /// panics.
     #[must_use]
     pub fn of_valid(bytes: &'a [u8]) -> Self {
         debug_assert!(Self::parse(bytes).is_ok());
@@ -141,8 +146,8 @@ impl<'a> BatchRef<'a> {
         batch
     }
 
-    /// Refuses what a client may not send: a batch with neither operations nor conditions, internal kinds, and reserved
-    /// keys.
+    /// Refuses what a client may not send: a batch with neither operations nor conditions, internal
+    /// kinds, and reserved keys.
     pub fn check_user(&self) -> Result<(), BatchError> {
         if self.is_empty() && !self.has_conditions() {
             return Err(BatchError::Empty);
@@ -178,8 +183,8 @@ impl<'a> BatchRef<'a> {
         Ok(())
     }
 
-    /// The transaction that this batch contains; `None`: it contains something else. See [`Txn::check_user`] for what a client may
-    /// not send.
+    /// The transaction that this batch contains; `None`: it contains something else. See
+    /// [`Txn::check_user`] for what a client may not send.
     #[must_use]
     pub fn txn(&self) -> Option<Txn> {
         match self.ops().next() {
@@ -224,8 +229,8 @@ impl<'a> BatchRef<'a> {
         self.bytes
     }
 
-    /// Number of operations, which is also how many sequence numbers apply assigns to it. A transaction is one operation, and gets none
-    /// if it changes nothing.
+    /// Number of operations, which is also how many sequence numbers apply assigns to it. A
+    /// transaction is one operation, and gets none if it changes nothing.
     #[must_use]
     pub fn len(&self) -> usize {
         BigEndian::read_u32(&self.bytes[4..8]) as usize
@@ -237,8 +242,9 @@ impl<'a> BatchRef<'a> {
         self.len() == 0
     }
 
-    /// Whether it may be taken where there is no space left: it deletes, or does what may have to come before that, which is a session to
-    /// delete in, a right to do it, or the end of the rights of who fills the disk.
+    /// Whether it may be taken where there is no space left: it deletes, or does what may have to
+    /// come before that, which is a session to delete in, a right to do it, or the end of the
+    /// rights of who fills the disk.
     #[must_use]
     pub fn needs_no_space(&self) -> bool {
         let helps = |op: Op<'_>| match op {
@@ -266,8 +272,8 @@ impl<'a> BatchRef<'a> {
         self.bytes[1] & FLAG_RANGE_DELETES != 0
     }
 
-    /// What its range deletes count of [`MAX_RANGE_DELETES`](crate::limits::MAX_RANGE_DELETES). Walks the batch only when it
-    /// holds one.
+    /// What its range deletes count of [`MAX_RANGE_DELETES`](crate::limits::MAX_RANGE_DELETES).
+    /// Walks the batch only when it holds one.
     #[must_use]
     pub fn range_deletes(&self) -> usize {
         if !self.has_range_deletes() {
@@ -292,8 +298,8 @@ impl<'a> BatchRef<'a> {
         BigEndian::read_u64(&self.bytes[16..24])
     }
 
-    /// The client holds the outcome of every write of its session below this sequence, or gave it up; 0 without a
-    /// client id.
+    /// The client holds the outcome of every write of its session below this sequence, or gave it
+    /// up; 0 without a client id.
     #[must_use]
     pub fn acked_below(&self) -> u64 {
         self.client_sequence() - u64::from(self.window())

@@ -49,7 +49,8 @@ pub struct Split {
     pub birth: Birth,
     /// The child's uid.
     pub uid: ClusterUid,
-    /// The parent's replicas that create a replica of the child, with the addresses that it will have.
+    /// The parent's replicas that create a replica of the child, with the addresses that it will
+    /// have.
     pub members: Membership,
 }
 

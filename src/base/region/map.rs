@@ -4,14 +4,16 @@ use super::Region;
 use crate::ids::RegionId;
 use std::collections::BTreeMap;
 
-/// The newest record of each known region. The records may be of different ages, so their ranges may overlap or leave gaps.
+/// The newest record of each known region. The records may be of different ages, so their ranges
+/// may overlap or leave gaps.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RegionMap {
     by_id: BTreeMap<RegionId, Region>,
 }
 
 impl RegionMap {
-    /// Keeps the newer range and the newer addresses of a region. Of two address lists with the same version, `news` is kept.
+    /// Keeps the newer range and the newer addresses of a region. Of two address lists with the
+    /// same version, `news` is kept.
     pub fn learn(&mut self, news: &Region) {
         let known = self.by_id.entry(news.id).or_insert_with(|| news.clone());
         if news.epoch > known.epoch || crate::planted!(OldMapWins) {
@@ -45,8 +47,9 @@ impl RegionMap {
         regions
     }
 
-    /// The region to ask for `key`. Regions keep their first keys, so it is the last one that starts early enough, whatever its end is said
-    /// to be. If it no longer has the key, it knows a later region.
+    /// The region to ask for `key`. Regions keep their first keys, so it is the last one that
+    /// starts early enough, whatever its end is said to be. If it no longer has the key, it knows a
+    /// later region.
     #[must_use]
     pub fn owner(&self, key: &[u8]) -> Option<&Region> {
         self.last_start(|start| start <= key)

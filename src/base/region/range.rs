@@ -3,7 +3,8 @@
 use crate::batch::{BatchRef, Op};
 use crate::txn::{Txn, TxnOp};
 
-/// The keys that a part of a request uses: one key, or a range with its end. An empty end is after the last key.
+/// The keys that a part of a request uses: one key, or a range with its end. An empty end is after
+/// the last key.
 pub type Span<'a> = (&'a [u8], Option<&'a [u8]>);
 
 /// The keys from `start` up to but excluding `end`. The default is all keys.
@@ -93,7 +94,8 @@ impl KeyRange {
     }
 }
 
-/// The key that decides which region gets a batch: that of its first condition or compare, or else of its first operation.
+/// The key that decides which region gets a batch: that of its first condition or compare, or else
+/// of its first operation.
 #[must_use]
 pub fn first_key(batch: &BatchRef<'_>) -> Option<Vec<u8>> {
     match batch.txn() {

@@ -14,7 +14,8 @@ fn at(region: Region, members_at: u64, addresses: &[&str]) -> Region {
     Region { members_at: LogIndex(members_at), addresses, ..region }
 }
 
-/// Every record that three splits have ever had. In the end the regions start at "", "g", "m", and "t".
+/// Every record that three splits have ever had. In the end the regions start at "", "g", "m", and
+/// "t".
 fn records() -> Vec<Region> {
     let all = [(1, "", "", 0), (1, "", "m", 1), (2, "m", "", 1), (2, "m", "t", 2), (3, "t", "", 2)];
     let all = all.into_iter().chain([(1, "", "g", 2), (4, "g", "m", 2)]);

@@ -5,7 +5,8 @@ use crate::batch::BatchError;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-/// Refuses a key that is put twice, or put and deleted, unless the two exclude each other. Two deletes of a key are allowed.
+/// Refuses a key that is put twice, or put and deleted, unless the two exclude each other. Two
+/// deletes of a key are allowed.
 pub(super) fn check(txn: &Txn) -> Result<(), BatchError> {
     // Most transactions have at most one operation in each branch.
     let is_single = |ops: &[TxnOp]| matches!(ops, [] | [_]) && !matches!(ops, [TxnOp::Txn(_)]);

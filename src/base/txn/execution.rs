@@ -1,7 +1,8 @@
-//! What a transaction has executed, for its reply: which reads, of which state, and the results around them.
+//! What a transaction has executed, for its reply: which reads, of which state, and the results
+//! around them.
 //!
-//! A read sees the changes before it and not those after it. Two states exist: the one before the transaction, and the one after all of its
-//! changes. So a range is read in parts:
+//! A read sees the changes before it and not those after it. Two states exist: the one before the
+//! transaction, and the one after all of its changes. So a range is read in parts:
 //!
 //! ```text
 //!  operations       put c; scan a..z; put f; delete k..m
@@ -13,7 +14,8 @@ use crate::SequenceNumber;
 use crate::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use std::collections::{BTreeMap, VecDeque};
 
-/// The executed operations of a transaction, in order. Those of nested transactions are in the place of these.
+/// The executed operations of a transaction, in order. Those of nested transactions are in the
+/// place of these.
 #[derive(Debug)]
 pub struct ExecutedOps<'a>(Vec<&'a TxnOp>);
 
@@ -44,7 +46,8 @@ pub struct ReadPart {
 }
 
 impl Txn {
-    /// The operations that were executed according to `summary`; `None` if it is the summary of another transaction.
+    /// The operations that were executed according to `summary`; `None` if it is the summary of
+    /// another transaction.
     #[must_use]
     pub fn executed_ops(&self, summary: &TxnSummary) -> Option<ExecutedOps<'_>> {
         let mut ops = Vec::new();
@@ -53,8 +56,8 @@ impl Txn {
         summary.is_at_end().then_some(ExecutedOps(ops))
     }
 
-    /// All reads of [`Txn::executed_ops`], in order. Their parts can need many times the memory of the transaction, so this is for
-    /// small ones.
+    /// All reads of [`Txn::executed_ops`], in order. Their parts can need many times the memory of
+    /// the transaction, so this is for small ones.
     #[must_use]
     pub fn executed_reads(&self, summary: &TxnSummary) -> Option<Vec<ExecutedRead>> {
         let ops = self.executed_ops(summary)?;

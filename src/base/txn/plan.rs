@@ -8,7 +8,8 @@ use std::ops::RangeInclusive;
 
 /// The state before a transaction.
 pub trait State {
-    /// Why a question has no answer yet. All questions of which the answer is needed are asked nevertheless.
+    /// Why a question has no answer yet. All questions of which the answer is needed are asked
+    /// nevertheless.
     type Missing;
 
     /// Whether a compare holds.
@@ -48,7 +49,8 @@ pub struct Plan {
     pub summary: TxnSummary,
     /// The changes in the order of the operations, at most one for each key.
     pub changes: Vec<(Vec<u8>, Change)>,
-    /// The keys that lose their lease, with this lease: they are deleted, or put with another one or with none.
+    /// The keys that lose their lease, with this lease: they are deleted, or put with another one
+    /// or with none.
     pub detached: Vec<(Vec<u8>, LeaseId)>,
     /// The keys among `changes` that are deleted.
     deleted: BTreeSet<Vec<u8>>,
@@ -56,18 +58,20 @@ pub struct Plan {
     refusal: Option<TxnRefusal>,
 }
 
-/// What was decided when a transaction was applied: all of the result that the transaction itself does not tell, except for reads.
+/// What was decided when a transaction was applied: all of the result that the transaction itself
+/// does not tell, except for reads.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TxnSummary {
-    /// For each executed transaction, nested ones included, whether all of its compares held; in the order of execution.
+    /// For each executed transaction, nested ones included, whether all of its compares held; in
+    /// the order of execution.
     pub succeeded: Vec<bool>,
     /// For each executed delete, how many keys it deleted; in the order of execution.
     pub deleted: Vec<u64>,
 }
 
 impl TxnSummary {
-    /// Appends the encoding to `out`: number of executed transactions (varint), whether each succeeded (1 each), and the numbers of deleted
-    /// keys (varints).
+    /// Appends the encoding to `out`: number of executed transactions (varint), whether each
+    /// succeeded (1 each), and the numbers of deleted keys (varints).
     pub fn encode(&self, out: &mut Vec<u8>) {
         varint::put_u64(out, self.succeeded.len() as u64);
         out.extend(self.succeeded.iter().copied().map(u8::from));
@@ -180,7 +184,8 @@ impl Plan {
         self.changes.push((key.to_vec(), Change::Put { value, before, lease }));
     }
 
-    /// Deletes keys that had a value before the transaction. An earlier operation may have deleted some of them already.
+    /// Deletes keys that had a value before the transaction. An earlier operation may have deleted
+    /// some of them already.
     fn delete(&mut self, keys: impl IntoIterator<Item = (Vec<u8>, LeaseId)>) {
         let mut deleted = 0;
         for (key, lease) in keys {
@@ -222,7 +227,8 @@ impl Compare {
         }
     }
 
-    /// Whether it holds for a key with this version and value. A compare of a key without a value gets `None`.
+    /// Whether it holds for a key with this version and value. A compare of a key without a value
+    /// gets `None`.
     #[must_use]
     pub fn holds(&self, found: Option<(KeyVersion, &[u8])>) -> bool {
         let version = found.map(|(version, _)| version);

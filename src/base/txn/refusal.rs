@@ -3,8 +3,8 @@
 use crate::limits::{MAX_BATCH_BYTES, MAX_LEASE_KEY_BYTES, MAX_LEASE_KEYS, MAX_TXN_RANGE_KEYS};
 use crate::{LeaseId, SequenceNumber, varint};
 
-/// An error that depends on the state. It counts only in the chosen branches, and it is found before the first change. So the transaction
-/// has changed nothing.
+/// An error that depends on the state. It counts only in the chosen branches, and it is found
+/// before the first change. So the transaction has changed nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TxnRefusal {
     /// Apply would have to read too much.

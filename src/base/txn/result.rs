@@ -79,7 +79,8 @@ impl Entry {
         KeyVersion { version, created, modified, lease }
     }
 
-    /// The most bytes that it takes in a reply: the key, the value, and up to 48 for their lengths and the numbers.
+    /// The most bytes that it takes in a reply: the key, the value, and up to 48 for their lengths
+    /// and the numbers.
     #[must_use]
     pub fn reply_bytes(&self) -> usize {
         self.key.len() + self.value.len() + 48

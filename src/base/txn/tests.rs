@@ -165,7 +165,8 @@ fn reserved_keys_are_refused_everywhere() {
 fn two_changes_of_a_key_must_exclude_each_other() {
     let nested = |then_ops, else_ops| TxnOp::Txn(txn(then_ops, else_ops));
     let check = |ops: Vec<TxnOp>| txn(ops, vec![put("k")]).check_user(99).is_ok();
-    // Allowed: deletes that overlap, changes in both branches of one transaction, and neighbors of a range.
+    // Allowed: deletes that overlap, changes in both branches of one transaction, and neighbors of
+    // a range.
     assert!(check(vec![delete("k"), delete("k"), delete_each("a", "l"), delete_each("b", "")]));
     assert!(check(vec![nested(vec![put("k")], vec![put("k"), put("l")])]));
     assert!(check(vec![nested(vec![put("k")], vec![delete("k")])]));
@@ -383,7 +384,8 @@ impl State for Model {
     }
 }
 
-/// Executes a transaction operation by operation, as its definition says. `before` is the state that compares see.
+/// Executes a transaction operation by operation, as its definition says. `before` is the state
+/// that compares see.
 fn execute(txn: &Txn, before: &Model, now: &mut Model, seq: SequenceNumber) -> TxnResult {
     let succeeded = txn.compares.iter().all(|compare| before.clone().holds(compare).unwrap());
     let mut ops = Vec::new();
@@ -470,7 +472,8 @@ fn small_txn() -> impl Strategy<Value = Txn> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 512, ..ProptestConfig::default() })]
 
-    /// Plan, changes, and reads of two states together are the same as executing one operation after the other.
+    /// Plan, changes, and reads of two states together are the same as executing one operation
+    /// after the other.
     #[test]
     fn planned_transactions_equal_the_model(txns in proptest::collection::vec(small_txn(), 1..12)) {
         let mut state = Model::default();

@@ -10,11 +10,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A lease that a background thread renews after a third of its TTL, on any node that replies. Dropping the handle revokes the lease, and
-/// blocks until the cluster replies or the call times out. If this fails, the lease expires.
+/// A lease that a background thread renews after a third of its TTL, on any node that replies.
+/// Dropping the handle revokes the lease, and blocks until the cluster replies or the call times
+/// out. If this fails, the lease expires.
 ///
-/// The handle reports [`LeaseState::InDoubt`] before the lease can have expired, even if the network hangs. It learns of a revocation
-/// by another client only at the next renewal.
+/// The handle reports [`LeaseState::InDoubt`] before the lease can have expired, even if the
+/// network hangs. It learns of a revocation by another client only at the next renewal.
 #[must_use = "dropping a lease revokes it"]
 pub struct Lease {
     keeper: Arc<Keeper>,
@@ -24,7 +25,8 @@ pub struct Lease {
 }
 
 impl Client {
-    /// Begins a [`Lease`] that renews itself. The cluster raises a TTL that would not outlast an election.
+    /// Begins a [`Lease`] that renews itself. The cluster raises a TTL that would not outlast an
+    /// election.
     pub fn lease(&mut self, ttl: Duration) -> Result<Lease, ClientError> {
         let keeper = self.keeper();
         let sent = keeper.now();
@@ -32,7 +34,8 @@ impl Client {
         Lease::new(self, keeper, sent, info)
     }
 
-    /// Renews a lease that exists, and returns a handle that continues to renew it. `None`: the lease has ended.
+    /// Renews a lease that exists, and returns a handle that continues to renew it. `None`: the
+    /// lease has ended.
     pub fn keep_lease(&mut self, id: LeaseId) -> Result<Option<Lease>, ClientError> {
         let keeper = self.keeper();
         let sent = keeper.now();
@@ -75,7 +78,8 @@ impl Lease {
         self.state() == LeaseState::Held
     }
 
-    /// The time for which the lease cannot expire, even without another renewal. It is zero unless the lease is held.
+    /// The time for which the lease cannot expire, even without another renewal. It is zero unless
+    /// the lease is held.
     #[must_use]
     pub fn time_left(&self) -> Duration {
         self.keeper.tenure(self.slot).left(self.keeper.now())
@@ -87,7 +91,8 @@ impl Lease {
         self.keeper.failure()
     }
 
-    /// Waits at most `time` until the lease is no longer held, and returns its state. [`Duration::MAX`] waits without a limit.
+    /// Waits at most `time` until the lease is no longer held, and returns its state.
+    /// [`Duration::MAX`] waits without a limit.
     pub fn wait_lost(&self, time: Duration) -> LeaseState {
         self.keeper.wait_while(self.slot, LeaseState::Held, time)
     }
@@ -97,7 +102,8 @@ impl Lease {
         self.keeper.wait_while(self.slot, LeaseState::InDoubt, time)
     }
 
-    /// Ends the lease and deletes its keys, unless it has ended before. After an error the lease is no longer renewed, so it expires.
+    /// Ends the lease and deletes its keys, unless it has ended before. After an error the lease is
+    /// no longer renewed, so it expires.
     pub fn revoke(self) -> Result<(), ClientError> {
         self.keeper.remove(self.slot);
         match self.keeper.revoke(self.id, Duration::MAX) {
@@ -106,7 +112,8 @@ impl Lease {
         }
     }
 
-    /// Stops the renewals without a revocation. The lease expires, unless a client continues it with [`Client::keep_lease`].
+    /// Stops the renewals without a revocation. The lease expires, unless a client continues it
+    /// with [`Client::keep_lease`].
     pub fn detach(self) -> LeaseId {
         self.keeper.remove(self.slot);
         self.id

@@ -6,11 +6,12 @@
 //!     └──────────────────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! Clients with the same endpoints, cluster, and login share one keeper. A client with TLS has its own, because its certificate may name
-//! a user.
+//! Clients with the same endpoints, cluster, and login share one keeper. A client with TLS has its
+//! own, because its certificate may name a user.
 //!
 //! Invariants:
-//! - The lock is never held during a request. So a handle reports its state in time, even if the thread hangs in the network.
+//! - The lock is never held during a request. So a handle reports its state in time, even if the
+//!   thread hangs in the network.
 //! - Revocations use another connection, so they never delay a renewal.
 //! - The thread runs while there are handles.
 
@@ -29,7 +30,8 @@ use std::time::Duration;
 const FIRST_TRY: Duration = Duration::from_secs(1);
 /// The shortest time for a try. A renewal waits up to 100 ms for its entry.
 const SHORTEST_TRY: Duration = Duration::from_millis(300);
-/// The longest wait. The clock of a wait stops while the machine is suspended, and that of a lease does not.
+/// The longest wait. The clock of a wait stops while the machine is suspended, and that of a lease
+/// does not.
 const LONGEST_WAIT: Duration = Duration::from_secs(1);
 
 /// The endpoints in ascending order, the cluster, and the login.
@@ -68,7 +70,8 @@ struct Kept {
 struct Round {
     slots: Vec<Slot>,
     ids: Vec<[u8; 8]>,
-    /// Half of the time until the first lease is in doubt, so that another node can be tried before.
+    /// Half of the time until the first lease is in doubt, so that another node can be tried
+    /// before.
     most_time: Duration,
 }
 
@@ -206,7 +209,8 @@ impl Keeper {
                         patience = (2 * patience).min(client.options.timeout.max(FIRST_TRY));
                     }
                     client.move_on(&error);
-                    // No error ends the renewals: another node, or an operator, may remove its cause.
+                    // No error ends the renewals: another node, or an operator, may remove its
+                    // cause.
                     let asked = if error.safe_to_retry() { error.retry_after() } else { FIRST_TRY };
                     let asked = asked.min(round.most_time.max(LAST_BACKOFF));
                     lock(&self.kept).failure = Some(error);
@@ -248,7 +252,8 @@ impl Keeper {
 }
 
 impl Kept {
-    /// The leases that are due or nearly due. If one request has no room for all, it gets the most urgent ones.
+    /// The leases that are due or nearly due. If one request has no room for all, it gets the most
+    /// urgent ones.
     fn round(&self, now: Nanos) -> Round {
         let mut due: Vec<_> =
             self.leases.iter().filter(|(_, (_, tenure))| tenure.joins(now)).collect();

@@ -6,8 +6,9 @@
 //!  0                    1/3                             5/6       1 TTL
 //! ```
 //!
-//! Invariant: the time counts from the moment at which the last acknowledged request was sent. The cluster has received this request
-//! later, so a slow reply or a network that hangs cannot make the client overestimate the lease.
+//! Invariant: the time counts from the moment at which the last acknowledged request was sent. The
+//! cluster has received this request later, so a slow reply or a network that hangs cannot make the
+//! client overestimate the lease.
 
 use beachdb_base::Nanos;
 use beachdb_base::limits::LEASE_DRIFT_PPM;
@@ -20,8 +21,8 @@ const MILLION: u128 = 1_000_000;
 pub enum LeaseState {
     /// The lease cannot have expired.
     Held,
-    /// No renewal was acknowledged in time, so the lease may have expired. Stop all work that depends on it. The renewals continue, and
-    /// lead to one of the other two states.
+    /// No renewal was acknowledged in time, so the lease may have expired. Stop all work that
+    /// depends on it. The renewals continue, and lead to one of the other two states.
     InDoubt,
     /// The cluster has ended the lease and deleted its keys. This state is final.
     Ended,
@@ -37,12 +38,14 @@ pub(super) struct Tenure {
 }
 
 impl Tenure {
-    /// After the reply to a request that was sent at `sent`. A TTL of 0 means that the lease has ended.
+    /// After the reply to a request that was sent at `sent`. A TTL of 0 means that the lease has
+    /// ended.
     pub const fn new(sent: Nanos, ttl_ms: u64) -> Self {
         Self { ttl_ns: Nanos::from_millis(ttl_ms).0, sent, has_ended: ttl_ms == 0 }
     }
 
-    /// The time for which the lease cannot expire, even if the clocks of the nodes run faster than this one.
+    /// The time for which the lease cannot expire, even if the clocks of the nodes run faster than
+    /// this one.
     pub fn left(&self, now: Nanos) -> Duration {
         let sure_ns = u128::from(self.ttl_ns) * MILLION / (MILLION + u128::from(LEASE_DRIFT_PPM));
         Duration::from_nanos(self.sent.plus(sure_ns as u64).since(now))
@@ -63,7 +66,8 @@ impl Tenure {
         if self.has_ended { Nanos::MAX } else { self.sent.plus(self.ttl_ns / 3) }
     }
 
-    /// Whether the lease joins a request that is sent now. It joins a little before it is due, so that leases converge on few requests.
+    /// Whether the lease joins a request that is sent now. It joins a little before it is due, so
+    /// that leases converge on few requests.
     pub const fn joins(&self, now: Nanos) -> bool {
         !self.has_ended && self.sent.plus(self.ttl_ns / 4).0 <= now.0
     }

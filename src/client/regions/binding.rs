@@ -27,7 +27,8 @@ impl Binding {
         self.news.take()
     }
 
-    /// Refuses a new connection to another region. After a split, it sends REGIONS, so that the connection gets `MOVED`.
+    /// Refuses a new connection to another region. After a split, it sends REGIONS, so that the
+    /// connection gets `MOVED`.
     pub fn accept(
         &mut self,
         mut connection: Connection,

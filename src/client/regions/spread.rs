@@ -1,4 +1,5 @@
-//! Work that spans regions, and is done in one region after the other: scans, range deletes, and bulk writes.
+//! Work that spans regions, and is done in one region after the other: scans, range deletes, and
+//! bulk writes.
 
 use super::{Regions, cross_region, no_region};
 use crate::scan::{Page, read_page};
@@ -10,7 +11,8 @@ use beachdb_proto::{ErrorCode, ScanRange, ScanRequest};
 use std::collections::BTreeMap;
 
 impl Regions {
-    /// The next page of a scan. `snapshots` has one entry for each region that the scan has read so far.
+    /// The next page of a scan. `snapshots` has one entry for each region that the scan has read so
+    /// far.
     pub(crate) fn scan_page(
         &mut self,
         request: &ScanRequest<'_>,
@@ -77,8 +79,9 @@ impl Regions {
         Ok(page)
     }
 
-    /// Deletes a range with one range delete per region, from the last region to the first. Returns the last of these writes.
-    /// If only some regions were changed, the error is [`ClientError::Unknown`], and the call can be repeated.
+    /// Deletes a range with one range delete per region, from the last region to the first. Returns
+    /// the last of these writes. If only some regions were changed, the error is
+    /// [`ClientError::Unknown`], and the call can be repeated.
     pub fn delete_range(&mut self, start: &[u8], end: &[u8]) -> Result<Written, ClientError> {
         let mut rest = end.to_vec();
         loop {
@@ -106,8 +109,9 @@ impl Regions {
         }
     }
 
-    /// Applies the puts and deletes of a batch with one batch per region. Returns the last of these writes.
-    /// If only some regions were changed, the error is [`ClientError::Unknown`], and the call can be repeated.
+    /// Applies the puts and deletes of a batch with one batch per region. Returns the last of these
+    /// writes. If only some regions were changed, the error is [`ClientError::Unknown`], and the
+    /// call can be repeated.
     pub fn write_each(&mut self, batch: &WriteBatch) -> Result<Written, ClientError> {
         let (mut parts, mut last) = (divide(&self.map, batch)?, None);
         while let Some(part) = parts.pop() {

@@ -1,4 +1,5 @@
-//! Sessions against a cluster that remembers outcomes by the rules, and loses connections and answers.
+//! Sessions against a cluster that remembers outcomes by the rules, and loses connections and
+//! answers.
 
 use super::super::tests::{Peer, client_of, serve};
 use super::*;
@@ -66,7 +67,8 @@ struct World {
 }
 
 impl World {
-    /// `judge(cluster, how many requests there were before, opcode, body)` says what becomes of each request.
+    /// `judge(cluster, how many requests there were before, opcode, body)` says what becomes of
+    /// each request.
     fn new(mut judge: impl FnMut(&mut Cluster, usize, u8, &[u8]) -> Fate + Send + 'static) -> Self {
         let cluster = Arc::new(Mutex::new(Cluster::default()));
         let shared = Arc::clone(&cluster);
@@ -135,8 +137,8 @@ fn pitfall_36_a_lost_answer_is_asked_for_again_under_the_same_number() {
 
 #[test]
 fn a_write_that_the_old_leader_lost_is_found_again_behind_a_redirect() {
-    // Two nodes and one cluster. The old leader loses the answer to an applied write and follows from then on; the new one
-    // knows the session and its write.
+    // Two nodes and one cluster. The old leader loses the answer to an applied write and follows
+    // from then on; the new one knows the session and its write.
     let cluster = Arc::new(Mutex::new(Cluster::default()));
     let node = |name_of_leader: Arc<Mutex<String>>, leads_for: usize| {
         let (shared, count) = (Arc::clone(&cluster), Mutex::new(0));
@@ -202,7 +204,8 @@ fn a_write_that_is_given_up_is_unknown_whatever_its_last_try_was_told() {
     let mut session = client.session().unwrap();
     let e = session.put(b"k", b"v").unwrap_err();
     assert_eq!((e.code(), e.effect()), (Some(ErrorCode::Busy), Effect::Unknown), "{e}");
-    // The next write says that the first is not waited for: from then on it can no longer be applied.
+    // The next write says that the first is not waited for: from then on it can no longer be
+    // applied.
     session.put(b"l", b"v").unwrap();
     let id = session.state().client_id();
     assert_eq!(world.cluster().seen.last(), Some(&(id, 2, 2)));

@@ -1,4 +1,5 @@
-//! What a table is read from and written to: a [`Client`], a [`Session`], or the router [`Regions`].
+//! What a table is read from and written to: a [`Client`], a [`Session`], or the router
+//! [`Regions`].
 
 use crate::{Client, ClientError, Found, Regions, Scan, ScanOptions, Session, Written};
 use beachdb_base::batch::WriteBatch;
@@ -12,7 +13,8 @@ pub trait Reader: Debug + Send {
     fn scan(&mut self, options: ScanOptions) -> Scan<'_>;
 }
 
-/// What changes a table. A [`Session`] applies each write exactly once, and so does [`Regions`] by default.
+/// What changes a table. A [`Session`] applies each write exactly once, and so does [`Regions`] by
+/// default.
 pub trait Writer: Reader {
     /// The client of the last request, whose timeout bounds retries.
     fn client(&mut self) -> &mut Client;

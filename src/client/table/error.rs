@@ -3,7 +3,8 @@
 use crate::ClientError;
 use beachdb_base::batch::BatchError;
 
-/// Why a call on a table has failed. After [`TableError::Client`], the write may have been applied. After any other error, nothing was written.
+/// Why a call on a table has failed. After [`TableError::Client`], the write may have been applied.
+/// After any other error, nothing was written.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TableError {

@@ -12,7 +12,8 @@ use std::str::FromStr;
 
 /// A zero byte within a part that is not the last one.
 const ESCAPED_ZERO: [u8; 2] = [0x00, 0xff];
-/// The terminator of such a part. One byte would not be enough, because an `int` after it may begin with `ff`.
+/// The terminator of such a part. One byte would not be enough, because an `int` after it may begin
+/// with `ff`.
 const TERMINATOR: [u8; 2] = [0x00, 0x00];
 const SIGN_BIT: u64 = 1 << 63;
 

@@ -1,6 +1,7 @@
 //! [`Tables`]: finds the descriptions among all keys.
 //!
-//! There is no catalog. The search reads a few keys of each prefix `NAME/`, and skips the rest. It reads all keys that have no such prefix.
+//! There is no catalog. The search reads a few keys of each prefix `NAME/`, and skips the rest. It
+//! reads all keys that have no such prefix.
 
 use super::description::{is_name, prefix};
 use super::key::after_prefix;
@@ -12,7 +13,8 @@ use std::collections::VecDeque;
 const FIRST_SCAN_KEYS: u64 = 16;
 const LAST_SCAN_KEYS: u64 = 4_096;
 
-/// The iterator of [`Table::list`]. It continues after [`TableError::UnknownFormat`], and ends after any other error.
+/// The iterator of [`Table::list`]. It continues after [`TableError::UnknownFormat`], and ends
+/// after any other error.
 #[derive(Debug)]
 pub struct Tables<'c> {
     client: &'c mut dyn Reader,

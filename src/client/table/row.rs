@@ -7,7 +7,8 @@ use serde_json::value::{RawValue, to_raw_value};
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// One JSON object. It keeps the order of its columns and the text of their values, so no update rounds a number.
+/// One JSON object. It keeps the order of its columns and the text of their values, so no update
+/// rounds a number.
 ///
 /// Its text form is the stored value, on one line.
 #[derive(Clone, Debug, Default)]

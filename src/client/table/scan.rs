@@ -68,7 +68,8 @@ impl StoredRow {
     }
 }
 
-/// The iterator of [`Table::scan`]. It continues after [`TableError::NotARow`], and ends after any other error.
+/// The iterator of [`Table::scan`]. It continues after [`TableError::NotARow`], and ends after any
+/// other error.
 #[derive(Debug)]
 pub struct Rows<'a> {
     table: &'a Table,

@@ -23,7 +23,8 @@ fn log() -> Vec<Change> {
     log
 }
 
-/// What a node answers that has applied `last`: the changes of one sequence number, or that there are none.
+/// What a node answers that has applied `last`: the changes of one sequence number, or that there
+/// are none.
 fn answer(from: SequenceNumber, last: u64) -> Response {
     let next = log().into_iter().map(|c| c.seq).find(|seq| *seq >= from && seq.0 <= last);
     let through = next.unwrap_or(SequenceNumber(last));
@@ -162,7 +163,8 @@ fn full_node(first_refused: u64, retry_after_ms: u32) -> (String, Arc<AtomicUsiz
 
 #[test]
 fn watch_leaves_a_node_without_room_for_it() {
-    // The hint is longer than the timeout of the client, so a second attempt at the same node is an error.
+    // The hint is longer than the timeout of the client, so a second attempt at the same node is an
+    // error.
     const HOUR_MS: u32 = 3_600_000;
     for first_refused in [1, 2] {
         let (full, refusals) = full_node(first_refused, HOUR_MS);
@@ -197,7 +199,8 @@ fn hasty(endpoint: &str) -> Client {
 
 #[test]
 fn outage_ends_a_watch_only_before_its_first_reply() {
-    // The first connection gets one reply. The next four get none, which takes longer than the timeout.
+    // The first connection gets one reply. The next four get none, which takes longer than the
+    // timeout.
     let (endpoint, accepted) = serve(|number, mut peer| {
         while let Some((opcode, id, body)) = peer.request() {
             let (from, _) = asked(opcode, &body);

@@ -1,8 +1,9 @@
 //! `doctor`: what limits performance or safety now, in words, worst first.
 //!
-//! All nodes are asked twice, so that the figures are those of this moment and not of the node's whole life. What follows from them is
-//! in [`rules`]: functions of the documents alone, so that they are tested with documents. `--save` writes these to a file, to be
-//! sent along with a question; `--from` reads it again, anywhere.
+//! All nodes are asked twice, so that the figures are those of this moment and not of the node's
+//! whole life. What follows from them is in [`rules`]: functions of the documents alone, so that
+//! they are tested with documents. `--save` writes these to a file, to be sent along with a
+//! question; `--from` reads it again, anywhere.
 
 #![allow(
     clippy::disallowed_methods,

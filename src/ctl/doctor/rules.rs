@@ -1,6 +1,8 @@
-//! The rules of `doctor`: each checks the documents of all nodes and returns its findings. No I/O, no clock.
+//! The rules of `doctor`: each checks the documents of all nodes and returns its findings. No I/O,
+//! no clock.
 //!
-//! A rule is skipped for a node whose document lacks a field, because the node may be older. The limits are constants beside the rules.
+//! A rule is skipped for a node whose document lacks a field, because the node may be older. The
+//! limits are constants beside the rules.
 
 mod clients;
 mod directories;
@@ -90,7 +92,8 @@ pub fn diagnose(survey: &Survey) -> Vec<Finding> {
                 ),
         ];
     }
-    // Nodes that refuse the login or the expected cluster may belong to any cluster. No other advice is safe.
+    // Nodes that refuse the login or the expected cluster may belong to any cluster. No other
+    // advice is safe.
     let is_foreign = survey.answers().any(|(_, answer)| answer.refusal.is_some());
     let rules: &[Rule] =
         if is_foreign { &[directories::new_cluster, clients::refused_operator] } else { RULES };
@@ -166,9 +169,11 @@ fn damaged(answer: &Answer) -> Option<(usize, String)> {
     Some((tables.len().max(faults.len()), first))
 }
 
-/// Whether the cluster keeps all data, and remains available, if these nodes lose their disks. If not, the error says why. Each
-/// acknowledged write is on a majority, so the other nodes must include a majority without damage. A node that does not reply is not
-/// counted, nor is one with a new disk that waits to rejoin. If the nodes belong to several clusters, their membership is unknown.
+/// Whether the cluster keeps all data, and remains available, if these nodes lose their disks. If
+/// not, the error says why. Each acknowledged write is on a majority, so the other nodes must
+/// include a majority without damage. A node that does not reply is not counted, nor is one with a
+/// new disk that waits to rejoin. If the nodes belong to several clusters, their membership is
+/// unknown.
 fn can_do_without(survey: &Survey, nodes: &[u64]) -> Result<(), String> {
     let uids = survey.answers().filter_map(|(_, answer)| answer.status["cluster_uid"].as_str());
     if uids.collect::<BTreeSet<_>>().len() > 1 {
@@ -203,7 +208,8 @@ const ERASE_NOTHING: &str = "do not erase anything, and do not run beachd rejoin
 const LAST_RESORT: &str = "If a majority is permanently lost, beachd recover can turn one of the remaining nodes into a new cluster, at a cost: see \
      beachd recover --help";
 
-/// How to start a node on a new disk. Without --join or --initial-cluster, it would form its own cluster.
+/// How to start a node on a new disk. Without --join or --initial-cluster, it would form its own
+/// cluster.
 const JOIN: &str = "with --join, and without --initial-cluster";
 
 /// Members that do not answer, and how many more may fail.
@@ -307,7 +313,8 @@ fn endpoints(survey: &Survey) -> Vec<Finding> {
 /// There is no leader, although enough voters run.
 fn leader(survey: &Survey) -> Vec<Finding> {
     let voters = numbers(&members(survey, "voter"));
-    // The leaders that the nodes know, with their terms. An isolated node may still name an earlier leader.
+    // The leaders that the nodes know, with their terms. An isolated node may still name an earlier
+    // leader.
     let term = |answer: &Answer| answer.status["term"].as_u64();
     let latest = survey.answers().map(|(_, answer)| term(answer)).max();
     let named: Vec<_> = survey
@@ -413,7 +420,8 @@ fn own_bytes(answer: &Answer) -> u64 {
     parts.iter().map(|names| number(&answer.stats, names)).sum()
 }
 
-/// Whether a node's data is most of what its disk holds. Only then may doctor suggest deleting keys.
+/// Whether a node's data is most of what its disk holds. Only then may doctor suggest deleting
+/// keys.
 fn has_mostly_own_data(answer: &Answer) -> bool {
     let free = number(&answer.status, &["disk_free_bytes"]);
     answer.status["disk_total_bytes"]
@@ -481,8 +489,9 @@ fn alarms(survey: &Survey) -> Vec<Finding> {
     found.into_iter().collect()
 }
 
-/// The BUSY replies to requests that came too early, such as a login at a node that has just started. Clients that register sessions without
-/// end are refused permanently for the same reason, so those do not count here.
+/// The BUSY replies to requests that came too early, such as a login at a node that has just
+/// started. Clients that register sessions without end are refused permanently for the same reason,
+/// so those do not count here.
 fn too_early(answer: &Answer) -> u64 {
     let outcomes = answer.outcomes();
     let of = |request| outcomes.get(&(request, "BUSY")).copied().unwrap_or_default();
@@ -490,8 +499,9 @@ fn too_early(answer: &Answer) -> u64 {
     early.saturating_sub(of("ADMIN") + of("REGISTER"))
 }
 
-/// The numbers of BUSY replies and of all replies, if a node refuses requests because of its load. ADMIN requests do not count, because the
-/// promotion of a learner is retried several times a second until it has caught up.
+/// The numbers of BUSY replies and of all replies, if a node refuses requests because of its load.
+/// ADMIN requests do not count, because the promotion of a learner is retried several times a
+/// second until it has caught up.
 fn refuses(answer: &Answer) -> Option<(u64, u64)> {
     let mut outcomes = answer.outcomes();
     outcomes.retain(|(request, _), _| *request != "ADMIN");
@@ -673,7 +683,8 @@ struct Machine<'a> {
     boots: BTreeSet<&'a str>,
 }
 
-/// Which voters run on which machine: those whose peer addresses have one host, or whose systems one boot id.
+/// Which voters run on which machine: those whose peer addresses have one host, or whose systems
+/// one boot id.
 fn machines<'a>(survey: &'a Survey, voters: &[&'a Value]) -> Vec<Machine<'a>> {
     let boot_id = |node: u64| {
         let (_, answer) = survey.answers().find(|(other, _)| *other == node)?;
@@ -788,8 +799,8 @@ fn clocks(survey: &Survey) -> Vec<Finding> {
              not")]
 }
 
-/// The two nodes whose clocks are the furthest apart. `ahead`: the milliseconds by which each is ahead of the clock here, at least and
-/// at most, for asking took its time, too.
+/// The two nodes whose clocks are the furthest apart. `ahead`: the milliseconds by which each is
+/// ahead of the clock here, at least and at most, for asking took its time, too.
 fn apart(ahead: &[(u64, i64, i64)]) -> Option<(Vec<u64>, String)> {
     let fast = ahead.iter().max_by_key(|clock| clock.1)?;
     let slow = ahead.iter().min_by_key(|clock| clock.2)?;
@@ -872,7 +883,8 @@ fn cache(survey: &Survey) -> Vec<Finding> {
     })
 }
 
-/// Replaced tables that cannot be removed yet. Scans keep none: they keep versions, which compaction carries on.
+/// Replaced tables that cannot be removed yet. Scans keep none: they keep versions, which
+/// compaction carries on.
 fn snapshots(survey: &Survey) -> Vec<Finding> {
     each(survey, |node, answer| {
         let engine = &answer.stats["engine"];

@@ -1,4 +1,5 @@
-//! Documents of a real cluster of three (`beachctl doctor --save`), as they are and with something changed.
+//! Documents of a real cluster of three (`beachctl doctor --save`), as they are and with something
+//! changed.
 
 use super::*;
 use crate::survey::{Answer, Node};
@@ -166,7 +167,8 @@ fn nothing_is_to_be_erased_unless_a_majority_of_others_is_whole() {
     assert!(todo(&two, "damage").iter().all(keeps));
 }
 
-/// A read error counts as damage: the node is to be checked, and no other node's disk is to be erased.
+/// A read error counts as damage: the node is to be checked, and no other node's disk is to be
+/// erased.
 /// Guarantee: C7
 #[test]
 fn who_could_not_read_a_table_is_to_be_checked_and_none_of_those_that_have_everything() {
@@ -242,7 +244,8 @@ fn a_leader_of_an_earlier_term_is_no_leader() {
     assert!(!is_told(&survey));
 }
 
-/// A majority that returns with new incarnations is advised to look for its data, not to check the network.
+/// A majority that returns with new incarnations is advised to look for its data, not to check the
+/// network.
 #[test]
 fn a_majority_that_came_back_without_its_data_is_told_to_look_for_it() {
     let mut survey = healthy();

@@ -5,7 +5,8 @@
 //!  the command, before its exec ── pid ┴─▶ pipe ─▶ guard ── the pipe is closed, or the last deadline has passed ──▶ SIGKILL
 //! ```
 //!
-//! The guard has a process group of its own and blocks all signals, so a signal to the group of `beachctl` does not end it.
+//! The guard has a process group of its own and blocks all signals, so a signal to the group of
+//! `beachctl` does not end it.
 
 use super::signals::poll_timeout;
 use beachdb_base::Nanos;
@@ -18,7 +19,8 @@ use std::time::Duration;
 
 /// Set in a message with a process group. Any other message is a deadline.
 const GROUP: u64 = 1 << 63;
-/// The longest wait. The clock of a wait stops while the machine is suspended, and that of the deadlines does not.
+/// The longest wait. The clock of a wait stops while the machine is suspended, and that of the
+/// deadlines does not.
 const LONGEST_WAIT: Duration = Duration::from_millis(100);
 
 /// See the module. Dropping it ends the guard, which then kills nothing.
@@ -34,7 +36,8 @@ impl Guard {
     pub fn start(left: impl Fn() -> Duration) -> io::Result<Self> {
         let ((reader, pipe), clock) = (io::pipe()?, OsClock::new());
         let deadline = deadline(&clock, left);
-        // SAFETY: the child makes only system calls, which need no lock that another thread could hold, and it never returns.
+        // SAFETY: the child makes only system calls, which need no lock that another thread could
+        // hold, and it never returns.
         match unsafe { libc::fork() } {
             -1 => Err(io::Error::last_os_error()),
             0 => {
@@ -42,7 +45,8 @@ impl Guard {
                 run(reader.as_raw_fd(), clock, deadline)
             }
             pid => {
-                // SAFETY: these calls take no pointers. A guard that does not read must not block this program.
+                // SAFETY: these calls take no pointers. A guard that does not read must not block
+                // this program.
                 unsafe {
                     libc::setpgid(pid, pid);
                     libc::fcntl(pipe.as_raw_fd(), libc::F_SETFL, libc::O_NONBLOCK);
@@ -52,7 +56,8 @@ impl Guard {
         }
     }
 
-    /// A function for a new child that leads a process group. It reports this group to the guard, and is safe between fork and exec.
+    /// A function for a new child that leads a process group. It reports this group to the guard,
+    /// and is safe between fork and exec.
     pub fn enrollment(&self) -> impl Fn() -> io::Result<()> + Send + Sync + 'static {
         let pipe = self.pipe.as_raw_fd();
         move || {
@@ -121,7 +126,8 @@ fn run(pipe: RawFd, clock: OsClock, mut deadline: Nanos) -> ! {
             continue;
         }
         let mut message = [0; 8];
-        // SAFETY: there is room for the bytes that it may write. A pipe does not split such a short message.
+        // SAFETY: there is room for the bytes that it may write. A pipe does not split such a short
+        // message.
         if unsafe { libc::read(pipe, message.as_mut_ptr().cast(), message.len()) } != 8 {
             break;
         }

@@ -1,6 +1,7 @@
 //! [`Job`]: a command in a process group of its own, which ends by a deadline, whatever happens to `beachctl`.
 //!
-//! The group gets the terminal when the command first uses it. Until then, other programs of a pipeline keep the terminal.
+//! The group gets the terminal when the command first uses it. Until then, other programs of a
+//! pipeline keep the terminal.
 #![allow(
     clippy::disallowed_methods,
     reason = "a tool opens the terminal, times itself, and sleeps"
@@ -36,8 +37,8 @@ pub(super) const fn code_of_signal(signal: i32) -> u8 {
 }
 
 impl Job {
-    /// Starts `words`, which may run for the time that `left` returns. Call it on the main thread: the command is killed when its
-    /// thread ends.
+    /// Starts `words`, which may run for the time that `left` returns. Call it on the main thread:
+    /// the command is killed when its thread ends.
     pub fn start(
         words: &[OsString],
         variables: &[(&str, String)],
@@ -60,7 +61,8 @@ impl Job {
         }
     }
 
-    /// Lets the group run for the time that `left` returns. Returns the time that it has, which is zero if an earlier deadline has passed.
+    /// Lets the group run for the time that `left` returns. Returns the time that it has, which is
+    /// zero if an earlier deadline has passed.
     pub fn allow(&mut self, left: impl Fn() -> Duration) -> Duration {
         self.guard.extend(left);
         self.guard.left()
@@ -106,7 +108,8 @@ impl Job {
         unsafe { libc::kill(-self.pid, signal) == 0 }
     }
 
-    /// Sends SIGTERM to the group, and SIGKILL after `grace` or at the deadline, whichever is first.
+    /// Sends SIGTERM to the group, and SIGKILL after `grace` or at the deadline, whichever is
+    /// first.
     pub fn stop(mut self, grace: Duration) {
         self.signal(libc::SIGTERM);
         let (begun, grace) = (Instant::now(), grace.min(self.guard.left()));
@@ -120,14 +123,16 @@ impl Drop for Job {
     fn drop(&mut self) {
         self.send(libc::SIGKILL);
         if self.code.is_none() {
-            // SAFETY: the pid is that of a child that was not waited for. It may have left its group.
+            // SAFETY: the pid is that of a child that was not waited for. It may have left its
+            // group.
             unsafe {
                 libc::kill(self.pid, libc::SIGKILL);
                 libc::waitpid(self.pid, std::ptr::null_mut(), 0);
             }
         }
         if let Some(terminal) = &self.terminal {
-            // SAFETY: these calls take no pointers. Without ignoring SIGTTOU, this program would be stopped in the background.
+            // SAFETY: these calls take no pointers. Without ignoring SIGTTOU, this program would be
+            // stopped in the background.
             unsafe {
                 let before = libc::signal(libc::SIGTTOU, libc::SIG_IGN);
                 libc::tcsetpgrp(terminal.as_raw_fd(), libc::getpgrp());

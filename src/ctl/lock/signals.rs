@@ -16,7 +16,8 @@ const CAUGHT: [i32; 7] = [
     libc::SIGCHLD,
 ];
 
-/// The end that is read, and the end that handlers write the number of their signal to. They stay open, because a handler may be running.
+/// The end that is read, and the end that handlers write the number of their signal to. They stay
+/// open, because a handler may be running.
 static EVENTS: OnceLock<(UnixStream, UnixStream)> = OnceLock::new();
 
 /// See the module. There is one at a time. Dropping it restores the former actions.
@@ -48,7 +49,8 @@ impl Signals {
         Ok(Self { events, before: CAUGHT.into_iter().map(catch).collect() })
     }
 
-    /// Waits at most `time` for a signal. It returns `None` earlier after [`wake`], or when a child has changed its state.
+    /// Waits at most `time` for a signal. It returns `None` earlier after [`wake`], or when a child
+    /// has changed its state.
     pub fn wait(&self, time: Duration) -> Option<i32> {
         let mut ready =
             libc::pollfd { fd: self.events.as_raw_fd(), events: libc::POLLIN, revents: 0 };

@@ -1,4 +1,5 @@
-//! `region balance`: transfers leaders until no single transfer makes the load of the nodes more even.
+//! `region balance`: transfers leaders until no single transfer makes the load of the nodes more
+//! even.
 
 use super::args::Balance;
 use super::list::measure;
@@ -10,7 +11,8 @@ use beachdb_client::AdminRequest;
 use serde_json::json;
 use std::collections::BTreeMap;
 
-/// A transfer must lower the load of the busier node by this share of the whole load. Smaller gains may be noise.
+/// A transfer must lower the load of the busier node by this share of the whole load. Smaller gains
+/// may be noise.
 const LEAST_GAIN: f64 = 0.01;
 
 /// A region that has a leader.
@@ -65,7 +67,8 @@ pub(super) fn run(session: &mut Session, args: &Balance) -> Result<(), Failure> 
     Ok(())
 }
 
-/// Half of a region's load is its share of the writes, and half is the same for all, so that idle regions are spread, too.
+/// Half of a region's load is its share of the writes, and half is the same for all, so that idle
+/// regions are spread, too.
 fn balanced(mut regions: Vec<Led>) -> Vec<Led> {
     let (count, writes) =
         (regions.len() as f64, regions.iter().map(|led| led.writes_per_s).sum::<f64>());

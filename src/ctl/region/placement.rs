@@ -1,4 +1,5 @@
-//! Which nodes have a replica of a region: `region add`, `region move`, `region repair`, and `member replace` in all regions.
+//! Which nodes have a replica of a region: `region add`, `region move`, `region repair`, and
+//! `member replace` in all regions.
 //!
 //! ```text
 //!  move:  host ─▶ add as a learner ─▶ promote ─▶ transfer leadership, if needed ─▶ remove ─▶ announce ─▶ drop the old replica
@@ -165,7 +166,8 @@ pub(super) fn relocate(session: &mut Session, args: &Move) -> Result<(), Failure
     let after = members_of_leader(there, id)?;
     let leader = member(&after, NodeId(number(&after, &["leader"])))
         .and_then(|leader| leader["client_address"].as_str());
-    // The endpoints that were given may be those of the old replica, which knows nothing of its successor.
+    // The endpoints that were given may be those of the old replica, which knows nothing of its
+    // successor.
     let session = &mut session.at(
         id,
         leader.into_iter().map(str::to_owned).chain(there.global.endpoints.clone()).collect(),
@@ -273,7 +275,8 @@ fn introduce_endpoints(session: &Session) -> Result<(), Failure> {
     Ok(())
 }
 
-/// `member replace` has replaced a node in one region. Gives it a replica of each other region that has it as a member.
+/// `member replace` has replaced a node in one region. Gives it a replica of each other region that
+/// has it as a member.
 pub(crate) fn replace_in_others(
     session: &mut Session,
     node: NodeId,
@@ -313,7 +316,8 @@ fn rebuild(
                 failed.push(format!("region {id}: node {node} is still a learner; run beachctl region add {id} --to {node}"));
                 continue;
             } else if look.survey.leader().is_none() {
-                // The node may be about to create its replica by a split, and an empty one would take its place.
+                // The node may be about to create its replica by a split, and an empty one would
+                // take its place.
                 failed.push(format!(
                     "region {id} has no leader that answers, so node {node} cannot get a replica"
                 ));
@@ -348,7 +352,8 @@ fn rebuild(
     (rebuilt, failed)
 }
 
-/// Replaces a member that is known to have lost its replica. The leader may need a moment to miss it.
+/// Replaces a member that is known to have lost its replica. The leader may need a moment to miss
+/// it.
 pub(super) fn replace_lost(there: &mut Session, args: &Replace) -> Result<LogIndex, Failure> {
     let until = Instant::now() + REPLICA_PATIENCE;
     loop {

@@ -1,4 +1,5 @@
-//! `region split`: check every member, reserve a number, split, wait for the child's leader, announce both regions.
+//! `region split`: check every member, reserve a number, split, wait for the child's leader,
+//! announce both regions.
 
 #![allow(clippy::disallowed_methods, reason = "a tool times itself and sleeps")]
 
@@ -21,7 +22,8 @@ const LONG_REQUEST: Duration = Duration::from_millis(MAX_DEADLINE_MS);
 /// How long the child has to elect a leader.
 const CHILD_PATIENCE: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(20);
-/// The syncs of a split: the flush, the manifests, the directories, IDENTITY twice, and the child's log.
+/// The syncs of a split: the flush, the manifests, the directories, IDENTITY twice, and the child's
+/// log.
 const SYNCS: u64 = 25;
 /// A disk whose median sync takes longer will suffer from another log.
 const SLOW_SYNC_NS: u64 = 2_000_000;

@@ -164,13 +164,16 @@ pub struct Csv {
     /// The character between cells, or the word tab [default: comma, semicolon, tab, or |]
     #[arg(long, value_name = "CHAR", value_parser = parse_separator)]
     pub separator: Option<char>,
-    /// Whether quotes around a cell are removed [default: remove, unless a file with tabs or | uses them as text]
+    /// Whether quotes around a cell are removed [default: remove, unless a file with tabs or | uses
+    /// them as text]
     #[arg(long, value_name = "ACTION")]
     pub quotes: Option<Quotes>,
-    /// The line of the header [default: the first row that names all parts of the key and is no title, within the first 50 lines]
+    /// The line of the header [default: the first row that names all parts of the key and is no
+    /// title, within the first 50 lines]
     #[arg(long, value_name = "LINE", value_parser = clap::value_parser!(u32).range(1..=HEAD_LINES as i64))]
     pub header_line: Option<u32>,
-    /// Name the columns of a file without a header; - skips a column. To replace a header's names, add --header-line
+    /// Name the columns of a file without a header; - skips a column. To replace a header's names,
+    /// add --header-line
     #[arg(long, value_delimiter = ',', value_name = "NAME,…", allow_hyphen_values = true)]
     pub columns: Vec<String>,
     /// The mark before the fraction of a number [default: the one that the file's numbers show]

@@ -1,15 +1,18 @@
 //! The type of a CSV column, which all of its cells determine together.
 //!
 //! Invariants:
-//! - A column is converted only if every cell of it can be. Otherwise all of its cells are stored as text, unchanged.
+//! - A column is converted only if every cell of it can be. Otherwise all of its cells are stored
+//!   as text, unchanged.
 //! - No digit is lost: `007` is text, and `1.10` keeps its zero.
-//! - `1,234` is ambiguous. `--decimal`, the file's other numbers, or the separator must determine the mark; otherwise the file is refused.
+//! - `1,234` is ambiguous. `--decimal`, the file's other numbers, or the separator must determine
+//!   the mark; otherwise the file is refused.
 
 use super::args::Decimal;
 use crate::load::remarks::{Remarks, excerpt};
 use std::borrow::Cow;
 
-/// Marks between thousands that are never a decimal mark. A plain space is not one, because phone numbers have it.
+/// Marks between thousands that are never a decimal mark. A plain space is not one, because phone
+/// numbers have it.
 const GROUP_MARKS: [char; 4] = ['\u{a0}', '\u{202f}', '\'', '’'];
 /// Both marks, in the order of their discriminants.
 pub const DECIMALS: [Decimal; 2] = [Decimal::Point, Decimal::Comma];
@@ -208,7 +211,8 @@ impl Evidence {
         (allowed[0] != allowed[1]).then_some(DECIMALS[usize::from(allowed[1])])
     }
 
-    /// The column's type. `given` is the mark of `--decimal`, and `of_file` the one that the other columns show.
+    /// The column's type. `given` is the mark of `--decimal`, and `of_file` the one that the other
+    /// columns show.
     pub fn column_type(
         &self,
         given: Option<Decimal>,

@@ -14,7 +14,8 @@ use std::io::Write;
 /// Reads the rows of one table from NDJSON.
 struct Ndjson<'a>(&'a Table);
 
-/// Whether the file begins like JSON, perhaps after a comment or a Markdown fence. The title of a CSV file may begin with a bracket.
+/// Whether the file begins like JSON, perhaps after a comment or a Markdown fence. The title of a
+/// CSV file may begin with a bracket.
 pub fn is_json(input: &Input) -> Result<bool, String> {
     let mut lines = input.lines()?;
     while lines.advance()? {

@@ -1,6 +1,7 @@
 //! table scan: rows as aligned columns, CSV, or NDJSON.
 //!
-//! Columns are not declared, so a header is known only after the last row. Until then the rows wait in memory, or in a temporary file.
+//! Columns are not declared, so a header is known only after the last row. Until then the rows wait
+//! in memory, or in a temporary file.
 
 use super::args::Scan;
 use super::grid::{Grid, Style};
@@ -20,7 +21,8 @@ const SPOOL_MEMORY_BYTES: usize = 16 << 20;
 /// Keys that are named if they are not rows.
 const MAX_REPORTED_KEYS: u64 = 5;
 
-/// The names of all columns of some rows. A new name follows the column that is before it in its row.
+/// The names of all columns of some rows. A new name follows the column that is before it in its
+/// row.
 #[derive(Default)]
 pub struct ColumnNames {
     names: Vec<String>,

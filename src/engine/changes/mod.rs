@@ -8,20 +8,23 @@
 //!          [`Smallest`] keeps the smallest numbers that fit into the answer
 //! ```
 //!
-//! A question that begins in the tables ends with them, and the next one reads the active memtable. So nothing of it is copied for jobs.
+//! A question that begins in the tables ends with them, and the next one reads the active memtable.
+//! So nothing of it is copied for jobs.
 //!
 //! | file | what |
 //! |---|---|
 //! | `smallest` | the bounded answer |
 //! | here | which sources are read, in which order |
 //!
-//! Tables are in key order, and the answer is in the order of sequence numbers. So a job reads the range in every table that may have such
-//! numbers. It begins with the oldest table, because the answer may be full before the newer ones have their turn. A block does not say
-//! which numbers it has, so every block of the range is read. Keys and values of other numbers are not decoded.
+//! Tables are in key order, and the answer is in the order of sequence numbers. So a job reads the
+//! range in every table that may have such numbers. It begins with the oldest table, because the
+//! answer may be full before the newer ones have their turn. A block does not say which numbers it
+//! has, so every block of the range is read. Keys and values of other numbers are not decoded.
 //!
 //! Invariants:
 //! - A version is in one source only, and is one change. So is a range delete.
-//! - The answer has all changes of its range up to [`Changes::through`]. What is missing was never written.
+//! - The answer has all changes of its range up to [`Changes::through`]. What is missing was never
+//!   written.
 //! - Keys under [`RESERVED_KEY_PREFIX`] are never part of it.
 
 mod smallest;
@@ -57,8 +60,9 @@ impl ChangesRead {
     }
 }
 
-/// The search for changes: pure, over immutable inputs, for [`Lane::Read`](beachdb_env::Lane::Read). It may read whole tables, so the owner
-/// runs one at a time, and other reads keep a thread.
+/// The search for changes: pure, over immutable inputs, for
+/// [`Lane::Read`](beachdb_env::Lane::Read). It may read whole tables, so the owner runs one at a
+/// time, and other reads keep a thread.
 #[derive(Debug)]
 pub struct ChangesJob {
     found: Smallest,
@@ -102,7 +106,8 @@ fn add_table(found: &mut Smallest, table: &LiveTable) -> Result<(), EngineError>
 }
 
 impl Engine {
-    /// The changes of a range. Never blocks: what tables and frozen memtables may have of them is a job.
+    /// The changes of a range. Never blocks: what tables and frozen memtables may have of them is a
+    /// job.
     ///
     /// # Errors
     /// [`EngineError::SnapshotTooOld`]: the history does not reach back to the first sequence number ([`Engine::keep_history`]).

@@ -18,7 +18,8 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// A memtable with at most this many versions of the range is read in key order, which passes over all other keys.
+/// A memtable with at most this many versions of the range is read in key order, which passes over
+/// all other keys.
 const FEW: usize = 256;
 
 /// See the module.

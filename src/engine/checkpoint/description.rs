@@ -16,8 +16,9 @@
 //! crc32c 5d1e0f2a
 //! ```
 //!
-//! Invariants: one spelling for each description, so that what decodes encodes to the same bytes; the last line is the CRC32C
-//! of all bytes before it; decoding never panics and reads no more than `MAX_CHECKPOINT_FILE_BYTES`.
+//! Invariants: one spelling for each description, so that what decodes encodes to the same bytes;
+//! the last line is the CRC32C of all bytes before it; decoding never panics and reads no more than
+//! `MAX_CHECKPOINT_FILE_BYTES`.
 
 use super::CheckpointError;
 use crate::edit::State;
@@ -29,7 +30,8 @@ use beachdb_env::{Disk, OpenMode};
 use std::fmt::Write as _;
 use std::path::Path;
 
-/// The longest description of a checkpoint: all members, with the longest addresses. A longer one is refused.
+/// The longest description of a checkpoint: all members, with the longest addresses. A longer one
+/// is refused.
 const MAX_CHECKPOINT_FILE_BYTES: u64 = 64 << 10;
 
 /// The file's name.

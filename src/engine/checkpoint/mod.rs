@@ -1,4 +1,5 @@
-//! Checkpoints: consistent copies of all data at one sequence number. Tables are hard links if possible.
+//! Checkpoints: consistent copies of all data at one sequence number. Tables are hard links if
+//! possible.
 //!
 //! ```text
 //!  Engine::checkpoint ─▶ CheckpointWork: pins the version of the last flush
@@ -8,20 +9,22 @@
 //!                     sync DIR.tmp, rename it to DIR, sync the directory of DIR
 //! ```
 //!
-//! A checkpoint contains only flushed data, so the owner flushes first. Every step is bounded, so that the owner can stop
-//! between two steps. Layout: `proto-spec/checkpoint.md`.
+//! A checkpoint contains only flushed data, so the owner flushes first. Every step is bounded, so
+//! that the owner can stop between two steps. Layout: `proto-spec/checkpoint.md`.
 //!
 //! Invariants:
-//! - DIR exists only if the whole checkpoint is durable, because it gets its name last. A crash leaves a directory named
-//!   DIR.tmp, which is not a checkpoint. The next checkpoint with that name removes it.
-//! - Nothing is overwritten. A DIR that exists is refused. So is a DIR.tmp that contains other files, or that another checkpoint in this
-//!   or another process has locked. A checkpoint is also refused in a directory with files of an engine or a log, even through a symbolic
-//!   link, because its name could be that of the next table.
-//! - Pinned tables are not removed while the work holds their version. Tables never change, so the copy and the original
-//!   share their bytes until one of them removes its name.
+//! - DIR exists only if the whole checkpoint is durable, because it gets its name last. A crash
+//!   leaves a directory named DIR.tmp, which is not a checkpoint. The next checkpoint with that
+//!   name removes it.
+//! - Nothing is overwritten. A DIR that exists is refused. So is a DIR.tmp that contains other
+//!   files, or that another checkpoint in this or another process has locked. A checkpoint is also
+//!   refused in a directory with files of an engine or a log, even through a symbolic link, because
+//!   its name could be that of the next table.
+//! - Pinned tables are not removed while the work holds their version. Tables never change, so the
+//!   copy and the original share their bytes until one of them removes its name.
 //! - Copying starts only if there is enough space for all tables.
-//! - A failed checkpoint has no other effect, and its files are removed. One exception: if only the last sync fails, DIR exists,
-//!   but a power loss may remove it.
+//! - A failed checkpoint has no other effect, and its files are removed. One exception: if only the
+//!   last sync fails, DIR exists, but a power loss may remove it.
 //! - The directory can be opened as an embedded database ([`Db`](super::Db)) or as an engine.
 //!
 //! A checkpoint contains no log, and therefore no data that is not flushed.
@@ -43,8 +46,8 @@ use std::io;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
-/// Tables linked in one step of a checkpoint, and bytes copied if links are not possible. A node that stops waits for at most
-/// one step.
+/// Tables linked in one step of a checkpoint, and bytes copied if links are not possible. A node
+/// that stops waits for at most one step.
 const CHECKPOINT_STEP_LINKS: usize = 64;
 /// See `CHECKPOINT_STEP_LINKS`.
 const CHECKPOINT_COPY_BYTES: u64 = 8 << 20;
@@ -71,14 +74,16 @@ pub enum CheckpointError {
         /// The target.
         dir: PathBuf,
     },
-    /// The path does not name a new directory, or contains `..` after a directory that does not exist.
+    /// The path does not name a new directory, or contains `..` after a directory that does not
+    /// exist.
     #[error("{}: the path does not name a new directory; end it with a name, and use .. only after directories that \
         exist", dir.display())]
     NoName {
         /// The path.
         dir: PathBuf,
     },
-    /// The target's name is reserved for an unfinished checkpoint, which the next checkpoint without the suffix would remove.
+    /// The target's name is reserved for an unfinished checkpoint, which the next checkpoint
+    /// without the suffix would remove.
     #[error(
         "{}: names that end in {TMP_SUFFIX} are reserved for unfinished checkpoints; choose another name", dir.display()
     )]
@@ -209,8 +214,8 @@ pub enum CheckpointStep {
     Failed(CheckpointError),
 }
 
-/// An unfinished checkpoint. It works in bounded steps and has no side effects except on the disk. If it is dropped
-/// before the end, DIR.tmp remains.
+/// An unfinished checkpoint. It works in bounded steps and has no side effects except on the disk.
+/// If it is dropped before the end, DIR.tmp remains.
 pub struct CheckpointWork {
     dir: PathBuf,
     description: Description,
@@ -336,7 +341,8 @@ fn parent_of(path: &Path) -> &Path {
     }
 }
 
-/// Makes the manifest and `CURRENT` of the engine in `dir`, which has the tables of `state` already. All of it is durable then.
+/// Makes the manifest and `CURRENT` of the engine in `dir`, which has the tables of `state`
+/// already. All of it is durable then.
 pub fn write_manifest(disk: &Arc<dyn Disk>, dir: &Path, state: &State) -> Result<(), EngineError> {
     let mut state = state.clone();
     let number = state.next_file.max(1);
@@ -380,7 +386,8 @@ fn begin(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn LockGuard>, CheckpointEr
     })
 }
 
-/// The directory in which `dir` would be made, if it has files of an engine or a log. What is not there yet is passed over.
+/// The directory in which `dir` would be made, if it has files of an engine or a log. What is not
+/// there yet is passed over.
 fn database_around(disk: &dyn Disk, dir: &Path) -> Result<Option<PathBuf>, CheckpointError> {
     let is_ours = |name: &str| {
         recovery::is_engine_file(name)
@@ -405,7 +412,8 @@ fn database_around(disk: &dyn Disk, dir: &Path) -> Result<Option<PathBuf>, Check
     Ok(None)
 }
 
-/// What is in `temp`, and in the engine's directory in it: names; refused when there is anything that no checkpoint makes.
+/// What is in `temp`, and in the engine's directory in it: names; refused when there is anything
+/// that no checkpoint makes.
 fn look(
     disk: &dyn Disk,
     temp: &Path,
@@ -431,7 +439,8 @@ fn look(
     Ok((names(files), inner.map(names)))
 }
 
-/// Removes what a checkpoint made in `temp`, which is locked: all of it, with the lock and `temp` itself, or what is in it.
+/// Removes what a checkpoint made in `temp`, which is locked: all of it, with the lock and `temp`
+/// itself, or what is in it.
 fn clear(disk: &dyn Disk, temp: &Path, itself: bool) -> Result<(), CheckpointError> {
     let (files, inner) = look(disk, temp)?;
     let engine = temp.join(ENGINE_DIR);
@@ -450,8 +459,8 @@ fn clear(disk: &dyn Disk, temp: &Path, itself: bool) -> Result<(), CheckpointErr
     Ok(())
 }
 
-/// Brings tables from one directory into another: links where that can be, else copies, which are synced. The names are
-/// durable when the directory is synced; that is [`write_manifest`]'s.
+/// Brings tables from one directory into another: links where that can be, else copies, which are
+/// synced. The names are durable when the directory is synced; that is [`write_manifest`]'s.
 pub struct Transfer {
     disk: Arc<dyn Disk>,
     from: PathBuf,

@@ -30,7 +30,8 @@ impl Engine {
 }
 
 impl PinnedTables {
-    /// The bytes of the tables before `key`, and of all tables. A table with keys on both sides counts half.
+    /// The bytes of the tables before `key`, and of all tables. A table with keys on both sides
+    /// counts half.
     #[must_use]
     pub fn bytes_before(&self, key: &[u8]) -> (u64, u64) {
         self.state.tables.values().fold((0, 0), |(before, all), table| {
@@ -40,7 +41,8 @@ impl PinnedTables {
         })
     }
 
-    /// Makes the empty or missing `dir` a durable engine directory with these tables. They are copied only if they cannot be linked. Blocks.
+    /// Makes the empty or missing `dir` a durable engine directory with these tables. They are
+    /// copied only if they cannot be linked. Blocks.
     pub fn link_into(&self, dir: &Path) -> Result<(), EngineError> {
         self.disk.create_dir_all(dir)?;
         let tables = self.state.tables.values().cloned().collect();

@@ -1,5 +1,6 @@
-//! What becomes of a compaction whose job is done: its edit is written and its inputs retired, or it failed and is tried again,
-//! made smaller, or left alone. The invariants are those of the module above.
+//! What becomes of a compaction whose job is done: its edit is written and its inputs retired, or
+//! it failed and is tried again, made smaller, or left alone. The invariants are those of the
+//! module above.
 
 use super::policy::{Pick, Reason};
 use super::{AVOID_NS, Avoided, Compacted, Fault, Ready, Stage};
@@ -44,7 +45,8 @@ impl Engine {
                 Stage::Running { job, pick, horizon, numbers, wanted, .. },
             ) if job == id => {
                 self.compaction.spare_numbers = numbers;
-                // Surveys need not end while writes continue, so the next pick measures the room again.
+                // Surveys need not end while writes continue, so the next pick measures the room
+                // again.
                 self.compaction.room = None;
                 self.compaction.stage = Stage::Idle;
                 match result {
@@ -146,7 +148,8 @@ impl Engine {
         }
     }
 
-    /// A compaction that was asked for has passed the tables of this pick already: it begins with them again.
+    /// A compaction that was asked for has passed the tables of this pick already: it begins with
+    /// them again.
     fn not_done(&mut self, pick: &Pick) {
         if pick.reason == Reason::Manual
             && let Some(manual) = &mut self.compaction.manual
@@ -206,7 +209,8 @@ impl Engine {
         match self.try_change_of(edit) {
             Ok(change) => self.submit_compaction(ready, change),
             Err(why) => {
-                // A mistake of ours or a level that is not what it claims to be: nothing is worth a wrong tree.
+                // A mistake of ours or a level that is not what it claims to be: nothing is worth a
+                // wrong tree.
                 log::error!(
                     "compaction: not installed, its input tables are not compacted until the next start reason={why:?}"
                 );

@@ -1,14 +1,17 @@
-//! The work of a compaction: pure but for the disk, over immutable tables, for [`Lane::Compact`](beachdb_env::Lane::Compact).
+//! The work of a compaction: pure but for the disk, over immutable tables, for
+//! [`Lane::Compact`](beachdb_env::Lane::Compact).
 //!
-//! It merges its inputs, leaves out what [`Keep`] says, and writes tables of the output level. An output ends, always between
-//! two user keys, when it is large enough; at the border of a table of the level below (a *grandparent*) once it is half as large;
-//! or when it overlaps with too many grandparents: then its own compaction would be too large.
+//! It merges its inputs, leaves out what [`Keep`] says, and writes tables of the output level. An
+//! output ends, always between two user keys, when it is large enough; at the border of a table of
+//! the level below (a *grandparent*) once it is half as large; or when it overlaps with too many
+//! grandparents: then its own compaction would be too large.
 //!
 //! The job begins only if the disk has room for its outputs. It stops if other writers take this
 //! room. The last free space therefore remains available to the log.
 //!
-//! Same inputs, same bytes. Nothing that was there is changed: the inputs stay as they are, and when the job does not succeed
-//! its outputs are removed, or, if that is not possible any more, by the next open.
+//! Same inputs, same bytes. Nothing that was there is changed: the inputs stay as they are, and
+//! when the job does not succeed its outputs are removed, or, if that is not possible any more, by
+//! the next open.
 
 use super::super::edit::{MAX_LEVELS, TableMeta};
 use super::super::error::EngineError;
@@ -42,7 +45,8 @@ const STEPS_BEFORE_SEEK: usize = 8;
 pub(crate) struct Progress {
     /// Key and value bytes merged so far.
     pub merged_bytes: AtomicU64,
-    /// How many of its file numbers it has used when it is done, whatever became of it: a file may be left of each.
+    /// How many of its file numbers it has used when it is done, whatever became of it: a file may
+    /// be left of each.
     pub numbers_used: AtomicU64,
     /// Set by the owner to cancel the compaction.
     pub cancelled: AtomicBool,
@@ -248,7 +252,8 @@ impl Newer {
     }
 }
 
-/// What the builder refuses came from inputs that contradict each other: that is not the disk's fault.
+/// What the builder refuses came from inputs that contradict each other: that is not the disk's
+/// fault.
 fn fault_of_output(error: EngineError) -> Fault {
     match error {
         EngineError::Table(
@@ -260,7 +265,8 @@ fn fault_of_output(error: EngineError) -> Fault {
     }
 }
 
-/// Tables of level 0 overlap and are merged one by one; those of other levels are walked one after the other.
+/// Tables of level 0 overlap and are merged one by one; those of other levels are walked one after
+/// the other.
 fn sources(pick: &Pick) -> Vec<Source<'static>> {
     let mut sources = Vec::new();
     let mut level = |tables: &[Arc<LiveTable>]| {
@@ -398,7 +404,8 @@ impl Outputs<'_> {
 
     fn is_full(&self) -> bool {
         let Some((number, builder)) = &self.open else { return false };
-        // The last number takes all the rest. There are numbers for far more tables than should come about.
+        // The last number takes all the rest. There are numbers for far more tables than should
+        // come about.
         if number + 1 >= self.job.numbers.end {
             return false;
         }

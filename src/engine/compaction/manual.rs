@@ -1,9 +1,9 @@
-//! Manual compaction: all data of a range moves down to the bottom level, level by level. Versions that no reader needs
-//! are removed.
+//! Manual compaction: all data of a range moves down to the bottom level, level by level. Versions
+//! that no reader needs are removed.
 //!
 //! Invariants:
-//! - It begins when what was applied before the request is flushed, and takes tables that are older than it: what is written
-//!   meanwhile does not make it longer.
+//! - It begins when what was applied before the request is flushed, and takes tables that are older
+//!   than it: what is written meanwhile does not make it longer.
 //! - There is one at a time; a request that meets another one is joined to it.
 //! - What is due by itself has every other turn, so that writers go on.
 
@@ -28,8 +28,8 @@ pub(super) struct Manual {
 }
 
 impl Manual {
-    /// A pick that begins at `first` was not done: it goes on there. In level 0 there is no place to return to, and one that was asked for
-    /// meanwhile is still there.
+    /// A pick that begins at `first` was not done: it goes on there. In level 0 there is no place
+    /// to return to, and one that was asked for meanwhile is still there.
     pub fn return_to(&mut self, first: &[u8]) {
         if self.level > 0 {
             self.cursor = first.max(&self.start).to_vec();
@@ -38,8 +38,9 @@ impl Manual {
 }
 
 impl Engine {
-    /// Requests the compaction of all applied data in `start..end` (`None` = to the last key) down to the bottom level, which is rewritten. The
-    /// compaction starts after the owner has flushed that data. [`Engine::is_compacting_range`] returns whether it is still running. A request
+    /// Requests the compaction of all applied data in `start..end` (`None` = to the last key) down
+    /// to the bottom level, which is rewritten. The compaction starts after the owner has flushed
+    /// that data. [`Engine::is_compacting_range`] returns whether it is still running. A request
     /// during another one is merged with it: both ranges are compacted from the start.
     pub fn compact(&mut self, start: &[u8], end: Option<&[u8]>) {
         self.freeze();
@@ -69,8 +70,8 @@ impl Engine {
         self.compaction.is_manual()
     }
 
-    /// The next step of the manual compaction. Level by level, the data of the range moves down. In the last level that
-    /// contains data, the tables that were there before are rewritten.
+    /// The next step of the manual compaction. Level by level, the data of the range moves down. In
+    /// the last level that contains data, the tables that were there before are rewritten.
     pub(super) fn pick_manual(&mut self, horizon: SequenceNumber) -> Option<Pick> {
         let mut manual = self.compaction.manual.take()?;
         if self.durable.applied.0 < manual.after {

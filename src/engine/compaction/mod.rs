@@ -1,5 +1,5 @@
-//! Compaction: tables are merged into the next level, so that a read has to search few tables, and the space of old
-//! versions becomes free.
+//! Compaction: tables are merged into the next level, so that a read has to search few tables, and
+//! the space of old versions becomes free.
 //!
 //! ```text
 //!  Engine::start_compaction ─ policy: pick ─┬─ moves, drops ───────────────────────┐
@@ -19,20 +19,23 @@
 //! | here | one compaction at a time: where it is, and when the next one starts |
 //!
 //! Invariants:
-//! - After a crash either the inputs or the outputs exist. Inputs are removed after the edit is durable, and an open removes
-//!   outputs that no edit lists.
-//! - Installs of flush and compaction never overlap, because there is one manifest, and only the job that holds it can write.
-//!   If a full disk prevented an edit from becoming durable, the same edit is retried before any other.
-//! - Replicated state does not change: sequence numbers remain the same. Only `oldest_readable_seq` increases, which each replica
-//!   has for itself.
-//! - A table that cannot be read remains in its level, together with every table that must not pass it. The log and the stats
-//!   list it, and other compactions continue. A read error is retried after a minute, damage after the next open.
+//! - After a crash either the inputs or the outputs exist. Inputs are removed after the edit is
+//!   durable, and an open removes outputs that no edit lists.
+//! - Installs of flush and compaction never overlap, because there is one manifest, and only the
+//!   job that holds it can write. If a full disk prevented an edit from becoming durable, the same
+//!   edit is retried before any other.
+//! - Replicated state does not change: sequence numbers remain the same. Only `oldest_readable_seq`
+//!   increases, which each replica has for itself.
+//! - A table that cannot be read remains in its level, together with every table that must not pass
+//!   it. The log and the stats list it, and other compactions continue. A read error is retried
+//!   after a minute, damage after the next open.
 //! - If the disk has too little space for a compaction, a smaller one is selected ([`policy`],
 //!   `reclaim`). If none fits, compaction waits as it does after the disk has filled up.
-//! - After a full disk, or if an output cannot be created or read back, the outputs are removed, and the compaction is retried after 1 s, 2
-//!   s, … 64 s. Any other failed write, and any failed sync of an output or of the manifest, is final.
-//! - The install of another replica's snapshot replaces all tables. A running compaction is then cancelled, and its outputs
-//!   are not installed.
+//! - After a full disk, or if an output cannot be created or read back, the outputs are removed,
+//!   and the compaction is retried after 1 s, 2 s, … 64 s. Any other failed write, and any failed
+//!   sync of an output or of the manifest, is final.
+//! - The install of another replica's snapshot replaces all tables. A running compaction is then
+//!   cancelled, and its outputs are not installed.
 
 mod install;
 mod job;
@@ -145,8 +148,8 @@ pub(super) struct Compaction {
     /// The last task was one of `reclaim`.
     reclaim_was_last: bool,
     writers: Writers,
-    /// Tables of level 0 and debt that were there at the start, or when nothing could be done about them, beyond what would be felt: writers
-    /// are not held up for them.
+    /// Tables of level 0 and debt that were there at the start, or when nothing could be done about
+    /// them, beyond what would be felt: writers are not held up for them.
     old: (usize, u64),
 }
 
@@ -220,8 +223,8 @@ impl Engine {
         *old = (old.0.min(felt.0), old.1.min(felt.1));
     }
 
-    /// What waits to be compacted now was there before this process, came with a snapshot, or cannot be compacted: writers are not held up
-    /// for it.
+    /// What waits to be compacted now was there before this process, came with a snapshot, or
+    /// cannot be compacted: writers are not held up for it.
     pub(super) fn forgive_debt(&mut self) {
         self.compaction.old = self.compaction.felt(&self.options.compaction);
     }
@@ -253,14 +256,16 @@ impl Engine {
     pub fn pressure(&self) -> Pressure {
         let active = self.active.memory_bytes() as f64 / self.options.memtable_bytes.max(1) as f64;
         let memtables = self.frozen.len() as f64 + active.min(1.0);
-        // Data that cannot be compacted must not delay writers permanently. It is ignored, or its compaction waits.
+        // Data that cannot be compacted must not delay writers permanently. It is ignored, or its
+        // compaction waits.
         let Compaction { shape, old, .. } = &self.compaction;
         let backlog = (shape.levels[0].tables - old.0, shape.debt - old.1);
         let backlog = (!self.compaction_waits()).then_some(backlog);
         Pressure::of_backlog(memtables, backlog, &self.options.compaction)
     }
 
-    /// Starts the next compaction, if there is something to compact and none is under way. Returns whether one was started.
+    /// Starts the next compaction, if there is something to compact and none is under way. Returns
+    /// whether one was started.
     pub fn start_compaction(&mut self) -> bool {
         // What takes no space need not wait for it.
         let waits = matches!(self.compaction.stage, Stage::Waiting { then: None, .. });
@@ -383,7 +388,8 @@ impl Engine {
         first..self.next_file
     }
 
-    /// What is hidden at this sequence number no reader can want. Tables hold nothing above the durable last one.
+    /// What is hidden at this sequence number no reader can want. Tables hold nothing above the
+    /// durable last one.
     pub(super) fn compaction_horizon(&self) -> SequenceNumber {
         let last = self.durable.last_seq;
         if beachdb_base::planted!(CompactionIgnoresPins) {
@@ -411,7 +417,8 @@ impl Engine {
         );
     }
 
-    /// No compaction that needs space begins for a while, each time for twice as long. Returns for how many milliseconds.
+    /// No compaction that needs space begins for a while, each time for twice as long. Returns for
+    /// how many milliseconds.
     fn back_off(&mut self, now: Nanos) -> u64 {
         let wait = RETRY_NS << self.compaction.fulls.min(RETRY_DOUBLINGS);
         self.compaction.fulls += 1;
@@ -425,7 +432,8 @@ impl Engine {
     }
 
     fn pick(&mut self, horizon: SequenceNumber) -> Option<Pick> {
-        // What was asked for may take hours. Level 0 must not fill up meanwhile: what is due has every other turn.
+        // What was asked for may take hours. Level 0 must not fill up meanwhile: what is due has
+        // every other turn.
         if std::mem::take(&mut self.compaction.manual_was_last)
             && let Some(pick) = self.pick_due(horizon)
         {
@@ -530,8 +538,8 @@ impl Engine {
         }
     }
 
-    /// All tables were replaced by those of another replica. The results of compactions of the old tables are
-    /// discarded.
+    /// All tables were replaced by those of another replica. The results of compactions of the old
+    /// tables are discarded.
     pub(super) fn forget_compaction(&mut self) {
         self.forgive_debt();
         self.compaction.manual = None;

@@ -1,10 +1,11 @@
 //! What to compact next: [`CompactionPolicy`], and its only implementation, [`Leveled`].
 //!
 //! # Targets, from the bottom
-//! Level 6 is as large as it is. Each level above has a target of a tenth of the one below, up to the first whose target is
-//! at most [`CompactionOptions::base_bytes`]: that is the *base level*, into which level 0 is compacted, and the levels between
-//! 0 and it are empty. So a small database has levels 0 and 6 only, about 90 % of all data is in the bottom level at any
-//! size, and what is not live is at most about a tenth, beside what snapshots keep.
+//! Level 6 is as large as it is. Each level above has a target of a tenth of the one below, up to
+//! the first whose target is at most [`CompactionOptions::base_bytes`]: that is the *base level*,
+//! into which level 0 is compacted, and the levels between 0 and it are empty. So a small database
+//! has levels 0 and 6 only, about 90 % of all data is in the bottom level at any size, and what is
+//! not live is at most about a tenth, beside what snapshots keep.
 //!
 //! ```text
 //!   bottom 800 MiB     0 ──────────────────────────▶ 6
@@ -12,37 +13,42 @@
 //!   bottom 100 GiB     0 ────────▶ 4 (1 GiB) ▶ 5 (10 GiB) ▶ 6
 //! ```
 //!
-//! A compaction of level 0 reads and writes the whole base level, because the tables of level 0 contain keys from the whole range. So level
-//! 0 waits until it is as large as the base level, but never for more than twice [`CompactionOptions::l0_tables`]. 10 M random puts are then
-//! written 3 times instead of 4.
+//! A compaction of level 0 reads and writes the whole base level, because the tables of level 0
+//! contain keys from the whole range. So level 0 waits until it is as large as the base level, but
+//! never for more than twice [`CompactionOptions::l0_tables`]. 10 M random puts are then written 3
+//! times instead of 4.
 //!
 //! # What is picked, in this order
-//! 1. The level with the highest *score* of 1 or more. The score is the level's size over its target; for level 0 it is
-//!    the number of tables over the number that it waits for. Within a level, the table that overlaps least with the
-//!    next level, relative to its size, is picked.
+//! 1. The level with the highest *score* of 1 or more. The score is the level's size over its
+//!    target; for level 0 it is the number of tables over the number that it waits for. Within a
+//!    level, the table that overlaps least with the next level, relative to its size, is picked.
 //! 2. A table with many tombstones, wherever it is; in the bottom level it is rewritten in place.
-//! 3. A table with any tombstone, after as many sequence numbers as there are versions in all tables have passed since its
-//!    newest version. So every tombstone reaches the bottom level and is removed there, at a bounded cost and without a
-//!    clock.
-//! 4. A table of the bottom level in which snapshots kept a tenth of the versions or more, once they are gone: it is rewritten in place.
-//! 5. A table in which a range delete at or below the horizon may hide something, so that the range delete can be forgotten.
-//! 6. Level 0 with two or more tables, while the database is idle and the next level is not much larger. Reads then search one table instead of
-//!    several.
+//! 3. A table with any tombstone, after as many sequence numbers as there are versions in all
+//!    tables have passed since its newest version. So every tombstone reaches the bottom level and
+//!    is removed there, at a bounded cost and without a clock.
+//! 4. A table of the bottom level in which snapshots kept a tenth of the versions or more, once
+//!    they are gone: it is rewritten in place.
+//! 5. A table in which a range delete at or below the horizon may hide something, so that the range
+//!    delete can be forgotten.
+//! 6. Level 0 with two or more tables, while the database is idle and the next level is not much
+//!    larger. Reads then search one table instead of several.
 //!
-//! A compaction of level 0 takes its oldest tables, at most [`MAX_L0_TABLES`] times the number that starts one: a directory with hundreds of
-//! them is worked off in bounded steps.
+//! A compaction of level 0 takes its oldest tables, at most [`MAX_L0_TABLES`] times the number that
+//! starts one: a directory with hundreds of them is worked off in bounded steps.
 //!
 //! # Short of space
-//! When the disk has no room for what is picked, picks are bounded by the room there is: rewrites that drop something first, then what
-//! fits of the levels that are due. A compaction of level 0 that does not fit, because it overlaps with too much below, goes into the level
-//! above, when that is empty: it costs only the room of level 0, and its outputs end where a few tables below end, so that each can
-//! go down on its own.
+//! When the disk has no room for what is picked, picks are bounded by the room there is: rewrites
+//! that drop something first, then what fits of the levels that are due. A compaction of level 0
+//! that does not fit, because it overlaps with too much below, goes into the level above, when that
+//! is empty: it costs only the room of level 0, and its outputs end where a few tables below end,
+//! so that each can go down on its own.
 //!
 //! If the inputs of every compaction exceed the free space, the engine measures the live data of
 //! each table. It then rewrites only this data (`reclaim`).
 //!
-//! Tables that overlap with no table of the next level are *moved* with an edit, and without I/O. Tables in which range deletes hide all
-//! entries from all readers are *dropped* in the same way. This comes before all other picks, and needs almost no space.
+//! Tables that overlap with no table of the next level are *moved* with an edit, and without I/O.
+//! Tables in which range deletes hide all entries from all readers are *dropped* in the same way.
+//! This comes before all other picks, and needs almost no space.
 //!
 //! A policy is a function of what it is shown: the same tables, the same pick.
 
@@ -59,13 +65,14 @@ use std::sync::Arc;
 pub const FAN_OUT: u64 = 10;
 /// The level at the bottom.
 pub const BOTTOM: u8 = MAX_LEVELS - 1;
-/// A table of the next level but one may not be overlapped by more than this many tables' worth, or the compaction of the
-/// output would become too large later.
+/// A table of the next level but one may not be overlapped by more than this many tables' worth, or
+/// the compaction of the output would become too large later.
 pub const MAX_GRANDPARENT_TABLES: u64 = 10;
 /// Most tables of level 0 in one compaction, in units of those that start one.
 pub const MAX_L0_TABLES: usize = 4;
-/// Most tables that one edit takes away because range deletes hide all of them. On a disk that is full to the last block the edit has to fit behind
-/// the others in the manifest's, and the loop looks for each of them among all tables.
+/// Most tables that one edit takes away because range deletes hide all of them. On a disk that is
+/// full to the last block the edit has to fit behind the others in the manifest's, and the loop
+/// looks for each of them among all tables.
 pub const MAX_COVERED_TABLES: usize = 64;
 /// Share of tombstones, one of so many, at which a table above the bottom is picked for them.
 const TOMBSTONE_SHARE: u64 = 2;
@@ -83,8 +90,8 @@ pub struct CompactionOptions {
     pub table_bytes: u64,
     /// The largest target size of the base level.
     pub base_bytes: u64,
-    /// The number of tables at which level 0 is compacted. If the base level is larger than they are, it is twice this
-    /// number.
+    /// The number of tables at which level 0 is compacted. If the base level is larger than they
+    /// are, it is twice this number.
     pub l0_tables: usize,
     /// The smallest number of sequence numbers after which a table counts as old.
     pub min_age: u64,
@@ -131,7 +138,8 @@ pub struct Pick {
     pub level: u8,
     /// The level of `lower` and of the output; `level` itself for a rewrite.
     pub output: u8,
-    /// Tables of `level`: all of level 0 that are at or before the newest of them, newest first; neighbours otherwise.
+    /// Tables of `level`: all of level 0 that are at or before the newest of them, newest first;
+    /// neighbours otherwise.
     pub upper: Vec<Arc<LiveTable>>,
     /// All tables of `output` that share keys with `upper`, by key; none for a rewrite.
     pub lower: Vec<Arc<LiveTable>>,
@@ -241,7 +249,8 @@ impl CompactionPolicy for Leveled {
             base -= 1;
             levels[usize::from(base)].target = target;
         }
-        // What is above it still has to come down, and nothing may pass it: versions must stay in order.
+        // What is above it still has to come down, and nothing may pass it: versions must stay in
+        // order.
         let first_full = (1..base).find(|&level| levels[usize::from(level)].bytes > 0);
         shape.base = first_full.unwrap_or(base);
         let below = levels[usize::from(shape.base)].bytes;
@@ -252,7 +261,8 @@ impl CompactionPolicy for Leveled {
                     let least = options.l0_tables.max(1) as f64;
                     let as_large = below as f64 * of.tables as f64 / of.bytes.max(1) as f64;
                     let by_tables = of.tables as f64 / as_large.clamp(least, 2.0 * least);
-                    // Few large tables wait until there are two: one alone is often moved for nothing.
+                    // Few large tables wait until there are two: one alone is often moved for
+                    // nothing.
                     if of.tables > 1 { by_tables.max(by_bytes) } else { by_tables }
                 }
                 (BOTTOM, _) => 0.0,
@@ -297,7 +307,8 @@ impl Leveled {
     }
 }
 
-/// What every compaction that is due reads and writes, and what those read and write that it makes due.
+/// What every compaction that is due reads and writes, and what those read and write that it makes
+/// due.
 pub(super) fn debt(shape: &Shape) -> u64 {
     let mut debt = 0;
     let mut carried = 0;
@@ -340,7 +351,8 @@ impl View<'_> {
         start..start + len
     }
 
-    /// The oldest of level 0, up to the first table that cannot be read: a newer one may not pass it.
+    /// The oldest of level 0, up to the first table that cannot be read: a newer one may not pass
+    /// it.
     pub(super) fn level_0(&self, reason: Reason, may_move: bool) -> Option<Pick> {
         let most = MAX_L0_TABLES * self.options.l0_tables.max(1);
         let oldest_first = self.version.level(0).iter().rev().take(most);
@@ -367,7 +379,8 @@ impl View<'_> {
         if self.has_room(&pick) { Some(pick) } else { self.level_0_above(pick) }
     }
 
-    /// Instead of `pick`, which the disk has no room for: as many of the oldest tables as there is room for, into the empty level above.
+    /// Instead of `pick`, which the disk has no room for: as many of the oldest tables as there is
+    /// room for, into the empty level above.
     fn level_0_above(&self, pick: Pick) -> Option<Pick> {
         let output = pick.output.checked_sub(1).filter(|&level| level > 0)?;
         debug_assert!(
@@ -391,7 +404,8 @@ impl View<'_> {
         pick.moves || self.room.is_none_or(|room| pick.bytes() <= room)
     }
 
-    /// Of a level above its target, the tables whose compaction into the next one costs least for what it brings.
+    /// Of a level above its target, the tables whose compaction into the next one costs least for
+    /// what it brings.
     fn least_overlap(&self, level: u8) -> Option<Pick> {
         let of = &self.shape.levels[usize::from(level)];
         let excess = of.bytes.saturating_sub(of.target).max(1);
@@ -520,11 +534,13 @@ impl View<'_> {
             BOTTOM => self.rewrite(level, at, reason),
             _ => self.down(level, at, reason),
         };
-        // At the bottom they vanish, if the table is written anew. (`down` has one table then: nothing lies between.)
+        // At the bottom they vanish, if the table is written anew. (`down` has one table then:
+        // nothing lies between.)
         Some(Pick { moves: pick.moves && pick.output < BOTTOM, ..pick })
     }
 
-    /// A table of the bottom level with many versions that stayed for snapshots, of which none is left. Above it they go on their way down.
+    /// A table of the bottom level with many versions that stayed for snapshots, of which none is
+    /// left. Above it they go on their way down.
     fn released(&self) -> Option<Pick> {
         let tables = self.version.level(BOTTOM).iter().enumerate();
         let outlived = tables.filter(|(_, table)| {
@@ -534,7 +550,8 @@ impl View<'_> {
         picks.find(|pick| self.has_room(pick))
     }
 
-    /// The next tables, all of one level, in which range deletes hide all entries from all readers. They need not be readable.
+    /// The next tables, all of one level, in which range deletes hide all entries from all readers.
+    /// They need not be readable.
     pub(super) fn covered(&self) -> Option<Pick> {
         if self.range_deletes.is_empty() {
             return None;

@@ -8,11 +8,13 @@
 //! | tables of level 0 | 3 × `l0_tables` | 9 × |
 //! | debt of compaction, in bytes | 8 × the largest base level | 32 × |
 //!
-//! At pressure `p` writes are let in at [`RATE_AT_FULL`] / p² bytes per second: so the first steps are not felt, a writer that
-//! is a little faster than the disk is slowed to just that, and none is ever stopped with a jerk.
+//! At pressure `p` writes are let in at [`RATE_AT_FULL`] / p² bytes per second: so the first steps
+//! are not felt, a writer that is a little faster than the disk is slowed to just that, and none is
+//! ever stopped with a jerk.
 //!
-//! What waited when the process started does not count as long as it is there: a directory with much to compact, of an older
-//! version for one, takes writes at once. Nor does what cannot be compacted, such as a level 0 above a damaged table.
+//! What waited when the process started does not count as long as it is there: a directory with
+//! much to compact, of an older version for one, takes writes at once. Nor does what cannot be
+//! compacted, such as a level 0 above a damaged table.
 //!
 //! ```text
 //!  p       0.1       0.2       0.3      0.5      0.7      1
@@ -56,7 +58,8 @@ pub struct Pressure {
 }
 
 impl Pressure {
-    /// Of so many memtables, and of compaction where it works (`None`: it cannot, and holding up writers would not help it).
+    /// Of so many memtables, and of compaction where it works (`None`: it cannot, and holding up
+    /// writers would not help it).
     #[must_use]
     pub fn of(memtables: f64, shape: Option<&Shape>, options: &CompactionOptions) -> Self {
         Self::of_backlog(
@@ -164,7 +167,8 @@ mod tests {
         for tenth in 21..=50 {
             let rate = memtables(f64::from(tenth) / 10.0).bytes_per_s().unwrap();
             assert!(rate < last, "{tenth}");
-            // No step of a tenth of a memtable costs more than a factor that a writer would feel as a stop.
+            // No step of a tenth of a memtable costs more than a factor that a writer would feel as
+            // a stop.
             assert!(last == u64::MAX || rate > last / 5, "{tenth}: {last} to {rate}");
             last = rate;
         }

@@ -1,20 +1,24 @@
 //! The write path of [`Db`](super::Db): group commit without a thread of its own.
 //!
-//! A writer puts its batch into the queue. If there is no leader, it becomes the leader. It takes the whole queue as
-//! one group, writes and syncs it, applies it, stores the outcome of each batch, and steps down. The other writers
-//! sleep until their outcome is stored or there is no leader. So the next group collects during the sync of the present
+//! A writer puts its batch into the queue. If there is no leader, it becomes the leader. It takes
+//! the whole queue as one group, writes and syncs it, applies it, stores the outcome of each batch,
+//! and steps down. The other writers sleep until their outcome is stored or there is no leader. So
+//! the next group collects during the sync of the present one.
+//!
+//! Only the leader may use the log and process completed jobs; other callers become the leader for
+//! a moment to do so. Each write lets such a caller go first once. Otherwise a thread that writes
+//! without pause would become the leader again before any other thread wakes up.
+//!
+//! The keys of a group's conditions are read before the group is logged. So a failed read, or one
+//! range delete too many, is an error of only one batch. Whether a condition holds is decided when
+//! its batch is applied, from these reads and the earlier batches' writes ([`KnownKeys`]). A batch
+//! with a failed condition remains in the log, and fails again at the replay. It does not fill the
+//! memtable, so the log also requests a flush when it has grown by [`LOG_MEMTABLES`] since the last
 //! one.
 //!
-//! Only the leader may use the log and process completed jobs; other callers become the leader for a moment to do so. Each write lets such a
-//! caller go first once. Otherwise a thread that writes without pause would become the leader again before any other thread wakes up.
-//!
-//! The keys of a group's conditions are read before the group is logged. So a failed read, or one range delete too many, is an error of only one
-//! batch. Whether a condition holds is decided when its batch is applied, from these reads and the earlier batches' writes ([`KnownKeys`]). A
-//! batch with a failed condition remains in the log, and fails again at the replay. It does not fill the memtable, so the log also requests a
-//! flush when it has grown by [`LOG_MEMTABLES`] since the last one.
-//!
-//! If the disk is full, the group stays in the log writer and is written when there is space again. Its writers have
-//! received `Unknown`. Its batches are applied when they are durable, before any later ones.
+//! If the disk is full, the group stays in the log writer and is written when there is space again.
+//! Its writers have received `Unknown`. Its batches are applied when they are durable, before any
+//! later ones.
 
 use super::{DbError, Effect, Inner};
 use crate::{Applied, EngineError, JobOutcome, MAX_WRITE_STALL_NS, Pressure};
@@ -58,7 +62,8 @@ struct State {
     leading: bool,
     /// The number of sleeping threads. A wake-up costs a system call even if no thread sleeps.
     sleepers: usize,
-    /// How many wait to lead that have no batch in the queue, which the next leader would take along.
+    /// How many wait to lead that have no batch in the queue, which the next leader would take
+    /// along.
     claims: usize,
     queue: VecDeque<Waiting>,
     next_ticket: u64,
@@ -183,7 +188,8 @@ impl Log {
         });
     }
 
-    /// Writes everything that was appended. Returns up to where it got, and the error that stopped it.
+    /// Writes everything that was appended. Returns up to where it got, and the error that stopped
+    /// it.
     fn write_out(&mut self, sync: bool) -> (AppendId, Option<WalError>) {
         let mut written = AppendId(0);
         loop {
@@ -230,13 +236,15 @@ impl Inner {
         Lead { inner: self }
     }
 
-    /// Processes completed jobs if there is no leader. For readers; an error is kept for the next writer.
+    /// Processes completed jobs if there is no leader. For readers; an error is kept for the next
+    /// writer.
     pub(super) fn pump_if_due(&self) {
         if !self.env.jobs.has_completions() {
             return;
         }
         let mut state = self.commit.lock();
-        // The database was closed in the meantime and must not write: another process may have opened the directory.
+        // The database was closed in the meantime and must not write: another process may have
+        // opened the directory.
         if state.leading || self.closed.load(Ordering::Acquire) {
             return;
         }
@@ -281,7 +289,8 @@ impl Inner {
                 self.commit.lock().outcomes.extend(outcomes);
             }
             drop(lead);
-            // The leader's own does not go through the queue's books: with one writer that is every write.
+            // The leader's own does not go through the queue's books: with one writer that is every
+            // write.
             if let Some(outcome) = own {
                 return outcome;
             }
@@ -289,8 +298,8 @@ impl Inner {
         }
     }
 
-    /// Waits until all frozen memtables are in tables, or wait for disk space. The wait is limited in case the disk
-    /// hangs.
+    /// Waits until all frozen memtables are in tables, or wait for disk space. The wait is limited
+    /// in case the disk hangs.
     ///
     /// # Errors
     /// What stopped the database. It can still be read.
@@ -344,7 +353,8 @@ impl Inner {
         self.wait_for_compaction()
     }
 
-    /// Until the compaction that was asked for is done, or waits for space: itself, or the flush of what was written before it.
+    /// Until the compaction that was asked for is done, or waits for space: itself, or the flush of
+    /// what was written before it.
     pub(super) fn wait_for_compaction(&self) -> Result<(), DbError> {
         loop {
             self.lead().pump()?;
@@ -371,23 +381,23 @@ impl Inner {
         }
     }
 
-    /// In a forked process: releases this process's part of the lock, which belongs to the parent. Returns whether this
-    /// is a forked process.
+    /// In a forked process: releases this process's part of the lock, which belongs to the parent.
+    /// Returns whether this is a forked process.
     fn leave_lock_to_parent(&self) -> bool {
         let mut lock = self.lock.lock().expect("nobody panics while taking the lock guard");
         lock.take_if(|lock| lock.is_inherited()).is_some()
     }
 
-    /// See [`Db::close`](super::Db::close). A second call does nothing. So does a call in a forked process, because log and lock belong to the
-    /// parent, which continues to use them.
+    /// See [`Db::close`](super::Db::close). A second call does nothing. So does a call in a forked
+    /// process, because log and lock belong to the parent, which continues to use them.
     pub(super) fn close(self: &Arc<Self>) -> Result<(), DbError> {
         if self.closed.load(Ordering::Acquire) {
             return Ok(());
         }
         if self.leave_lock_to_parent() {
             self.closed.store(true, Ordering::Release);
-            // The parent's threads do not exist here, and their locks remain locked. Dropping a table or the jobs could therefore wait
-            // permanently.
+            // The parent's threads do not exist here, and their locks remain locked. Dropping a
+            // table or the jobs could therefore wait permanently.
             std::mem::forget(Arc::clone(self));
             return Ok(());
         }
@@ -407,7 +417,8 @@ impl Inner {
         drop(log);
         let guard = self.lock.lock().expect("nobody panics while taking the lock guard").take();
         if self.env.jobs.outstanding() > 0 {
-            // A job on a hung disk may still write, so the directory must stay locked while this process runs.
+            // A job on a hung disk may still write, so the directory must stay locked while this
+            // process runs.
             log::error!("db: a job is still running after a minute, the directory stays locked");
             std::mem::forget(guard);
             // The last handle on the jobs waits for them when it is dropped.
@@ -506,7 +517,8 @@ impl Lead<'_> {
         Ok(())
     }
 
-    /// Holds the group up for as long as the pressure on writers asks: the leader waits, and takes in what is finished meanwhile.
+    /// Holds the group up for as long as the pressure on writers asks: the leader waits, and takes
+    /// in what is finished meanwhile.
     fn slow_down(&self, group: &[Waiting], pressure: Pressure) -> Result<(), Failure> {
         let inner = self.inner;
         let owed_ns = &inner.commit.owed_ns;
@@ -535,8 +547,8 @@ impl Lead<'_> {
         Ok(())
     }
 
-    /// Looks at the free space, when it is time to, and tries again what had to wait for some. Returns why only deletes are accepted, if that
-    /// is the case.
+    /// Looks at the free space, when it is time to, and tries again what had to wait for some.
+    /// Returns why only deletes are accepted, if that is the case.
     fn look_at_space(&self, bytes: u64) -> Option<String> {
         let inner = self.inner;
         let (looked, low) = {
@@ -546,8 +558,8 @@ impl Lead<'_> {
         if !looked {
             return low;
         }
-        // Who waits for space does not write. It may be what makes some, when it is flushed; and while a flush runs, it could take the last
-        // of it away.
+        // Who waits for space does not write. It may be what makes some, when it is flushed; and
+        // while a flush runs, it could take the last of it away.
         drop(self.write_what_was_left(&mut self.log()));
         inner.engine_mut().set_short_of_space(low.is_some());
         if low.is_some() {
@@ -576,7 +588,8 @@ impl Lead<'_> {
         }
     }
 
-    /// Waits while the memtables are full; refuses what needs space while there is none. Returns the pressure on writers.
+    /// Waits while the memtables are full; refuses what needs space while there is none. Returns
+    /// the pressure on writers.
     fn make_room(
         &self,
         group: &mut Vec<Waiting>,
@@ -629,8 +642,8 @@ impl Lead<'_> {
         Ok(pressure)
     }
 
-    /// Looks up what the conditions of `batch` ask for, as of the last batch applied, which is the last one logged before
-    /// this group.
+    /// Looks up what the conditions of `batch` ask for, as of the last batch applied, which is the
+    /// last one logged before this group.
     fn look_up(&self, known: &mut KnownKeys, batch: &BatchRef<'_>) -> Result<(), EngineError> {
         for condition in batch.conditions() {
             if known.get(condition.key).is_none() {
@@ -764,8 +777,8 @@ impl Lead<'_> {
                     Ok(()) => {
                         let through = self.inner.engine().releasable();
                         let release = log.writer.release_below(through.next().0);
-                        // If the database is in use, the next segment is prepared now, so that no write has to wait for
-                        // it.
+                        // If the database is in use, the next segment is prepared now, so that no
+                        // write has to wait for it.
                         let idle = self.inner.closed.load(Ordering::Acquire)
                             || self.inner.engine().is_quiet();
                         let next = if idle { None } else { log.writer.maintenance() };
@@ -773,7 +786,8 @@ impl Lead<'_> {
                         self.submit_maintenance(release);
                         self.submit_maintenance(next);
                     }
-                    // A spare is missing, or a segment is released later. The log continues, unless a sync failed.
+                    // A spare is missing, or a segment is released later. The log continues, unless
+                    // a sync failed.
                     Err(e) => {
                         log::warn!("log: segment maintenance failed error={:?}", e.to_string());
                         log.writer.check()?;

@@ -16,7 +16,8 @@ use std::time::Duration;
 pub enum Effect {
     /// The write was not applied and will not be applied later. It is safe to retry.
     NotApplied,
-    /// The write may be in the log. It may be applied now, after a restart, or never, but only as a whole.
+    /// The write may be in the log. It may be applied now, after a restart, or never, but only as a
+    /// whole.
     Unknown,
 }
 
@@ -35,15 +36,16 @@ pub enum DbError {
     /// The batch is empty or too large, or contains a reserved key. It was not applied.
     #[error(transparent)]
     Batch(#[from] BatchError),
-    /// The database is open in another process, or in another `Db` of this process. In this process it stays locked until that `Db` is dropped,
-    /// even if the directory was removed and created again.
+    /// The database is open in another process, or in another `Db` of this process. In this process
+    /// it stays locked until that `Db` is dropped, even if the directory was removed and created
+    /// again.
     #[error("{}: the database is already open, in this process or another one; close it there first", path.display())]
     Locked {
         /// The lock file.
         path: PathBuf,
     },
-    /// The directory belongs to a node of a cluster, and contains files that an embedded database cannot use. Nothing was
-    /// changed.
+    /// The directory belongs to a node of a cluster, and contains files that an embedded database
+    /// cannot use. Nothing was changed.
     #[error(
         "{}: this is the data directory of a beachd node, and only beachd can open it; to embed its data, make a \
          checkpoint (beachctl checkpoint DIR) and open the checkpoint", path.display()
@@ -74,8 +76,8 @@ pub enum DbError {
     /// The checkpoint failed. The database did not change.
     #[error("checkpoint: {0}")]
     Checkpoint(#[from] CheckpointError),
-    /// The disk is full, or no table can be written. Reads continue, and writes are accepted again when the cause is
-    /// gone.
+    /// The disk is full, or no table can be written. Reads continue, and writes are accepted again
+    /// when the cause is gone.
     #[error(
         "{reason}; {effect}; reads continue, deletes may still work, and other writes are accepted again when the cause is gone"
     )]
@@ -85,7 +87,8 @@ pub enum DbError {
         /// What happened to the write.
         effect: Effect,
     },
-    /// Flush and compaction are far behind the writers. Nothing was written; retry later. Reads continue.
+    /// Flush and compaction are far behind the writers. Nothing was written; retry later. Reads
+    /// continue.
     #[error(
         "writes are stalled until flush and compaction catch up; nothing was written; retry in {} ms", retry_after.as_millis()
     )]
@@ -93,8 +96,8 @@ pub enum DbError {
         /// How long to wait before a retry.
         retry_after: Duration,
     },
-    /// An earlier write or sync failed, and the database accepts no more writes. Reads continue. Reopen the database to
-    /// recover.
+    /// An earlier write or sync failed, and the database accepts no more writes. Reads continue.
+    /// Reopen the database to recover.
     #[error(
         "the database accepts no writes after a failed write or sync; {effect}; reopen it to recover; the failure: {first}"
     )]
@@ -109,14 +112,14 @@ pub enum DbError {
         "{0}; nothing was applied; read the key again, and retry with its current sequence number"
     )]
     ConditionFailed(FailedCondition),
-    /// [`MAX_SNAPSHOTS`] snapshots are open, including those of iterators and cursors. This one returns no data; create it again after
-    /// others are dropped.
+    /// [`MAX_SNAPSHOTS`] snapshots are open, including those of iterators and cursors. This one
+    /// returns no data; create it again after others are dropped.
     #[error(
         "{MAX_SNAPSHOTS} snapshots, iterators, and cursors are open, which is the limit; drop some, and retry"
     )]
     TooManySnapshots,
-    /// The cursor reached its limit of keys for one move without finding an entry. [`DbCursor::go_on`](super::DbCursor::go_on)
-    /// continues the move.
+    /// The cursor reached its limit of keys for one move without finding an entry.
+    /// [`DbCursor::go_on`](super::DbCursor::go_on) continues the move.
     #[error(
         "the cursor reached its limit and found only deleted keys; continue with go_on, or raise the limit"
     )]
@@ -137,7 +140,8 @@ impl DbError {
         }
     }
 
-    /// The failed condition and the present sequence number of its key, if the error is [`DbError::ConditionFailed`].
+    /// The failed condition and the present sequence number of its key, if the error is
+    /// [`DbError::ConditionFailed`].
     #[must_use]
     pub const fn failed_condition(&self) -> Option<FailedCondition> {
         match self {

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// The state of the database at one sequence number. Later writes, flushes, and compactions do not change what it returns.
-/// Drop it to release its resources.
+/// The state of the database at one sequence number. Later writes, flushes, and compactions do not
+/// change what it returns. Drop it to release its resources.
 pub struct Snapshot {
     inner: Arc<Inner>,
     seq: SequenceNumber,
@@ -115,15 +115,17 @@ impl std::fmt::Debug for Snapshot {
     }
 }
 
-/// A position among the entries of one snapshot, within bounds. It moves forward and backward, one entry at a time, and lends
-/// the key and the value of the present entry. A move copies and allocates nothing.
+/// A position among the entries of one snapshot, within bounds. It moves forward and backward, one
+/// entry at a time, and lends the key and the value of the present entry. A move copies and
+/// allocates nothing.
 ///
-/// A new cursor has no position: seek first. The cursor has no position again after it moves past either end of its bounds,
-/// and after an error. It pins its snapshot and the files that it reads, so writes, flushes, and compactions neither disturb
-/// it nor wait for it.
+/// A new cursor has no position: seek first. The cursor has no position again after it moves past
+/// either end of its bounds, and after an error. It pins its snapshot and the files that it reads,
+/// so writes, flushes, and compactions neither disturb it nor wait for it.
 ///
-/// One move skips all deleted keys on its way, however many there are. Compaction removes deleted keys automatically, and soonest where
-/// there are many. [`DbCursor::set_max_steps`] limits the moves that could still meet millions of them.
+/// One move skips all deleted keys on its way, however many there are. Compaction removes deleted
+/// keys automatically, and soonest where there are many. [`DbCursor::set_max_steps`] limits the
+/// moves that could still meet millions of them.
 pub struct DbCursor {
     // Dropped before the snapshot that it reads.
     walk: Walk,
@@ -138,8 +140,9 @@ impl DbCursor {
         self.snapshot.seq
     }
 
-    /// Limits each later move to `keys` keys that are deleted or newer than the snapshot. A move that reaches the limit returns
-    /// [`DbError::Incomplete`], and the cursor has no position. [`DbCursor::go_on`] continues the move. By default there is no limit.
+    /// Limits each later move to `keys` keys that are deleted or newer than the snapshot. A move
+    /// that reaches the limit returns [`DbError::Incomplete`], and the cursor has no position.
+    /// [`DbCursor::go_on`] continues the move. By default there is no limit.
     pub fn set_max_steps(&mut self, keys: usize) {
         self.walk.most_steps = keys.max(1);
     }
@@ -293,8 +296,8 @@ impl std::fmt::Debug for DbCursor {
     }
 }
 
-/// An [`Iterator`] over a range, by ascending key or [`backward`](DbIter::backward). Each entry is a copy. Use a [`DbCursor`]
-/// to avoid the copies or to change direction.
+/// An [`Iterator`] over a range, by ascending key or [`backward`](DbIter::backward). Each entry is
+/// a copy. Use a [`DbCursor`] to avoid the copies or to change direction.
 ///
 /// The iterator ends after an error; [`DbIter::seek`] starts it again.
 #[derive(Debug)]
@@ -322,8 +325,8 @@ impl DbIter {
         self.cursor.seq()
     }
 
-    /// Continues at the first entry at or after `key` (backward: at the last one at or before it). The bounds of the range
-    /// do not change.
+    /// Continues at the first entry at or after `key` (backward: at the last one at or before it).
+    /// The bounds of the range do not change.
     pub fn seek(&mut self, key: &[u8]) {
         self.from = Some(key.to_vec());
         self.next = Next::Seek;

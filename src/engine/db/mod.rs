@@ -32,32 +32,38 @@
 //! ```
 //!
 //! # What is durable when
-//! - A write with [`WriteOptions::sync`] (the default) is on the disk when it returns, together with all earlier writes
-//!   of all threads.
-//! - A write without `sync` is in the operating system when it returns. It survives a crash of this process. A power
-//!   loss before a later sync, [`Db::flush`], or close may lose it as a whole batch, together with every later write.
+//! - A write with [`WriteOptions::sync`] (the default) is on the disk when it returns, together
+//!   with all earlier writes of all threads.
+//! - A write without `sync` is in the operating system when it returns. It survives a crash of this
+//!   process. A power loss before a later sync, [`Db::flush`], or close may lose it as a whole
+//!   batch, together with every later write.
 //! - A batch is atomic for readers and across crashes, with either option.
-//! - When a write fails, [`DbError::effect`] returns whether it was applied. `Unknown` means that the log write itself
-//!   failed: the batch may exist after a reopen. A failed sync is never retried, and the database then accepts no writes
-//!   until it is reopened.
+//! - When a write fails, [`DbError::effect`] returns whether it was applied. `Unknown` means that
+//!   the log write itself failed: the batch may exist after a reopen. A failed sync is never
+//!   retried, and the database then accepts no writes until it is reopened.
 //!
 //! # How it runs
-//! `Db` has no thread of its own. The writers take turns as leader of the write queue, and flushes run in the lanes of [`Env::jobs`]. The next
-//! caller processes their completions. With a simulated [`Env`], `Db` is therefore deterministic. Two databases must not share one [`Env::jobs`].
-//! Compaction starts automatically and runs in its own lane. If writers are faster than flush and compaction, each group of writes is delayed by
-//! a few milliseconds, more as the [pressure](super::Pressure) rises. At full pressure a write waits for at most
+//! `Db` has no thread of its own. The writers take turns as leader of the write queue, and flushes
+//! run in the lanes of [`Env::jobs`]. The next caller processes their completions. With a simulated
+//! [`Env`], `Db` is therefore deterministic. Two databases must not share one [`Env::jobs`].
+//! Compaction starts automatically and runs in its own lane. If writers are faster than flush and
+//! compaction, each group of writes is delayed by a few milliseconds, more as the
+//! [pressure](super::Pressure) rises. At full pressure a write waits for at most
 //! [`MAX_WRITE_STALL_NS`](super::MAX_WRITE_STALL_NS) and then returns [`DbError::Busy`].
 //!
-//! A process that forks must open its database after the fork, because the child does not inherit the threads. A child that inherits an open
-//! `Db` must not use it, but may drop it, which changes nothing. The copy's memory and open files remain until the child ends.
+//! A process that forks must open its database after the fork, because the child does not inherit
+//! the threads. A child that inherits an open `Db` must not use it, but may drop it, which changes
+//! nothing. The copy's memory and open files remain until the child ends.
 //!
-//! Some disk space is reserved for deletes, flushes, and compactions ([`DbOptions::reserve_bytes`]). A database that filled the disk can
-//! therefore still be opened, and it accepts puts again after enough data was deleted.
+//! Some disk space is reserved for deletes, flushes, and compactions
+//! ([`DbOptions::reserve_bytes`]). A database that filled the disk can therefore still be opened,
+//! and it accepts puts again after enough data was deleted.
 //!
-//! Memory is used by the active and the frozen memtables, a copy of the largest log group, and the block cache
-//! ([`DbOptions::cache_bytes`]), which includes the indexes and filters of open tables. Opening replays the log since the last flush. The
-//! replay flushes full memtables and waits for that. After an open, less than a quarter of a memtable remains in memory. Iterators and
-//! cursors keep the memtables that they read, even after a flush (`held_memtable_bytes` of [`Db::stats`]).
+//! Memory is used by the active and the frozen memtables, a copy of the largest log group, and the
+//! block cache ([`DbOptions::cache_bytes`]), which includes the indexes and filters of open tables.
+//! Opening replays the log since the last flush. The replay flushes full memtables and waits for
+//! that. After an open, less than a quarter of a memtable remains in memory. Iterators and cursors
+//! keep the memtables that they read, even after a flush (`held_memtable_bytes` of [`Db::stats`]).
 //!
 //! ```text
 //! PATH/LOCK   PATH/wal/<segment>.wal (+ spares, reserve)   PATH/engine/{CURRENT,<n>.manifest,<n>.sst}
@@ -100,15 +106,15 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
-/// Default size of a log segment of an embedded database. It is small because spare segments are most of the size of a
-/// small database.
+/// Default size of a log segment of an embedded database. It is small because spare segments are
+/// most of the size of a small database.
 const DEFAULT_DB_SEGMENT_BYTES: u64 = 4 << 20;
 
-/// An open flushes the replayed data before it returns if the data fills at least this part of a memtable. The next open then has less to
-/// replay, and the memory is free.
+/// An open flushes the replayed data before it returns if the data fills at least this part of a
+/// memtable. The next open then has less to replay, and the memory is free.
 const FLUSHED_AT_OPEN: usize = 4;
-/// The largest reserve for a memtable or a table, whatever their configured size. With a larger one, a disk that never has that much free space
-/// would refuse all puts.
+/// The largest reserve for a memtable or a table, whatever their configured size. With a larger
+/// one, a disk that never has that much free space would refuse all puts.
 const RESERVE_BYTES_MAX: u64 = 4 << 30;
 /// The file that makes a directory that of a node (`node::identity`).
 pub const NODE_FILE: &str = "IDENTITY";
@@ -116,17 +122,19 @@ pub const NODE_FILE: &str = "IDENTITY";
 /// How to open a [`Db`].
 #[derive(Clone)]
 pub struct DbOptions {
-    /// The clock, disk, and background jobs; `None` = those of the operating system, with threads for this database. No other open database
-    /// may use the same [`Env::jobs`].
+    /// The clock, disk, and background jobs; `None` = those of the operating system, with threads
+    /// for this database. No other open database may use the same [`Env::jobs`].
     pub env: Option<Env>,
     /// The memory size at which a memtable is flushed.
     pub memtable_bytes: usize,
-    /// Size of a log segment, at most 1 GiB; larger values are reduced to 1 GiB. Writes without a sync make a segment up to four times longer,
-    /// because the next one costs several syncs.
+    /// Size of a log segment, at most 1 GiB; larger values are reduced to 1 GiB. Writes without a
+    /// sync make a segment up to four times longer, because the next one costs several syncs.
     pub segment_bytes: u64,
-    /// Whether log segments are filled with zeros before they are used. This makes syncs faster and small databases larger.
+    /// Whether log segments are filled with zeros before they are used. This makes syncs faster and
+    /// small databases larger.
     pub preallocate: bool,
-    /// Size of a table's data blocks, from 64 bytes to 1 MiB; other values are changed to the nearest of these.
+    /// Size of a table's data blocks, from 64 bytes to 1 MiB; other values are changed to the
+    /// nearest of these.
     pub block_bytes: usize,
     /// Bits per key of a table's bloom filter, at most 64; 0 = no filter.
     pub bits_per_key: u32,
@@ -138,9 +146,9 @@ pub struct DbOptions {
     pub max_open_tables: usize,
     /// Sizes of levels and tables. Use the defaults; nothing needs to be tuned.
     pub compaction: CompactionOptions,
-    /// If less disk space than this is free, only deletes are accepted, so that a full database can still be opened and
-    /// compacted; 0 = no reserve. `None` = the size of a log segment, a memtable, and a table, of at most 4 GiB each: 132 MiB
-    /// with the defaults.
+    /// If less disk space than this is free, only deletes are accepted, so that a full database can
+    /// still be opened and compacted; 0 = no reserve. `None` = the size of a log segment, a
+    /// memtable, and a table, of at most 4 GiB each: 132 MiB with the defaults.
     pub reserve_bytes: Option<u64>,
 }
 
@@ -165,8 +173,9 @@ impl Default for DbOptions {
 /// Options of a write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WriteOptions {
-    /// Whether the write is synced to the disk before it returns. Without a sync it survives a crash of the process, but not a power loss. It
-    /// then waits for a sync only if its log segment is full.
+    /// Whether the write is synced to the disk before it returns. Without a sync it survives a
+    /// crash of the process, but not a power loss. It then waits for a sync only if its log segment
+    /// is full.
     pub sync: bool,
 }
 
@@ -188,51 +197,59 @@ pub struct DbStats {
     pub log_segments: u64,
 }
 
-/// A key-value database in a directory. Every method takes `&self`, so threads can share it by reference or in an `Arc`. The [module](self)
-/// documentation describes what is durable when.
+/// A key-value database in a directory. Every method takes `&self`, so threads can share it by
+/// reference or in an `Arc`. The [module](self) documentation describes what is durable when.
 ///
-/// A call may wait for the disk and for earlier writers. So may the drop, which closes the database. Async code must make these calls where
-/// blocking is allowed (`spawn_blocking`). No lock is held between two calls: snapshots, iterators, and cursors may be held across an `await`,
-/// used in another thread, and dropped in any order.
+/// A call may wait for the disk and for earlier writers. So may the drop, which closes the
+/// database. Async code must make these calls where blocking is allowed (`spawn_blocking`). No lock
+/// is held between two calls: snapshots, iterators, and cursors may be held across an `await`, used
+/// in another thread, and dropped in any order.
 pub struct Db {
     inner: Arc<Inner>,
     recovery: RecoveryReport,
 }
 
-/// Lock order: leadership of `commit`, then `log`, then `engine`; nothing is locked while `space` is.
+/// Lock order: leadership of `commit`, then `log`, then `engine`; nothing is locked while `space`
+/// is.
 struct Inner {
     env: Env,
     commit: Commit,
     /// Only the leader uses it.
     log: Mutex<Log>,
     engine: RwLock<Engine>,
-    /// Whether the database may have started as a checkpoint of a node, which contains internal rows.
+    /// Whether the database may have started as a checkpoint of a node, which contains internal
+    /// rows.
     may_have_internal_rows: bool,
     space: Mutex<Space>,
     closed: AtomicBool,
     /// The number of open snapshots.
     snapshots: AtomicUsize,
-    /// Held while a checkpoint is made: two checkpoints with the same name would use the same directory.
+    /// Held while a checkpoint is made: two checkpoints with the same name would use the same
+    /// directory.
     checkpointing: Mutex<()>,
     /// Held until close.
     lock: Mutex<Option<Box<dyn LockGuard>>>,
 }
 
 impl Db {
-    /// Opens the database at `path` and replays its log; creates the database if it does not exist. After a long log, or a log with many
-    /// segments, `open` waits until most of the data is in tables. If the disk hangs, it waits for at most two minutes. If a write or sync of a
-    /// table fails during the replay, the database still opens: reads work, and writes return [`DbError::Stopped`].
+    /// Opens the database at `path` and replays its log; creates the database if it does not exist.
+    /// After a long log, or a log with many segments, `open` waits until most of the data is in
+    /// tables. If the disk hangs, it waits for at most two minutes. If a write or sync of a table
+    /// fails during the replay, the database still opens: reads work, and writes return
+    /// [`DbError::Stopped`].
     ///
-    /// The path is resolved once. The database keeps its directory even if the process changes its working directory or a
-    /// symbolic link in the path changes.
+    /// The path is resolved once. The database keeps its directory even if the process changes its
+    /// working directory or a symbolic link in the path changes.
     ///
     /// # Errors
-    /// [`DbError::Locked`] if the database is already open; [`DbError::NodeDirectory`] if the directory belongs to a node; otherwise the
-    /// engine's and the log's errors for corruption, missing files, and newer formats. After an error nothing has changed, except for
-    /// steps that the next open repeats.
+    /// [`DbError::Locked`] if the database is already open; [`DbError::NodeDirectory`] if the
+    /// directory belongs to a node; otherwise the engine's and the log's errors for corruption,
+    /// missing files, and newer formats. After an error nothing has changed, except for steps that
+    /// the next open repeats.
     pub fn open(path: impl AsRef<Path>, options: DbOptions) -> Result<Self, DbError> {
         let path = path.as_ref();
-        // Declared before `env`, so that it is given back after that has waited for its jobs: a replay that fails may have begun a flush.
+        // Declared before `env`, so that it is given back after that has waited for its jobs: a
+        // replay that fails may have begun a flush.
         let lock;
         let env = options.env.unwrap_or_else(os::env);
         refuse_node(&env, path)?;
@@ -300,8 +317,9 @@ impl Db {
         Ok(db)
     }
 
-    /// Opens the database at `path` for reading, even while this process or another one has it open and writes to it. It takes no
-    /// lock and changes nothing. All data that the writer has not flushed is read into memory. See [`ReadOnlyDb`].
+    /// Opens the database at `path` for reading, even while this process or another one has it open
+    /// and writes to it. It takes no lock and changes nothing. All data that the writer has not
+    /// flushed is read into memory. See [`ReadOnlyDb`].
     ///
     /// # Errors
     /// The errors of [`Db::open`] about the contents of the files. The database must exist.
@@ -332,24 +350,26 @@ impl Db {
         Ok(self.write(batch, WriteOptions::default())?.last_seq)
     }
 
-    /// Deletes every key from `start` up to but excluding `end`, durably, as one operation; an empty `end` means after the
-    /// last key. The cost does not depend on the number of keys. Returns the sequence number of the write.
+    /// Deletes every key from `start` up to but excluding `end`, durably, as one operation; an
+    /// empty `end` means after the last key. The cost does not depend on the number of keys.
+    /// Returns the sequence number of the write.
     ///
     /// # Errors
     /// [`EngineError::TooManyRangeDeletes`] when
-    /// [`MAX_RANGE_DELETES`](beachdb_base::limits::MAX_RANGE_DELETES) wait for compaction; nothing was deleted, and it may be tried
-    /// again.
+    /// [`MAX_RANGE_DELETES`](beachdb_base::limits::MAX_RANGE_DELETES) wait for compaction; nothing
+    /// was deleted, and it may be tried again.
     pub fn delete_range(&self, start: &[u8], end: &[u8]) -> Result<SequenceNumber, DbError> {
         let mut batch = WriteBatch::new();
         batch.delete_range(start, end)?;
         Ok(self.write(batch, WriteOptions::default())?.last_seq)
     }
 
-    /// Applies a batch atomically. The batch is durable when this returns, unless [`WriteOptions::sync`] is off. Concurrent writers share one
-    /// log write and one sync. Returns the sequence numbers of the batch's operations.
+    /// Applies a batch atomically. The batch is durable when this returns, unless
+    /// [`WriteOptions::sync`] is off. Concurrent writers share one log write and one sync. Returns
+    /// the sequence numbers of the batch's operations.
     ///
-    /// With [conditions](WriteBatch::require) the write is a compare-and-set. The conditions are checked in the order of all writes.
-    /// If one does not hold, nothing is applied.
+    /// With [conditions](WriteBatch::require) the write is a compare-and-set. The conditions are
+    /// checked in the order of all writes. If one does not hold, nothing is applied.
     ///
     /// ```
     /// # use beachdb_base::{batch::WriteBatch, conditions::Expect};
@@ -367,8 +387,9 @@ impl Db {
     /// ```
     ///
     /// # Errors
-    /// [`DbError::ConditionFailed`] contains the failed condition and the present sequence number of its key. If the key of a
-    /// condition cannot be read, only this batch fails, and nothing is applied.
+    /// [`DbError::ConditionFailed`] contains the failed condition and the present sequence number
+    /// of its key. If the key of a condition cannot be read, only this batch fails, and nothing is
+    /// applied.
     pub fn write(&self, batch: WriteBatch, options: WriteOptions) -> Result<Applied, DbError> {
         let bytes = batch.into_bytes();
         let parsed = BatchRef::parse(&bytes)?;
@@ -376,8 +397,8 @@ impl Db {
         self.inner.write(bytes, options.sync)
     }
 
-    /// The present value of `key`. A value from a table may keep up to four times its size in memory, because it shares the buffer
-    /// that it was read into.
+    /// The present value of `key`. A value from a table may keep up to four times its size in
+    /// memory, because it shares the buffer that it was read into.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, DbError> {
         Ok(self.inner.get(key, None)?.map(|(_, value)| value))
     }
@@ -387,8 +408,8 @@ impl Db {
         self.inner.get(key, None)
     }
 
-    /// The value of `key` at `seq` and the sequence number that wrote it. An old `seq` that no [`Snapshot`] pins
-    /// returns `SnapshotTooOld` after a flush has dropped a version.
+    /// The value of `key` at `seq` and the sequence number that wrote it. An old `seq` that no
+    /// [`Snapshot`] pins returns `SnapshotTooOld` after a flush has dropped a version.
     pub fn get_at(
         &self,
         key: &[u8],
@@ -397,61 +418,67 @@ impl Db {
         self.inner.get(key, Some(seq))
     }
 
-    /// Pins the present state for reading. It costs memory and disk space for as long as it is held, and there is room for
-    /// [`MAX_SNAPSHOTS`](beachdb_base::limits::MAX_SNAPSHOTS), those of iterators and cursors included: each read of one more is
-    /// [`DbError::TooManySnapshots`].
+    /// Pins the present state for reading. It costs memory and disk space for as long as it is
+    /// held, and there is room for [`MAX_SNAPSHOTS`](beachdb_base::limits::MAX_SNAPSHOTS), those of
+    /// iterators and cursors included: each read of one more is [`DbError::TooManySnapshots`].
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
         Snapshot::new(&self.inner)
     }
 
-    /// An iterator over all entries of the present state, by ascending key; [`DbIter::seek`] moves it.
+    /// An iterator over all entries of the present state, by ascending key; [`DbIter::seek`] moves
+    /// it.
     #[must_use]
     pub fn iter(&self) -> DbIter {
         self.snapshot().into_scan(b"", None)
     }
 
-    /// An iterator over the entries of the present state from `start` up to but excluding `end` (`None` = to the last key),
-    /// by ascending key.
+    /// An iterator over the entries of the present state from `start` up to but excluding `end`
+    /// (`None` = to the last key), by ascending key.
     #[must_use]
     pub fn scan(&self, start: &[u8], end: Option<&[u8]>) -> DbIter {
         self.snapshot().into_scan(start, end)
     }
 
-    /// An iterator over the entries of the present state whose keys begin with `prefix`, by ascending key.
+    /// An iterator over the entries of the present state whose keys begin with `prefix`, by
+    /// ascending key.
     #[must_use]
     pub fn scan_prefix(&self, prefix: &[u8]) -> DbIter {
         self.scan(prefix, prefix_end(prefix).as_deref())
     }
 
-    /// A cursor over the entries of the present state from `start` up to but excluding `end` (`None` = to the last key). It
-    /// has no position until it is moved to an entry, for example with [`DbCursor::seek`].
+    /// A cursor over the entries of the present state from `start` up to but excluding `end`
+    /// (`None` = to the last key). It has no position until it is moved to an entry, for example
+    /// with [`DbCursor::seek`].
     #[must_use]
     pub fn cursor(&self, start: &[u8], end: Option<&[u8]>) -> DbCursor {
         self.snapshot().into_cursor(start, end)
     }
 
-    /// Writes all data in memory to tables, and waits until they are durable. This includes writes without a sync. The log that held the data is
-    /// then released.
+    /// Writes all data in memory to tables, and waits until they are durable. This includes writes
+    /// without a sync. The log that held the data is then released.
     pub fn flush(&self) -> Result<(), DbError> {
         self.inner.flush()
     }
 
-    /// Flushes all data, and compacts `start..end` (`None`: from the first key, to the last one) down to the bottom level, without the
-    /// versions that no reader needs. Waits until that is done. Other threads can read and write in the meantime. This call is never
-    /// necessary, because compaction does the same automatically over time.
+    /// Flushes all data, and compacts `start..end` (`None`: from the first key, to the last one)
+    /// down to the bottom level, without the versions that no reader needs. Waits until that is
+    /// done. Other threads can read and write in the meantime. This call is never necessary,
+    /// because compaction does the same automatically over time.
     pub fn compact(&self, start: Option<&[u8]>, end: Option<&[u8]>) -> Result<(), DbError> {
         self.inner.compact(start.unwrap_or_default(), end)
     }
 
-    /// Creates a checkpoint: a copy of all earlier writes, at one sequence number, in the new directory `dir`. It flushes
-    /// first. Tables are hard links if possible, and then use no extra space until they are replaced. The checkpoint is
-    /// durable when this returns, and can be opened like any database. Other threads can read and write in the meantime. See
+    /// Creates a checkpoint: a copy of all earlier writes, at one sequence number, in the new
+    /// directory `dir`. It flushes first. Tables are hard links if possible, and then use no extra
+    /// space until they are replaced. The checkpoint is durable when this returns, and can be
+    /// opened like any database. Other threads can read and write in the meantime. See
     /// [`checkpoint`](super::checkpoint).
     ///
     /// # Errors
-    /// [`DbError::Checkpoint`] if `dir` exists or the file system returns an error; otherwise the errors of [`Db::flush`]. After an error `dir`
-    /// does not exist, unless only the last sync, of the directory's name, failed.
+    /// [`DbError::Checkpoint`] if `dir` exists or the file system returns an error; otherwise the
+    /// errors of [`Db::flush`]. After an error `dir` does not exist, unless only the last sync, of
+    /// the directory's name, failed.
     pub fn checkpoint(&self, dir: impl AsRef<Path>) -> Result<Checkpoint, DbError> {
         let _one = self.inner.checkpointing.lock().unwrap_or_else(PoisonError::into_inner);
         self.inner.flush()?;
@@ -459,9 +486,9 @@ impl Db {
         Ok(work.run()?)
     }
 
-    /// Reads every block of every table, the manifest, and the log, and reports all damage by file and offset. `rate` limits the
-    /// bytes per second. It reads from the disk, not from the cache, on the calling thread. Other threads can read and write in the
-    /// meantime.
+    /// Reads every block of every table, the manifest, and the log, and reports all damage by file
+    /// and offset. `rate` limits the bytes per second. It reads from the disk, not from the cache,
+    /// on the calling thread. Other threads can read and write in the meantime.
     #[must_use]
     pub fn verify(&self, rate: Option<u64>) -> ScrubReport {
         let mut scrub = {
@@ -486,16 +513,17 @@ impl Db {
         self.inner.engine().oldest_readable_seq()
     }
 
-    /// Why writes are refused, if they are. If the disk is full or nearly full ([`DbOptions::reserve_bytes`]), deletes may still work, and other
-    /// writes are accepted again when there is space. If a write or sync has failed, no write is accepted until the database is reopened
-    /// ([`DbError::Stopped`]).
+    /// Why writes are refused, if they are. If the disk is full or nearly full
+    /// ([`DbOptions::reserve_bytes`]), deletes may still work, and other writes are accepted again
+    /// when there is space. If a write or sync has failed, no write is accepted until the database
+    /// is reopened ([`DbError::Stopped`]).
     #[must_use]
     pub fn read_only_reason(&self) -> Option<String> {
         self.inner.read_only_reason()
     }
 
-    /// Processes completed background work, and retries what a full disk stopped. Every write does this too. An idle
-    /// program should call it now and then.
+    /// Processes completed background work, and retries what a full disk stopped. Every write does
+    /// this too. An idle program should call it now and then.
     pub fn tick(&self) -> Result<(), DbError> {
         self.inner.lead().pump()
     }
@@ -512,8 +540,9 @@ impl Db {
         }
     }
 
-    /// Closes the database: syncs the log, so that all writes are durable, and releases the lock. Open snapshots and iterators then return
-    /// [`DbError::Closed`]. It does not flush, so the next open replays the log. Dropping the database does the same, but only logs an error.
+    /// Closes the database: syncs the log, so that all writes are durable, and releases the lock.
+    /// Open snapshots and iterators then return [`DbError::Closed`]. It does not flush, so the next
+    /// open replays the log. Dropping the database does the same, but only logs an error.
     pub fn close(self) -> Result<(), DbError> {
         self.inner.close()
     }
@@ -533,8 +562,8 @@ impl std::fmt::Debug for Db {
     }
 }
 
-/// A node has its latest writes in the Raft log, and it would not start again if an embedded database had written to
-/// its engine.
+/// A node has its latest writes in the Raft log, and it would not start again if an embedded
+/// database had written to its engine.
 fn refuse_node(env: &Env, path: &Path) -> Result<(), DbError> {
     match env.disk.exists(&path.join(NODE_FILE))? {
         true => Err(DbError::NodeDirectory { path: path.to_path_buf() }),
@@ -542,8 +571,8 @@ fn refuse_node(env: &Env, path: &Path) -> Result<(), DbError> {
     }
 }
 
-/// Opens the log and applies the records that are not in tables yet. If a flush fails during a long replay, the error is returned too, and
-/// the rest of the data is in memory.
+/// Opens the log and applies the records that are not in tables yet. If a flush fails during a long
+/// replay, the error is returned too, and the rest of the data is in memory.
 fn replay(
     env: &Env,
     options: wal::Options,
@@ -590,14 +619,16 @@ fn replay_one(engine: &mut Engine, record: &wal::Record<'_>) -> Result<(), DbErr
         return Err(bad(format!("found batch {index}, expected batch {expected}")));
     }
     let batch = BatchRef::parse(record.payload).map_err(|e| bad(format!("batch {index}: {e}")))?;
-    // The result is the same as at the write, because the state is the one at the same position of the log.
+    // The result is the same as at the write, because the state is the one at the same position of
+    // the log.
     let failed = engine.judge_blocking(&batch)?;
     engine.apply(index, Term::ZERO, Some(batch).filter(|_| failed.is_none()), &[]);
     Ok(())
 }
 
-/// Waits for flushes while the memtables are full, so that replaying a long log needs no more memory than writing it did.
-/// On a full disk, after an error, and after `waits` waits without progress, the replay continues in memory.
+/// Waits for flushes while the memtables are full, so that replaying a long log needs no more
+/// memory than writing it did. On a full disk, after an error, and after `waits` waits without
+/// progress, the replay continues in memory.
 fn make_room(env: &Env, engine: &mut Engine, waits: &mut usize) -> Result<(), EngineError> {
     while *waits > 0 && engine.memtables_are_full() {
         engine.start_flush();

@@ -6,16 +6,20 @@
 //!                  log: every record that is whole, behind what the tables hold ─▶ memory
 //! ```
 //!
-//! It shows one consistent state: all writes up to one batch, including writes that are not flushed and writes that are not
-//! durable yet. A power loss may still remove the latter. The state changes only with [`ReadOnlyDb::refresh`], or when a read
-//! finds that the writer has removed a table, which refreshes the state too.
+//! It shows one consistent state: all writes up to one batch, including writes that are not flushed
+//! and writes that are not durable yet. A power loss may still remove the latter. The state changes
+//! only with [`ReadOnlyDb::refresh`], or when a read finds that the writer has removed a table,
+//! which refreshes the state too.
 //!
-//! The writer continues in the meantime. It may replace the manifest, release log segments, and remove tables. During an open this looks
-//! like a missing file or like files that contradict each other. The open then starts again, up to `READ_ONLY_ATTEMPTS` times. It
-//! returns an error early if the next attempts find the same error and no file has another name or length. (One such attempt proves
-//! little, because a log also grows within a file of constant length.) After the open only a table can be missing; the read then opens
-//! the present state and continues there. [`ReadOnlyDb::get`] returns the value in that state. [`ReadOnlyDb::get_at`] and iterators keep
-//! their sequence number, and return `SnapshotTooOld` if the writer has dropped versions that they need.
+//! The writer continues in the meantime. It may replace the manifest, release log segments, and
+//! remove tables. During an open this looks like a missing file or like files that contradict each
+//! other. The open then starts again, up to `READ_ONLY_ATTEMPTS` times. It returns an error early
+//! if the next attempts find the same error and no file has another name or length. (One such
+//! attempt proves little, because a log also grows within a file of constant length.) After the
+//! open only a table can be missing; the read then opens the present state and continues there.
+//! [`ReadOnlyDb::get`] returns the value in that state. [`ReadOnlyDb::get_at`] and iterators keep
+//! their sequence number, and return `SnapshotTooOld` if the writer has dropped versions that they
+//! need.
 
 use super::{DbError, DbOptions, refuse_node, replay_one};
 use crate::{Engine, EngineError, EngineOptions, ScanEntry, ScanOptions};
@@ -27,8 +31,8 @@ use bytes::Bytes;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
-/// How often the read-only open of a database starts again if the writer changes files during the open; after that it returns
-/// an error.
+/// How often the read-only open of a database starts again if the writer changes files during the
+/// open; after that it returns an error.
 const READ_ONLY_ATTEMPTS: u32 = 50;
 
 /// See the module.
@@ -56,7 +60,8 @@ impl ReadOnlyDb {
     /// Reads the present state of the database. Later reads return it.
     ///
     /// # Errors
-    /// Those of [`Db::open_read_only`](super::Db::open_read_only). The state is then the same as before.
+    /// Those of [`Db::open_read_only`](super::Db::open_read_only). The state is then the same as
+    /// before.
     pub fn refresh(&self) -> Result<(), DbError> {
         let _alone = self.opening();
         self.open_again()
@@ -114,8 +119,9 @@ impl ReadOnlyDb {
         self.scan(b"", None)
     }
 
-    /// The entries from `start` up to but excluding `end` (`None` = to the last key), by ascending key. The iterator reads one
-    /// state, even if this database is refreshed in the meantime, and keeps that state in memory.
+    /// The entries from `start` up to but excluding `end` (`None` = to the last key), by ascending
+    /// key. The iterator reads one state, even if this database is refreshed in the meantime, and
+    /// keeps that state in memory.
     #[must_use]
     pub fn scan(&self, start: &[u8], end: Option<&[u8]>) -> ReadOnlyIter<'_> {
         let engine = self.engine();
@@ -164,8 +170,8 @@ impl std::fmt::Debug for ReadOnlyDb {
     }
 }
 
-/// An iterator over a range of a [`ReadOnlyDb`], by ascending key or [`backward`](ReadOnlyIter::backward). It reads in slices,
-/// and ends after an error.
+/// An iterator over a range of a [`ReadOnlyDb`], by ascending key or
+/// [`backward`](ReadOnlyIter::backward). It reads in slices, and ends after an error.
 pub struct ReadOnlyIter<'a> {
     db: &'a ReadOnlyDb,
     /// The state that the iterator reads.
@@ -246,7 +252,8 @@ fn open_patiently(env: &Env, path: &Path, options: &DbOptions) -> Result<Engine,
             Err(error) => error,
         };
         let text = error.to_string();
-        // The error and the names and lengths of all files are the same, so the cause is not a concurrent writer.
+        // The error and the names and lengths of all files are the same, so the cause is not a
+        // concurrent writer.
         let stands = text == last && before.is_some() && before == names(env, path);
         if attempt >= READ_ONLY_ATTEMPTS || (stands && attempt > 2) {
             return Err(error);

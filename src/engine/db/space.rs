@@ -1,8 +1,8 @@
 //! [`Space`]: some disk space is reserved for deletes, flushes, and compactions, as in the daemon.
 //!
-//! The leader of the write queue measures the free space once a second, and also after an eighth of the [`Reserve`] was written to the
-//! log. While the free space is low, only deletes are accepted. Each measurement then starts a flush, because deletes free no space
-//! before they are flushed.
+//! The leader of the write queue measures the free space once a second, and also after an eighth of
+//! the [`Reserve`] was written to the log. While the free space is low, only deletes are accepted.
+//! Each measurement then starts a flush, because deletes free no space before they are flushed.
 
 use beachdb_base::Nanos;
 use beachdb_env::{Env, Reserve};
@@ -26,8 +26,8 @@ impl Space {
         Self { dir, reserve, next_look: Nanos::ZERO, logged: 0 }
     }
 
-    /// Measures the free space if it is time to, before `bytes` are written to the log. Returns whether it did. Blocks
-    /// on the disk for a moment.
+    /// Measures the free space if it is time to, before `bytes` are written to the log. Returns
+    /// whether it did. Blocks on the disk for a moment.
     pub fn look(&mut self, env: &Env, bytes: u64) -> bool {
         self.logged += bytes;
         let now = env.clock.now();

@@ -1,5 +1,5 @@
-//! `Db` on the simulated world: the API, group commit, read-only and back. The model and crash tests are in
-//! [`model`] and [`crashes`].
+//! `Db` on the simulated world: the API, group commit, read-only and back. The model and crash
+//! tests are in [`model`] and [`crashes`].
 
 mod api;
 mod checkpoints;

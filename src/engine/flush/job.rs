@@ -1,7 +1,8 @@
-//! The two jobs of a flush, as pure functions: the table is built, and the edit that installs it made durable.
+//! The two jobs of a flush, as pure functions: the table is built, and the edit that installs it
+//! made durable.
 //!
-//! Versions of a key that no reader can want any more are left out ([`Keep`]). Tombstones stay: a flush does not know what older
-//! tables hold.
+//! Versions of a key that no reader can want any more are left out ([`Keep`]). Tombstones stay: a
+//! flush does not know what older tables hold.
 
 use crate::FirstFailure;
 use crate::edit::TableMeta;
@@ -18,10 +19,11 @@ use beachdb_sstable::{BuildOptions, TableBuilder, TableCache, TableSummary};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Share of versions, one of so many, that stay for snapshots only, from which on a table is marked for it.
+/// Share of versions, one of so many, that stay for snapshots only, from which on a table is marked
+/// for it.
 const KEPT_SHARE: u64 = 10;
-/// So many entries before its turn the memory of one is asked for: they lie in the order in which they were written, and each would be
-/// waited for.
+/// So many entries before its turn the memory of one is asked for: they lie in the order in which
+/// they were written, and each would be waited for.
 const PREFETCHED: usize = 8;
 
 /// The input of a table build.
@@ -102,7 +104,8 @@ fn add_visible(job: &BuildJob, builder: &mut TableBuilder) -> Result<u64, Engine
     Ok(dropped)
 }
 
-/// What the manifest says about a new table of level 0, from which all was left out that no reader at or above `horizon` can see.
+/// What the manifest says about a new table of level 0, from which all was left out that no reader
+/// at or above `horizon` can see.
 pub(crate) fn meta_of(
     number: u64,
     summary: &TableSummary,
@@ -124,7 +127,8 @@ pub(crate) fn meta_of(
     };
     let kept = p.entries - p.user_keys;
     meta.cleared_to = if kept > 0 && kept * KEPT_SHARE >= p.entries {
-        // That is below its newest version: the mark of `TableMeta::has_outlived_snapshots`. (No version is older than 1.)
+        // That is below its newest version: the mark of `TableMeta::has_outlived_snapshots`. (No
+        // version is older than 1.)
         horizon.0.max(1)
     } else {
         deletes.cleared_to(&meta, horizon.0)

@@ -11,9 +11,10 @@
 //! | here | one flush at a time from freeze to install, and full disks |
 //!
 //! Invariants:
-//! - Memtables are flushed in the order in which they were frozen. Each is removed when its edit is durable.
-//! - A full disk, or a table that cannot be created or read back: the data stays in memory and in the log, and it is tried again after a
-//!   second; an edit that was begun, that one and no other.
+//! - Memtables are flushed in the order in which they were frozen. Each is removed when its edit is
+//!   durable.
+//! - A full disk, or a table that cannot be created or read back: the data stays in memory and in
+//!   the log, and it is tried again after a second; an edit that was begun, that one and no other.
 //! - Any other failure is final, of a flush as of a compaction: nothing is installed after it.
 
 mod job;
@@ -115,8 +116,8 @@ impl Engine {
                     || !self.active.has_room()))
     }
 
-    /// Freezes the active memtable, so that the flushes from here on hold everything applied so far. No-op when
-    /// nothing was applied since the last freeze.
+    /// Freezes the active memtable, so that the flushes from here on hold everything applied so
+    /// far. No-op when nothing was applied since the last freeze.
     pub fn freeze(&mut self) {
         let last = self.frozen.back().map_or(self.durable.applied, |frozen| frozen.applied);
         if last == self.applied {
@@ -135,9 +136,9 @@ impl Engine {
         self.frozen.push_back(Frozen { memtable, applied: self.applied, last_seq: self.last_seq });
     }
 
-    /// Starts the flush of the oldest frozen memtable; freezes the active one first when there is none. Returns
-    /// whether a flush was started. No-op while one is under way, while a snapshot is installed, or when there is nothing
-    /// to flush.
+    /// Starts the flush of the oldest frozen memtable; freezes the active one first when there is
+    /// none. Returns whether a flush was started. No-op while one is under way, while a snapshot is
+    /// installed, or when there is nothing to flush.
     pub fn start_flush(&mut self) -> bool {
         if !matches!(self.flush, Flush::Idle) || self.incoming.is_some() {
             return false;
@@ -325,7 +326,8 @@ impl Engine {
         Ok(JobOutcome::Nothing)
     }
 
-    /// Tries again at once what a full disk stopped. It waits while a snapshot is installed, which may make it needless.
+    /// Tries again at once what a full disk stopped. It waits while a snapshot is installed, which
+    /// may make it needless.
     pub fn retry_now(&mut self) {
         if self.incoming.is_some() {
             return;
@@ -341,7 +343,8 @@ impl Engine {
             }
             Flush::Waiting { then: None, .. } => {
                 if !self.has_manifest {
-                    // The disk was full when the engine was opened. A manifest fits where no table does, and lets tables go.
+                    // The disk was full when the engine was opened. A manifest fits where no table
+                    // does, and lets tables go.
                     let install = self.change_for(VersionEdit::default(), None, false);
                     self.submit_install(install);
                 } else if !self.start_flush() {

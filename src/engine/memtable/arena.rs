@@ -7,12 +7,14 @@
 //!
 //! Invariants:
 //! - An entry never moves and never spans two chunks; its bytes are written once.
-//! - Shared chunks double from 4 KiB to 1 MiB; an entry over [`OWN_CHUNK_BYTES`] has a chunk of its own, at offset
-//!   0. So the 4096 chunk numbers hold at least 250 MiB of anything and at most 4 GiB, plus one large entry each.
-//! - The pages of large chunks are the system's again when the arena is dropped. An allocator may keep them: glibc did, half of a memtable
-//!   and more.
-//! - [`Arena::has_room`] reserves space for the largest legal batch and its internal rows; the caller checks it before
-//!   an insert.
+//! - Shared chunks double from 4 KiB to 1 MiB; an entry over [`OWN_CHUNK_BYTES`] has a chunk of its
+//!   own, at offset
+//!   0. So the 4096 chunk numbers hold at least 250 MiB of anything and at most 4 GiB, plus one
+//!      large entry each.
+//! - The pages of large chunks are the system's again when the arena is dropped. An allocator may
+//!   keep them: glibc did, half of a memtable and more.
+//! - [`Arena::has_room`] reserves space for the largest legal batch and its internal rows; the
+//!   caller checks it before an insert.
 
 use beachdb_base::limits::MAX_BATCH_BYTES;
 use beachdb_base::{prefetch, varint};
@@ -23,12 +25,14 @@ const OFFSET_MASK: u32 = (1 << OFFSET_BITS) - 1;
 const MAX_CHUNKS: usize = 1 << (32 - OFFSET_BITS);
 const MIN_CHUNK_BYTES: usize = 4 << 10;
 const MAX_CHUNK_BYTES: usize = 1 << OFFSET_BITS;
-/// An entry larger than this does not share its chunk, so that little is wasted at the end of shared ones.
+/// An entry larger than this does not share its chunk, so that little is wasted at the end of
+/// shared ones.
 const OWN_CHUNK_BYTES: usize = 64 << 10;
-/// Chunks that a batch at its limits can open: each is filled to all but `OWN_CHUNK_BYTES`, or holds more than it.
-/// An entry takes at most 8 bytes more in the arena than in its batch.
+/// Chunks that a batch at its limits can open: each is filled to all but `OWN_CHUNK_BYTES`, or
+/// holds more than it. An entry takes at most 8 bytes more in the arena than in its batch.
 const CHUNKS_PER_BATCH: usize = 2 * (MAX_BATCH_BYTES / OWN_CHUNK_BYTES) + 4;
-/// The largest page that a system has. It must not be larger: the system rounds the length that it is told up to whole pages.
+/// The largest page that a system has. It must not be larger: the system rounds the length that it
+/// is told up to whole pages.
 #[cfg(target_os = "linux")]
 const PAGE_BYTES: usize = 64 << 10;
 
@@ -56,7 +60,8 @@ pub struct Arena {
     current: usize,
     /// The numbers of the shared chunks, in the order in which they were filled.
     shared: Vec<u32>,
-    /// The numbers of the chunks that hold one large entry, in the order in which they were written.
+    /// The numbers of the chunks that hold one large entry, in the order in which they were
+    /// written.
     own: Vec<u32>,
     reserved: usize,
 }
@@ -132,8 +137,8 @@ impl Arena {
         EntryRef { key, trailer: u64::from_be_bytes(*trailer), value: &rest[..value_len] }
     }
 
-    /// The entries with `seq` and later sequence numbers, in the order in which they were written. Their sequence numbers must have
-    /// ascended.
+    /// The entries with `seq` and later sequence numbers, in the order in which they were written.
+    /// Their sequence numbers must have ascended.
     pub fn since(&self, seq: u64) -> Since<'_> {
         let first_seq = |chunk: u32| self.entry(chunk << OFFSET_BITS).trailer >> 8;
         let shared = self.shared.partition_point(|chunk| first_seq(*chunk) < seq);
@@ -155,14 +160,16 @@ impl Arena {
         since
     }
 
-    /// Asks for the memory of the entry at `loc`, which will be read soon; the processor fetches by itself what follows in a large one.
+    /// Asks for the memory of the entry at `loc`, which will be read soon; the processor fetches by
+    /// itself what follows in a large one.
     pub fn prefetch(&self, loc: Loc) {
         let chunk = &self.chunks[(loc >> OFFSET_BITS) as usize];
         let start = (loc & OFFSET_MASK) as usize;
         (0..3).for_each(|line| prefetch(chunk, start + 64 * line));
     }
 
-    /// Whether a batch at its limits fits, and as much again of the internal rows that its entry changes.
+    /// Whether a batch at its limits fits, and as much again of the internal rows that its entry
+    /// changes.
     pub fn has_room(&self) -> bool {
         self.chunks.len() + 2 * CHUNKS_PER_BATCH <= MAX_CHUNKS
     }
@@ -236,7 +243,8 @@ impl Drop for Arena {
     }
 }
 
-/// Tells the system what becomes of the whole pages of `chunk`, if it is a large one. What it does not know or cannot do changes nothing.
+/// Tells the system what becomes of the whole pages of `chunk`, if it is a large one. What it does
+/// not know or cannot do changes nothing.
 #[cfg(target_os = "linux")]
 fn advise(chunk: &mut Vec<u8>, advice: libc::c_int) {
     if chunk.capacity() < MAX_CHUNK_BYTES {
@@ -245,7 +253,8 @@ fn advise(chunk: &mut Vec<u8>, advice: libc::c_int) {
     let memory = chunk.as_mut_ptr();
     let before = memory.align_offset(PAGE_BYTES);
     let bytes = (chunk.capacity() - before) / PAGE_BYTES * PAGE_BYTES;
-    // SAFETY: the range is inside the chunk, which is borrowed for writing, and either advice leaves readable and writable bytes there.
+    // SAFETY: the range is inside the chunk, which is borrowed for writing, and either advice
+    // leaves readable and writable bytes there.
     unsafe { libc::madvise(memory.add(before).cast(), bytes, advice) };
 }
 
@@ -299,7 +308,8 @@ mod tests {
         assert_eq!(Arena::default().since(0).count(), 0);
     }
 
-    /// An arena returns the pages of its large chunks to the system, because glibc keeps freed memory.
+    /// An arena returns the pages of its large chunks to the system, because glibc keeps freed
+    /// memory.
     #[cfg(target_os = "linux")]
     #[test]
     fn the_system_gets_the_pages_of_large_chunks_back() {
@@ -315,7 +325,8 @@ mod tests {
 
     #[test]
     fn room_is_enough_for_the_worst_batches() {
-        // The worst for chunk numbers: entries just over half of the largest shared one, and just over it.
+        // The worst for chunk numbers: entries just over half of the largest shared one, and just
+        // over it.
         for value_len in
             [OWN_CHUNK_BYTES - 64, OWN_CHUNK_BYTES, OWN_CHUNK_BYTES / 2, MAX_VALUE_BYTES]
         {

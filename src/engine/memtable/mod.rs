@@ -1,22 +1,28 @@
 //! The memtable: every version of every key since the last freeze, sorted, in memory.
 //!
-//! An arena of entries and, over it, a B+ tree of 32-bit locations (`tree.rs` draws the nodes). One writer; readers
-//! share it under the engine's rule (`&Memtable`), and once frozen as `Arc<Memtable>` from any thread.
+//! An arena of entries and, over it, a B+ tree of 32-bit locations (`tree.rs` draws the nodes). One
+//! writer; readers share it under the engine's rule (`&Memtable`), and once frozen as
+//! `Arc<Memtable>` from any thread.
 //!
 //! Invariants:
-//! - Entries are in internal-key order: user key ascending, newest version first. Nothing is removed or changed.
+//! - Entries are in internal-key order: user key ascending, newest version first. Nothing is
+//!   removed or changed.
 //! - A tombstone is an entry like any other: a lookup that finds one stops there.
-//! - [`Memtable::memory_bytes`] counts everything it has reserved: arena chunks, tree nodes, and their tables.
+//! - [`Memtable::memory_bytes`] counts everything it has reserved: arena chunks, tree nodes, and
+//!   their tables.
 //!
-//! Range deletes lie beside the entries, in a list: they hide nothing here and are counted, and a flush takes them on. What
-//! they hide is [`RangeDeletes`](super::range_delete::RangeDeletes)' matter.
+//! Range deletes lie beside the entries, in a list: they hide nothing here and are counted, and a
+//! flush takes them on. What they hide is [`RangeDeletes`](super::range_delete::RangeDeletes)'
+//! matter.
 //!
-//! It does not decide when it is full, which versions are visible, or where tables go: the engine does.
+//! It does not decide when it is full, which versions are visible, or where tables go: the engine
+//! does.
 //!
 //! # Why this structure
 //!
-//! Measured with `cargo run --release --example memtable_bench` on the 2-core reference machine (2026-11-23, nothing else
-//! building): 1 M entries, 100-byte values, M operations/s, best of three runs.
+//! Measured with `cargo run --release --example memtable_bench` on the 2-core reference machine
+//! (2026-11-23, nothing else building): 1 M entries, 100-byte values, M operations/s, best of three
+//! runs.
 //!
 //! | keys | insert | get hit | get miss | scan | bytes/entry |
 //! |---|---|---|---|---|---|
@@ -26,15 +32,17 @@
 //! | 1000 hot keys, 1000 versions each | 5.2 | 1.9 | 7.6 | 21 | 151.6 |
 //! | random, `BTreeMap` of boxed keys and values | 0.76 | | | | ≈ 208 |
 //!
-//! Key and value are 116 of the 144.9 bytes. 100 k random entries: 8.1 inserted, 2.9 found. What bounds it is memory: reading all
-//! lines of a node at once, before the binary search asks for them one after the other (`tree.rs`, `touch`), made inserts 1.9
-//! and gets 1.5 times as fast in the same run (2.1 and 0.8 before).
-//! Against the alternatives (a spike on the same machine when the tree inserted 1.7 and found 0.74): an arena skiplist inserts 0.39, `crossbeam`'s
-//! 0.20; a log with a hash index inserts 3.0 and finds 11 but has no order before it is sorted, and scans and
-//! snapshots need order at all times. A hash index *beside* the tree finds 8.8 for 17 bytes an entry and a quarter of
-//! the insert rate: worth having when gets of memory-resident keys bound the engine, which they do not yet.
-//! Fan-out 32, 64, and 128 tie within the noise. The second row is the prefix trap: with inline prefixes taken from
-//! the front of the key it inserted 0.59.
+//! Key and value are 116 of the 144.9 bytes. 100 k random entries: 8.1 inserted, 2.9 found. What
+//! bounds it is memory: reading all lines of a node at once, before the binary search asks for them
+//! one after the other (`tree.rs`, `touch`), made inserts 1.9 and gets 1.5 times as fast in the
+//! same run (2.1 and 0.8 before).
+//! Against the alternatives (a spike on the same machine when the tree inserted 1.7 and found
+//! 0.74): an arena skiplist inserts 0.39, `crossbeam`'s 0.20; a log with a hash index inserts 3.0
+//! and finds 11 but has no order before it is sorted, and scans and snapshots need order at all
+//! times. A hash index *beside* the tree finds 8.8 for 17 bytes an entry and a quarter of the
+//! insert rate: worth having when gets of memory-resident keys bound the engine, which they do not
+//! yet. Fan-out 32, 64, and 128 tie within the noise. The second row is the prefix trap: with
+//! inline prefixes taken from the front of the key it inserted 0.59.
 mod arena;
 mod tree;
 
@@ -76,8 +84,8 @@ impl Memtable {
         Self::default()
     }
 
-    /// Adds one version. Each (key, seq) is added at most once; a tombstone has an empty value, and that of a
-    /// [`Versioned`](ValueKind::Versioned) one begins with its header.
+    /// Adds one version. Each (key, seq) is added at most once; a tombstone has an empty value, and
+    /// that of a [`Versioned`](ValueKind::Versioned) one begins with its header.
     pub fn insert(&mut self, key: &[u8], seq: SequenceNumber, kind: ValueKind, value: &[u8]) {
         let trailer = pack_trailer(seq, kind);
         let loc = self.arena.push(key, trailer, value);
@@ -116,7 +124,8 @@ impl Memtable {
         self.entry(cursor).filter(|e| e.key == key)
     }
 
-    /// The versions with `seq` and later sequence numbers, in the order in which they were inserted. Sequence numbers must have ascended.
+    /// The versions with `seq` and later sequence numbers, in the order in which they were
+    /// inserted. Sequence numbers must have ascended.
     pub fn since(&self, seq: SequenceNumber) -> impl Iterator<Item = EntryRef<'_>> {
         self.arena.since(seq.0)
     }
@@ -175,7 +184,8 @@ impl std::fmt::Debug for Memtable {
     }
 }
 
-/// Walks a memtable in internal-key order, both ways; over `&Memtable` or `Arc<Memtable>`. Starts at no position: seek first.
+/// Walks a memtable in internal-key order, both ways; over `&Memtable` or `Arc<Memtable>`. Starts
+/// at no position: seek first.
 #[derive(Debug)]
 pub struct MemIter<M> {
     table: M,
@@ -315,8 +325,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
-        /// Few distinct bytes and lengths around the prefix size make ties, prefixes of each other, and zero padding
-        /// frequent.
+        /// Few distinct bytes and lengths around the prefix size make ties, prefixes of each other,
+        /// and zero padding frequent.
         #[test]
         fn behaves_like_an_ordered_map_of_versions(
             stem in prop::collection::vec(0u8..2, 0..20),

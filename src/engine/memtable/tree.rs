@@ -5,18 +5,20 @@
 //! leaf:  | prefix 8 × 64 | entry location     4 × 64 | next leaf 4 | leaf before 4 |
 //! ```
 //!
-//! A search compares the inline prefixes and follows a location into the arena only on a tie. The prefix of a key in
-//! a node is the eight bytes (zero-padded) after the node's `skip`, a number of leading bytes that *every key that can
-//! ever be routed to this node* shares: those that its two fences share, or, at the tree's edges where a fence is
-//! missing, those that all keys of the tree share. So keys with long common prefixes (`user:000000…`) cost no more
-//! than random ones; this is the prefix truncation of Bayer and Unterauer's prefix B-trees (1977).
+//! A search compares the inline prefixes and follows a location into the arena only on a tie. The
+//! prefix of a key in a node is the eight bytes (zero-padded) after the node's `skip`, a number of
+//! leading bytes that *every key that can ever be routed to this node* shares: those that its two
+//! fences share, or, at the tree's edges where a fence is missing, those that all keys of the tree
+//! share. So keys with long common prefixes (`user:000000…`) cost no more than random ones; this is
+//! the prefix truncation of Bayer and Unterauer's prefix B-trees (1977).
 //!
-//! One key with another beginning, such as an internal row, leaves no shared bytes at the edges. An inner node therefore also skips
-//! what its own separators share, and a search checks these bytes once.
+//! One key with another beginning, such as an internal row, leaves no shared bytes at the edges. An
+//! inner node therefore also skips what its own separators share, and a search checks these bytes
+//! once.
 //!
 //! Invariants:
-//! - Entries are ordered by [`internal_key::compare`](beachdb_base::internal_key::compare), without duplicates, and never
-//!   removed.
+//! - Entries are ordered by [`internal_key::compare`](beachdb_base::internal_key::compare), without
+//!   duplicates, and never removed.
 //! - `separator[i] <= every key under child[i + 1]`, and `every key under child[i] < separator[i]`.
 //! - Leaves are linked in order, both ways, and none but the first of an empty tree is empty.
 
@@ -30,7 +32,8 @@ const SLAB: usize = 16;
 const NONE: u32 = u32::MAX;
 /// More levels than 2^32 entries can need.
 const MAX_HEIGHT: usize = 12;
-/// A split moves a node's `skip` only when that wins at least this many bytes: recomputing prefixes reads every key.
+/// A split moves a node's `skip` only when that wins at least this many bytes: recomputing prefixes
+/// reads every key.
 const MIN_SKIP_GAIN: usize = 4;
 
 struct Leaf {
@@ -94,7 +97,8 @@ impl Inner {
         let len = self.len as usize;
         let key = |at: usize| arena.entry(self.separator[at]).key;
         let shared = shared_len(key(0), key(len - 1));
-        // Each search must check the skipped bytes beyond `routed`, so skipping only a few more gains nothing.
+        // Each search must check the skipped bytes beyond `routed`, so skipping only a few more
+        // gains nothing.
         let best = if shared >= routed + MIN_SKIP_GAIN { shared } else { routed };
         if best < self.skip as usize || best >= self.skip as usize + MIN_SKIP_GAIN {
             refit(arena, &mut self.skip, best, &mut self.prefix[..len], &self.separator);
@@ -217,7 +221,8 @@ impl Tree {
     /// The first entry at or after (`key`, `trailer`).
     pub fn seek(&self, arena: &Arena, key: &[u8], trailer: u64) -> Cursor {
         let Some(common) = &self.common else { return Cursor::END };
-        // A key outside the common prefix is before or after all of them; inside the tree it would be misread.
+        // A key outside the common prefix is before or after all of them; inside the tree it would
+        // be misread.
         match key[..key.len().min(common.len())].cmp(common) {
             Ordering::Less => return self.first(),
             Ordering::Greater => return Cursor::END,
@@ -368,7 +373,8 @@ impl Tree {
         (self.leaves.push(right), separator)
     }
 
-    /// Adds (`separator`, `right`) beside the child that was split, upward as far as nodes are full.
+    /// Adds (`separator`, `right`) beside the child that was split, upward as far as nodes are
+    /// full.
     fn insert_separator(&mut self, arena: &Arena, path: &Path, mut separator: Loc, mut right: u32) {
         for depth in (0..self.height).rev() {
             let (id, at) = path[depth];
@@ -388,7 +394,8 @@ impl Tree {
         assert!(self.height < MAX_HEIGHT, "memtable tree of height {}", self.height);
     }
 
-    /// Splits the full inner node at `depth` while adding (`separator`, `right`); returns what to add one level up.
+    /// Splits the full inner node at `depth` while adding (`separator`, `right`); returns what to
+    /// add one level up.
     fn split_inner(
         &mut self,
         arena: &Arena,
@@ -497,16 +504,16 @@ fn child_for(arena: &Arena, inner: &Inner, key: &[u8], trailer: u64) -> usize {
     }
     let prefix = prefix_at(key, inner.skip);
     let prefixes = &inner.prefix[..inner.len as usize];
-    // A separator is the first key of its right child: one equal to the target counts as below it. Trailers are
-    // unique, so "below or equal" is "below the next older trailer".
+    // A separator is the first key of its right child: one equal to the target counts as below it.
+    // Trailers are unique, so "below or equal" is "below the next older trailer".
     match trailer.checked_sub(1) {
         Some(older) => count_below(arena, prefixes, &inner.separator, prefix, key, older),
         None => count_through(arena, prefixes, &inner.separator, prefix, key),
     }
 }
 
-/// Reads one of every `line` values, so that all their cache lines come at once: the steps of a binary search would wait
-/// for one after the other.
+/// Reads one of every `line` values, so that all their cache lines come at once: the steps of a
+/// binary search would wait for one after the other.
 fn touch<T: Copy + Into<u64>>(values: &[T], line: usize) {
     let sum = values.iter().step_by(line).fold(0, |sum: u64, value| sum ^ (*value).into());
     std::hint::black_box(sum);
@@ -531,8 +538,8 @@ fn count_below(
         let entry = arena.entry(loc);
         entry.key.cmp(key).then_with(|| trailer.cmp(&entry.trailer)) == Ordering::Less
     };
-    // A write, and a read of what is newest, belong before all versions of their key: one look at the arena, which is
-    // one cache miss, mostly tells.
+    // A write, and a read of what is newest, belong before all versions of their key: one look at
+    // the arena, which is one cache miss, mostly tells.
     if !is_below(&locs[start]) {
         return start;
     }

@@ -17,7 +17,8 @@ impl RangeDelete {
         Some(self.end.as_slice()).filter(|end| !end.is_empty())
     }
 
-    /// Whether the table may hold a version that this hides, for all that is known without reading it.
+    /// Whether the table may hold a version that this hides, for all that is known without reading
+    /// it.
     #[must_use]
     pub fn may_hide_in(&self, table: &TableMeta) -> bool {
         table.smallest_seq < self.seq
@@ -39,9 +40,10 @@ impl RangeDelete {
 }
 
 impl RangeDeletes {
-    /// What to write into the meta of a table from which everything was left out that those up to `horizon` hide: 0 when none of them
-    /// could have hidden anything in it, else up to where that is true of all. That is at least its newest version, so that nothing
-    /// counts as kept for a snapshot, unless one that is newer than `horizon` still has something to hide in it.
+    /// What to write into the meta of a table from which everything was left out that those up to
+    /// `horizon` hide: 0 when none of them could have hidden anything in it, else up to where that
+    /// is true of all. That is at least its newest version, so that nothing counts as kept for a
+    /// snapshot, unless one that is newer than `horizon` still has something to hide in it.
     #[must_use]
     pub fn cleared_to(&self, table: &TableMeta, horizon: u64) -> u64 {
         let uncleared = TableMeta { cleared_to: 0, ..table.clone() };
@@ -57,7 +59,8 @@ impl RangeDeletes {
         }
     }
 
-    /// Whether one up to `horizon` may hide something in this table, so that it is worth to be rewritten.
+    /// Whether one up to `horizon` may hide something in this table, so that it is worth to be
+    /// rewritten.
     #[must_use]
     pub fn wants_clearing(&self, table: &TableMeta, horizon: u64) -> bool {
         let from = table.smallest_seq.max(table.cleared_to) + 1;
@@ -65,8 +68,8 @@ impl RangeDeletes {
             && self.all.range(from..=horizon).any(|(_, delete)| delete.may_hide_in(table))
     }
 
-    /// Whether those up to `horizon` hide all that is in this table from whoever reads at or after it. Without reading the
-    /// table, so a few times it says no where the answer is yes.
+    /// Whether those up to `horizon` hide all that is in this table from whoever reads at or after
+    /// it. Without reading the table, so a few times it says no where the answer is yes.
     #[must_use]
     pub fn hide_all_of(&self, table: &TableMeta, horizon: u64) -> bool {
         let Some(first) = self.fragments_through(&table.smallest_key).checked_sub(1) else {
@@ -87,7 +90,8 @@ impl RangeDeletes {
         false
     }
 
-    /// Those up to `horizon` that nobody misses who reads at or after it: newer ones up to there cover all their keys.
+    /// Those up to `horizon` that nobody misses who reads at or after it: newer ones up to there
+    /// cover all their keys.
     pub(super) fn superseded(&self, horizon: u64) -> BTreeSet<u64> {
         let mut superseded: BTreeSet<u64> =
             self.all.range(..=horizon).map(|(seq, _)| *seq).collect();
@@ -107,13 +111,15 @@ impl Engine {
         Arc::make_mut(&mut self.range_deletes).insert(delete);
     }
 
-    /// What the range deletes that are live, in memory and in the manifest, count of [`MAX_RANGE_DELETES`].
+    /// What the range deletes that are live, in memory and in the manifest, count of
+    /// [`MAX_RANGE_DELETES`].
     #[must_use]
     pub fn range_deletes(&self) -> usize {
         self.range_deletes.cost()
     }
 
-    /// Refuses a batch with more range deletes than may be live at once, with `coming` that were let in and are not applied.
+    /// Refuses a batch with more range deletes than may be live at once, with `coming` that were
+    /// let in and are not applied.
     ///
     /// # Errors
     /// [`EngineError::TooManyRangeDeletes`]: it may be tried again when compaction has applied some.
@@ -129,7 +135,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Whether the active memtable holds so many that it should be flushed for their sake: only flushed ones can be forgotten.
+    /// Whether the active memtable holds so many that it should be flushed for their sake: only
+    /// flushed ones can be forgotten.
     pub(crate) fn active_is_full_of_range_deletes(&self) -> bool {
         self.active.range_deletes().len() >= MAX_RANGE_DELETES / 4
     }
@@ -143,12 +150,13 @@ impl Engine {
             && self.range_deletes.cost() >= MAX_RANGE_DELETES / 4 * 3
     }
 
-    /// Completes an edit, of a flush or a compaction: of the range deletes that it brings only those stay that a table still
-    /// needs, and those of the manifest that none needs any more are forgotten. So are those that newer ones cover, where only
-    /// reads below the horizon would tell the difference: the edit ends these.
+    /// Completes an edit, of a flush or a compaction: of the range deletes that it brings only
+    /// those stay that a table still needs, and those of the manifest that none needs any more are
+    /// forgotten. So are those that newer ones cover, where only reads below the horizon would tell
+    /// the difference: the edit ends these.
     ///
-    /// With a history, those above the horizon stay in any case. The others may be changes that a reader below the horizon would miss, so
-    /// the edit ends such reads.
+    /// With a history, those above the horizon stay in any case. The others may be changes that a
+    /// reader below the horizon would miss, so the edit ends such reads.
     pub(crate) fn settle_range_deletes(&self, edit: &mut VersionEdit) {
         if edit.range_deletes.is_empty() && self.durable.range_deletes.is_empty() {
             return;

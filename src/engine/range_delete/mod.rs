@@ -1,9 +1,10 @@
 //! Range deletes: what they hide, and when they may be forgotten.
 //!
-//! A range delete (start, end, t) hides each version (k, q) with start <= k < end and q < t from every reader at S >= t.
-//! It is one operation with one sequence number, and it is in no table: it lives in the memtable that was active when it was
-//! applied, and from that memtable's flush on in the manifest. Readers do not look for it there: they ask one structure of
-//! all that are live, [`RangeDeletes`].
+//! A range delete (start, end, t) hides each version (k, q) with start <= k < end and q < t from
+//! every reader at S >= t. It is one operation with one sequence number, and it is in no table: it
+//! lives in the memtable that was active when it was applied, and from that memtable's flush on in
+//! the manifest. Readers do not look for it there: they ask one structure of all that are live,
+//! [`RangeDeletes`].
 //!
 //! ```text
 //!  applied:    [a ─────── 9 ─────── p)          fragments:  [a: 9][d: 7 9][k: 9][p: ·][s: 4][x
@@ -12,15 +13,19 @@
 //!
 //! Life of one:
 //! - apply adds it to the active memtable's list and to the structure (`live`);
-//! - a flush leaves out what it hides from everybody, and takes it into the manifest if a table may hold more of that;
-//! - a compaction leaves out what the ones up to its horizon hide, and writes up to where all are applied into its outputs' `cleared_to`;
+//! - a flush leaves out what it hides from everybody, and takes it into the manifest if a table may
+//!   hold more of that;
+//! - a compaction leaves out what the ones up to its horizon hide, and writes up to where all are
+//!   applied into its outputs' `cleared_to`;
 //! - a table that it covers as a whole, alone or with others, goes by an edit, without being read;
-//! - when the history floor is above it and no table is left that shares keys with it, holds a smaller sequence number, and is not
-//!   cleared to it, an edit forgets it; or before, when newer ones cover all of it and no snapshot is between.
+//! - when the history floor is above it and no table is left that shares keys with it, holds a
+//!   smaller sequence number, and is not cleared to it, an edit forgets it; or before, when newer
+//!   ones cover all of it and no snapshot is between.
 //!
 //! Invariants:
 //! - Fragments are sorted and disjoint, the sequence numbers of each ascend, and none is empty.
-//! - No fragment holds a key under [`RESERVED_KEY_PREFIX`]: internal rows are never hidden, whatever a user deletes.
+//! - No fragment holds a key under [`RESERVED_KEY_PREFIX`]: internal rows are never hidden,
+//!   whatever a user deletes.
 //! - Without range deletes nothing is looked up.
 //!
 //! It does not bound their number: the owner asks [`RangeDeletes::cost`] before it takes one more
@@ -37,7 +42,8 @@ use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX, range_delete_co
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// See the module. Cheap to share; changed with [`Arc::make_mut`], which copies it only when a reader holds it.
+/// See the module. Cheap to share; changed with [`Arc::make_mut`], which copies it only when a
+/// reader holds it.
 #[derive(Clone, Debug, Default)]
 pub struct RangeDeletes {
     /// By sequence number.
@@ -76,7 +82,8 @@ impl Fragment {
     }
 }
 
-/// The parts of `start..end` on either side of the reserved keys. An empty `end` is past the last key.
+/// The parts of `start..end` on either side of the reserved keys. An empty `end` is past the last
+/// key.
 fn parts(delete: &RangeDelete) -> impl Iterator<Item = (Key, Option<Key>)> {
     let (start, end) = (delete.start.as_slice(), Some(delete.end.as_slice()));
     let end = end.filter(|end| !end.is_empty());
@@ -172,8 +179,8 @@ impl RangeDeletes {
         });
     }
 
-    /// The newest range delete at or before `at` that covers `key`; 0 = none. A version with a smaller sequence number is
-    /// hidden from a reader at `at`.
+    /// The newest range delete at or before `at` that covers `key`; 0 = none. A version with a
+    /// smaller sequence number is hidden from a reader at `at`.
     #[must_use]
     #[inline]
     pub fn covering(&self, key: &[u8], at: SequenceNumber) -> SequenceNumber {
@@ -244,7 +251,8 @@ impl RangeDeletes {
     }
 }
 
-/// What range deletes hide from one reader, asked key by key in any order; cheap when the keys are neighbours.
+/// What range deletes hide from one reader, asked key by key in any order; cheap when the keys are
+/// neighbours.
 #[derive(Clone, Debug)]
 pub struct Cover {
     deletes: Arc<RangeDeletes>,

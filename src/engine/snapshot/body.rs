@@ -19,12 +19,14 @@
 //! end-4  4    CRC32C of all bytes before
 //! ```
 //!
-//! Version 1 has tables of level 0 only, all of them disjoint in time, and nothing to clear: it is written whenever it can
-//! say everything, so that an older follower understands a leader that has not compacted. Version 3 has no first and last keys of
-//! tables: it is written when they would make the description too long, and the receiver finds them in the tables.
+//! Version 1 has tables of level 0 only, all of them disjoint in time, and nothing to clear: it is
+//! written whenever it can say everything, so that an older follower understands a leader that has
+//! not compacted. Version 3 has no first and last keys of tables: it is written when they would
+//! make the description too long, and the receiver finds them in the tables.
 //!
-//! Invariants: one spelling for each description; decoding never panics, and allocates no more than it was given; what decodes
-//! is consistent in itself, so that an install only has to compare it with the files.
+//! Invariants: one spelling for each description; decoding never panics, and allocates no more than
+//! it was given; what decodes is consistent in itself, so that an install only has to compare it
+//! with the files.
 
 use crate::edit::{
     EditFault, Input, RangeDelete, State, TableMeta, VersionEdit, decode_keyless_table,
@@ -58,7 +60,8 @@ pub struct SnapshotBody {
     pub last_seq: SequenceNumber,
     /// The oldest sequence number that can be read from the tables.
     pub oldest_readable: SequenceNumber,
-    /// The tables, by ascending number, under the sender's file numbers. All with their first and last keys, or all with empty ones.
+    /// The tables, by ascending number, under the sender's file numbers. All with their first and
+    /// last keys, or all with empty ones.
     pub tables: Vec<TableMeta>,
     /// The range deletes that may hide something in them, by ascending sequence number.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -281,8 +284,9 @@ impl SnapshotBody {
         Ok(body)
     }
 
-    /// What holds between the parts. Tables of level 0 are disjoint in time, oldest first: that is the order in which they
-    /// hide each other's versions, and the installer numbers them by it. What else a state checks, it checks.
+    /// What holds between the parts. Tables of level 0 are disjoint in time, oldest first: that is
+    /// the order in which they hide each other's versions, and the installer numbers them by it.
+    /// What else a state checks, it checks.
     fn check(&self) -> Result<(), SnapshotBodyError> {
         let contradiction = |what| Err(SnapshotBodyError::Contradiction(what));
         if self.applied_index == LogIndex::ZERO {
@@ -336,7 +340,8 @@ impl SnapshotBody {
         state.and_then(|state| state.check_room()).or_else(contradiction)
     }
 
-    /// The durable state that it describes, with `tables` for its own. The error says what contradicts what.
+    /// The durable state that it describes, with `tables` for its own. The error says what
+    /// contradicts what.
     pub(super) fn state(&self, next_file: u64, tables: Vec<TableMeta>) -> Result<State, String> {
         let applied = Some((self.applied_index, self.applied_term));
         let edit = VersionEdit {

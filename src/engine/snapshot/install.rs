@@ -17,12 +17,12 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// After each of this many bytes of a table in a received snapshot, the data is synced. So the disk never has much to
-/// write at once, which would delay the syncs of logs on it.
+/// After each of this many bytes of a table in a received snapshot, the data is synced. So the disk
+/// never has much to write at once, which would delay the syncs of logs on it.
 const SNAPSHOT_SYNC_BYTES: u64 = 8 << 20;
 
-/// A snapshot that is being received: its tables under new numbers of this engine and temporary names. They count for
-/// nothing. Dropping it abandons them: the engine removes the files.
+/// A snapshot that is being received: its tables under new numbers of this engine and temporary
+/// names. They count for nothing. Dropping it abandons them: the engine removes the files.
 pub struct SnapshotFiles {
     place: Place,
     body: SnapshotBody,
@@ -32,7 +32,8 @@ pub struct SnapshotFiles {
     alive: Arc<()>,
 }
 
-/// The tables that are complete, checked, and durable, under their numbers here and with their keys.
+/// The tables that are complete, checked, and durable, under their numbers here and with their
+/// keys.
 type Checked = Arc<Mutex<Vec<TableMeta>>>;
 
 /// Where the files are.
@@ -69,8 +70,9 @@ impl SnapshotFiles {
         self.written
     }
 
-    /// The work that writes the next chunk of the stream. The jobs of one snapshot must run one after the other, in
-    /// order. The job of a chunk that is not the next one, or that exceeds the stream, fails.
+    /// The work that writes the next chunk of the stream. The jobs of one snapshot must run one
+    /// after the other, in order. The job of a chunk that is not the next one, or that exceeds the
+    /// stream, fails.
     pub fn write(&mut self, offset: u64, data: Bytes) -> WriteJob {
         let (place, checked) = (self.place.clone(), Arc::clone(&self.checked));
         let total = self.body.stream_bytes();
@@ -119,8 +121,8 @@ struct Piece {
 /// What is done when a piece is written.
 enum Then {
     Nothing,
-    /// What the table has so far is synced, so that its end does not find a disk with all of it to do: a leader's log on
-    /// the same disk would wait for as long.
+    /// What the table has so far is synced, so that its end does not find a disk with all of it to
+    /// do: a leader's log on the same disk would wait for as long.
     Sync,
     /// The table is complete.
     Check(Box<TableMeta>),
@@ -135,8 +137,8 @@ pub struct WriteJob {
 }
 
 impl WriteJob {
-    /// Writes it; syncs now and then; checks and syncs every table that it completes. Blocks on the disk. After an error the
-    /// whole snapshot is of no use; nothing else has changed.
+    /// Writes it; syncs now and then; checks and syncs every table that it completes. Blocks on the
+    /// disk. After an error the whole snapshot is of no use; nothing else has changed.
     pub fn run(self) -> Result<(), InstallFault> {
         if let Some(fault) = self.fault {
             return Err(InstallFault::Refused(fault));
@@ -168,7 +170,8 @@ pub(crate) enum Incoming {
     Checked(Box<Staged>),
     /// The new manifest is written.
     Installing { job: JobId, staged: Box<Staged> },
-    /// A sync or write failed: the process stops. Whether the files count is decided at the next open.
+    /// A sync or write failed: the process stops. Whether the files count is decided at the next
+    /// open.
     Failed { _staged: Option<Box<Staged>> },
 }
 
@@ -211,8 +214,8 @@ impl Step {
 /// Why a snapshot is not taken in.
 #[derive(Debug, thiserror::Error)]
 pub enum InstallFault {
-    /// The data does not match the description, the disk is full, or a write failed. The engine did not change. The
-    /// reason, as text.
+    /// The data does not match the description, the disk is full, or a write failed. The engine did
+    /// not change. The reason, as text.
     #[error("{0}")]
     Refused(String),
     /// A sync failed (pitfall 19), or the simulated machine crashed: the process stops.
@@ -258,8 +261,8 @@ impl CheckJob {
             let path = place.path(i);
             place.disk.rename(&tmp(&path), &path).map_err(EngineError::from)?;
         }
-        // The new manifest syncs this directory again before `CURRENT` names it. That its names are durable by then must
-        // not hang on how a manifest is made.
+        // The new manifest syncs this directory again before `CURRENT` names it. That its names are
+        // durable by then must not hang on how a manifest is made.
         place.disk.sync_dir(&place.dir).map_err(EngineError::from)?;
         let live =
             |meta: &Arc<TableMeta>| Arc::new(LiveTable::new(&place.tables, &place.dir, meta));
@@ -270,8 +273,8 @@ impl CheckJob {
     }
 }
 
-/// Verifies the table against the description and its own properties, and makes it durable. The result contains the table's keys, even
-/// if the description omits them.
+/// Verifies the table against the description and its own properties, and makes it durable. The
+/// result contains the table's keys, even if the description omits them.
 fn check_table(file: Arc<dyn File>, mut meta: TableMeta) -> Result<TableMeta, InstallFault> {
     let path = file.path().display().to_string();
     let len = file.len().map_err(EngineError::from)?;
@@ -299,10 +302,12 @@ fn check_table(file: Arc<dyn File>, mut meta: TableMeta) -> Result<TableMeta, In
 }
 
 impl Engine {
-    /// Prepares the install of the snapshot at `applied` that `body` describes, with a stream of `bytes` bytes.
+    /// Prepares the install of the snapshot at `applied` that `body` describes, with a stream of
+    /// `bytes` bytes.
     ///
     /// # Errors
-    /// The reason as text: the description is not valid, or it is not newer than the applied entries (pitfall 24).
+    /// The reason as text: the description is not valid, or it is not newer than the applied
+    /// entries (pitfall 24).
     pub fn begin_install(
         &mut self,
         applied: (LogIndex, Term),
@@ -360,8 +365,9 @@ impl Engine {
         self.incoming.is_some()
     }
 
-    /// Installs a received snapshot: answered by [`JobOutcome::SnapshotInstalled`] or [`JobOutcome::SnapshotFailed`]. Its
-    /// last write must be done. Until then the owner applies nothing.
+    /// Installs a received snapshot: answered by [`JobOutcome::SnapshotInstalled`] or
+    /// [`JobOutcome::SnapshotFailed`]. Its last write must be done. Until then the owner applies
+    /// nothing.
     pub fn install(&mut self, files: SnapshotFiles) {
         assert!(self.incoming.is_none(), "one install at a time");
         self.cancel_compaction();
@@ -483,8 +489,8 @@ impl Engine {
         JobOutcome::SnapshotInstalled { index, term, rows }
     }
 
-    /// The entry of the snapshot that the durable state is, as long as nothing was flushed after it: a log that does not
-    /// hold it is legitimately behind.
+    /// The entry of the snapshot that the durable state is, as long as nothing was flushed after
+    /// it: a log that does not hold it is legitimately behind.
     #[must_use]
     pub fn installed_from_snapshot(&self) -> Option<(LogIndex, Term)> {
         self.durable.installed

@@ -1,4 +1,5 @@
-//! Snapshots that are files: the tables of a version, pinned, described, and sent as they are; and their install.
+//! Snapshots that are files: the tables of a version, pinned, described, and sent as they are; and
+//! their install.
 //!
 //! ```text
 //!  sender     Engine::file_snapshot ─▶ FileSnapshot: pins the Version of the last flush ─ read(offset, len) ─▶ stream
@@ -9,29 +10,33 @@
 //!                             ─▶ on the loop: tables, applied, sequence numbers replaced; memtables dropped
 //! ```
 //!
-//! A snapshot contains the state of the last flush, and the log contains the rest. So no data is copied key by key, and no
-//! flush is necessary. The stream consists of the tables' files, by ascending number, without gaps; [`SnapshotBody`] describes
-//! them. Layout and order of operations: `proto-spec/snapshot.md`.
+//! A snapshot contains the state of the last flush, and the log contains the rest. So no data is
+//! copied key by key, and no flush is necessary. The stream consists of the tables' files, by
+//! ascending number, without gaps; [`SnapshotBody`] describes them. Layout and order of operations:
+//! `proto-spec/snapshot.md`.
 //!
 //! Invariants:
-//! - *What is pinned stays*: a table's file is removed only when no version, snapshot, or read holds it any more, so what
-//!   a pin can read does not depend on an unlinked file.
-//! - *Old or new* (pitfall 25): until `CURRENT` names the new manifest the state is the old one, whatever lies in the
-//!   directory; from then on it is the snapshot. The edit that installs is a full edit in a new manifest, so that a failed
-//!   attempt leaves nothing behind that a later append could revive.
+//! - *What is pinned stays*: a table's file is removed only when no version, snapshot, or read
+//!   holds it any more, so what a pin can read does not depend on an unlinked file.
+//! - *Old or new* (pitfall 25): until `CURRENT` names the new manifest the state is the old one,
+//!   whatever lies in the directory; from then on it is the snapshot. The edit that installs is a
+//!   full edit in a new manifest, so that a failed attempt leaves nothing behind that a later
+//!   append could revive.
 //! - *Never back* (pitfall 24): a snapshot at or below what is applied is refused.
-//! - *No damaged data is installed*: every block of every table and every value of the description is checked before a file
-//!   is renamed. If the description omits the first and last keys because of its length, they are read from the tables.
-//! - A flush that runs when an install begins ends before it, as an ordinary flush of the old state; none begins while one is
-//!   in flight. So its table can never be added to the new state.
+//! - *No damaged data is installed*: every block of every table and every value of the description
+//!   is checked before a file is renamed. If the description omits the first and last keys because
+//!   of its length, they are read from the tables.
+//! - A flush that runs when an install begins ends before it, as an ordinary flush of the old
+//!   state; none begins while one is in flight. So its table can never be added to the new state.
 //!
 //! # Reads across an install
-//! The tables hold all versions that a reader at or above the sender's `oldest_readable_seq` wants, and sequence numbers mean
-//! the same on every replica. So the receiver's becomes the larger of its own and the sender's: a snapshot that is pinned
-//! at or above it goes on, to the same answers; one below gets `SnapshotTooOld`. Reads that have begun hold their old tables.
+//! The tables hold all versions that a reader at or above the sender's `oldest_readable_seq` wants,
+//! and sequence numbers mean the same on every replica. So the receiver's becomes the larger of its
+//! own and the sender's: a snapshot that is pinned at or above it goes on, to the same answers; one
+//! below gets `SnapshotTooOld`. Reads that have begun hold their old tables.
 //!
-//! What it does not do: decide when to send, cut the stream into messages, or keep membership and sessions apart: those are rows
-//! in the tables like any other (pitfall 26).
+//! What it does not do: decide when to send, cut the stream into messages, or keep membership and
+//! sessions apart: those are rows in the tables like any other (pitfall 26).
 
 mod body;
 mod install;
@@ -54,7 +59,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-/// Replaced tables that one sweep looks at: while a large snapshot is sent, it may hold thousands for hours.
+/// Replaced tables that one sweep looks at: while a large snapshot is sent, it may hold thousands
+/// for hours.
 const SWEPT_AT_ONCE: usize = 256;
 
 /// A pinned snapshot, to be sent. Dropping it unpins.
@@ -71,8 +77,8 @@ struct Pin {
     /// By ascending number, each with where its file begins in the stream.
     files: Vec<(u64, Arc<LiveTable>)>,
     bytes: u64,
-    /// The table that was read last, by number: pieces are read in order, and one that the cache does not keep would be opened again,
-    /// with its index and filter, for each of them.
+    /// The table that was read last, by number: pieces are read in order, and one that the cache
+    /// does not keep would be opened again, with its index and filter, for each of them.
     last: Mutex<Option<(u64, Arc<Table>)>>,
 }
 
@@ -138,7 +144,8 @@ pub struct PieceJob {
 }
 
 impl PieceJob {
-    /// The bytes and their CRC32C. Blocks on the disk. An error names the file and concerns this read only.
+    /// The bytes and their CRC32C. Blocks on the disk. An error names the file and concerns this
+    /// read only.
     pub fn run(self) -> Result<(Bytes, u32), EngineError> {
         let left = self.pin.bytes.saturating_sub(self.offset);
         let mut out = vec![0; self.len.min(usize::try_from(left).unwrap_or(usize::MAX))];
@@ -159,7 +166,8 @@ impl PieceJob {
         Ok((out.into(), crc))
     }
 
-    /// Instead of reading them: checks all of the tables in which these bytes are. Blocks on the disk.
+    /// Instead of reading them: checks all of the tables in which these bytes are. Blocks on the
+    /// disk.
     pub fn check(self) -> Result<(), EngineError> {
         let end = self.offset.saturating_add(self.len as u64);
         let files = &self.pin.files;
@@ -185,7 +193,8 @@ pub(super) struct SnapshotRetention {
     pins: Vec<Weak<Pin>>,
     /// Received, or being.
     received: Vec<Received>,
-    /// Tables that are no longer part of the state. Their files are removed when they are no longer in use.
+    /// Tables that are no longer part of the state. Their files are removed when they are no longer
+    /// in use.
     obsolete: Vec<Arc<LiveTable>>,
 }
 
@@ -230,7 +239,8 @@ fn describe(state: &State) -> Vec<u8> {
 }
 
 impl Engine {
-    /// Pins what is flushed, to be sent to another replica; `None` when nothing was flushed yet. Never forces a flush.
+    /// Pins what is flushed, to be sent to another replica; `None` when nothing was flushed yet.
+    /// Never forces a flush.
     pub fn file_snapshot(&mut self) -> Option<FileSnapshot> {
         if self.durable.applied.0 == LogIndex::ZERO {
             return None;
@@ -263,7 +273,8 @@ impl Engine {
         self.holds.obsolete.extend(tables);
     }
 
-    /// Removes files that are no longer in use. Must be cheap, because every tick and completion calls it.
+    /// Removes files that are no longer in use. Must be cheap, because every tick and completion
+    /// calls it.
     pub(super) fn sweep(&mut self) {
         let obsolete = &mut self.holds.obsolete;
         let looked_at = obsolete.len().min(SWEPT_AT_ONCE);

@@ -1,4 +1,5 @@
-//! Changes: every one of a range is found, in order, whatever flushes, compactions, and reopenings do. And the past stays readable.
+//! Changes: every one of a range is found, in order, whatever flushes, compactions, and reopenings
+//! do. And the past stays readable.
 //!
 //! The model is the list of all changes since the beginning, which is searched.
 
@@ -209,7 +210,8 @@ impl Run {
         (self.work.0 + stats.flushes, self.work.1 + stats.versions_dropped)
     }
 
-    /// What was not flushed is lost, as if it had not been in the log. So are some floors, although versions were dropped for them.
+    /// What was not flushed is lost, as if it had not been in the log. So are some floors, although
+    /// versions were dropped for them.
     fn reopen(&mut self) {
         self.work = self.work();
         self.rig.reopen().unwrap();
@@ -242,7 +244,8 @@ impl Run {
     }
 
     fn check_reads(&self) {
-        // The values just before the floor are needed, too: they are what the first changes replaced.
+        // The values just before the floor are needed, too: they are what the first changes
+        // replaced.
         for seq in self.highest_floor - 1..=self.rig.engine.last_seq().0 {
             for key in (0..KEYS).map(key) {
                 let found = self.rig.engine.get_versioned(
@@ -368,7 +371,8 @@ fn changes_of_a_large_memtable_are_read_a_part_at_a_time() {
     assert_eq!((few.changes.len(), few.through.0), (2, n + 1), "few keys are found by key");
 }
 
-/// Run it with `--ignored --nocapture`. A walk over all entries is what a search for few changes would cost if it decoded each of them.
+/// Run it with `--ignored --nocapture`. A walk over all entries is what a search for few changes
+/// would cost if it decoded each of them.
 #[test]
 #[ignore = "a measurement"]
 #[expect(clippy::disallowed_methods, reason = "it measures real time")]

@@ -228,7 +228,8 @@ fn what_a_snapshot_sees_survives_every_compaction_and_goes_when_it_is_released()
     assert_eq!(old.len(), 500);
     assert!(old.iter().all(|(_, value)| value.starts_with("old")));
     assert_eq!(rig.engine.stats().table_entries, 1_000);
-    // Later than the pin, and not pinned: gone as soon as something is dropped for the sake of nobody.
+    // Later than the pin, and not pinned: gone as soon as something is dropped for the sake of
+    // nobody.
     rig.engine.release_snapshot(pinned);
     rig.engine.compact(b"", None);
     rig.compact_all();
@@ -239,7 +240,8 @@ fn what_a_snapshot_sees_survives_every_compaction_and_goes_when_it_is_released()
     assert!(matches!(rig.engine.scan(&at), Err(EngineError::SnapshotTooOld { .. })));
 }
 
-/// Versions that were kept for a snapshot are removed after its release, or after a restart, without new writes.
+/// Versions that were kept for a snapshot are removed after its release, or after a restart,
+/// without new writes.
 #[test]
 fn the_space_of_what_a_snapshot_kept_comes_back_without_being_asked_for() {
     for restart in [false, true] {
@@ -296,7 +298,8 @@ fn a_table_that_holds_nothing_for_a_snapshot_is_not_written_again_when_it_is_rel
     }
 }
 
-/// The release of a snapshot starts a search for compactions only if the snapshot kept old versions.
+/// The release of a snapshot starts a search for compactions only if the snapshot kept old
+/// versions.
 #[test]
 fn a_snapshot_that_held_nothing_back_has_nobody_look_for_compactions() {
     let compaction = CompactionOptions::default();
@@ -477,7 +480,8 @@ fn a_range_that_only_the_newest_of_many_tables_holds_is_compacted_too() {
     assert_eq!(rig.level_tables()[0], 0);
 }
 
-/// Manual and automatic compactions take turns, so writes continue during a manual compaction of all tables.
+/// Manual and automatic compactions take turns, so writes continue during a manual compaction of
+/// all tables.
 #[test]
 fn writers_go_on_while_everything_is_compacted_that_was_asked_for() {
     let compaction = CompactionOptions { base_bytes: 1 << 20, ..tiny() };
@@ -551,7 +555,8 @@ fn a_write_costs_a_bounded_number_of_table_bytes() {
         "{} levels, write amplification {amplification:.2}",
         stats.levels.iter().filter(|l| l.tables > 0).count()
     );
-    // Three levels of fan-out 10 are due here; leveled compaction needs half of that for each when keys are random.
+    // Three levels of fan-out 10 are due here; leveled compaction needs half of that for each when
+    // keys are random.
     assert!((2.0..16.0).contains(&amplification), "{amplification:.2}: {:#?}", stats.levels);
     let live: u64 =
         rig.scan(ScanOptions::default()).iter().map(|(k, v)| (k.len() + v.len()) as u64).sum();
@@ -596,7 +601,8 @@ fn what_comes_back_from_a_snapshot_of_another_replica_replaces_a_running_compact
     }
 }
 
-/// A compaction of tables on both sides of a deeper table includes that table, because its output must not overlap it.
+/// A compaction of tables on both sides of a deeper table includes that table, because its output
+/// must not overlap it.
 #[test]
 fn tombstones_beside_a_gap_that_a_deeper_table_fills_are_compacted_with_it() {
     let mut rig = tiny_rig(1);
@@ -693,7 +699,8 @@ fn what_a_range_delete_hides_goes_and_internal_rows_stay() {
     assert!(rig.engine.version.tables().all(cleared));
 }
 
-/// A node pins for the time of a job only, which holds its tables anyway: the simulator cannot see this one.
+/// A node pins for the time of a job only, which holds its tables anyway: the simulator cannot see
+/// this one.
 #[cfg(beach_planted)]
 #[test]
 fn a_planted_compaction_that_ignores_pins_is_caught() {

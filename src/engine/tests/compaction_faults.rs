@@ -61,7 +61,8 @@ fn drive(rig: &mut Rig) -> Result<(), EngineError> {
     Ok(())
 }
 
-/// What a new process finds is a state that some flush left: the first `n` rounds, for an `n` of at least `flushed`.
+/// What a new process finds is a state that some flush left: the first `n` rounds, for an `n` of at
+/// least `flushed`.
 fn check(rig: &mut Rig, flushed: u64, context: &str) {
     rig.sim.disk.clear_faults();
     rig.reopen().unwrap_or_else(|e| panic!("{context}: {e}\n{:#?}", rig.sim.disk.trace()));
@@ -117,8 +118,8 @@ fn a_crash_at_every_change_of_flush_and_compaction_leaves_the_inputs_or_the_outp
     }
 }
 
-/// The end of a manifest that a new process reads may be in the page cache only: what was live before it stays until a new
-/// manifest is durable.
+/// The end of a manifest that a new process reads may be in the page cache only: what was live
+/// before it stays until a new manifest is durable.
 /// Guarantee: F3
 #[test]
 fn an_open_on_a_full_disk_removes_nothing_that_a_power_loss_would_ask_for() {
@@ -174,7 +175,8 @@ fn a_full_disk_and_a_failing_one_at_every_change_once_and_for_ever_cost_no_data(
     }
 }
 
-/// With two tables that are to be compacted and a memtable that is to be flushed: both jobs are submitted, and neither has run.
+/// With two tables that are to be compacted and a memtable that is to be flushed: both jobs are
+/// submitted, and neither has run.
 fn compacting_and_flushing() -> Rig {
     let mut rig = tiny_rig(1);
     for value in ["1", "2"] {
@@ -186,7 +188,8 @@ fn compacting_and_flushing() -> Rig {
     rig
 }
 
-/// A failed sync of the directory stops all flushes and compactions, because the system reports the error only once.
+/// A failed sync of the directory stops all flushes and compactions, because the system reports the
+/// error only once.
 /// Guarantee: C2
 #[test]
 fn after_a_failed_sync_nothing_else_that_is_under_way_is_installed() {
@@ -438,7 +441,8 @@ fn a_compaction_that_was_asked_for_leaves_out_nothing_that_could_not_be_written_
     assert_range_is_compacted(&mut rig, &before);
 }
 
-/// A manual compaction returns to tables that the install of a snapshot has interrupted, even if that install fails.
+/// A manual compaction returns to tables that the install of a snapshot has interrupted, even if
+/// that install fails.
 #[test]
 fn a_compaction_that_was_asked_for_leaves_out_nothing_when_a_snapshot_is_not_installed() {
     let mut rig = compacted();
@@ -527,7 +531,8 @@ fn a_table_that_is_larger_than_the_room_there_is_is_compacted_when_most_of_it_is
     rig.write(&ops);
     flush_all(&mut rig);
     let tombstones = bytes(&rig) - before;
-    // Room for the tombstones to go down a level (a few files, of whole blocks), and not for a table.
+    // Room for the tombstones to go down a level (a few files, of whole blocks), and not for a
+    // table.
     let room = tombstones + (28 << 10);
     assert!(largest > Some(room + room / 2), "{largest:?} {room}");
     rig.sim.disk.set_capacity(Some(rig.sim.disk.used_bytes() + room));

@@ -58,7 +58,8 @@ fn sequence_numbers_count_operations_and_reads_carry_them() {
     assert_eq!(job.run().unwrap().unwrap().0, SequenceNumber(2));
 }
 
-/// A condition reads the sequence number of its key without a copy of the value, which may have 8 MiB.
+/// A condition reads the sequence number of its key without a copy of the value, which may have 8
+/// MiB.
 #[test]
 fn what_a_condition_asks_for_copies_no_value() {
     let mut rig = Rig::new(1);
@@ -320,7 +321,8 @@ fn the_manifest_is_rotated_when_large_and_at_every_open() {
     assert_eq!(rig.scan(ScanOptions::default()).len(), 20);
 }
 
-/// Nearly a thousand tables of level 3 with the longest keys: more than a record of a manifest holds.
+/// Nearly a thousand tables of level 3 with the longest keys: more than a record of a manifest
+/// holds.
 fn large_state() -> State {
     let key = |i: u64, end: u8| {
         format!("{i:08}{}{end}", "k".repeat(beachdb_base::limits::MAX_KEY_BYTES - 9)).into_bytes()
@@ -370,7 +372,8 @@ fn a_state_that_is_larger_than_a_record_is_written_as_several_edits() {
     assert_eq!((found.state, found.torn_tail), (state, None));
 }
 
-/// An edit that is larger than a record starts a new manifest, because only a full state can take several records.
+/// An edit that is larger than a record starts a new manifest, because only a full state can take
+/// several records.
 #[test]
 fn an_edit_that_is_larger_than_a_record_makes_a_new_manifest() {
     let (env, dir, mut state, mut manifest) = with_large_state();

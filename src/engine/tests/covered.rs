@@ -1,4 +1,5 @@
-//! Tables of which range deletes hide everything go by an edit, and range deletes that newer ones cover are forgotten.
+//! Tables of which range deletes hide everything go by an edit, and range deletes that newer ones
+//! cover are forgotten.
 
 use super::compaction::tiny_rig;
 use super::*;
@@ -56,7 +57,8 @@ fn tables_that_range_deletes_cover_go_without_a_read_or_a_write() {
     assert_eq!((rig.scan(ScanOptions::default()).len(), rig.engine.stats().tables), (0, 0));
 }
 
-/// One edit removes a limited number of covered tables, so that it needs little space and little time.
+/// One edit removes a limited number of covered tables, so that it needs little space and little
+/// time.
 #[test]
 fn an_edit_takes_a_few_covered_tables_away() {
     let mut rig = tiny_rig(8);

@@ -143,7 +143,8 @@ fn a_scan_finds_the_same_wherever_a_job_takes_over() {
                 None => model.remove(&key),
             };
         }
-        // In the end some are in deeper levels, in level 0, in a frozen memtable, and in the active one.
+        // In the end some are in deeper levels, in level 0, in a frozen memtable, and in the active
+        // one.
         match round {
             0..3 => {
                 rig.flush();

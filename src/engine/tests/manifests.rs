@@ -1,4 +1,5 @@
-//! `CURRENT` and the manifests: damage is told with its place, and a change of them that fails is never taken for done.
+//! `CURRENT` and the manifests: damage is told with its place, and a change of them that fails is
+//! never taken for done.
 
 use super::*;
 use beachdb_env::sim::{FailKind, FailOn, FailPoint, OpKind};
@@ -90,7 +91,8 @@ fn with_a_table(env: &Env) -> (Manifest, Change) {
     (manifest, Change { edit, state: Arc::new(state), rotate_number: 8 })
 }
 
-/// A manifest is rotated when it has grown enough, whatever the size of the state that it begins with.
+/// A manifest is rotated when it has grown enough, whatever the size of the state that it begins
+/// with.
 #[test]
 fn a_manifest_that_begins_large_is_rotated_when_it_has_grown() {
     let (env, _sim) = sim::env(1);

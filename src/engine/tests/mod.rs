@@ -109,7 +109,8 @@ impl Rig {
         flushed
     }
 
-    /// Runs the jobs that were submitted, but not those that their completions start. `None`: there was no job.
+    /// Runs the jobs that were submitted, but not those that their completions start. `None`: there
+    /// was no job.
     fn run_one_round(&mut self) -> Option<Vec<LogIndex>> {
         self.sim.jobs.run_all();
         let mut done = Vec::new();

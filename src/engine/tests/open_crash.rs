@@ -1,4 +1,5 @@
-//! An open that crashes at any change leaves a directory that opens again, even if `CURRENT.tmp` exists.
+//! An open that crashes at any change leaves a directory that opens again, even if `CURRENT.tmp`
+//! exists.
 
 use super::*;
 use beachdb_env::OpenMode;
@@ -40,7 +41,8 @@ fn an_open_that_crashes_at_any_change_leaves_a_directory_that_opens() {
     }
 }
 
-/// An open refuses a manifest whose numbers are at the end of their range, because the next write would exceed it.
+/// An open refuses a manifest whose numbers are at the end of their range, because the next write
+/// would exceed it.
 #[test]
 fn a_manifest_whose_numbers_have_no_room_is_refused() {
     let good = State { next_file: 9, ..State::default() };
@@ -61,7 +63,8 @@ fn a_manifest_whose_numbers_have_no_room_is_refused() {
     }
 }
 
-/// An open on a full disk removes unfinished files first, because the new manifest needs their space.
+/// An open on a full disk removes unfinished files first, because the new manifest needs their
+/// space.
 /// Guarantee: F3
 #[test]
 fn an_open_on_a_full_disk_first_removes_what_was_never_finished() {

@@ -87,7 +87,8 @@ fn what_is_there_opens_on_a_full_disk_and_has_its_manifest_when_there_is_space()
     assert_eq!(rig.engine.read_only_reason(), None);
 }
 
-/// Unfinished files that an open on a full disk must keep are removed after the next manifest is durable.
+/// Unfinished files that an open on a full disk must keep are removed after the next manifest is
+/// durable.
 /// Guarantee: F3
 #[test]
 fn what_an_open_on_a_full_disk_had_to_leave_goes_when_there_is_a_manifest() {
@@ -108,8 +109,8 @@ fn what_an_open_on_a_full_disk_had_to_leave_goes_when_there_is_a_manifest() {
     assert_eq!(after.len(), 3, "a table, a manifest, and CURRENT: {after:?}");
 }
 
-/// A database that opens on a full disk writes its manifest before any table. Covered tables can then be removed
-/// without a flush.
+/// A database that opens on a full disk writes its manifest before any table. Covered tables can
+/// then be removed without a flush.
 /// Guarantee: X3
 #[test]
 fn what_opens_on_a_full_disk_has_its_manifest_before_there_is_space_for_a_table() {

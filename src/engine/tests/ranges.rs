@@ -140,7 +140,8 @@ fn slices_over_many_tombstones_are_bounded_both_ways_and_a_range_delete_is_passe
 
 const SCAN_STEPS: usize = beachdb_base::limits::SCAN_SLICE_STEPS;
 
-/// One slice of a scan reads few tombstones, so a large delete does not delay the reply (RocksDB #10300).
+/// One slice of a scan reads few tombstones, so a large delete does not delay the reply (RocksDB
+/// #10300).
 #[test]
 fn a_scan_among_a_million_tombstones_reads_a_few_blocks_a_slice_until_compaction_removes_them() {
     const DELETES: u32 = 1_000_000;

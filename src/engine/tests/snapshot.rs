@@ -1,4 +1,5 @@
-//! Snapshots between engines: what is pinned, sent, checked, and installed, and what a crash or a fault in the middle leaves.
+//! Snapshots between engines: what is pinned, sent, checked, and installed, and what a crash or a
+//! fault in the middle leaves.
 
 use super::*;
 use crate::InstallFault;
@@ -340,7 +341,8 @@ fn tables_that_are_not_the_described_ones_are_refused() {
     assert_eq!(to.get("old").as_deref(), Some("2"));
 }
 
-/// A snapshot omits the keys of its tables if its description is too small. The receiver reads them from the tables.
+/// A snapshot omits the keys of its tables if its description is too small. The receiver reads them
+/// from the tables.
 #[test]
 fn a_snapshot_that_cannot_describe_the_keys_of_its_tables_is_installed() {
     let mut from = Rig::new(1);

@@ -1,9 +1,11 @@
-//! Keys that were written again and again, and keys that differ late: what a reader sees of them, both ways.
+//! Keys that were written again and again, and keys that differ late: what a reader sees of them,
+//! both ways.
 
 use super::*;
 use beachdb_base::limits::SCAN_SLICE_STEPS;
 
-/// Keys, values, and sequence numbers that a reader at `seq` sees, by ascending key. It takes one slice.
+/// Keys, values, and sequence numbers that a reader at `seq` sees, by ascending key. It takes one
+/// slice.
 fn seen(rig: &Rig, seq: Option<SequenceNumber>, reverse: bool) -> Vec<(String, String, u64)> {
     let options = ScanOptions { seq, reverse, ..ScanOptions::default() };
     let slice = rig.engine.scan(&options).unwrap().run().unwrap();

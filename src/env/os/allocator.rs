@@ -1,10 +1,12 @@
 //! [`CachingAllocator`]: the system's allocator, with a cache of small blocks for the thread of the event loop.
 //!
-//! The loop handles requests in batches: it allocates for hundreds of them, and then frees everything. glibc caches only seven blocks of
-//! each size, so most of these calls would take its slow path.
+//! The loop handles requests in batches: it allocates for hundreds of them, and then frees
+//! everything. glibc caches only seven blocks of each size, so most of these calls would take its
+//! slow path.
 //!
 //! Invariants:
-//! - Every block comes from the system's allocator, and a small one has the full size of its class. Any thread can therefore free it.
+//! - Every block comes from the system's allocator, and a small one has the full size of its class.
+//!   Any thread can therefore free it.
 //! - The cache holds at most [`CLASS_BYTES`] of each class, which is 2 MiB in total.
 
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -35,7 +37,8 @@ thread_local! {
 }
 
 impl CachingAllocator {
-    /// Gives the calling thread a cache. Its blocks are never released, so call this once, in a thread that ends with the process.
+    /// Gives the calling thread a cache. Its blocks are never released, so call this once, in a
+    /// thread that ends with the process.
     pub fn cache_in_this_thread() {
         LISTS.with(|lists| {
             for (class, list) in lists.iter().enumerate() {
@@ -45,9 +48,10 @@ impl CachingAllocator {
     }
 }
 
-/// Makes glibc return freed blocks of 1 MiB or more to the system. By default it raises this threshold up to 32 MiB, and then keeps such
-/// blocks in each thread's arena, where no limit of the node counts them. `MALLOC_MMAP_THRESHOLD_` and `MALLOC_TRIM_THRESHOLD_` in the
-/// environment take precedence.
+/// Makes glibc return freed blocks of 1 MiB or more to the system. By default it raises this
+/// threshold up to 32 MiB, and then keeps such blocks in each thread's arena, where no limit of the
+/// node counts them. `MALLOC_MMAP_THRESHOLD_` and `MALLOC_TRIM_THRESHOLD_` in the environment take
+/// precedence.
 pub fn release_large_blocks() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     for (variable, parameter, bytes) in [
@@ -74,8 +78,8 @@ const fn class_of(layout: Layout) -> Option<usize> {
     if class < CLASSES && layout.align() <= STEP { Some(class) } else { None }
 }
 
-// SAFETY: the system always gets the layout with which it has allocated a block: that of its class, or the caller's. A block is either in
-// use or in one list, and a list belongs to one thread.
+// SAFETY: the system always gets the layout with which it has allocated a block: that of its class,
+// or the caller's. A block is either in use or in one list, and a list belongs to one thread.
 unsafe impl GlobalAlloc for CachingAllocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {

@@ -15,9 +15,11 @@
 //! | `overwrite_in_place` | on btrfs the flag of `chattr +C` (`in_place`) |
 //! | `hold_dir` | `open` of the directory, and later `fstat` of it and `stat` of its path |
 //!
-//! Who opens a file to write to it, or a directory to sync it, waits up to [`DESCRIPTOR_WAIT`] where there is no descriptor left.
+//! Who opens a file to write to it, or a directory to sync it, waits up to [`DESCRIPTOR_WAIT`]
+//! where there is no descriptor left.
 //!
-//! What it does not do: retry a failed sync (pitfall 19), cache anything, follow quotas before they bite.
+//! What it does not do: retry a failed sync (pitfall 19), cache anything, follow quotas before they
+//! bite.
 
 use super::held_dir::OsHeldDir;
 use crate::{DirEntry, Disk, File, HeldDir, IoError, IoResult, LockGuard, OpenMode};
@@ -32,14 +34,16 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// A process that is out of descriptors mostly has one again in a moment. A log or a manifest that cannot go on has stopped for good.
+/// A process that is out of descriptors mostly has one again in a moment. A log or a manifest that
+/// cannot go on has stopped for good.
 const DESCRIPTOR_WAIT: Duration = Duration::from_secs(10);
 
 /// What is free on a file system that has no limit, or does not say how large it is.
 const FREE_WITHOUT_LIMIT: u64 = 1 << 60;
 
-/// The names of the locks that this process holds, with its number: a fork has a copy of this, and none of the locks. The system locks a file and
-/// not its name: when the file was removed, another one of that name is free.
+/// The names of the locks that this process holds, with its number: a fork has a copy of this, and
+/// none of the locks. The system locks a file and not its name: when the file was removed, another
+/// one of that name is free.
 static HELD: Mutex<BTreeMap<PathBuf, u32>> = Mutex::new(BTreeMap::new());
 
 fn held() -> MutexGuard<'static, BTreeMap<PathBuf, u32>> {
@@ -67,7 +71,8 @@ pub(super) fn error(
     IoError { op, path: path.to_path_buf(), offset, source }
 }
 
-/// Tries `open` again for as long as there is no descriptor for it, up to [`DESCRIPTOR_WAIT`]. Nothing was opened or made before.
+/// Tries `open` again for as long as there is no descriptor for it, up to [`DESCRIPTOR_WAIT`].
+/// Nothing was opened or made before.
 fn with_a_descriptor<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
     let begun = Instant::now();
     let mut told = false;
@@ -90,8 +95,8 @@ fn with_a_descriptor<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
     }
 }
 
-/// How a directory refuses to be synced that this process could not have changed either: it may not be read, or lies on a
-/// file system that is read-only or knows no sync.
+/// How a directory refuses to be synced that this process could not have changed either: it may not
+/// be read, or lies on a file system that is read-only or knows no sync.
 const fn is_foreign(kind: io::ErrorKind) -> bool {
     use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
     matches!(kind, InvalidInput | PermissionDenied | ReadOnlyFilesystem | Unsupported)
@@ -106,11 +111,13 @@ fn parent_of(path: &Path) -> &Path {
     }
 }
 
-/// Opens a file without waiting for the writer of a named pipe. The flag has no effect on the reads of a regular file.
+/// Opens a file without waiting for the writer of a named pipe. The flag has no effect on the reads
+/// of a regular file.
 fn open_to_read(path: &Path) -> io::Result<fs::File> {
     use std::os::unix::fs::OpenOptionsExt;
     match OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(path) {
-        // Another process, such as a file server, has a lease on the file. It must release it within a limited time.
+        // Another process, such as a file server, has a lease on the file. It must release it
+        // within a limited time.
         Err(e) if e.kind() == io::ErrorKind::WouldBlock => fs::File::open(path),
         opened => opened,
     }
@@ -129,7 +136,8 @@ impl Disk for OsDisk {
         let opened =
             if mode == OpenMode::Read { open_to_read(path) } else { with_a_descriptor(open) };
         let file = opened.map_err(|e| error("open", path, None, e))?;
-        // A directory opens for reading and then has a length; say what is wrong here and not at the first read.
+        // A directory opens for reading and then has a length; say what is wrong here and not at
+        // the first read.
         let found = file.metadata().map_err(|e| error("stat", path, None, e))?;
         if found.is_dir() {
             return Err(error("open", path, None, io::ErrorKind::IsADirectory.into()));
@@ -173,7 +181,8 @@ impl Disk for OsDisk {
                 Err(e) if e.kind() == io::ErrorKind::NotFound => continue,
                 Err(e) => return Err(error("stat", &entry.path(), None, e)),
             };
-            // Our own names are ASCII; a foreign one that is not UTF-8 is shown with replacement characters.
+            // Our own names are ASCII; a foreign one that is not UTF-8 is shown with replacement
+            // characters.
             let name = entry.file_name().to_string_lossy().into_owned();
             out.push(DirEntry { name, len: metadata.len(), is_dir: metadata.is_dir() });
         }
@@ -187,8 +196,9 @@ impl Disk for OsDisk {
             return Ok(());
         }
         if self.is_dir(dir)? {
-            // Whoever made it may have died before it synced the parent. A parent that cannot be synced is not one in
-            // which this process has made anything: it belongs to somebody else, or to another file system.
+            // Whoever made it may have died before it synced the parent. A parent that cannot be
+            // synced is not one in which this process has made anything: it belongs to somebody
+            // else, or to another file system.
             return self
                 .sync_dir(parent)
                 .or_else(|e| if is_foreign(e.kind()) { Ok(()) } else { Err(e) });
@@ -290,8 +300,8 @@ fn statvfs(path: &Path) -> IoResult<libc::statvfs> {
     let name = std::ffi::CString::new(path.as_os_str().as_bytes())
         .map_err(|_| fail(io::ErrorKind::InvalidInput.into()))?;
     let mut stat = std::mem::MaybeUninit::<libc::statvfs>::uninit();
-    // SAFETY: `name` is a NUL-terminated string and `stat` is writable memory of the type that the call
-    // fills; both outlive the call.
+    // SAFETY: `name` is a NUL-terminated string and `stat` is writable memory of the type that the
+    // call fills; both outlive the call.
     let result = unsafe { libc::statvfs(name.as_ptr(), stat.as_mut_ptr()) };
     if result != 0 {
         return Err(fail(io::Error::last_os_error()));
@@ -324,8 +334,9 @@ struct OsFile {
     file: fs::File,
 }
 
-/// The number of a file's names. It does not ask for the file's times: after such a query, Linux 6.13 and later store an exact time with the
-/// next write. The next sync may then write the inode, too, which makes it half again as slow.
+/// The number of a file's names. It does not ask for the file's times: after such a query, Linux
+/// 6.13 and later store an exact time with the next write. The next sync may then write the inode,
+/// too, which makes it half again as slow.
 fn links(file: &fs::File) -> io::Result<u64> {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     {
@@ -388,8 +399,8 @@ impl File for OsFile {
     fn write_back(&self, offset: u64, len: u64) {
         let (Ok(offset), Ok(len)) = (offset.try_into(), len.try_into()) else { return };
         let fd = self.file.as_raw_fd();
-        // Without waiting: who waits is told of a failed write, and the sync that comes would not be told any more.
-        // SAFETY: the descriptor is open; no memory is involved.
+        // Without waiting: who waits is told of a failed write, and the sync that comes would not
+        // be told any more. SAFETY: the descriptor is open; no memory is involved.
         let begun = unsafe { libc::sync_file_range(fd, offset, len, libc::SYNC_FILE_RANGE_WRITE) };
         if begun != 0 {
             let (file, error) = (&self.path, io::Error::last_os_error().to_string());
@@ -437,7 +448,8 @@ impl Drop for OsLock {
         if self.is_inherited() {
             return;
         }
-        // Closing the file is not enough: a process that another thread is starting has the descriptor, too, until it runs its own program.
+        // Closing the file is not enough: a process that another thread is starting has the
+        // descriptor, too, until it runs its own program.
         if let Err(e) = self.file.unlock() {
             log::warn!(
                 "disk: cannot release a lock file={:?} error={:?}",

@@ -1,6 +1,7 @@
 //! [`OsHeldDir`]: a directory that stays open, so that its inode number is not given to another one.
 //!
-//! The directory and what its path leads to are compared at one moment: some file systems give an inode another number after a while.
+//! The directory and what its path leads to are compared at one moment: some file systems give an
+//! inode another number after a while.
 
 use super::disk::{error, is_read_only};
 use crate::{DirFate, HeldDir, IoResult};

@@ -1,4 +1,5 @@
-//! `~` at the start of a path. A shell expands it at the start of a word, but not in `--data-dir=~/beach`, and not in files.
+//! `~` at the start of a path. A shell expands it at the start of a word, but not in
+//! `--data-dir=~/beach`, and not in files.
 //!
 //! ```text
 //!   ~/beach      HOME/beach; an error while ./~ exists, because an earlier version used ./~/beach

@@ -1,7 +1,8 @@
 //! Files that are overwritten where they are, on btrfs.
 //!
-//! btrfs writes changed blocks elsewhere (copy on write), so the zeros of a segment hold no space back for the records that replace them. With the
-//! flag `NOCOW` (`chattr +C`) it does not. A file gets the flag from its directory when it is made, and cannot get it later.
+//! btrfs writes changed blocks elsewhere (copy on write), so the zeros of a segment hold no space
+//! back for the records that replace them. With the flag `NOCOW` (`chattr +C`) it does not. A file
+//! gets the flag from its directory when it is made, and cannot get it later.
 
 use std::ffi::CString;
 use std::fs::{self, File};
@@ -13,8 +14,8 @@ use std::path::Path;
 /// `FS_NOCOW_FL` of `linux/fs.h`.
 const NOCOW: libc::c_int = 0x0080_0000;
 
-/// Has files that are made in `dir` from now on overwritten where they are. Returns whether those in it that have this
-/// extension are, too.
+/// Has files that are made in `dir` from now on overwritten where they are. Returns whether those
+/// in it that have this extension are, too.
 pub(super) fn overwrite_in_place(dir: &Path, extension: &str) -> io::Result<bool> {
     if !is_btrfs(dir)? {
         return Ok(true);
@@ -37,7 +38,8 @@ pub(super) fn overwrite_in_place(dir: &Path, extension: &str) -> io::Result<bool
 fn is_btrfs(dir: &Path) -> io::Result<bool> {
     let name = CString::new(dir.as_os_str().as_bytes())?;
     let mut stat = std::mem::MaybeUninit::<libc::statfs>::uninit();
-    // SAFETY: `name` is a NUL-terminated string and `stat` is writable memory of the type that the call fills; both outlive the call.
+    // SAFETY: `name` is a NUL-terminated string and `stat` is writable memory of the type that the
+    // call fills; both outlive the call.
     if unsafe { libc::statfs(name.as_ptr(), stat.as_mut_ptr()) } != 0 {
         return Err(io::Error::last_os_error());
     }
@@ -49,7 +51,8 @@ fn is_btrfs(dir: &Path) -> io::Result<bool> {
 
 fn flags_of(file: &File) -> io::Result<libc::c_int> {
     let mut flags: libc::c_int = 0;
-    // SAFETY: the descriptor is open, and the kernel writes an int, whatever the number of the call says.
+    // SAFETY: the descriptor is open, and the kernel writes an int, whatever the number of the call
+    // says.
     let got = unsafe { libc::ioctl(file.as_raw_fd(), libc::FS_IOC_GETFLAGS, &raw mut flags) };
     if got == 0 { Ok(flags) } else { Err(io::Error::last_os_error()) }
 }

@@ -4,10 +4,11 @@
 //! submit ──► queue of the lane ──► its thread runs the job ──► completions ──► wake() ──► poll
 //! ```
 //!
-//! Invariants: jobs of one lane run in the order of their submission, one at a time ([unordered](Lane::is_unordered) ones: two at a
-//! time); a lane never waits for another; every submitted job runs, also when the `OsJobs` is dropped first.
-//! What it does not do: bound the queues. Whoever submits has a bound of its own (one log group in flight, one
-//! flush at a time, parked reads counted as requests and by what they have found).
+//! Invariants: jobs of one lane run in the order of their submission, one at a time
+//! ([unordered](Lane::is_unordered) ones: two at a time); a lane never waits for another; every
+//! submitted job runs, also when the `OsJobs` is dropped first. What it does not do: bound the
+//! queues. Whoever submits has a bound of its own (one log group in flight, one flush at a time,
+//! parked reads counted as requests and by what they have found).
 
 use crate::{Clock, Completion, Job, JobId, Jobs, Lane};
 use beachdb_base::Nanos;
@@ -36,8 +37,8 @@ struct Shared {
     wake: Arc<dyn Fn() + Send + Sync>,
     finished: Mutex<Vec<Completion>>,
     finished_changed: Condvar,
-    /// Callers that wait for `finished`, which is locked when this changes. A wake-up costs a system call even if no
-    /// caller waits.
+    /// Callers that wait for `finished`, which is locked when this changes. A wake-up costs a
+    /// system call even if no caller waits.
     waiting: AtomicUsize,
     /// Length of `finished`, to be read without the mutex.
     ready: AtomicUsize,
@@ -66,13 +67,15 @@ struct Queued {
     submitted_at: Nanos,
 }
 
-/// The guarded values stay consistent at every step, so a panic elsewhere is no reason to fail here.
+/// The guarded values stay consistent at every step, so a panic elsewhere is no reason to fail
+/// here.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl OsJobs {
-    /// Lanes without threads yet; `wake` is called by a helper thread after each completion and must not block.
+    /// Lanes without threads yet; `wake` is called by a helper thread after each completion and
+    /// must not block.
     #[must_use]
     pub fn new(clock: Arc<dyn Clock>, wake: Arc<dyn Fn() + Send + Sync>) -> Self {
         Self {
@@ -115,7 +118,8 @@ impl OsJobs {
 
 /// Aborts the process, and writes the reason to standard error.
 fn stop(why: std::fmt::Arguments<'_>) -> ! {
-    // Not `eprintln`, which panics if standard error is closed; the panic might end only this thread.
+    // Not `eprintln`, which panics if standard error is closed; the panic might end only this
+    // thread.
     drop(writeln!(std::io::stderr(), "beachdb: {why}"));
     std::process::abort()
 }
@@ -127,8 +131,8 @@ fn run_lane(lane: Lane, queue: &LaneQueue, shared: &Shared) {
     super::take_turns(lane == Lane::Log);
     while let Some(Queued { id, job, submitted_at }) = queue.next() {
         let started_at = shared.clock.now();
-        // A job works on data that others will trust. If it panicked, nothing after it may run (the panic hook
-        // has printed the message and the place).
+        // A job works on data that others will trust. If it panicked, nothing after it may run (the
+        // panic hook has printed the message and the place).
         let Ok(output) = catch_unwind(AssertUnwindSafe(job)) else {
             stop(format_args!("a job of lane {} panicked; the process stops", lane.name()))
         };

@@ -1,11 +1,13 @@
-//! The real environment: the file system, the clock, the operating system's random numbers, and background threads.
+//! The real environment: the file system, the clock, the operating system's random numbers, and
+//! background threads.
 //!
 //! - [`OsDisk`]: `open`, `pread`, `pwrite`, `fdatasync`, `fsync` of directories, `flock`.
 //! - [`OsJobs`]: one thread per [`Lane`](super::Lane), started with its first job.
-//! - [`OsClock`]: `CLOCK_BOOTTIME`, relative to the creation of the value. [`OsRandom`]: seeded by the kernel.
+//! - [`OsClock`]: `CLOCK_BOOTTIME`, relative to the creation of the value. [`OsRandom`]: seeded by
+//!   the kernel.
 //!
-//! Architecture invariant: this module is the only place in the library with `std::fs`, `Instant::now`, threads, and
-//! random devices. `tests/layering.rs` and `clippy.toml` enforce it.
+//! Architecture invariant: this module is the only place in the library with `std::fs`,
+//! `Instant::now`, threads, and random devices. `tests/layering.rs` and `clippy.toml` enforce it.
 
 #![expect(clippy::disallowed_methods, reason = "this is the room that touches the real world")]
 
@@ -39,15 +41,16 @@ use rand::rngs::StdRng;
 use std::fmt;
 use std::sync::Arc;
 
-/// A clock that never decreases and also counts while the machine is suspended. Linux's `CLOCK_MONOTONIC`, and with it `Instant`, stops
-/// during a suspension. A node would then treat an old message as recent.
+/// A clock that never decreases and also counts while the machine is suspended. Linux's
+/// `CLOCK_MONOTONIC`, and with it `Instant`, stops during a suspension. A node would then treat an
+/// old message as recent.
 #[cfg(target_os = "linux")]
 const CLOCK: libc::clockid_t = libc::CLOCK_BOOTTIME;
 #[cfg(not(target_os = "linux"))]
 const CLOCK: libc::clockid_t = libc::CLOCK_MONOTONIC;
 
-/// Nanoseconds since this value was created, which keeps numbers in traces small. The time in which the machine was suspended
-/// counts.
+/// Nanoseconds since this value was created, which keeps numbers in traces small. The time in which
+/// the machine was suspended counts.
 #[derive(Clone, Copy, Debug)]
 pub struct OsClock {
     origin: Nanos,
@@ -113,20 +116,22 @@ impl Random for OsRandom {
     }
 }
 
-/// Blocks the calling thread. Used by the blocking client's back-off and by tools; the event loop never sleeps.
+/// Blocks the calling thread. Used by the blocking client's back-off and by tools; the event loop
+/// never sleeps.
 pub fn pause(duration: std::time::Duration) {
     std::thread::sleep(duration);
 }
 
-/// Makes a write beyond the largest file size of this process (`ulimit -f`) return an error. Without this the signal ends the process
-/// without a message.
+/// Makes a write beyond the largest file size of this process (`ulimit -f`) return an error.
+/// Without this the signal ends the process without a message.
 pub fn ignore_file_size_signal() {
     // SAFETY: no handler of ours runs.
     unsafe { libc::signal(libc::SIGXFSZ, libc::SIG_IGN) };
 }
 
-/// Runs `work` in its own thread and waits at most `time` for the result, because `work` may block permanently. Returns `None` if
-/// it took longer or panicked. If no thread can be created, it runs in the calling thread without a time limit.
+/// Runs `work` in its own thread and waits at most `time` for the result, because `work` may block
+/// permanently. Returns `None` if it took longer or panicked. If no thread can be created, it runs
+/// in the calling thread without a time limit.
 pub fn within<T: Send + 'static>(
     time: std::time::Duration,
     work: impl FnOnce() -> T + Clone + Send + 'static,
@@ -141,8 +146,8 @@ pub fn within<T: Send + 'static>(
     receive.recv_timeout(time).ok()
 }
 
-/// Calls `last` and aborts the process after `time`, unless the returned value is dropped earlier. For work that may block permanently and
-/// cannot run in another thread.
+/// Calls `last` and aborts the process after `time`, unless the returned value is dropped earlier.
+/// For work that may block permanently and cannot run in another thread.
 #[must_use]
 pub fn abort_after(
     time: std::time::Duration,

@@ -9,7 +9,8 @@ pub struct Usage {
     pub cpu: Option<Duration>,
     /// Resident memory.
     pub resident_bytes: Option<u64>,
-    /// Open file descriptors. Linux 6.2 and newer tell without a walk over all of them, which takes milliseconds with 10,000.
+    /// Open file descriptors. Linux 6.2 and newer tell without a walk over all of them, which takes
+    /// milliseconds with 10,000.
     pub open_files: Option<u64>,
     /// Most that may be open.
     pub max_open_files: Option<u64>,
@@ -32,8 +33,8 @@ pub fn wall_clock() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// A number that the system has drawn when it started: processes that see the same one run on the same machine, in containers, too. `None`
-/// where there is none.
+/// A number that the system has drawn when it started: processes that see the same one run on the
+/// same machine, in containers, too. `None` where there is none.
 #[must_use]
 pub fn boot_id() -> Option<String> {
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;

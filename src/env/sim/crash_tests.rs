@@ -517,7 +517,8 @@ fn a_directory_is_durable_when_it_was_made_and_lost_with_all_that_is_in_it_when_
         fill(disk);
     });
     assert_eq!(whole, [Some(b"hello".to_vec())].into());
-    // The process dies between making a directory and syncing its parent; the next one goes on in it.
+    // The process dies between making a directory and syncing its parent; the next one goes on in
+    // it.
     let cut_short = |again: bool| {
         move |disk: &SimDisk| {
             let deep = Path::new("/d/sub/deep");

@@ -5,20 +5,21 @@
 //! | process crash | dead, released | stay in the page cache, still un-synced | stay, still un-synced |
 //! | power loss | dead, released | any subset of 512-byte sectors survives | any subset survives that keeps each name's order |
 //!
-//! **Covered.** Lost, kept, torn, and reordered writes; lengths and truncations that survive or not; entries,
-//! renames, and removals that survive or not until the directory is synced; a failed sync that drops dirty data for
-//! good while the page cache still shows it (and may stop showing it after the next crash); a crash at any change, with the
-//! change itself applied in part or in full but never acknowledged; the n-th operation failing with `EIO`, `ENOSPC`, or
-//! a short write, once or for ever; a full disk (`set_len` makes holes: they reserve no space); bit flips; exclusive
+//! **Covered.** Lost, kept, torn, and reordered writes; lengths and truncations that survive or
+//! not; entries, renames, and removals that survive or not until the directory is synced; a failed
+//! sync that drops dirty data for good while the page cache still shows it (and may stop showing it
+//! after the next crash); a crash at any change, with the change itself applied in part or in full
+//! but never acknowledged; the n-th operation failing with `EIO`, `ENOSPC`, or a short write, once
+//! or for ever; a full disk (`set_len` makes holes: they reserve no space); bit flips; exclusive
 //! locks; removed files that stay readable through open handles.
 //!
-//! **Not covered.** Tearing inside a sector; old bytes of other files in a hole; a medium that loses data it has
-//! synced (a lying cache) other than by [`SimDisk::flip`]; permissions; symbolic links; delayed allocation that reports
-//! `ENOSPC` only at the sync; what is created in a directory and survives while the rename of that directory before it does
-//! not (it is lost with the rename).
+//! **Not covered.** Tearing inside a sector; old bytes of other files in a hole; a medium that
+//! loses data it has synced (a lying cache) other than by [`SimDisk::flip`]; permissions; symbolic
+//! links; delayed allocation that reports `ENOSPC` only at the sync; what is created in a directory
+//! and survives while the rename of that directory before it does not (it is lost with the rename).
 //!
-//! Determinism: one seed and one order of calls give one outcome. Threads that race for the disk give their own
-//! order; use [`SimJobs`](super::SimJobs).
+//! Determinism: one seed and one order of calls give one outcome. Threads that race for the disk
+//! give their own order; use [`SimJobs`](super::SimJobs).
 
 use super::SimRandom;
 use super::faults::{FailKind, FailOn, FailPoint, Faults, OpKind};
@@ -150,7 +151,8 @@ struct Inode {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Extent {
     Whole,
-    /// A prefix, for a write that fails or is cut by a crash; the loss of dirty data, for a sync that fails.
+    /// A prefix, for a write that fails or is cut by a crash; the loss of dirty data, for a sync
+    /// that fails.
     Part,
 }
 
@@ -181,8 +183,8 @@ impl SimDisk {
         self.machine.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// An independent machine in the same state, with the randomness of `seed` from here on: crash one state many
-    /// times. Handles and locks stay with the original.
+    /// An independent machine in the same state, with the randomness of `seed` from here on: crash
+    /// one state many times. Handles and locks stay with the original.
     #[must_use]
     pub fn fork(&self, seed: u64) -> Self {
         let mut machine = self.lock_machine().clone();
@@ -195,15 +197,15 @@ impl SimDisk {
         Self { machine: Arc::new(Mutex::new(machine)) }
     }
 
-    /// The machine halts at the change with this number: the change happens in part, in full, or not at all, and
-    /// it and everything after it fail with [`SimulatedCrash`]. Say what kind of crash it was with
-    /// [`SimDisk::crash`], then [`SimDisk::restart`].
+    /// The machine halts at the change with this number: the change happens in part, in full, or
+    /// not at all, and it and everything after it fail with [`SimulatedCrash`]. Say what kind of
+    /// crash it was with [`SimDisk::crash`], then [`SimDisk::restart`].
     pub fn crash_at(&self, change: u64) {
         self.lock_machine().faults.crash_at = Some(change);
     }
 
-    /// How many changes (creates, links, renames, removes, writes, length changes, syncs, locks) were tried so far. The
-    /// next one has this number.
+    /// How many changes (creates, links, renames, removes, writes, length changes, syncs, locks)
+    /// were tried so far. The next one has this number.
     #[must_use]
     pub fn op_count(&self) -> u64 {
         self.lock_machine().changes
@@ -215,7 +217,8 @@ impl SimDisk {
         self.lock_machine().tried[op as usize]
     }
 
-    /// Whether a planned crash has struck, or [`SimDisk::crash`] was called, and there was no restart since.
+    /// Whether a planned crash has struck, or [`SimDisk::crash`] was called, and there was no
+    /// restart since.
     #[must_use]
     pub fn is_down(&self) -> bool {
         self.lock_machine().power != Power::On
@@ -237,7 +240,8 @@ impl SimDisk {
         self.lock_machine().faults.clear();
     }
 
-    /// The size of the disk in bytes; writes that need more fail with `ENOSPC`. Space is counted in 4 KiB blocks.
+    /// The size of the disk in bytes; writes that need more fail with `ENOSPC`. Space is counted in
+    /// 4 KiB blocks.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.lock_machine().capacity = bytes;
     }
@@ -248,14 +252,15 @@ impl SimDisk {
         self.lock_machine().used()
     }
 
-    /// Crashes now (or decides about the planned crash that struck): handles die, locks are released, and for
-    /// [`CrashKind::PowerLoss`] the seed chooses what survives. Every operation fails until [`SimDisk::restart`].
+    /// Crashes now (or decides about the planned crash that struck): handles die, locks are
+    /// released, and for [`CrashKind::PowerLoss`] the seed chooses what survives. Every operation
+    /// fails until [`SimDisk::restart`].
     pub fn crash(&self, kind: CrashKind) {
         self.lock_machine().crash(kind);
     }
 
-    /// The machine (or a new process) comes up and sees what survived. Planned crashes are forgotten, planned
-    /// failures stay. A halt that nobody decided about counts as a power loss.
+    /// The machine (or a new process) comes up and sees what survived. Planned crashes are
+    /// forgotten, planned failures stay. A halt that nobody decided about counts as a power loss.
     pub fn restart(&self) {
         let mut machine = self.lock_machine();
         if machine.power == Power::Halted {
@@ -278,7 +283,8 @@ impl SimDisk {
         assert!(flipped, "cannot flip {} at {offset}: no such byte", path.display());
     }
 
-    /// The file as a process would read it, up or down; `None` when there is none. Counts as no operation.
+    /// The file as a process would read it, up or down; `None` when there is none. Counts as no
+    /// operation.
     #[must_use]
     pub fn read_file(&self, path: impl AsRef<Path>) -> Option<Vec<u8>> {
         let path = normal(path.as_ref());
@@ -295,7 +301,8 @@ impl SimDisk {
         }
     }
 
-    /// Puts a durable file there, and its directories. Counts as no operation; replaces what was there.
+    /// Puts a durable file there, and its directories. Counts as no operation; replaces what was
+    /// there.
     pub fn write_file(&self, path: impl AsRef<Path>, content: &[u8]) {
         let path = normal(path.as_ref());
         let mut machine = self.lock_machine();
@@ -309,7 +316,8 @@ impl SimDisk {
         machine.collect();
     }
 
-    /// Remembers no operations from now on: [`SimDisk::trace`] stays empty, and every operation is cheaper.
+    /// Remembers no operations from now on: [`SimDisk::trace`] stays empty, and every operation is
+    /// cheaper.
     pub fn forget_operations(&self) {
         let mut machine = self.lock_machine();
         machine.records = false;
@@ -364,7 +372,8 @@ impl Machine {
         }
     }
 
-    /// Bytes of the files that a process can reach; a removed file gives its space back with its last handle.
+    /// Bytes of the files that a process can reach; a removed file gives its space back with its
+    /// last handle.
     fn used(&self) -> u64 {
         let visible = self.names.visible();
         let alive = |(id, inode): &(&u64, &Inode)| inode.handles > 0 || visible.contains(id);
@@ -421,7 +430,8 @@ impl Machine {
         let outcome = match self.faults.check(op, path, number) {
             None => run(self, Extent::Whole),
             Some(kind) => {
-                // What a failing write or sync does on its way; how that run ended does not matter any more.
+                // What a failing write or sync does on its way; how that run ended does not matter
+                // any more.
                 if matches!(op, OpKind::Write | OpKind::Sync) {
                     drop(run(self, Extent::Part));
                 }

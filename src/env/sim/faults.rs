@@ -39,8 +39,8 @@ pub enum OpKind {
 }
 
 impl OpKind {
-    /// Whether it changes the disk. Only these are numbered: crashing before a read and crashing before the next
-    /// change leave the same disk.
+    /// Whether it changes the disk. Only these are numbered: crashing before a read and crashing
+    /// before the next change leave the same disk.
     #[must_use]
     pub const fn is_change(self) -> bool {
         !matches!(self, Self::Open | Self::List | Self::Read | Self::Stat)
@@ -109,8 +109,8 @@ impl FailKind {
 /// Which operation fails.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FailOn {
-    /// The change with this number ([`SimDisk::op_count`](super::SimDisk::op_count)), or the first one after it
-    /// that can fail this way.
+    /// The change with this number ([`SimDisk::op_count`](super::SimDisk::op_count)), or the first
+    /// one after it that can fail this way.
     Change(u64),
     /// The `nth` (0 = the next) operation of this kind on a path that contains this text.
     Matching {
@@ -151,7 +151,8 @@ impl Faults {
         self.crash_at = None;
     }
 
-    /// Whether this operation fails; `number` is the number of the change at hand, or of the next one for a read.
+    /// Whether this operation fails; `number` is the number of the change at hand, or of the next
+    /// one for a read.
     pub(super) fn check(&mut self, op: OpKind, path: &Path, number: u64) -> Option<FailKind> {
         if self.points.is_empty() {
             return None;

@@ -1,4 +1,5 @@
-//! One file of the simulated disk: what its readers see, what the medium holds, and what lies between.
+//! One file of the simulated disk: what its readers see, what the medium holds, and what lies
+//! between.
 //!
 //! ```text
 //!  write_at, set_len ──► view (page cache)          what reads return
@@ -6,13 +7,15 @@
 //!  sync_data ──────────► durable (medium)           what a power loss leaves for certain
 //! ```
 //!
-//! A pending write keeps whole 512-byte sectors, as the page cache would write them: the content of each touched
-//! sector right after the write. A sector is written whole or not at all (no tearing inside it). Which sectors of
-//! which writes survive is any subset: lost, kept, torn, and reordered are all among them.
+//! A pending write keeps whole 512-byte sectors, as the page cache would write them: the content of
+//! each touched sector right after the write. A sector is written whole or not at all (no tearing
+//! inside it). Which sectors of which writes survive is any subset: lost, kept, torn, and reordered
+//! are all among them.
 //!
-//! The length is metadata: it moves through the pending ops in order, and a power loss stops it at one of them.
-//! A truncation is applied exactly when the length got that far; bytes that a surviving length covers and no
-//! surviving sector gives read as zeros (a file system that shows another file's old bytes there is not modelled).
+//! The length is metadata: it moves through the pending ops in order, and a power loss stops it at
+//! one of them. A truncation is applied exactly when the length got that far; bytes that a
+//! surviving length covers and no surviving sector gives read as zeros (a file system that shows
+//! another file's old bytes there is not modelled).
 
 use super::SimRandom;
 use std::collections::BTreeSet;
@@ -30,7 +33,8 @@ pub(super) struct SimFileState {
     pending: Vec<Pending>,
     /// Sectors whose sync failed: the view shows bytes that no later sync will write.
     phantom: BTreeSet<usize>,
-    /// Allocated blocks. `set_len` allocates none: a hole can still run out of space when it is written.
+    /// Allocated blocks. `set_len` allocates none: a hole can still run out of space when it is
+    /// written.
     blocks: BTreeSet<u64>,
 }
 
@@ -127,9 +131,9 @@ impl SimFileState {
         apply(&mut self.durable, &pending, pending.len(), len, &mut |_, _| true);
     }
 
-    /// A failed sync: the kernel reports the error once and marks the pages clean. The view keeps the bytes, the
-    /// medium never gets them, and the next sync succeeds (ATC'20, "Can applications recover from fsync failures?").
-    /// The length is metadata and had reached the journal.
+    /// A failed sync: the kernel reports the error once and marks the pages clean. The view keeps
+    /// the bytes, the medium never gets them, and the next sync succeeds (ATC'20, "Can applications
+    /// recover from fsync failures?"). The length is metadata and had reached the journal.
     pub(super) fn fail_sync(&mut self) {
         let pending = std::mem::take(&mut self.pending);
         for op in &pending {
@@ -193,8 +197,8 @@ impl SimFileState {
     }
 }
 
-/// Applies pending ops to the medium: every truncation before op `reached`, every sector that `keep(op, sector of
-/// the op)` keeps; then cuts or extends to `len`.
+/// Applies pending ops to the medium: every truncation before op `reached`, every sector that
+/// `keep(op, sector of the op)` keeps; then cuts or extends to `len`.
 fn apply(
     durable: &mut Vec<u8>,
     pending: &[Pending],
@@ -227,7 +231,8 @@ fn apply(
     durable.resize(len, 0);
 }
 
-/// What a power loss does to one file's pending ops. The named extremes are chosen more often than chance would.
+/// What a power loss does to one file's pending ops. The named extremes are chosen more often than
+/// chance would.
 enum Scenario {
     AllLost,
     AllKept,

@@ -7,8 +7,9 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Simulated helper lanes: order within a lane is the order of submission, order across lanes comes from the
-/// seed. Nothing runs until [`SimJobs::run_one`], [`SimJobs::run_all`], or [`Jobs::wait`]. Clones share the queues.
+/// Simulated helper lanes: order within a lane is the order of submission, order across lanes comes
+/// from the seed. Nothing runs until [`SimJobs::run_one`], [`SimJobs::run_all`], or [`Jobs::wait`].
+/// Clones share the queues.
 ///
 /// A job that panics panics the test. A job may submit jobs.
 #[derive(Clone, Debug)]
@@ -114,7 +115,8 @@ impl SimJobs {
         self.lock().queues[lane as usize].len()
     }
 
-    /// The process died: drops what is queued and what is finished without running or delivering it.
+    /// The process died: drops what is queued and what is finished without running or delivering
+    /// it.
     pub fn abandon(&self) {
         let (queues, finished) = {
             let mut state = self.lock();
@@ -140,8 +142,8 @@ impl Jobs for SimJobs {
         out.append(&mut self.lock().finished);
     }
 
-    /// Runs the next job instead of blocking. When every queued job is in a held lane, `timeout` passes on the
-    /// virtual clock.
+    /// Runs the next job instead of blocking. When every queued job is in a held lane, `timeout`
+    /// passes on the virtual clock.
     fn wait(&self, timeout: Duration) -> bool {
         if self.has_completions() || self.run_one() {
             return true;

@@ -1,9 +1,9 @@
-//! The simulated world: virtual time, seeded randomness, jobs that run when the test says so, and a disk that
-//! crashes honestly.
+//! The simulated world: virtual time, seeded randomness, jobs that run when the test says so, and a
+//! disk that crashes honestly.
 //!
-//! Everything here is deterministic: the same seed and the same calls give the same outcome, on every platform.
-//! The pieces: [`SimClock`], [`SimRandom`], [`SimDisk`] (what the model covers is said in [`disk`]'s header),
-//! [`SimJobs`].
+//! Everything here is deterministic: the same seed and the same calls give the same outcome, on
+//! every platform. The pieces: [`SimClock`], [`SimRandom`], [`SimDisk`] (what the model covers is
+//! said in [`disk`]'s header), [`SimJobs`].
 //!
 //! ```
 //! use beachdb_env::{Disk, OpenMode, sim::{self, CrashKind}};
@@ -69,8 +69,8 @@ impl Clock for SimClock {
     }
 }
 
-/// Seeded random numbers: xoshiro256++, whose stream is part of its definition, so that a seed noted years ago
-/// still replays.
+/// Seeded random numbers: xoshiro256++, whose stream is part of its definition, so that a seed
+/// noted years ago still replays.
 #[derive(Clone, Debug)]
 pub struct SimRandom {
     generator: Xoshiro256PlusPlus,

@@ -1,13 +1,14 @@
 //! The directory entries of the simulated disk.
 //!
-//! Creates, removes, and renames are pending until the `fsync` of a directory they touch. A power loss keeps any
-//! subset of the pending ones that respects the order *per name*: an op survives only if every earlier pending op
-//! on one of its names did. So a rename is atomic (the file has its old name or its new one, never none and never
-//! two), and two files' entries may survive in either order. A new directory's name is as volatile as a file's, and
-//! what is in a directory whose name is lost is lost with it, synced or not:
-//! [`Disk::create_dir_all`](crate::Disk::create_dir_all) promises more, and syncs each parent for it. A hard link is a
-//! create of an inode that is there. The rename of a directory can survive without what was created in it before, when that
-//! was not synced.
+//! Creates, removes, and renames are pending until the `fsync` of a directory they touch. A power
+//! loss keeps any subset of the pending ones that respects the order *per name*: an op survives
+//! only if every earlier pending op on one of its names did. So a rename is atomic (the file has
+//! its old name or its new one, never none and never two), and two files' entries may survive in
+//! either order. A new directory's name is as volatile as a file's, and what is in a directory
+//! whose name is lost is lost with it, synced or not:
+//! [`Disk::create_dir_all`](crate::Disk::create_dir_all) promises more, and syncs each parent for
+//! it. A hard link is a create of an inode that is there. The rename of a directory can survive
+//! without what was created in it before, when that was not synced.
 
 use super::SimRandom;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +32,8 @@ enum DirOp {
     RenameDir { from: PathBuf, to: PathBuf },
 }
 
-/// By [`normal`] paths, which are compared as bytes: by components it takes a sixth of a short simulation.
+/// By [`normal`] paths, which are compared as bytes: by components it takes a sixth of a short
+/// simulation.
 #[derive(Clone, Debug, Default)]
 struct Tree(BTreeMap<OsString, Node>);
 
@@ -150,7 +152,8 @@ impl DirOp {
         }
     }
 
-    /// The directory `from` is called `to` from now on, and so are the names in it that this op, an earlier one, is about.
+    /// The directory `from` is called `to` from now on, and so are the names in it that this op, an
+    /// earlier one, is about.
     fn follow(&mut self, from: &Path, to: &Path) {
         let paths = match self {
             Self::Create { path, .. } | Self::CreateDir { path } | Self::Remove { path } => {
@@ -252,7 +255,8 @@ impl Names {
         self.durable.insert(path.to_path_buf(), Node::File(inode));
     }
 
-    /// Makes the pending ops of `dir` durable, and the earlier ones of other directories that they build on.
+    /// Makes the pending ops of `dir` durable, and the earlier ones of other directories that they
+    /// build on.
     pub(super) fn sync_dir(&mut self, dir: &Path) {
         // What was done in it before it got its name is done in it too.
         let mut name = dir.to_path_buf();

@@ -1,4 +1,5 @@
-//! How a new cluster of several nodes begins, and what a node that does not belong to one waits for.
+//! How a new cluster of several nodes begins, and what a node that does not belong to one waits
+//! for.
 //!
 //! ```text
 //!  lowest number of --initial-cluster, blank          the others of the list, blank
@@ -13,28 +14,35 @@
 //!  waits to be added ◀── the first APPEND, SNAPSHOT, or vote of a cluster that counts it: uid := that cluster's
 //! ```
 //!
-//! A node is *blank* while its log is empty, its term is 0, and it knows of no members. It has not voted or acknowledged anything,
-//! so it may join the cluster of any initial members.
+//! A node is *blank* while its log is empty, its term is 0, and it knows of no members. It has not
+//! voted or acknowledged anything, so it may join the cluster of any initial members.
 //!
 //! # Invariants
-//! - Only a blank node begins, and only with members that hold this very replica (node and incarnation) as a voter. So a node
-//!   whose disk was wiped never takes the place of the one it was.
-//! - Only the node with the lowest number in the list forms the cluster, and only if *every* other one is linked and blank. So a
-//!   node that finds an existing cluster never forms a second one.
-//! - A node that has joined the cluster sends its initial members to each linked member that is blank, *before* anything else on
-//!   that link. So the order in which nodes start, and crashes in between, do not matter.
-//! - The initial members precede everything else in the log of a node, and are durable before its first vote. So is the uid of its
-//!   cluster, however the node came to it: the uid is durable before the node acknowledges anything.
-//! - A node belongs to one cluster for as long as it has its log. What comes from another one, whatever its name, is dropped. Only a node
-//!   that is still blank when it starts again belongs to none.
+//! - Only a blank node begins, and only with members that hold this very replica (node and
+//!   incarnation) as a voter. So a node whose disk was wiped never takes the place of the one it
+//!   was.
+//! - Only the node with the lowest number in the list forms the cluster, and only if *every* other
+//!   one is linked and blank. So a node that finds an existing cluster never forms a second one.
+//! - A node that has joined the cluster sends its initial members to each linked member that is
+//!   blank, *before* anything else on that link. So the order in which nodes start, and crashes in
+//!   between, do not matter.
+//! - The initial members precede everything else in the log of a node, and are durable before its
+//!   first vote. So is the uid of its cluster, however the node came to it: the uid is durable
+//!   before the node acknowledges anything.
+//! - A node belongs to one cluster for as long as it has its log. What comes from another one,
+//!   whatever its name, is dropped. Only a node that is still blank when it starts again belongs to
+//!   none.
 //!
 //! # What it does not do
-//! It does not add nodes to an existing cluster: that is a change of the membership ([`members`](crate::cluster::members)). If two nodes were
-//! started with *different* lists, the handshake (`server::peers`) detects it and refuses the connection. The same holds for a node
-//! that waits to be added and one that is to form a cluster: the former is never reached, so no cluster is formed with it.
+//! It does not add nodes to an existing cluster: that is a change of the membership
+//! ([`members`](crate::cluster::members)). If two nodes were started with *different* lists, the
+//! handshake (`server::peers`) detects it and refuses the connection. The same holds for a node
+//! that waits to be added and one that is to form a cluster: the former is never reached, so no
+//! cluster is formed with it.
 //!
-//! It does not protect the uid against a power loss of the node that forms, because Begin leaves before that node's first group is durable. The
-//! node may then form the same members again, under another uid. A member that has begun with the first uid is refused, and has to be replaced.
+//! It does not protect the uid against a power loss of the node that forms, because Begin leaves
+//! before that node's first group is durable. The node may then form the same members again, under
+//! another uid. A member that has begun with the first uid is refused, and has to be replaced.
 //! There are never two majorities.
 
 use crate::cluster::Cluster;
@@ -151,7 +159,8 @@ impl Cluster {
         else {
             return;
         };
-        // One that is blank and has a cluster's uid has heard from that cluster: it has begun without us, and will tell us.
+        // One that is blank and has a cluster's uid has heard from that cluster: it has begun
+        // without us, and will tell us.
         let is_new = |facts: &&PeerFacts| facts.blank && facts.cluster.is_none();
         let all_new = replica.cluster_uid.is_none() && facts.iter().all(is_new);
         if !all_new && !beachdb_base::planted!(FormsBesideOthers) {
@@ -225,7 +234,8 @@ impl Cluster {
         replica.kick_log(now);
     }
 
-    /// What a node without members waits for, and what to do about it; `None` when it knows its members.
+    /// What a node without members waits for, and what to do about it; `None` when it knows its
+    /// members.
     pub(crate) fn waits_to_belong<L: LogStore, S: StateMachine>(
         &self,
         replica: &Replica<L, S>,
@@ -305,7 +315,8 @@ impl Cluster {
         let needed = voters / 2 + 1;
         let (here, missing): (Vec<&Member>, Vec<&Member>) =
             members.members().filter(|m| m.role == MemberRole::Voter).partition(reached);
-        // A member that was down when it was removed never learns of that, but a majority of the others knows.
+        // A member that was down when it was removed never learns of that, but a majority of the
+        // others knows.
         let others = here.iter().chain(&missing).filter(|m| m.replica != me).count();
         let denies = |m: &&&Member| {
             let linked = replica.peers.linked.get(&m.replica.node);
@@ -333,7 +344,8 @@ impl Cluster {
         text + &self.why_not_reached(missing.iter().map(|m| m.replica.node))
     }
 
-    /// Why the leader does not hear this node, which hears it; empty while it is reached, or may be in a moment.
+    /// Why the leader does not hear this node, which hears it; empty while it is reached, or may be
+    /// in a moment.
     fn why_leader_not_reached<L: LogStore, S: StateMachine>(
         &self,
         replica: &Replica<L, S>,

@@ -8,9 +8,10 @@
 //! | it waits with the range deletes that it got as a follower ([`apply`](crate::replica::apply)) | the same |
 //! | its tables are damaged, and a follower needs them ([`snapshot_send`](crate::replica::snapshot_send)) | sends the same snapshot without end |
 //!
-//! It asks them in turn, one every [`OFFER_EVERY_NS`], the first when it has led for as long: on a full disk it takes deletes
-//! before. A node in one of the first three states does not take the lead: it drops the request to campaign. So leadership goes to
-//! a voter that can serve, if there is one. If there is none, no term changes, and no log grows. In the last state a leader serves
+//! It asks them in turn, one every [`OFFER_EVERY_NS`], the first when it has led for as long: on a
+//! full disk it takes deletes before. A node in one of the first three states does not take the
+//! lead: it drops the request to campaign. So leadership goes to a voter that can serve, if there
+//! is one. If there is none, no term changes, and no log grows. In the last state a leader serves
 //! all clients, so it asks one voter each time that the damage is found.
 
 use crate::Action;
@@ -36,7 +37,8 @@ pub(crate) struct LeadershipOffers {
 }
 
 impl Cluster {
-    /// Called every tick: a leader that serves badly offers the lead to the next voter that follows closely.
+    /// Called every tick: a leader that serves badly offers the lead to the next voter that follows
+    /// closely.
     pub(crate) fn offer_lead<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,

@@ -6,17 +6,23 @@
 //!  ADMIN verify ─▶ reply; pin ─▶ step ─ pause as the rate wants ─▶ step … in Lane::Maintenance ─▶ STATUS says what was found
 //! ```
 //!
-//! All are about this node alone, leader or not. Of checkpoints and checks there is one at a time: another one gets `BUSY`. Every
-//! step of those is bounded, so that the log's spare segments, which the lane of checks makes, and everything else wait for a moment
-//! at most. A checkpoint has a lane of its own: where it goes may be a file system that is slow, or hangs. A compaction is the
-//! engine's own work: it is asked for here, one that is asked for while another runs is joined to it, and STATS says how it goes.
+//! All are about this node alone, leader or not. Of checkpoints and checks there is one at a time:
+//! another one gets `BUSY`. Every step of those is bounded, so that the log's spare segments, which
+//! the lane of checks makes, and everything else wait for a moment at most. A checkpoint has a lane
+//! of its own: where it goes may be a file system that is slow, or hangs. A compaction is the
+//! engine's own work: it is asked for here, one that is asked for while another runs is joined to
+//! it, and STATS says how it goes.
 //!
 //! Invariants:
-//! - A checkpoint holds everything that was applied when it was asked for. Its membership is the one in force at its last entry.
-//! - A failure is reported to the client that asked, and in STATUS; the node continues. A checkpoint is completed even if its
-//!   client no longer waits (the deadline passed, or the connection closed).
-//! - A check never stops at what it finds: damage is counted and named by file and offset, and logged.
-//! - When the node stops, a step that runs ends, and no other one begins: a checkpoint leaves what a crash would.
+//! - A checkpoint holds everything that was applied when it was asked for. Its membership is the
+//!   one in force at its last entry.
+//! - A failure is reported to the client that asked, and in STATUS; the node continues. A
+//!   checkpoint is completed even if its client no longer waits (the deadline passed, or the
+//!   connection closed).
+//! - A check never stops at what it finds: damage is counted and named by file and offset, and
+//!   logged.
+//! - When the node stops, a step that runs ends, and no other one begins: a checkpoint leaves what
+//!   a crash would.
 //!
 //! What it does not do: repair. A member whose copy is damaged gives it up (`beachd rejoin`).
 
@@ -354,8 +360,8 @@ impl Cluster {
         requests.admission.end(now, &ticket, response, out);
     }
 
-    /// Answers an operator whose deadline passed during a checkpoint, which continues. Returns the deadline of an operator who
-    /// still waits.
+    /// Answers an operator whose deadline passed during a checkpoint, which continues. Returns the
+    /// deadline of an operator who still waits.
     pub(crate) fn expire_checkpoint(
         &mut self,
         requests: &mut Requests,

@@ -1,10 +1,11 @@
 //! Changes of the cluster that an operator asks for: members, and who leads.
 //!
-//! A change of the membership is an entry like any other and is answered when it is applied. A transfer is answered when
-//! the node that was wanted is known to lead (any other one, if none was named), when another one does, or when this one has
-//! stopped waiting for that. It may still happen later: the word to the successor may be on its way, and makes it campaign
-//! when it arrives. So the effect is unknown then. If none was named, the voters are asked one after the other: the first one may be unable
-//! to lead, as without space.
+//! A change of the membership is an entry like any other and is answered when it is applied. A
+//! transfer is answered when the node that was wanted is known to lead (any other one, if none was
+//! named), when another one does, or when this one has stopped waiting for that. It may still
+//! happen later: the word to the successor may be on its way, and makes it campaign when it
+//! arrives. So the effect is unknown then. If none was named, the voters are asked one after the
+//! other: the first one may be unable to lead, as without space.
 //!
 //! | refusal of raft | answer |
 //! |---|---|
@@ -12,16 +13,17 @@
 //! | transferring, change in flight, nothing of this term committed, learner behind, too much uncommitted, no majority left | `BUSY` with a hint, not applied |
 //! | unknown member, is a member already, impossible | `BAD_REQUEST`, not applied |
 //!
-//! A node is added by its address. Which life of it is there, and where clients reach it, it says itself, so the driver asks it
-//! first:
+//! A node is added by its address. Which life of it is there, and where clients reach it, it says
+//! itself, so the driver asks it first:
 //!
 //! ```text
 //! ADMIN add(2, "b:7401") ─► Action::Introduce ─► (the server shakes hands) ─► Event::Introduced ─► entry ─► applied ─► reply
 //!                                                   nothing of it came before the deadline: not applied
 //! ```
 //!
-//! So it is with the number of a member that is silent, which is refused last. `beachctl member replace` learns by that whether the
-//! new life of a node can be added, before it removes the old one.
+//! So it is with the number of a member that is silent, which is refused last.
+//! `beachctl member replace` learns by that whether the new life of a node can be added, before it
+//! removes the old one.
 
 use crate::cluster::Cluster;
 use crate::replica::state_machine::StateMachine;
@@ -166,7 +168,8 @@ impl Cluster {
         let members = replica.raft.membership();
         let is_member = members.member(node).is_some();
         if is_member && replica.hears(node) {
-            // To ask it would end the connection on which it gets the log: it keeps one of each node.
+            // To ask it would end the connection on which it gets the log: it keeps one of each
+            // node.
             let message =
                 format!("node {node} is already a member, and it responds; remove it first");
             return Err(error_reply(ErrorCode::BadRequest, not_applied, message));
@@ -250,7 +253,8 @@ impl Cluster {
         }
     }
 
-    /// Answers an operator whose deadline passed while a node was asked; returns the deadline of one who waits.
+    /// Answers an operator whose deadline passed while a node was asked; returns the deadline of
+    /// one who waits.
     pub(crate) fn expire_introduction(
         &mut self,
         requests: &mut Requests,

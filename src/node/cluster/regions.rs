@@ -1,7 +1,8 @@
 //! The commands of ADMIN about regions. [`split`](super::split) has the split itself.
 //!
-//! A move is not one command. `beachctl` has the new node *host* the region, changes the members as usual, has the old replica *drop*
-//! itself, and has the other regions *locate* the new addresses. Each step can be repeated.
+//! A move is not one command. `beachctl` has the new node *host* the region, changes the members as
+//! usual, has the old replica *drop* itself, and has the other regions *locate* the new addresses.
+//! Each step can be repeated.
 
 use crate::cluster::Cluster;
 use crate::cluster::split::refusal;

@@ -5,10 +5,12 @@
 //!  the leader:  the members ─▶ search the child's keys for those of transactions ─▶ flush ─▶ the members again ─▶ propose
 //! ```
 //!
-//! A check ends after the flush, also on a follower. Flushing in advance shortens the flush during the split, so writes pause for less time.
+//! A check ends after the flush, also on a follower. Flushing in advance shortens the flush during
+//! the split, so writes pause for less time.
 //!
-//! Invariant: no key of the child was last written by a transaction, because versions, leases, and etcd's revisions stay with the
-//! parent. The search reads a snapshot. Apply reports the transactions after it, and the leader reads the rest of its log.
+//! Invariant: no key of the child was last written by a transaction, because versions, leases, and
+//! etcd's revisions stay with the parent. The search reads a snapshot. Apply reports the
+//! transactions after it, and the leader reads the rest of its log.
 //!
 //! The search runs backwards, so that a refusal names the last such key. A split after that key
 //! passes this check. Naming the key is safe, because only admins can split and they may read all
@@ -149,7 +151,8 @@ impl Cluster {
         check_node(replica, key)?;
         if leads {
             self.check_members(replica, requests)?;
-            // A check does not know the number yet. The next one shows most problems with addresses, too.
+            // A check does not know the number yet. The next one shows most problems with
+            // addresses, too.
             let highest = replica.region_map().iter().map(|region| region.id).max();
             let next = (highest.unwrap_or(RegionId::FIRST).next(), NodeId::ZERO);
             describe(replica, key, child.unwrap_or(next))?;
@@ -256,7 +259,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the entry when it can be proposed. An error is the answer, which may also be the success of a check.
+    /// Returns the entry when it can be proposed. An error is the answer, which may also be the
+    /// success of a check.
     fn step_split<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
@@ -370,7 +374,8 @@ fn check_node<L: LogStore, S: StateMachine>(
     }
 }
 
-/// Refuses if a transaction after the search has written a key from `key` on, or if an entry that is not applied yet may do so.
+/// Refuses if a transaction after the search has written a key from `key` on, or if an entry that
+/// is not applied yet may do so.
 fn check_unapplied<L: LogStore, S: StateMachine>(
     replica: &Replica<L, S>,
     requests: &mut Requests,
@@ -444,7 +449,8 @@ fn describe<L: LogStore, S: StateMachine>(
     })
 }
 
-/// A child whose addresses belong to the cluster already could never start, as with nodes on one host whose ports are 100 apart.
+/// A child whose addresses belong to the cluster already could never start, as with nodes on one
+/// host whose ports are 100 apart.
 fn check_addresses<L: LogStore, S: StateMachine>(
     replica: &Replica<L, S>,
     child_members: &Membership,

@@ -4,14 +4,15 @@
 //! Action::Send(message) ─► to_wire ─► peer::encode ─► bytes ─► peer::decode ─► from_wire ─► Event::Peer(message)
 //! ```
 //!
-//! `raft` and `proto` do not know each other; this is the only place that knows both. The two shapes are the same but for
-//! names: no field is added, dropped, or computed. Sender and receiver are not on the wire (the handshake of the
-//! connection fixes them).
+//! `raft` and `proto` do not know each other; this is the only place that knows both. The two
+//! shapes are the same but for names: no field is added, dropped, or computed. Sender and receiver
+//! are not on the wire (the handshake of the connection fixes them).
 //!
-//! Invariants: payloads are shared ([`bytes::Bytes`]), never copied; a message that raft made comes back equal.
+//! Invariants: payloads are shared ([`bytes::Bytes`]), never copied; a message that raft made comes
+//! back equal.
 //!
-//! What it does not do: judge a message. Raft asks [`Message::check`] about every message it is given, and drops what
-//! fails.
+//! What it does not do: judge a message. Raft asks [`Message::check`] about every message it is
+//! given, and drops what fails.
 
 use beachdb_base::{ReplicaId, Term};
 use beachdb_proto::peer::{

@@ -1,4 +1,5 @@
-//! Where the time of a request went, in a cluster: what was waited for is named, and the stages sum to the whole.
+//! Where the time of a request went, in a cluster: what was waited for is named, and the stages sum
+//! to the whole.
 
 use super::*;
 use beachdb_base::SequenceNumber;

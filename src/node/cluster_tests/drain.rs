@@ -47,8 +47,8 @@ fn a_write_that_meets_a_hand_over_waits_and_is_sent_to_the_next_leader() {
     }
 }
 
-/// A write that arrives during the removal of the leader is refused as not applied. The old leader could not learn
-/// whether its successor commits it.
+/// A write that arrives during the removal of the leader is refused as not applied. The old leader
+/// could not learn whether its successor commits it.
 #[test]
 fn a_write_that_meets_the_removal_of_the_leader_waits_and_is_refused() {
     let (mut cluster, leader) = Cluster::with_leader(3, |_| {});

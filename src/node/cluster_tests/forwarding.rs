@@ -1,4 +1,5 @@
-//! Writes through followers: each is applied at most once and in order, whichever message is lost and whichever node fails.
+//! Writes through followers: each is applied at most once and in order, whichever message is lost
+//! and whichever node fails.
 
 use super::users::{BOB, ROOT, change, code, guarded, log_in, token};
 use super::*;
@@ -68,7 +69,8 @@ impl Cluster {
         origin
     }
 
-    /// The number of operations that all running nodes have applied since `seq`. No request is left in a queue.
+    /// The number of operations that all running nodes have applied since `seq`. No request is left
+    /// in a queue.
     fn applied_since(&mut self, seq: u64) -> u64 {
         self.pass(1_000);
         self.same_state();
@@ -79,7 +81,8 @@ impl Cluster {
         self.node(nodes[0]).last_seq().0 - seq
     }
 
-    /// The same for changes of the leader, whose entries have sequence numbers too: the entries of clients in the whole log.
+    /// The same for changes of the leader, whose entries have sequence numbers too: the entries of
+    /// clients in the whole log.
     fn applied_writes(&mut self) -> Vec<LogIndex> {
         self.applied_since(0);
         let node = self.node(self.others(0)[0]);
@@ -160,7 +163,8 @@ fn repeated_proposals_and_replies_change_nothing() {
     assert_eq!(cluster.applied_since(before), 3);
 }
 
-/// Another client writes the same bytes before and after, so only the reply shows which entry is the follower's.
+/// Another client writes the same bytes before and after, so only the reply shows which entry is
+/// the follower's.
 #[test]
 fn late_reply_selects_the_outcome_among_equal_entries() {
     let (mut cluster, leader, follower) = three(|_| {});
@@ -202,7 +206,8 @@ fn writes_wait_through_an_election_in_their_order() {
         let old = cluster.elect();
         cluster.pass(300);
         let follower = cluster.another(old);
-        // The first is in the old leader's log alone, the second is sent to a dead leader, and the others are not sent to it.
+        // The first is in the old leader's log alone, the second is sent to a dead leader, and the
+        // others are not sent to it.
         cluster
             .intercept(|m| matches!(&m.body, Body::Append(append) if !append.entries.is_empty()));
         let mut origins = vec![cluster.send_put(follower, "a", "0")];

@@ -35,7 +35,8 @@ struct Slot {
     down: bool,
 }
 
-/// The same for the same number, and no pattern in those of numbers that follow each other (splitmix64).
+/// The same for the same number, and no pattern in those of numbers that follow each other
+/// (splitmix64).
 const fn scatter(n: u64) -> u64 {
     let x = n.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -231,7 +232,8 @@ impl Cluster {
         std::mem::take(&mut self.intercepted)
     }
 
-    /// The client of [`Cluster::send`] asks every running node for `NOT_LEADER` in place of forwarding.
+    /// The client of [`Cluster::send`] asks every running node for `NOT_LEADER` in place of
+    /// forwarding.
     pub fn redirect(&mut self) {
         let hello =
             HelloRequest { min_version: 1, max_version: 1, name: "", cluster: "", redirect: true };
@@ -436,7 +438,8 @@ impl Cluster {
         self.lose_one_of = 0;
     }
 
-    /// One of `n` messages is lost from now on, scattered: what is said once a second is not always or never the one.
+    /// One of `n` messages is lost from now on, scattered: what is said once a second is not always
+    /// or never the one.
     pub fn lose_one_of(&mut self, n: u64) {
         self.lose_one_of = n;
     }
@@ -457,8 +460,8 @@ impl Cluster {
         slot.down = true;
     }
 
-    /// Lets the node's disk do this many more operations and then crash, while `run` goes on; how many it did, and
-    /// whether it came to the crash.
+    /// Lets the node's disk do this many more operations and then crash, while `run` goes on; how
+    /// many it did, and whether it came to the crash.
     pub fn crash_after_operations(
         &mut self,
         node: u64,
@@ -488,7 +491,8 @@ impl Cluster {
         self.open(node);
     }
 
-    /// What `beachd recover` does to a node that is down, and then the power goes. Also the last entry that its log had.
+    /// What `beachd recover` does to a node that is down, and then the power goes. Also the last
+    /// entry that its log had.
     pub fn recover(
         &mut self,
         node: u64,
@@ -508,7 +512,8 @@ impl Cluster {
         Ok((plan, last))
     }
 
-    /// The log of a node that is down no longer records how far it is committed, as after older software has written to it.
+    /// The log of a node that is down no longer records how far it is committed, as after older
+    /// software has written to it.
     pub fn forget_commit(&mut self, node: u64) {
         let slot = self.slots.get_mut(&node).expect("a node");
         slot.sim.jobs.abandon();
@@ -589,8 +594,8 @@ impl Cluster {
         }
     }
 
-    /// Opens a node that crashed while its disk is full, to look at what happens: it does nothing more. Its disk has
-    /// room again afterwards.
+    /// Opens a node that crashed while its disk is full, to look at what happens: it does nothing
+    /// more. Its disk has room again afterwards.
     pub fn open_on_a_full_disk(&mut self, node: u64) -> Result<(), OpenError> {
         let slot = self.slots.get_mut(&node).expect("a node");
         slot.sim.jobs.abandon();

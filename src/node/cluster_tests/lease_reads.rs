@@ -45,7 +45,8 @@ fn a_leader_reads_by_its_lease_only_while_every_member_is_linked_and_keeps_to_it
     assert_eq!(answer_at_once(&mut cluster, leader), None, "it may come back without the setting");
 }
 
-/// A leader that was paused does not answer from its old lease, even if it has not noticed the new leader.
+/// A leader that was paused does not answer from its old lease, even if it has not noticed the new
+/// leader.
 /// Guarantee: R3
 #[test]
 fn a_leader_that_was_paused_does_not_answer_by_its_old_lease() {

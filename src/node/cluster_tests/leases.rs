@@ -56,7 +56,8 @@ impl Cluster {
         Ok(reply.keys.iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect())
     }
 
-    /// The changes of the keys that begin with `k`, as `+key` and `-key`, each with its sequence number.
+    /// The changes of the keys that begin with `k`, as `+key` and `-key`, each with its sequence
+    /// number.
     fn changes_from(&mut self, node: u64, mut from: SequenceNumber) -> Vec<(u64, String)> {
         let mut all = Vec::new();
         while from <= self.node(node).last_seq() {

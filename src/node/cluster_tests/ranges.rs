@@ -1,4 +1,5 @@
-//! Range deletes on a replica that compacts more slowly than the leader, whose own are all that it looks at.
+//! Range deletes on a replica that compacts more slowly than the leader, whose own are all that it
+//! looks at.
 
 use super::*;
 use beachdb_base::Nanos;
@@ -34,8 +35,8 @@ fn range_deletes(n: usize) -> WriteBatch {
     batch
 }
 
-/// A replica that cannot compact stops applying at the limit for range deletes. It waits even as leader, and reports
-/// that it is not ready.
+/// A replica that cannot compact stops applying at the limit for range deletes. It waits even as
+/// leader, and reports that it is not ready.
 /// Guarantee: X2
 #[test]
 fn a_follower_that_cannot_compact_waits_with_range_deletes_and_goes_on_when_it_can() {
@@ -75,7 +76,8 @@ fn a_follower_that_cannot_compact_waits_with_range_deletes_and_goes_on_when_it_c
     cluster.same_state();
 }
 
-/// Several leaders may have admitted range deletes that were never applied. The floor that ends their history is a later entry.
+/// Several leaders may have admitted range deletes that were never applied. The floor that ends
+/// their history is a later entry.
 #[test]
 fn history_does_not_stop_apply_at_the_limit_for_range_deletes() {
     let (mut cluster, alone) = Cluster::with_leader(1, tiny);

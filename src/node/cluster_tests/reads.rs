@@ -60,7 +60,8 @@ fn read_that_no_leader_answers_names_no_address() {
     assert_eq!(error(cluster.reply(follower, later)).code, ErrorCode::NotLeader);
 }
 
-/// A node that loses its data directory refuses pending reads at once, because it no longer hears from a leader.
+/// A node that loses its data directory refuses pending reads at once, because it no longer hears
+/// from a leader.
 #[test]
 fn read_that_waits_for_a_leader_is_refused_when_the_data_dir_is_lost() {
     for knows_leader in [true, false] {
@@ -81,8 +82,8 @@ fn read_that_waits_for_a_leader_is_refused_when_the_data_dir_is_lost() {
     }
 }
 
-/// A member without its data directory refuses writes with the same code and retry time as any follower. Only the
-/// message differs.
+/// A member without its data directory refuses writes with the same code and retry time as any
+/// follower. Only the message differs.
 #[test]
 fn write_to_a_member_without_its_data_dir_is_refused_as_by_any_follower() {
     let (mut cluster, leader) = Cluster::with_leader(3, |_| {});

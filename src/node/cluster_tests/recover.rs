@@ -73,7 +73,8 @@ fn old_members_that_come_back_are_another_cluster_and_do_not_disturb_the_new_one
     cluster.restart(survivor);
     cluster.elect();
     let term = cluster.node(survivor).raft().term();
-    // They were a majority of the old cluster, so they elect a leader, who never has the new one's ear.
+    // They were a majority of the old cluster, so they elect a leader, who never has the new one's
+    // ear.
     for &node in &lost {
         cluster.restart(node);
     }

@@ -41,7 +41,8 @@ fn try_stale_get(
     }
 }
 
-/// A node that restarts alone serves stale reads of all committed writes, because its log records the commit index.
+/// A node that restarts alone serves stale reads of all committed writes, because its log records
+/// the commit index.
 /// Guarantee: R11
 #[test]
 fn stale_read_of_a_node_that_comes_back_alone_sees_what_was_committed() {
@@ -90,7 +91,8 @@ fn stale_read_is_refused_while_nothing_is_known_to_be_committed() {
     assert_eq!(try_stale_get(&mut cluster, node, "a").unwrap().as_deref(), Some("1"));
 }
 
-/// A node without a recorded commit index serves stale reads from its tables, because flushed entries are committed.
+/// A node without a recorded commit index serves stale reads from its tables, because flushed
+/// entries are committed.
 #[test]
 fn stale_read_is_served_without_a_commit_record_when_all_is_flushed() {
     let (mut cluster, leader) = Cluster::with_leader(3, |config| config.log_bytes_before_flush = 0);

@@ -71,7 +71,8 @@ fn pitfall_36_a_try_that_is_still_in_the_log_of_a_deposed_leader_is_not_applied_
         assert!(matches!(changed, Response::Written { .. }), "{changed:?}");
         cluster.heal();
         cluster.pass(2_000);
-        // Another entry took the place of the lost one: that try was not applied, and the write was, once.
+        // Another entry took the place of the lost one: that try was not applied, and the write
+        // was, once.
         let lost = error(cluster.reply(old, lost));
         assert_eq!((lost.code, lost.effect), (ErrorCode::NotLeader, Outcome::NotApplied));
         let leader = cluster.elect();
@@ -81,7 +82,8 @@ fn pitfall_36_a_try_that_is_still_in_the_log_of_a_deposed_leader_is_not_applied_
     }
 }
 
-/// Sessions begin only after every member has reported support, because a stopped member may have old software.
+/// Sessions begin only after every member has reported support, because a stopped member may have
+/// old software.
 /// Guarantee: N8
 #[test]
 fn sessions_begin_when_every_member_has_said_that_it_knows_them_and_then_for_ever() {

@@ -82,7 +82,8 @@ fn when_all_disks_are_full_nobody_is_elected_for_it_and_the_first_with_space_lea
     cluster.same_state();
 }
 
-/// A full disk still accepts new sessions and changes of users, because a client may need them before it can delete.
+/// A full disk still accepts new sessions and changes of users, because a client may need them
+/// before it can delete.
 /// Guarantee: F2
 #[test]
 fn sessions_begin_and_users_change_on_a_full_disk() {
@@ -95,7 +96,8 @@ fn sessions_begin_and_users_change_on_a_full_disk() {
     done(Some(cluster.ask(alone, change)));
 }
 
-/// A node with a full log may use its reserve while no node leads, because a candidate must write its last entries.
+/// A node with a full log may use its reserve while no node leads, because a candidate must write
+/// its last entries.
 /// Guarantee: F4
 #[test]
 fn nodes_whose_logs_are_full_elect_one_of_them_when_the_leader_is_lost() {
@@ -272,7 +274,8 @@ fn keeps_no_log(cluster: &Cluster, node: u64) -> bool {
     log.first_index > log.last_index
 }
 
-/// A leader releases the log kept for a slow follower after that follower has caught up, even without new writes.
+/// A leader releases the log kept for a slow follower after that follower has caught up, even
+/// without new writes.
 #[test]
 fn a_leader_gives_up_the_log_for_a_slow_follower_when_that_has_caught_up() {
     let (mut cluster, leader, slow) = with_a_slow_follower();
@@ -335,7 +338,8 @@ fn a_leader_that_cannot_read_the_key_of_a_condition_hands_over_to_the_voter_that
     cluster.same_state();
 }
 
-/// A leader that cannot read its own tables for a snapshot transfers leadership, so that another voter can send one.
+/// A leader that cannot read its own tables for a snapshot transfers leadership, so that another
+/// voter can send one.
 /// Guarantee: F4
 #[test]
 fn a_follower_gets_the_snapshot_that_its_leader_cannot_read_from_another_voter() {
@@ -383,7 +387,8 @@ fn a_node_that_closes_its_log_does_not_wake_up_to_read_the_key_of_a_condition_ag
     assert!(cluster.is_drained(node));
 }
 
-/// A follower that cannot read a condition's key drops new entries at its memory limit, because it applies nothing.
+/// A follower that cannot read a condition's key drops new entries at its memory limit, because it
+/// applies nothing.
 #[test]
 fn a_follower_that_cannot_read_the_key_of_a_condition_stops_taking_entries_at_its_limit() {
     let limited = |config: &mut NodeConfig| config.request_memory.unapplied_bytes = 64 << 10;

@@ -1,4 +1,5 @@
-//! Transactions among several nodes: all of them choose the same branches, whatever they have in memory.
+//! Transactions among several nodes: all of them choose the same branches, whatever they have in
+//! memory.
 
 use super::*;
 use crate::testing::txn_model::{Keys, TxnModel, TxnSource};
@@ -39,7 +40,8 @@ impl Cluster {
         slice.entries.into_iter().map(entry).collect()
     }
 
-    /// Random transactions and plain writes at the leader, whose results must be those of the model.
+    /// Random transactions and plain writes at the leader, whose results must be those of the
+    /// model.
     fn run_txns(&mut self, source: &mut TxnSource, model: &mut TxnModel, count: usize) {
         for _ in 0..count {
             let leader = self.elect();
@@ -68,7 +70,8 @@ impl Cluster {
     }
 }
 
-/// Memtables and a cache so small that the answers are in memory on one node and on the disk of another.
+/// Memtables and a cache so small that the answers are in memory on one node and on the disk of
+/// another.
 fn small(config: &mut NodeConfig) {
     tiny(config);
     config.memtable_bytes = (4 << 10) << (config.node_id.0 % 3);

@@ -1,4 +1,5 @@
-//! Users among three nodes: who may do what holds wherever it was applied, on connections that stand, and after a snapshot.
+//! Users among three nodes: who may do what holds wherever it was applied, on connections that
+//! stand, and after a snapshot.
 
 use super::*;
 use beachdb_base::LogIndex;
@@ -280,7 +281,8 @@ fn nothing_is_due_while_writes_wait_until_it_is_known_who_may_write() {
     assert_eq!(code(&cluster.answer(alone, origin)), Some(ErrorCode::Unauthenticated));
 }
 
-/// A new session is refused with `BUSY` while the client's user is not known, because a session belongs to one user.
+/// A new session is refused with `BUSY` while the client's user is not known, because a session
+/// belongs to one user.
 /// Guarantee: U7
 #[test]
 fn a_session_that_was_asked_for_before_its_user_was_known_is_not_everybodys() {
@@ -327,7 +329,8 @@ fn a_wrong_name_and_a_wrong_token_get_one_answer_and_one_try_a_connection() {
     assert_eq!(log_in(&mut cluster, leader, 32, "bob", &token("bob")), Response::LoggedIn);
 }
 
-/// A node that has not caught up answers an unknown token with `BUSY`, because the token may be valid.
+/// A node that has not caught up answers an unknown token with `BUSY`, because the token may be
+/// valid.
 /// Guarantee: U5
 #[test]
 fn a_node_that_has_not_caught_up_calls_no_token_wrong() {
@@ -343,7 +346,8 @@ fn a_node_that_has_not_caught_up_calls_no_token_wrong() {
     assert_eq!(code(&wrong), Some(ErrorCode::AuthFailed));
 }
 
-/// A follower that lags answers an unknown token with `BUSY`, even if it has caught up once and hears from the leader.
+/// A follower that lags answers an unknown token with `BUSY`, even if it has caught up once and
+/// hears from the leader.
 /// Guarantee: U5
 #[test]
 fn a_node_that_falls_behind_calls_no_token_wrong() {

@@ -1,5 +1,6 @@
-//! Watches of three nodes against a model: whatever happens to the nodes, each client gets each change of its range once, in order, and
-//! whole. The model is made from the log entries, and knows neither buffers nor tables.
+//! Watches of three nodes against a model: whatever happens to the nodes, each client gets each
+//! change of its range once, in order, and whole. The model is made from the log entries, and knows
+//! neither buffers nor tables.
 
 use super::*;
 use crate::EntryOutcome;

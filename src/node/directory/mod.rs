@@ -1,4 +1,5 @@
-//! The data directory without a running node: opening it, and the commands that check, restore, or repair it.
+//! The data directory without a running node: opening it, and the commands that check, restore, or
+//! repair it.
 
 pub mod open;
 pub mod recover;

@@ -1,19 +1,22 @@
 //! Opening a data directory: lock, identity, engine, log, and whether they fit.
 //!
 //! # Damage
-//! A torn write at the log's end is cut off: it was never acknowledged. Anything else that is damaged may be committed, and this
-//! replica may be one of the majority that holds it. So the node refuses to start, names file and offset, and reports that a member
-//! of a cluster can [`rejoin`](crate::directory::rejoin()).
+//! A torn write at the log's end is cut off: it was never acknowledged. Anything else that is
+//! damaged may be committed, and this replica may be one of the majority that holds it. So the node
+//! refuses to start, names file and offset, and reports that a member of a cluster can
+//! [`rejoin`](crate::directory::rejoin()).
 //!
 //! # Engine and log must fit
-//! The engine has applied a prefix of the log and says so by (index, term). A flush holds only committed entries,
-//! and those were durable in the log before they were applied, so after any crash the log still has that entry or
-//! has released exactly up to it or less. Whatever else is found means that files were lost, or that `raft/` and
-//! `engine/` come from different moments or nodes, and the node refuses: going on would lose acknowledged writes or
-//! apply others twice. The one legitimate exception is a log that an installed snapshot superseded, and whose reset was
-//! lost in a crash (the log is discarded, the hard state kept): the engine's version edit says so. An *empty* log is
-//! not that: a node writes its first members before anything else, so it was lost, and the hard state with it. Nor is *no* log, whatever
-//! the engine has: IDENTITY says whether there was one.
+//! The engine has applied a prefix of the log and says so by (index, term). A flush holds only
+//! committed entries, and those were durable in the log before they were applied, so after any
+//! crash the log still has that entry or has released exactly up to it or less. Whatever else is
+//! found means that files were lost, or that `raft/` and `engine/` come from different moments or
+//! nodes, and the node refuses: going on would lose acknowledged writes or apply others twice. The
+//! one legitimate exception is a log that an installed snapshot superseded, and whose reset was
+//! lost in a crash (the log is discarded, the hard state kept): the engine's version edit says so.
+//! An *empty* log is not that: a node writes its first members before anything else, so it was
+//! lost, and the hard state with it. Nor is *no* log, whatever the engine has: IDENTITY says
+//! whether there was one.
 
 use crate::StateMachine;
 use crate::identity;
@@ -31,7 +34,8 @@ use beachdb_raft_log::{RaftLog, RaftLogError, RaftLogRecovery};
 use beachdb_wal::LogKind;
 use std::path::{Path, PathBuf};
 
-/// Why a node cannot start. Nothing was changed, except that an empty directory may have been given its identity.
+/// Why a node cannot start. Nothing was changed, except that an empty directory may have been given
+/// its identity.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The data directory cannot be used.
@@ -84,8 +88,9 @@ pub enum OpenError {
         /// How they differ.
         fault: UnfitError,
     },
-    /// The log is to restart after an installed snapshot. But the snapshot may be in the page cache only, and the disk is too full
-    /// to write it once more: a power loss would leave neither. Nothing was changed.
+    /// The log is to restart after an installed snapshot. But the snapshot may be in the page cache
+    /// only, and the disk is too full to write it once more: a power loss would leave neither.
+    /// Nothing was changed.
     #[error(
         "{}: a snapshot was installed shortly before the last stop. It must be durable before the log that it replaces is \
          discarded, and that failed: {reason}; free some space on this disk and start again", dir.display()
@@ -147,8 +152,8 @@ pub enum UnfitError {
     },
 }
 
-/// What a person can do about data that is damaged or missing. A member that came back from a backup could vote twice in one term, and
-/// would count for what it has lost.
+/// What a person can do about data that is damaged or missing. A member that came back from a
+/// backup could vote twice in one term, and would count for what it has lost.
 fn way_out(dir: &Path) -> String {
     format!(
         "If this node is the only member of its cluster, restore the whole directory from one backup, or use a checkpoint (beachd \
@@ -171,8 +176,8 @@ fn check_fit(log: &dyn LogView, applied: (LogIndex, Term)) -> Result<(), UnfitEr
     }
 }
 
-/// The members that a log begins with, if this one has not begun: written before anything else, so that a node whose
-/// directory is not new never asks its settings who they are.
+/// The members that a log begins with, if this one has not begun: written before anything else, so
+/// that a node whose directory is not new never asks its settings who they are.
 fn begin(
     config: &NodeConfig,
     identity: &Identity,
@@ -187,7 +192,8 @@ fn begin(
         log.set_cluster(config.new_cluster);
     };
     if let Some((_, newest)) = memberships.last() {
-        // A cluster of this node alone from before there were uids: there is no other node that could know another uid.
+        // A cluster of this node alone from before there were uids: there is no other node that
+        // could know another uid.
         if has_none && newest.is_voter(me) && newest.members().count() == 1 {
             form(log);
         }
@@ -232,8 +238,9 @@ fn begin(
     Ok(())
 }
 
-/// Checks that `log` continues what was applied, or that a snapshot that was `installed` superseded it. In the latter case the log
-/// restarts there, with the membership that is returned. See the module.
+/// Checks that `log` continues what was applied, or that a snapshot that was `installed` superseded
+/// it. In the latter case the log restarts there, with the membership that is returned. See the
+/// module.
 pub(crate) fn superseded(
     log: &dyn LogView,
     applied: (LogIndex, Term),
@@ -254,9 +261,10 @@ pub(crate) fn superseded(
     }
 }
 
-/// The membership in force at an installed snapshot of entry `index`: the row of the members. Without such a row no entry up to
-/// there has changed them, and they are still the initial ones, if this node knows those. A node that joined does not: it knows of
-/// no members until the log brings the entry that added it, which is above such a snapshot.
+/// The membership in force at an installed snapshot of entry `index`: the row of the members.
+/// Without such a row no entry up to there has changed them, and they are still the initial ones,
+/// if this node knows those. A node that joined does not: it knows of no members until the log
+/// brings the entry that added it, which is above such a snapshot.
 fn members_at_snapshot(
     replicated: &Replicated,
     index: LogIndex,
@@ -273,8 +281,9 @@ fn has_log(env: &Env, dir: &Path) -> Result<bool, IoError> {
 }
 
 impl Node<RaftLog, EngineMachine> {
-    /// Opens the data directory, or makes a new one of it if it is empty, and recovers. Blocks on the disk. Takes time
-    /// proportional to the log's un-flushed part at most; applying that part is done later, by [`Node::step`].
+    /// Opens the data directory, or makes a new one of it if it is empty, and recovers. Blocks on
+    /// the disk. Takes time proportional to the log's un-flushed part at most; applying that part
+    /// is done later, by [`Node::step`].
     pub fn open(config: NodeConfig, env: Env) -> Result<Self, OpenError> {
         let dir = config.dir.clone();
         env.disk.create_dir_all(&dir)?;
@@ -365,7 +374,8 @@ impl Node<RaftLog, EngineMachine> {
         };
         let mut node = Self::from_parts(config, env, parts);
         if node.is_blank() {
-            // A power loss may have left no more than the uid of how it began. Nothing was promised to that cluster, which will say its uid again.
+            // A power loss may have left no more than the uid of how it began. Nothing was promised
+            // to that cluster, which will say its uid again.
             node.replica.cluster_uid = ClusterUid::NONE;
         }
         node.replica.compare_list();

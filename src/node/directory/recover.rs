@@ -1,8 +1,9 @@
 //! [`Recovery`]: one node of a cluster that has permanently lost its quorum becomes a new cluster of itself alone.
 //!
-//! A majority that is gone took with it the proof of what is committed. Nothing brings that back; what is left is to take
-//! one log for the truth. The node keeps all its data, gets a new incarnation, and its log a last word: the members are I
-//! alone. Being all the voters there are, it then leads, and commits all entries of its log.
+//! A majority that is gone took with it the proof of what is committed. Nothing brings that back;
+//! what is left is to take one log for the truth. The node keeps all its data, gets a new
+//! incarnation, and its log a last word: the members are I alone. Being all the voters there are,
+//! it then leads, and commits all entries of its log.
 //!
 //! ```text
 //!   IDENTITY (old)        IDENTITY (new, recovering)     IDENTITY (new, recovering)          IDENTITY (new)
@@ -12,26 +13,32 @@
 //! ```
 //!
 //! Invariants:
-//! - [`Recovery::prepare`] changes nothing: engine and log are only read. What is damaged or does not fit is refused there.
-//! - Steps 1 and 3 are one rename each, step 2 is one group of the log. A crash before 1 leaves the old node; after it,
-//!   [`Node::open`](crate::Node::open) refuses with [`IdentityError::Unrecovered`] until another run, under the
-//!   incarnation that the first one drew, has come to its end.
-//! - A log that an installed snapshot superseded restarts after it, as at every open, once that snapshot is durable.
-//! - Else nothing is removed: no entry, no row. The new membership follows the last entry, so it is in force from there on (a
-//!   replica uses the newest in its log), and the row of the members and the log's state slot follow when it is applied.
-//! - The old voter no longer exists: messages of the others go to its (node, incarnation), and no vote of it is in the new
-//!   membership's terms, which begin [`RECOVERED_TERM_STEP`] above all that this node has seen.
-//! - Every replica that applies it skips [so many](beachdb_base::limits::RECOVERED_SEQ_STEP) sequence numbers after it: lost writes had
-//!   some of them, and a client that kept one must not take another write for it. Replicas recognize the entry by its term, far
-//!   above the one before.
-//! - The cluster gets a new uid, so that what is left of the old one is refused by it, and by whom it adds, even under the old
-//!   name.
+//! - [`Recovery::prepare`] changes nothing: engine and log are only read. What is damaged or does
+//!   not fit is refused there.
+//! - Steps 1 and 3 are one rename each, step 2 is one group of the log. A crash before 1 leaves the
+//!   old node; after it, [`Node::open`](crate::Node::open) refuses with
+//!   [`IdentityError::Unrecovered`] until another run, under the incarnation that the first one
+//!   drew, has come to its end.
+//! - A log that an installed snapshot superseded restarts after it, as at every open, once that
+//!   snapshot is durable.
+//! - Else nothing is removed: no entry, no row. The new membership follows the last entry, so it is
+//!   in force from there on (a replica uses the newest in its log), and the row of the members and
+//!   the log's state slot follow when it is applied.
+//! - The old voter no longer exists: messages of the others go to its (node, incarnation), and no
+//!   vote of it is in the new membership's terms, which begin [`RECOVERED_TERM_STEP`] above all
+//!   that this node has seen.
+//! - Every replica that applies it skips [so many](beachdb_base::limits::RECOVERED_SEQ_STEP)
+//!   sequence numbers after it: lost writes had some of them, and a client that kept one must not
+//!   take another write for it. Replicas recognize the entry by its term, far above the one before.
+//! - The cluster gets a new uid, so that what is left of the old one is refused by it, and by whom
+//!   it adds, even under the old name.
 //!
-//! An IDENTITY that is lost or damaged need not come back for that: the operator says the node's number and a name, and the log has
-//! the rest ([`NewCluster::node_id`]).
+//! An IDENTITY that is lost or damaged need not come back for that: the operator says the node's
+//! number and a name, and the log has the rest ([`NewCluster::node_id`]).
 //!
-//! What it does not do: it cannot know which writes the other members acknowledged without this log, and it cannot prevent them
-//! from returning on their old data, as the old cluster. It prints and asks nothing: that is `server::recover`.
+//! What it does not do: it cannot know which writes the other members acknowledged without this
+//! log, and it cannot prevent them from returning on their old data, as the old cluster. It prints
+//! and asks nothing: that is `server::recover`.
 
 use crate::directory::open::superseded;
 use crate::directory::rejoin::{DAMAGED, has_data};
@@ -54,10 +61,12 @@ use beachdb_raft::LogView;
 use beachdb_raft_log::{LogImage, RaftLog, RaftLogError};
 use std::path::{Path, PathBuf};
 
-/// The incarnation of a node without an IDENTITY that can be read, until its log has said it: none is 0.
+/// The incarnation of a node without an IDENTITY that can be read, until its log has said it: none
+/// is 0.
 const UNKNOWN: u64 = 0;
 
-/// Why a node cannot become a new cluster. Nothing was changed, or [`Recovery`] can be run again to continue.
+/// Why a node cannot become a new cluster. Nothing was changed, or [`Recovery`] can be run again to
+/// continue.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
     /// The directory cannot be read or written.
@@ -149,7 +158,8 @@ pub enum RecoverError {
 pub struct NewCluster {
     /// Its name; else the old one.
     pub cluster_id: Option<String>,
-    /// The node's number as it was: checked against IDENTITY, and needed, with a name, where that cannot be read.
+    /// The node's number as it was: checked against IDENTITY, and needed, with a name, where that
+    /// cannot be read.
     pub node_id: Option<NodeId>,
     /// Where members will reach the node; else as it was.
     pub peer_address: Option<String>,
@@ -205,8 +215,9 @@ pub struct Recovery {
 }
 
 impl Recovery {
-    /// Locks `dir` and reads what is in it; the node is to come back as `new_incarnation` and as the cluster
-    /// `new_cluster`, or as what an interrupted run drew. Changes nothing (but for a lock file, if there was none). Blocks.
+    /// Locks `dir` and reads what is in it; the node is to come back as `new_incarnation` and as
+    /// the cluster `new_cluster`, or as what an interrupted run drew. Changes nothing (but for a
+    /// lock file, if there was none). Blocks.
     pub fn prepare(
         env: &Env,
         dir: &Path,
@@ -319,7 +330,8 @@ impl Recovery {
             IdentityFile { recovering, ..settled.clone() }.write(&*env.disk, &dir)?;
         }
         match logged {
-            // What an earlier run could not sync may be in the page cache only. Opening the log writes it once more, durably.
+            // What an earlier run could not sync may be in the page cache only. Opening the log
+            // writes it once more, durably.
             true => drop(RaftLog::open(&env, &dir.join("raft"), DEFAULT_SEGMENT_BYTES)?),
             false => write_log(&env, &dir, &plan, reset)?,
         }
@@ -356,8 +368,9 @@ fn write_log(
     Ok(append_alone(env, dir, plan.cluster, &plan.member, at, reset, shrink)?)
 }
 
-/// Appends to the log in `dir`, which restarts at `reset` if there is one, the entry that makes `member` the only one, at this
-/// index and in this term; the log is of `cluster` then. `keys` follows that entry. Durable when it returns.
+/// Appends to the log in `dir`, which restarts at `reset` if there is one, the entry that makes
+/// `member` the only one, at this index and in this term; the log is of `cluster` then. `keys`
+/// follows that entry. Durable when it returns.
 pub(crate) fn append_alone(
     env: &Env,
     dir: &Path,
@@ -377,8 +390,9 @@ pub(crate) fn append_alone(
     log.close_blocking()
 }
 
-/// The log may restart only after a snapshot that survives every crash, and what was read of the engine may be in the page cache
-/// only. Opening the engine writes everything that it relies on once more, durably.
+/// The log may restart only after a snapshot that survives every crash, and what was read of the
+/// engine may be in the page cache only. Opening the engine writes everything that it relies on
+/// once more, durably.
 fn make_engine_durable(env: &Env, dir: &Path) -> Result<(), RecoverError> {
     let failed = |reason| RecoverError::Engine { dir: dir.into(), reason };
     let engine = Engine::open(env, EngineOptions::new(dir.join("engine")))

@@ -1,9 +1,11 @@
 //! [`rejoin`]: a member of a cluster gives up its copy of the data and becomes a stranger that waits to be added.
 //!
-//! A node refuses to open if an entry that may be committed is damaged: cutting it off would revoke what this replica has
-//! acknowledged, and then a majority is no longer one. The solution is to stop being that replica. Its data moves aside, and the
-//! directory gets a new incarnation, which does not count until the leader has added it (as a learner, then promoted). The new
-//! IDENTITY has `joining`: such a node starts without members, so that it never campaigns and never forms a cluster of its own.
+//! A node refuses to open if an entry that may be committed is damaged: cutting it off would revoke
+//! what this replica has acknowledged, and then a majority is no longer one. The solution is to
+//! stop being that replica. Its data moves aside, and the directory gets a new incarnation, which
+//! does not count until the leader has added it (as a learner, then promoted). The new IDENTITY has
+//! `joining`: such a node starts without members, so that it never campaigns and never forms a
+//! cluster of its own.
 //!
 //! ```text
 //!   D/IDENTITY (old)              D/IDENTITY (new, joining, moving X)        D/IDENTITY (new, joining, beginning)
@@ -12,15 +14,19 @@
 //! ```
 //!
 //! Invariants:
-//! - Step 1 is one rename, with a copy of the old IDENTITY durable before it. A crash before it leaves the old node; after
-//!   it, [`Node::open`](crate::Node::open) refuses with [`IdentityError::Unfinished`] until a second run has finished.
-//! - Nothing is deleted and nothing is overwritten: X = `damaged-<old incarnation>` is new, or has only that copy in it.
-//! - Only what the replica had moves. What else is in D stays, such as checkpoints: they are what the operator may need next.
-//! - An IDENTITY that cannot be read cannot be replaced by one rename: it is moved first, and between the two a
-//!   directory with data and without IDENTITY is refused too ([`IdentityError::Missing`]).
+//! - Step 1 is one rename, with a copy of the old IDENTITY durable before it. A crash before it
+//!   leaves the old node; after it, [`Node::open`](crate::Node::open) refuses with
+//!   [`IdentityError::Unfinished`] until a second run has finished.
+//! - Nothing is deleted and nothing is overwritten: X = `damaged-<old incarnation>` is new, or has
+//!   only that copy in it.
+//! - Only what the replica had moves. What else is in D stays, such as checkpoints: they are what
+//!   the operator may need next.
+//! - An IDENTITY that cannot be read cannot be replaced by one rename: it is moved first, and
+//!   between the two a directory with data and without IDENTITY is refused too
+//!   ([`IdentityError::Missing`]).
 //!
-//! What it does not do: it cannot know whether enough other replicas are whole. Never run it on a majority. Nor does it copy anything: a part
-//! that is a mount of its own is moved by hand.
+//! What it does not do: it cannot know whether enough other replicas are whole. Never run it on a
+//! majority. Nor does it copy anything: a part that is a mount of its own is moved by hand.
 
 use crate::identity;
 use crate::identity::{IdentityFile, LOCK_NAME, LOST_FOUND, NAME, PARTS, TEMP_NAME};
@@ -33,7 +39,8 @@ use std::path::{Path, PathBuf};
 /// The beginning of the names of directories with data that was given up.
 pub(crate) const DAMAGED: &str = "damaged-";
 
-/// Why a node cannot rejoin. Nothing was changed, or [`rejoin`] can be run again and continues where it stopped.
+/// Why a node cannot rejoin. Nothing was changed, or [`rejoin`] can be run again and continues
+/// where it stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum RejoinError {
     /// The directory cannot be read or written.
@@ -86,7 +93,8 @@ pub enum RejoinError {
     },
 }
 
-/// What the operator says about the node; checked against IDENTITY, and needed where that cannot be read.
+/// What the operator says about the node; checked against IDENTITY, and needed where that cannot be
+/// read.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Stated {
     /// The cluster's name.
@@ -100,12 +108,14 @@ pub struct Stated {
 pub struct Rejoined {
     /// Who the node is now.
     pub identity: Identity,
-    /// Where the old data is; `None` when the directory had been given up before and held no data since.
+    /// Where the old data is; `None` when the directory had been given up before and held no data
+    /// since.
     pub moved_to: Option<PathBuf>,
 }
 
-/// Gives up the data in `dir`; the node comes back as `new_incarnation`. Needs the directory's lock. Blocks. See the
-/// module. After an error or a crash run it again: what was begun is finished, under the incarnation it began with.
+/// Gives up the data in `dir`; the node comes back as `new_incarnation`. Needs the directory's
+/// lock. Blocks. See the module. After an error or a crash run it again: what was begun is
+/// finished, under the incarnation it began with.
 pub fn rejoin(
     disk: &dyn Disk,
     dir: &Path,
@@ -130,7 +140,8 @@ pub fn rejoin(
     Ok(Rejoined { identity: begun.identity, moved_to: begun.moving.map(|to| dir.join(to)) })
 }
 
-/// Says what to do where a file cannot be renamed for that. It is not copied: there may be no room for it, and a damaged disk may not read it.
+/// Says what to do where a file cannot be renamed for that. It is not copied: there may be no room
+/// for it, and a damaged disk may not read it.
 fn apart(error: IoError, dir: &Path, to: &Path) -> RejoinError {
     if error.kind() != io::ErrorKind::CrossesDevices {
         return RejoinError::Io(error);
@@ -224,7 +235,8 @@ pub(crate) fn has_data(disk: &dyn Disk, dir: &Path) -> Result<bool, IoError> {
     Ok(false)
 }
 
-/// `base`, or `base-2`, …: one that holds nothing, or only the IDENTITY that an earlier run left there.
+/// `base`, or `base-2`, …: one that holds nothing, or only the IDENTITY that an earlier run left
+/// there.
 fn unused_name(disk: &dyn Disk, dir: &Path, base: &str) -> Result<String, IoError> {
     let mut name = base.to_owned();
     for n in 2u64.. {
@@ -239,7 +251,8 @@ fn unused_name(disk: &dyn Disk, dir: &Path, base: &str) -> Result<String, IoErro
     Ok(name)
 }
 
-/// Moves every file under `from`, but for those `kept`, to the same place under `to`. Directories stay, empty.
+/// Moves every file under `from`, but for those `kept`, to the same place under `to`. Directories
+/// stay, empty.
 fn move_all(
     disk: &dyn Disk,
     from: &Path,

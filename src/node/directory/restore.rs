@@ -6,17 +6,20 @@
 //! ```
 //!
 //! Invariants:
-//! - Nothing is made before every block of the checkpoint was checked, and the checkpoint is only read. What was read may be in the
-//!   page cache only, because it may have been copied here a moment ago. So linked tables are synced, too.
-//! - The target is empty, does not exist, or is what an interrupted restore left; in that case the restore starts over. Anything
-//!   else is refused.
-//! - Steps 1 and 4 are one rename each. A crash between them leaves a directory that [`Node::open`](crate::Node::open) refuses
-//!   with [`IdentityError::Unrestored`] until another run has come to its end.
-//! - The cluster has another name, another uid, and the node another incarnation, so that members of the old cluster are
-//!   refused by it, and by whom it adds. Terms begin [`RECOVERED_TERM_STEP`] above the checkpoint's, and sequence numbers
-//!   go on as far above its last one as behind a [`Recovery`](crate::Recovery).
-//! - The checkpoint has the replicated state: user data and sessions as they were, and the members as a row that the first
-//!   entry of the new log replaces.
+//! - Nothing is made before every block of the checkpoint was checked, and the checkpoint is only
+//!   read. What was read may be in the page cache only, because it may have been copied here a
+//!   moment ago. So linked tables are synced, too.
+//! - The target is empty, does not exist, or is what an interrupted restore left; in that case the
+//!   restore starts over. Anything else is refused.
+//! - Steps 1 and 4 are one rename each. A crash between them leaves a directory that
+//!   [`Node::open`](crate::Node::open) refuses with [`IdentityError::Unrestored`] until another run
+//!   has come to its end.
+//! - The cluster has another name, another uid, and the node another incarnation, so that members
+//!   of the old cluster are refused by it, and by whom it adds. Terms begin [`RECOVERED_TERM_STEP`]
+//!   above the checkpoint's, and sequence numbers go on as far above its last one as behind a
+//!   [`Recovery`](crate::Recovery).
+//! - The checkpoint has the replicated state: user data and sessions as they were, and the members
+//!   as a row that the first entry of the new log replaces.
 //!
 //! It prints nothing: that is `server::restore`.
 
@@ -79,7 +82,8 @@ pub enum RestoreError {
     /// That log cannot be read.
     #[error(transparent)]
     DbLog(#[from] WalError),
-    /// A table of the checkpoint cannot be made durable. The next run would find it whole all the same, in the page cache.
+    /// A table of the checkpoint cannot be made durable. The next run would find it whole all the
+    /// same, in the page cache.
     #[error(
         "{0}; the checkpoint may have lost data because of this, even if it can still be read: \
          copy it here again first"
@@ -173,8 +177,8 @@ pub struct Restored {
 /// Makes a data directory of a checkpoint. Blocks. See the module.
 ///
 /// # Errors
-/// Nothing was changed, or the target holds an incomplete restore, which the next run starts over, and which no start takes for
-/// data.
+/// Nothing was changed, or the target holds an incomplete restore, which the next run starts over,
+/// and which no start takes for data.
 pub fn restore(env: &Env, plan: &RestorePlan) -> Result<Restored, RestoreError> {
     let disk = &*env.disk;
     let identity = Identity {
@@ -241,7 +245,8 @@ pub fn restore(env: &Env, plan: &RestorePlan) -> Result<Restored, RestoreError> 
     Ok(Restored { description, origin, report, linked, copied_bytes })
 }
 
-/// What was written to the checkpoint `dir` since, and flushed, would show in its manifest; the rest is in a log of its own.
+/// What was written to the checkpoint `dir` since, and flushed, would show in its manifest; the
+/// rest is in a log of its own.
 fn check_unwritten(env: &Env, dir: &Path, applied: LogIndex) -> Result<(), RestoreError> {
     let log = dir.join(DB_LOG_DIR);
     if !env.disk.exists(&log)? {

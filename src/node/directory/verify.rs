@@ -43,8 +43,8 @@ pub enum VerifyError {
     },
 }
 
-/// Checks identity or description, manifest, every block of every table, and every record of the log. Blocks. What is found
-/// wrong is in the report.
+/// Checks identity or description, manifest, every block of every table, and every record of the
+/// log. Blocks. What is found wrong is in the report.
 pub fn verify_dir(env: &Env, dir: &Path) -> Result<(DirKind, ScrubReport), VerifyError> {
     let disk = &*env.disk;
     let has = |name: &str| disk.exists(&dir.join(name));

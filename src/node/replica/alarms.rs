@@ -1,6 +1,7 @@
 //! [`Alarms`]: the alarms that clients have raised through etcd's API. While there is one, the cluster refuses new data.
 //!
-//! Each has a row `\x00beach\x00n`, member (8), with the value `01`. Normative: `proto-spec/batch.md`.
+//! Each has a row `\x00beach\x00n`, member (8), with the value `01`. Normative:
+//! `proto-spec/batch.md`.
 
 use crate::replica::sessions::RowError;
 use beachdb_base::InternalOp;

@@ -1,15 +1,18 @@
 //! From commit to applied: at start-up the replay of the log, afterwards every write.
 //!
-//! A node starts its replay at once, up to the entry that its log [recorded](LogStore::committed) as committed. It continues when a
-//! leader sends a higher commit index.
+//! A node starts its replay at once, up to the entry that its log [recorded](LogStore::committed)
+//! as committed. It continues when a leader sends a higher commit index.
 //!
-//! Both take the same path, in slices of `APPLY_SLICE_BYTES`, so that other work has its turn. Entries that are no
-//! longer in memory are read back by a job, and so is what conditions ask for ([`conditions`](crate::replica::conditions)). A state machine out of room pauses apply until a flush is through: during the
-//! replay (unless the flush waits for disk space: then the memtables that were in memory before the restart are built
-//! again, and reads can be served), and on a node that does not lead, whose log then grows to a limit
-//! ([`outbox`](crate::replica::outbox)). On a leader, admission keeps the room. More range deletes than this replica's compaction keeps up with
-//! pause apply on a leader, too: it bounds those that it admits, and may have thousands of others in its log when it is elected. The history
-//! floor that would release them may be a later entry, so the replica then drops a part of its own [`history`](crate::replica::history). While a
+//! Both take the same path, in slices of `APPLY_SLICE_BYTES`, so that other work has its turn.
+//! Entries that are no longer in memory are read back by a job, and so is what conditions ask for
+//! ([`conditions`](crate::replica::conditions)). A state machine out of room pauses apply until a
+//! flush is through: during the replay (unless the flush waits for disk space: then the memtables
+//! that were in memory before the restart are built again, and reads can be served), and on a node
+//! that does not lead, whose log then grows to a limit ([`outbox`](crate::replica::outbox)). On a
+//! leader, admission keeps the room. More range deletes than this replica's compaction keeps up
+//! with pause apply on a leader, too: it bounds those that it admits, and may have thousands of
+//! others in its log when it is elected. The history floor that would release them may be a later
+//! entry, so the replica then drops a part of its own [`history`](crate::replica::history). While a
 //! snapshot is installed nothing is applied.
 
 use crate::replica::jobs::JobOwner;
@@ -44,9 +47,10 @@ pub(crate) struct Progress {
     /// The commit index, as raft last said.
     commit: LogIndex,
     committed_at: Nanos,
-    /// The first commit that is known to hold everything that was committed when the node came up, because it is at an
-    /// entry of its leader's own term: the replay ends there. What an earlier one says may be less than nothing: a new
-    /// leader does not know yet what is committed, and a heartbeat says no more than its receiver is known to have.
+    /// The first commit that is known to hold everything that was committed when the node came up,
+    /// because it is at an entry of its leader's own term: the replay ends there. What an earlier
+    /// one says may be less than nothing: a new leader does not know yet what is committed, and a
+    /// heartbeat says no more than its receiver is known to have.
     replay_target: Option<LogIndex>,
     /// How far the log was committed when the node opened, as far as that was known.
     recorded: Option<LogIndex>,
@@ -71,7 +75,8 @@ pub(crate) struct Progress {
 pub struct ReplayStatus {
     /// Applied when the node opened, without the log.
     pub from_index: u64,
-    /// Where the replay ends; `null` until an entry of its leader's own term is known to be committed.
+    /// Where the replay ends; `null` until an entry of its leader's own term is known to be
+    /// committed.
     pub to_index: Option<u64>,
     /// Whether it is done.
     pub done: bool,
@@ -138,8 +143,8 @@ pub(crate) enum ReplayLack {
 }
 
 impl<L: LogStore, S: StateMachine> Replica<L, S> {
-    /// Lets the state machine do its own work, and returns the next committed entries to apply. If they are no longer in memory, a job
-    /// reads them back.
+    /// Lets the state machine do its own work, and returns the next committed entries to apply. If
+    /// they are no longer in memory, a job reads them back.
     pub(crate) fn next_slice(&mut self, now: Nanos, out: &mut Vec<Action>) -> Option<Vec<Entry>> {
         if self.phase == Phase::Closing {
             return None;
@@ -176,8 +181,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         entries
     }
 
-    /// Applies `entries` until there is no room, or a condition that memory cannot judge. What was applied is in `applied_entries`,
-    /// even after an error.
+    /// Applies `entries` until there is no room, or a condition that memory cannot judge. What was
+    /// applied is in `applied_entries`, even after an error.
     pub(crate) fn apply_entries(
         &mut self,
         now: Nanos,
@@ -257,7 +262,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
                 self.user_changes.applied(now);
             }
             if matches!(batch.internal(), Some(Op::Keys(_))) {
-                // Watches that wait are judged again, and the history floor has to pass the range delete.
+                // Watches that wait are judged again, and the history floor has to pass the range
+                // delete.
                 self.user_changes.applied(now);
                 self.history.changed(self.machine.last_seq());
                 self.apply.has_client_data = true;
@@ -273,7 +279,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         Ok(())
     }
 
-    /// An entry was applied while watches need recent changes. Those of a transaction or of leases are in the buffer by now.
+    /// An entry was applied while watches need recent changes. Those of a transaction or of leases
+    /// are in the buffer by now.
     fn buffer_changes(&mut self, batch: &BatchRef<'_>, outcome: Outcome) {
         if let Outcome::Written(SessionOutcome { first_seq, .. }) = outcome
             && outcome.has_operations()
@@ -354,8 +361,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         self.start_snapshots(now);
     }
 
-    /// Takes the entries that a job has read back; `None` if a snapshot has overtaken them. A disk that cannot read back what it
-    /// acknowledged is fatal: nothing after it can be applied.
+    /// Takes the entries that a job has read back; `None` if a snapshot has overtaken them. A disk
+    /// that cannot read back what it acknowledged is fatal: nothing after it can be applied.
     pub(crate) fn replay_done(
         &mut self,
         done: Completion,
@@ -373,8 +380,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
 }
 
 impl<L: LogStore, S: StateMachine> Replica<L, S> {
-    /// Checks whether the end of the replay is known by now: the commit index has reached an entry of the current term. `told` is
-    /// the leader's commit index, if this node does not lead.
+    /// Checks whether the end of the replay is known by now: the commit index has reached an entry
+    /// of the current term. `told` is the leader's commit index, if this node does not lead.
     pub(crate) fn find_replay_target(&mut self, told: LogIndex) {
         let commit = self.raft.commit();
         if self.apply.replay_target.is_none() && self.log.term(commit) == Some(self.raft.term()) {

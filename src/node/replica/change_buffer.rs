@@ -5,14 +5,18 @@
 //!           └ from                                     through ┘
 //! ```
 //!
-//! The operations of batches are copied, and are decoded again for each reader. A reference to the log's buffer would keep all its entries
-//! in memory, even those without changes. The copies are kept in parts. Small batches share a part, so that a put needs no allocation.
-//! A large batch has several parts, so that a reader begins near its first change. A transaction is kept as the changes that it made.
+//! The operations of batches are copied, and are decoded again for each reader. A reference to the
+//! log's buffer would keep all its entries in memory, even those without changes. The copies are
+//! kept in parts. Small batches share a part, so that a put needs no allocation. A large batch has
+//! several parts, so that a reader begins near its first change. A transaction is kept as the
+//! changes that it made.
 //!
 //! Invariants:
-//! - Only apply adds changes, in the order of their sequence numbers. So no reader sees a change that may be taken back.
+//! - Only apply adds changes, in the order of their sequence numbers. So no reader sees a change
+//!   that may be taken back.
 //! - Every change of a client from `from` up to `through` is here. The tables have the older ones.
-//! - It is empty after a restart and after a snapshot was installed. While there is no history it is not used.
+//! - It is empty after a restart and after a snapshot was installed. While there is no history it
+//!   is not used.
 
 use beachdb_base::batch::{BatchRef, Op, WriteBatch};
 use beachdb_base::change::{Change, ChangeKind, Changes, ChangesOf};
@@ -76,7 +80,8 @@ pub(crate) struct ChangeBuffer {
     bytes: usize,
     from: SequenceNumber,
     through: SequenceNumber,
-    /// The part that is being filled, and the sequence number of its first operation. Readers do not see it yet.
+    /// The part that is being filled, and the sequence number of its first operation. Readers do
+    /// not see it yet.
     part: WriteBatch,
     part_from: SequenceNumber,
     /// The unused rest of the last shared block.
@@ -122,7 +127,8 @@ impl ChangeBuffer {
         *self = Self { from: last.next(), through: last, ..Self::new(self.max_bytes) };
     }
 
-    /// A batch was applied, whose operations have the sequence numbers from `first` on. Readers see it after [`ChangeBuffer::advance`].
+    /// A batch was applied, whose operations have the sequence numbers from `first` on. Readers see
+    /// it after [`ChangeBuffer::advance`].
     pub fn add_batch(&mut self, first: SequenceNumber, batch: &BatchRef<'_>) {
         // A part must be a valid batch, and a batch has only a few range deletes.
         if first.0 != self.part_from.0 + self.part.len() as u64 || batch.has_range_deletes() {
@@ -210,12 +216,14 @@ impl ChangeBuffer {
         self.through = last;
     }
 
-    /// The changes of a range from a sequence number on that is here. `steps`: how many changes may be looked at, of which those of the last
-    /// entry may exceed it. What was looked at is subtracted.
+    /// The changes of a range from a sequence number on that is here. `steps`: how many changes may
+    /// be looked at, of which those of the last entry may exceed it. What was looked at is
+    /// subtracted.
     pub fn read(&self, of: &ChangesOf<'_>, steps: &mut usize) -> Changes {
         debug_assert!(of.from >= self.from, "{} is not here any more", of.from);
         let (mut found, mut bytes) = (Changes::default(), 0);
-        // Keeps the changes from `first` on, which have one sequence number, unless they are too many.
+        // Keeps the changes from `first` on, which have one sequence number, unless they are too
+        // many.
         let mut keep = |changes: &mut Vec<Change>, first: usize| {
             bytes += changes[first..].iter().map(Change::size).sum::<usize>();
             let fits = first == 0 || first == changes.len() || bytes <= of.max_bytes;
@@ -259,7 +267,8 @@ impl ChangeBuffer {
         found
     }
 
-    /// Calls `each` for the changes from a sequence number on, with their key, or with the bounds of a deleted range, until it breaks.
+    /// Calls `each` for the changes from a sequence number on, with their key, or with the bounds
+    /// of a deleted range, until it breaks.
     pub fn each_from(
         &self,
         from: SequenceNumber,
@@ -347,7 +356,8 @@ mod tests {
         (found.changes.iter().map(|change| change.seq.0).collect(), found.through.0)
     }
 
-    /// 5: put a, 6: delete b, 7: delete range a to c, 9: a transaction puts a and c; 8 and 10 changed nothing.
+    /// 5: put a, 6: delete b, 7: delete range a to c, 9: a transaction puts a and c; 8 and 10
+    /// changed nothing.
     fn filled() -> ChangeBuffer {
         let mut buffer = ChangeBuffer::new(DEFAULT_CHANGE_BUFFER_BYTES);
         buffer.reset(SequenceNumber(4));

@@ -8,10 +8,12 @@
 //! ```
 //!
 //! Invariants:
-//! - A known version is the newest one after the last applied entry. Every applied entry updates it, even while its key is being read.
-//! - A round's result counts only while its key waits for this round. A key can be dropped and named again in the meantime, and the
-//!   result is then too old.
-//! - Versions belong to keys and not to entries, so a truncation of the log makes none of them wrong.
+//! - A known version is the newest one after the last applied entry. Every applied entry updates
+//!   it, even while its key is being read.
+//! - A round's result counts only while its key waits for this round. A key can be dropped and
+//!   named again in the meantime, and the result is then too old.
+//! - Versions belong to keys and not to entries, so a truncation of the log makes none of them
+//!   wrong.
 //! - Flushes and compactions move versions, but never change which is the newest.
 
 use beachdb_base::batch::{BatchRef, Op};
@@ -73,7 +75,8 @@ impl ConditionKeys {
         debug_assert!(before.is_none(), "{} is tracked twice", key.escape_ascii());
     }
 
-    /// `round` found this version of `key`; `None`: it could not read the key. Returns whether the key still waited for it.
+    /// `round` found this version of `key`; `None`: it could not read the key. Returns whether the
+    /// key still waited for it.
     pub fn read(&mut self, round: u64, key: &[u8], found: Option<Option<SequenceNumber>>) -> bool {
         let Some(tracked) = self.keys.get_mut(key) else { return false };
         if tracked.version != Version::Reading(round) {
@@ -86,7 +89,8 @@ impl ConditionKeys {
         true
     }
 
-    /// Entry `index` was applied. `first_seq` is the sequence number of its first operation; `None` if its operations were not applied.
+    /// Entry `index` was applied. `first_seq` is the sequence number of its first operation; `None`
+    /// if its operations were not applied.
     pub fn applied(
         &mut self,
         index: LogIndex,

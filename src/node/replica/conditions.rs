@@ -1,4 +1,5 @@
-//! Compare-and-set at apply: whether the conditions of an entry hold, without ever waiting for the disk on the loop.
+//! Compare-and-set at apply: whether the conditions of an entry hold, without ever waiting for the
+//! disk on the loop.
 //!
 //! ```text
 //!  append    41 put x   42 if a…   43 put a   44 if a…, b…   45 …        the log syncs, and a majority
@@ -6,25 +7,32 @@
 //!  apply     41 ─▶ 42 judged by a ↦ 7 ─▶ 43: a ↦ 43 ─▶ 44 judged by a ↦ 43, b ↦ none ─▶ 45 …
 //! ```
 //!
-//! A condition asks for the newest version of its key at the entry's place in the log. The keys are looked up when their entry is
-//! appended to the log, on leaders and followers alike. So the disk reads them while the entry is synced and replicated. What was found
-//! is [kept up to date](ConditionKeys) by every entry that is applied, so the verdict of 44 sees what 43 wrote. All replicas decide the
-//! same, leader, follower, and learner, now and at any replay.
+//! A condition asks for the newest version of its key at the entry's place in the log. The keys are
+//! looked up when their entry is appended to the log, on leaders and followers alike. So the disk
+//! reads them while the entry is synced and replicated. What was found is [kept up to
+//! date](ConditionKeys) by every entry that is applied, so the verdict of 44 sees what 43 wrote.
+//! All replicas decide the same, leader, follower, and learner, now and at any replay.
 //!
-//! A job first starts the reads of all its keys and then takes them one by one, so that the disk serves them at the same time.
+//! A job first starts the reads of all its keys and then takes them one by one, so that the disk
+//! serves them at the same time.
 //!
 //! Invariants:
-//! - Apply waits at an entry until memory can tell whether its conditions hold. Heartbeats, votes, and the log go on.
-//! - What is read ahead is bounded in keys and bytes. Apply looks up what exceeds the bounds, and what a replay reads back, when it
-//!   gets there: the keys of the entry at which it waits, and with them those of later entries in the slice.
-//! - What cannot be read stops the entry that needs it, and none before: a put or a range delete between them may be what helps.
-//! - A snapshot that is installed makes everything here void. A truncation of the log drops all keys, because the entries that would
-//!   drop them later may be gone.
+//! - Apply waits at an entry until memory can tell whether its conditions hold. Heartbeats, votes,
+//!   and the log go on.
+//! - What is read ahead is bounded in keys and bytes. Apply looks up what exceeds the bounds, and
+//!   what a replay reads back, when it gets there: the keys of the entry at which it waits, and
+//!   with them those of later entries in the slice.
+//! - What cannot be read stops the entry that needs it, and none before: a put or a range delete
+//!   between them may be what helps.
+//! - A snapshot that is installed makes everything here void. A truncation of the log drops all
+//!   keys, because the entries that would drop them later may be gone.
 //!
-//! A failed read is retried after a while, and apply waits at the entry until it succeeds: the entry cannot be skipped, because the
-//! other replicas apply it, and its result cannot be guessed. The node stays up: it votes, takes the log up to a limit
-//! ([`outbox`](crate::replica::outbox)), and serves stale reads. STATUS reports that it is not ready, and why (a disk to repair, or a member
-//! to replace). If it leads, it offers leadership to others ([`leadership`](crate::cluster::leadership)).
+//! A failed read is retried after a while, and apply waits at the entry until it succeeds: the
+//! entry cannot be skipped, because the other replicas apply it, and its result cannot be guessed.
+//! The node stays up: it votes, takes the log up to a limit ([`outbox`](crate::replica::outbox)),
+//! and serves stale reads. STATUS reports that it is not ready, and why (a disk to repair, or a
+//! member to replace). If it leads, it offers leadership to others
+//! ([`leadership`](crate::cluster::leadership)).
 
 use crate::ReadFault;
 use crate::replica::condition_keys::{ConditionKeys, Version};
@@ -40,8 +48,8 @@ use beachdb_base::{LogIndex, Nanos, SequenceNumber};
 use beachdb_env::{Completion, JobOutput, Lane};
 use beachdb_raft::{Entry, LogStore, Persist};
 
-/// Most keys that are read at the same time for entries at which apply does not wait yet. The keys of the entry at which it waits are
-/// always read.
+/// Most keys that are read at the same time for entries at which apply does not wait yet. The keys
+/// of the entry at which it waits are always read.
 const MAX_READING: usize = 1_024;
 
 /// Most keys that are kept for entries that were not applied yet, and their bytes.
@@ -80,7 +88,8 @@ pub(crate) struct Conditions {
     /// Apply waits at the first of these entries for its keys.
     waiting: Option<Vec<Entry>>,
     stuck: Option<Stuck>,
-    /// Why apply has stopped, until the failed read succeeds. It stays set during a retry, which may take long.
+    /// Why apply has stopped, until the failed read succeeds. It stays set during a retry, which
+    /// may take long.
     fault: Option<String>,
     pub stats: ConditionStats,
 }
@@ -150,7 +159,8 @@ impl Conditions {
             || self.keys.bytes() >= MAX_KEY_BYTES
     }
 
-    /// Takes what a job found. Returns the keys that it could not read and that still waited for it.
+    /// Takes what a job found. Returns the keys that it could not read and that still waited for
+    /// it.
     fn found(&mut self, found: Found) -> Vec<(Vec<u8>, ReadFault)> {
         let Found { round, keys } = found;
         self.reading -= keys.len();
@@ -222,7 +232,8 @@ fn names(entry: &Entry, key: &[u8]) -> bool {
 }
 
 impl<L: LogStore, S: StateMachine> Replica<L, S> {
-    /// The first condition of the entry that is applied next which does not hold; the outer `None`: memory cannot tell.
+    /// The first condition of the entry that is applied next which does not hold; the outer `None`:
+    /// memory cannot tell.
     pub(crate) fn judge(&mut self, batch: &BatchRef<'_>) -> Option<Option<FailedCondition>> {
         if beachdb_base::planted!(ConditionAtPropose) {
             return Some(None);
@@ -255,8 +266,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         self.verdict(batch).ok().flatten()
     }
 
-    /// Apply cannot continue before the keys in the conditions of the first of `entries` are read. If they were not read ahead, those of
-    /// the later entries are looked up as well.
+    /// Apply cannot continue before the keys in the conditions of the first of `entries` are read.
+    /// If they were not read ahead, those of the later entries are looked up as well.
     pub(crate) fn look_up(&mut self, entries: Vec<Entry>) {
         self.conditions.stats.waits += 1;
         if !self.is_being_read(&entries[0]) {
@@ -284,7 +295,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         batch.is_ok_and(|batch| batch.conditions().any(|condition| reads(condition.key)))
     }
 
-    /// Looks up the keys in the conditions of an entry. The reads of those that are not in memory are added to `reads`.
+    /// Looks up the keys in the conditions of an entry. The reads of those that are not in memory
+    /// are added to `reads`.
     fn gather(&mut self, entry: &Entry, reads: &mut Vec<KeyRead>) {
         // Most batches have no conditions, so only the flag is read of them.
         if entry.payload.get(1).is_none_or(|flags| flags & FLAG_CONDITIONS == 0) {

@@ -1,9 +1,11 @@
 //! [`DataDir`]: whether the node still has the files that it opened.
 //!
-//! Every second a job checks ([`space`](crate::replica::space)) that the paths of the data directory, `engine`, and `raft` lead to the
-//! directories that were opened, that they are writable, and that every file that the node relies on still has its name. If not,
-//! the data directory is *lost*, until the node is started again. The process continues, because its end would destroy data that
-//! only open files hold, and because a service manager would start it again on an empty directory.
+//! Every second a job checks ([`space`](crate::replica::space)) that the paths of the data
+//! directory, `engine`, and `raft` lead to the directories that were opened, that they are
+//! writable, and that every file that the node relies on still has its name. If not, the data
+//! directory is *lost*, until the node is started again. The process continues, because its end
+//! would destroy data that only open files hold, and because a service manager would start it again
+//! on an empty directory.
 //!
 //! | what | without the data directory |
 //! |---|---|
@@ -16,16 +18,20 @@
 //! | SIGTERM | the process ends with the cause as its error |
 //!
 //! # Fatal errors
-//! A node whose directory is gone fails at the next file that it makes, maybe before the next look. An error that may have this cause waits for
-//! a look of its own, for [`SUSPECT_NS`] at most, and stops the process only if the directory is in its place. The log itself fails when the
-//! segment that it syncs was removed, so nothing is acknowledged that only a removed file has, not even before the next look.
+//! A node whose directory is gone fails at the next file that it makes, maybe before the next look.
+//! An error that may have this cause waits for a look of its own, for [`SUSPECT_NS`] at most, and
+//! stops the process only if the directory is in its place. The log itself fails when the segment
+//! that it syncs was removed, so nothing is acknowledged that only a removed file has, not even
+//! before the next look.
 //!
 //! # What a node that is alone reads
-//! Nothing is applied any more, so some committed entries may not be. Their writes are answered with an unknown effect, and a read sees the state
-//! without them. It holds every write that was acknowledged.
+//! Nothing is applied any more, so some committed entries may not be. Their writes are answered
+//! with an unknown effect, and a read sees the state without them. It holds every write that was
+//! acknowledged.
 //!
 //! # What it does not do
-//! Take the directory back: raft and engine have missed too much. A start does that, after the directory is in its place again.
+//! Take the directory back: raft and engine have missed too much. A start does that, after the
+//! directory is in its place again.
 
 use crate::identity;
 use crate::replica::state_machine::StateMachine;
@@ -59,7 +65,8 @@ const PUT_IDENTITY_BACK: &str = "if nothing else was removed, no data is lost. R
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct DataDir {
-    /// The data directory, `engine`, and `raft`. If they could not be opened at startup, a later check opens them.
+    /// The data directory, `engine`, and `raft`. If they could not be opened at startup, a later
+    /// check opens them.
     held: Option<HeldDirs>,
     pub state: State,
     /// Why the last look failed, if it did.
@@ -107,7 +114,8 @@ pub(crate) struct Looked {
 enum Found {
     InPlace,
     Lost(String),
-    /// These have no name. Some may have been removed by the node itself since the job was submitted.
+    /// These have no name. Some may have been removed by the node itself since the job was
+    /// submitted.
     Missing(LiveFiles),
 }
 
@@ -127,7 +135,8 @@ impl Look {
     }
 
     fn look(self, disk: &dyn Disk, held: &HeldDirs) -> IoResult<Found> {
-        // The directories come last. Otherwise, an unmount between the two checks would be reported as a removal of files.
+        // The directories come last. Otherwise, an unmount between the two checks would be reported
+        // as a removal of files.
         let files = self.check_files(disk);
         for (path, dir) in held.iter() {
             let fate = dir.fate()?;
@@ -239,7 +248,8 @@ fn may_come_from_loss(fatal: &FatalError) -> bool {
 }
 
 impl DataDir {
-    /// Opens the directories before the node serves anything. After an unmount or a rename, they would seem to be removed.
+    /// Opens the directories before the node serves anything. After an unmount or a rename, they
+    /// would seem to be removed.
     pub fn open(disk: &dyn Disk, dir: &Path) -> Self {
         Self { held: hold(disk, dir).ok(), ..Self::default() }
     }
@@ -275,7 +285,8 @@ impl DataDir {
 }
 
 impl<L: LogStore, S: StateMachine> Replica<L, S> {
-    /// The directory was examined and is in place: an error that it might have explained stands for itself.
+    /// The directory was examined and is in place: an error that it might have explained stands for
+    /// itself.
     pub(crate) fn directory_examined(&mut self, now: Nanos) {
         if let State::Suspect { until, .. } = &mut self.space.data_dir.state {
             *until = now;
@@ -344,7 +355,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         out.push(Action::Fatal(fatal));
     }
 
-    /// Drops every message by which others may count on this node: only what a leader says may leave.
+    /// Drops every message by which others may count on this node: only what a leader says may
+    /// leave.
     pub(crate) fn keep_promises_back(&self, first: usize, out: &mut Vec<Action>) {
         let leads = self.space.data_dir.hands_over() && self.raft.role() == Role::Leader;
         let may_leave = |effect: &Action| match effect {

@@ -1,11 +1,11 @@
-//! Old entries for followers: [`raft::Action::Fetch`] becomes a job in [`Lane::Replica`], and its result an
-//! [`raft::Event::Fetched`].
+//! Old entries for followers: [`raft::Action::Fetch`] becomes a job in [`Lane::Replica`], and its
+//! result an [`raft::Event::Fetched`].
 //!
-//! The log reads back only what is durable in it, and what left memory is not told from what is not durable yet:
-//! [`Durable`] follows the persists, so that a job never asks for more.
+//! The log reads back only what is durable in it, and what left memory is not told from what is not
+//! durable yet: [`Durable`] follows the persists, so that a job never asks for more.
 //!
-//! What cannot be read back is given up, if the state machine holds it durably: raft then finds it released, and asks for a
-//! snapshot, which holds it.
+//! What cannot be read back is given up, if the state machine holds it durably: raft then finds it
+//! released, and asks for a snapshot, which holds it.
 
 use crate::Action;
 use crate::replica::Replica;
@@ -118,8 +118,9 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         self.step_raft(now, raft::Event::Fetched { to, session, entries }, out);
     }
 
-    /// The entries from `lo` on were not read. Where they are not gone by the rules, a snapshot must take their place; until
-    /// there is one that holds `lo`, raft asks again at every heartbeat.
+    /// The entries from `lo` on were not read. Where they are not gone by the rules, a snapshot
+    /// must take their place; until there is one that holds `lo`, raft asks again at every
+    /// heartbeat.
     fn unreadable(&mut self, lo: LogIndex, to: ReplicaId, error: &L::Error, out: &mut Vec<Action>) {
         if lo < self.log.first_index() || self.raft.role() != Role::Leader {
             return;

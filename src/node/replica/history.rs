@@ -1,8 +1,11 @@
 //! [`History`]: how long the versions of the past stay readable.
 //!
-//! The *floor* is a replicated sequence number ([`Replicated::floor`](crate::replica::replicated::Replicated::floor)). Every node keeps all versions from the floor on, and for each
-//! key the newest version before it. So a read at the floor or above it works on every node, and a read below it fails on every node.
-//! The exception is a stale transaction. It may read the state just before the floor, which shows the keys of a range delete at the floor.
+//! The *floor* is a replicated sequence number
+//! ([`Replicated::floor`](crate::replica::replicated::Replicated::floor)). Every node keeps all
+//! versions from the floor on, and for each key the newest version before it. So a read at the
+//! floor or above it works on every node, and a read below it fails on every node. The exception is
+//! a stale transaction. It may read the state just before the floor, which shows the keys of a
+//! range delete at the floor.
 //!
 //! ```text
 //!  first transaction or lease ───────────────────────▶ apply: floor = number of this entry
@@ -11,20 +14,23 @@
 //! ```
 //!
 //! Invariants:
-//! - Without a WATCH, a TXN, or a lease there is no floor, and the log has no FLOOR. Flushes and compactions then drop versions as if this file did not
-//!   exist. A read of a snapshot that is gone does not begin the history, because it may be the next page of a slow SCAN.
+//! - Without a WATCH, a TXN, or a lease there is no floor, and the log has no FLOOR. Flushes and
+//!   compactions then drop versions as if this file did not exist. A read of a snapshot that is
+//!   gone does not begin the history, because it may be the next page of a slow SCAN.
 //! - The floor never decreases, and is never above the last applied entry.
 //! - Apply alone sets the floor. The clock only decides when the leader proposes it.
-//! - Nothing is proposed if nothing was written since the last floor. A FLOOR entry itself does not count.
+//! - Nothing is proposed if nothing was written since the last floor. A FLOOR entry itself does not
+//!   count.
 //!
 //! If a new floor cannot help, a replica drops part of its own history
 //! ([`Replica::shorten_history`]). It then refuses to read that part. This happens in three cases:
-//! - Apply stops at a limit of live range deletes, and the floor that releases them is a later entry.
+//! - Apply stops at a limit of live range deletes, and the floor that releases them is a later
+//!   entry.
 //! - The disk is full, and this node either is not the leader or cannot log a floor.
 //! - The disk is full, and the floor has reached the last write. This write may be a large delete.
 //!
-//! Every node keeps marks, so a new leader continues where the old one stopped. After a restart the marks begin again, and versions live
-//! longer by this.
+//! Every node keeps marks, so a new leader continues where the old one stopped. After a restart the
+//! marks begin again, and versions live longer by this.
 
 use crate::replica::state_machine::StateMachine;
 use crate::replica::{Phase, Replica};
@@ -44,7 +50,8 @@ const MARK_NS_MIN: u64 = 10_000_000_000;
 const MAX_MARKS: usize = 256;
 /// The shortest time between two proposals.
 const RETRY_NS: u64 = 1_000_000_000;
-/// Of a history with fewer sequence numbers, [`Replica::shorten_history`] keeps only the last second.
+/// Of a history with fewer sequence numbers, [`Replica::shorten_history`] keeps only the last
+/// second.
 const SHORTEST: u64 = 1_024;
 
 /// See the module.
@@ -54,7 +61,8 @@ pub(crate) struct History {
     is_wanted: bool,
     /// The last sequence number that a client's write got.
     changed: SequenceNumber,
-    /// When `changed` was looked at, and what it was. Both ascend, and all numbers are above the floor.
+    /// When `changed` was looked at, and what it was. Both ascend, and all numbers are above the
+    /// floor.
     marks: VecDeque<(Nanos, SequenceNumber)>,
     /// When a number that the floor has reached was the last one; `None`: this node does not know.
     floor_at: Option<Nanos>,
@@ -84,8 +92,8 @@ impl History {
         self.floor_at.map(|at| now.since(at) / 1_000_000)
     }
 
-    /// Notes the time of the last write, if a new mark is due, and forgets the marks that the floor has reached.
-    /// `is_short`: as for [`History::due`].
+    /// Notes the time of the last write, if a new mark is due, and forgets the marks that the floor
+    /// has reached. `is_short`: as for [`History::due`].
     fn mark(&mut self, now: Nanos, keep_ns: u64, floor: SequenceNumber, is_short: bool) {
         let every_ns = if is_short { RETRY_NS } else { (keep_ns / STEPS).max(MARK_NS_MIN) };
         let is_due =
@@ -102,7 +110,8 @@ impl History {
         }
     }
 
-    /// The floor that is due. `is_short`: old versions hold up writes, so half of the history ends now.
+    /// The floor that is due. `is_short`: old versions hold up writes, so half of the history ends
+    /// now.
     fn due(&self, now: Nanos, keep_ns: u64, is_short: bool) -> Option<SequenceNumber> {
         let old = self.marks.partition_point(|(at, _)| at.plus(keep_ns) <= now);
         let old = if is_short { old.max(self.marks.len().div_ceil(2)) } else { old };
@@ -156,7 +165,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
     pub(crate) fn tend_history(&mut self, now: Nanos, out: &mut Vec<Action>) {
         let keep_ns = self.config.history_ns;
         let floor = self.replicated.floor();
-        // Old versions need disk space, and a range delete counts towards the limit until the floor has passed it.
+        // Old versions need disk space, and a range delete counts towards the limit until the floor
+        // has passed it.
         let is_short = floor.is_some()
             && (self.is_read_only() || self.machine.range_deletes() >= MAX_RANGE_DELETES / 2);
         if let Some(floor) = floor {

@@ -4,7 +4,8 @@ use beachdb_env::{Job, JobId, Jobs, Lane};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Who takes the completion of a job. Those of the log and of the state machine have none here: both know their own jobs.
+/// Who takes the completion of a job. Those of the log and of the state machine have none here:
+/// both know their own jobs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum JobOwner {
     /// Reads entries back that are to be applied.

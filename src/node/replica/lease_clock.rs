@@ -6,13 +6,15 @@
 //!  five minutes have passed, and there are leases ─────┘
 //! ```
 //!
-//! A leader continues at the time of the last entry, from the moment at which it has applied an entry of its own term. So the clock
-//! stands still during an election, and it never runs faster than the clocks of the leaders.
+//! A leader continues at the time of the last entry, from the moment at which it has applied an
+//! entry of its own term. So the clock stands still during an election, and it never runs faster
+//! than the clocks of the leaders.
 //!
 //! Invariants:
-//! - The time in an entry is taken after all of its renewals have arrived. So a lease lasts for its TTL from the moment at which its client
-//!   sent the renewal.
-//! - An entry contains all renewals that wait here. So a lease does not end while its renewal waits for an entry.
+//! - The time in an entry is taken after all of its renewals have arrived. So a lease lasts for its
+//!   TTL from the moment at which its client sent the renewal.
+//! - An entry contains all renewals that wait here. So a lease does not end while its renewal waits
+//!   for an entry.
 //! - Without leases and renewals nothing is proposed.
 
 use crate::replica::state_machine::StateMachine;
@@ -30,7 +32,8 @@ use std::collections::BTreeSet;
 const MS: u64 = 1_000_000;
 /// The shortest time between two entries. It bounds the syncs that leases cause.
 pub(crate) const ENTRY_EVERY_NS: u64 = 100 * MS;
-/// The longest time between two entries while there are leases. It bounds the time that a change of leaders adds to a lease.
+/// The longest time between two entries while there are leases. It bounds the time that a change of
+/// leaders adds to a lease.
 const CHECKPOINT_MS: u64 = 300_000;
 
 /// See the module.
@@ -69,7 +72,8 @@ impl LeaseClock {
         self.set.1.plus(ms.saturating_sub(self.set.0).saturating_mul(MS))
     }
 
-    /// This node no longer leads. The nodes that wait for their rounds send them to the next leader.
+    /// This node no longer leads. The nodes that wait for their rounds send them to the next
+    /// leader.
     pub fn forget_renewals(&mut self) {
         self.rounds.clear();
         self.ids.clear();
@@ -77,7 +81,8 @@ impl LeaseClock {
 }
 
 impl<L: LogStore, S: StateMachine> Replica<L, S> {
-    /// Takes renewals for the next entry. They are dropped if this node cannot write them; their node repeats them.
+    /// Takes renewals for the next entry. They are dropped if this node cannot write them; their
+    /// node repeats them.
     pub(crate) fn take_renewals(&mut self, renewals: &Renewals) {
         let is_writable = self.raft.role() == Role::Leader && !self.is_read_only();
         let clock = &mut self.lease_clock;

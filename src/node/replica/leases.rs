@@ -15,10 +15,13 @@
 //! Normative: `proto-spec/leases.md`.
 //!
 //! Invariants:
-//! - What is in memory is a function of the rows, and the rows change in the same apply as the data.
-//! - Nothing here reads a clock. [`lease_clock`](crate::replica::lease_clock) decides what the leader proposes.
+//! - What is in memory is a function of the rows, and the rows change in the same apply as the
+//!   data.
+//! - Nothing here reads a clock. [`lease_clock`](crate::replica::lease_clock) decides what the
+//!   leader proposes.
 //! - Every lease ends under a sequence number of its own.
-//! - One entry ends at most [`MAX_ENDINGS`] leases, with at most as many links as one lease may have. The others remain until the next entry.
+//! - One entry ends at most [`MAX_ENDINGS`] leases, with at most as many links as one lease may
+//!   have. The others remain until the next entry.
 
 use crate::replica::sessions::RowError;
 use crate::replica::txn_facts::links::LinkChange;
@@ -208,7 +211,8 @@ impl Leases {
         self.clock_ms
     }
 
-    /// The first time of the lease clock at which an entry would start or end a lease; `None`: there are no leases.
+    /// The first time of the lease clock at which an entry would start or end a lease; `None`:
+    /// there are no leases.
     pub fn next_due_ms(&self) -> Option<u64> {
         self.by_deadline.first().map(|(deadline_ms, _)| match *deadline_ms {
             NOT_STARTED => 0,
@@ -262,7 +266,8 @@ impl Leases {
         lease.is_open_to(user).then_some(lease).ok_or(LeaseRefusal::NotOwner(id))
     }
 
-    /// Begins a lease under the sequence number `seq`, and returns its id. The changed rows are appended to `rows`, here and below.
+    /// Begins a lease under the sequence number `seq`, and returns its id. The changed rows are
+    /// appended to `rows`, here and below.
     pub fn grant(
         &mut self,
         (id, ttl_ms, owner): (LeaseId, u64, Option<&str>),
@@ -276,7 +281,8 @@ impl Leases {
             return Err(LeaseRefusal::TooMany);
         }
         let id = match id {
-            // A client may have chosen this number. The others differ from it only in bits that no sequence number has.
+            // A client may have chosen this number. The others differ from it only in bits that no
+            // sequence number has.
             LeaseId::ZERO => (0..0x80)
                 .map(|high: u64| LeaseId(high << 56 | seq.0))
                 .find(|id| !self.by_id.contains_key(id))
@@ -290,7 +296,8 @@ impl Leases {
         Ok(id)
     }
 
-    /// Sets the clock, renews those of `renewed` that exist, and starts the time of the leases that were granted since the last call.
+    /// Sets the clock, renews those of `renewed` that exist, and starts the time of the leases that
+    /// were granted since the last call.
     pub fn advance(&mut self, now_ms: u64, renewed: &[LeaseId], rows: &mut Vec<InternalOp>) {
         self.clock_ms = self.clock_ms.max(now_ms);
         rows.push(InternalOp::put(&[CLOCK_ROW], self.clock_ms.to_be_bytes().to_vec()));
@@ -323,7 +330,8 @@ impl Leases {
         rows.extend(keys.iter().chain(stale).map(|key| InternalOp::delete(&link_name(*id, key))));
     }
 
-    /// Removes all leases. Their links remain, but are only hints about keys that this region does not have.
+    /// Removes all leases. Their links remain, but are only hints about keys that this region does
+    /// not have.
     pub fn clear(&mut self, rows: &mut Vec<InternalOp>) {
         let ids = std::mem::take(&mut self.by_id).into_keys();
         rows.extend(ids.map(|id| InternalOp::delete(&row_name(id))));

@@ -1,17 +1,21 @@
 //! What the log keeps.
 //!
-//! The log is released up to the last flush, less a tail of entries for followers that are a little behind, less what a
-//! follower that is being streamed to does not have yet, and less what followers will need behind a snapshot that is on its
-//! way, or has arrived, until they have caught up. The latter two up to a byte limit, or as many bytes as another snapshot would have,
-//! while as many again are free: if less were kept, who takes long for a large database would need the next snapshot when one has come, for
-//! ever. A follower too slow for that gets a snapshot, but the leader's disk never fills up for its sake.
+//! The log is released up to the last flush, less a tail of entries for followers that are a little
+//! behind, less what a follower that is being streamed to does not have yet, and less what
+//! followers will need behind a snapshot that is on its way, or has arrived, until they have caught
+//! up. The latter two up to a byte limit, or as many bytes as another snapshot would have, while as
+//! many again are free: if less were kept, who takes long for a large database would need the next
+//! snapshot when one has come, for ever. A follower too slow for that gets a snapshot, but the
+//! leader's disk never fills up for its sake.
 //!
-//! While disk space is low and the log has several segments, the tail is kept only for followers that
-//! answer and need it. If that lasts for several seconds, nothing is kept for any follower. A log of one
-//! segment keeps its tail: a release would free nothing, and a full follower cannot take a snapshot.
+//! While disk space is low and the log has several segments, the tail is kept only for followers
+//! that answer and need it. If that lasts for several seconds, nothing is kept for any follower. A
+//! log of one segment keeps its tail: a release would free nothing, and a full follower cannot take
+//! a snapshot.
 //!
-//! It is checked after every flush. A node that takes no puts may have nothing to flush, so it is also checked when the followers
-//! for which entries were kept have caught up, when another node becomes leader, and every second while space is low.
+//! It is checked after every flush. A node that takes no puts may have nothing to flush, so it is
+//! also checked when the followers for which entries were kept have caught up, when another node
+//! becomes leader, and every second while space is low.
 
 use crate::replica::Replica;
 use crate::replica::state_machine::StateMachine;
@@ -155,7 +159,8 @@ mod tests {
             (retention.lowest(), retention.next_expiry()),
             (Some(LogIndex(4)), Some(Nanos(30)))
         );
-        // The end of a hold counts as an expiry, so a leader without new writes also releases its log.
+        // The end of a hold counts as an expiry, so a leader without new writes also releases its
+        // log.
         retention.end(b);
         assert!(retention.expire(Nanos(21)));
         assert_eq!(retention.lowest(), None);

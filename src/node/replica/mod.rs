@@ -1,8 +1,9 @@
 //! [`Replica`]: this node's copy of the cluster's log and state. It owns Raft, the log, the state machine, and all that keeps them
-//! alike on every node: apply, snapshots, log retention, the space on the disk, and what is known of the other nodes.
+//! alike on every node: apply, snapshots, log retention, the space on the disk, and what is known
+//! of the other nodes.
 //!
-//! It knows no client. What clients wait for is reported as [`ReplicaEvent`]s and [`Applied`] entries, and whoever steps the
-//! replica passes them on at once.
+//! It knows no client. What clients wait for is reported as [`ReplicaEvent`]s and [`Applied`]
+//! entries, and whoever steps the replica passes them on at once.
 
 use crate::config::Tuning;
 use crate::replica::state_machine::StateMachine;
@@ -83,7 +84,8 @@ pub mod users;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Phase {
     Running,
-    /// Leadership is given to another voter. New requests are refused, and the admitted ones finish.
+    /// Leadership is given to another voter. New requests are refused, and the admitted ones
+    /// finish.
     Draining,
     /// The log writes its last watermark.
     Closing,
@@ -100,7 +102,8 @@ pub(crate) enum ReplicaEvent {
     ReadIndex { read: ReadId, index: Option<LogIndex> },
     /// The leader has begun to transfer its leadership.
     TransferStarted,
-    /// This node no longer leads in `term`. Its log had these entries after the last applied one, as far as they were in memory.
+    /// This node no longer leads in `term`. Its log had these entries after the last applied one,
+    /// as far as they were in memory.
     Deposed { term: Term, entries: Vec<raft::Entry> },
     /// The role, the term, or the leader changed.
     RoleChanged { leads: bool },
@@ -138,7 +141,8 @@ pub(crate) struct Replica<L, S> {
     /// When this node may propose shares of the sessions.
     pub(crate) shares_proposal: SharesProposal,
     pub lease_clock: LeaseClock,
-    /// The rounds of renewals in the entries that were just applied. Empty between two events of the node.
+    /// The rounds of renewals in the entries that were just applied. Empty between two events of
+    /// the node.
     pub applied_rounds: Vec<u64>,
     pub recent_changes: ChangeBuffer,
     pub outbox: Outbox,
@@ -254,8 +258,9 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         self.phase != Phase::Running || self.space.data_dir.is_in_doubt()
     }
 
-    /// Whether reads are served, here, and writes, here or by the leader it knows: it has applied everything that was
-    /// committed when it came up, and is not about to be replaced by a snapshot.
+    /// Whether reads are served, here, and writes, here or by the leader it knows: it has applied
+    /// everything that was committed when it came up, and is not about to be replaced by a
+    /// snapshot.
     #[must_use]
     pub(crate) fn is_ready(&self) -> bool {
         !self.is_stopping()
@@ -272,7 +277,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         self.identity.replica()
     }
 
-    /// The membership in force at what is durable without the log, and the entry that set it: what a snapshot carries.
+    /// The membership in force at what is durable without the log, and the entry that set it: what
+    /// a snapshot carries.
     #[must_use]
     pub(crate) fn durable_membership(&self) -> Option<&(LogIndex, Membership)> {
         self.replicated.members_at(self.machine.durable_applied().0)
@@ -310,7 +316,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         self.replicated.local_floor().unwrap_or_default().max(gone.next())
     }
 
-    /// The state, or the node, is new: it keeps the history that the cluster wants, and there are no recent changes yet.
+    /// The state, or the node, is new: it keeps the history that the cluster wants, and there are
+    /// no recent changes yet.
     pub(crate) fn begin_history(&mut self) {
         let (floor, last) = (self.replicated.local_floor(), self.machine.last_seq());
         self.machine.keep_history(floor);

@@ -7,7 +7,8 @@ use beachdb_base::region::{Region, RegionMap};
 use beachdb_base::{LogIndex, NodeId, RegionId};
 use beachdb_raft::LogStore;
 
-/// What the driver knows about the regions of its process. It is newer than the rows, but only a hint.
+/// What the driver knows about the regions of its process. It is newer than the rows, but only a
+/// hint.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Neighbors {
     /// What each replica last said about its region.
@@ -22,8 +23,9 @@ pub struct Neighbors {
 pub type RegionVersion = (u64, LogIndex, Option<NodeId>);
 
 impl<L: LogStore, S: StateMachine> Replica<L, S> {
-    /// Whether the state is that of this replica's region. A new child has its parent's state until it applies its first entry, whose
-    /// term is far higher. A replica that waits to be added has none.
+    /// Whether the state is that of this replica's region. A new child has its parent's state until
+    /// it applies its first entry, whose term is far higher. A replica that waits to be added has
+    /// none.
     pub(crate) fn knows_region(&self) -> bool {
         let (index, term) = self.machine.applied();
         let is_inherited = self.raft.term().0.saturating_sub(term.0) >= RECOVERED_TERM_STEP;
@@ -33,8 +35,9 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         }
     }
 
-    /// The number of this region, if the cluster uses regions and this replica knows its own. Region 1 has no rows if it was restored
-    /// from before the first split, so the other regions of the process count, too.
+    /// The number of this region, if the cluster uses regions and this replica knows its own.
+    /// Region 1 has no rows if it was restored from before the first split, so the other regions of
+    /// the process count, too.
     pub(crate) fn region_number(&self) -> Option<RegionId> {
         let rows = self.replicated.regions();
         (rows.id().is_some() || self.is_beside_others())
@@ -48,7 +51,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         self.config.root.is_none() && self.neighbors.hosted.iter().any(|other| *other != own)
     }
 
-    /// `None` if the cluster has never used regions, or if this replica does not know its region yet.
+    /// `None` if the cluster has never used regions, or if this replica does not know its region
+    /// yet.
     pub(crate) fn region_version(&self) -> Option<RegionVersion> {
         self.region_number()?;
         let members = self.replicated.members_at(self.machine.applied().0);
@@ -75,7 +79,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         Some(region)
     }
 
-    /// All regions that this node knows. A replica that does not know its region knows no users either, so it shows none.
+    /// All regions that this node knows. A replica that does not know its region knows no users
+    /// either, so it shows none.
     pub(crate) fn region_map(&self) -> RegionMap {
         let Some(own) = self.region() else { return RegionMap::default() };
         let mut map = self.replicated.regions().others().clone();

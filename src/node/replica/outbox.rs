@@ -1,5 +1,5 @@
-//! Messages in and out: [`Outbox`] holds back what must not leave before a sync, and what comes in is checked for whom
-//! it is.
+//! Messages in and out: [`Outbox`] holds back what must not leave before a sync, and what comes in
+//! is checked for whom it is.
 //!
 //! ```text
 //!  raft ─ Send{after: None} ─────────────────────────────────────────▶ Action::Send
@@ -8,14 +8,15 @@
 //! ```
 //!
 //! Invariants:
-//! - A message with `after` leaves only when everything up to that [`IoId`] is durable ("persist before respond",
-//!   pitfall 2), and never in a later term than it was made in.
-//! - At most `MAX_GATED_MESSAGES` messages wait for one replica, and `MAX_GATED_MESSAGES_ALL` for all: a disk that hangs
-//!   does not make the node grow. The oldest go first: the newest say more.
-//! - A message for another replica, or another incarnation of this one, is never seen by raft (pitfall 31), nor is one of another
-//!   cluster, whatever its name.
+//! - A message with `after` leaves only when everything up to that [`IoId`] is durable ("persist
+//!   before respond", pitfall 2), and never in a later term than it was made in.
+//! - At most `MAX_GATED_MESSAGES` messages wait for one replica, and `MAX_GATED_MESSAGES_ALL` for
+//!   all: a disk that hangs does not make the node grow. The oldest go first: the newest say more.
+//! - A message for another replica, or another incarnation of this one, is never seen by raft
+//!   (pitfall 31), nor is one of another cluster, whatever its name.
 //!
-//! What it does not do: keep order between messages (the network does not either), or know addresses.
+//! What it does not do: keep order between messages (the network does not either), or know
+//! addresses.
 
 use crate::Action;
 use crate::replica::Replica;
@@ -25,8 +26,8 @@ use beachdb_base::{ReplicaId, Term};
 use beachdb_raft::{Entry, IoId, LogStore, Message, Role};
 use std::collections::VecDeque;
 
-/// Most messages to one replica that wait for a sync of this one's log; above it the oldest is dropped (Raft tolerates
-/// the loss).
+/// Most messages to one replica that wait for a sync of this one's log; above it the oldest is
+/// dropped (Raft tolerates the loss).
 const MAX_GATED_MESSAGES: usize = 256;
 /// Messages to all replicas that wait for a sync; above it the oldest is dropped.
 const MAX_GATED_MESSAGES_ALL: usize = 4_096;
@@ -69,7 +70,8 @@ pub(crate) struct Outbox {
 }
 
 impl Outbox {
-    /// Sends a message, or holds it back. `term` is this replica's, even if the message carries another one.
+    /// Sends a message, or holds it back. `term` is this replica's, even if the message carries
+    /// another one.
     pub fn send(
         &mut self,
         message: Message,
@@ -124,11 +126,13 @@ impl Outbox {
 }
 
 impl<L: LogStore, S: StateMachine> Replica<L, S> {
-    /// Backpressure of a follower: apply is paused for lack of memtable room, or waits at an entry because a key cannot be read, and
-    /// the entries that wait for it, which are all in memory, have reached their limit. Appends with entries are then dropped, as
-    /// if the network had lost them, so the leader waits and retries. Heartbeats pass, so the leader is not deposed.
+    /// Backpressure of a follower: apply is paused for lack of memtable room, or waits at an entry
+    /// because a key cannot be read, and the entries that wait for it, which are all in memory,
+    /// have reached their limit. Appends with entries are then dropped, as if the network had lost
+    /// them, so the leader waits and retries. Heartbeats pass, so the leader is not deposed.
     ///
-    /// The same happens to appends with puts while the log must leave the last disk space to the engine.
+    /// The same happens to appends with puts while the log must leave the last disk space to the
+    /// engine.
     pub(crate) fn takes_no_entries(&self, entries: &[Entry]) -> bool {
         let is_behind = (self.apply_is_paused() || self.stuck().is_some())
             && self.log.stats().memory_bytes > self.config.request_memory.unapplied_bytes;

@@ -1,16 +1,19 @@
 //! [`Pace`]: a bound on bytes per second. [`Meter`]: how many there are.
 //!
-//! A token bucket, kept as the time at which its debt is repaid. Taking bytes moves that time on by the duration of these bytes at
-//! the rate, and no bytes can be taken before it. Bytes that were not taken in the last [`BURST_NS`] may be made up for; older ones
-//! are lost. So in any time `t` at most `rate × (t + BURST_NS)` bytes and one piece pass.
+//! A token bucket, kept as the time at which its debt is repaid. Taking bytes moves that time on by
+//! the duration of these bytes at the rate, and no bytes can be taken before it. Bytes that were
+//! not taken in the last [`BURST_NS`] may be made up for; older ones are lost. So in any time `t`
+//! at most `rate × (t + BURST_NS)` bytes and one piece pass.
 //!
 //! Both are functions of the times they receive: same calls, same results.
 
 use beachdb_base::Nanos;
 
-/// Idle time that may be made up for: more than the delay of a timer, and too short to matter otherwise.
+/// Idle time that may be made up for: more than the delay of a timer, and too short to matter
+/// otherwise.
 const BURST_NS: u64 = 50_000_000;
-/// Pieces are cut so small that this many a second pass; a transfer that crawls is still seen to move.
+/// Pieces are cut so small that this many a second pass; a transfer that crawls is still seen to
+/// move.
 const PIECES_PER_S: u64 = 16;
 /// No piece is cut smaller.
 const MIN_PIECE_BYTES: u64 = 4 << 10;

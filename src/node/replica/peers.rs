@@ -43,7 +43,8 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    /// Where clients reach another node: the address that it sent when it was linked, else the one in the membership.
+    /// Where clients reach another node: the address that it sent when it was linked, else the one
+    /// in the membership.
     pub fn client_address<'a>(&'a self, members: &'a Membership, node: NodeId) -> Option<&'a str> {
         let linked = self.linked.get(&node).map(|facts| facts.client_address.as_str());
         let stated = members.member(node).map(|m| m.client_address.as_str());
@@ -69,7 +70,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         self.raft.membership().replica(self.id()).is_some()
     }
 
-    /// Of the other voters that this leader hears the one with most of the log, without those that were asked to lead.
+    /// Of the other voters that this leader hears the one with most of the log, without those that
+    /// were asked to lead.
     pub(crate) fn next_successor(&self, asked: &[NodeId]) -> Option<NodeId> {
         let status = self.raft.status();
         let left =
@@ -82,7 +84,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         next.map(|f| f.replica.node)
     }
 
-    /// The reply of a node that is about to stop: for a write the address of the leader, if another node leads and has one.
+    /// The reply of a node that is about to stop: for a write the address of the leader, if another
+    /// node leads and has one.
     pub(crate) fn refuse_stopping(&self, opcode: Opcode) -> Response {
         if opcode.is_write()
             && let Response::Error(error) = self.no_leader(opcode)
@@ -103,8 +106,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             && self.raft.membership().is_empty()
     }
 
-    /// Whom this node should reach, with the addresses it knows: the other members, or while it knows of none those of
-    /// `--initial-cluster`.
+    /// Whom this node should reach, with the addresses it knows: the other members, or while it
+    /// knows of none those of `--initial-cluster`.
     pub(crate) fn wants_links(&self) -> impl Iterator<Item = (NodeId, &str)> {
         let members = self.raft.membership();
         let list = match &self.config.bootstrap {
@@ -133,8 +136,9 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         }
     }
 
-    /// The initial members, while they are known here, and if this replica is one of them. A replica that `recover` made a cluster
-    /// of its own is not. They are sent even if the log does not begin there any more, because no entry of it names them.
+    /// The initial members, while they are known here, and if this replica is one of them. A
+    /// replica that `recover` made a cluster of its own is not. They are sent even if the log does
+    /// not begin there any more, because no entry of it names them.
     fn first_members(&self) -> Option<&Membership> {
         let (set_at, members) = self.raft.membership_at(LogIndex::ZERO)?;
         let mine = members.is_voter(self.id()) || beachdb_base::planted!(BeginByRecovered);
@@ -152,7 +156,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         }
     }
 
-    /// This node belongs to a cluster from now on. The log says so durably before it says anything that follows.
+    /// This node belongs to a cluster from now on. The log says so durably before it says anything
+    /// that follows.
     pub(crate) fn belong(&mut self, cluster: ClusterUid, out: &mut Vec<Action>) {
         if self.cluster_uid != cluster {
             self.cluster_uid = cluster;
@@ -163,8 +168,9 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         }
     }
 
-    /// Whether a message comes from this node's cluster. A blank node belongs to the first one that counts it as a member: only
-    /// such a one asks for a vote, or sends a log or a snapshot, to this very replica.
+    /// Whether a message comes from this node's cluster. A blank node belongs to the first one that
+    /// counts it as a member: only such a one asks for a vote, or sends a log or a snapshot, to
+    /// this very replica.
     pub(crate) fn is_of_this_cluster(
         &mut self,
         cluster: ClusterUid,
@@ -187,7 +193,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         true
     }
 
-    /// A check of the node numbers of `--initial-cluster`, while this node is blank and may form the cluster by it; else 0.
+    /// A check of the node numbers of `--initial-cluster`, while this node is blank and may form
+    /// the cluster by it; else 0.
     #[must_use]
     pub(crate) fn list_check(&self) -> u32 {
         match &self.config.bootstrap {
@@ -204,7 +211,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         self.peers.features.get(&replica).is_some_and(|bits| bits & FEATURE_PRESSURE != 0)
     }
 
-    /// Whether a replica knows PROPOSE; `None`: it is not linked. The process that is linked next may run another version.
+    /// Whether a replica knows PROPOSE; `None`: it is not linked. The process that is linked next
+    /// may run another version.
     pub(crate) fn knows_proposals(&self, replica: ReplicaId) -> Option<bool> {
         self.has_feature(replica, FEATURE_PROPOSE)
     }
@@ -215,8 +223,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         facts.map(|facts| facts.features & feature != 0)
     }
 
-    /// Whether every other member is linked, and keeps to this node for as long as its lease may last. With a link the process at its end may
-    /// be gone, and the next one have another setting.
+    /// Whether every other member is linked, and keeps to this node for as long as its lease may
+    /// last. With a link the process at its end may be gone, and the next one have another setting.
     pub(crate) fn leases_are_kept(&self) -> bool {
         let lasts_ms = self.config.raft.election_timeout_ns.div_ceil(1_000_000);
         let keeps = |member: &Member| {
@@ -228,9 +236,10 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         self.config.raft.lease_drift_ppm.is_some() && self.raft.membership().members().all(keeps)
     }
 
-    /// Why the log cannot have entries that need this feature yet: only if *every* member, voter or learner, can apply them,
-    /// whether it is up or not. Once such an entry was applied, this holds permanently: a member that cannot apply it stops there,
-    /// and a node with older software is not added. So it is not checked again, and a member that is down when the leader restarts
+    /// Why the log cannot have entries that need this feature yet: only if *every* member, voter or
+    /// learner, can apply them, whether it is up or not. Once such an entry was applied, this holds
+    /// permanently: a member that cannot apply it stops there, and a node with older software is
+    /// not added. So it is not checked again, and a member that is down when the leader restarts
     /// does not matter.
     pub(crate) fn lacks(&self, feature: u64) -> Option<Lack> {
         let is_used = match feature {
@@ -265,12 +274,14 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         }
     }
 
-    /// The milliseconds since this process has formed its cluster with other nodes; `None` if it has not.
+    /// The milliseconds since this process has formed its cluster with other nodes; `None` if it
+    /// has not.
     pub(crate) fn formed_ms(&self, now: Nanos) -> Option<u64> {
         self.peers.formed_at.map(|at| now.since(at) / 1_000_000)
     }
 
-    /// The end of a refusal whose cause may be that the nodes were started on empty directories; empty unless the cluster is new.
+    /// The end of a refusal whose cause may be that the nodes were started on empty directories;
+    /// empty unless the cluster is new.
     pub(crate) fn newness(&self, now: Nanos) -> String {
         match self.formed_ms(now).filter(|ms| *ms < NEW_CLUSTER_MS) {
             Some(ms) => {
@@ -280,7 +291,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         }
     }
 
-    /// Whether a client names region 1, which stands for the whole cluster, at the port of another region.
+    /// Whether a client names region 1, which stands for the whole cluster, at the port of another
+    /// region.
     fn expects_first_region(&self, expected: &str) -> bool {
         let regions = self.replicated.regions();
         let (name, uid) =

@@ -1,4 +1,5 @@
-//! What the writes of a leader waited for: for each advance of the commit index, whose acknowledgement completed the quorum.
+//! What the writes of a leader waited for: for each advance of the commit index, whose
+//! acknowledgement completed the quorum.
 //!
 //! ```text
 //!  proposed ──► own log group: waits for the one before it ─► write + sync ─┐
@@ -6,9 +7,10 @@
 //!     └───────► the other nodes: network, their logs, their syncs ──────────┘
 //! ```
 //!
-//! Both ways are gone at once, and only one of them was waited for: the event with which raft handed out the entries says which. It
-//! was either the sync of this node's log (entries are applied when they are durable here, too), and then the time counts as
-//! *append* and *sync*; or a message from another node, and then all of it counts as *replicate*.
+//! Both ways are gone at once, and only one of them was waited for: the event with which raft
+//! handed out the entries says which. It was either the sync of this node's log (entries are
+//! applied when they are durable here, too), and then the time counts as *append* and *sync*; or a
+//! message from another node, and then all of it counts as *replicate*.
 //!
 //! It holds nothing but times: what is committed, raft says.
 
@@ -18,8 +20,8 @@ use beachdb_base::{LogIndex, Nanos, NodeId};
 use beachdb_raft as raft;
 use std::collections::VecDeque;
 
-/// Most advances of the commit index for which a leader records, until they are applied, which node completed the quorum.
-/// Further ones are merged into the last.
+/// Most advances of the commit index for which a leader records, until they are applied, which node
+/// completed the quorum. Further ones are merged into the last.
 const MAX_COMMIT_PATHS: usize = 256;
 
 /// The time that raft received when it handed out entries.
@@ -81,8 +83,8 @@ impl QuorumPath {
         self.commits.clear();
     }
 
-    /// Says of a write that was proposed where its time went from then to its commit. The entry at `index` is being applied;
-    /// they come in order.
+    /// Says of a write that was proposed where its time went from then to its commit. The entry at
+    /// `index` is being applied; they come in order.
     pub fn attribute(&mut self, index: LogIndex, path: &mut Breakdown, stages: &mut StageStats) {
         while self.commits.pop_front_if(|commit| commit.through < index).is_some() {}
         let Some(commit) = self.commits.front_mut() else { return };

@@ -19,7 +19,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         self.run_raft(now, out);
     }
 
-    /// Passes events to Raft until there are no more. A log that is being closed takes nothing, so Raft then sees nothing more.
+    /// Passes events to Raft until there are no more. A log that is being closed takes nothing, so
+    /// Raft then sees nothing more.
     pub(crate) fn run_raft(&mut self, now: Nanos, out: &mut Vec<Action>) {
         while let Some(event) = self.raft_next.pop_front() {
             if self.phase == Phase::Closing {
@@ -111,8 +112,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         }
     }
 
-    /// If this node has led until now, reports the entries that it has not applied. The next leader's entries may replace them in the
-    /// same step.
+    /// If this node has led until now, reports the entries that it has not applied. The next
+    /// leader's entries may replace them in the same step.
     fn report_unapplied(&mut self) {
         let Some((_, term)) = self.logged_leader.filter(|(leader, _)| *leader == self.id()) else {
             return;
@@ -158,7 +159,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
 }
 
 impl<L: LogStore, S: StateMachine> Replica<L, S> {
-    /// While the log has no space the writes that were let in are deletes, and what may have to come before them.
+    /// While the log has no space the writes that were let in are deletes, and what may have to
+    /// come before them.
     pub(crate) fn use_reserve_for_deletes(&mut self) {
         if self.space.log_is_full() {
             self.log.use_reserve();

@@ -9,7 +9,8 @@ pub(crate) struct ReadFaults {
 }
 
 impl ReadFaults {
-    /// A table could not be read, for a client or for another node. Both ask the next node, so only the log and STATUS report it.
+    /// A table could not be read, for a client or for another node. Both ask the next node, so only
+    /// the log and STATUS report it.
     pub fn met(&mut self, now: Nanos, what: &str) {
         if self.last() != Some(what) {
             log::error!("tables: cannot read a table, run beachctl doctor error={what:?}");

@@ -9,10 +9,11 @@
 //! ```
 //!
 //! Invariants:
-//! - Each change of IDENTITY is one rename. An unfinished directory is never opened, and whoever needs it next starts over.
+//! - Each change of IDENTITY is one rename. An unfinished directory is never opened, and whoever
+//!   needs it next starts over.
 //! - A finished directory is never created again, because it holds votes.
-//! - A split never replaces a removed replica, because the new one would have the same incarnation without the votes. Only
-//!   [`host`] does, with a new incarnation.
+//! - A split never replaces a removed replica, because the new one would have the same incarnation
+//!   without the votes. Only [`host`] does, with a new incarnation.
 
 use crate::identity::{self, IdentityFile, NAME, PARTS};
 use crate::{Identity, IdentityError};
@@ -104,7 +105,8 @@ pub fn region_dir(root: &Path, region: RegionId) -> PathBuf {
     root.join(REGIONS_DIR).join(region.to_string())
 }
 
-/// The regions that have a replica in `root/regions`. Also finishes the removals that a crash has interrupted. Blocks.
+/// The regions that have a replica in `root/regions`. Also finishes the removals that a crash has
+/// interrupted. Blocks.
 pub fn hosted(disk: &dyn Disk, root: &Path) -> Result<Vec<RegionId>, HomeError> {
     let parent = root.join(REGIONS_DIR);
     if !disk.exists(root)? || !disk.exists(&parent)? {
@@ -145,7 +147,8 @@ pub(crate) struct NewChild {
     pub segment_bytes: u64,
 }
 
-/// Creates the directory of a child, unless it is finished or removed. It is durable when this returns. Blocks.
+/// Creates the directory of a child, unless it is finished or removed. It is durable when this
+/// returns. Blocks.
 pub(crate) fn create_child(env: &Env, root: &Path, child: &NewChild) -> Result<(), HomeError> {
     let (disk, dir) = (&*env.disk, region_dir(root, child.split.birth.child.id));
     let is_due = |home| match home {
@@ -184,7 +187,8 @@ fn write_log(env: &Env, dir: &Path, child: &NewChild) -> Result<(), RaftLogError
     log.close_blocking()
 }
 
-/// Submits the entries with which the history of `cluster` begins, from this index on and in this term.
+/// Submits the entries with which the history of `cluster` begins, from this index on and in this
+/// term.
 pub(crate) fn append_entries(
     log: &mut RaftLog,
     cluster: ClusterUid,
@@ -202,8 +206,8 @@ pub(crate) fn append_entries(
     });
 }
 
-/// Creates an empty replica of a region, which waits to be added, unless the machine has a replica. Returns whether that replica is in
-/// `root/regions`. Blocks.
+/// Creates an empty replica of a region, which waits to be added, unless the machine has a replica.
+/// Returns whether that replica is in `root/regions`. Blocks.
 pub(crate) fn host(
     disk: &dyn Disk,
     root: &Path,
@@ -238,7 +242,8 @@ pub(crate) fn mark_removed(
     file.write(disk, dir).map_err(HomeError::NotDurable)
 }
 
-/// Deletes the tables and the log in `dir`, if its replica was removed and no other work uses the directory. Blocks.
+/// Deletes the tables and the log in `dir`, if its replica was removed and no other work uses the
+/// directory. Blocks.
 pub fn clear_removed(disk: &dyn Disk, dir: &Path) -> Result<(), HomeError> {
     let _lock = match lock(disk, dir) {
         Err(HomeError::Locked { .. }) => return Ok(()),
@@ -269,7 +274,8 @@ fn lock(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn LockGuard>, HomeError> {
     identity::lock(disk, dir, |path| HomeError::Locked { path })
 }
 
-/// Removes the files of the engine and the log, durably. Their directories remain, because they may be mounts.
+/// Removes the files of the engine and the log, durably. Their directories remain, because they may
+/// be mounts.
 fn remove_parts(disk: &dyn Disk, dir: &Path) -> IoResult<()> {
     PARTS.iter().try_for_each(|part| empty(disk, &dir.join(part)))
 }

@@ -7,7 +7,8 @@
 //!
 //! Normative: `proto-spec/regions.md`. A cluster without these rows is region 1, and has all keys.
 //!
-//! Invariant: the rows change only by KEYS entries, and when `beachd restore` or `recover` begins a new history.
+//! Invariant: the rows change only by KEYS entries, and when `beachd restore` or `recover` begins a
+//! new history.
 
 use crate::replica::sessions::RowError;
 use beachdb_base::batch::{BatchError, RESERVED_KEY_PREFIX};
@@ -168,7 +169,8 @@ impl RegionRows {
         }
     }
 
-    /// A new history begins. The stored addresses and the uid of region 1 may be those of the cluster that it replaces.
+    /// A new history begins. The stored addresses and the uid of region 1 may be those of the
+    /// cluster that it replaces.
     pub fn forget_addresses(&mut self, rows: &mut Vec<InternalOp>) {
         if !std::mem::replace(&mut self.first_uid, ClusterUid::NONE).is_none() {
             self.store_own(rows);

@@ -1,8 +1,9 @@
 //! [`Replicated`]: what the cluster knows about itself, kept in the replicated data: sessions, members, users, and leases.
 //!
-//! It lives in rows under [`RESERVED_KEY_PREFIX`], written by the same apply as user data, so that a flush, a replay, a
-//! snapshot, and a checkpoint carry it with the data it belongs to (pitfalls 21, 26). In memory there is a mirror of the
-//! rows for quick answers; [`Replicated::from_rows`] builds it at open and after an installed snapshot.
+//! It lives in rows under [`RESERVED_KEY_PREFIX`], written by the same apply as user data, so that
+//! a flush, a replay, a snapshot, and a checkpoint carry it with the data it belongs to (pitfalls
+//! 21, 26). In memory there is a mirror of the rows for quick answers; [`Replicated::from_rows`]
+//! builds it at open and after an installed snapshot.
 //!
 //! | row | key | value |
 //! |---|---|---|
@@ -31,8 +32,8 @@
 //!        ─► ACCESS ─► change of users ────────────────────────────► machine.apply(rows, or nothing when it cannot be)
 //! ```
 //!
-//! Invariant: what an entry comes to depends on the entries before it alone. Nothing here looks at a clock, at who
-//! leads, or at who waits for an answer.
+//! Invariant: what an entry comes to depends on the entries before it alone. Nothing here looks at
+//! a clock, at who leads, or at who waits for an answer.
 
 use crate::replica::alarms::{ALARM_ROWS, Alarms};
 use crate::replica::leases::{CLOCK_ROW, Ending, LEASE_ROWS, LeaseRefusal, Leases};
@@ -72,7 +73,8 @@ pub(crate) mod regions;
 const MEMBERS_ROW: u8 = b'm';
 /// The byte behind [`RESERVED_KEY_PREFIX`] in the key of the features in use.
 const FEATURES_ROW: u8 = b'f';
-/// The byte behind [`RESERVED_KEY_PREFIX`] in the key of the row that says where this history began.
+/// The byte behind [`RESERVED_KEY_PREFIX`] in the key of the row that says where this history
+/// began.
 const HISTORY_ROW: u8 = b'h';
 /// The byte behind [`RESERVED_KEY_PREFIX`] in the key of the history floor.
 const FLOOR_ROW: u8 = b'c';
@@ -230,8 +232,9 @@ const fn code(refusal: Refusal) -> ErrorCode {
     }
 }
 
-/// The entry was not applied. But the effect is about the *write*, of which this entry may be one try of several: only
-/// of an id that did not exist yet it is certain that no earlier try was applied.
+/// The entry was not applied. But the effect is about the *write*, of which this entry may be one
+/// try of several: only of an id that did not exist yet it is certain that no earlier try was
+/// applied.
 fn refused(write: SessionWrite, refusal: Refusal) -> Response {
     let SessionWrite { client_id, sequence, .. } = write;
     let (effect, message) = match refusal {
@@ -269,9 +272,11 @@ pub struct Replicated {
     regions: RegionRows,
     /// What entries of the log have used that not every software knows.
     features: u64,
-    /// The last sequence number that `beachd recover` or `restore` had left out; 0: neither made this cluster.
+    /// The last sequence number that `beachd recover` or `restore` had left out; 0: neither made
+    /// this cluster.
     history_from: SequenceNumber,
-    /// The versions from this sequence number on are kept ([`history`](crate::replica::history)); `None`: no client has asked for any.
+    /// The versions from this sequence number on are kept ([`history`](crate::replica::history));
+    /// `None`: no client has asked for any.
     floor: Option<SequenceNumber>,
     /// This replica alone has dropped the history before this sequence number, until it restarts.
     shortened_to: SequenceNumber,
@@ -280,12 +285,14 @@ pub struct Replicated {
 }
 
 impl Replicated {
-    /// From all rows under the reserved prefix, in the order of their keys. `max_sessions` is the same on every replica.
+    /// From all rows under the reserved prefix, in the order of their keys. `max_sessions` is the
+    /// same on every replica.
     pub fn from_rows(max_sessions: usize, rows: &[(Vec<u8>, Bytes)]) -> Result<Self, RowError> {
         Self::read(max_sessions, rows.iter().map(Ok))
     }
 
-    /// The same from a source that may fail. It keeps no row, so a start needs no second copy of the sessions.
+    /// The same from a source that may fail. It keeps no row, so a start needs no second copy of
+    /// the sessions.
     pub(crate) fn read<E: From<RowError>>(
         max_sessions: usize,
         rows: impl Iterator<Item = Result<impl Borrow<(Vec<u8>, Bytes)>, E>>,
@@ -319,7 +326,8 @@ impl Replicated {
         Ok(())
     }
 
-    /// Whether the entry's operations are applied if its conditions hold: it repeats nothing and is not refused.
+    /// Whether the entry's operations are applied if its conditions hold: it repeats nothing and is
+    /// not refused.
     pub(crate) fn takes(&self, index: LogIndex, batch: &BatchRef<'_>) -> bool {
         let write = SessionWrite::of(batch);
         write.is_none_or(|write| matches!(self.sessions.judge(index, write), Verdict::Apply))
@@ -365,8 +373,8 @@ impl Replicated {
         self.features
     }
 
-    /// Reads below this sequence number are refused: in the history that `beachd recover` or `restore` ended, it may have meant
-    /// another state.
+    /// Reads below this sequence number are refused: in the history that `beachd recover` or
+    /// `restore` ended, it may have meant another state.
     pub(crate) const fn history_from(&self) -> SequenceNumber {
         self.history_from
     }
@@ -392,7 +400,8 @@ impl Replicated {
         if self.features & feature != feature {
             self.features |= feature;
             let row = InternalOp::put(&[FEATURES_ROW], self.features.to_be_bytes().to_vec());
-            // The rows of a transaction have one sequence number, under which a row can change only once.
+            // The rows of a transaction have one sequence number, under which a row can change only
+            // once.
             self.rows.retain(|other| other.key() != row.key());
             self.rows.push(row);
         }
@@ -403,8 +412,8 @@ impl Replicated {
         SessionWrite::of(batch).and_then(|write| self.sessions.txn(write))
     }
 
-    /// Applies one entry: decides what it comes to, and hands the machine its operations and rows together. `judged` counts only if it
-    /// [takes](Self::takes) the entry.
+    /// Applies one entry: decides what it comes to, and hands the machine its operations and rows
+    /// together. `judged` counts only if it [takes](Self::takes) the entry.
     pub(crate) fn apply(
         &mut self,
         machine: &mut impl StateMachine,
@@ -442,7 +451,8 @@ impl Replicated {
                 self.apply_rows(machine, (index, term));
                 if begins {
                     machine.skip_seqs(self.history_from);
-                    // Older software would apply this entry without that. It refuses the row of features, once that is in a table.
+                    // Older software would apply this entry without that. It refuses the row of
+                    // features, once that is in a table.
                     machine.freeze();
                 }
                 Ok(Outcome::Changed { index, seq: machine.last_seq() })
@@ -465,7 +475,8 @@ impl Replicated {
             }
             Some(Op::Floor(asked)) => {
                 let last = machine.last_seq();
-                // Versions up to `last` may be gone on some nodes before there is a floor, but none is newer than this entry.
+                // Versions up to `last` may be gone on some nodes before there is a floor, but none
+                // is newer than this entry.
                 let floor =
                     self.floor.map_or_else(|| last.next(), |floor| floor.max(asked.min(last)));
                 self.set_floor(machine, floor);
@@ -503,7 +514,8 @@ impl Replicated {
         }
     }
 
-    /// Applies an entry about leases. Each lease that ends gets a sequence number, after the one for the other rows.
+    /// Applies an entry about leases. Each lease that ends gets a sequence number, after the one
+    /// for the other rows.
     fn apply_leases(
         &mut self,
         machine: &mut impl StateMachine,
@@ -566,7 +578,8 @@ impl Replicated {
         applied
     }
 
-    /// What was lost behind `last` had given out sequence numbers, and clients may have kept some: none of them is given out again.
+    /// What was lost behind `last` had given out sequence numbers, and clients may have kept some:
+    /// none of them is given out again.
     fn begin_history(&mut self, last: SequenceNumber) {
         self.uses(FEATURE_SEQ_STEP);
         self.history_from = SequenceNumber(last.0 + RECOVERED_SEQ_STEP);
@@ -586,7 +599,8 @@ impl Replicated {
         Outcome::Registered { client_id: self.sessions.id_at(index), evicted, applied }
     }
 
-    /// The first batch that needs a feature writes a row that says so. From then on, members are no longer checked for the feature.
+    /// The first batch that needs a feature writes a row that says so. From then on, members are no
+    /// longer checked for the feature.
     fn note_features(&mut self, batch: &BatchRef<'_>, judged: &Judged) {
         if batch.has_conditions() {
             self.uses(FEATURE_CONDITIONS);
@@ -695,7 +709,8 @@ impl Replicated {
         Ok(())
     }
 
-    /// The membership before the first entry that changes it, for a data directory without a row of members.
+    /// The membership before the first entry that changes it, for a data directory without a row of
+    /// members.
     pub(crate) fn bootstrap(&mut self, membership: (LogIndex, Membership)) {
         if self.members.newest().is_none() {
             self.members.reset(membership);
@@ -707,7 +722,8 @@ impl Replicated {
         self.members.reset((LogIndex::ZERO, first));
     }
 
-    /// The membership in force at an applied entry, at or above the one last [released](Self::release_members).
+    /// The membership in force at an applied entry, at or above the one last
+    /// [released](Self::release_members).
     pub(crate) fn members_at(&self, index: LogIndex) -> Option<&(LogIndex, Membership)> {
         self.members.at(index).or_else(|| self.members.oldest())
     }
@@ -722,7 +738,8 @@ impl Replicated {
     }
 }
 
-/// One that this version does not know is refused: the others apply entries that it could not, or not in the same way.
+/// One that this version does not know is refused: the others apply entries that it could not, or
+/// not in the same way.
 fn decode_features(key: &[u8], value: &[u8]) -> Result<u64, RowError> {
     let bits = decode_number(key, value)?;
     match bits & !LOG_FEATURES {

@@ -1,11 +1,14 @@
 //! [`Roles`]: the roles of etcd's API, their permissions, and the users who have them.
 //!
-//! Each role, permission, and assignment is one row. Its key is `\x00beach\x00o` and the change that removes it. Its value is the flags of
-//! the change that has added it. Normative: `proto-spec/batch.md`.
+//! Each role, permission, and assignment is one row. Its key is `\x00beach\x00o` and the change
+//! that removes it. Its value is the flags of the change that has added it. Normative:
+//! `proto-spec/batch.md`.
 //!
 //! Invariants:
-//! - Permissions and assignments belong to a role that exists. The rows of the roles come first in the order of keys.
-//! - Assignments of [`ADMIN_ROLE`](beachdb_base::access::ADMIN_ROLE) are stored in the rows of the users, not here.
+//! - Permissions and assignments belong to a role that exists. The rows of the roles come first in
+//!   the order of keys.
+//! - Assignments of [`ADMIN_ROLE`](beachdb_base::access::ADMIN_ROLE) are stored in the rows of the
+//!   users, not here.
 
 use crate::replica::sessions::RowError;
 use beachdb_base::InternalOp;

@@ -1,4 +1,5 @@
-//! Equal shares of the [sessions](crate::replica::sessions): whose session makes room for a new one.
+//! Equal shares of the [sessions](crate::replica::sessions): whose session makes room for a new
+//! one.
 //!
 //! The first applicable rule determines the owners who may lose a session:
 //! 1. Users who no longer exist.
@@ -75,7 +76,8 @@ pub(crate) struct SharesProposal {
 }
 
 impl<L: LogStore, S: StateMachine> Replica<L, S> {
-    /// Proposes the entry that begins the shares, if it is due. The caller passes on what Raft answers.
+    /// Proposes the entry that begins the shares, if it is due. The caller passes on what Raft
+    /// answers.
     pub(crate) fn propose_session_shares(&mut self, now: Nanos, out: &mut Vec<Action>) {
         let leads = self.raft.role() == Role::Leader && self.phase == Phase::Running;
         if leads

@@ -1,8 +1,9 @@
 //! [`Sessions`]: which writes of which client were applied, so that a retry is answered and not applied again.
 //!
-//! A client registers once (a log entry, whose index is its id) and numbers its writes. Every replica keeps, for each
-//! session, the outcomes of the writes that the client may still ask about. Whether an entry is applied, answered from
-//! an outcome, or refused is decided here, at apply, from nothing but the log: all replicas decide the same.
+//! A client registers once (a log entry, whose index is its id) and numbers its writes. Every
+//! replica keeps, for each session, the outcomes of the writes that the client may still ask about.
+//! Whether an entry is applied, answered from an outcome, or refused is decided here, at apply,
+//! from nothing but the log: all replicas decide the same.
 //!
 //! ```text
 //!  sequence:   … 6   7   8 │ 9   10   11   12 │ 13 …
@@ -21,17 +22,20 @@
 //!
 //! Invariants:
 //! - What is in memory is a function of the rows, and the rows change in the same apply as the data
-//!   ([`Sessions::take_row`] at open and after an installed snapshot). Therefore a duplicate changes nothing at all, and
-//!   *acked below* is the highest that an outcome's own write said: the outcome that said it is only dropped for a
-//!   later one that says more.
+//!   ([`Sessions::take_row`] at open and after an installed snapshot). Therefore a duplicate
+//!   changes nothing at all, and *acked below* is the highest that an outcome's own write said: the
+//!   outcome that said it is only dropped for a later one that says more.
 //! - An id is known or it is not: an evicted one is never known again, since ids are log indexes.
-//! - Region n adds (n − 1) · 2^48 to the index. A split copies the sessions, so no two regions may issue the same id.
-//! - At most `max_sessions`, each with at most [`MAX_SESSION_WINDOW`] outcomes. To make room the session goes whose last
-//!   use (its registration, or the last write applied in its name) has the lowest log index. Two never have the same.
-//!   Once users have [shares](crate::replica::session_shares), only the sessions of some owners are candidates.
+//! - Region n adds (n − 1) · 2^48 to the index. A split copies the sessions, so no two regions may
+//!   issue the same id.
+//! - At most `max_sessions`, each with at most [`MAX_SESSION_WINDOW`] outcomes. To make room the
+//!   session goes whose last use (its registration, or the last write applied in its name) has the
+//!   lowest log index. Two never have the same. Once users have
+//!   [shares](crate::replica::session_shares), only the sessions of some owners are candidates.
 //!
-//! What it does not do: look at clocks (a session does not expire by time), or compare the operations of a retry with
-//! those of the write it repeats (a client that uses a sequence twice gets the first one's outcome).
+//! What it does not do: look at clocks (a session does not expire by time), or compare the
+//! operations of a retry with those of the write it repeats (a client that uses a sequence twice
+//! gets the first one's outcome).
 
 use crate::replica::session_shares::SessionCounts;
 use crate::replica::users::Users;
@@ -54,8 +58,8 @@ const KIND_WRITTEN: u8 = 1;
 const KIND_CONDITION_FAILED: u8 = 2;
 const KIND_TXN: u8 = 3;
 const KIND_TXN_REFUSED: u8 = 4;
-/// The largest result of a transaction that a session keeps for retries, without its reads. It has a byte for each executed transaction
-/// and one to three for each delete.
+/// The largest result of a transaction that a session keeps for retries, without its reads. It has
+/// a byte for each executed transaction and one to three for each delete.
 const MAX_SUMMARY_BYTES: usize = 256;
 const SESSION_KEY_BYTES: usize = RESERVED_KEY_PREFIX.len() + 9;
 const OUTCOME_KEY_BYTES: usize = SESSION_KEY_BYTES + 8;
@@ -64,8 +68,8 @@ const OUTCOME_BYTES: usize = 32;
 const INDEX_BITS: u32 = 48;
 const INDEX_MASK: u64 = (1 << INDEX_BITS) - 1;
 
-/// What a write of a session came to: the answer that every retry gets. When a condition failed there are no operations, and the
-/// first sequence number is one more than the last.
+/// What a write of a session came to: the answer that every retry gets. When a condition failed
+/// there are no operations, and the first sequence number is one more than the last.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SessionOutcome {
     /// The entry that was applied.
@@ -120,8 +124,8 @@ impl SessionWrite {
     }
 }
 
-/// Why rows under the reserved prefix cannot be understood: they are of a newer version, or damaged beyond what
-/// checksums see.
+/// Why rows under the reserved prefix cannot be understood: they are of a newer version, or damaged
+/// beyond what checksums see.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("internal row {key}: {problem}; open the directory with the version that wrote it")]
 pub struct RowError {
@@ -238,7 +242,8 @@ impl Sessions {
         self.outcomes = 0;
     }
 
-    /// Takes the next row of sessions, in the order of the keys. [`Sessions::check_uses`] follows the last one.
+    /// Takes the next row of sessions, in the order of the keys. [`Sessions::check_uses`] follows
+    /// the last one.
     pub fn take_row(&mut self, key: &[u8], value: &[u8]) -> Result<(), RowError> {
         match RowKey::decode(key)? {
             Some(RowKey { id, sequence: None }) => {
@@ -288,8 +293,8 @@ impl Sessions {
         }
     }
 
-    /// Keeps the outcome of a write that is applied now, and drops those that its client no longer needs. The changed rows are
-    /// appended to `rows`.
+    /// Keeps the outcome of a write that is applied now, and drops those that its client no longer
+    /// needs. The changed rows are appended to `rows`.
     pub fn written(
         &mut self,
         write: SessionWrite,
@@ -331,8 +336,9 @@ impl Sessions {
         self.by_id.get(&write.client_id)?.outcomes.get(&write.sequence)?.txn.as_ref()
     }
 
-    /// Begins the session whose REGISTER is at `index`, for `owner` if there was a login, and returns the id of the session that
-    /// was evicted for it. `shares`: the users, if they have equal shares of the sessions.
+    /// Begins the session whose REGISTER is at `index`, for `owner` if there was a login, and
+    /// returns the id of the session that was evicted for it. `shares`: the users, if they have
+    /// equal shares of the sessions.
     pub fn register(
         &mut self,
         index: LogIndex,

@@ -8,12 +8,16 @@
 //! ```
 //!
 //! Invariants:
-//! - One transfer at a time. A newer one (of another leader, or begun again) replaces it; what is left of the old one is
-//!   removed by the machine. Nothing of it counts before the machine says *installed*.
-//! - `written <= taken <= bytes`, and a piece is taken only at `taken`, with the CRC32C it came with. *Next* is said only of
-//!   what is written, so the sender's window bounds what waits here; above `SNAPSHOT_QUEUE_BYTES` pieces are dropped.
-//! - While the machine installs, nothing is applied (appends are taken; reads are served from the old state).
-//! - The log is changed only after the machine has durably installed the snapshot. A crash between the two is found at open.
+//! - One transfer at a time. A newer one (of another leader, or begun again) replaces it; what is
+//!   left of the old one is removed by the machine. Nothing of it counts before the machine says
+//!   *installed*.
+//! - `written <= taken <= bytes`, and a piece is taken only at `taken`, with the CRC32C it came
+//!   with. *Next* is said only of what is written, so the sender's window bounds what waits here;
+//!   above `SNAPSHOT_QUEUE_BYTES` pieces are dropped.
+//! - While the machine installs, nothing is applied (appends are taken; reads are served from the
+//!   old state).
+//! - The log is changed only after the machine has durably installed the snapshot. A crash between
+//!   the two is found at open.
 
 use crate::replica::Replica;
 use crate::replica::jobs::JobOwner;
@@ -33,8 +37,8 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Most bytes of a snapshot that wait to be written by the receiver (one chunk may exceed it alone). Above it chunks
-/// are dropped, and the sender sends them again.
+/// Most bytes of a snapshot that wait to be written by the receiver (one chunk may exceed it
+/// alone). Above it chunks are dropped, and the sender sends them again.
 const SNAPSHOT_QUEUE_BYTES: usize = 16 << 20;
 
 /// Election timeouts without a piece after which a transfer is forgotten, and its space given back.

@@ -8,22 +8,29 @@
 //! ```
 //!
 //! Invariants:
-//! - At most `MAX_SNAPSHOT_TRANSFERS` at a time, each with one pinned source and at most [`SNAPSHOT_WINDOW_CHUNKS`] pieces
-//!   between what the receiver has written and what was sent; the other followers wait their turn.
-//! - No more bytes are read than the [`Pace`] allows, for all transfers together. The follower that has waited longest comes first.
-//! - `acked <= next <= bytes`. Pieces are sent in order. If nothing was heard for one election timeout, or the connection broke,
-//!   the receiver is *asked* for its progress (a piece without bytes), and nothing is sent again: a slow receiver has every piece.
-//!   If pieces were lost, the transfer continues at the receiver's offset (go-back-N, once for each position).
-//! - The log keeps what is above a source's index (see [`log_retention`](crate::replica::log_retention)), and then what the follower still lacks.
-//! - A snapshot never forces a flush, with one exception: a follower needs a snapshot, and there is none that it could take.
-//! - After a failure the follower rests for one election timeout, after the next for two, up to [`MOST_REST_TIMEOUTS`]: one whose
-//!   disk is full refuses each time before anything is written, and is helped soon after it has space. STATUS says why.
-//! - The cause may be this node's own tables: at the second failure in a row, the fourth, the eighth, … those that were being sent
-//!   are checked. If they are damaged, leadership is offered to another voter ([`leadership`](crate::cluster::leadership)), which may have undamaged
-//!   ones.
+//! - At most `MAX_SNAPSHOT_TRANSFERS` at a time, each with one pinned source and at most
+//!   [`SNAPSHOT_WINDOW_CHUNKS`] pieces between what the receiver has written and what was sent; the
+//!   other followers wait their turn.
+//! - No more bytes are read than the [`Pace`] allows, for all transfers together. The follower that
+//!   has waited longest comes first.
+//! - `acked <= next <= bytes`. Pieces are sent in order. If nothing was heard for one election
+//!   timeout, or the connection broke, the receiver is *asked* for its progress (a piece without
+//!   bytes), and nothing is sent again: a slow receiver has every piece. If pieces were lost, the
+//!   transfer continues at the receiver's offset (go-back-N, once for each position).
+//! - The log keeps what is above a source's index (see
+//!   [`log_retention`](crate::replica::log_retention)), and then what the follower still lacks.
+//! - A snapshot never forces a flush, with one exception: a follower needs a snapshot, and there is
+//!   none that it could take.
+//! - After a failure the follower rests for one election timeout, after the next for two, up to
+//!   [`MOST_REST_TIMEOUTS`]: one whose disk is full refuses each time before anything is written,
+//!   and is helped soon after it has space. STATUS says why.
+//! - The cause may be this node's own tables: at the second failure in a row, the fourth, the
+//!   eighth, … those that were being sent are checked. If they are damaged, leadership is offered
+//!   to another voter ([`leadership`](crate::cluster::leadership)), which may have undamaged ones.
 //!
-//! A transfer continues across replication sessions (the follower restarted, the connection broke): the next piece carries the
-//! description again, and the receiver returns the offset at which to continue, 0 if it does not know the transfer (pitfall 27).
+//! A transfer continues across replication sessions (the follower restarted, the connection broke):
+//! the next piece carries the description again, and the receiver returns the offset at which to
+//! continue, 0 if it does not know the transfer (pitfall 27).
 
 use crate::Action;
 use crate::replica::Replica;
@@ -42,12 +49,14 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-/// Most snapshots that are sent at the same time, each with its files pinned; other followers wait for their turn.
+/// Most snapshots that are sent at the same time, each with its files pinned; other followers wait
+/// for their turn.
 const MAX_SNAPSHOT_TRANSFERS: usize = 2;
 
 /// Election timeouts without a word from the receiver after which a transfer is given up.
 const GIVE_UP_TIMEOUTS: u64 = 20;
-/// Election timeouts for which the log is kept for a follower that has a snapshot and does not go on: its compaction may hold it up.
+/// Election timeouts for which the log is kept for a follower that has a snapshot and does not go
+/// on: its compaction may hold it up.
 const HOLD_TIMEOUTS: u64 = 60;
 /// Most election timeouts for which a follower rests after transfers that failed.
 const MOST_REST_TIMEOUTS: u64 = 8;
@@ -205,7 +214,8 @@ impl Sender {
         idle.map(status).collect()
     }
 
-    /// A name for a transfer that no other one of this replica's has: terms in which it leads differ from each other.
+    /// A name for a transfer that no other one of this replica's has: terms in which it leads
+    /// differ from each other.
     fn name(&mut self, term: Term) -> u64 {
         self.names += 1;
         (term.0 << 24) | (self.names & 0xff_ffff)
@@ -222,7 +232,8 @@ impl Sender {
         asks.chain(begin.filter(|_| may_begin)).chain(paced).min()
     }
 
-    /// The follower cannot be helped now, and why. It rests, longer each time: until when, and how often that was in a row.
+    /// The follower cannot be helped now, and why. It rests, longer each time: until when, and how
+    /// often that was in a row.
     fn rest(
         &mut self,
         now: Nanos,
@@ -305,8 +316,9 @@ impl Transfer {
             }
             return false;
         }
-        // It may have restarted and begun again, and a late word from before that have been believed. One word may be
-        // late itself; a receiver that waits there says it again and again.
+        // It may have restarted and begun again, and a late word from before that have been
+        // believed. One word may be late itself; a receiver that waits there says it again and
+        // again.
         let restarted = offset < self.acked && self.doubt == Some(offset);
         self.doubt = Some(offset);
         let lost = offset < self.next && (offset == self.acked || offset == 0 || restarted);
@@ -325,8 +337,8 @@ impl Transfer {
         SnapshotChunk { session: self.session, transfer: self.id, meta, offset, data, crc }
     }
 
-    /// Asks the receiver for its progress. In the middle of a transfer the description is not needed: a receiver that does not know
-    /// the transfer answers 0.
+    /// Asks the receiver for its progress. In the middle of a transfer the description is not
+    /// needed: a receiver that does not know the transfer answers 0.
     fn question(&mut self) -> SnapshotChunk {
         self.rewound = None;
         SnapshotChunk {
@@ -363,9 +375,11 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         while self.sender.transfers.len() < MAX_SNAPSHOT_TRANSFERS {
             let due = self.sender.waiting.iter().find(|(_, w)| w.not_before <= now);
             let Some((&to, &Waiting { session, .. })) = due else { return };
-            // A node that joined knows of no members below the entry that added it. Every follower would refuse a snapshot from
-            // there; the next flush is after that entry. The same holds for the entry by which a restore or recover made this node
-            // a cluster of its own: with the members before it, the receiver would look for the leader at its old address.
+            // A node that joined knows of no members below the entry that added it. Every follower
+            // would refuse a snapshot from there; the next flush is after that entry. The same
+            // holds for the entry by which a restore or recover made this node a cluster of its
+            // own: with the members before it, the receiver would look for the leader at its old
+            // address.
             let me = self.id();
             let is_alone = self.raft.membership().voters().eq([me]);
             let membership = self
@@ -547,7 +561,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         self.start_snapshots(now);
     }
 
-    /// Looks whether what a transfer failed at is damaged here: what was on its way, and the next piece.
+    /// Looks whether what a transfer failed at is damaged here: what was on its way, and the next
+    /// piece.
     fn check_tables(&mut self, transfer: &Transfer) {
         let len = (transfer.next - transfer.acked) as usize + self.config.snapshot_chunk_bytes;
         let check = transfer.source.check(transfer.acked, len);
@@ -555,8 +570,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         self.sender.checks.insert(self.jobs.submit(JobOwner::SnapshotSender, Lane::Read, job));
     }
 
-    /// Called every tick: continues transfers that the pace delayed, asks silent receivers for their progress, and gives up
-    /// transfers without a reply.
+    /// Called every tick: continues transfers that the pace delayed, asks silent receivers for
+    /// their progress, and gives up transfers without a reply.
     pub(crate) fn tend_snapshots(&mut self, now: Nanos, out: &mut Vec<Action>) {
         let timeout = self.config.raft.election_timeout_ns;
         let due: Vec<ReplicaId> = self
@@ -593,7 +608,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         self.run_raft(now, out);
     }
 
-    /// The log is kept for a follower with a new snapshot until it has caught up, as long as it makes progress.
+    /// The log is kept for a follower with a new snapshot until it has caught up, as long as it
+    /// makes progress.
     fn tend_holds(&mut self, now: Nanos) {
         if self.retention.lowest().is_none() {
             return;

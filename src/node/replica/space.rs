@@ -6,10 +6,12 @@
 //! | engine read-only | a flush found no space | deletes | a retried flush succeeds |
 //! | log full | the log found no space | deletes, which may use the log's own reserve, as may a term or a vote, and what waits while there is no leader | a retried write succeeds |
 //!
-//! Taken like deletes are new sessions, in which a client may have to write them, and changes of users, such as of who fills the disk.
+//! Taken like deletes are new sessions, in which a client may have to write them, and changes of
+//! users, such as of who fills the disk.
 //!
-//! While it is low, what is applied is flushed every second: the deletes of a full node free nothing before. And the log has no segments
-//! ready that it does not need yet: their space is for flushes and compactions, and counts as part of the reserve until the log has them again.
+//! While it is low, what is applied is flushed every second: the deletes of a full node free
+//! nothing before. And the log has no segments ready that it does not need yet: their space is for
+//! flushes and compactions, and counts as part of the reserve until the log has them again.
 //!
 //! A node whose live data fits recovers from these states automatically. It drops its
 //! [`history`](crate::replica::history) and releases its [log](crate::replica::log_retention). Its
@@ -17,18 +19,21 @@
 //! seconds, the node frees the log's spare segments and keeps no entries for followers.
 //!
 //! A follower logs what the leader sends, even while its own space is low. It stops accepting puts
-//! when it has used half of the reserve, because it needs the rest to free space. Open scans keep old versions, so
-//! their snapshots are released whenever the low free space has halved again.
+//! when it has used half of the reserve, because it needs the rest to free space. Open scans keep
+//! old versions, so their snapshots are released whenever the low free space has halved again.
 //!
 //! A file system may run out of inodes before it runs out of space: then it is *low*, too.
 //!
-//! Reads go on in all of them, and all end by themselves. What was proposed when the log found no space stays pending
-//! and is written by the retry; until then its clients wait, at most until their deadline (effect unknown).
+//! Reads go on in all of them, and all end by themselves. What was proposed when the log found no
+//! space stays pending and is written by the retry; until then its clients wait, at most until
+//! their deadline (effect unknown).
 //!
 //! # A leader without space
-//! While it is low or its engine read-only, it offers the lead to a voter that has some ([`leadership`](crate::cluster::leadership)). If its log is full, the node
-//! reports that to raft ([`Raft::log_is_full`](beachdb_raft::Raft::log_is_full)). Such a leader steps down after an election timeout (pitfall 20).
-//! Nodes whose logs are full can be elected, because their reserve takes terms and votes: otherwise no node would lead and take deletes.
+//! While it is low or its engine read-only, it offers the lead to a voter that has some
+//! ([`leadership`](crate::cluster::leadership)). If its log is full, the node reports that to raft
+//! ([`Raft::log_is_full`](beachdb_raft::Raft::log_is_full)). Such a leader steps down after an
+//! election timeout (pitfall 20). Nodes whose logs are full can be elected, because their reserve
+//! takes terms and votes: otherwise no node would lead and take deletes.
 
 use crate::replica::Replica;
 use crate::replica::data_dir::{DataDir, Looked};
@@ -273,8 +278,9 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         self.space.log_retry_at = now.plus(LOG_RETRY_NS);
         let needs_election = self.space.hard_state.is_some() || self.raft.leader().is_none();
         if !self.has_caught_up() || needs_election {
-            // A vote and a no-op: without them a full node could not even serve reads after a restart, and full nodes could
-            // not elect the leader that takes deletes. Nor does raft campaign before the last entries are durable.
+            // A vote and a no-op: without them a full node could not even serve reads after a
+            // restart, and full nodes could not elect the leader that takes deletes. Nor does raft
+            // campaign before the last entries are durable.
             self.log.use_reserve();
         }
         self.note_read_only(now);
@@ -326,8 +332,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             || self.space.data_dir.lost().is_some()
     }
 
-    /// Takes the completion of the measurement. Returns `false` for one that a newer check has replaced: it may describe the directory as
-    /// it was before a failure.
+    /// Takes the completion of the measurement. Returns `false` for one that a newer check has
+    /// replaced: it may describe the directory as it was before a failure.
     pub(crate) fn space_done(&mut self, now: Nanos, done: Completion) -> bool {
         if self.space.check.take_if(|id| *id == done.id).is_none() {
             return false;

@@ -7,11 +7,14 @@
 //! ```
 //!
 //! Invariants:
-//! - Entry i is applied only after the child's directory is durable. After a crash the replay stops at i again, and repeats what is missing.
-//! - Only a replica that entry i lists, by node and incarnation, creates a child. A replica that joined later just applies the entry.
+//! - Entry i is applied only after the child's directory is durable. After a crash the replay stops
+//!   at i again, and repeats what is missing.
+//! - Only a replica that entry i lists, by node and incarnation, creates a child. A replica that
+//!   joined later just applies the entry.
 //! - No snapshot is accepted in the meantime, because it would replace the state at i−1.
 //!
-//! A failed job is repeated every second, and apply waits until it succeeds. The node reports that it is not ready.
+//! A failed job is repeated every second, and apply waits until it succeeds. The node reports that
+//! it is not ready.
 
 use crate::replica::jobs::JobOwner;
 use crate::replica::region_dirs::{self, HomeError, NewChild};
@@ -26,7 +29,8 @@ use beachdb_env::{Completion, Lane};
 use beachdb_raft::LogStore;
 
 const RETRY_NS: u64 = 1_000_000_000;
-/// For this many election timeouts, the child's first leader campaigns once per heartbeat. The other replicas start a moment later.
+/// For this many election timeouts, the child's first leader campaigns once per heartbeat. The
+/// other replicas start a moment later.
 const EAGER_TIMEOUTS: u64 = 2;
 
 /// See the module.
@@ -114,7 +118,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
     }
 
     fn creates(&self, split: &Split, term: Term) -> bool {
-        // `beachd recover` changes the incarnation. Its only member must create the child, or no copy of the child's keys remains.
+        // `beachd recover` changes the incarnation. Its only member must create the child, or no
+        // copy of the child's keys remains.
         let is_recovered = self.log.last().1.0 >= term.0 + RECOVERED_TERM_STEP
             && self.raft.membership().members().map(|member| member.replica).eq([self.id()]);
         let listed = split.members.member(self.id().node).filter(|member| {

@@ -1,5 +1,6 @@
 //! [`StateMachine`]: what the log is applied to and reads come from. The engine is the real one
-//! ([`EngineMachine`](crate::EngineMachine)), [`MapMachine`](crate::MapMachine) its twin in a `BTreeMap`.
+//! ([`EngineMachine`](crate::EngineMachine)), [`MapMachine`](crate::MapMachine) its twin in a
+//! `BTreeMap`.
 //!
 //! # Snapshots between replicas
 //! ```text
@@ -7,9 +8,10 @@
 //!  follower  begin_install(meta) ─▶ SnapshotSink: write(offset, data) as jobs in Lane::Maintenance, one after the other
 //!                                        └─▶ install(sink) ─ jobs ─▶ MachineOutcome::Installed | InstallFailed
 //! ```
-//! A snapshot is what the machine holds *durably*: it ends at [`StateMachine::durable_applied`] and never forces a flush. It is
-//! immutable and stays readable while its source is held, whatever is applied, flushed, or installed meanwhile. An install replaces
-//! everything in one step: a crash at any moment leaves the old state or the new one (pitfall 25). While one is in flight the owner
+//! A snapshot is what the machine holds *durably*: it ends at [`StateMachine::durable_applied`] and
+//! never forces a flush. It is immutable and stays readable while its source is held, whatever is
+//! applied, flushed, or installed meanwhile. An install replaces everything in one step: a crash at
+//! any moment leaves the old state or the new one (pitfall 25). While one is in flight the owner
 //! applies nothing, and begins no other. Layout: `proto-spec/snapshot.md`.
 
 use beachdb_base::batch::BatchRef;
@@ -30,13 +32,15 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Applied, read, flushed. All calls are on the loop and never block; what needs the disk becomes a job.
+/// Applied, read, flushed. All calls are on the loop and never block; what needs the disk becomes a
+/// job.
 pub trait StateMachine {
     /// The last applied entry; (0, 0) before the first.
     fn applied(&self) -> (LogIndex, Term);
     /// The last entry that a restart would find applied without the log.
     fn durable_applied(&self) -> (LogIndex, Term);
-    /// The log may be released up to here: [`StateMachine::durable_applied`], unless a power loss might take that back.
+    /// The log may be released up to here: [`StateMachine::durable_applied`], unless a power loss
+    /// might take that back.
     fn releasable(&self) -> LogIndex {
         self.durable_applied().0
     }
@@ -45,10 +49,10 @@ pub trait StateMachine {
     /// Reads below this sequence number are refused: some of their versions may be gone.
     fn oldest_readable_seq(&self) -> SequenceNumber;
 
-    /// Applies the next entry: `index` is one more than [`StateMachine::applied`]'s. Never refuses, never looks at
-    /// a clock, and gives every operation the next sequence number: those of `user` first, then the changes of rows
-    /// under the reserved prefix. Without `user` only the rows change, if any (a duplicate or refused write). Answers about
-    /// `user` alone.
+    /// Applies the next entry: `index` is one more than [`StateMachine::applied`]'s. Never refuses,
+    /// never looks at a clock, and gives every operation the next sequence number: those of `user`
+    /// first, then the changes of rows under the reserved prefix. Without `user` only the rows
+    /// change, if any (a duplicate or refused write). Answers about `user` alone.
     fn apply(
         &mut self,
         index: LogIndex,
@@ -56,8 +60,8 @@ pub trait StateMachine {
         user: Option<BatchRef<'_>>,
         internal: &[InternalOp],
     ) -> Applied;
-    /// Applies the next entry, which contains a transaction: all its changes and those of rows get one sequence number, if there are any.
-    /// Answers about `changes` alone.
+    /// Applies the next entry, which contains a transaction: all its changes and those of rows get
+    /// one sequence number, if there are any. Answers about `changes` alone.
     fn apply_txn(
         &mut self,
         index: LogIndex,
@@ -65,18 +69,22 @@ pub trait StateMachine {
         changes: &[(Vec<u8>, txn::Change)],
         internal: &[InternalOp],
     ) -> Applied;
-    /// Makes further changes under the next sequence number, as a part of applying the last entry: nothing comes between the calls.
+    /// Makes further changes under the next sequence number, as a part of applying the last entry:
+    /// nothing comes between the calls.
     fn continue_entry(
         &mut self,
         changes: &[(Vec<u8>, txn::Change)],
         internal: &[InternalOp],
     ) -> Applied;
-    /// Leaves out the sequence numbers up to `last`, as a part of applying the last entry: nothing comes between the two calls.
+    /// Leaves out the sequence numbers up to `last`, as a part of applying the last entry: nothing
+    /// comes between the two calls.
     fn skip_seqs(&mut self, last: SequenceNumber);
-    /// The rows under the reserved prefix without the links of leases, by ascending key, as they are now. Blocks on the disk: at open only.
+    /// The rows under the reserved prefix without the links of leases, by ascending key, as they
+    /// are now. Blocks on the disk: at open only.
     fn internal_rows(&self) -> Result<Vec<(Vec<u8>, Bytes)>, ReadFault>;
 
-    /// What the live range deletes count of [`MAX_RANGE_DELETES`](beachdb_base::limits::MAX_RANGE_DELETES).
+    /// What the live range deletes count of
+    /// [`MAX_RANGE_DELETES`](beachdb_base::limits::MAX_RANGE_DELETES).
     fn range_deletes(&self) -> usize;
 
     /// Reads a key as of `at` (`None` = now).
@@ -96,8 +104,9 @@ pub trait StateMachine {
     fn may_read_disk(&self) -> bool {
         true
     }
-    /// The job that looks up keys which are needed soon; `None` if there is nothing to read. Its output goes to
-    /// [`StateMachine::keep_read_ahead`]. It reports no errors, because the later lookups do.
+    /// The job that looks up keys which are needed soon; `None` if there is nothing to read. Its
+    /// output goes to [`StateMachine::keep_read_ahead`]. It reports no errors, because the later
+    /// lookups do.
     fn read_ahead(&self, keys: Vec<AheadKey>) -> Option<Job> {
         let on_disk = keys.iter().filter_map(|ahead| match self.get_seq(&ahead.key) {
             Ok(SeqLookup::Disk(read)) => Some(read),
@@ -113,7 +122,8 @@ pub trait StateMachine {
     }
     /// Takes the output of such a job.
     fn keep_read_ahead(&mut self, _found: JobOutput) {}
-    /// The same as [`StateMachine::get`], with the version of the key. Without `with_value`, the value may be left out.
+    /// The same as [`StateMachine::get`], with the version of the key. Without `with_value`, the
+    /// value may be left out.
     fn get_versioned(
         &self,
         key: &[u8],
@@ -122,7 +132,8 @@ pub trait StateMachine {
     ) -> Result<Lookup<Option<VersionedValue>>, ReadFault> {
         self.get_value_start(key, at, if with_value { usize::MAX } else { 0 })
     }
-    /// The same, for callers that need only the first `most` bytes of the value: the rest may be left out.
+    /// The same, for callers that need only the first `most` bytes of the value: the rest may be
+    /// left out.
     fn get_value_start(
         &self,
         key: &[u8],
@@ -138,32 +149,38 @@ pub trait StateMachine {
     /// The same, with the version of each key.
     fn scan_versioned(&self, range: &SliceRange<'_>) -> Result<Lookup<VersionedSlice>, ReadFault>;
 
-    /// Holds the present state readable under the returned sequence number until it is released as often as it was
-    /// taken.
+    /// Holds the present state readable under the returned sequence number until it is released as
+    /// often as it was taken.
     fn snapshot(&mut self) -> SequenceNumber;
-    /// Holds the state at `seq`, which may be older than the present one. `false`: a part of it may be gone.
+    /// Holds the state at `seq`, which may be older than the present one. `false`: a part of it may
+    /// be gone.
     fn snapshot_at(&mut self, seq: SequenceNumber) -> bool;
     /// Ends one hold.
     fn release_snapshot(&mut self, seq: SequenceNumber);
 
-    /// Keeps every version from `floor` on, and for each key the newest one before it. `None`, as at open: only what is held.
+    /// Keeps every version from `floor` on, and for each key the newest one before it. `None`, as
+    /// at open: only what is held.
     ///
-    /// The first floor is above every sequence number that was given out before this call. So it is at least the number of the entry that
-    /// introduces it. Later floors are never lower. After an open or an install the owner sets the floor again before it calls
+    /// The first floor is above every sequence number that was given out before this call. So it is
+    /// at least the number of the entry that introduces it. Later floors are never lower. After an
+    /// open or an install the owner sets the floor again before it calls
     /// [`StateMachine::maintain`].
     fn keep_history(&mut self, floor: Option<SequenceNumber>);
-    /// Reads every change of a range from a sequence number on. The answer never splits a sequence number. It may end before
-    /// [`ChangesOf::through`], and the next question then begins after [`Changes::through`].
+    /// Reads every change of a range from a sequence number on. The answer never splits a sequence
+    /// number. It may end before [`ChangesOf::through`], and the next question then begins after
+    /// [`Changes::through`].
     ///
-    /// The job may read whole tables. The owner runs one such job at a time, so that other reads keep a thread.
+    /// The job may read whole tables. The owner runs one such job at a time, so that other reads
+    /// keep a thread.
     ///
     /// [`ReadFault::SnapshotTooOld`]: this machine does not have all changes from `of.from` on. `oldest` is the first number from which on it
-    /// has them. It can be above the floor for a while after a restart or an install, until the entry with a later floor is applied.
+    /// has them. It can be above the floor for a while after a restart or an install, until the
+    /// entry with a later floor is applied.
     fn changes(&self, of: &ChangesOf<'_>) -> Result<Lookup<Changes>, ReadFault>;
 
-    /// Pins the durable state, to be sent to another replica; `None` if there is none, or if its description would be too large for
-    /// any replica (the machine logs it). `membership` is the one in force at [`StateMachine::durable_applied`], with the index of
-    /// the entry that set it.
+    /// Pins the durable state, to be sent to another replica; `None` if there is none, or if its
+    /// description would be too large for any replica (the machine logs it). `membership` is the
+    /// one in force at [`StateMachine::durable_applied`], with the index of the entry that set it.
     fn file_snapshot(
         &mut self,
         membership: (LogIndex, Membership),
@@ -172,25 +189,30 @@ pub trait StateMachine {
     fn snapshot_bytes(&self) -> u64 {
         0
     }
-    /// Makes ready to take the snapshot that `meta` describes. Refused, with the reason for people, when it is not newer
-    /// than what is applied (pitfall 24) or its description is not valid.
+    /// Makes ready to take the snapshot that `meta` describes. Refused, with the reason for people,
+    /// when it is not newer than what is applied (pitfall 24) or its description is not valid.
     fn begin_install(&mut self, meta: &Arc<SnapshotMeta>) -> Result<Box<dyn SnapshotSink>, String>;
-    /// Installs a snapshot whose stream is complete and whose last write is done. It is checked first, whole: a damaged one
-    /// leaves everything as it was. Answered by [`MachineOutcome::Installed`] or [`MachineOutcome::InstallFailed`].
+    /// Installs a snapshot whose stream is complete and whose last write is done. It is checked
+    /// first, whole: a damaged one leaves everything as it was. Answered by
+    /// [`MachineOutcome::Installed`] or [`MachineOutcome::InstallFailed`].
     fn install(&mut self, sink: Box<dyn SnapshotSink>);
 
-    /// Freezes what is applied, so that flushes from here on bring [`StateMachine::durable_applied`] at least to it.
+    /// Freezes what is applied, so that flushes from here on bring
+    /// [`StateMachine::durable_applied`] at least to it.
     fn freeze(&mut self);
-    /// The work that makes a checkpoint of what is durable, in `dir`; `None`: this machine has no files.
+    /// The work that makes a checkpoint of what is durable, in `dir`; `None`: this machine has no
+    /// files.
     fn checkpoint(&mut self, dir: PathBuf, origin: Origin) -> Option<CheckpointWork>;
-    /// Pins the durable tables, from which a split creates its child; `None`: this machine has no files.
+    /// Pins the durable tables, from which a split creates its child; `None`: this machine has no
+    /// files.
     fn pin_tables(&self) -> Option<PinnedTables> {
         None
     }
-    /// Has what is applied now of a range of keys compacted, in the background; an empty end is past the last key. `false`: this machine has
-    /// no files.
+    /// Has what is applied now of a range of keys compacted, in the background; an empty end is
+    /// past the last key. `false`: this machine has no files.
     fn compact(&mut self, start: &[u8], end: &[u8]) -> bool;
-    /// The work that checks every block of what is durable, and of the log in this directory; `None`: this machine has no files.
+    /// The work that checks every block of what is durable, and of the log in this directory;
+    /// `None`: this machine has no files.
     fn scrub(&mut self, log: PathBuf) -> Option<Scrub>;
 
     /// The live tables, by their numbers: each has a file.
@@ -212,12 +234,14 @@ pub trait StateMachine {
     fn note_stall(&self, reason: StallReason, ns: u64);
     /// Why writes should wait for disk space; `None` when they need not.
     fn read_only_reason(&self) -> Option<&str>;
-    /// Called every turn and every tick: starts a flush when the memtable is large or `log_is_large`, and retries
-    /// what failed for lack of space.
+    /// Called every turn and every tick: starts a flush when the memtable is large or
+    /// `log_is_large`, and retries what failed for lack of space.
     fn maintain(&mut self, now: Nanos, log_is_large: bool);
-    /// The next memtable that was frozen since the last call, oldest first; `None` if there is no other.
+    /// The next memtable that was frozen since the last call, oldest first; `None` if there is no
+    /// other.
     fn take_frozen(&mut self) -> Option<FrozenSize>;
-    /// The last compaction that was installed, once; `None` if it was already returned, or there are none.
+    /// The last compaction that was installed, once; `None` if it was already returned, or there
+    /// are none.
     fn take_compacted(&mut self) -> Option<Compacted> {
         None
     }
@@ -247,7 +271,8 @@ pub enum Lookup<T> {
 /// A read that blocks on the disk.
 pub type DiskRead<T> = Box<dyn FnOnce() -> Result<T, ReadFault> + Send>;
 
-/// The sequence number that wrote the value of a key, `None` if it has no value; or the read that will find it.
+/// The sequence number that wrote the value of a key, `None` if it has no value; or the read that
+/// will find it.
 pub enum SeqLookup {
     /// Found in memory.
     Ready(Option<SequenceNumber>),
@@ -257,7 +282,8 @@ pub enum SeqLookup {
 
 /// A read of one key's version, for a job.
 pub trait SeqRead: Send {
-    /// Starts the read without waiting for the disk, so that the disk can serve several reads at the same time.
+    /// Starts the read without waiting for the disk, so that the disk can serve several reads at
+    /// the same time.
     fn prefetch(&self) {}
     /// Reads. Blocks on the disk.
     fn run(self: Box<Self>) -> Result<Option<SequenceNumber>, ReadFault>;
@@ -286,7 +312,8 @@ pub struct SliceRange<'a> {
     pub reverse: bool,
     /// As of this sequence number.
     pub at: SequenceNumber,
-    /// Most entries that are looked at before there is a job, where some of them may be on the disk.
+    /// Most entries that are looked at before there is a job, where some of them may be on the
+    /// disk.
     pub cached: usize,
 }
 
@@ -323,33 +350,36 @@ impl Slice {
 pub trait SnapshotSource: Send {
     /// What it is.
     fn meta(&self) -> &Arc<SnapshotMeta>;
-    /// The job that reads at most `len` bytes of the stream from `offset`, fewer only at its end. Jobs may run in any order, even
-    /// after the source was dropped.
+    /// The job that reads at most `len` bytes of the stream from `offset`, fewer only at its end.
+    /// Jobs may run in any order, even after the source was dropped.
     fn read(&self, offset: u64, len: usize) -> SnapshotRead;
-    /// The job that checks these bytes of the stream for damage, with everything that can only be checked together with them. A
-    /// machine without files has nothing to check.
+    /// The job that checks these bytes of the stream for damage, with everything that can only be
+    /// checked together with them. A machine without files has nothing to check.
     fn check(&self, _offset: u64, _len: usize) -> SnapshotCheck {
         Box::new(|| Ok(()))
     }
 }
 
-/// A read of a snapshot's stream, for [`Lane::Replica`](beachdb_env::Lane::Replica): the bytes and their CRC32C. An error concerns
-/// this read; it names the file and the offset.
+/// A read of a snapshot's stream, for [`Lane::Replica`](beachdb_env::Lane::Replica): the bytes and
+/// their CRC32C. An error concerns this read; it names the file and the offset.
 pub type SnapshotRead = Box<dyn FnOnce() -> io::Result<(Bytes, u32)> + Send>;
 
-/// See [`SnapshotSource::check`]. For [`Lane::Read`](beachdb_env::Lane::Read): no request waits for it.
+/// See [`SnapshotSource::check`]. For [`Lane::Read`](beachdb_env::Lane::Read): no request waits for
+/// it.
 pub type SnapshotCheck = Box<dyn FnOnce() -> io::Result<()> + Send>;
 
-/// Takes in a snapshot's stream. What was written counts for nothing before [`StateMachine::install`]; dropping the sink
-/// abandons it, and the machine then removes what was written.
+/// Takes in a snapshot's stream. What was written counts for nothing before
+/// [`StateMachine::install`]; dropping the sink abandons it, and the machine then removes what was
+/// written.
 pub trait SnapshotSink: Send {
     /// What is taken in.
     fn meta(&self) -> &Arc<SnapshotMeta>;
     /// How much of the stream has been given to [`SnapshotSink::write`].
     fn written(&self) -> u64;
-    /// The job that writes the next piece of the stream. `offset` is [`SnapshotSink::written`], and `data` ends within the
-    /// stream; whatever else is asked makes a job that fails. The owner submits it to
-    /// [`Lane::Maintenance`](beachdb_env::Lane::Maintenance) at once. After a failure the sink is of no use.
+    /// The job that writes the next piece of the stream. `offset` is [`SnapshotSink::written`], and
+    /// `data` ends within the stream; whatever else is asked makes a job that fails. The owner
+    /// submits it to [`Lane::Maintenance`](beachdb_env::Lane::Maintenance) at once. After a failure
+    /// the sink is of no use.
     fn write(&mut self, offset: u64, data: Bytes) -> SinkJob;
     /// For the machine that made it.
     fn into_any(self: Box<Self>) -> Box<dyn Any>;
@@ -361,8 +391,8 @@ pub type SinkJob = Box<dyn FnOnce() -> Result<(), SinkFault> + Send>;
 /// A piece of a snapshot could not be written.
 #[derive(Debug, thiserror::Error)]
 pub enum SinkFault {
-    /// No space, a failed write, or what came is not what was promised: the transfer is of no use any more, and what the
-    /// machine holds is as it was. For people.
+    /// No space, a failed write, or what came is not what was promised: the transfer is of no use
+    /// any more, and what the machine holds is as it was. For people.
     #[error("{0}")]
     Refused(String),
     /// A sync failed (pitfall 19): stop the process.
@@ -412,7 +442,8 @@ pub enum MachineOutcome {
         /// Nanoseconds from the start of the flush.
         ns: u64,
     },
-    /// A snapshot is durably installed: the machine holds its state, and nothing of the earlier one.
+    /// A snapshot is durably installed: the machine holds its state, and nothing of the earlier
+    /// one.
     Installed {
         /// The last entry in it.
         index: LogIndex,
@@ -430,7 +461,8 @@ pub enum MachineOutcome {
     },
 }
 
-/// The state machine cannot go on (a failed sync of a table or the manifest, corruption): stop the process.
+/// The state machine cannot go on (a failed sync of a table or the manifest, corruption): stop the
+/// process.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 pub struct MachineError(#[from] pub Box<dyn std::error::Error + Send + Sync>);

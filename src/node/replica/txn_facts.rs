@@ -6,15 +6,17 @@
 //!    └─────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! The caller keeps the state as it is while a job runs: apply waits, and a transaction that changes nothing reads a snapshot.
+//! The caller keeps the state as it is while a job runs: apply waits, and a transaction that
+//! changes nothing reads a snapshot.
 //!
 //! [`links`] asks in the same way which keys a lease has.
 //!
 //! Invariants:
-//! - The result depends on the transaction and on the state before it, not on what is in memory. So all nodes decide alike.
-//! - The ranges of a transaction may contain [`MAX_TXN_RANGE_KEYS`] keys in total, and [`MAX_BATCH_BYTES`] bytes of keys and compared
-//!   values. With more it is refused, on every node, because apply waits until all of them are read. Nothing is read after the limit is
-//!   exceeded.
+//! - The result depends on the transaction and on the state before it, not on what is in memory. So
+//!   all nodes decide alike.
+//! - The ranges of a transaction may contain [`MAX_TXN_RANGE_KEYS`] keys in total, and
+//!   [`MAX_BATCH_BYTES`] bytes of keys and compared values. With more it is refused, on every node,
+//!   because apply waits until all of them are read. Nothing is read after the limit is exceeded.
 
 use crate::replica::leases::{Ending, Leases};
 use crate::replica::state_machine::{Lookup, ReadFault, SliceRange, StateMachine, VersionedSlice};
@@ -68,7 +70,8 @@ pub(crate) struct TxnFacts {
     stale_links: StaleLinks,
 }
 
-/// A question about all keys of a range, or about the value of a key: a compare in its encoding, or the bounds of a delete.
+/// A question about all keys of a range, or about the value of a key: a compare in its encoding, or
+/// the bounds of a delete.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum RangeId {
     Compare(Vec<u8>),
@@ -195,8 +198,8 @@ impl TxnFacts {
     }
 }
 
-/// Fails only if one of the first `needed` reads fails. The others may be of a branch that is not chosen. If the transaction turns out to need
-/// them, they are read again.
+/// Fails only if one of the first `needed` reads fails. The others may be of a branch that is not
+/// chosen. If the transaction turns out to need them, they are read again.
 fn read_all(reads: Vec<ReadAnswer>, needed: usize) -> Result<Answers, ReadFault> {
     let (mut answers, mut size) = (Vec::new(), RangeSize::default());
     for (i, read) in reads.into_iter().enumerate() {
@@ -277,7 +280,8 @@ impl<S: StateMachine> Asked<'_, S> {
         Err(Missing)
     }
 
-    /// All that is to be known of a range, of which `id` names the question. With `compare`, whether it holds for each key.
+    /// All that is to be known of a range, of which `id` names the question. With `compare`,
+    /// whether it holds for each key.
     fn range(
         &mut self,
         id: RangeId,
@@ -456,7 +460,8 @@ impl Seen {
     }
 }
 
-/// The first part of a range that has no reserved keys, and where its other part begins, if there is one. An empty end is after the last key.
+/// The first part of a range that has no reserved keys, and where its other part begins, if there
+/// is one. An empty end is after the last key.
 pub(crate) fn outside_reserved<'a>(
     start: &'a [u8],
     end: &'a [u8],

@@ -1,4 +1,5 @@
-//! Transactions and ends of leases at apply: the changes of an entry, without ever waiting for the disk on the loop.
+//! Transactions and ends of leases at apply: the changes of an entry, without ever waiting for the
+//! disk on the loop.
 //!
 //! ```text
 //!  append   41 txn ─▶ its keys are read in the background, so that apply need not search the tables
@@ -7,15 +8,16 @@
 //!                      └────────────────────────────────────────────────┘
 //! ```
 //!
-//! If apply reaches an entry whose keys are still being read ahead, it waits for that job, which serves many entries at once.
+//! If apply reaches an entry whose keys are still being read ahead, it waits for that job, which
+//! serves many entries at once.
 //!
 //! Invariants:
 //! - Nothing is applied while the job runs, so what it reads is the state before the entry.
 //! - A transaction that is not applied anyhow (a duplicate, a refused one) asks for nothing.
 //! - A snapshot that is installed makes everything here void.
 //!
-//! A failed read is retried after a while, as for [`conditions`](crate::replica::conditions): the entry cannot be skipped, and its result
-//! cannot be guessed.
+//! A failed read is retried after a while, as for [`conditions`](crate::replica::conditions): the
+//! entry cannot be skipped, and its result cannot be guessed.
 
 use crate::ReadFault;
 use crate::replica::jobs::JobOwner;
@@ -52,11 +54,13 @@ pub(crate) struct Txns {
     facts: TxnFacts,
     /// Apply waits for this job at the first of these entries.
     waiting: Option<(JobId, Vec<Entry>)>,
-    /// Apply waits at the first of these entries, because a read failed. It is retried at this time.
+    /// Apply waits at the first of these entries, because a read failed. It is retried at this
+    /// time.
     stuck: Option<(Vec<Entry>, Nanos)>,
     /// Why apply has stopped, until the failed read succeeds. It stays set during a retry.
     fault: Option<String>,
-    /// The job that reads ahead, and the entry of its first key. There is only one, so that a thread of the lane is free for other reads.
+    /// The job that reads ahead, and the entry of its first key. There is only one, so that a
+    /// thread of the lane is free for other reads.
     ahead: Option<(JobId, LogIndex)>,
     /// The keys for the next such jobs, each with the entry that names it.
     unread: VecDeque<(LogIndex, AheadKey)>,
@@ -115,7 +119,8 @@ impl Txns {
         }
     }
 
-    /// Takes the keys for one job, with the entry of the first one. The keys of applied entries are dropped.
+    /// Takes the keys for one job, with the entry of the first one. The keys of applied entries are
+    /// dropped.
     fn next_keys(&mut self, applied: LogIndex) -> Option<(LogIndex, Vec<AheadKey>)> {
         let taken = std::iter::from_fn(|| self.unread.pop_front());
         let taken = taken.inspect(|(_, unread)| self.unread_bytes -= unread.key.len());
@@ -124,7 +129,8 @@ impl Txns {
         Some((first, needed.map(|(_, unread)| unread).collect()))
     }
 
-    /// Lets apply wait at the first of `entries` if its keys are being read ahead. Otherwise returns the entries.
+    /// Lets apply wait at the first of `entries` if its keys are being read ahead. Otherwise
+    /// returns the entries.
     fn wait_for_read_ahead(&mut self, entries: Vec<Entry>) -> Option<Vec<Entry>> {
         let Some((job, _)) = self.ahead.filter(|(_, first)| *first <= entries[0].index) else {
             return Some(entries);
@@ -151,7 +157,8 @@ impl Txns {
 }
 
 impl<L: LogStore, S: StateMachine> Replica<L, S> {
-    /// What the transaction of the entry that is applied next comes to; or the read without which memory cannot tell.
+    /// What the transaction of the entry that is applied next comes to; or the read without which
+    /// memory cannot tell.
     pub(crate) fn judge_txn(&mut self, batch: &BatchRef<'_>) -> Result<TxnVerdict, ReadAnswers> {
         let txn = batch.txn().expect("the caller has looked");
         let mut facts = std::mem::take(&mut self.txns.facts);
@@ -191,14 +198,16 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         }
     }
 
-    /// All nodes must judge alike, so only the replicated floor counts, and not what this node can still read.
+    /// All nodes must judge alike, so only the replicated floor counts, and not what this node can
+    /// still read.
     fn state_before_entry(&self) -> Before<'_, S> {
         let last = self.machine.last_seq();
         let floor = self.replicated.floor().unwrap_or(last);
         self.state_at(last, floor.max(self.replicated.history_from()))
     }
 
-    /// The transaction with the branch that the leader would choose now; the planted bug that logs it like this.
+    /// The transaction with the branch that the leader would choose now; the planted bug that logs
+    /// it like this.
     pub(crate) fn choose_too_early(&self, txn: Txn) -> Txn {
         let judged = TxnFacts::default().plan(&txn, &self.state_before_entry());
         let Step::Decided(Ok(Decision { plan, .. })) = judged else { return txn };
@@ -212,7 +221,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         Txn { compares, ..txn }
     }
 
-    /// Apply waits at the first of `entries` until `read` is done, or until the job that reads ahead for this entry is done.
+    /// Apply waits at the first of `entries` until `read` is done, or until the job that reads
+    /// ahead for this entry is done.
     pub(crate) fn wait_for_txn(&mut self, read: ReadAnswers, entries: Vec<Entry>) {
         let Some(entries) = self.txns.wait_for_read_ahead(entries) else { return };
         let job = Box::new(move || Box::new(read()) as JobOutput);
@@ -226,7 +236,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         if self.txns.ahead.take_if(|(job, _)| *job == done.id).is_some() {
             self.machine.keep_read_ahead(done.output);
             self.read_next_keys();
-            // An entry with many keys needs several jobs. It is judged again only after the last one.
+            // An entry with many keys needs several jobs. It is judged again only after the last
+            // one.
             return self.txns.wait_for_read_ahead(entries?);
         }
         let entries = entries?;
@@ -250,7 +261,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         }
     }
 
-    /// Returns the entries from the one where apply waits, if it is time to try its failed read again.
+    /// Returns the entries from the one where apply waits, if it is time to try its failed read
+    /// again.
     pub(crate) fn retry_txn(&mut self, now: Nanos) -> Option<Vec<Entry>> {
         if self.phase == Phase::Closing {
             return None;
@@ -263,8 +275,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         self.conditions.stuck().or_else(|| self.txns.stuck()).or_else(|| self.split.stuck())
     }
 
-    /// The log gets new entries. The keys of their transactions are read while the entries are synced and replicated, so that apply finds
-    /// their versions in memory.
+    /// The log gets new entries. The keys of their transactions are read while the entries are
+    /// synced and replicated, so that apply finds their versions in memory.
     pub(crate) fn read_ahead_txns(&mut self, entries: &[Entry]) {
         for entry in entries.iter().filter(|entry| may_be_txn(&entry.payload)) {
             if !self.txns.has_room() || !self.machine.may_read_disk() {
@@ -290,7 +302,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
     }
 }
 
-/// `false` for most other entries, without parsing them. A transaction is the only operation of its batch, and has no conditions before it.
+/// `false` for most other entries, without parsing them. A transaction is the only operation of its
+/// batch, and has no conditions before it.
 fn may_be_txn(payload: &[u8]) -> bool {
     payload.get(BATCH_HEADER_BYTES) == Some(&kind::TXN)
 }

@@ -11,8 +11,8 @@ pub(crate) struct UserChanges {
     pub last: LogIndex,
     /// No request is judged before this entry is applied.
     pub known_from: LogIndex,
-    /// Users changed here for the last time, or a write named a session that did not exist yet. Requests that were admitted before
-    /// are judged again.
+    /// Users changed here for the last time, or a write named a session that did not exist yet.
+    /// Requests that were admitted before are judged again.
     pub applied_at: Nanos,
 }
 
@@ -32,7 +32,8 @@ impl UserChanges {
         self.last = last.map_or(self.last, |entry| entry.index);
     }
 
-    /// This node leads, and its log ends at `last`: the log may hold changes that another leader has acknowledged.
+    /// This node leads, and its log ends at `last`: the log may hold changes that another leader
+    /// has acknowledged.
     pub fn leads(&mut self, last: LogIndex) {
         self.known_from = self.last.min(last);
     }

@@ -9,12 +9,13 @@
 //! Normative: `proto-spec/batch.md`, *Rows under the reserved prefix*.
 //!
 //! Invariants:
-//! - What is in memory is a function of the rows, and the rows change in the apply of the entry that says so: every replica comes to
-//!   the same, and a snapshot or checkpoint carries them.
-//! - While the cluster requires authentication there is an admin, and an admin has a token or a certificate.
+//! - What is in memory is a function of the rows, and the rows change in the apply of the entry
+//!   that says so: every replica comes to the same, and a snapshot or checkpoint carries them.
+//! - While the cluster requires authentication there is an admin, and an admin has a token or a
+//!   certificate.
 //! - A certificate's name is that of one user.
-//! - A connection that logged in before its user got another token, or was deleted and added again, has no longer that user
-//!   ([`Known::since`]).
+//! - A connection that logged in before its user got another token, or was deleted and added again,
+//!   has no longer that user ([`Known::since`]).
 
 use crate::config::Logins;
 use crate::replica::Replica;
@@ -34,8 +35,8 @@ use beachdb_raft::LogStore;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// The byte after [`RESERVED_KEY_PREFIX`](beachdb_base::batch::RESERVED_KEY_PREFIX) in the key of the row that turns on
-/// authentication.
+/// The byte after [`RESERVED_KEY_PREFIX`](beachdb_base::batch::RESERVED_KEY_PREFIX) in the key of
+/// the row that turns on authentication.
 pub(crate) const REQUIRED_ROW: u8 = b'a';
 const ON: &[u8] = &[1];
 
@@ -262,7 +263,8 @@ impl Users {
         self.by_name.get(name).and_then(|known| known.user.token).unwrap_or(Verifier::NOBODY)
     }
 
-    /// The user whom a certificate with these names belongs to; the first name that belongs to a user counts.
+    /// The user whom a certificate with these names belongs to; the first name that belongs to a
+    /// user counts.
     pub fn of_certificate(&self, names: &[String]) -> Option<&Known> {
         let name = names.iter().find_map(|name| self.certificates.get(name))?;
         self.by_name.get(name)
@@ -290,7 +292,8 @@ fn escaped(key: &[u8]) -> String {
 }
 
 impl<L: LogStore, S: StateMachine> Replica<L, S> {
-    /// Whether this node has applied every change of users that may have been acknowledged before it started, or became leader.
+    /// Whether this node has applied every change of users that may have been acknowledged before
+    /// it started, or became leader.
     pub(crate) fn knows_users(&self) -> bool {
         self.config.logins == Logins::Off
             || self.machine.applied().0 >= self.user_changes.known_from

@@ -7,19 +7,22 @@
 //! ```
 //!
 //! Invariants:
-//! - [`judge`] is the only table of what each request needs, and it names every request: a new request does not compile before its
-//!   permission is defined.
-//! - A connection remembers only the name of its user and the time of the login. Permissions are looked up with every request. So a
-//!   change of them takes effect on every node as soon as the node has applied it, even on open connections, and for requests that
-//!   still wait to be read or proposed.
-//! - A request is never judged by an outdated state after a restart or an election: the node first applies the changes of users
-//!   that are in its log ([`ConnectionAuth::known_from`]). Otherwise a node that restarts would refuse every request until its log is
-//!   replayed.
-//! - A wrong name and a wrong token are refused with the same message after the same work, and the connection is closed. Only a
-//!   node that has caught up can know that they are wrong. Another one answers `BUSY`, and clients ask the next.
+//! - [`judge`] is the only table of what each request needs, and it names every request: a new
+//!   request does not compile before its permission is defined.
+//! - A connection remembers only the name of its user and the time of the login. Permissions are
+//!   looked up with every request. So a change of them takes effect on every node as soon as the
+//!   node has applied it, even on open connections, and for requests that still wait to be read or
+//!   proposed.
+//! - A request is never judged by an outdated state after a restart or an election: the node first
+//!   applies the changes of users that are in its log ([`ConnectionAuth::known_from`]). Otherwise a
+//!   node that restarts would refuse every request until its log is replayed.
+//! - A wrong name and a wrong token are refused with the same message after the same work, and the
+//!   connection is closed. Only a node that has caught up can know that they are wrong. Another one
+//!   answers `BUSY`, and clients ask the next.
 //!
-//! The node that has the connection judges a request, even if it forwards the write. The leader then checks that this node has applied
-//! every change of users ([`proposals`](crate::requests::proposals)).
+//! The node that has the connection judges a request, even if it forwards the write. The leader
+//! then checks that this node has applied every change of users
+//! ([`proposals`](crate::requests::proposals)).
 
 use crate::replica::Replica;
 use crate::replica::state_machine::StateMachine;
@@ -64,7 +67,8 @@ enum Said {
     Nothing,
     /// The user has logged in with the token that this entry had set.
     User(String, LogIndex),
-    /// This node could not check the token yet, and replied with `BUSY`. The client must log in again.
+    /// This node could not check the token yet, and replied with `BUSY`. The client must log in
+    /// again.
     Undecided,
     /// A token that was wrong. The connection is about to be closed.
     Wrong,
@@ -208,7 +212,8 @@ fn may_write<'a>(user: Account<'_>, batch: &BatchRef<'a>) -> Result<(), Denied<'
     })
 }
 
-/// The user must be allowed every operation of every branch. Compares show what is there, so they are reads.
+/// The user must be allowed every operation of every branch. Compares show what is there, so they
+/// are reads.
 fn may_txn<'a>(user: Account<'_>, txn: &'a Txn) -> Result<(), Denied<'a>> {
     let may_keys = |right, start: &'a [u8], end: Option<&[u8]>| match end {
         None => may(user, right, start),
@@ -227,8 +232,8 @@ fn may_txn<'a>(user: Account<'_>, txn: &'a Txn) -> Result<(), Denied<'a>> {
     })
 }
 
-/// Whether a request may come before it is known who may do what: it is judged again when it is read or proposed, or tells nothing that
-/// is in the database.
+/// Whether a request may come before it is known who may do what: it is judged again when it is
+/// read or proposed, or tells nothing that is in the database.
 const fn can_wait(request: &Request<'_>) -> bool {
     matches!(
         request,
@@ -308,8 +313,8 @@ impl Denied<'_> {
 }
 
 impl Requests {
-    /// Refuses a request that the client of this connection may not send. The node does so by itself; a driver asks about
-    /// requests that it answers without the node.
+    /// Refuses a request that the client of this connection may not send. The node does so by
+    /// itself; a driver asks about requests that it answers without the node.
     ///
     /// # Errors
     /// The answer.
@@ -320,7 +325,8 @@ impl Requests {
         request: &Request<'_>,
     ) -> Result<(), Response> {
         let user = self.auth.who(conn, replica.replicated.users());
-        // A client counts the requests after a refused login as refused, even if authentication is off.
+        // A client counts the requests after a refused login as refused, even if authentication is
+        // off.
         match self.auth.said(conn) {
             Said::Wrong if !replica.requires_login() && judge(None, request).is_err() => {
                 let effect = proto::Effect::refused(request.opcode());
@@ -448,8 +454,8 @@ impl Requests {
             .map_or_else(UserId::default, |known| UserId(known.since.0))
     }
 
-    /// The name of the user of a connection, if it may use only its own leases. `None`: it may use all of them. A client that has lost its
-    /// login gets a name that owns nothing.
+    /// The name of the user of a connection, if it may use only its own leases. `None`: it may use
+    /// all of them. A client that has lost its login gets a name that owns nothing.
     pub(crate) fn lease_user<'a, L: LogStore, S: StateMachine>(
         &self,
         replica: &'a Replica<L, S>,
@@ -484,7 +490,8 @@ impl Requests {
         self.check_again(replica, ticket, |_| Err(Denied::NotAdmin))
     }
 
-    /// Refuses a command of an admin while another node may have acknowledged a change of users that this leader has not applied.
+    /// Refuses a command of an admin while another node may have acknowledged a change of users
+    /// that this leader has not applied.
     pub(crate) fn check_forwarded_users<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &Replica<L, S>,
@@ -509,8 +516,9 @@ impl Requests {
         verdict.map_err(|denied| denied.response(user, ticket.opcode))
     }
 
-    /// A session belongs to the user that began it: the write of another user would be taken for a retry of the owner's write, or
-    /// the reverse. Sessions that were begun without a login are open to every user.
+    /// A session belongs to the user that began it: the write of another user would be taken for a
+    /// retry of the owner's write, or the reverse. Sessions that were begun without a login are
+    /// open to every user.
     pub(crate) fn check_session<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
@@ -526,8 +534,8 @@ impl Requests {
         let begins_at = replica.replicated.session_begins_at(id);
         if begins_at > replica.machine.applied().0 {
             if begins_at >= self.next_place(replica) {
-                // No entry up to this one can have begun it, so applying refuses it for good, here as on a cluster without users. Until
-                // it is proposed its place may be another one.
+                // No entry up to this one can have begun it, so applying refuses it for good, here
+                // as on a cluster without users. Until it is proposed its place may be another one.
                 replica.user_changes.applied(now);
                 return Ok(());
             }
@@ -544,7 +552,8 @@ impl Requests {
         }
     }
 
-    /// The entry by which the client of this connection begins a session, in the name of its user, if there is one.
+    /// The entry by which the client of this connection begins a session, in the name of its user,
+    /// if there is one.
     pub(crate) fn new_session<L: LogStore, S: StateMachine>(
         &self,
         replica: &Replica<L, S>,
@@ -587,7 +596,8 @@ impl Requests {
         self.admission.session_pace.begin(now, Beginner::of(user, conn));
     }
 
-    /// AUTH. It also works while authentication is off, so that open connections can stay when it is turned on.
+    /// AUTH. It also works while authentication is off, so that open connections can stay when it
+    /// is turned on.
     pub(crate) fn log_in<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
@@ -595,7 +605,8 @@ impl Requests {
         conn: u64,
         auth: &AuthRequest<'_>,
     ) -> Response {
-        // A node that is new, or was down, may lack some users, as may one that has not applied the end of its log.
+        // A node that is new, or was down, may lack some users, as may one that has not applied the
+        // end of its log.
         let last_change = replica.user_changes.last.min(replica.log.last().0);
         let has_applied = replica.knows_users() && replica.machine.applied().0 >= last_change;
         let has_applied = has_applied || beachdb_base::planted!(WrongBeforeApplied);
@@ -610,7 +621,8 @@ impl Requests {
         error_reply(ErrorCode::AuthFailed, proto::Effect::None, message)
     }
 
-    /// An admin wants to change who may do what: a write like any other. Whether it can be is found out when it is applied.
+    /// An admin wants to change who may do what: a write like any other. Whether it can be is found
+    /// out when it is applied.
     pub(crate) fn change_users<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
@@ -634,7 +646,8 @@ impl Requests {
         {
             return refused("authentication was not enabled. Log in as an admin first, so that you cannot lock yourself out".into());
         }
-        // The apply step checks this only if the cluster requires logins. `--auth on` also requires them.
+        // The apply step checks this only if the cluster requires logins. `--auth on` also requires
+        // them.
         let users = replica.replicated.users();
         if replica.requires_login() && !users.required() && users.removes_last_admin(&decoded) {
             return refused(AccessRefusal::LastAdmin.to_string());

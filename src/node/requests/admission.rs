@@ -11,23 +11,31 @@
 //! `docs/overload.md` describes what a client observes.
 //!
 //! Invariants:
-//! - Every admitted request has one [`Ticket`], is answered at most once, and leaves the queue exactly once
-//!   ([`Admission::finish`], [`Admission::forget`]). A write whose deadline passes after it was proposed is answered before it leaves.
-//! - The queue never holds more than the configured requests and bytes. Above, requests get `BUSY` and a time to retry, which follows from the
-//!   measured service rate. Requests of an operator and renewals of leases may use the same amount again.
-//! - *No standing queue*: if a new request would wait for longer than half of its remaining time, it is refused immediately, because its
-//!   client would no longer wait for the answer. Gets, scans, writes, medium reads, and large reads have separate queues.
-//!   The expected wait is the longer one of two estimates:
-//!   - The length of the queue, divided by the rate at which a long queue was served recently (Little's law). Without this estimate,
-//!     the 99th percentile of admitted requests doubles under ten times the capacity (`scripts/bench/overload.sh`).
-//!   - The shortest recent response time, as in CoDel (Nichols and Jacobson, 2012). In a burst some requests wait, and under overload all
-//!     of them do. A request whose deadline passed counts as a wait, too.
+//! - Every admitted request has one [`Ticket`], is answered at most once, and leaves the queue
+//!   exactly once ([`Admission::finish`], [`Admission::forget`]). A write whose deadline passes
+//!   after it was proposed is answered before it leaves.
+//! - The queue never holds more than the configured requests and bytes. Above, requests get `BUSY`
+//!   and a time to retry, which follows from the measured service rate. Requests of an operator and
+//!   renewals of leases may use the same amount again.
+//! - *No standing queue*: if a new request would wait for longer than half of its remaining time,
+//!   it is refused immediately, because its client would no longer wait for the answer. Gets,
+//!   scans, writes, medium reads, and large reads have separate queues. The expected wait is the
+//!   longer one of two estimates:
+//!   - The length of the queue, divided by the rate at which a long queue was served recently
+//!     (Little's law). Without this estimate, the 99th percentile of admitted requests doubles
+//!     under ten times the capacity (`scripts/bench/overload.sh`).
+//!   - The shortest recent response time, as in CoDel (Nichols and Jacobson, 2012). In a burst some
+//!     requests wait, and under overload all of them do. A request whose deadline passed counts as
+//!     a wait, too.
 //!
-//!   The measurements fade while nothing is answered, so requests are not refused permanently. Requests of an operator are always admitted, and
-//!   their time does not count for others, because a checkpoint may take minutes. The same holds for renewals, because overload must not end leases.
-//! - No two unanswered requests of a connection have the same id, and none of a closed connection is answered.
-//! - Watches are not in the queue, because they wait for changes and not for the node. They have limits of their own, and neither their number
-//!   nor their time affects other requests.
+//!   The measurements fade while nothing is answered, so requests are not refused permanently.
+//!   Requests of an operator are always admitted, and their time does not count for others, because
+//!   a checkpoint may take minutes. The same holds for renewals, because overload must not end
+//!   leases.
+//! - No two unanswered requests of a connection have the same id, and none of a closed connection
+//!   is answered.
+//! - Watches are not in the queue, because they wait for changes and not for the node. They have
+//!   limits of their own, and neither their number nor their time affects other requests.
 
 use crate::requests::fair_queue::{Requester, UserId};
 use crate::requests::reads::size::ReadSize;
@@ -56,19 +64,21 @@ use throttle::Throttle;
 use unanswered::Unanswered;
 use watch_places::{Holder, Places, WatchPlaces};
 
-/// The longest expected wait with which a request is admitted while `STANDING_QUEUE_REQUESTS` of its kind are queued. If the wait
-/// would be longer, or longer than half of the time to the request's deadline, the request is refused with `BUSY` immediately.
+/// The longest expected wait with which a request is admitted while `STANDING_QUEUE_REQUESTS` of
+/// its kind are queued. If the wait would be longer, or longer than half of the time to the
+/// request's deadline, the request is refused with `BUSY` immediately.
 const MAX_QUEUE_WAIT_MS: u64 = 1_000;
-/// With fewer gets or scans than this in the queue, a long wait is not treated as overload. Its cause may be a long
-/// scan or an election.
+/// With fewer gets or scans than this in the queue, a long wait is not treated as overload. Its
+/// cause may be a long scan or an election.
 const STANDING_QUEUE_REQUESTS: usize = 1_024;
-/// The same limit for writes: twice what one connection can have in flight, so that one client that imports a file on a slow disk does
-/// not block others.
+/// The same limit for writes: twice what one connection can have in flight, so that one client that
+/// imports a file on a slow disk does not block others.
 const STANDING_QUEUE_WRITES: usize = 2 * MAX_CONNECTION_IN_FLIGHT;
 
 /// The number of queues; see [`queue_of`].
 const QUEUES: usize = 5;
-/// Requests that hold more memory than this leave [`SHORT_FRACTION`] of the queue's bytes to others.
+/// Requests that hold more memory than this leave [`SHORT_FRACTION`] of the queue's bytes to
+/// others.
 const SHORT_REQUEST_BYTES: usize = 1 << 10;
 const SHORT_FRACTION: usize = 16;
 
@@ -130,7 +140,8 @@ impl Ticket {
     }
 }
 
-/// What a request that gets `BUSY` would have waited for. The message of the answer begins with its name.
+/// What a request that gets `BUSY` would have waited for. The message of the answer begins with its
+/// name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BusyReason {
     /// The queue has its most requests or bytes.
@@ -141,10 +152,12 @@ pub enum BusyReason {
     Pace,
     /// Writes are stopped by flush or compaction.
     Stall,
-    /// Something that there is one of at a time: a checkpoint, a check of all files, a change of members; or a member that has to be
-    /// heard first; or one more session of who has begun very many; or a snapshot that a stale read names and that is not applied here yet.
+    /// Something that there is one of at a time: a checkpoint, a check of all files, a change of
+    /// members; or a member that has to be heard first; or one more session of who has begun very
+    /// many; or a snapshot that a stale read names and that is not applied here yet.
     Turn,
-    /// Clients have yet to take the replies before it, and what a read has found has no room beside them.
+    /// Clients have yet to take the replies before it, and what a read has found has no room beside
+    /// them.
     Output,
 }
 
@@ -327,8 +340,8 @@ impl Admission {
         self.admit_decoded(now, arrival, arrival.bytes, None)
     }
 
-    /// Admits a request that holds `bytes` of memory in its decoded form. A read needs a `size` while
-    /// [`Admission::has_many_large_reads`].
+    /// Admits a request that holds `bytes` of memory in its decoded form. A read needs a `size`
+    /// while [`Admission::has_many_large_reads`].
     pub fn admit_decoded(
         &mut self,
         now: Nanos,
@@ -416,8 +429,8 @@ impl Admission {
         })
     }
 
-    /// A read has to wait. Estimates its size, unless that is known, and moves it to the queue of this
-    /// size.
+    /// A read has to wait. Estimates its size, unless that is known, and moves it to the queue of
+    /// this size.
     pub fn classify(
         &mut self,
         ticket: &mut Ticket,
@@ -465,7 +478,8 @@ impl Admission {
         let share = if is_privileged(opcode) { 2 } else { 1 };
         let max_bytes = self.part_of(self.max_bytes, user);
         let reserved = if bytes > SHORT_REQUEST_BYTES { max_bytes / SHORT_FRACTION } else { 0 };
-        // A request larger than the whole limit is let in when it is alone: it is bounded by the frame.
+        // A request larger than the whole limit is let in when it is alone: it is bounded by the
+        // frame.
         if self.requests / share >= self.part_of(self.max_requests, user)
             || ((self.bytes + bytes) / share > max_bytes - reserved && self.requests > 0)
         {
@@ -516,7 +530,8 @@ impl Admission {
         Ok(Ticket { range_deletes, ..ticket })
     }
 
-    /// The `BUSY` answer. When to come back follows from the measured service rate, and is `retry_after_ms_min` at least.
+    /// The `BUSY` answer. When to come back follows from the measured service rate, and is
+    /// `retry_after_ms_min` at least.
     pub fn busy(
         &mut self,
         effect: proto::Effect,
@@ -582,8 +597,8 @@ impl Admission {
         }
     }
 
-    /// The same for a request that cost next to nothing, because its client no longer waited for it. Many of them do not show how
-    /// fast others are served.
+    /// The same for a request that cost next to nothing, because its client no longer waited for
+    /// it. Many of them do not show how fast others are served.
     pub fn forget(&mut self, ticket: &Ticket) {
         if ticket.opcode == Opcode::Watch {
             return self.watches.remove(Holder::of(ticket.user, ticket.origin.conn), ticket.bytes);
@@ -690,8 +705,8 @@ const fn is_privileged(opcode: Opcode) -> bool {
     matches!(opcode, Opcode::Admin | Opcode::LeaseRenew)
 }
 
-/// The queue in which a request waits. Gets are served before scans, writes wait for the log, and small
-/// reads pass larger ones.
+/// The queue in which a request waits. Gets are served before scans, writes wait for the log, and
+/// small reads pass larger ones.
 const fn queue_of(opcode: Opcode, size: Option<ReadSize>) -> usize {
     match (size, opcode) {
         (Some(ReadSize::Large), _) => 4,
@@ -776,7 +791,8 @@ mod tests {
         assert_eq!(admission.counters.busy, 2);
     }
 
-    /// The queue keeps room for admin requests and renewals after clients have filled it, and that room is limited too.
+    /// The queue keeps room for admin requests and renewals after clients have filled it, and that
+    /// room is limited too.
     #[test]
     fn an_operator_is_let_in_when_the_queue_is_full() {
         let limits = [(2, 1_000), (1_000, 20)];
@@ -845,7 +861,8 @@ mod tests {
         // 1,900 more: a second is enough for the rest.
         tickets[100..2_100].iter().for_each(|ticket| admission.finish(ticket));
         admission.admit(at(201), &get(5_003)).expect("they will be served in time");
-        // In the next window the queue does not stand any more, so what was served says nothing of what could be.
+        // In the next window the queue does not stand any more, so what was served says nothing of
+        // what could be.
         admission.turn(at(300));
         admission.admit(at(300), &get(5_004)).unwrap();
     }
@@ -923,7 +940,8 @@ mod tests {
         assert_eq!(code(refused), (ErrorCode::Busy, 1_400), "2,800 scans, one each ms");
     }
 
-    /// A long scan page does not count as a queue, so the next page is admitted even if many writes are queued.
+    /// A long scan page does not count as a queue, so the next page is admitted even if many writes
+    /// are queued.
     #[test]
     fn a_scan_that_takes_long_by_itself_does_not_keep_the_next_one_out() {
         let ask = |opcode, id| Arrival { opcode, deadline: at(60_000), ..arrival(1, id) };
@@ -942,7 +960,8 @@ mod tests {
     #[test]
     fn what_was_slow_is_forgotten_while_nothing_happens() {
         let get = |id| Arrival { opcode: Opcode::Get, deadline: at(60_000), ..arrival(1, id) };
-        // It ends the window in which it is answered, or the loop falls asleep in the middle of that.
+        // It ends the window in which it is answered, or the loop falls asleep in the middle of
+        // that.
         for window_begins in [0, 7_950] {
             let mut admission = Admission::new(100_000, 1 << 30);
             let slow = admission.admit(at(0), &get(0)).unwrap();
@@ -971,7 +990,8 @@ mod tests {
         (admission, puts)
     }
 
-    /// One slow sync does not set the rate that the queue expects, because the next sync may be fast.
+    /// One slow sync does not set the rate that the queue expects, because the next sync may be
+    /// fast.
     #[test]
     fn one_slow_sync_is_not_taken_for_the_rate_of_the_disk() {
         let (mut admission, puts) = with_4000_puts();
@@ -983,7 +1003,8 @@ mod tests {
         admission.admit(at(2_100), &patient_put(4_000)).expect("the next sync may be quick");
     }
 
-    /// A small log group does not set the rate that the queue expects, because the next sync may take all waiting puts.
+    /// A small log group does not set the rate that the queue expects, because the next sync may
+    /// take all waiting puts.
     #[test]
     fn a_small_log_group_is_not_taken_for_the_rate_of_those_that_follow() {
         let (mut admission, puts) = with_4000_puts();

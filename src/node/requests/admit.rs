@@ -27,7 +27,8 @@ impl Requests {
         self.check_region(replica, arrival, &request)?;
         match request {
             Request::Write { batch, .. } => {
-                // A node that does not lead says who does, also of sessions that it has not heard of yet.
+                // A node that does not lead says who does, also of sessions that it has not heard
+                // of yet.
                 self.check_writable(replica, now, arrival, &batch)?;
                 self.check_session(replica, now, arrival.origin.conn, &batch)?;
                 if batch.has_conditions() {

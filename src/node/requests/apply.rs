@@ -1,4 +1,5 @@
-//! From committed to answered: the replica applies entries, and the clients that wait for them get their replies.
+//! From committed to answered: the replica applies entries, and the clients that wait for them get
+//! their replies.
 
 use crate::replica::Replica;
 use crate::replica::apply::Applied;

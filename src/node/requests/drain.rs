@@ -1,7 +1,9 @@
-//! How requests wait out a change of leaders, and how a node stops: SIGTERM and SIGINT become [`Event::Drain`](crate::Event::Drain).
+//! How requests wait out a change of leaders, and how a node stops: SIGTERM and SIGINT become
+//! [`Event::Drain`](crate::Event::Drain).
 //!
-//! Leadership *moves* from when a leader begins to give it away, or a node loses sight of its leader, until a leader is known, and for
-//! one election timeout (and the heartbeat at which raft gives a transfer up) at most.
+//! Leadership *moves* from when a leader begins to give it away, or a node loses sight of its
+//! leader, until a leader is known, and for one election timeout (and the heartbeat at which raft
+//! gives a transfer up) at most.
 //!
 //! ```text
 //!             Drain                          nobody waits for an answer,
@@ -23,22 +25,25 @@
 //! ```
 //!
 //! # Invariants
-//! - Leadership moves first (pitfall 53): the successor is asked before anything else is waited for, so the pause is as long as a
-//!   requested election, and not as a timeout.
-//! - Writes that were admitted before the drain are proposed before it, and the successor has them before it is asked to lead. They
-//!   are answered when their entries are applied here, even after this node has stepped down (`writes`, *orphans*).
-//! - While leadership moves a request is neither served nor refused: a write is then proposed here after all, or forwarded to the leader
-//!   that is known by then, and a read is served. So a client meets one pause, as long as the election is, and does not have to
-//!   guess when to come back.
-//! - A leader that is being removed proposes nothing after its removal: the next leader would commit the entry, and this node would
-//!   not learn of it.
-//! - Every request that came before [`Action::Drained`] has been answered then, unless its client left; what comes later has no effect.
-//!   The server's goodbye to its clients rests on this.
-//! - Of a draining leader every voter that it hears is asked to lead, one after the other, until one does: the one with most of the
-//!   log first. One that is asked may be unable to (it has no space), or just dead. So does a node that becomes leader while it drains.
+//! - Leadership moves first (pitfall 53): the successor is asked before anything else is waited
+//!   for, so the pause is as long as a requested election, and not as a timeout.
+//! - Writes that were admitted before the drain are proposed before it, and the successor has them
+//!   before it is asked to lead. They are answered when their entries are applied here, even after
+//!   this node has stepped down (`writes`, *orphans*).
+//! - While leadership moves a request is neither served nor refused: a write is then proposed here
+//!   after all, or forwarded to the leader that is known by then, and a read is served. So a client
+//!   meets one pause, as long as the election is, and does not have to guess when to come back.
+//! - A leader that is being removed proposes nothing after its removal: the next leader would
+//!   commit the entry, and this node would not learn of it.
+//! - Every request that came before [`Action::Drained`] has been answered then, unless its client
+//!   left; what comes later has no effect. The server's goodbye to its clients rests on this.
+//! - Of a draining leader every voter that it hears is asked to lead, one after the other, until
+//!   one does: the one with most of the log first. One that is asked may be unable to (it has no
+//!   space), or just dead. So does a node that becomes leader while it drains.
 //!
 //! # What it does not do
-//! Bound the drain as a whole: requests with long deadlines may keep it waiting. The server does ([`drain-timeout`]).
+//! Bound the drain as a whole: requests with long deadlines may keep it waiting. The server does
+//! ([`drain-timeout`]).
 //!
 //! [`drain-timeout`]: beachdb_server
 
@@ -54,13 +59,15 @@ use beachdb_proto::{ErrorCode, Opcode};
 use beachdb_raft as raft;
 use beachdb_raft::{LogStore, Role};
 
-/// Election timeouts that requests wait for a leader that answers. An election takes two at most, unless votes are split.
+/// Election timeouts that requests wait for a leader that answers. An election takes two at most,
+/// unless votes are split.
 pub(crate) const PATIENCE_TIMEOUTS: u64 = 3;
 
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Moving {
-    /// Leadership is being transferred to another voter, or its holder is unknown, until then at most.
+    /// Leadership is being transferred to another voter, or its holder is unknown, until then at
+    /// most.
     until: Option<Nanos>,
     /// A leader was known after the last event.
     known: bool,
@@ -164,8 +171,8 @@ impl Requests {
         self.moving.until = Some(now.plus(raft.election_timeout_ns).plus(raft.heartbeat_ns));
     }
 
-    /// Whether this node is about to stop and has not handed over leadership yet. The driver accepts clients until then, because
-    /// other nodes still send them here.
+    /// Whether this node is about to stop and has not handed over leadership yet. The driver
+    /// accepts clients until then, because other nodes still send them here.
     #[must_use]
     pub(crate) fn is_handing_over<L: LogStore, S: StateMachine>(
         &self,
@@ -264,7 +271,8 @@ impl Requests {
         waits && self.moving.is_on() && opcode.is_write() && opcode != Opcode::Admin
     }
 
-    /// Answers the writes that waited for a leader on a node that is about to stop and does not lead any more.
+    /// Answers the writes that waited for a leader on a node that is about to stop and does not
+    /// lead any more.
     pub(crate) fn refuse_turn<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,

@@ -1,12 +1,12 @@
 //! [`FairQueue`]: a queue that shares work between users, then between a user's read sizes, and
 //! then between connections.
 //!
-//! It uses start-time fair queueing (Goyal, Vin, and Cheng, 1996) at all three levels. A member of a
-//! level is a user, a size, or a connection. The next item belongs to the member that has been
+//! It uses start-time fair queueing (Goyal, Vin, and Cheng, 1996) at all three levels. A member of
+//! a level is a user, a size, or a connection. The next item belongs to the member that has been
 //! [charged](FairQueue::charge) the least. A new member starts with the total cost of the one that
-//! was served last, so idle time gives no credit. A member leaves with its last item, so the cost of
-//! that item raises the starting total instead. Otherwise, a stream of single items would starve a
-//! member that has been charged once. The items of one size and connection keep their order.
+//! was served last, so idle time gives no credit. A member leaves with its last item, so the cost
+//! of that item raises the starting total instead. Otherwise, a stream of single items would starve
+//! a member that has been charged once. The items of one size and connection keep their order.
 //!
 //! Without the size level, a new connection would wait for one item from every other connection.
 
@@ -16,7 +16,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// What each item costs in addition to its charges, in bytes.
 const ITEM_COST: usize = 1 << 10;
 
-/// Identifies a user by the log index that set the user's credentials. The default stands for all clients without a login.
+/// Identifies a user by the log index that set the user's credentials. The default stands for all
+/// clients without a login.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct UserId(pub u64);
 
@@ -53,7 +54,8 @@ impl<K: Ord + Copy, Q: Default> Level<K, Q> {
         queue
     }
 
-    /// Calls `take` with the queue of the next member. `take` also returns whether that queue is empty now.
+    /// Calls `take` with the queue of the next member. `take` also returns whether that queue is
+    /// empty now.
     fn serve<T>(&mut self, take: impl FnOnce(&mut Q) -> Option<(T, bool)>) -> Option<(T, bool)> {
         let ((cost, _), key) = *self.order.first()?;
         self.now = self.now.max(cost);
@@ -125,7 +127,8 @@ impl<T> FairQueue<T> {
         Some(item)
     }
 
-    /// An item has cost so many bytes. This delays the other items of its connection, size, and user.
+    /// An item has cost so many bytes. This delays the other items of its connection, size, and
+    /// user.
     pub fn charge(&mut self, (user, size, conn): Requester, bytes: usize) {
         let sizes = self.users.charge(user, bytes);
         if let Some(connections) = sizes.and_then(|sizes| sizes.charge(size, bytes)) {

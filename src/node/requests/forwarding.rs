@@ -10,12 +10,15 @@
 //! ```
 //!
 //! Invariants:
-//! - A write returns to `waiting` only if it is certain that its last proposal will never be applied. So it is applied at most once.
-//! - `placed`, `sent`, `waiting`, and the turn are in the order of admission. At most one proposal has no reply, and nothing is proposed
-//!   in a term before the writes of earlier terms are decided. So the writes of a connection are applied in order.
-//! - Every write keeps its place in the queue of [`admission`](crate::requests::admission), which bounds the memory.
-//! - A write in `waiting` is refused as not applied after [`PATIENCE_TIMEOUTS`] without progress, so that its client can use another
-//!   node. The other writes wait until their deadlines.
+//! - A write returns to `waiting` only if it is certain that its last proposal will never be
+//!   applied. So it is applied at most once.
+//! - `placed`, `sent`, `waiting`, and the turn are in the order of admission. At most one proposal
+//!   has no reply, and nothing is proposed in a term before the writes of earlier terms are
+//!   decided. So the writes of a connection are applied in order.
+//! - Every write keeps its place in the queue of [`admission`](crate::requests::admission), which
+//!   bounds the memory.
+//! - A write in `waiting` is refused as not applied after [`PATIENCE_TIMEOUTS`] without progress,
+//!   so that its client can use another node. The other writes wait until their deadlines.
 
 use crate::Action;
 use crate::replica::state_machine::StateMachine;
@@ -77,7 +80,8 @@ enum Path {
 }
 
 impl Forwarding {
-    /// The client of a connection wants `NOT_LEADER` from a node that does not lead, or no longer does.
+    /// The client of a connection wants `NOT_LEADER` from a node that does not lead, or no longer
+    /// does.
     pub fn redirect(&mut self, conn: u64, wanted: bool) {
         if wanted {
             self.redirected.insert(conn);
@@ -163,8 +167,8 @@ impl Forwarding {
         }
     }
 
-    /// No more entries of `self.term` will be applied: the undecided writes wait for the next leader, if it is certain that they were
-    /// not applied.
+    /// No more entries of `self.term` will be applied: the undecided writes wait for the next
+    /// leader, if it is certain that they were not applied.
     fn term_is_over(
         &mut self,
         now: Nanos,
@@ -240,7 +244,8 @@ impl Requests {
             let until = self.moving.lost_at().map(|at| at.plus(patience_ns(replica)));
             return until.map_or(Path::Closed, Path::Blocked);
         };
-        // With an entry of the leader's term, this node has applied all earlier changes of users, and decided all earlier writes.
+        // With an entry of the leader's term, this node has applied all earlier changes of users,
+        // and decided all earlier writes.
         let is_in_term = replica.machine.applied().1 == replica.raft.term()
             || beachdb_base::planted!(ProposesAgainEarly);
         let is_current = is_in_term && replica.has_caught_up() && replica.knows_users();
@@ -296,8 +301,8 @@ impl Requests {
         }
     }
 
-    /// The end of a turn. A node that does not lead takes the turn's writes, and sends what it can. A leader puts the waiting writes
-    /// before the turn's.
+    /// The end of a turn. A node that does not lead takes the turn's writes, and sends what it can.
+    /// A leader puts the waiting writes before the turn's.
     pub(super) fn forward_turn<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
@@ -414,7 +419,8 @@ impl Requests {
         ask_at.into_iter().chain(waiting_at).min()
     }
 
-    /// Answers the writes whose deadline has passed, and returns the earliest deadline of the others.
+    /// Answers the writes whose deadline has passed, and returns the earliest deadline of the
+    /// others.
     pub(crate) fn expire_forwarded<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,

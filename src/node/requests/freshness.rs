@@ -1,28 +1,32 @@
-//! How old the state is that a stale read sees: the time since this node last knew that it had applied everything that
-//! its leader had committed.
+//! How old the state is that a stale read sees: the time since this node last knew that it had
+//! applied everything that its leader had committed.
 //!
-//! A follower hears the leader's commit index with every append and heartbeat. It was up to date at that moment if it has
-//! applied that far now, and if the leader knew what is committed: the entry at that index is of the leader's own term. A
-//! leader was up to date when it sent the last round that a majority has confirmed; a lone voter always is.
+//! A follower hears the leader's commit index with every append and heartbeat. It was up to date at
+//! that moment if it has applied that far now, and if the leader knew what is committed: the entry
+//! at that index is of the leader's own term. A leader was up to date when it sent the last round
+//! that a majority has confirmed; a lone voter always is.
 //!
 //! ```text
 //!   heard (100, 5 s) ─► applied 100 ─► at 9 s the age is 4 s        heard (100), (130), (170)…, applied 110 ─► the age of the
 //!                                                                   oldest one that is reached
 //! ```
 //!
-//! Invariant: the state holds everything that was committed, as far as the leader of that moment knew, when the age began. The
-//! age counts from a moment when the word had not arrived yet: the driver's last look at the socket that found nothing more
-//! ([`Event::Peer`](crate::Event::Peer)), to when the answer is made. So a pause of this process is in the age, and so are the time
+//! Invariant: the state holds everything that was committed, as far as the leader of that moment
+//! knew, when the age began. The age counts from a moment when the word had not arrived yet: the
+//! driver's last look at the socket that found nothing more ([`Event::Peer`](crate::Event::Peer)),
+//! to when the answer is made. So a pause of this process is in the age, and so are the time
 //! between two looks and the time that the read takes.
 //!
 //! # After a restart
-//! The state is that of the last flush until the log is replayed, and may be empty. A stale read is refused until the node has applied what its
-//! log [recorded](LogStore::committed) as committed. Without such a record, or if nothing of a client is applied by then, it is refused until
-//! a leader has said how far the log is committed and that is applied.
+//! The state is that of the last flush until the log is replayed, and may be empty. A stale read is
+//! refused until the node has applied what its log [recorded](LogStore::committed) as committed.
+//! Without such a record, or if nothing of a client is applied by then, it is refused until a
+//! leader has said how far the log is committed and that is applied.
 //!
-//! What it does not do: the word's way through the network is not in the age. It says nothing of what another leader has
-//! committed that this node has not heard of: a leader that is cut off together with this node keeps the age small until it
-//! finds that it has no majority, an election timeout later.
+//! What it does not do: the word's way through the network is not in the age. It says nothing of
+//! what another leader has committed that this node has not heard of: a leader that is cut off
+//! together with this node keeps the age small until it finds that it has no majority, an election
+//! timeout later.
 
 use crate::replica::Replica;
 use crate::replica::apply::ReplayLack;
@@ -67,7 +71,8 @@ fn age_ms(fresh_at: Option<Nanos>, now: Nanos) -> Option<u64> {
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Freshness {
-    /// The oldest word that was not reached when it came, and the newest one. One of both may be missing.
+    /// The oldest word that was not reached when it came, and the newest one. One of both may be
+    /// missing.
     waiting: Option<Told>,
     newest: Option<Told>,
     /// The last time at which the state is known to have been complete.
@@ -91,7 +96,8 @@ impl Freshness {
             self.fresh(told.at);
             self.waiting = self.newest.take_if(|newest| newest.at > told.at);
         }
-        // Of an earlier term, or gone from the log behind a flush or a snapshot: that entry will never tell.
+        // Of an earlier term, or gone from the log behind a flush or a snapshot: that entry will
+        // never tell.
         self.waiting = self.waiting.filter(|told| !is_applied(told));
     }
 
@@ -173,7 +179,8 @@ impl Requests {
         Seen { applied_index: replica.machine.applied().0, fresh_at: self.freshness.at }
     }
 
-    /// Whether this node follows, and may not have applied yet what was committed an election timeout ago.
+    /// Whether this node follows, and may not have applied yet what was committed an election
+    /// timeout ago.
     pub(crate) fn lags<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
@@ -224,7 +231,8 @@ mod tests {
         assert_eq!(freshness.at, Some(Nanos(200)));
     }
 
-    /// A follower skips a freshness report whose entry is not in its log, or is of another term, and uses the next one.
+    /// A follower skips a freshness report whose entry is not in its log, or is of another term,
+    /// and uses the next one.
     #[test]
     fn what_no_entry_can_tell_any_more_is_not_waited_for() {
         for first in [None, Some(Term(1))] {

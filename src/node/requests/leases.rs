@@ -6,8 +6,9 @@
 //!  LEASE_GET, LEASE_LIST ──────▶ a read like any other; long ones take turns                  [`listings`]
 //! ```
 //!
-//! A lease belongs to the user who was granted it. Only this user and admins may attach keys to it, renew it, revoke it, and see it. So
-//! another user cannot delete its keys through it, or keep them alive. A lease that was granted without a login is open to all.
+//! A lease belongs to the user who was granted it. Only this user and admins may attach keys to it,
+//! renew it, revoke it, and see it. So another user cannot delete its keys through it, or keep them
+//! alive. A lease that was granted without a login is open to all.
 
 use crate::replica::Replica;
 use crate::replica::leases::{Lease, LeaseRefusal};
@@ -35,7 +36,8 @@ pub(crate) enum LeaseQuery {
 }
 
 impl<L: LogStore, S: StateMachine> Replica<L, S> {
-    /// One and a half election timeouts, rounded up to seconds, as in etcd. A shorter lease could not be renewed across an election.
+    /// One and a half election timeouts, rounded up to seconds, as in etcd. A shorter lease could
+    /// not be renewed across an election.
     fn shortest_ttl_ms(&self) -> u64 {
         (self.config.raft.election_timeout_ns * 3 / 2).div_ceil(1_000_000_000) * 1_000
     }
@@ -59,7 +61,8 @@ impl Requests {
     ) -> Result<(), Response> {
         let conn = arrival.origin.conn;
         let change = match request {
-            // A user could take the id of a lease that has just ended, and with it the keys that its owner still attaches.
+            // A user could take the id of a lease that has just ended, and with it the keys that
+            // its owner still attaches.
             LeaseRequest::Grant { id, .. }
                 if id != LeaseId::ZERO && self.lease_user(replica, conn).is_some() =>
             {
@@ -95,8 +98,8 @@ impl Requests {
         Ok(())
     }
 
-    /// Refuses a grant that would leave too few leases to other users. The apply step checks only the
-    /// total, so nodes of all versions agree on its result.
+    /// Refuses a grant that would leave too few leases to other users. The apply step checks only
+    /// the total, so nodes of all versions agree on its result.
     pub(super) fn check_lease_share<L, S>(
         &self,
         replica: &Replica<L, S>,
@@ -117,7 +120,8 @@ impl Requests {
         Err(error_reply(ErrorCode::LeaseLimit, Effect::NotApplied, message))
     }
 
-    /// Refuses a request that names the lease of another user. A lease that this node does not know passes: apply judges whether it exists.
+    /// Refuses a request that names the lease of another user. A lease that this node does not know
+    /// passes: apply judges whether it exists.
     pub(crate) fn check_lease_owners<L: LogStore, S: StateMachine>(
         &self,
         replica: &Replica<L, S>,

@@ -104,7 +104,8 @@ impl Requests {
         self.take_events(replica, now);
     }
 
-    /// Takes what the replica has reported. Called after every call that may step Raft, before anything else uses the requests.
+    /// Takes what the replica has reported. Called after every call that may step Raft, before
+    /// anything else uses the requests.
     pub fn take_events<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,

@@ -1,20 +1,25 @@
 //! [`Proposals`]: the leader's side of writes through followers. [`forwarding`](crate::requests::forwarding) is the side of the *origin*,
 //! the node with the client.
 //!
-//! The leader decides a proposal in the event in which it arrives. Each batch is appended, refused with an error for its client, or left
-//! to the origin, which proposes it again later. So no write of another node waits here.
+//! The leader decides a proposal in the event in which it arrives. Each batch is appended, refused
+//! with an error for its client, or left to the origin, which proposes it again later. So no write
+//! of another node waits here.
 //!
 //! Invariants:
-//! - Only proposals of the term in which this node leads are appended, and of each run only ascending numbers. A repeated number gets
-//!   the first reply again. So each batch is appended at most once, and never after an entry of a later term.
+//! - Only proposals of the term in which this node leads are appended, and of each run only
+//!   ascending numbers. A repeated number gets the first reply again. So each batch is appended at
+//!   most once, and never after an entry of a later term.
 //! - The reply leaves before the entries.
-//! - The origin has checked the rights of the writers. Its check counts only if it had applied every change of users in this log, and the
-//!   entries that began the session and the leases of the write.
-//! - A batch passes the checks of a write that arrives here: space, uncommitted bytes, pace, range deletes, and features. The appended
-//!   batches that this node has not applied have the limits of its queue.
+//! - The origin has checked the rights of the writers. Its check counts only if it had applied
+//!   every change of users in this log, and the entries that began the session and the leases of
+//!   the write.
+//! - A batch passes the checks of a write that arrives here: space, uncommitted bytes, pace, range
+//!   deletes, and features. The appended batches that this node has not applied have the limits of
+//!   its queue.
 //!
-//! A proposal with the number 0 is a *wish* for an entry that only a leader makes: renewals of leases, or the first history floor. It has no
-//! reply, and its origin repeats it until it has applied such an entry.
+//! A proposal with the number 0 is a *wish* for an entry that only a leader makes: renewals of
+//! leases, or the first history floor. It has no reply, and its origin repeats it until it has
+//! applied such an entry.
 
 use crate::replica::Replica;
 use crate::replica::state_machine::StateMachine;
@@ -43,10 +48,11 @@ use std::collections::{BTreeMap, VecDeque};
 
 mod grants;
 
-/// Most runs in a term; each restart of a member may add one. A run is never forgotten, because a late copy of one of its proposals would
-/// look new. The writes of further runs get `NOT_LEADER`.
+/// Most runs in a term; each restart of a member may add one. A run is never forgotten, because a
+/// late copy of one of its proposals would look new. The writes of further runs get `NOT_LEADER`.
 const MAX_RUNS: usize = 16_384;
-/// A run that was silent for this many election timeouts loses its last reply when its node begins another run.
+/// A run that was silent for this many election timeouts loses its last reply when its node begins
+/// another run.
 const REPLY_KEPT_TIMEOUTS: u64 = 10;
 /// An origin tries this often in each heartbeat's time while the leader holds writes.
 const TRIES_PER_HEARTBEAT: u64 = 4;
@@ -113,7 +119,8 @@ impl Proposals {
         }
     }
 
-    /// Whether this node leads, and has not applied a forwarded change of users yet. Its origin may already have replied to the client.
+    /// Whether this node leads, and has not applied a forwarded change of users yet. Its origin may
+    /// already have replied to the client.
     pub fn awaits_user_change<L: LogStore, S: StateMachine>(
         &self,
         replica: &Replica<L, S>,
@@ -252,7 +259,8 @@ impl Requests {
         if !leads || !is_member || self.holds_writes(replica) {
             return ProposalReply { pause_ms, ..reply };
         }
-        // An origin that lacks entries of this log may get a snapshot, which would hide the outcomes from it.
+        // An origin that lacks entries of this log may get a snapshot, which would hide the
+        // outcomes from it.
         let needed = users_changed(replica).max(replica.log.first_index().prev());
         if proposal.applied < needed {
             return ProposalReply { wait_for: needed, ..reply };

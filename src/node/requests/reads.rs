@@ -1,17 +1,21 @@
-//! The path of a read: turn → read index → applied that far → memory, or a job on the disk lane → reply.
+//! The path of a read: turn → read index → applied that far → memory, or a job on the disk lane →
+//! reply.
 //!
-//! It is the same on every role: a follower's read index is the leader's word, which raft asks for. When the leader does not answer within an
-//! election timeout, or stops leading, the round's reads wait for the next leader ([`next_leader`]).
+//! It is the same on every role: a follower's read index is the leader's word, which raft asks for.
+//! When the leader does not answer within an election timeout, or stops leading, the round's reads
+//! wait for the next leader ([`next_leader`]).
 //!
-//! One round of read index is in flight at a time; what arrives meanwhile is the next round. Then [`scans`] go on in slices. A read of
-//! several keys that waits for the disk keeps the values that memory had: while such reads hold [`RequestMemory::multi_get_bytes`], no
-//! other one begins.
+//! One round of read index is in flight at a time; what arrives meanwhile is the next round. Then
+//! [`scans`] go on in slices. A read of several keys that waits for the disk keeps the values that
+//! memory had: while such reads hold [`RequestMemory::multi_get_bytes`], no other one begins.
 //!
-//! A turn answers about [`READ_TURN_BYTES`]. Reads that have to wait for a later turn, for memory, or for the [`disk`] are in
-//! [`FairQueue`]s, so large reads delay neither another user's reads nor [small](size) reads.
+//! A turn answers about [`READ_TURN_BYTES`]. Reads that have to wait for a later turn, for memory,
+//! or for the [`disk`] are in [`FairQueue`]s, so large reads delay neither another user's reads nor
+//! [small](size) reads.
 //!
-//! A stale read takes the same path without the first two steps: it sees what is applied, and its answer says how old that is
-//! ([`freshness`](crate::requests::freshness)). After a restart it is refused until that is as much as the node knows to be committed.
+//! A stale read takes the same path without the first two steps: it sees what is applied, and its
+//! answer says how old that is ([`freshness`](crate::requests::freshness)). After a restart it is
+//! refused until that is as much as the node knows to be committed.
 
 use crate::Action;
 use crate::replica::Replica;
@@ -45,12 +49,12 @@ mod next_leader;
 mod scans;
 pub mod size;
 
-/// What a key of a MULTI_GET counts beside its value: a turn looks for as many keys as its scans look at, and a read that waits for the
-/// disk takes memory, too.
+/// What a key of a MULTI_GET counts beside its value: a turn looks for as many keys as its scans
+/// look at, and a read that waits for the disk takes memory, too.
 const KEY_BYTES: usize = READ_TURN_BYTES / SCAN_TURN_STEPS;
 
-/// Scans, reads of several keys, and disk reads always pass through a queue. They are classified only
-/// if it has at least this many.
+/// Scans, reads of several keys, and disk reads always pass through a queue. They are classified
+/// only if it has at least this many.
 const LONG_QUEUE: usize = 32;
 
 /// What a read wants.
@@ -147,7 +151,8 @@ pub(crate) struct Reads {
     looked_bytes: usize,
     /// Bytes that those hold that wait for the disk.
     held_bytes: usize,
-    /// Begun, without a slice yet: the first of them runs when fewer than [`RequestMemory::scans`] do.
+    /// Begun, without a slice yet: the first of them runs when fewer than [`RequestMemory::scans`]
+    /// do.
     fresh: FairQueue<Scan>,
     /// Running, by turns.
     scans: VecDeque<Scan>,
@@ -342,7 +347,8 @@ impl Requests {
             || self.reads.has_runnable(self.reads_wait(replica))
     }
 
-    /// Serves what can be served: the round whose index is applied, the next one, and a turn's share of scan slices.
+    /// Serves what can be served: the round whose index is applied, the next one, and a turn's
+    /// share of scan slices.
     pub(crate) fn serve_reads<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
@@ -411,8 +417,9 @@ impl Requests {
         }
     }
 
-    /// Serves deferred reads while the turn has bytes left. So a thousand pipelined gets of large values take many turns, between which
-    /// the replies leave, slow readers are closed, and other nodes are heard.
+    /// Serves deferred reads while the turn has bytes left. So a thousand pipelined gets of large
+    /// values take many turns, between which the replies leave, slow readers are closed, and other
+    /// nodes are heard.
     fn serve_backlog<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
@@ -432,7 +439,8 @@ impl Requests {
         }
     }
 
-    /// Serves a read, and returns the bytes of the values in its reply. A read of several keys waits for its turn.
+    /// Serves a read, and returns the bytes of the values in its reply. A read of several keys
+    /// waits for its turn.
     fn serve<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
@@ -459,7 +467,8 @@ impl Requests {
         bytes
     }
 
-    /// Serves reads of several keys: as far as the turn's share of bytes goes, and while those that wait for the disk leave room.
+    /// Serves reads of several keys: as far as the turn's share of bytes goes, and while those that
+    /// wait for the disk leave room.
     fn run_multi_gets<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
@@ -557,8 +566,8 @@ impl Requests {
         }
     }
 
-    /// Submits the reads that wait for the disk. At the end of the turn, so that those which returned unread are among them. A get whose
-    /// client no longer waits is dropped.
+    /// Submits the reads that wait for the disk. At the end of the turn, so that those which
+    /// returned unread are among them. A get whose client no longer waits is dropped.
     pub(crate) fn submit_queued_reads<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
@@ -572,7 +581,8 @@ impl Requests {
                     self.reads.held_bytes -= bytes;
                     self.admission.forget(&ticket);
                 }
-                // The job of a scan may be the last to hold a memtable, which takes milliseconds to free: not on the loop.
+                // The job of a scan may be the last to hold a memtable, which takes milliseconds to
+                // free: not on the loop.
                 wanted => self.reads.disk.submit(&mut replica.jobs, wanted, job),
             }
         }
@@ -760,8 +770,8 @@ impl Requests {
         }
     }
 
-    /// Answers the reads whose deadline passed and returns the earliest deadline of the others. Those with a job
-    /// leave when it is done, running scans at their next slice.
+    /// Answers the reads whose deadline passed and returns the earliest deadline of the others.
+    /// Those with a job leave when it is done, running scans at their next slice.
     pub(crate) fn expire_reads<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,

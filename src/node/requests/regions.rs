@@ -1,7 +1,8 @@
 //! Requests whose keys belong to another region.
 //!
-//! A request is checked when it arrives, which saves a commit. A write is checked again when it is applied, and a read when it is
-//! executed, because a split may come in between. A range only shrinks, so a refusal is right even on a node that lags.
+//! A request is checked when it arrives, which saves a commit. A write is checked again when it is
+//! applied, and a read when it is executed, because a split may come in between. A range only
+//! shrinks, so a refusal is right even on a node that lags.
 //!
 //! | the connection | the request | the reply |
 //! |---|---|---|
@@ -10,7 +11,8 @@
 //! | has not | a transaction, watch, or lease at a region other than 1 | `NOT_LEADER`, with an address of region 1 |
 //! | has not | any other, or if the owner's address is unknown | `MOVED` |
 //!
-//! Sequence numbers and leases belong to one region. A client that does not know regions must not carry them to another one.
+//! Sequence numbers and leases belong to one region. A client that does not know regions must not
+//! carry them to another one.
 
 use crate::Action;
 use crate::replica::Replica;
@@ -58,7 +60,8 @@ impl Requests {
         )
     }
 
-    /// Refuses a request that belongs to another region. Scans and reads of transactions are checked only when they are executed.
+    /// Refuses a request that belongs to another region. Scans and reads of transactions are
+    /// checked only when they are executed.
     pub(crate) fn check_region<L: LogStore, S: StateMachine>(
         &self,
         replica: &Replica<L, S>,
@@ -94,7 +97,8 @@ impl Requests {
         })
     }
 
-    /// Refuses a read that is about to be executed, unless this region has its keys now. A scan needs only its first keys.
+    /// Refuses a read that is about to be executed, unless this region has its keys now. A scan
+    /// needs only its first keys.
     pub(crate) fn check_read_region<L: LogStore, S: StateMachine>(
         &self,
         replica: &Replica<L, S>,
@@ -137,7 +141,8 @@ impl Requests {
         })
     }
 
-    /// Completes the replies to writes that apply has refused with `MOVED`. Apply knows neither the connections nor the addresses.
+    /// Completes the replies to writes that apply has refused with `MOVED`. Apply knows neither the
+    /// connections nor the addresses.
     pub(crate) fn complete_moved<L: LogStore, S: StateMachine>(
         &self,
         replica: &Replica<L, S>,
@@ -219,7 +224,8 @@ impl Requests {
     }
 }
 
-/// A write is left to apply if its session decides it, as for a retry of a write from before the split.
+/// A write is left to apply if its session decides it, as for a retry of a write from before the
+/// split.
 fn check_write<L, S>(
     replica: &Replica<L, S>,
     range: &KeyRange,

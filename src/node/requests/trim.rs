@@ -12,7 +12,8 @@ use beachdb_proto::{Effect, ErrorCode, Opcode, Response};
 use beachdb_raft::{LogStore, Role};
 
 impl Requests {
-    /// The history is to begin at `floor`: a write like any other, which is answered when it is applied.
+    /// The history is to begin at `floor`: a write like any other, which is answered when it is
+    /// applied.
     pub(crate) fn trim_history<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
@@ -22,7 +23,8 @@ impl Requests {
     ) -> Result<(), Response> {
         let batch = WriteBatch::floor(floor);
         let batch = BatchRef::parse(batch.as_bytes()).expect("a WriteBatch is a valid batch");
-        // Unlike other commands, it can be forwarded. A follower may know an older floor, but apply never lowers the floor.
+        // Unlike other commands, it can be forwarded. A follower may know an older floor, but apply
+        // never lowers the floor.
         let as_write = Arrival { opcode: Opcode::Write, ..*arrival };
         let leads = replica.raft.role() == Role::Leader;
         self.check_writable(replica, now, if leads { arrival } else { &as_write }, &batch)?;

@@ -1,4 +1,5 @@
-//! The replies to transactions: what is decided at apply, and the reads, which only the node with the client executes.
+//! The replies to transactions: what is decided at apply, and the reads, which only the node with
+//! the client executes.
 //!
 //! ```text
 //!  with changes      admission ─▶ log, without the reads ─▶ apply ─▶ summary ─▶ pins the states before and after ─▶ reads ─▶ reply
@@ -6,15 +7,16 @@
 //! ```
 //!
 //! Reads of memory run on the loop, a slice at a time, and all others as jobs. At most
-//! [`RequestMemory::scans`](beachdb_base::limits::RequestMemory::scans) transactions hold entries; the others wait for one of these to end.
-//! The replies of a turn have about [`READ_TURN_BYTES`]. What is left over waits for the next turn, which begins at once.
+//! [`RequestMemory::scans`](beachdb_base::limits::RequestMemory::scans) transactions hold entries;
+//! the others wait for one of these to end. The replies of a turn have about [`READ_TURN_BYTES`].
+//! What is left over waits for the next turn, which begins at once.
 //!
 //! Small reads that would have to wait use a second `ReplyQueue` with the same limits. Counting a
 //! large range occupies a slot for seconds, so reordering a single queue would not help them.
 //!
 //! Invariants:
-//! - The states are pinned in the event in which the transaction is applied. No flush or compaction can begin in between, so nothing
-//!   that the reads need is gone.
+//! - The states are pinned in the event in which the transaction is applied. No flush or compaction
+//!   can begin in between, so nothing that the reads need is gone.
 //! - If a read fails after changes were applied, the reply says that they were applied.
 
 use crate::replica::Replica;
@@ -85,7 +87,8 @@ struct TxnReply {
     txn: Arc<Txn>,
     /// Whether the transaction has changed something.
     changed: bool,
-    /// The sequence number of the state after the transaction, and of that before it. Both are the same without a change.
+    /// The sequence number of the state after the transaction, and of that before it. Both are the
+    /// same without a change.
     after: SequenceNumber,
     before: SequenceNumber,
     /// Those of them that are pinned.
@@ -135,7 +138,8 @@ enum Next {
 }
 
 impl Txns {
-    /// The transaction of `ticket` was applied, now or by an earlier entry. It is answered in the same event, by [`Requests::answer_txns`].
+    /// The transaction of `ticket` was applied, now or by an earlier entry. It is answered in the
+    /// same event, by [`Requests::answer_txns`].
     pub fn applied(&mut self, ticket: Ticket, outcome: SessionOutcome, txn: Option<KeptTxn>) {
         self.applied.push((ticket, outcome, txn));
     }
@@ -213,7 +217,8 @@ impl TxnReply {
 
     /// Goes on by one slice.
     fn step<L: LogStore, S: StateMachine>(&mut self, replica: &mut Replica<L, S>) -> Next {
-        // A watch from the floor may need the state before its first change. A stale read cannot rely on the latest floor anyway.
+        // A watch from the floor may need the state before its first change. A stale read cannot
+        // rely on the latest floor anyway.
         let oldest = match self.stale {
             Some(_) => replica.first_change().prev(),
             None => replica.oldest_readable_seq(),
@@ -296,7 +301,8 @@ impl Reading {
         self.results.push(OpResult::Read { entries, more: further > 0, count });
     }
 
-    /// The next slice of the part that is read. One entry more than wanted shows whether there are more.
+    /// The next slice of the part that is read. One entry more than wanted shows whether there are
+    /// more.
     fn read_slice<S: StateMachine>(
         &self,
         machine: &S,
@@ -614,8 +620,8 @@ impl Requests {
         self.run_txns(replica, now, out);
     }
 
-    /// Answers the transactions whose deadline passed, and returns the earliest deadline of the others. They leave when their job is
-    /// done.
+    /// Answers the transactions whose deadline passed, and returns the earliest deadline of the
+    /// others. They leave when their job is done.
     pub(crate) fn expire_txns(&mut self, now: Nanos, out: &mut Vec<Action>) -> Nanos {
         let mut earliest = Nanos::MAX;
         let queued = self.txns.queues.iter();

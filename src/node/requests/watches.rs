@@ -20,14 +20,16 @@
 //! | `leaving` | deadlines, closed connections, and the end of the node |
 //! | `rights` | users that change while a watch waits |
 //!
-//! A watch has no queue: the reply says up to where it is complete, and the client asks again from there, this node or another one. So a slow
-//! client costs nothing, and a reply without changes cannot overtake a change.
+//! A watch has no queue: the reply says up to where it is complete, and the client asks again from
+//! there, this node or another one. So a slow client costs nothing, and a reply without changes
+//! cannot overtake a change.
 //!
 //! Invariants:
-//! - `next` of a watch is the first sequence number whose changes it does not know. Everything before it is in no reply twice, and is never
-//!   left out.
-//! - Watches are counted apart from other requests ([`Admission`](crate::requests::admission::Admission)), because they may wait for
-//!   minutes. They do not make others wait.
+//! - `next` of a watch is the first sequence number whose changes it does not know. Everything
+//!   before it is in no reply twice, and is never left out.
+//! - Watches are counted apart from other requests
+//!   ([`Admission`](crate::requests::admission::Admission)), because they may wait for minutes.
+//!   They do not make others wait.
 //! - Rights are judged again before every reply with changes, and soon after users have changed.
 //! - A node that is about to stop answers at once. Its clients continue at another node.
 
@@ -82,7 +84,8 @@ struct Watch {
 }
 
 impl Watch {
-    /// It was waiting, has no changes before `next`, and is looked at from now on. The time that it waited is the client's.
+    /// It was waiting, has no changes before `next`, and is looked at from now on. The time that it
+    /// waited is the client's.
     fn continued(mut self, now: Nanos, next: SequenceNumber) -> Self {
         self.next = self.next.max(next);
         self.ticket.path = Breakdown::begun(now, self.ticket.path.request_bytes());

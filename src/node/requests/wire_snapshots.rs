@@ -1,17 +1,19 @@
 //! [`WireSnapshots`]: the snapshots held for scans that go on in another request.
 //!
-//! Their number is bounded ([`MAX_WIRE_SNAPSHOTS`]). To make room, the user with the most snapshots loses the least recently used one.
-//! A snapshot expires [`WIRE_SNAPSHOT_TTL_MS`] after its last use, and at the latest `WIRE_SNAPSHOT_LIFE_MS` after the first page of its scan.
-//! While it is held, the engine keeps every version that it sees, and every later range delete. Scans at the same sequence number share
-//! one hold of the state machine.
+//! Their number is bounded ([`MAX_WIRE_SNAPSHOTS`]). To make room, the user with the most snapshots
+//! loses the least recently used one. A snapshot expires [`WIRE_SNAPSHOT_TTL_MS`] after its last
+//! use, and at the latest `WIRE_SNAPSHOT_LIFE_MS` after the first page of its scan. While it is
+//! held, the engine keeps every version that it sees, and every later range delete. Scans at the
+//! same sequence number share one hold of the state machine.
 
 use beachdb_base::limits::{MAX_WIRE_SNAPSHOTS, WIRE_SNAPSHOT_TTL_MS};
 use beachdb_base::{Nanos, SequenceNumber};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The longest life of such a snapshot, from the first page of its scan, even if it is used. The snapshot keeps all later versions,
-/// and all range deletes. One hour is a common history for etcd, and enough to read a terabyte.
+/// The longest life of such a snapshot, from the first page of its scan, even if it is used. The
+/// snapshot keeps all later versions, and all range deletes. One hour is a common history for etcd,
+/// and enough to read a terabyte.
 pub(crate) const WIRE_SNAPSHOT_LIFE_MS: u64 = 3_600_000;
 
 #[derive(Debug)]
@@ -71,8 +73,9 @@ impl WireSnapshots {
         held.last_used = now;
     }
 
-    /// Takes over one hold of `seq`, which was the newest state when the scan began, for its next page. Returns a hold that is to
-    /// be released: this one if `seq` is held already or there is no room, else the one that was evicted, if any.
+    /// Takes over one hold of `seq`, which was the newest state when the scan began, for its next
+    /// page. Returns a hold that is to be released: this one if `seq` is held already or there is
+    /// no room, else the one that was evicted, if any.
     pub fn keep(&mut self, seq: SequenceNumber, now: Nanos, owner: &str) -> Option<SequenceNumber> {
         let until = now.plus(Nanos::from_millis(WIRE_SNAPSHOT_LIFE_MS).0);
         if let Some(held) = self.held.get_mut(&seq) {
@@ -93,7 +96,8 @@ impl WireSnapshots {
         evicted
     }
 
-    /// The snapshot to evict; `None` if all are being read. A shared snapshot is ranked by the owner who has the fewest snapshots.
+    /// The snapshot to evict; `None` if all are being read. A shared snapshot is ranked by the
+    /// owner who has the fewest snapshots.
     fn victim(&self) -> Option<SequenceNumber> {
         let mut counts = BTreeMap::<&str, usize>::new();
         for owner in self.held.values().flat_map(|held| &held.owners) {
@@ -138,7 +142,8 @@ mod tests {
         assert!(!table.begin_use(SequenceNumber(5), Nanos(10 * TTL)));
     }
 
-    /// A snapshot expires after its maximum lifetime even if it is always in use, because it retains old versions.
+    /// A snapshot expires after its maximum lifetime even if it is always in use, because it
+    /// retains old versions.
     #[test]
     fn a_snapshot_that_is_always_in_use_has_an_end() {
         const LIFE: u64 = WIRE_SNAPSHOT_LIFE_MS * 1_000_000;

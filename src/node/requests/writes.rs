@@ -1,13 +1,16 @@
 //! The path of a write: turn → one group → durable → committed → applied → *Written*.
 //!
 //! # When leadership is lost
-//! A write that was proposed waits on after a change of leaders, as an *orphan*: the next leader may still commit its entry. It is
-//! answered when its index is applied. If that is its own entry (same term), the reply is *Written*. If it is another one, the
-//! write will never be applied (`NOT_LEADER`, not applied: two different entries are never committed at one index). Before that the
-//! outcome is open: if the deadline passes, or a snapshot replaces the entries, the effect is unknown.
+//! A write that was proposed waits on after a change of leaders, as an *orphan*: the next leader
+//! may still commit its entry. It is answered when its index is applied. If that is its own entry
+//! (same term), the reply is *Written*. If it is another one, the write will never be applied
+//! (`NOT_LEADER`, not applied: two different entries are never committed at one index). Before that
+//! the outcome is open: if the deadline passes, or a snapshot replaces the entries, the effect is
+//! unknown.
 //!
-//! Only the writes of operators, and of clients that asked to be redirected, become orphans. All others move to
-//! [`forwarding`](crate::requests::forwarding), which proposes them again through the next leader.
+//! Only the writes of operators, and of clients that asked to be redirected, become orphans. All
+//! others move to [`forwarding`](crate::requests::forwarding), which proposes them again through
+//! the next leader.
 
 use crate::replica::quorum_path::QuorumPath;
 use crate::replica::replicated::Outcome;
@@ -41,11 +44,12 @@ const EXPIRY_SCAN_NS: u64 = 5_000_000;
 /// Writes admitted and not yet applied.
 #[derive(Debug, Default)]
 pub(crate) struct Writes {
-    /// The writes of this turn, with the position of their batch among the bytes of all since the start. The throttle may hold tens
-    /// of thousands, of which a few are proposed in each turn of the loop: the later ones are neither moved nor counted again.
+    /// The writes of this turn, with the position of their batch among the bytes of all since the
+    /// start. The throttle may hold tens of thousands, of which a few are proposed in each turn of
+    /// the loop: the later ones are neither moved nor counted again.
     pub turn: VecDeque<(Ticket, Range<usize>)>,
-    /// The batches of this turn, one after the other: one allocation for the whole group, which the log's entries
-    /// then share.
+    /// The batches of this turn, one after the other: one allocation for the whole group, which the
+    /// log's entries then share.
     turn_bytes: BytesMut,
     /// The place of the first of `turn_bytes`.
     turn_start: usize,
@@ -124,7 +128,8 @@ impl Writes {
         }
     }
 
-    /// Takes out the proposed writes that are `wanted`, with their batches from `entries`, which are consecutive.
+    /// Takes out the proposed writes that are `wanted`, with their batches from `entries`, which
+    /// are consecutive.
     pub fn take_proposed(
         &mut self,
         entries: &[Entry],
@@ -183,7 +188,8 @@ impl Writes {
         let end = self.turn[count].1.start;
         let bytes = self.turn_bytes.split_to(end - self.turn_start).freeze();
         self.turn_start = end;
-        // The log shares this memory now, so a write that does not fit behind the others copies them all: not one after the other.
+        // The log shares this memory now, so a write that does not fit behind the others copies
+        // them all: not one after the other.
         let (left, room) = (self.turn_bytes.len(), self.turn_bytes.capacity());
         if room - left < left / 2 {
             self.turn_bytes.reserve(left);
@@ -215,8 +221,8 @@ impl Writes {
         self.orphans.extend(waiting.map(|(index, ticket)| ((index, self.term), ticket)));
     }
 
-    /// An entry was applied; whoever waits for something at its index is answered: `leader` is where clients reach who leads, if
-    /// another node does.
+    /// An entry was applied; whoever waits for something at its index is answered: `leader` is
+    /// where clients reach who leads, if another node does.
     pub fn applied(
         &mut self,
         now: Nanos,
@@ -247,7 +253,8 @@ impl Writes {
         }
     }
 
-    /// A snapshot of everything up to `index` took the place of the entries: what became of ours cannot be known.
+    /// A snapshot of everything up to `index` took the place of the entries: what became of ours
+    /// cannot be known.
     pub fn installed(
         &mut self,
         now: Nanos,
@@ -276,7 +283,8 @@ impl Writes {
         proposed.chain(std::mem::take(&mut self.orphans).into_values()).collect()
     }
 
-    /// The writes whose effect is not decided, each with its place in the log; none when this node does not lead any more.
+    /// The writes whose effect is not decided, each with its place in the log; none when this node
+    /// does not lead any more.
     pub fn undecided(&self) -> impl Iterator<Item = (Option<LogIndex>, &Ticket)> {
         let proposed = self.proposed.iter().map(|(index, ticket)| (Some(*index), ticket));
         proposed.chain(self.orphans.values().map(|ticket| (None, ticket)))
@@ -348,7 +356,8 @@ impl Requests {
         let opcode = arrival.opcode;
         if replica.raft.role() != Role::Leader
             && !self.waits_for_leader(replica, opcode)
-            // A stalled follower would answer BUSY, after which clients stay, although the leader has room.
+            // A stalled follower would answer BUSY, after which clients stay, although the leader
+            // has room.
             && (replica.machine.room() != WriteRoom::Ok || !self.forwards(replica, now, arrival))
         {
             return Err(replica.no_leader(opcode));
@@ -358,7 +367,8 @@ impl Requests {
         self.check_pace(replica, now, arrival, batch.as_bytes().len())
     }
 
-    /// Range deletes need software that knows them on every member, and the live ones are bounded: apply cannot refuse.
+    /// Range deletes need software that knows them on every member, and the live ones are bounded:
+    /// apply cannot refuse.
     pub(crate) fn check_range_deletes<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
@@ -387,8 +397,8 @@ impl Requests {
         ))
     }
 
-    /// What waits for its commit is bounded (raft would refuse the whole turn). `ahead`: bytes that are proposed together with the batch, and
-    /// are not in this turn.
+    /// What waits for its commit is bounded (raft would refuse the whole turn). `ahead`: bytes that
+    /// are proposed together with the batch, and are not in this turn.
     pub(super) fn check_uncommitted<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
@@ -422,8 +432,9 @@ impl Requests {
         }))
     }
 
-    /// Proposes the writes of this turn as one group, without those whose deadline passed. While leadership moves they wait
-    /// (`drain`) or it is not known who may write (`access`), and as long as `throttle` holds them. The caller kicks the log.
+    /// Proposes the writes of this turn as one group, without those whose deadline passed. While
+    /// leadership moves they wait (`drain`) or it is not known who may write (`access`), and as
+    /// long as `throttle` holds them. The caller kicks the log.
     pub(crate) fn propose_turn<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
@@ -528,7 +539,8 @@ impl Requests {
         }
     }
 
-    /// The log may have found the disk full after this turn's writes were admitted, or an alarm may have been raised.
+    /// The log may have found the disk full after this turn's writes were admitted, or an alarm may
+    /// have been raised.
     fn check_space_again<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
@@ -560,7 +572,8 @@ impl Requests {
         }
     }
 
-    /// Whether writes wait until the node knows the leader, the users' rights, or the outcomes of earlier writes.
+    /// Whether writes wait until the node knows the leader, the users' rights, or the outcomes of
+    /// earlier writes.
     pub(crate) fn holds_writes<L: LogStore, S: StateMachine>(
         &self,
         replica: &Replica<L, S>,
@@ -571,7 +584,8 @@ impl Requests {
                 && replica.is_member()
                 && !self.proposals.awaits_user_change(replica)
         };
-        // A write of an earlier term may have to be proposed again, before the later ones of its connection.
+        // A write of an earlier term may have to be proposed again, before the later ones of its
+        // connection.
         self.moving.is_on() || leads && (!is_sure() || self.forwarding.has_undecided())
     }
 

@@ -1,6 +1,6 @@
 //! [`SimDriver`]: drives a [`Node`] over a simulated world ([`beachdb_env::sim`]), on one thread, with time and jobs
-//! under the test's control. It checks what must hold in every run: no request is answered twice, nothing follows a
-//! fatal effect, and a drain answers everybody.
+//! under the test's control. It checks what must hold in every run: no request is answered twice,
+//! nothing follows a fatal effect, and a drain answers everybody.
 
 use crate::node::Node;
 use crate::replica::state_machine::StateMachine;
@@ -35,7 +35,8 @@ pub struct SimDriver<L, S> {
     pub begins: Vec<(ReplicaId, ClusterUid, Membership)>,
     /// What the node showed of its inside, for the test to take.
     pub observed: Vec<Observed>,
-    /// Nodes that it wants to be introduced to: token, number, address. For the test to take and answer.
+    /// Nodes that it wants to be introduced to: token, number, address. For the test to take and
+    /// answer.
     pub introductions: Vec<(u64, NodeId, String)>,
     trace: Vec<String>,
     /// Where the time of each answered request went, for the test to take.
@@ -136,7 +137,8 @@ impl<L: LogStore, S: StateMachine> SimDriver<L, S> {
         );
     }
 
-    /// Runs the next job of one lane and nothing else; whether there was one. The next turn delivers its completion.
+    /// Runs the next job of one lane and nothing else; whether there was one. The next turn
+    /// delivers its completion.
     pub fn run_lane(&mut self, lane: Lane) -> bool {
         self.jobs.run_lane(lane)
     }
@@ -165,7 +167,8 @@ impl<L: LogStore, S: StateMachine> SimDriver<L, S> {
     }
 }
 
-/// An effect as one line of text: everything but the bytes that clients wrote, of which there may be megabytes.
+/// An effect as one line of text: everything but the bytes that clients wrote, of which there may
+/// be megabytes.
 fn brief(effect: &Action) -> String {
     match effect {
         Action::Send(Message { from, to, term, body: Body::Append(append) }) => {

@@ -33,9 +33,10 @@ use std::sync::Arc;
 
 /// All versions of all keys, in memory. Old versions go at once when no snapshot holds them.
 ///
-/// [`MapMachine::new`] loses everything with the process: nothing is ever durable, a restart applies the log from its
-/// beginning, and there are no snapshots. [`MapMachine::with_jobs`] plays the engine: a large log makes it flush, which is to
-/// keep a copy of everything, and [`MapMachine::restarted`] is what a new process finds.
+/// [`MapMachine::new`] loses everything with the process: nothing is ever durable, a restart
+/// applies the log from its beginning, and there are no snapshots. [`MapMachine::with_jobs`] plays
+/// the engine: a large log makes it flush, which is to keep a copy of everything, and
+/// [`MapMachine::restarted`] is what a new process finds.
 ///
 /// A range delete is a tombstone on every key of its range. Its bounds are in `RANGE_DELETES`.
 #[derive(Clone, Debug, Default)]
@@ -57,7 +58,8 @@ pub struct MapMachine {
 /// No row has this key. Each of its versions is a range delete, encoded as a list of one change.
 const RANGE_DELETES: &[u8] = RESERVED_KEY_PREFIX;
 
-/// No row has this key either. Each of its versions lists the keys of a transaction that did not change them in ascending order.
+/// No row has this key either. Each of its versions lists the keys of a transaction that did not
+/// change them in ascending order.
 const ORDER: &[u8] = b"\x00beach\x00\x00";
 
 /// Where its jobs run.

@@ -1,5 +1,5 @@
-//! Snapshots of a [`MapMachine`](crate::MapMachine): all of its versions in one stream. Only tests have them, so the layout is
-//! nobody's promise; it has no page in `proto-spec`.
+//! Snapshots of a [`MapMachine`](crate::MapMachine): all of its versions in one stream. Only tests
+//! have them, so the layout is nobody's promise; it has no page in `proto-spec`.
 //!
 //! ```text
 //! description  "BMAP" | applied index (8) | term (8) | last seq (8) | oldest readable seq (8) | CRC32C of the stream (4)

@@ -57,7 +57,8 @@ fn a_write_is_applied_when_its_conditions_hold_at_its_place_in_the_log() {
         let (first, _) = written(world.answer(origin));
         let origin = world.send(write(&create), 10_000);
         assert_eq!(failure(world.answer(origin)), (0, Some(first)));
-        // Three in one group: the second stands on what the first does, the third on what the second does not.
+        // Three in one group: the second stands on what the first does, the third on what the
+        // second does not.
         let next = conditional(&[("k", seq(first))], &[("k", "2")]);
         let check = conditional(&[("k", Expect::Exists), ("none", Expect::Absent)], &[]);
         let origins = [&next, &next, &check].map(|batch| world.send(write(batch), 10_000));
@@ -163,7 +164,8 @@ fn read_ahead_does_not_hide_entries_in_between() {
     }
 }
 
-/// A flood of conditional writes reads a bounded number of keys ahead. The rest is read when apply gets there.
+/// A flood of conditional writes reads a bounded number of keys ahead. The rest is read when apply
+/// gets there.
 #[test]
 fn read_ahead_is_bounded() {
     let mut world = World::with(9, MapMachine::with_reads_on_disk(), |_| {});

@@ -1,4 +1,5 @@
-//! Writers are slowed down by what waits to be flushed and compacted: how much, who is not, and what is refused when.
+//! Writers are slowed down by what waits to be flushed and compacted: how much, who is not, and
+//! what is refused when.
 
 use super::*;
 use beachdb_base::Nanos;

@@ -64,7 +64,8 @@ fn txn_results_equal_the_model() {
         let (mut source, mut model) = (TxnSource::new(seed), TxnModel::default());
         let mut changed = 0;
         for _ in 0..150 {
-            // Several in one group: each sees those before it. One that changes nothing does not wait for them, so it is sent alone.
+            // Several in one group: each sees those before it. One that changes nothing does not
+            // wait for them, so it is sent alone.
             let seq = world.driver.node.last_seq();
             let mut txns: Vec<_> = (0..=source.below(3)).map(|_| source.txn(seq)).collect();
             if txns.iter().any(|txn| !txn.has_changes()) {

@@ -95,7 +95,8 @@ fn put_op(key: &str, value: &str) -> TxnOp {
     TxnOp::put(key, value)
 }
 
-/// The deadline is counted from the end of the wait, and the wait does not count as time that the node took.
+/// The deadline is counted from the end of the wait, and the wait does not count as time that the
+/// node took.
 #[test]
 fn watch_without_a_change_says_up_to_where_there_is_none() {
     let (mut world, last) = with_history();
@@ -351,7 +352,8 @@ fn large_write_under_many_watches_costs_little() {
     assert_eq!(found[0], format!("{} put job/99998= v1", last + 99_999));
 }
 
-/// A cluster whose clients use no history writes no entry for one. A page of a SCAN that comes too late is no use of it.
+/// A cluster whose clients use no history writes no entry for one. A page of a SCAN that comes too
+/// late is no use of it.
 #[test]
 fn without_a_watch_or_a_transaction_there_is_no_history() {
     let (mut world, next) = World::in_mid_scan();

@@ -38,8 +38,9 @@ pub(super) fn escaped(bytes: &[u8]) -> String {
     String::from_utf8(out).expect("escapes leave ASCII")
 }
 
-/// A batch as JSON: `{"client_id", "client_sequence", "acked_below", "conditions"?: [{"key", "expect", "seq"?}], "ops": [{"op",
-/// "key", "value"?}]}`, a range delete with "start" and "end", a transaction as the text "txn"; bytes as escaped text.
+/// A batch as JSON: `{"client_id", "client_sequence", "acked_below", "conditions"?: [{"key",
+/// "expect", "seq"?}], "ops": [{"op", "key", "value"?}]}`, a range delete with "start" and "end", a
+/// transaction as the text "txn"; bytes as escaped text.
 #[must_use]
 pub fn batch_json(batch: &BatchRef<'_>) -> Value {
     let ops: Vec<Value> = batch
@@ -130,7 +131,8 @@ fn body_json(bytes: &[u8], header: &FrameHeader, error: Option<&ErrorReply>) -> 
     out.into()
 }
 
-/// A frame as JSON: header fields and `request`, `reply`, or `peer`. An error is the code's name and the message.
+/// A frame as JSON: header fields and `request`, `reply`, or `peer`. An error is the code's name
+/// and the message.
 pub fn frame_json(bytes: &[u8], crc: CrcPolicy) -> Result<Value, (ErrorCode, String)> {
     let (header, body) = whole_frame(bytes, crc)?;
     if PeerOpcode::of_frame(header.opcode).is_some() {
@@ -160,8 +162,8 @@ pub fn frame_json(bytes: &[u8], crc: CrcPolicy) -> Result<Value, (ErrorCode, Str
     Ok(out)
 }
 
-/// A frame between nodes as JSON: header fields and `peer`, its body. Judges it as the peer port does. An error is the code's name
-/// and the message.
+/// A frame between nodes as JSON: header fields and `peer`, its body. Judges it as the peer port
+/// does. An error is the code's name and the message.
 pub fn peer_frame_json(bytes: &[u8]) -> Result<Value, (ErrorCode, String)> {
     let (header, _) = whole_frame(bytes, CrcPolicy::Required)?;
     let frame = peer::decode(Bytes::copy_from_slice(bytes))

@@ -206,7 +206,8 @@ impl<'a, 'r> Walk<'a, 'r> {
         self.rows.bytes = whole;
     }
 
-    /// The next number, of so many bytes or a varint. A row ends before it if the last one is complete.
+    /// The next number, of so many bytes or a varint. A row ends before it if the last one is
+    /// complete.
     fn number(&mut self, bytes: usize) -> Option<u64> {
         if self.row_bytes == 8 {
             self.end_row();

@@ -1,4 +1,5 @@
-//! What HELP teaches: every command with how it is typed, what it does, and an example. Tests parse the examples.
+//! What HELP teaches: every command with how it is typed, what it does, and an example. Tests parse
+//! the examples.
 
 use beachdb_base::nearest;
 
@@ -192,7 +193,8 @@ pub fn topic(word: &str) -> Option<&'static Topic> {
 
 /// The command that the user may have meant.
 pub(super) fn meant(word: &str) -> Option<&'static str> {
-    // The beginning of a transaction here or elsewhere, or a line of one that must be a single line.
+    // The beginning of a transaction here or elsewhere, or a line of one that must be a single
+    // line.
     const TXN: [&str; 7] = ["if", "then", "else", "begin", "end", "multi", "transaction"];
     if TXN.iter().any(|known| known.eq_ignore_ascii_case(word)) {
         return Some("TXN");

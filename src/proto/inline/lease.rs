@@ -52,7 +52,8 @@ pub(super) fn parse(args: &[Token]) -> Result<InlineRequest, InlineError> {
     Ok(InlineRequest::Lease(request))
 }
 
-/// `words` follow the value, and the one at `at` is LEASE. A condition may be before or after the lease.
+/// `words` follow the value, and the one at `at` is LEASE. A condition may be before or after the
+/// lease.
 pub(super) fn parse_put(
     key: &Token,
     value: &Token,

@@ -30,7 +30,8 @@ pub(super) fn among(words: &[Token]) -> Option<&'static str> {
 }
 
 impl InlineRequest {
-    /// What a person may have meant who finds nothing with this: `SCAN --prefix a` is the range from `--prefix` to `a`.
+    /// What a person may have meant who finds nothing with this: `SCAN --prefix a` is the range
+    /// from `--prefix` to `a`.
     #[must_use]
     pub fn hint(&self) -> Option<String> {
         let Self::Scan { start, end, .. } = self else { return None };
@@ -44,7 +45,8 @@ impl InlineRequest {
     }
 }
 
-/// Adds a [hint](InlineRequest::hint) to the end of a reply that was rendered into `out`, if it found nothing.
+/// Adds a [hint](InlineRequest::hint) to the end of a reply that was rendered into `out`, if it
+/// found nothing.
 pub fn add_hint(out: &mut Vec<u8>, response: &Response, hint: &str) {
     if !matches!(response, Response::Scan(ScanReply { entries, .. }) if entries.is_empty()) {
         return;

@@ -9,8 +9,9 @@
 //! END then seq=12                           then or else: what was executed; seq: of all changes
 //! ```
 //!
-//! Other operations: `DEL count=N`, with the number of keys that had a value, and `TXN then` or `TXN else`, followed by the lines of that
-//! transaction. What belongs to an operation is indented by two spaces more. So only the last line begins with `END`.
+//! Other operations: `DEL count=N`, with the number of keys that had a value, and `TXN then` or
+//! `TXN else`, followed by the lines of that transaction. What belongs to an operation is indented
+//! by two spaces more. So only the last line begins with `END`.
 
 use super::{InlineError, InlineRequest};
 use crate::Opcode;
@@ -37,8 +38,8 @@ pub(super) fn parse(line: &[u8], start: usize) -> Result<InlineRequest, InlineEr
     Ok(InlineRequest::Write { opcode: Opcode::Txn, batch: WriteBatch::txn(&txn)? })
 }
 
-/// Appends the result of a transaction as text, without its last line end. `txn`: the transaction, if it is known. Then entries of
-/// reads without values are shown without them.
+/// Appends the result of a transaction as text, without its last line end. `txn`: the transaction,
+/// if it is known. Then entries of reads without values are shown without them.
 pub fn render_result(out: &mut Vec<u8>, result: &TxnResult, txn: Option<&Txn>) {
     render_ops(out, result, txn, 0);
     out.extend_from_slice(format!("END {} seq={}", branch(result), result.seq).as_bytes());

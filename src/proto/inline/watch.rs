@@ -57,7 +57,8 @@ pub(super) fn parse(args: &[Token]) -> Result<InlineRequest, InlineError> {
     Ok(InlineRequest::Watch { from, start, end })
 }
 
-/// Whether a change deletes its key alone. This includes a deleted range if the part in the requested range is one key.
+/// Whether a change deletes its key alone. This includes a deleted range if the part in the
+/// requested range is one key.
 #[must_use]
 pub fn deletes_one_key(change: &Change) -> bool {
     match &change.kind {

@@ -1,4 +1,5 @@
-//! The bodies of requests and replies: `proto-spec/client.md`, `errors.md`, `sessions.md`, `admin-and-users.md`, and `status.md`.
+//! The bodies of requests and replies: `proto-spec/client.md`, `errors.md`, `sessions.md`,
+//! `admin-and-users.md`, and `status.md`.
 
 use super::Data::{Access, Batch, Document, Dump, Key, Secret, Text, Value};
 use super::batch::REGION;

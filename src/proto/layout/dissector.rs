@@ -1,4 +1,5 @@
-//! The tables of the Wireshark dissector, `proto-spec/beachdb.lua`. In their text, a tab is a place where a line may end.
+//! The tables of the Wireshark dissector, `proto-spec/beachdb.lua`. In their text, a tab is a place
+//! where a line may end.
 
 use super::{BATCH, Data, ERROR, Field, Kind, Nested, OTHERS, STALE, all};
 use crate::peer::PeerOpcode;

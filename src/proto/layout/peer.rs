@@ -49,7 +49,8 @@ const RUN: Field = u64("run", "run {x}").json(Json::Hex).filter("propose.run", "
 const NUMBER: Field = u64("number", "proposal {}").words(&[(0, "no reply is wanted")]).filter("propose.number", "Proposal");
 const LANES: Words = &[(1, ", lane raft|raft"), (2, ", lane bulk|bulk")];
 
-/// The first rows of the description in a snapshot's first chunk, which has the members and the files after them.
+/// The first rows of the description in a snapshot's first chunk, which has the members and the
+/// files after them.
 const DESCRIPTION: &[Field] = &[
     INDEX.called("snapshot of index {}"),
     u64("term", "snapshot of term {}").filter("entry.term", "Term"),

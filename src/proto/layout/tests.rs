@@ -8,12 +8,13 @@ use bytes::Bytes;
 use serde_json::Value;
 use std::fmt::Debug;
 
-/// Fields that the codec's types have in another form: names of values, parts of a number, and what other modules decode.
+/// Fields that the codec's types have in another form: names of values, parts of a number, and what
+/// other modules decode.
 const UNLIKE: &str = "token kind command what outcome effect code batch change lane role features keeps_leader_ms by_transfer \
                       seq_step age has_count by";
 
-/// Fails unless the frame's layout describes it to its last byte, and each field that it finds is in what the codec has decoded:
-/// under the same name, if the codec has this name.
+/// Fails unless the frame's layout describes it to its last byte, and each field that it finds is
+/// in what the codec has decoded: under the same name, if the codec has this name.
 pub(crate) fn assert_agree(frame: &[u8], decoded: &impl Debug) {
     let rows = explain_frame(frame, true).text;
     assert!(!rows.contains("  unexplained"), "{rows}");

@@ -1,4 +1,5 @@
-//! Bytes -> [`PeerFrame`]. Payloads and pieces are slices of the frame; nothing is copied but texts and memberships.
+//! Bytes -> [`PeerFrame`]. Payloads and pieces are slices of the frame; nothing is copied but texts
+//! and memberships.
 
 use super::{
     APPEND_BYTES, AppendAnswer, ENTRY_BYTES, FLAG_BLANK, HELLO_BYTES, Lane, MAX_PEER_TEXT_BYTES,
@@ -19,8 +20,9 @@ use beachdb_base::{
 };
 use bytes::{Buf, Bytes};
 
-/// Decodes one whole frame, which [`frame::decode`](crate::frame::decode) has found at the front of the input and
-/// whose checksum it has checked. Slices `frame`: as long as a payload lives, so does the frame's buffer.
+/// Decodes one whole frame, which [`frame::decode`](crate::frame::decode) has found at the front of
+/// the input and whose checksum it has checked. Slices `frame`: as long as a payload lives, so does
+/// the frame's buffer.
 pub fn decode(mut frame: Bytes) -> Result<PeerFrame, PeerError> {
     let found = frame.len();
     let Some(header) = frame.first_chunk::<HEADER_BYTES>().map(parse_header) else {

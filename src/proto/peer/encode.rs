@@ -13,8 +13,9 @@ use beachdb_base::{LogIndex, Membership, Term};
 // Written by `frame::begin`.
 const _: () = assert!(PEER_PROTOCOL_VERSION == 1);
 
-/// Appends the frame to `out`. The caller keeps texts, counts, and memberships within their limits (the decoder at
-/// the other end checks them); only the frame's is checked here, and `out` is then as it was.
+/// Appends the frame to `out`. The caller keeps texts, counts, and memberships within their limits
+/// (the decoder at the other end checks them); only the frame's is checked here, and `out` is then
+/// as it was.
 ///
 /// # Panics
 /// When [`Membership::check`] fails: what comes from outside is checked when it arrives.

@@ -1,5 +1,6 @@
-//! The codec of frames between nodes: what holds for every frame, and the bounds. Layouts are compared with the page and
-//! the vectors in `tests/proto_spec.rs`; raft's messages go through `node::wire`'s tests too.
+//! The codec of frames between nodes: what holds for every frame, and the bounds. Layouts are
+//! compared with the page and the vectors in `tests/proto_spec.rs`; raft's messages go through
+//! `node::wire`'s tests too.
 
 use super::*;
 use crate::frame::{self, CrcPolicy, Decoded, EncodeTooLarge, HEADER_BYTES};

@@ -1,4 +1,5 @@
-//! Transactions as people write them: the line of the text command `TXN`, and the files of `beachctl txn`.
+//! Transactions as people write them: the line of the text command `TXN`, and the files of
+//! `beachctl txn`.
 //!
 //! ```text
 //! if tide = high              the operations after then are executed if every if holds, those after else if one does not
@@ -19,10 +20,12 @@
 //! RANGE: PREFIX* | START END
 //! ```
 //!
-//! A statement ends at a `;` or at the end of the line. `then`, `else`, and `end` may also follow a statement directly.
-//! Keywords may be in any case, and a word in quotes is data. In a file, a line that begins with `#` is a comment.
+//! A statement ends at a `;` or at the end of the line. `then`, `else`, and `end` may also follow a
+//! statement directly. Keywords may be in any case, and a word in quotes is data. In a file, a line
+//! that begins with `#` is a comment.
 //!
-//! [`parse`] takes words, not text, because netcat and files have different quotes. [`to_text`] writes what both can read.
+//! [`parse`] takes words, not text, because netcat and files have different quotes. [`to_text`]
+//! writes what both can read.
 
 use super::{TextError, Token, tokens, word_end};
 use beachdb_base::batch::{BatchError, prefix_end};
@@ -87,8 +90,8 @@ const KEYWORDS: [&str; 11] = [
 const IF: &str = "if KEY = VALUE (also != < >), if KEY exists, if KEY absent, or if KEY version = N (also created, seq, lease)";
 const RANGE: &str = "a prefix such as user/*, or START END, where \"\" is no bound";
 
-/// The words and statement ends of a line, with the quotes of the text protocol. `number`: of the line, from 1; `start`: where the
-/// transaction begins in it.
+/// The words and statement ends of a line, with the quotes of the text protocol. `number`: of the
+/// line, from 1; `start`: where the transaction begins in it.
 pub fn pieces(line: &[u8], number: usize, start: usize) -> Result<Vec<Piece>, TextError> {
     let mut out = Vec::new();
     let mut at = start;
@@ -111,7 +114,8 @@ pub fn pieces(line: &[u8], number: usize, start: usize) -> Result<Vec<Piece>, Te
     Ok(out)
 }
 
-/// Reads a transaction. Its keys and ranges are checked, but not whether it fits into a request, and whether it changes a key twice.
+/// Reads a transaction. Its keys and ranges are checked, but not whether it fits into a request,
+/// and whether it changes a key twice.
 pub fn parse(pieces: impl IntoIterator<Item = Piece>) -> Result<Txn, TxnError> {
     let mut parser = Parser { pieces: pieces.into_iter().peekable(), line: 1, column: 1 };
     parser.txn(1)

@@ -17,8 +17,9 @@
 //! | one change at a time (§6) | a change is appended when all before it, and something of the term, are committed |
 //! | linearizable reads (§8) | a read's index covers all that any replica called committed before it began |
 //!
-//! The checker never looks inside [`Raft`](crate::Raft): it sees the public state, the effects, the logs, and the
-//! disks. Every violation is a panic that names the invariant; `check_tests.rs` shows that each can be found.
+//! The checker never looks inside [`Raft`](crate::Raft): it sees the public state, the effects, the
+//! logs, and the disks. Every violation is a panic that names the invariant; `check_tests.rs` shows
+//! that each can be found.
 
 use super::disk::DiskLog;
 use crate::message::{AppendOutcome, Body, Message, SnapshotOutcome};

@@ -1,5 +1,5 @@
-//! Each invariant of the [`Checker`] can be found broken: a lie is planted in a healthy cluster, and the check that is
-//! about it panics.
+//! Each invariant of the [`Checker`] can be found broken: a lie is planted in a healthy cluster,
+//! and the check that is about it panics.
 
 use super::check::{Checker, Seen, Up};
 use super::cluster::Cluster;

@@ -1,10 +1,11 @@
 //! [`Cluster`]: replicas of [`Raft`], their disks, and the wire between them, all driven by hand.
 //!
-//! Nothing happens by itself: time, syncs, deliveries, and crashes are calls, so that a test says exactly what came
-//! first. Every step passes the [`Checker`]. What happens can be told as text (`talk`).
+//! Nothing happens by itself: time, syncs, deliveries, and crashes are calls, so that a test says
+//! exactly what came first. Every step passes the [`Checker`]. What happens can be told as text
+//! (`talk`).
 //!
-//! What it leaves out: the node around raft (`node` and `beach-sim` have that), and torn records (a crash keeps a
-//! prefix of the records on their way to the disk).
+//! What it leaves out: the node around raft (`node` and `beach-sim` have that), and torn records (a
+//! crash keeps a prefix of the records on their way to the disk).
 
 use super::check::{Checker, Seen, Up};
 use super::disk::{Contents, DiskLog, membership_in};
@@ -118,7 +119,8 @@ pub struct Cluster {
     /// Whether it is told to people at once; otherwise it is kept in `told`.
     pub aloud: bool,
     pub told: Vec<String>,
-    /// Whether entries are applied, fetches answered, and snapshots installed in the step that allows it.
+    /// Whether entries are applied, fetches answered, and snapshots installed in the step that
+    /// allows it.
     pub eager: bool,
     /// How every replica is configured, apart from its id and seed.
     pub config: Config,
@@ -166,7 +168,8 @@ impl Cluster {
         cluster
     }
 
-    /// A new replica that waits to be added; it replaces a down one of that number under a new incarnation.
+    /// A new replica that waits to be added; it replaces a down one of that number under a new
+    /// incarnation.
     pub fn join(&mut self, node: NodeId) {
         let before = self.replicas.get(&node);
         assert!(before.is_none_or(|r| r.raft.is_none()), "node {node} is up");

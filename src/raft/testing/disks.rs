@@ -1,6 +1,8 @@
-//! Disks that take their time (pitfall 20): what a cluster does where all are slow, where one hangs, and how often a slow one is sent its data.
+//! Disks that take their time (pitfall 20): what a cluster does where all are slow, where one
+//! hangs, and how often a slow one is sent its data.
 //!
-//! Time passes in steps of [`STEP_NS`]. Messages arrive in the step in which they were sent, and a disk takes one group of writes after the other.
+//! Time passes in steps of [`STEP_NS`]. Messages arrive in the step in which they were sent, and a
+//! disk takes one group of writes after the other.
 
 use super::cluster::Cluster;
 use super::doubles::replica;
@@ -122,7 +124,8 @@ fn entries_in(message: &Message) -> usize {
     appends(std::slice::from_ref(message)).iter().map(|append| append.entries.len()).sum()
 }
 
-/// A leader with a slow disk keeps its role if the other disks are as slow, even if a sync exceeds an election timeout.
+/// A leader with a slow disk keeps its role if the other disks are as slow, even if a sync exceeds
+/// an election timeout.
 /// Guarantee: N10
 #[test]
 fn slow_disks_keep_their_leader() {
@@ -135,7 +138,8 @@ fn slow_disks_keep_their_leader() {
     }
 }
 
-/// A write commits within two syncs under load, because the leader delays appends for only a part of a heartbeat.
+/// A write commits within two syncs under load, because the leader delays appends for only a part
+/// of a heartbeat.
 #[test]
 fn slow_disks_commit_in_two_syncs() {
     let (sync_ms, late_ms) = (600, 100);
@@ -199,7 +203,8 @@ fn hung_disk_keeps_the_lead_while_nobody_else_can_have_it() {
     assert_ne!(timed.cluster.node(ONE).raft().role(), Role::Leader, "two can elect one of them");
 }
 
-/// A leader with a hung disk keeps its role while a follower waits for a snapshot, because that one cannot commit.
+/// A leader with a hung disk keeps its role while a follower waits for a snapshot, because that one
+/// cannot commit.
 #[test]
 fn hung_disk_keeps_the_lead_while_another_node_waits_for_a_snapshot() {
     let mut timed = Timed::new(5);
@@ -268,7 +273,8 @@ fn follower_that_drops_entries_gets_one_append_a_second() {
     assert_eq!(ends[0], ends[1]);
 }
 
-/// The leader asks twice before it repeats an append, because the first question can overtake the append.
+/// The leader asks twice before it repeats an append, because the first question can overtake the
+/// append.
 #[test]
 fn data_on_its_way_is_not_sent_again() {
     let mut timed = Timed::new(5);

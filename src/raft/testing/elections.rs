@@ -1,4 +1,5 @@
-//! Who votes, who asks, and until when each one waits: what `paper.rs` and `pitfalls.rs` leave open of §5.1 and §5.2.
+//! Who votes, who asks, and until when each one waits: what `paper.rs` and `pitfalls.rs` leave open
+//! of §5.1 and §5.2.
 
 use super::cluster::Cluster;
 use super::doubles::replica;

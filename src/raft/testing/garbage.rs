@@ -1,5 +1,6 @@
-//! Whatever a peer says, raft does not panic, asks for no impossible persist, and never goes back in term or commit:
-//! a peer may be of another version, or damaged. (A lying peer can break safety; it cannot stop the process.)
+//! Whatever a peer says, raft does not panic, asks for no impossible persist, and never goes back
+//! in term or commit: a peer may be of another version, or damaged. (A lying peer can break safety;
+//! it cannot stop the process.)
 
 use super::disk::{Contents, DiskLog};
 use super::doubles::replica;

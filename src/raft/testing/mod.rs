@@ -1,4 +1,5 @@
-//! What tests of raft run in: a cluster in memory where every sync, delivery, tick, and crash is a call.
+//! What tests of raft run in: a cluster in memory where every sync, delivery, tick, and crash is a
+//! call.
 //!
 //! | file | what |
 //! |---|---|

@@ -1,5 +1,6 @@
-//! The rules of the Raft paper (Ongaro and Ousterhout, extended version), one named test each, by section. §6 is the
-//! single-server change of chapter 4 of Ongaro's thesis, which this raft implements instead of joint consensus.
+//! The rules of the Raft paper (Ongaro and Ousterhout, extended version), one named test each, by
+//! section. §6 is the single-server change of chapter 4 of Ongaro's thesis, which this raft
+//! implements instead of joint consensus.
 //!
 //! Whole protocol runs are in `../testscripts`; here a replica is usually asked one question.
 

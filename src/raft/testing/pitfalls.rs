@@ -1,6 +1,6 @@
-//! What has broken other Rafts, as named tests at the level of raft: the numbers are those of `docs/bug-classes.md`.
-//! Where a rule is also one of the paper, `paper.rs` has more; where it is about order and timing, a script of
-//! `../testscripts` shows the whole run.
+//! What has broken other Rafts, as named tests at the level of raft: the numbers are those of
+//! `docs/bug-classes.md`. Where a rule is also one of the paper, `paper.rs` has more; where it is
+//! about order and timing, a script of `../testscripts` shows the whole run.
 
 use super::cluster::Cluster;
 use super::doubles::replica;
@@ -748,7 +748,8 @@ fn pitfall_34_a_transfer_drops_the_lease() {
     assert_eq!(role(&cluster, TWO).0, Role::Leader);
 }
 
-/// A leader has no lease while a removal is not committed, because the other voters may have elected a new leader.
+/// A leader has no lease while a removal is not committed, because the other voters may have
+/// elected a new leader.
 #[test]
 fn pitfall_34_there_is_no_lease_while_the_members_change() {
     let mut cluster = with_a_lease();
@@ -764,8 +765,8 @@ fn pitfall_34_there_is_no_lease_while_the_members_change() {
     assert!(!cluster.node(ONE).ready.iter().any(|(r, _)| *r == read));
 }
 
-/// One voter may have forgotten what it promised: restarted with other settings, it would elect another leader together with one that
-/// promised nothing.
+/// One voter may have forgotten what it promised: restarted with other settings, it would elect
+/// another leader together with one that promised nothing.
 #[test]
 fn pitfall_34_a_lease_needs_the_answer_of_every_voter() {
     let mut cluster = with_a_lease();

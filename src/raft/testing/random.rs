@@ -1,8 +1,9 @@
-//! Random schedules of pure Raft clusters: whatever order of deliveries, syncs, ticks, crashes, and changes of the
-//! membership, the [`Checker`](super::check::Checker) finds nothing, and when the faults stop the cluster commits.
+//! Random schedules of pure Raft clusters: whatever order of deliveries, syncs, ticks, crashes, and
+//! changes of the membership, the [`Checker`](super::check::Checker) finds nothing, and when the
+//! faults stop the cluster commits.
 //!
-//! `BEACH_RAFT_SEED=N cargo test -p beachdb-raft --lib testing::random -- --nocapture` replays one seed and tells
-//! what happens; `BEACH_RAFT_SEEDS=N` runs that many.
+//! `BEACH_RAFT_SEED=N cargo test -p beachdb-raft --lib testing::random -- --nocapture` replays one
+//! seed and tells what happens; `BEACH_RAFT_SEEDS=N` runs that many.
 
 use super::cluster::Cluster;
 use super::doubles::replica;
@@ -58,7 +59,8 @@ struct Run {
     rates: Vec<u64>,
     /// The replica whose disk is slow.
     slow: NodeId,
-    /// Replicas that the operating system does not run: their clocks go on, and what is for them waits.
+    /// Replicas that the operating system does not run: their clocks go on, and what is for them
+    /// waits.
     paused: BTreeSet<NodeId>,
     sum: Sum,
     proposals: u64,
@@ -507,8 +509,8 @@ fn random_schedules_break_no_invariant_and_end_in_a_working_cluster() {
     assert!(enough, "the schedules do too little: {sum:?}");
 }
 
-/// A joining node takes the first members from an installed snapshot, even if its log already ends with the snapshot's
-/// last entry.
+/// A joining node takes the first members from an installed snapshot, even if its log already ends
+/// with the snapshot's last entry.
 #[test]
 fn snapshot_at_the_end_of_a_joining_log_names_the_first_members() {
     run(1_331_341_430, false);
@@ -531,12 +533,15 @@ fn a_seed_run_twice_tells_the_same_story() {
     assert_ne!(story(7), story(8));
 }
 
-/// Bugs planted in raft are found by the same schedules: the proof that the checks see something. Only in builds with
-/// `RUSTFLAGS='--cfg beach_planted'`. Not in the list: two that break no rule of safety (NoPreVote, LeadsWithHungDisk:
-/// `pitfall_05_a_partitioned_replica_does_not_raise_its_term`, `pitfall_20_a_leader_whose_disk_hangs_gives_leadership_up`),
-/// and three that these schedules are too short for (CommitUnverified, LongerLogWins, LeaseAfterTransfer:
+/// Bugs planted in raft are found by the same schedules: the proof that the checks see something.
+/// Only in builds with `RUSTFLAGS='--cfg beach_planted'`. Not in the list: two that break no rule
+/// of safety (NoPreVote, LeadsWithHungDisk:
+/// `pitfall_05_a_partitioned_replica_does_not_raise_its_term`,
+/// `pitfall_20_a_leader_whose_disk_hangs_gives_leadership_up`), and three that these schedules are
+/// too short for (CommitUnverified, LongerLogWins, LeaseAfterTransfer:
 /// `pitfall_09_a_follower_commits_at_most_what_the_message_verified`,
-/// `pitfall_04_logs_are_compared_by_last_term_then_index`, `pitfall_34_a_transfer_drops_the_lease`).
+/// `pitfall_04_logs_are_compared_by_last_term_then_index`,
+/// `pitfall_34_a_transfer_drops_the_lease`).
 #[cfg(beach_planted)]
 #[test]
 fn planted_bugs_are_found_by_random_schedules() {

@@ -1,5 +1,5 @@
-//! A leader and one follower at a time (§5.3): what is sent when, what is read back from the disk, what an answer is worth,
-//! and when a snapshot takes the place of entries (§7).
+//! A leader and one follower at a time (§5.3): what is sent when, what is read back from the disk,
+//! what an answer is worth, and when a snapshot takes the place of entries (§7).
 
 use super::cluster::Cluster;
 use super::doubles::replica;
@@ -118,7 +118,8 @@ fn a_stream_that_is_answered_bit_by_bit_is_not_sent_again() {
     assert!(on_the_way(&cluster).is_empty(), "{:?}", on_the_way(&cluster));
 }
 
-/// Each part of a large entry counts as a heartbeat, so the leader keeps its role during a slow transfer.
+/// Each part of a large entry counts as a heartbeat, so the leader keeps its role during a slow
+/// transfer.
 /// Guarantee: N7
 #[test]
 fn a_large_entry_that_takes_long_to_arrive_deposes_nobody() {

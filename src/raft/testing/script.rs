@@ -1,8 +1,9 @@
 //! The scripts of `../testscripts/*.txt`: protocol traces with their exact outcome.
 //!
-//! A line that begins a column is a command, indented lines below it are what it did, `#` begins a comment.
-//! `BEACH_BLESS=1 cargo test -p beachdb-raft --lib testing::script` rewrites the outcomes; a change there is reviewed
-//! as code. The commands are those of [`COMMANDS`]; `../testscripts/README.md` explains how outcomes read.
+//! A line that begins a column is a command, indented lines below it are what it did, `#` begins a
+//! comment. `BEACH_BLESS=1 cargo test -p beachdb-raft --lib testing::script` rewrites the outcomes;
+//! a change there is reviewed as code. The commands are those of [`COMMANDS`];
+//! `../testscripts/README.md` explains how outcomes read.
 //!
 //! Every script also passes the [`Checker`](super::check::Checker) at every step.
 

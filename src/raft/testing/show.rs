@@ -1,4 +1,5 @@
-//! How messages, effects, and states read in a script: `4@2` is the entry (or the end of a log) at index 4 of term 2.
+//! How messages, effects, and states read in a script: `4@2` is the entry (or the end of a log) at
+//! index 4 of term 2.
 
 use super::cluster::Replica;
 use super::disk::{Contents, membership_in};

@@ -1,4 +1,5 @@
-//! The addresses among the settings: where this node listens, where others reach it, and the members of a new cluster.
+//! The addresses among the settings: where this node listens, where others reach it, and the
+//! members of a new cluster.
 
 use super::settings::{
     ADVERTISE, ADVERTISE_PEER, HTTP, INITIAL_CLUSTER, JOIN, Key, LISTEN, NODE_ID, PEER_LISTEN,
@@ -57,7 +58,8 @@ pub(super) fn resolve(address: &Address<'_>) -> Result<SocketAddr, String> {
     one_of(found).ok_or_else(|| "the name does not resolve to an address".to_owned())
 }
 
-/// The first one, but `::1` only when there is no other: `localhost` is that first on many systems, and clients look at 127.0.0.1.
+/// The first one, but `::1` only when there is no other: `localhost` is that first on many systems,
+/// and clients look at 127.0.0.1.
 fn one_of(found: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
     found.min_by_key(|at| at.ip() == Ipv6Addr::LOCALHOST)
 }
@@ -83,7 +85,8 @@ pub(super) fn formation(s: &Values) -> Result<(Formation, Option<String>), Confi
     Ok((formation, Some(mine)))
 }
 
-/// Reads `1=HOST:PORT,2=HOST:PORT`. An empty element is an error: a node may be missing there, and the others would form a cluster without it.
+/// Reads `1=HOST:PORT,2=HOST:PORT`. An empty element is an error: a node may be missing there, and
+/// the others would form a cluster without it.
 fn members(text: &str) -> Result<BTreeMap<NodeId, String>, String> {
     let mut members = BTreeMap::new();
     let mut taken = BTreeMap::new();
@@ -146,7 +149,8 @@ pub(super) fn advertised(
     Ok(listed)
 }
 
-/// What is accepted although other machines, or a reader, may take it for something else: a sentence each.
+/// What is accepted although other machines, or a reader, may take it for something else: a
+/// sentence each.
 pub(super) fn warnings(s: &Values) -> Vec<String> {
     let own = [&LISTEN, &PEER_LISTEN, &HTTP];
     let told = [&ADVERTISE, &ADVERTISE_PEER];
@@ -192,7 +196,8 @@ mod tests {
         assert!(told.starts_with("--http A:2: --peer-listen has the same address"), "{told}");
     }
 
-    /// `beachd` prefers 127.0.0.1 to `::1` if a name has both addresses, because clients connect to 127.0.0.1.
+    /// `beachd` prefers 127.0.0.1 to `::1` if a name has both addresses, because clients connect to
+    /// 127.0.0.1.
     #[test]
     fn by_the_name_localhost_it_listens_where_clients_look() {
         let of = |found: &[&str]| one_of(found.iter().map(|at| at.parse().unwrap())).unwrap();

@@ -62,7 +62,8 @@ pub(crate) fn is_away(at: SocketAddr) -> bool {
     !at.ip().to_canonical().is_loopback()
 }
 
-/// The ports that other machines can reach and that require no authentication: setting, address, and what would help.
+/// The ports that other machines can reach and that require no authentication: setting, address,
+/// and what would help.
 pub(crate) fn open_ports(
     auth: Logins,
     tls: &TlsFiles,

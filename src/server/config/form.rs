@@ -1,5 +1,5 @@
-//! How the value of a setting is written, in a flag, a variable, and the config file, and which values are allowed. What is
-//! read can be written, and the other way round.
+//! How the value of a setting is written, in a flag, a variable, and the config file, and which
+//! values are allowed. What is read can be written, and the other way round.
 
 use beachdb_base::units::{parse_bytes, parse_duration, show_bytes, show_duration};
 use beachdb_env::os::{expand_home, path_parser};

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - It can be loaded again: flags and environment stay as they were, and the file is read again.
-//! - *All or nothing*: [`Given::load`] gives a [`Config`] in which everything was checked, or every problem there is.
+//! - *All or nothing*: [`Given::load`] gives a [`Config`] in which everything was checked, or every
+//!   problem there is.
 
 use super::addresses::{self, Resolve};
 use super::settings::ALL;
@@ -122,7 +123,8 @@ impl Given {
         self.file.as_deref()
     }
 
-    /// Reads the file, puts everything together, and checks it. Resolves names, which may take long.
+    /// Reads the file, puts everything together, and checks it. Resolves names, which may take
+    /// long.
     ///
     /// # Errors
     /// Every problem that was found.
@@ -130,8 +132,8 @@ impl Given {
         self.load_with(disk, self.purpose, addresses::resolve)
     }
 
-    /// The same for a daemon that runs: where it listens needs a restart to change, so no name is resolved, and those addresses
-    /// of the result mean nothing.
+    /// The same for a daemon that runs: where it listens needs a restart to change, so no name is
+    /// resolved, and those addresses of the result mean nothing.
     ///
     /// # Errors
     /// As [`Given::load`].

@@ -1,9 +1,12 @@
-//! The table of all settings. A new setting needs a row here, and code that reads it with [`Config::get`](super::Config::get).
+//! The table of all settings. A new setting needs a row here, and code that reads it with
+//! [`Config::get`](super::Config::get).
 //!
-//! From a row come the flag with its help, the environment variable, the key of the config file, the check of the value, the
-//! line of `print-config`, the entry in STATUS, whether SIGHUP changes the setting, and the row in `docs/configuration.md`.
+//! From a row come the flag with its help, the environment variable, the key of the config file,
+//! the check of the value, the line of `print-config`, the entry in STATUS, whether SIGHUP changes
+//! the setting, and the row in `docs/configuration.md`.
 //!
-//! If SIGHUP changes a setting, `event_loop/reloading.rs` must apply the new value, and the help of `--config` must list the setting.
+//! If SIGHUP changes a setting, `event_loop/reloading.rs` must apply the new value, and the help of
+//! `--config` must list the setting.
 
 use super::ConfigError;
 use super::form::Form::{Bytes, Choice, Count, Number, Path, Rate, Switch, Text, Threshold, Time};
@@ -21,8 +24,8 @@ use std::time::Duration;
 
 /// The smallest memtable.
 pub(crate) const MIN_MEMTABLE_BYTES: u64 = 1 << 20;
-/// The smallest size of a log segment in `beachd`. A larger group gets a longer segment of its own. The log's reserve is never larger than a
-/// segment, and a full node needs all of it.
+/// The smallest size of a log segment in `beachd`. A larger group gets a longer segment of its own.
+/// The log's reserve is never larger than a segment, and a full node needs all of it.
 pub(crate) const MIN_SEGMENT_BYTES: u64 = LOG_RESERVE_BYTES;
 /// The smallest rate limit for sent snapshots, in bytes per second.
 const MIN_SNAPSHOT_RATE: u64 = 64 << 10;
@@ -38,7 +41,8 @@ pub struct Setting {
     pub form: Form,
     /// What the help shows in the place of a value; for a switch, the name.
     metavar: &'static str,
-    /// The smallest and the largest number, or time in milliseconds, and their description for errors.
+    /// The smallest and the largest number, or time in milliseconds, and their description for
+    /// errors.
     range: (u64, u64, &'static str),
     /// Refuses text with a reason.
     check: fn(&str) -> Result<(), String>,
@@ -50,7 +54,8 @@ pub struct Setting {
     heading: Option<&'static str>,
     /// Its help, without the default.
     help: &'static str,
-    /// Its description in `docs/configuration.md`, where that is not the first sentence of the help.
+    /// Its description in `docs/configuration.md`, where that is not the first sentence of the
+    /// help.
     manual: &'static str,
 }
 
@@ -104,7 +109,8 @@ const FILE: Setting = Setting { form: Path, metavar: "FILE", ..SECURITY };
 const TUNING: Setting = Setting { heading: Some("Tuning"), ..GENERAL };
 const SIZE: Setting = Setting { form: Bytes, metavar: "SIZE", ..TUNING };
 const TIME: Setting = Setting { form: Time, metavar: "TIME", ..TUNING };
-/// Shorter timeouts would disconnect healthy clients. Longer ones could overflow when they are added to a clock.
+/// Shorter timeouts would disconnect healthy clients. Longer ones could overflow when they are
+/// added to a clock.
 const TIMEOUT: Setting =
     Setting { range: (100, 365 * 86_400_000, "100ms to a year"), is_live: true, ..TIME };
 const THRESHOLD: Setting =

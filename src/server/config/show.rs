@@ -1,4 +1,5 @@
-//! `beachd check-config` and `beachd print-config`: the settings in words, before anything is opened.
+//! `beachd check-config` and `beachd print-config`: the settings in words, before anything is
+//! opened.
 
 use super::{Config, ConfigError, Given, Origin, Problem, Problems, Shown, Values};
 use crate::tls_config::TlsFiles;
@@ -14,7 +15,8 @@ pub struct ShowArgs {
     /// Read settings from this TOML file
     #[arg(long, env = "BEACHD_CONFIG", value_name = "FILE", value_parser = path_parser())]
     pub config: Option<PathBuf>,
-    /// Print one JSON document; print-config: {"settings":[{"name","value","origin","file"?,"line"?,"variable"?,"flag"?}]}
+    /// Print one JSON document; print-config:
+    /// {"settings":[{"name","value","origin","file"?,"line"?,"variable"?,"flag"?}]}
     #[arg(long)]
     pub json: bool,
     /// The settings.
@@ -33,7 +35,8 @@ pub enum ShowError {
     Output(#[from] io::Error),
 }
 
-/// Reports that the settings can be used, the certificates included. Returns what looks like a mistake, a sentence each.
+/// Reports that the settings can be used, the certificates included. Returns what looks like a
+/// mistake, a sentence each.
 ///
 /// # Errors
 /// Everything that is wrong with them.
@@ -59,8 +62,8 @@ pub fn check_config(
     Ok(warnings)
 }
 
-/// Reads the files of both ports as a reload does. A file that this user may not read is only a warning, because the node may run as
-/// another user.
+/// Reads the files of both ports as a reload does. A file that this user may not read is only a
+/// warning, because the node may run as another user.
 fn check_certificates(
     config: &Config,
     disk: &dyn Disk,
@@ -94,7 +97,8 @@ fn check_certificates(
     if problems.is_empty() { Ok(()) } else { Err(Problems(problems)) }
 }
 
-/// Prints every setting with its value and origin: as TOML that is a config file, or as JSON. Returns what looks like a mistake.
+/// Prints every setting with its value and origin: as TOML that is a config file, or as JSON.
+/// Returns what looks like a mistake.
 ///
 /// # Errors
 /// Everything that is wrong with them.

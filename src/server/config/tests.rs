@@ -273,7 +273,8 @@ fn table_names_variables_and_defaults_agree() {
     assert_eq!(config.get(&MEMTABLE_SIZE), limits::DEFAULT_MEMTABLE_BYTES as u64);
     assert_eq!(config.get(&CACHE), limits::DEFAULT_CACHE_BYTES);
     assert_eq!(config.get(&SEGMENT_SIZE), limits::DEFAULT_SEGMENT_BYTES);
-    // During a shutdown, a request that waits for a quorum gets its reply before its connection is closed.
+    // During a shutdown, a request that waits for a quorum gets its reply before its connection is
+    // closed.
     let deadline = Duration::from_millis(limits::DEFAULT_DEADLINE_MS);
     assert!(config.get(&DRAIN_TIMEOUT) > deadline);
 }

@@ -106,7 +106,8 @@ impl Values {
         }
     }
 
-    /// Takes over the values of `other`: all of them, or only those that can change while the daemon runs.
+    /// Takes over the values of `other`: all of them, or only those that can change while the
+    /// daemon runs.
     pub(super) fn adopt(&mut self, other: &Self, only_live: bool) {
         for setting in ALL.iter().filter(|setting| setting.is_live || !only_live) {
             let value = other.0.get(setting.name).cloned();

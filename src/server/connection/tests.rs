@@ -143,8 +143,8 @@ fn what_is_no_frame_is_answered_and_closes() {
         assert_eq!(frames(&mut c), [(id, code.status()), (1, 0)], "{code}");
         assert!(c.finished());
     }
-    // The largest frame is only a slow one; one byte more cannot be written in the length's lower three bytes, and a
-    // connection that begins with another byte than 00 is not binary at all.
+    // The largest frame is only a slow one; one byte more cannot be written in the length's lower
+    // three bytes, and a connection that begins with another byte than 00 is not binary at all.
     let (mut c, mut asked) = (Connection::new(NOW, false), Asked::default());
     c.receive(NOW, &long, &mut asked);
     assert!(c.wants_bytes());
@@ -323,7 +323,8 @@ impl Sink for Refusing {
     }
 }
 
-/// A limited number of refused requests occupy no place in the window, so that their replies leave in one write.
+/// A limited number of refused requests occupy no place in the window, so that their replies leave
+/// in one write.
 #[test]
 fn a_few_are_refused_together_and_no_more_than_before_are_admitted() {
     let many = |ids: std::ops::Range<u64>| ids.flat_map(|id| get(id, b"k")).collect::<Vec<u8>>();
@@ -546,7 +547,8 @@ fn a_frame_is_not_slow_while_the_server_does_not_read_it() {
     assert_eq!(c.check_time(late.plus(TIMEOUTS.frame + 1), TIMEOUTS), Patience::Told);
 }
 
-/// A request gets more time as its bytes arrive, so that a large value can be written over a slow network.
+/// A request gets more time as its bytes arrive, so that a large value can be written over a slow
+/// network.
 /// Guarantee: M4
 #[test]
 fn a_large_request_has_the_time_that_a_slow_network_takes() {
@@ -707,7 +709,8 @@ fn a_refusal_of_a_server_that_stops_is_followed_by_the_goodbye_when_the_others_a
     pong(&mut c, 1);
     assert_eq!(frames(&mut c), [(1, 0), (0, status)]);
     assert!(c.finished() && asked.0.len() == 2);
-    // A text client has one command in flight, and reads it in the answer to that; one that is silent is told.
+    // A text client has one command in flight, and reads it in the answer to that; one that is
+    // silent is told.
     let mut c = Connection::new(NOW, false);
     c.receive(NOW, b"GET k\nGET l\n", &mut asked);
     c.reply(NOW, Opcode::Get, INLINE_ID, &Response::Error(stops));

@@ -1,11 +1,13 @@
 //! [`AuthorityFilter`]: lets `h2` accept the requests of etcd's Go clients.
 //!
-//! Several versions of that client send an `:authority` that is no host, such as `http://localhost:2379` or `#initially=[localhost:2379]`.
-//! `h2` resets such a stream, and has no option to accept it. gRPC does not need this header, so the filter renames it to `user-agent`
+//! Several versions of that client send an `:authority` that is no host, such as
+//! `http://localhost:2379` or `#initially=[localhost:2379]`. `h2` resets such a stream, and has no
+//! option to accept it. gRPC does not need this header, so the filter renames it to `user-agent`
 //! before `h2` sees it.
 //!
-//! HPACK has both names in its static table, and both have ten letters. So one byte changes, and the dynamic tables of both sides keep the same
-//! size. Only an `:authority` that is the fourth header is renamed, as in Go, because no pseudo-header may follow another header. Browsers use
+//! HPACK has both names in its static table, and both have ten letters. So one byte changes, and
+//! the dynamic tables of both sides keep the same size. Only an `:authority` that is the fourth
+//! header is renamed, as in Go, because no pseudo-header may follow another header. Browsers use
 //! HTTP/2 only with TLS, where the host of a request is not checked.
 
 const PREFACE_BYTES: usize = 24;
@@ -33,7 +35,8 @@ impl Default for AuthorityFilter {
 }
 
 impl AuthorityFilter {
-    /// Filters the next bytes of the client, and returns how many are ready. The others are the beginning of a frame, and are passed again.
+    /// Filters the next bytes of the client, and returns how many are ready. The others are the
+    /// beginning of a frame, and are passed again.
     pub fn filter(&mut self, bytes: &mut [u8]) -> usize {
         let mut ready = 0;
         loop {

@@ -1,7 +1,8 @@
 //! [`Http1`]: etcd's JSON over HTTP/1.1, one request after the other.
 //!
-//! A request's body has a length or chunks, and is passed on as it arrives, because the requests of a watch may be a stream. Each message of
-//! a response stream is one chunk: some clients parse every chunk alone.
+//! A request's body has a length or chunks, and is passed on as it arrives, because the requests of
+//! a watch may be a stream. Each message of a response stream is one chunk: some clients parse
+//! every chunk alone.
 
 use super::{Host, Transport};
 use crate::output::Output;
@@ -10,7 +11,8 @@ use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
 use beachdb_etcd::{self as etcd, CallId, Calls, Codec, Head, Refusal};
 use bytes::{Buf, BytesMut};
 
-/// Most bytes of the head of a request, of a chunk's head, and of later requests that wait for a response.
+/// Most bytes of the head of a request, of a chunk's head, and of later requests that wait for a
+/// response.
 const MAX_HEAD_BYTES: usize = 16 << 10;
 const MAX_HEADERS: usize = 64;
 
@@ -99,7 +101,8 @@ impl Parsed<'_, '_> {
         self.header(name).is_some_and(|found| found.eq_ignore_ascii_case(value))
     }
 
-    /// How the body is framed. A head that says so twice is refused, because a proxy may have read it in the other way.
+    /// How the body is framed. A head that says so twice is refused, because a proxy may have read
+    /// it in the other way.
     fn body(&self) -> Option<Reading> {
         let frames = |name: &str| {
             ["content-length", "transfer-encoding"]

@@ -1,12 +1,13 @@
 //! [`Http2`]: gRPC, and JSON over HTTP/2.
 //!
-//! The crate `h2` works on two buffers instead of the socket, so that TLS and the loop's budgets do not change. It is polled by hand, and
-//! its wakers only note what has to be polled again.
+//! The crate `h2` works on two buffers instead of the socket, so that TLS and the loop's budgets do
+//! not change. It is polled by hand, and its wakers only note what has to be polled again.
 //!
 //! Invariants:
-//! - `h2` gets no more bytes of a response than the client's window takes, because it would buffer them without a bound. The rest waits
-//!   here, and the call sends nothing more until it has left.
-//! - `h2` bounds floods of resets, headers, and pings: it closes such a connection, or stops reading it.
+//! - `h2` gets no more bytes of a response than the client's window takes, because it would buffer
+//!   them without a bound. The rest waits here, and the call sends nothing more until it has left.
+//! - `h2` bounds floods of resets, headers, and pings: it closes such a connection, or stops
+//!   reading it.
 
 use super::authority::AuthorityFilter;
 use super::{Host, Transport};
@@ -38,8 +39,9 @@ const KEPT_STREAMS: usize = 512;
 const MAX_HEADER_BYTES: u32 = 16 << 10;
 /// What a client may send without waiting, on a stream and on the connection.
 const WINDOW_BYTES: u32 = 1 << 20;
-/// Most calls that begin before the loop sends responses. A client often sends all its calls on one connection. If they were served together, the
-/// client, the loop, and the disk would wait for each other.
+/// Most calls that begin before the loop sends responses. A client often sends all its calls on one
+/// connection. If they were served together, the client, the loop, and the disk would wait for each
+/// other.
 const CALLS_PER_ROUND: usize = 32;
 
 /// The bytes between `h2` and the socket.
@@ -348,7 +350,8 @@ impl Http2 {
             .initial_connection_window_size(WINDOW_BYTES)
             // A client may cancel all of its calls at once.
             .max_pending_accept_reset_streams(MAX_STREAMS as usize / 10)
-            // A client with many leases sends thousands of small frames at once. They are taken after each read.
+            // A client with many leases sends thousands of small frames at once. They are taken
+            // after each read.
             .data_frame_budget(8 << 20)
             .handshake(Pipe(Rc::clone(&buffers)));
         Self {

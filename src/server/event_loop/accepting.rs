@@ -1,5 +1,5 @@
-//! Accepts clients: a bounded number in each turn, up to the limit. Above the limit an idle connection is closed to make room, or
-//! else the new client receives an error.
+//! Accepts clients: a bounded number in each turn, up to the limit. Above the limit an idle
+//! connection is closed to make room, or else the new client receives an error.
 //!
 //! | full are | who goes |
 //! |---|---|
@@ -162,7 +162,8 @@ impl<S: Service> EventLoop<S> {
         self.plan_sweep(now);
     }
 
-    /// Closes the connection that has been silent for the longest, of those that `may_go`. False: there is none.
+    /// Closes the connection that has been silent for the longest, of those that `may_go`. False:
+    /// there is none.
     fn make_room(
         &mut self,
         now: Nanos,
@@ -189,7 +190,8 @@ impl<S: Service> EventLoop<S> {
         true
     }
 
-    /// Closes the newest connection of a user who has more than its share. False: there is no such user.
+    /// Closes the newest connection of a user who has more than its share. False: there is no such
+    /// user.
     fn take_from_heavy_user(&mut self, now: Nanos) -> bool {
         let mut by_user = BTreeMap::<&str, (usize, Nanos, LinkKey)>::new();
         for (key, link) in self.links.iter().filter(|(_, link)| !link.refused) {
@@ -229,7 +231,8 @@ impl<S: Service> EventLoop<S> {
         silent
     }
 
-    /// Tells a client that it was silent for too long, as at its timeout; its place is free at once.
+    /// Tells a client that it was silent for too long, as at its timeout; its place is free at
+    /// once.
     fn send_away(&mut self, now: Nanos, key: LinkKey) {
         if self.refused >= MAX_REFUSED {
             return self.close(now, key, CloseReason::Finished);
@@ -247,8 +250,9 @@ impl<S: Service> EventLoop<S> {
         self.service.step(now, closed, &mut self.effects);
     }
 
-    /// Replies to a connection above the limit that there is no room. The client has sent nothing yet, so its protocol is unknown:
-    /// a frame whose message is plain text serves both kinds of clients.
+    /// Replies to a connection above the limit that there is no room. The client has sent nothing
+    /// yet, so its protocol is unknown: a frame whose message is plain text serves both kinds of
+    /// clients.
     fn turn_away(&mut self, now: Nanos, key: LinkKey) {
         let most = self.settings.max_connections;
         let message =

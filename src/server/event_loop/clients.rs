@@ -1,5 +1,5 @@
-//! What the loop knows of its clients: their users, the list of `beachctl clients`, their refusals, and an administrator's request to
-//! disconnect them.
+//! What the loop knows of its clients: their users, the list of `beachctl clients`, their refusals,
+//! and an administrator's request to disconnect them.
 
 use super::{EventLoop, Front};
 use crate::caller::UserName;
@@ -128,7 +128,8 @@ impl<S: Service> EventLoop<S> {
                 return log::warn!("clients: login failed client={}", caller.address);
             }
             ErrorCode::Unauthenticated if caller.user.is_some() => Cause::LoginEnded,
-            // The health check of etcd's API reads without a login, and `doctor` tries STATUS without one.
+            // The health check of etcd's API reads without a login, and `doctor` tries STATUS
+            // without one.
             ErrorCode::Unauthenticated if !connection.speaks_etcd() && opcode != Opcode::Status => {
                 Cause::NoLogin
             }
@@ -208,7 +209,8 @@ impl<S: Service> EventLoop<S> {
         })
     }
 
-    /// Closes connections at once. Their proposed writes continue. The reply has their number as its sequence numbers.
+    /// Closes connections at once. Their proposed writes continue. The reply has their number as
+    /// its sequence numbers.
     fn disconnect(
         &mut self,
         now: Nanos,
@@ -227,7 +229,8 @@ impl<S: Service> EventLoop<S> {
         Response::Written { index: LogIndex::ZERO, first_seq: count, last_seq: count }
     }
 
-    /// Orders connections so that each user has one of them served before any user has a second one.
+    /// Orders connections so that each user has one of them served before any user has a second
+    /// one.
     pub(super) fn alternate_users(&self, keys: &mut [LinkKey]) {
         let mut counts = BTreeMap::<Option<&str>, usize>::new();
         keys.sort_by_cached_key(|key| {

@@ -10,16 +10,18 @@
 //! ```
 //!
 //! # Invariants
-//! - A client learns of every request whether it was taken: it is answered, or the *goodbye* (`SHUTTING_DOWN` about no request in
-//!   particular, [`Connection::say_goodbye`](crate::connection::Connection::say_goodbye)) says that it was not. That is
-//!   true because the node answers every request before it is drained, and reads none afterwards.
-//! - A socket is not closed with unread bytes in it while its client may still be sending: the reset that this makes could
-//!   destroy replies that are on their way. Our end is closed first, then the client's bytes are read and dropped until it closes
-//!   its end.
-//! - A second signal ends the drain at once. One within [`SAME_REQUEST`] of the first is the same request: `timeout` sends SIGTERM to its
-//!   child and then to its process group.
-//! - All of it is bounded: the drain by `drain-timeout`, what follows by [`LINGER`]; a client that neither sends nor closes holds
-//!   up the end for [`QUIET`] only, and a helper thread not at all.
+//! - A client learns of every request whether it was taken: it is answered, or the *goodbye*
+//!   (`SHUTTING_DOWN` about no request in particular,
+//!   [`Connection::say_goodbye`](crate::connection::Connection::say_goodbye)) says that it was not.
+//!   That is true because the node answers every request before it is drained, and reads none
+//!   afterwards.
+//! - A socket is not closed with unread bytes in it while its client may still be sending: the
+//!   reset that this makes could destroy replies that are on their way. Our end is closed first,
+//!   then the client's bytes are read and dropped until it closes its end.
+//! - A second signal ends the drain at once. One within [`SAME_REQUEST`] of the first is the same
+//!   request: `timeout` sends SIGTERM to its child and then to its process group.
+//! - All of it is bounded: the drain by `drain-timeout`, what follows by [`LINGER`]; a client that
+//!   neither sends nor closes holds up the end for [`QUIET`] only, and a helper thread not at all.
 //!
 //! What it does not do: decide what is answered; that is `node::drain`.
 
@@ -34,8 +36,8 @@ use signal_hook::consts::{SIGHUP, SIGUSR1};
 use std::io::IsTerminal;
 use std::time::Duration;
 
-/// How long a connection is kept at most after our end of it was closed, to let the client read its last replies; and all of
-/// them after the node is drained.
+/// How long a connection is kept at most after our end of it was closed, to let the client read its
+/// last replies; and all of them after the node is drained.
 pub(super) const LINGER: u64 = 1_000_000_000;
 /// A client that has sent nothing for this long after the goodbye is not waited for.
 const QUIET: u64 = 200_000_000;
@@ -46,7 +48,8 @@ const SAME_REQUEST: u64 = 100_000_000;
 /// How far the end has come.
 #[derive(Debug, Default)]
 pub(super) struct Stopping {
-    /// When the turn ended that took the first signal, SIGHUP left out. What comes during that turn is seen only after it.
+    /// When the turn ended that took the first signal, SIGHUP left out. What comes during that turn
+    /// is seen only after it.
     signaled: Option<Nanos>,
     /// That turn has ended.
     counts: bool,
@@ -64,8 +67,9 @@ impl Stopping {
         self.asked.is_some()
     }
 
-    /// Takes signals that ask for the end. Returns whether they are a second request. SIGHUP is none, because a closing terminal
-    /// sends two: one from its shell, and one when the shell has ended.
+    /// Takes signals that ask for the end. Returns whether they are a second request. SIGHUP is
+    /// none, because a closing terminal sends two: one from its shell, and one when the shell has
+    /// ended.
     fn is_second(&mut self, now: Nanos, signals: &[i32]) -> bool {
         if signals.iter().all(|signal| *signal == SIGHUP) {
             return false;
@@ -87,7 +91,8 @@ impl<S: Service> EventLoop<S> {
         if signals.contains(&SIGUSR1) {
             self.write_recorder();
         }
-        // A terminal that is closed sends SIGHUP. After that the daemon cannot be stopped from its keyboard.
+        // A terminal that is closed sends SIGHUP. After that the daemon cannot be stopped from its
+        // keyboard.
         let reloads = !self.settings.on_terminal || std::io::stdin().is_terminal();
         let others = signals.into_iter().filter(|signal| *signal != SIGUSR1);
         let (again, stop): (Vec<i32>, Vec<i32>) =
@@ -123,7 +128,8 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// Everything is said: closes our end, and the whole connection when the client has closed its end.
+    /// Everything is said: closes our end, and the whole connection when the client has closed its
+    /// end.
     pub(super) fn finish(&mut self, now: Nanos, key: LinkKey) {
         let link = &mut self.links[key];
         match link.socket.shutdown() {
@@ -192,7 +198,8 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// Whether the loop may end: clients have read their replies, as far as they do, or the drain took too long.
+    /// Whether the loop may end: clients have read their replies, as far as they do, or the drain
+    /// took too long.
     pub(super) fn is_over(&mut self, now: Nanos) -> Result<bool, ServerError> {
         self.stopping.turn_ends(self.clock.now());
         if let Some(since) = self.stopping.drained {
@@ -226,7 +233,8 @@ mod tests {
         assert!(stopping.is_second(later.plus(SAME_REQUEST), &[SIGTERM]));
     }
 
-    /// Signals within 100 ms of the first are the same request, because `timeout` sends SIGTERM twice.
+    /// Signals within 100 ms of the first are the same request, because `timeout` sends SIGTERM
+    /// twice.
     #[test]
     fn second_signal_within_100_ms() {
         let mut stopping = Stopping::default();

@@ -1,4 +1,5 @@
-//! The flight recorder: what the loop has to tell, and when a file of it is written. And the answers to TRACE.
+//! The flight recorder: what the loop has to tell, and when a file of it is written. And the
+//! answers to TRACE.
 
 use super::{EventLoop, Front};
 use crate::service::Service;

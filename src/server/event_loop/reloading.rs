@@ -1,4 +1,5 @@
-//! SIGHUP: what comes from files and may change while the daemon runs is read again. The one place for it.
+//! SIGHUP: what comes from files and may change while the daemon runs is read again. The one place
+//! for it.
 
 use super::EventLoop;
 use crate::budget::Budget;

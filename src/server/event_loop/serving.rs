@@ -25,9 +25,10 @@ pub(super) enum Input {
 }
 
 impl<S: Service> EventLoop<S> {
-    /// Gives every ready connection its turn, until [`TURN_BUDGET`] is used up; the others are first in the next turn. The requests
-    /// of a connection with many of them are admitted in rounds, some at a time, so that the first connection does not take all
-    /// remaining places in the queue.
+    /// Gives every ready connection its turn, until [`TURN_BUDGET`] is used up; the others are
+    /// first in the next turn. The requests of a connection with many of them are admitted in
+    /// rounds, some at a time, so that the first connection does not take all remaining places in
+    /// the queue.
     pub(super) fn serve_ready(&mut self, now: Nanos) {
         // Whatever the turn has spent on other nodes and on finished jobs is not the clients' time.
         let began = self.clock.now();
@@ -75,8 +76,8 @@ impl<S: Service> EventLoop<S> {
         self.ready = waiting;
     }
 
-    /// Reads for the first of these connections in one batch, if at least two can. All of them must be served next, so a loop that is
-    /// behind reads one by one, and keeps its budget.
+    /// Reads for the first of these connections in one batch, if at least two can. All of them must
+    /// be served next, so a loop that is behind reads one by one, and keeps its budget.
     fn read_together(&mut self, keys: &[LinkKey]) -> Results {
         if keys.len() < 2 || !self.batch.is_on() || self.is_behind {
             return Results::new();
@@ -133,14 +134,15 @@ impl<S: Service> EventLoop<S> {
         if link.connection.can_resume() {
             link.connection.resume(now, &mut front);
         }
-        // A gRPC client has all its calls on this connection. If it gets their responses first, it works on them while the loop reads the
-        // next calls. Every other turn reads in any case.
+        // A gRPC client has all its calls on this connection. If it gets their responses first, it
+        // works on them while the loop reads the next calls. Every other turn reads in any case.
         let has_responses =
             link.connection.speaks_etcd() && link.connection.output().len() > written;
         link.skipped_read = has_responses && !link.skipped_read;
         let (start, read) = match input {
             Input::Socket if link.wants_read() && !link.skipped_read => {
-                // If the server already holds many bytes, every connection continues in small steps.
+                // If the server already holds many bytes, every connection continues in small
+                // steps.
                 let is_much = self.held_bytes > self.settings.memory.input_bytes / 2;
                 let budget = if is_much { SMALL_READ_BYTES } else { READ_BUDGET_BYTES };
                 (0, link.read(&mut self.scratch[..budget]))

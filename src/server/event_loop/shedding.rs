@@ -1,5 +1,6 @@
-//! Frees memory when all connections together hold too much. The cost of a connection is its memory times its waiting time. The user
-//! with the highest total cost loses memory first, beginning with the costliest connection.
+//! Frees memory when all connections together hold too much. The cost of a connection is its memory
+//! times its waiting time. The user with the highest total cost loses memory first, beginning with
+//! the costliest connection.
 //!
 //! | what | bound | what goes |
 //! |---|---|---|
@@ -9,10 +10,11 @@
 //!
 //! Each limit is checked once per turn, so a turn may exceed it by what the turn reads and answers.
 //!
-//! Many clients together may request more than the network takes. None of them is closed for that: while the largest reply has no
-//! room beside the unsent ones, large results of reads are answered `BUSY`. But a client that has left [`MUCH_FOR_LONG`] unread is
-//! closed before any other one is refused. A user with less than half the unsent bytes of another
-//! user is never refused. The same holds for a connection while the reserve has room.
+//! Many clients together may request more than the network takes. None of them is closed for that:
+//! while the largest reply has no room beside the unsent ones, large results of reads are answered
+//! `BUSY`. But a client that has left [`MUCH_FOR_LONG`] unread is closed before any other one is
+//! refused. A user with less than half the unsent bytes of another user is never refused. The same
+//! holds for a connection while the reserve has room.
 
 use super::EventLoop;
 use crate::caller::UserName;
@@ -25,14 +27,15 @@ use beachdb_base::limits::MAX_FRAME_BYTES;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Response};
 use std::collections::BTreeMap;
 
-/// What a client that reads does not leave, in bytes times nanoseconds: a MiB for a second, or 32 MiB for 31 ms.
+/// What a client that reads does not leave, in bytes times nanoseconds: a MiB for a second, or 32
+/// MiB for 31 ms.
 const MUCH_FOR_LONG: u64 = (1 << 20) * 1_000_000_000;
 /// What a read has found is large from so many bytes on.
 const LARGE: usize = 64 << 10;
 /// The buffers of an HTTP/2 connection take up to twice this much, even if it is idle.
 const OUTPUT_PER_HTTP2: usize = 20 << 10;
-/// A connection without a login counts as this many. It cannot count as more than all others, because
-/// every new connection begins without a login.
+/// A connection without a login counts as this many. It cannot count as more than all others,
+/// because every new connection begins without a login.
 const STRANGER_WEIGHT: u64 = 8;
 
 /// A turn in which large replies have no room, although the slowest readers were closed.
@@ -133,7 +136,8 @@ impl<S: Service> EventLoop<S> {
                 2 * (link.connection.output().held_bytes() + bytes) < *heaviest_connection;
             return is_light && self.unsent_bytes + bytes <= self.settings.memory.output_bytes;
         }
-        // A light user takes the room that is kept for the largest reply. Connections are closed only if that is used up, too.
+        // A light user takes the room that is kept for the largest reply. Connections are closed
+        // only if that is used up, too.
         *own = with_reply;
         self.shed_output(now);
         true
@@ -148,7 +152,8 @@ impl<S: Service> EventLoop<S> {
         sums
     }
 
-    /// Closes connections until no more than `most` bytes are unsent, but none that costs less than `least`.
+    /// Closes connections until no more than `most` bytes are unsent, but none that costs less than
+    /// `least`.
     fn close_dearest(&mut self, now: Nanos, most: usize, least: u64) {
         if self.unsent_bytes <= most {
             return;
@@ -160,7 +165,8 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// The connections that cost anything: first those of the user with the highest total, and of each user the dearest first.
+    /// The connections that cost anything: first those of the user with the highest total, and of
+    /// each user the dearest first.
     fn dearest(&self, cost: impl Fn(&Connection) -> u64) -> Vec<LinkKey> {
         let by_user = self.sum_by_user(&cost);
         let costs = self

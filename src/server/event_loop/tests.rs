@@ -1,6 +1,7 @@
-//! The loop with real sockets and a small node: it answers PING at the end of the turn, keeps GETs until the connection
-//! is told to let go (PUT answers the oldest), hands over from one MEMBERS to the next, takes long for a REGISTER, refuses USERS
-//! at once, and stops at STATUS. What needs the real node is in `tests/`.
+//! The loop with real sockets and a small node: it answers PING at the end of the turn, keeps GETs
+//! until the connection is told to let go (PUT answers the oldest), hands over from one MEMBERS to
+//! the next, takes long for a REGISTER, refuses USERS at once, and stops at STATUS. What needs the
+//! real node is in `tests/`.
 
 #![allow(clippy::disallowed_methods, reason = "clients of the loop are threads, and wait")]
 
@@ -334,7 +335,8 @@ fn a_reset_in_mid_pipeline_leaves_no_bytes_on_the_books() {
     for n in 0..2_000 {
         let mut client = running.connect();
         reset_on_close(&client);
-        // PING takes a turn and BADCMD is answered in the next one, so some resets come between the two.
+        // PING takes a turn and BADCMD is answered in the next one, so some resets come between the
+        // two.
         client.write_all(b"PING\nBADCMD\n").unwrap();
         let begin = std::time::Instant::now();
         while begin.elapsed() < Duration::from_micros(n % 100) {
@@ -351,7 +353,8 @@ fn reset_on_close(client: &Client) {
     use std::os::fd::AsRawFd;
     let linger = libc::linger { l_onoff: 1, l_linger: 0 };
     let size = size_of::<libc::linger>() as libc::socklen_t;
-    // SAFETY: the descriptor is open for as long as `client` lives, and the option's value is a `linger` of `size`.
+    // SAFETY: the descriptor is open for as long as `client` lives, and the option's value is a
+    // `linger` of `size`.
     let done = unsafe {
         libc::setsockopt(
             client.as_raw_fd(),
@@ -498,7 +501,8 @@ fn the_clock_is_looked_at_for_turns_and_connections_and_not_for_each_reply() {
     assert!(looks < MANY as usize, "{looks} looks for {MANY} replies");
 }
 
-/// The time that a request waits in the socket while the loop serves other clients counts as the stage `parse`.
+/// The time that a request waits in the socket while the loop serves other clients counts as the
+/// stage `parse`.
 #[test]
 fn the_time_in_which_the_loop_serves_others_is_a_part_of_the_wait() {
     let running = Running::start(100, PATIENT);
@@ -529,7 +533,8 @@ fn the_time_in_which_the_loop_serves_others_is_a_part_of_the_wait() {
 fn a_long_turn_is_recorded() {
     let running = Running::start(100, PATIENT);
     let mut client = running.connect();
-    // A fresh connection may have four requests in flight, and each of these takes its time: one turn serves them all.
+    // A fresh connection may have four requests in flight, and each of these takes its time: one
+    // turn serves them all.
     ask_many(&mut client, Request::Register, 4, 0);
     let (_, service) = running.stop();
     let least = 4 * SLOW.as_nanos() as u64;
@@ -623,7 +628,8 @@ fn hello(incarnation: u64, peer_address: String) -> PeerFrame {
     })
 }
 
-/// A node that dials under a member's number is dialed back at its own address while the known member is unreachable.
+/// A node that dials under a member's number is dialed back at its own address while the known
+/// member is unreachable.
 /// Guarantee: N3
 #[test]
 fn who_has_taken_a_members_place_unheard_is_found_where_he_says_that_he_is() {
@@ -646,7 +652,8 @@ fn who_has_taken_a_members_place_unheard_is_found_where_he_says_that_he_is() {
     assert!(is_dialed);
 }
 
-/// A message counts as received after the read, even if the process was stopped before it. Leases depend on this.
+/// A message counts as received after the read, even if the process was stopped before it. Leases
+/// depend on this.
 /// Guarantee: R3
 #[test]
 fn what_was_read_counts_from_after_the_read_when_the_process_is_stopped_before_it() {
@@ -672,7 +679,8 @@ fn what_was_read_counts_from_after_the_read_when_the_process_is_stopped_before_i
     assert_eq!([it.service.heard_at, it.service.ended_at], [Some(clock.now()); 2]);
 }
 
-/// The time for clients starts when the loop begins to serve them, so a long turn does not reduce it.
+/// The time for clients starts when the loop begins to serve them, so a long turn does not reduce
+/// it.
 #[test]
 fn clients_have_their_time_however_long_the_turn_has_lasted() {
     let clock = sim::SimClock::new();
@@ -716,8 +724,8 @@ fn a_request_is_not_slow_while_its_rest_waits_for_its_turn() {
     assert!(is_given_up(false), "its client is slow");
 }
 
-/// Clients are not disconnected because many of them request large values at once. A connection is closed only if its
-/// replies have waited for long.
+/// Clients are not disconnected because many of them request large values at once. A connection is
+/// closed only if its replies have waited for long.
 /// Guarantee: M7
 #[test]
 fn who_reads_is_not_closed_because_many_ask_for_large_values_at_once() {
@@ -727,7 +735,8 @@ fn who_reads_is_not_closed_because_many_ask_for_large_values_at_once() {
     let mut clients = [(); 10].map(|()| Client::connect(listen).unwrap());
     let (seq, applied) = (SequenceNumber::ZERO, SequenceNumber::ZERO);
     let value = Response::Value { seq, applied, value: vec![7; MAX_VALUE_BYTES].into() };
-    // Who has a value left is not read from. For each of the five others that ask again a second later, somebody goes.
+    // Who has a value left is not read from. For each of the five others that ask again a second
+    // later, somebody goes.
     for (id, asking, stay) in [(1, 10, 10), (2, 5, 5)] {
         clients.iter_mut().for_each(|client| send(client, GET, id));
         let now = clock.now();
@@ -755,7 +764,8 @@ fn a_late_answer_never_reaches_the_connection_that_took_the_slot() {
     send(&mut gone, GET, 7);
     send(&mut gone, Request::Ping, 8);
     gone.peek(&mut [0; 1]).unwrap();
-    // Closing a socket with unread bytes resets the connection; closing a read one could be half a close.
+    // Closing a socket with unread bytes resets the connection; closing a read one could be half a
+    // close.
     drop(gone);
     thread::sleep(Duration::from_millis(50));
     // Every new connection is a candidate for the slot.
@@ -798,7 +808,8 @@ fn the_connection_over_the_limit_is_told_and_a_freed_place_is_given_again() {
     running.thread.join().unwrap().0.unwrap();
 }
 
-/// A new connection at the limit replaces the one that has been idle the longest. It is refused if none is idle.
+/// A new connection at the limit replaces the one that has been idle the longest. It is refused if
+/// none is idle.
 /// Guarantee: M8
 #[test]
 fn when_all_places_are_taken_the_one_that_idles_the_longest_is_given_to_the_next() {
@@ -910,7 +921,8 @@ fn a_second_signal_ends_a_drain_at_once() {
     // Draining: those who are connected are still served, new ones are not.
     see_a_turn(&mut client);
     assert!(Client::connect(running.listen).is_err());
-    // At once it would be the same request. The turn that took the first signal has ended when the next one answers.
+    // At once it would be the same request. The turn that took the first signal has ended when the
+    // next one answers.
     see_a_turn(&mut client);
     clock.advance(100_000_000);
     signal_hook::low_level::raise(signal_hook::consts::SIGUSR2).unwrap();

@@ -10,7 +10,8 @@ use std::net::Shutdown;
 
 /// From the first byte of a request until its answer was taken, in nanoseconds.
 const EXCHANGE_DEADLINE: u64 = 5_000_000_000;
-/// A connection without a request is kept this long after an answer: longer than most scrapers wait between two.
+/// A connection without a request is kept this long after an answer: longer than most scrapers wait
+/// between two.
 const KEEP_ALIVE: u64 = 75_000_000_000;
 /// What is read and dropped at most after the last answer.
 const MAX_LINGER_BYTES: usize = 64 << 10;
@@ -38,8 +39,8 @@ pub struct Exchange {
 enum State {
     Reading,
     Writing,
-    /// Everything is sent. What still comes is read and dropped, because closing with unread bytes would reset the connection before the
-    /// client has read the answer.
+    /// Everything is sent. What still comes is read and dropped, because closing with unread bytes
+    /// would reset the connection before the client has read the answer.
     Lingering,
     Over,
 }

@@ -23,8 +23,9 @@ pub struct Answer {
 
 /// The answer to the first request in `input`, or `None` while that is not complete.
 ///
-/// The connection stays open if the client asks for that, or has already sent its next request. Otherwise it is closed, although
-/// HTTP/1.1 would keep it open: scripts and small probes read a page up to the end of the stream.
+/// The connection stays open if the client asks for that, or has already sent its next request.
+/// Otherwise it is closed, although HTTP/1.1 would keep it open: scripts and small probes read a
+/// page up to the end of the stream.
 pub fn answer(input: &[u8], pages: &dyn Pages) -> Option<Answer> {
     let date = pages.wall_s().map(http_date);
     match request::parse(input)? {

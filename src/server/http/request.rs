@@ -10,8 +10,10 @@
 //! | another version than 1.0 and 1.1 | 505 |
 //! | two lengths, or bytes that are no request | 400 |
 //!
-//! Content means nothing here. It is passed over, so that the next request is found after it. A client that waits for `100 Continue`, or
-//! that sends more than fits in [`MAX_HTTP_REQUEST_BYTES`], is answered at once instead, and the connection is closed after that.
+//! Content means nothing here. It is passed over, so that the next request is found after it. A
+//! client that waits for `100 Continue`, or that sends more than fits in
+//! [`MAX_HTTP_REQUEST_BYTES`], is answered at once instead, and the connection is closed after
+//! that.
 
 use beachdb_base::limits::MAX_HTTP_REQUEST_BYTES;
 use httparse::{EMPTY_HEADER, Error, Header, Status};
@@ -141,7 +143,8 @@ fn check_host(fields: &[Header<'_>], is_1_1: bool) -> Result<(), Wrong> {
     }
 }
 
-/// Whether these may be a host and a port. It is not looked at further: the port serves the same pages under every name.
+/// Whether these may be a host and a port. It is not looked at further: the port serves the same
+/// pages under every name.
 fn is_authority(host: &[u8]) -> bool {
     host.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-._~%!$&'()*+,;=:[]".contains(byte))
 }
@@ -215,8 +218,8 @@ impl Content {
                 Ok(Status::Partial) => break,
                 Err(_) => return Err(WRONG),
             };
-            // The parser takes a line without a digit for the last chunk, and a line feed for a part of the extensions. A proxy may find the end of
-            // the request elsewhere.
+            // The parser takes a line without a digit for the last chunk, and a line feed for a
+            // part of the extensions. A proxy may find the end of the request elsewhere.
             let line = &rest[..data];
             let feeds = line.iter().filter(|byte| **byte == b'\n').count();
             if !line[0].is_ascii_hexdigit() || feeds != 1 {

@@ -1,12 +1,14 @@
 //! `/metrics`: figures in the text format of Prometheus (0.0.4), encoded by `prometheus-client`.
 //!
-//! Each component keeps its counters as plain numbers and puts them into a [`Scrape`] on request: nothing is counted twice, and
-//! there is no work between two scrapes. [`Metric`] lists the metrics; [`table`] is the only place with names, kinds, and meanings.
+//! Each component keeps its counters as plain numbers and puts them into a [`Scrape`] on request:
+//! nothing is counted twice, and there is no work between two scrapes. [`Metric`] lists the
+//! metrics; [`table`] is the only place with names, kinds, and meanings.
 //!
 //! Invariants:
 //! - Every metric of the table has its HELP and TYPE in every scrape, also without a sample.
-//! - A scrape is made on the loop and must stay far below a millisecond: no lists that grow with data are walked more than once, and no
-//!   label has more values than there are members, levels, opcodes, or error codes.
+//! - A scrape is made on the loop and must stay far below a millisecond: no lists that grow with
+//!   data are walked more than once, and no label has more values than there are members, levels,
+//!   opcodes, or error codes.
 
 mod collect;
 mod page;

@@ -1,8 +1,10 @@
-//! The table of all metrics: the single source for `/metrics`, for `proto-spec/metrics.md`, and for what dashboard and alerts may use.
+//! The table of all metrics: the single source for `/metrics`, for `proto-spec/metrics.md`, and for
+//! what dashboard and alerts may use.
 //!
-//! Names follow Prometheus: base units (`seconds`, `bytes`, `ratio`) at the end, and counters have the suffix `_total`, which the
-//! encoder adds. Labels are bounded: by members, levels, opcodes, error codes, or the words given here. Names that begin with
-//! `process_` are those of the client libraries of other languages, so that dashboards made for them fit.
+//! Names follow Prometheus: base units (`seconds`, `bytes`, `ratio`) at the end, and counters have
+//! the suffix `_total`, which the encoder adds. Labels are bounded: by members, levels, opcodes,
+//! error codes, or the words given here. Names that begin with `process_` are those of the client
+//! libraries of other languages, so that dashboards made for them fit.
 
 /// What kind of figure it is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

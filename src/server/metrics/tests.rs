@@ -115,7 +115,8 @@ fn of_alerts(key: &str) -> Vec<String> {
     values.map(str::to_owned).collect()
 }
 
-/// `alerts_test.yaml` has time series, and which alerts they make fire. Skipped, and says so, where there is no promtool.
+/// `alerts_test.yaml` has time series, and which alerts they make fire. Skipped, and says so, where
+/// there is no promtool.
 #[test]
 fn alerts_fire_when_they_should_and_only_then() {
     let tests = path("scripts/deploy/alerts_test.yaml");

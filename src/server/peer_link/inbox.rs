@@ -1,5 +1,6 @@
-//! Received bytes of one link, cut into frames. A frame's payloads are slices of it, and a large frame is a part of what was received. A
-//! small one is a copy, so that an entry which the log keeps does not keep the hundreds of heartbeats that came around it.
+//! Received bytes of one link, cut into frames. A frame's payloads are slices of it, and a large
+//! frame is a part of what was received. A small one is a copy, so that an entry which the log
+//! keeps does not keep the hundreds of heartbeats that came around it.
 
 use beachdb_base::Nanos;
 use beachdb_base::limits::MAX_FRAME_BYTES;
@@ -10,9 +11,11 @@ use bytes::{Buf, Bytes, BytesMut};
 pub const BLOCK_BYTES: usize = 64 << 10;
 /// Smaller frames are copied out of their block; a larger one is a good part of it.
 const SMALL_FRAME_BYTES: usize = BLOCK_BYTES / 4;
-/// What follows a larger frame has memory of its own: a link would keep that of the largest frame that ever came.
+/// What follows a larger frame has memory of its own: a link would keep that of the largest frame
+/// that ever came.
 const LARGE_FRAME_BYTES: usize = 2 << 20;
-/// A frame has this long to be complete, and besides a second for each [`FRAME_RATE`] bytes of it that are here.
+/// A frame has this long to be complete, and besides a second for each [`FRAME_RATE`] bytes of it
+/// that are here.
 const FRAME_NS: u64 = 10_000_000_000;
 /// Who sends fewer bytes a second than this for longer does not mean to end the frame.
 const FRAME_RATE: u64 = 64 << 10;
@@ -33,7 +36,8 @@ impl Inbox {
         self.since.get_or_insert(now);
         let wanted = self.need.clamp(fresh.len(), MAX_FRAME_BYTES + fresh.len());
         if self.buffer.capacity() - self.buffer.len() < fresh.len() {
-            // As much as the frame being collected needs, never more than it can: its length was checked.
+            // As much as the frame being collected needs, never more than it can: its length was
+            // checked.
             self.buffer
                 .reserve(wanted.saturating_sub(self.buffer.len()).max(block).max(fresh.len()));
         }

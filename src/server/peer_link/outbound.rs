@@ -7,18 +7,19 @@
 //! ```
 //!
 //! Invariants:
-//! - Bounded: a normal frame is refused when [`PEER_OUTPUT_BYTES`] would be exceeded (one frame may exceed it alone), an urgent
-//!   one when `PEER_URGENT_BYTES` more would be. Raft tolerates the loss.
-//! - A frame is sent whole; between frames the urgent ones go first. Order between frames does not matter to raft: a heartbeat
-//!   names only log entries that the follower is known to have.
+//! - Bounded: a normal frame is refused when [`PEER_OUTPUT_BYTES`] would be exceeded (one frame may
+//!   exceed it alone), an urgent one when `PEER_URGENT_BYTES` more would be. Raft tolerates the
+//!   loss.
+//! - A frame is sent whole; between frames the urgent ones go first. Order between frames does not
+//!   matter to raft: a heartbeat names only log entries that the follower is known to have.
 //! - `len` is the number of unsent bytes of all chunks.
 
 use beachdb_base::limits::PEER_OUTPUT_BYTES;
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, Write};
 
-/// Additional unsent bytes for messages that must not wait for data: heartbeats, votes, and replies. Above it they are
-/// dropped.
+/// Additional unsent bytes for messages that must not wait for data: heartbeats, votes, and
+/// replies. Above it they are dropped.
 const PEER_URGENT_BYTES: usize = 1 << 20;
 
 /// Frames are collected in chunks of about this size.
@@ -66,7 +67,8 @@ impl Outbound {
         self.len == 0
     }
 
-    /// Lets `encode` append one frame of about `weight` bytes. It says whether it fitted in a frame.
+    /// Lets `encode` append one frame of about `weight` bytes. It says whether it fitted in a
+    /// frame.
     pub fn push(
         &mut self,
         class: Class,
@@ -131,7 +133,8 @@ impl Outbound {
         }
     }
 
-    /// `wrote` bytes are gone, in the order of [`Outbound::write_once`]. A chunk that is begun comes first from now on.
+    /// `wrote` bytes are gone, in the order of [`Outbound::write_once`]. A chunk that is begun
+    /// comes first from now on.
     fn advance(&mut self, wrote: usize) {
         self.len -= wrote;
         let rest = self.current.len() - self.sent;

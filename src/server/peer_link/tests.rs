@@ -109,7 +109,8 @@ fn messages_cross_after_the_handshake_and_in_any_pieces() {
     assert_eq!(lengths, [0, 1, 100, 100_000]);
 }
 
-/// A small entry is copied out of the block in which it arrived, because the log would keep the whole block in memory.
+/// A small entry is copied out of the block in which it arrived, because the log would keep the
+/// whole block in memory.
 #[test]
 fn a_small_entry_that_is_kept_keeps_nothing_of_what_came_around_it() {
     let (mut dialed, mut accepted) = linked(at(0));

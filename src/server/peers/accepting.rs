@@ -12,8 +12,8 @@
 //! | no place left ([`places`](super::places)) | `TOO_MANY_CONNECTIONS` | whose places are taken |
 //! | anything else | taken; `known` says as whom the membership knows the sender | a changed disk |
 //!
-//! A stranger is taken, too: a node that waits to be added must be able to talk with those that add it. What it sends reaches
-//! raft, which counts members only.
+//! A stranger is taken, too: a node that waits to be added must be able to talk with those that add
+//! it. What it sends reaches raft, which counts members only.
 
 use super::clusters::may_meet;
 use super::{Dialer, Kind, Peers, Standing};
@@ -29,7 +29,8 @@ use std::net::SocketAddr;
 
 /// Connections accepted in one turn.
 const ACCEPTS_PER_TURN: usize = 64;
-/// A connection on which something was heard within this time is alive: who dialed it PINGs every second.
+/// A connection on which something was heard within this time is alive: who dialed it PINGs every
+/// second.
 const ALIVE_NS: u64 = 1_500_000_000;
 /// A replica whose living connection is displaced from elsewhere this often in a row runs twice.
 const DISPLACED: u64 = 3;
@@ -211,7 +212,8 @@ impl Peers {
                 ),
             );
         }
-        // It may have given up the data of the very cluster that the others are to form once more, empty.
+        // It may have given up the data of the very cluster that the others are to form once more,
+        // empty.
         if hello.list != 0 && list == 0 && self.blank {
             return refused(
                 ErrorCode::WrongCluster,
@@ -235,8 +237,9 @@ impl Peers {
         Ok(())
     }
 
-    /// The same replica has dialed again: its earlier connection of that lane is a dead one. If it is not, and comes from elsewhere,
-    /// and that again and again, then two processes run on copies of one data directory.
+    /// The same replica has dialed again: its earlier connection of that lane is a dead one. If it
+    /// is not, and comes from elsewhere, and that again and again, then two processes run on copies
+    /// of one data directory.
     fn supersede(&mut self, now: Nanos, token: usize, hello: &PeerHello) {
         let at = |address: &SocketAddr, stated: &str| format!("{} ({stated})", address.ip());
         let here = match self.sockets.get(&token).map(|socket| &socket.kind) {

@@ -1,5 +1,6 @@
-//! Which cluster the other side is of. A name is no identity: two clusters may have the same one, formed apart or made by
-//! `beachd recover`. So a cluster has a uid besides (`proto-spec/peer.md`), said in the handshake and wherever it changes.
+//! Which cluster the other side is of. A name is no identity: two clusters may have the same one,
+//! formed apart or made by `beachd recover`. So a cluster has a uid besides (`proto-spec/peer.md`),
+//! said in the handshake and wherever it changes.
 //!
 //! ```text
 //!  HELLO, its reply: the uids are equal, or one side is blank and has none ──no──▶ WRONG_CLUSTER
@@ -8,8 +9,9 @@
 //!  CLUSTER, BEGIN on an accepted link; the reply to PING on a dialed one: judged again
 //! ```
 //!
-//! Invariant: every message is handed to the node with the cluster uid that its sender last sent. The node checks the uid again
-//! (`node::peers`), because it may have joined a cluster a moment ago.
+//! Invariant: every message is handed to the node with the cluster uid that its sender last sent.
+//! The node checks the uid again (`node::peers`), because it may have joined a cluster a moment
+//! ago.
 //!
 //! What it does not do: judge by names; that is a part of judging HELLO (`accepting`, `dialing`).
 
@@ -20,8 +22,8 @@ use beachdb_node::{Event, PeerFacts};
 use beachdb_proto::peer::{PeerFrame, PeerPong};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
 
-/// Whether nodes of these clusters may talk: of the same one, or one of the two belongs to none yet (and is blank). Each says
-/// its cluster's uid, and whether it is blank.
+/// Whether nodes of these clusters may talk: of the same one, or one of the two belongs to none yet
+/// (and is blank). Each says its cluster's uid, and whether it is blank.
 pub(super) fn may_meet(one: (ClusterUid, bool), other: (ClusterUid, bool)) -> bool {
     let is_free = |(cluster, blank): (ClusterUid, bool)| cluster.is_none() && blank;
     one.0 == other.0 || is_free(one) || is_free(other)
@@ -36,7 +38,8 @@ fn uid_in_words(cluster: ClusterUid) -> String {
 }
 
 impl Peers {
-    /// This node now belongs to a cluster: its peers are told first, and connections with nodes of another cluster are closed.
+    /// This node now belongs to a cluster: its peers are told first, and connections with nodes of
+    /// another cluster are closed.
     pub fn belongs(&mut self, now: Nanos, cluster: ClusterUid) {
         self.me.cluster_uid = cluster;
         let tokens: Vec<usize> = self.sockets.keys().copied().collect();
@@ -62,7 +65,8 @@ impl Peers {
         }
     }
 
-    /// Says on a dialed link of which cluster this node is, if that was not said yet. False when the link is gone.
+    /// Says on a dialed link of which cluster this node is, if that was not said yet. False when
+    /// the link is gone.
     pub(super) fn tell_cluster(&mut self, now: Nanos, token: usize) -> bool {
         let cluster = self.me.cluster_uid;
         let Some(socket) = self.sockets.get_mut(&token) else { return false };
@@ -79,8 +83,8 @@ impl Peers {
         true
     }
 
-    /// Who dialed says of which cluster it is; or this node has come to belong to one. False when that is another one: then the
-    /// link ends.
+    /// Who dialed says of which cluster it is; or this node has come to belong to one. False when
+    /// that is another one: then the link ends.
     pub(super) fn sender_belongs(&mut self, now: Nanos, token: usize, cluster: ClusterUid) -> bool {
         let me = (self.me.cluster_uid, self.blank);
         let Some(socket) = self.sockets.get_mut(&token) else { return false };

@@ -6,15 +6,18 @@
 //!    └── the time comes ──┴──── Waiting, 50 ms … 2 s ◀┘
 //! ```
 //!
-//! The address of a peer is the one that it sent itself when it dialed this node, if it is the known member or no member; else the
-//! one in the membership, or in `--initial-cluster` as long as there is no membership. So a member that has moved is found when it
-//! returns, and a stranger with a member's node id is not dialed in its place. When a new incarnation of a node becomes the member,
-//! the address and the connections of the old incarnation are no longer used.
+//! The address of a peer is the one that it sent itself when it dialed this node, if it is the
+//! known member or no member; else the one in the membership, or in `--initial-cluster` as long as
+//! there is no membership. So a member that has moved is found when it returns, and a stranger with
+//! a member's node id is not dialed in its place. When a new incarnation of a node becomes the
+//! member, the address and the connections of the old incarnation are no longer used.
 //!
 //! As long as it is not reached there, each second attempt goes elsewhere:
-//! - To the node that has dialed us under its node id, if the member itself has not. That node may have replaced the member, and
-//!   may lead, while this node was down or has yet to catch up. Without an answer to that node, this one would never learn of it.
-//! - Else to its address in `--initial-cluster`: if all nodes have moved, none of them can dial first.
+//! - To the node that has dialed us under its node id, if the member itself has not. That node may
+//!   have replaced the member, and may lead, while this node was down or has yet to catch up.
+//!   Without an answer to that node, this one would never learn of it.
+//! - Else to its address in `--initial-cluster`: if all nodes have moved, none of them can dial
+//!   first.
 
 use super::backoff::Backoff;
 use super::clusters::may_meet;
@@ -34,12 +37,12 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 
-/// Most nodes to which this node connects only because they have connected to it. One more may connect, but this node does
-/// not connect to it. The limit is the largest number of members, because a node that waits to be added does not know any of
-/// them.
+/// Most nodes to which this node connects only because they have connected to it. One more may
+/// connect, but this node does not connect to it. The limit is the largest number of members,
+/// because a node that waits to be added does not know any of them.
 const MAX_STRANGERS_DIALED: usize = MAX_MEMBERS;
-/// Most addresses that an operator has asked the node to probe and that have not answered yet. For one more the
-/// operator is asked to retry.
+/// Most addresses that an operator has asked the node to probe and that have not answered yet. For
+/// one more the operator is asked to retry.
 const MAX_INTRODUCTIONS: usize = 16;
 
 /// A bulk connection without messages is closed after this long.
@@ -48,7 +51,8 @@ const BULK_IDLE_NS: u64 = 10_000_000_000;
 const IDLE: &str = "idle";
 /// A connection that was up for this long was a good one: the next attempt comes soon, and is news.
 const STABLE_NS: u64 = 2_000_000_000;
-/// Connections that are displaced with more time than this between them have nothing to do with each other.
+/// Connections that are displaced with more time than this between them have nothing to do with
+/// each other.
 const DISPLACED_NS: u64 = 60_000_000_000;
 /// An introduction that has not answered after this long has failed.
 const INTRODUCTION_NS: u64 = 5_000_000_000;
@@ -158,7 +162,8 @@ pub struct Peer {
     told: Option<(ReplicaId, String)>,
     /// How many connections it has dialed to us.
     pub inbound: usize,
-    /// How often in a row a connection of it that was alive was displaced by one from elsewhere, and when it last was.
+    /// How often in a row a connection of it that was alive was displaced by one from elsewhere,
+    /// and when it last was.
     displaced: (u64, Nanos),
     slots: [Slot; 2],
 }
@@ -183,7 +188,8 @@ impl Peer {
         self.stated.is_some()
     }
 
-    /// A connection of it that was alive is displaced by one from elsewhere: for which time in a row.
+    /// A connection of it that was alive is displaced by one from elsewhere: for which time in a
+    /// row.
     pub fn displaced(&mut self, now: Nanos) -> u64 {
         let (times, last) = self.displaced;
         let times = if now.since(last) < DISPLACED_NS { times + 1 } else { 1 };
@@ -195,8 +201,9 @@ impl Peer {
         self.stated.is_some() || self.inbound > 0
     }
 
-    /// The membership, or `--initial-cluster`, names it at this address; the membership as the incarnation `known`, 0: not at all.
-    /// When that is news, returns the connections that lead to another incarnation, or are on their way to another address.
+    /// The membership, or `--initial-cluster`, names it at this address; the membership as the
+    /// incarnation `known`, 0: not at all. When that is news, returns the connections that lead to
+    /// another incarnation, or are on their way to another address.
     fn set_stated(&mut self, address: &str, known: u64) -> Vec<usize> {
         self.known = known;
         let is_other = |replica: ReplicaId| known != 0 && replica.incarnation != known;
@@ -211,7 +218,8 @@ impl Peer {
         self.astray(is_other, is_elsewhere)
     }
 
-    /// The connections that lead to another one, or, while that is not known yet, are on their way elsewhere.
+    /// The connections that lead to another one, or, while that is not known yet, are on their way
+    /// elsewhere.
     fn astray(&self, is_other: impl Fn(ReplicaId) -> bool, is_elsewhere: bool) -> Vec<usize> {
         let leads_astray = |slot: &Slot| match slot.dial {
             Dial::Open(token) if slot.replica.map_or(is_elsewhere, &is_other) => Some(token),
@@ -220,8 +228,9 @@ impl Peer {
         self.slots.iter().filter_map(leads_astray).collect()
     }
 
-    /// The member itself has dialed this node, and sent this address, or none. A node that was found at another address is no
-    /// longer looked for. Returns the connections to that node, and those that are still being opened to another address.
+    /// The member itself has dialed this node, and sent this address, or none. A node that was
+    /// found at another address is no longer looked for. Returns the connections to that node, and
+    /// those that are still being opened to another address.
     fn came_back(&mut self, member: ReplicaId, address: &str) -> Vec<usize> {
         let is_reached = self.slots.iter().any(|slot| slot.replica == Some(member));
         let is_elsewhere = match address {
@@ -235,8 +244,8 @@ impl Peer {
         self.astray(|replica| replica != member, is_elsewhere)
     }
 
-    /// An attempt to reach a member has failed: the next one goes to the first of these addresses that is another one, and the one after it
-    /// back.
+    /// An attempt to reach a member has failed: the next one goes to the first of these addresses
+    /// that is another one, and the one after it back.
     fn look_elsewhere(&mut self, others: [Option<String>; 2]) {
         let was_elsewhere = self.elsewhere.take().is_some();
         if !was_elsewhere && self.is_stated() {
@@ -269,8 +278,8 @@ pub struct Introduction {
 }
 
 impl Peers {
-    /// Dials an address once, where this node should be, to learn who is there. The answer comes as [`Event::Introduced`],
-    /// with `callback`.
+    /// Dials an address once, where this node should be, to learn who is there. The answer comes as
+    /// [`Event::Introduced`], with `callback`.
     pub fn introduce(&mut self, now: Nanos, node: NodeId, address: &str, callback: u64) {
         if self.introductions.len() >= MAX_INTRODUCTIONS {
             let result = Err("too many addresses are being checked; retry".to_owned());
@@ -332,7 +341,8 @@ impl Peers {
         self.peers.remove(&node);
     }
 
-    /// A node dialed us. `known`: the incarnation by which the membership has its number; 0: not at all.
+    /// A node dialed us. `known`: the incarnation by which the membership has its number; 0: not at
+    /// all.
     pub(super) fn dialed_by(&mut self, now: Nanos, hello: &PeerHello, known: u64) {
         let node = hello.replica.node;
         let strangers = self.peers.values().filter(|peer| !peer.is_stated()).count();
@@ -395,7 +405,8 @@ impl Peers {
         }
     }
 
-    /// When the next dial is due. Never for a node without an address: it would be due at every turn.
+    /// When the next dial is due. Never for a node without an address: it would be due at every
+    /// turn.
     pub(super) fn next_dial(&self) -> Option<Nanos> {
         let lane = |peer: &Peer, lane| match peer.slot(lane).dial {
             Dial::Waiting(_) | Dial::Idle if peer.address().is_empty() => None,
@@ -627,8 +638,8 @@ impl Peers {
         }
     }
 
-    /// The one who answered, as a member to be added. One with a history of another cluster would lose it, or break on what it
-    /// has committed.
+    /// The one who answered, as a member to be added. One with a history of another cluster would
+    /// lose it, or break on what it has committed.
     fn newcomer(&self, facts: PeerFacts) -> Result<Member, String> {
         if facts.features & LOG_FEATURES != LOG_FEATURES {
             return Err(
@@ -760,7 +771,8 @@ impl Peers {
         }
     }
 
-    /// Where the last one is who has dialed this node under that number, unless the member itself has.
+    /// Where the last one is who has dialed this node under that number, unless the member itself
+    /// has.
     fn other_dialer(&self, node: NodeId) -> Option<String> {
         let known = self.peers.get(&node)?.known;
         let dialers = self.sockets.values().filter_map(Socket::dialer);
@@ -813,7 +825,8 @@ mod tests {
         assert!(slot.held.is_empty());
     }
 
-    /// Displaced connections count as a sign of a node that runs twice only if they follow each other quickly.
+    /// Displaced connections count as a sign of a node that runs twice only if they follow each
+    /// other quickly.
     #[test]
     fn connections_that_are_displaced_now_and_then_do_not_add_up() {
         let mut peer = Peer::default();
@@ -822,7 +835,8 @@ mod tests {
         assert_eq!([1_000, 2_000, 3_000].map(&mut at), [1, 1, 1]);
     }
 
-    /// A member that returns is dialed instead of the replica found at another address, even if it reports no address.
+    /// A member that returns is dialed instead of the replica found at another address, even if it
+    /// reports no address.
     #[test]
     fn a_member_that_is_back_is_dialed_in_place_of_who_was_found_elsewhere() {
         let replica = |incarnation| ReplicaId { node: NodeId(3), incarnation };
@@ -838,7 +852,8 @@ mod tests {
         }
     }
 
-    /// A member that reports no address is dialed where it was found, as long as it is connected there.
+    /// A member that reports no address is dialed where it was found, as long as it is connected
+    /// there.
     #[test]
     fn a_member_that_does_not_say_where_it_is_is_dialed_where_it_was_found() {
         let member = ReplicaId { node: NodeId(3), incarnation: 7 };
@@ -850,7 +865,8 @@ mod tests {
         assert_eq!(peer.address(), "new:1");
     }
 
-    /// A replica that replaces a member is dialed at its own address, and the connection to the old replica ends.
+    /// A replica that replaces a member is dialed at its own address, and the connection to the old
+    /// replica ends.
     #[test]
     fn who_takes_a_members_place_is_dialed_at_his_own_address() {
         let replica = |incarnation| ReplicaId { node: NodeId(3), incarnation };

@@ -1,4 +1,5 @@
-//! Names of nodes, resolved in a lane of their own: a resolver may take many seconds, and the loop does not wait for it.
+//! Names of nodes, resolved in a lane of their own: a resolver may take many seconds, and the loop
+//! does not wait for it.
 //!
 //! ```text
 //!  waiting: member, member, an operator's, a stranger's ─▶ at most two jobs ─▶ addresses ─▶ the first one is dialed
@@ -6,12 +7,13 @@
 //! ```
 //!
 //! Invariants:
-//! - Members come first, and one of the two threads is never used for other names. So a stranger with names that take long to
-//!   resolve does not keep this node from its members.
-//! - Bounded: one place for each lane of a peer and for each introduction, both of which are bounded; two jobs at work. What was
-//!   given up leaves no job behind but those two.
+//! - Members come first, and one of the two threads is never used for other names. So a stranger
+//!   with names that take long to resolve does not keep this node from its members.
+//! - Bounded: one place for each lane of a peer and for each introduction, both of which are
+//!   bounded; two jobs at work. What was given up leaves no job behind but those two.
 //!
-//! Addresses are not cached. Each attempt resolves the name again, so that a node that has moved is found.
+//! Addresses are not cached. Each attempt resolves the name again, so that a node that has moved is
+//! found.
 
 use super::Peers;
 use super::dialing::{Dial, Purpose};
@@ -20,7 +22,8 @@ use beachdb_env::{Completion, JobId, JobOutput, Lane};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{SocketAddr, ToSocketAddrs};
 
-/// A lane waits this long for the addresses of a name, then it tries again like after any other failure.
+/// A lane waits this long for the addresses of a name, then it tries again like after any other
+/// failure.
 pub(super) const RESOLVE_NS: u64 = 5_000_000_000;
 /// Jobs at work; the lane has as many threads.
 const AT_WORK: usize = 2;

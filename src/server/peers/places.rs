@@ -6,28 +6,33 @@
 //! | no member, while this node knows its members | `MAX_STRANGER_CONNECTIONS` | `MAX_STRANGER_INPUT_BYTES` together |
 //! | a member; any node, while this one waits for its members | `MAX_PEER_CONNECTIONS`, all together | `MAX_PEER_INPUT_BYTES`, all together |
 //!
-//! Invariant: a member always finds a place: the oldest connection of a node that is not a member is closed for it.
+//! Invariant: a member always finds a place: the oldest connection of a node that is not a member
+//! is closed for it.
 //!
-//! Membership is looked up when it matters, not remembered from the handshake: the node may have been added or removed since.
+//! Membership is looked up when it matters, not remembered from the handshake: the node may have
+//! been added or removed since.
 //!
-//! What it does not do: keep strangers out. A node that waits to be added, and a leader of which this node has not heard yet, are
-//! strangers, too; and whoever says that it is a member is taken for one (the port has no passwords).
+//! What it does not do: keep strangers out. A node that waits to be added, and a leader of which
+//! this node has not heard yet, are strangers, too; and whoever says that it is a member is taken
+//! for one (the port has no passwords).
 
 use super::{Dialer, Kind, Peers, Socket, Standing};
 use beachdb_base::limits::MAX_FRAME_BYTES;
 use beachdb_base::{Nanos, ReplicaId};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
 
-/// Most connections from peers. The next one receives `TOO_MANY_CONNECTIONS` and is closed. If it comes from a member, the oldest
-/// connection of a node that is not a member is closed instead.
+/// Most connections from peers. The next one receives `TOO_MANY_CONNECTIONS` and is closed. If it
+/// comes from a member, the oldest connection of a node that is not a member is closed instead.
 const MAX_PEER_CONNECTIONS: usize = 256;
-/// Most of these connections from nodes that are not members, while this node knows its members. The next one receives
-/// `TOO_MANY_CONNECTIONS`.
+/// Most of these connections from nodes that are not members, while this node knows its members.
+/// The next one receives `TOO_MANY_CONNECTIONS`.
 const MAX_STRANGER_CONNECTIONS: usize = 16;
-/// Most bytes of incomplete frames from peers, over all connections, as announced in their headers. Above it the connection with
-/// the largest frame of a node that is not a member is closed. If there is none, the connection with the newest frame is closed.
+/// Most bytes of incomplete frames from peers, over all connections, as announced in their headers.
+/// Above it the connection with the largest frame of a node that is not a member is closed. If
+/// there is none, the connection with the newest frame is closed.
 const MAX_PEER_INPUT_BYTES: usize = 256 << 20;
-/// The same limit for nodes that are not members, while this node knows its members: two frames of the largest size.
+/// The same limit for nodes that are not members, while this node knows its members: two frames of
+/// the largest size.
 const MAX_STRANGER_INPUT_BYTES: usize = 2 * MAX_FRAME_BYTES;
 
 /// Connections above the limit that are greeted, or told that there is no place.
@@ -51,7 +56,8 @@ impl Socket {
 }
 
 impl Peers {
-    /// Makes room for a connection that has not said who it is: at worst the oldest one of that kind goes.
+    /// Makes room for a connection that has not said who it is: at worst the oldest one of that
+    /// kind goes.
     pub(super) fn make_place_to_greet(&mut self, now: Nanos) {
         let accepted = |socket: &&Socket| matches!(socket.kind, Kind::Accepted { .. });
         if self.sockets.values().filter(accepted).count() < MAX_PEER_CONNECTIONS + MAX_GREETED {

@@ -1,4 +1,5 @@
-//! Says things once: a line that was logged is not logged again for a minute, then with how often it was held back.
+//! Says things once: a line that was logged is not logged again for a minute, then with how often
+//! it was held back.
 
 use beachdb_base::Nanos;
 use std::collections::BTreeMap;

@@ -68,7 +68,8 @@ impl Peers {
         }
     }
 
-    /// Figures now; of links, only those to members: others choose their numbers, so that their series would have no end.
+    /// Figures now; of links, only those to members: others choose their numbers, so that their
+    /// series would have no end.
     pub fn metrics(&self, now: Nanos, standing: &dyn Standing) -> PeerMetrics {
         let accepted = |s: &&super::Socket| matches!(s.kind, Kind::Accepted { from: Some(_), .. });
         let mut links = self.status(now);

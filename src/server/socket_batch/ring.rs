@@ -9,7 +9,8 @@ use std::os::fd::{AsFd, AsRawFd};
 pub struct Ring(IoUring);
 
 impl Ring {
-    /// Opens a ring and tests it with a receive, because a sandbox may allow the ring but refuse its operations.
+    /// Opens a ring and tests it with a receive, because a sandbox may allow the ring but refuse
+    /// its operations.
     pub fn open() -> io::Result<Self> {
         let mut ring = Self(IoUring::new(MAX_SOCKETS as u32)?);
         // Kernels before 5.7 pass operations on sockets to threads.
@@ -30,8 +31,8 @@ impl Ring {
         }
     }
 
-    /// Runs the operations, and replaces the results of those that ran. After an error, the ring must not run again: its queue still
-    /// points to the buffers of the other operations.
+    /// Runs the operations, and replaces the results of those that ran. After an error, the ring
+    /// must not run again: its queue still points to the buffers of the other operations.
     pub fn run(
         &mut self,
         operations: &mut [Operation<'_>],
@@ -48,15 +49,17 @@ impl Ring {
     ) -> io::Result<()> {
         let mut queue = self.0.submission();
         for (place, operation) in operations.iter_mut().enumerate() {
-            // SAFETY: the socket and the buffer are borrowed until this function returns. By then the kernel has completed every entry
-            // that it took, and it takes entries only in this function.
+            // SAFETY: the socket and the buffer are borrowed until this function returns. By then
+            // the kernel has completed every entry that it took, and it takes entries only in this
+            // function.
             let pushed = unsafe { queue.push(&entry(operation).user_data(place as u64)) };
             pushed.expect("a batch has at most MAX_SOCKETS operations");
         }
         drop(queue);
         let taken = self.0.submit()?;
         after_submit();
-        // With MSG_DONTWAIT, the operations have already completed. An incomplete one would still use its buffer, so this wait ignores errors.
+        // With MSG_DONTWAIT, the operations have already completed. An incomplete one would still
+        // use its buffer, so this wait ignores errors.
         while self.0.completion().len() < taken {
             // SAFETY: it submits nothing, and has no argument.
             drop(unsafe {

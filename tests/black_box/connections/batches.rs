@@ -1,4 +1,5 @@
-//! Connections that share their system calls through io_uring get the same answers as without it, even if it fails.
+//! Connections that share their system calls through io_uring get the same answers as without it,
+//! even if it fails.
 
 use crate::common::strace::{self, Strace};
 use crate::common::{self, Daemon, PATIENCE, skip};
@@ -31,7 +32,8 @@ fn assert_lines(client: &mut TcpStream, beginning: &str, count: usize) {
     assert_eq!(reader.buffer(), b"");
 }
 
-/// All clients are ready in the same turn, and each asks for its own value. Some send more than a batch reads, and one has left.
+/// All clients are ready in the same turn, and each asks for its own value. Some send more than a
+/// batch reads, and one has left.
 fn get_together(daemon: &Daemon, clients: &mut Vec<TcpStream>) {
     let gets = |client: usize| if client % 7 == 3 { 700 + client } else { 1 + client };
     daemon.signal("STOP");

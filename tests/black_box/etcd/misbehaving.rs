@@ -1,4 +1,5 @@
-//! Clients of HTTP/2 that misbehave. None of them delays another client for long, or makes the server grow without a bound.
+//! Clients of HTTP/2 that misbehave. None of them delays another client for long, or makes the
+//! server grow without a bound.
 
 use super::json::Http;
 use crate::common::Daemon;

@@ -1,26 +1,31 @@
 //! Linearizability of one register, black box: only what was asked, when, and what was answered.
 //!
-//! Linearizability is compositional (Herlihy and Wing, 1990): a history over many keys is linearizable if and only if each
-//! key's is, so the caller cuts the history by key and asks [`check`] once per key. A multi-key batch is one write on
-//! each of its keys and a page of a scan one read on each key in its range; that a batch is *atomic* is not this
-//! checker's business but that of whoever knows the total order: the simulator's model, `beach-loadgen --check`.
+//! Linearizability is compositional (Herlihy and Wing, 1990): a history over many keys is
+//! linearizable if and only if each key's is, so the caller cuts the history by key and asks
+//! [`check`] once per key. A multi-key batch is one write on each of its keys and a page of a scan
+//! one read on each key in its range; that a batch is *atomic* is not this checker's business but
+//! that of whoever knows the total order: the simulator's model, `beach-loadgen --check`.
 //!
-//! The search is Wing and Gong's with Lowe's memoization ("Testing for linearizability", 2017): a configuration is (which
-//! operations took effect, the register's value); from one, any operation may be next whose call precedes every return
-//! of those that are still missing. No configuration is visited twice. What makes it fast here, each without loss:
+//! The search is Wing and Gong's with Lowe's memoization ("Testing for linearizability", 2017): a
+//! configuration is (which operations took effect, the register's value); from one, any operation
+//! may be next whose call precedes every return of those that are still missing. No configuration
+//! is visited twice. What makes it fast here, each without loss:
 //!
-//! - *reads at once*: an allowed read that matches the value takes effect at once, since it changes nothing;
+//! - *reads at once*: an allowed read that matches the value takes effect at once, since it changes
+//!   nothing;
 //! - *values are unique*, so once a value is overwritten no read of it may be missing;
-//! - *unknown outcomes*: a write that no read returned is left out (it may take effect after everything else, or never).
-//!   Otherwise it took effect before the first read that returned it ended, which closes it. An unknown delete
-//!   leaves no trace of its own, but any two of them are interchangeable once called, so only their *number* is part of a
-//!   configuration. One that deletes a certain value only can do so once, since the value never comes back.
+//! - *unknown outcomes*: a write that no read returned is left out (it may take effect after
+//!   everything else, or never). Otherwise it took effect before the first read that returned it
+//!   ended, which closes it. An unknown delete leaves no trace of its own, but any two of them are
+//!   interchangeable once called, so only their *number* is part of a configuration. One that
+//!   deletes a certain value only can do so once, since the value never comes back.
 //!
 //! Times are numbers of events, all different; the caller draws them from one counter.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Configurations visited before [`Answer::GaveUp`], besides the one for each operation that every history needs.
+/// Configurations visited before [`Answer::GaveUp`], besides the one for each operation that every
+/// history needs.
 pub const MAX_CONFIGURATIONS: usize = 300_000;
 /// Memory of the search before [`Answer::GaveUp`].
 pub const MAX_BYTES: usize = 512 << 20;
@@ -32,8 +37,8 @@ pub enum Action {
     Write(Option<u64>),
     /// Found this.
     Read(Option<u64>),
-    /// Found the one and set it to the other in one step: a conditional write whose condition held. One whose condition did
-    /// not hold is a read.
+    /// Found the one and set it to the other in one step: a conditional write whose condition held.
+    /// One whose condition did not hold is a read.
     Swap {
         /// What the condition wanted.
         found: Option<u64>,
@@ -57,7 +62,8 @@ impl Action {
 pub struct Operation {
     /// When it was called.
     pub call: u64,
-    /// When it was answered; `None`: its outcome is unknown, it may take effect at any time after its call, or never.
+    /// When it was answered; `None`: its outcome is unknown, it may take effect at any time after
+    /// its call, or never.
     pub ret: Option<u64>,
     /// What it did.
     pub action: Action,
@@ -110,7 +116,8 @@ struct Search {
     readers: BTreeMap<u64, Vec<usize>>,
 }
 
-/// Judges the history of one register that holds no value at first. The order of `history` does not matter.
+/// Judges the history of one register that holds no value at first. The order of `history` does not
+/// matter.
 #[must_use]
 pub fn check(history: &[Operation]) -> Answer {
     let search = match Search::new(history) {
@@ -194,8 +201,8 @@ impl Search {
         Answer::Not { stuck: Operation { call, ret: Some(ret), action }, explained: furthest.0 }
     }
 
-    /// The operations that did not take effect and were called before every return among them, by call; and that first
-    /// return.
+    /// The operations that did not take effect and were called before every return among them, by
+    /// call; and that first return.
     fn allowed(&self, here: &Configuration) -> (Vec<usize>, u64) {
         let (mut allowed, mut horizon) = (Vec::new(), u64::MAX);
         for (at, &(call, ret, _)) in self.ops.iter().enumerate().skip(here.from) {
@@ -267,9 +274,11 @@ impl Search {
     }
 }
 
-/// When unknown deletes of a certain value may take effect, by the value; and when those may that find whatever is there.
+/// When unknown deletes of a certain value may take effect, by the value; and when those may that
+/// find whatever is there.
 ///
-/// If no read returned a value (`unseen`: its write, and when that was called), its write and its delete are one step for all others.
+/// If no read returned a value (`unseen`: its write, and when that was called), its write and its
+/// delete are one step for all others.
 fn deletes_of(
     lost: &[(u64, u64)],
     unseen: &BTreeMap<u64, (u64, Action)>,
@@ -299,7 +308,8 @@ fn deletes_of(
     (certain, others.into_values().collect())
 }
 
-/// When each value was seen first, by a return. An unknown swap whose value was seen has seen another one before.
+/// When each value was seen first, by a return. An unknown swap whose value was seen has seen
+/// another one before.
 fn first_seen(history: &[Operation]) -> BTreeMap<u64, u64> {
     let unknown = history.iter().filter(|op| op.ret.is_none());
     let swaps: BTreeMap<u64, u64> = unknown

@@ -175,7 +175,8 @@ fn brute(history: &[Operation]) -> bool {
     go(history, 0, None)
 }
 
-/// A tiny history: times are a shuffled counter, reads find anything that was ever written, or nothing.
+/// A tiny history: times are a shuffled counter, reads find anything that was ever written, or
+/// nothing.
 fn tiny(random: &mut SimRandom) -> Vec<Operation> {
     let count = 2 + random.below(6);
     let mut times: Vec<u64> = (1..=2 * count).collect();

@@ -143,8 +143,8 @@ struct RunArgs {
     /// Number of keys for each writer
     #[arg(long, help_heading = WORKLOAD, default_value_t = KEYS, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     keys: u32,
-    /// The beachd program to start [default: the one next to beach-crash]. To crash at a point of --at, beach-crash
-    /// runs its built-in copy of the server instead
+    /// The beachd program to start [default: the one next to beach-crash]. To crash at a point of
+    /// --at, beach-crash runs its built-in copy of the server instead
     #[arg(long)]
     beachd: Option<PathBuf>,
     /// Add a bug to the writers, to check that beach-crash finds it

@@ -93,7 +93,8 @@ struct RunArgs {
     /// How the cluster is formed
     #[arg(long, value_enum, default_value_t)]
     begin: Begin,
-    /// Print every event to stdout. If the run fails, no faults are removed, and no artifact is written
+    /// Print every event to stdout. If the run fails, no faults are removed, and no artifact is
+    /// written
     #[arg(long, help_heading = OUTPUT)]
     trace: bool,
     /// Run the seed twice, and fail if the runs differ
@@ -158,7 +159,8 @@ struct PlantedArgs {
 
 #[derive(Args)]
 struct Common {
-    /// Spend up to this many seconds on removing unnecessary faults from a failed run; 0 keeps all faults
+    /// Spend up to this many seconds on removing unnecessary faults from a failed run; 0 keeps all
+    /// faults
     #[arg(long, default_value_t = 60, help_heading = OUTPUT)]
     shrink_seconds: u64,
     /// Directory for the artifacts of failures

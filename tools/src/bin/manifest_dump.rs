@@ -1,6 +1,8 @@
-//! `manifest_dump`: prints the tables of an engine, and the edits that led to them. Layout: `proto-spec/manifest.md`.
+//! `manifest_dump`: prints the tables of an engine, and the edits that led to them. Layout:
+//! `proto-spec/manifest.md`.
 //!
-//! It opens files for reading only. For a damaged file it prints the valid edits, then the exact fault, and exits with 1.
+//! It opens files for reading only. For a damaged file it prints the valid edits, then the exact
+//! fault, and exits with 1.
 
 use beachdb_engine::EngineError;
 use beachdb_engine::edit::{MAX_LEVELS, RangeDelete, State, TableMeta, VersionEdit};
@@ -106,7 +108,8 @@ impl<W: Write> Dump<W> {
         self.manifest(path, None).map(|_| ())
     }
 
-    /// A directory: `CURRENT`, its manifest, and the tables. If `CURRENT` cannot be read, every manifest in the directory.
+    /// A directory: `CURRENT`, its manifest, and the tables. If `CURRENT` cannot be read, every
+    /// manifest in the directory.
     fn dir(&mut self, dir: &Path) -> io::Result<()> {
         let path = dir.join(CURRENT);
         let files = match self.disk.list(dir) {

@@ -1,7 +1,8 @@
 //! `sst_dump`: shows what is in sorted tables. Layout: `proto-spec/sstable.md`.
 //!
-//! It opens files for reading only. Every run reads every block and checks every property of the table. For a damaged
-//! file it prints the valid parts, then each fault with its offset, and exits with 1.
+//! It opens files for reading only. Every run reads every block and checks every property of the
+//! table. For a damaged file it prints the valid parts, then each fault with its offset, and exits
+//! with 1.
 
 use beachdb_base::access;
 use beachdb_base::internal_key::{ValueKind, unpack_trailer};
@@ -350,7 +351,8 @@ fn seq_and_kind(trailer: u64) -> (u64, String) {
     }
 }
 
-/// The fields that an entry stores before its value, by name, and the value. A lease or position of 0 is left out.
+/// The fields that an entry stores before its value, by name, and the value. A lease or position of
+/// 0 is left out.
 fn split_stored(trailer: u64, stored: &[u8]) -> (Vec<(&'static str, u64)>, &[u8]) {
     let position = ("position", key_version::position(trailer, stored).into());
     let optional = |fields: &[(&'static str, u64)]| {

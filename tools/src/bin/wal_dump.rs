@@ -1,8 +1,8 @@
 //! `wal_dump`: shows what is in the segments of a WAL or a Raft log. Layout: `proto-spec/wal.md`.
 //!
-//! It opens files for reading only. It prints the valid records, then the exact fault. A torn tail, which recovery
-//! truncates, is a note and exit code 0. Damage, which recovery refuses, is exit code 1, and the dump continues at the
-//! next valid group.
+//! It opens files for reading only. It prints the valid records, then the exact fault. A torn tail,
+//! which recovery truncates, is a note and exit code 0. Damage, which recovery refuses, is exit
+//! code 1, and the dump continues at the next valid group.
 
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::txn::{CompareTarget, Txn, TxnOp};
@@ -226,7 +226,8 @@ impl Dump<'_> {
         Ok(())
     }
 
-    /// A segment that a newer one continues: everything below `limit` must be valid, the rest does not count.
+    /// A segment that a newer one continues: everything below `limit` must be valid, the rest does
+    /// not count.
     fn continued(&mut self, reader: &mut SegmentReader, limit: u64) -> io::Result<()> {
         let mut records = 0;
         loop {
@@ -398,7 +399,8 @@ impl Dump<'_> {
         writeln!(self.out, "{shown}")
     }
 
-    /// A record as text lines or as a JSON document. `mark`: everything before this record is known to be durable.
+    /// A record as text lines or as a JSON document. `mark`: everything before this record is known
+    /// to be durable.
     fn record_text(&self, record: &Record<'_>, mark: Option<LogPos>) -> Value {
         if self.args.json {
             self.record_json(record)
@@ -466,7 +468,8 @@ impl Dump<'_> {
         self.fault_text(path, &error.to_string())
     }
 
-    /// Whether a segment that was there is gone: a node that runs has released it, and may have recycled its file. (No id is used twice.)
+    /// Whether a segment that was there is gone: a node that runs has released it, and may have
+    /// recycled its file. (No id is used twice.)
     fn is_released(&self, path: &Path) -> bool {
         matches!(self.disk.exists(path), Ok(false))
     }
@@ -548,7 +551,8 @@ fn batch_lines(batch: &BatchRef<'_>) -> Vec<String> {
     lines
 }
 
-/// A transaction as `beachctl txn` reads it. A value of more than `shown` bytes is cut, and ends with `...`.
+/// A transaction as `beachctl txn` reads it. A value of more than `shown` bytes is cut, and ends
+/// with `...`.
 fn txn_text(encoded: &[u8], shown: usize) -> String {
     match Txn::decode(encoded) {
         Ok(mut txn) => {

@@ -1,4 +1,5 @@
-//! What is kept of a failure: the files as the kill left them, what they should hold, and the verdict.
+//! What is kept of a failure: the files as the kill left them, what they should hold, and the
+//! verdict.
 //!
 //! ```text
 //! DIR/failure-engine-SEED-CYCLE/artifact.json    this document

@@ -50,7 +50,8 @@ pub enum End {
 
 /// What is written to, killed, and recovered.
 pub trait Target {
-    /// Starts it and the writers, tells `oracle` all they do, crashes it by `plan`. `Err` when it failed before that.
+    /// Starts it and the writers, tells `oracle` all they do, crashes it by `plan`. `Err` when it
+    /// failed before that.
     fn write_until_killed(&mut self, oracle: &mut Oracle, plan: Plan) -> Result<End, Violation>;
     /// Starts it, reads everything, and leaves it as `ending` says.
     fn recover(&mut self, ending: Ending) -> Result<Content, Violation>;
@@ -94,15 +95,17 @@ const fn workload(settings: &RunOptions) -> Workload {
 enum Overtime {
     /// This is the moment of the plan.
     Planned,
-    /// It is slower than the plan: it is killed all the same, but only after one acknowledgement more.
+    /// It is slower than the plan: it is killed all the same, but only after one acknowledgement
+    /// more.
     Slow,
     /// It is not ready, or takes no writes.
     Stuck,
 }
 
-/// Reports what the writers do to `oracle`, and crashes `process` as `plan` says. Then reads the remaining messages
-/// until the channel closes. Unless the plan kills it while it starts, it must be ready and accept writes until then. `Err` if neither
-/// happens within `patience`, or if its writers give up while it runs.
+/// Reports what the writers do to `oracle`, and crashes `process` as `plan` says. Then reads the
+/// remaining messages until the channel closes. Unless the plan kills it while it starts, it must
+/// be ready and accept writes until then. `Err` if neither happens within `patience`, or if its
+/// writers give up while it runs.
 pub fn feed_and_kill(
     process: &mut Process,
     ground: &Ground,
@@ -211,13 +214,15 @@ pub fn verify(
 pub struct Summary {
     /// Cycles that went well.
     pub passed: u64,
-    /// Cycles that did not; a target stops at its first. And points that were planned often and never reached.
+    /// Cycles that did not; a target stops at its first. And points that were planned often and
+    /// never reached.
     pub failed: u64,
     /// Operations that were acknowledged.
     pub acknowledged: u64,
     /// The artifacts of the failures.
     pub artifacts: Vec<PathBuf>,
-    /// For each point that was planned, by the target's name: how often, and how often it was reached.
+    /// For each point that was planned, by the target's name: how often, and how often it was
+    /// reached.
     pub points: BTreeMap<(&'static str, Point), (u64, u64)>,
     /// A signal stopped it before its last cycle.
     pub stopped: bool,
@@ -314,7 +319,8 @@ fn run_target(
     remove_dir(&before).map_err(io_failed)
 }
 
-/// Judges an artifact again: its files when the failure was in a recovery, its seed when it was in the run.
+/// Judges an artifact again: its files when the failure was in a recovery, its seed when it was in
+/// the run.
 pub fn replay(path: &Path, dir: &Path) -> Result<Summary, Violation> {
     let artifact = artifact::load(path)?;
     artifact.print();
@@ -404,7 +410,8 @@ mod tests {
         assert_eq!(verify(&mut target, &mut oracle.clone(), Ending::Kill), Ok(with));
     }
 
-    /// Of the second cycle of a run in this mode, whose process was killed with one operation in flight.
+    /// Of the second cycle of a run in this mode, whose process was killed with one operation in
+    /// flight.
     fn artifact_of(mode: Mode) -> Artifact {
         let settings = RunOptions { seed: 1, cycles: 2, mode, ..RunOptions::default() };
         let (oracle, ..) = one_in_flight();
@@ -425,7 +432,8 @@ mod tests {
         assert_eq!(target.1, [Ending::Kill, Ending::Close].repeat(2));
     }
 
-    /// What becomes of a process that runs until it is killed, and says what this shell script prints.
+    /// What becomes of a process that runs until it is killed, and says what this shell script
+    /// prints.
     fn crash(script: &str, when: When, patience: Duration) -> Result<End, Violation> {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let ground = Ground::new(dir.path(), "data", Mode::Kill, FileSystem::Ext4)?;

@@ -1,6 +1,6 @@
-//! The daemon as a target: the real `beachd` on ports that the system picks, written to by one client a writer. Where it is to
-//! strike itself at a point, it is the same server under a hidden name of this program (`daemon`), on a
-//! [`StrikingDisk`](super::strike).
+//! The daemon as a target: the real `beachd` on ports that the system picks, written to by one
+//! client a writer. Where it is to strike itself at a point, it is the same server under a hidden
+//! name of this program (`daemon`), on a [`StrikingDisk`](super::strike).
 
 use super::Plant;
 use super::cycle::{End, Ending, PATIENCE, Target, feed_and_kill};
@@ -51,7 +51,8 @@ pub struct DaemonTarget {
 impl DaemonTarget {
     /// `strike`: it ends itself.
     fn start(&self, strike: Option<&Strike>) -> Result<Process, Violation> {
-        // A build with planted bugs always runs its built-in server, because it has no `beachd` next to it.
+        // A build with planted bugs always runs its built-in server, because it has no `beachd`
+        // next to it.
         let mut command = if strike.is_some() || self.planted.is_some() || PRESENT {
             let mut command = own_program(self.planted.as_deref())?;
             let strike = strike.map(Strike::arguments).unwrap_or_default();
@@ -85,7 +86,8 @@ fn endpoint_of(line: &str) -> Option<String> {
     words.split(' ').find_map(|word| word.strip_prefix("listen=")).map(String::from)
 }
 
-/// Sends the endpoint when the daemon is ready, and then reads on so that it never blocks on a full pipe.
+/// Sends the endpoint when the daemon is ready, and then reads on so that it never blocks on a full
+/// pipe.
 fn watch_for_ready(process: &mut Process, on_ready: impl FnOnce(String) + Send + 'static) {
     let stdout = process.take_stdout();
     let mut on_ready = Some(on_ready);
@@ -116,7 +118,8 @@ fn write(task: Writer, endpoint: &str, to: &Sender<Message>) {
     let Ok(mut client) = client(endpoint) else { return };
     let outcome = task.run(
         |message| to.send(message).is_ok(),
-        // Tried once: after the kill a client that tries again would wait for the daemon to come back.
+        // Tried once: after the kill a client that tries again would wait for the daemon to come
+        // back.
         |batch, _| match client.write_many([batch], 1).remove(0) {
             Ok(_) => Outcome::Done,
             Err(e @ ClientError::NotSent { .. }) => Outcome::Gone(e.to_string()),

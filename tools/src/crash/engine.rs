@@ -1,6 +1,6 @@
-//! The embedded engine as a target: a worker process writes through `beachdb_engine::Db` and reports on its
-//! standard output, mostly without a sync, which must survive a kill too; another one scans. Both are this program under hidden names
-//! (`worker`, `dump`).
+//! The embedded engine as a target: a worker process writes through `beachdb_engine::Db` and
+//! reports on its standard output, mostly without a sync, which must survive a kill too; another
+//! one scans. Both are this program under hidden names (`worker`, `dump`).
 
 use super::Plant;
 use super::cycle::{End, Ending, PATIENCE, Target, feed_and_kill};
@@ -118,7 +118,8 @@ fn open(data: &Path, disk: Arc<dyn Disk>) -> Result<Db, String> {
     Db::open(data, options).map_err(|e| format!("cannot open {}: {e}", data.display()))
 }
 
-/// The worker process: a thread for each number in `next`, until it is killed or strikes itself. Returns only with an error.
+/// The worker process: a thread for each number in `next`, until it is killed or strikes itself.
+/// Returns only with an error.
 pub fn work(
     data: &Path,
     strike: Strike,
@@ -148,7 +149,8 @@ pub fn work(
     })
 }
 
-/// The reading process: reads everything, by a scan and key by key, prints it, and then closes the database or waits to be killed.
+/// The reading process: reads everything, by a scan and key by key, prints it, and then closes the
+/// database or waits to be killed.
 pub fn dump(data: &Path, workload: Workload, close: bool) -> Result<(), String> {
     let db = open(data, os::env().disk)?;
     let say = |e: &dyn std::fmt::Display| format!("cannot scan {}: {e}", data.display());

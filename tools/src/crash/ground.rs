@@ -71,7 +71,8 @@ impl Ground {
         plan.point().is_some() && (process.was_killed() || without_power())
     }
 
-    /// The end of `process`, and of the power if there is any to lose; then the files are what the next start finds.
+    /// The end of `process`, and of the power if there is any to lose; then the files are what the
+    /// next start finds.
     pub fn crash(&self, process: &mut Process) -> Result<(), Violation> {
         if let Some(volume) = &self.volume {
             volume.cut()?;

@@ -1,4 +1,5 @@
-//! `beach-crash`: kills a database during writes, starts it again, and compares its contents with the acknowledged writes.
+//! `beach-crash`: kills a database during writes, starts it again, and compares its contents with
+//! the acknowledged writes.
 //!
 //! ```text
 //!             ┌──────────────── one cycle ─────────────────────────────────────────────────────────────┐
@@ -6,21 +7,24 @@
 //!             └─────────────────────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! Two targets: the embedded engine (`beachdb_engine::Db` in a worker process that reports on a pipe) and the
-//! daemon (the real `beachd`, written to through `beachdb_client`). The files go from cycle to cycle, so that
-//! recoveries, flushes, and segment changes pile up. Every other kill strikes at a named [`point`] of the database's work, each of them in its
-//! turn, one in eight while it starts, the others after some acknowledgements.
+//! Two targets: the embedded engine (`beachdb_engine::Db` in a worker process that reports on a
+//! pipe) and the daemon (the real `beachd`, written to through `beachdb_client`). The files go from
+//! cycle to cycle, so that recoveries, flushes, and segment changes pile up. Every other kill
+//! strikes at a named [`point`] of the database's work, each of them in its turn, one in eight
+//! while it starts, the others after some acknowledgements.
 //!
-//! What is checked ([`oracle`]): every acknowledged operation is there; an operation in flight is there as a
-//! whole or not at all; nothing else is there; reads by key find what a scan finds; a second recovery shows the same
-//! content; and the database takes writes. On failure the files as the kill left them, the oracle, and the verdict are
-//! kept as an artifact, and `replay` judges them again.
+//! What is checked ([`oracle`]): every acknowledged operation is there; an operation in flight is
+//! there as a whole or not at all; nothing else is there; reads by key find what a scan finds; a
+//! second recovery shows the same content; and the database takes writes. On failure the files as
+//! the kill left them, the oracle, and the verdict are kept as an artifact, and `replay` judges
+//! them again.
 //!
-//! `kill -9` leaves the kernel's page cache alive and cannot show a missing fsync. With `--mode power` ([`power`]) the files are on a
-//! file system of their own that loses what was not synced, at three crashes in four and after every recovery.
+//! `kill -9` leaves the kernel's page cache alive and cannot show a missing fsync. With
+//! `--mode power` ([`power`]) the files are on a file system of their own that loses what was not
+//! synced, at three crashes in four and after every recovery.
 //!
-//! The moment of a kill is a race with the machine, so one seed gives the same operations and the same plan but
-//! not the same crash. That is why an artifact carries files and not only a seed.
+//! The moment of a kill is a race with the machine, so one seed gives the same operations and the
+//! same plan but not the same crash. That is why an artifact carries files and not only a seed.
 
 #![expect(
     clippy::disallowed_methods,
@@ -75,7 +79,8 @@ impl TargetKind {
     }
 }
 
-/// A bug to plant in the worker, to see that the checker finds it. The database itself is left alone.
+/// A bug to plant in the worker, to see that the checker finds it. The database itself is left
+/// alone.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Plant {

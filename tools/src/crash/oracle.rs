@@ -1,16 +1,18 @@
 //! What the database may contain after a crash, and what is wrong when it does not.
 //!
-//! For each writer there is a state of acknowledged operations and at most one operation in flight. After a crash
-//! its keys must be exactly that state, or that state with *all* changes of the operation in flight. The choice
-//! is the database's, once: what a verified image shows is from then on what must stay.
+//! For each writer there is a state of acknowledged operations and at most one operation in flight.
+//! After a crash its keys must be exactly that state, or that state with *all* changes of the
+//! operation in flight. The choice is the database's, once: what a verified image shows is from
+//! then on what must stay.
 //!
 //! ```text
 //! begin(op 7) ─ ack(op 7) ─ begin(op 8) ─ kill -9 ─ verify: state after 7, or after 8, never between
 //! ```
 //!
-//! When the power fails, a write that did not ask to be synced may be lost, although it was acknowledged, but only with all that
-//! any client wrote after it: each writer's keys must be its state after one of the operations since its last synced one, and
-//! what one writer lost must not be older than what another kept.
+//! When the power fails, a write that did not ask to be synced may be lost, although it was
+//! acknowledged, but only with all that any client wrote after it: each writer's keys must be its
+//! state after one of the operations since its last synced one, and what one writer lost must not
+//! be older than what another kept.
 
 use super::workload::{Content, Operation, Workload, origin};
 use serde::{Deserialize, Serialize};
@@ -71,7 +73,8 @@ pub enum Violation {
         /// What happened.
         what: String,
     },
-    /// The test is not possible for this user, on this machine, or with these files. This is not a fault of the database.
+    /// The test is not possible for this user, on this machine, or with these files. This is not a
+    /// fault of the database.
     NotHere {
         /// Why, or the requirements.
         what: String,
@@ -250,7 +253,8 @@ impl Oracle {
         self.end(writer, number).map(|_| ())
     }
 
-    /// The process crashed and nothing else: whatever was acknowledged must be there, synced or not.
+    /// The process crashed and nothing else: whatever was acknowledged must be there, synced or
+    /// not.
     pub fn power_stayed(&mut self) {
         for (writer, state) in (0..).zip(&mut self.writers) {
             for told in std::mem::take(&mut state.unsynced) {
@@ -260,12 +264,13 @@ impl Oracle {
         }
     }
 
-    /// Compares a recovered content with what must and what may be there. When all is well, the outcomes of what
-    /// was in flight or not synced are settled as the content shows them.
+    /// Compares a recovered content with what must and what may be there. When all is well, the
+    /// outcomes of what was in flight or not synced are settled as the content shows them.
     pub fn verify(&mut self, content: &Content) -> Result<(), Vec<Violation>> {
         let mut violations = self.foreign_keys(content);
         let mut settled = self.writers.clone();
-        // What is surely there that began last, and of each writer the first operation that is surely lost.
+        // What is surely there that began last, and of each writer the first operation that is
+        // surely lost.
         let (mut kept, mut lost) = ((0, 0), Vec::new());
         for (writer, state) in (0..).zip(&mut settled) {
             let shown = of_writer(content, writer);
@@ -300,7 +305,8 @@ impl Oracle {
         Err(violations)
     }
 
-    /// The states that a writer's keys may be in: without what is open-ended, with its first operation, with two, …
+    /// The states that a writer's keys may be in: without what is open-ended, with its first
+    /// operation, with two, …
     fn allowed(&self, writer: u32, state: &WriterState) -> Vec<(BTreeMap<String, u64>, Content)> {
         let mut keys = state.keys.clone();
         let mut content = self.values(writer, &keys);
@@ -314,7 +320,8 @@ impl Oracle {
         states
     }
 
-    /// Why `shown` is none of the allowed `states`, by the two neighbours that leave least to explain.
+    /// Why `shown` is none of the allowed `states`, by the two neighbours that leave least to
+    /// explain.
     fn explain_nearest(
         &self,
         writer: u32,
@@ -459,7 +466,8 @@ mod tests {
             twin
         }
 
-        /// Acknowledges operations of writer 0 until the next one satisfies `wanted`; begins that one.
+        /// Acknowledges operations of writer 0 until the next one satisfies `wanted`; begins that
+        /// one.
         fn begin_one(&mut self, wanted: impl Fn(&Operation, &Content) -> bool) -> Operation {
             loop {
                 let number = self.oracle.next_operation(0);
@@ -578,7 +586,8 @@ mod tests {
         assert_ne!(twin.oracle.verify(&twin.content), Ok(()));
     }
 
-    /// After each writer's last synced operation: three more that are not, in turns. Also the contents on the way.
+    /// After each writer's last synced operation: three more that are not, in turns. Also the
+    /// contents on the way.
     fn with_unsynced() -> (Oracle, Vec<Content>) {
         let mut oracle = Oracle::of_unsynced(WORKLOAD);
         let mut content = Content::new();

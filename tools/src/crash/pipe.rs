@@ -1,4 +1,5 @@
-//! What a worker process tells the controller: one line each, written whole, so that a kill tears none.
+//! What a worker process tells the controller: one line each, written whole, so that a kill tears
+//! none.
 //!
 //! ```text
 //! ready              the database is open

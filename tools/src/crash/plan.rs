@@ -10,8 +10,8 @@ use std::fmt;
 /// The crash of one cycle.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Plan {
-    /// What is lost. Where the power can fail, one crash in four is that of the process alone: what the recovery finds is
-    /// then partly in the page cache only, and the power fails after it.
+    /// What is lost. Where the power can fail, one crash in four is that of the process alone: what
+    /// the recovery finds is then partly in the page cache only, and the power fails after it.
     pub mode: Mode,
     /// The moment.
     pub when: When,
@@ -33,7 +33,8 @@ pub enum When {
         /// Microseconds more.
         then_us: u64,
     },
-    /// The process kills itself when it passes a point; after two seconds it is killed all the same.
+    /// The process kills itself when it passes a point; after two seconds it is killed all the
+    /// same.
     AtPoint {
         /// Which.
         point: Point,
@@ -67,8 +68,8 @@ fn random_of(settings: &RunOptions, target: TargetKind, cycle: u64) -> SimRandom
     SimRandom::new(settings.seed ^ salt.wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }
 
-/// The point of a cycle, if it has one: each has its turn, in an order that is new every time. As many cycles have none, unless
-/// `settings` says where to strike.
+/// The point of a cycle, if it has one: each has its turn, in an order that is new every time. As
+/// many cycles have none, unless `settings` says where to strike.
 fn point_of(settings: &RunOptions, target: TargetKind, cycle: u64) -> Option<Point> {
     let mut deck: Vec<Option<Point>> = settings.points.iter().copied().map(Some).collect();
     if deck.is_empty() {

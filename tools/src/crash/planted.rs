@@ -1,9 +1,10 @@
 //! `beach-crash planted`: checks that real crashes reveal bugs of [`mod@beachdb_base::planted`].
 //!
-//! Only in a build with `--cfg beach_planted`. Most of the other bugs need several nodes, more data, or other
-//! requests: the simulator finds them (`beach-sim planted`). And what ext4 makes durable by itself cannot be missed on it:
-//! each commit of its journal takes along all names, and the data of files that are being written back. So
-//! `SegmentDirNotSynced`, `TableDirNotSynced`, `CheckpointDirNotSynced`, and `TableNotSynced` are the simulator's, too.
+//! Only in a build with `--cfg beach_planted`. Most of the other bugs need several nodes, more
+//! data, or other requests: the simulator finds them (`beach-sim planted`). And what ext4 makes
+//! durable by itself cannot be missed on it: each commit of its journal takes along all names, and
+//! the data of files that are being written back. So `SegmentDirNotSynced`, `TableDirNotSynced`,
+//! `CheckpointDirNotSynced`, and `TableNotSynced` are the simulator's, too.
 
 use super::ground::Mode;
 use super::oracle::Violation;
@@ -48,8 +49,8 @@ pub const PREY: &[Prey] = {
 /// Cycles that must pass without the bug.
 const SOUND_CYCLES: u64 = 10;
 
-/// Runs crash cycles until one reveals the bug. Returns the cycle and its first violation. `Err` if cycles also fail without the bug,
-/// because a failure then proves nothing.
+/// Runs crash cycles until one reveals the bug. Returns the cycle and its first violation. `Err` if
+/// cycles also fail without the bug, because a failure then proves nothing.
 pub fn hunt(
     prey: Prey,
     settings: &RunOptions,

@@ -1,7 +1,9 @@
-//! The named points at which `beach-crash` can kill a database, and how it recognises them from outside.
+//! The named points at which `beach-crash` can kill a database, and how it recognises them from
+//! outside.
 //!
-//! The database does all its I/O through `beachdb_env::Disk`. Which file is touched, by which call, in which helper
-//! lane, identifies the point. So the engine has no hooks, and the tested code is the production code.
+//! The database does all its I/O through `beachdb_env::Disk`. Which file is touched, by which call,
+//! in which helper lane, identifies the point. So the engine has no hooks, and the tested code is
+//! the production code.
 //!
 //! ```text
 //!  write *.wal ─ sync ─ (acknowledge)      lane-flush: write *.sst ─ sync ─ sync dir ─▶ write *.manifest ─ sync ─▶ remove *.sst
@@ -160,7 +162,8 @@ pub struct Watch {
     segment_is_new: bool,
     /// `CURRENT` names a new manifest since its directory was synced last.
     current_is_new: bool,
-    /// A compaction was published: what is removed from now on may be its inputs, and not what an old crash left.
+    /// A compaction was published: what is removed from now on may be its inputs, and not what an
+    /// old crash left.
     compacted: bool,
 }
 

@@ -5,10 +5,12 @@
 //!                                                                    (what was not synced is gone) ─ unmount ─ mount: replay
 //! ```
 //!
-//! It is mounted in a mount namespace of this process, and is invisible to others. The kernel removes it and its loop device
-//! after the last process in the namespace, however that ends. The children end with this process ([`super::process`]).
+//! It is mounted in a mount namespace of this process, and is invisible to others. The kernel
+//! removes it and its loop device after the last process in the namespace, however that ends. The
+//! children end with this process ([`super::process`]).
 //!
-//! What it does not do: lose or reorder what the file system has handed to the device. Its barriers are the kernel's.
+//! What it does not do: lose or reorder what the file system has handed to the device. Its barriers
+//! are the kernel's.
 
 use super::oracle::Violation;
 use super::process::{failed, remove_dir};

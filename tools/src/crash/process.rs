@@ -31,7 +31,8 @@ pub fn failed(what: impl Into<String>) -> Violation {
 }
 
 impl Process {
-    /// Starts `command`; its standard error is appended to `stderr`. It ends with this thread at the latest.
+    /// Starts `command`; its standard error is appended to `stderr`. It ends with this thread at
+    /// the latest.
     pub fn start(mut command: Command, name: &str, stderr: &Path) -> Result<Self, Violation> {
         let open = || -> io::Result<(File, u64)> {
             let file = OpenOptions::new().create(true).append(true).open(stderr)?;
@@ -73,7 +74,8 @@ impl Process {
 
     /// `kill -9`, and waits for the end.
     pub fn kill(&mut self) {
-        // It may have ended by itself already; then both say so, and the caller sees it from the output's end.
+        // It may have ended by itself already; then both say so, and the caller sees it from the
+        // output's end.
         drop(self.child.kill());
         drop(self.child.wait());
     }
@@ -81,7 +83,8 @@ impl Process {
     /// SIGTERM.
     pub fn terminate(&self) {
         let pid = libc::pid_t::try_from(self.child.id()).expect("a pid fits");
-        // SAFETY: kill(2) takes no pointers; the child is not reaped yet, so the pid is still its own.
+        // SAFETY: kill(2) takes no pointers; the child is not reaped yet, so the pid is still its
+        // own.
         unsafe { libc::kill(pid, libc::SIGTERM) };
     }
 

@@ -1,7 +1,8 @@
 //! `StrikingDisk`: the real disk of a process that dies at a [`Point`].
 //!
-//! It lies between the database and `OsDisk`, in the children of `beach-crash` only: `worker`, which has the embedded
-//! engine, and `daemon`, which is the server of `beachd` behind another `main`. `beachd` itself knows nothing of it.
+//! It lies between the database and `OsDisk`, in the children of `beach-crash` only: `worker`,
+//! which has the embedded engine, and `daemon`, which is the server of `beachd` behind another
+//! `main`. `beachd` itself knows nothing of it.
 
 use super::point::{Call, Point, Watch};
 use super::sys;

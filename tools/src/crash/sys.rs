@@ -15,7 +15,8 @@ extern "C" fn stop(_signal: libc::c_int) {
     STOP.store(true, Ordering::Relaxed);
 }
 
-/// From here on the first Ctrl-C or SIGTERM only asks to stop, see `is_asked_to_stop`; the second one ends the process.
+/// From here on the first Ctrl-C or SIGTERM only asks to stop, see `is_asked_to_stop`; the second
+/// one ends the process.
 pub fn stop_when_asked() {
     let handler: extern "C" fn(libc::c_int) = stop;
     for signal in [libc::SIGINT, libc::SIGTERM] {
@@ -59,8 +60,8 @@ mod linux {
         if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
     }
 
-    /// Takes the power from the file system of `dir`: what was not synced is gone, and every call that wants the disk
-    /// fails. No harm when it has none any more.
+    /// Takes the power from the file system of `dir`: what was not synced is gone, and every call
+    /// that wants the disk fails. No harm when it has none any more.
     pub fn cut(dir: &Path) -> io::Result<()> {
         let dir = match File::open(dir) {
             // So answers an XFS without power.
@@ -95,7 +96,8 @@ mod linux {
             // SAFETY: with this option it takes no pointer.
             outcome(unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) })
         };
-        // SAFETY: between fork and exec it makes one system call and touches no memory but its own stack.
+        // SAFETY: between fork and exec it makes one system call and touches no memory but its own
+        // stack.
         unsafe { command.pre_exec(ask) };
     }
 }

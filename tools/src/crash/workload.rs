@@ -1,9 +1,10 @@
-//! What the writers write: every operation follows from (seed, writer, number), so that the controller knows the
-//! content of each one without being told, and an artifact needs only numbers.
+//! What the writers write: every operation follows from (seed, writer, number), so that the
+//! controller knows the content of each one without being told, and an artifact needs only numbers.
 //!
-//! Each writer owns its keys (`crash/WW/KKKK`) and has at most one operation in flight. So its keys have one history,
-//! whatever the other writers do, and after a crash exactly two states are right: without and with that operation.
-//! A value starts with the writer and the number of its operation, so that a wrong one says where it came from.
+//! Each writer owns its keys (`crash/WW/KKKK`) and has at most one operation in flight. So its keys
+//! have one history, whatever the other writers do, and after a crash exactly two states are right:
+//! without and with that operation. A value starts with the writer and the number of its operation,
+//! so that a wrong one says where it came from.
 
 use beachdb_base::batch::{BatchError, WriteBatch};
 use beachdb_env::Random;
@@ -52,8 +53,8 @@ impl Operation {
         Ok(batch)
     }
 
-    /// Whether the embedded engine must sync it. This is true for a quarter of the operations. The others must survive a kill after their
-    /// acknowledgement, but not a power failure.
+    /// Whether the embedded engine must sync it. This is true for a quarter of the operations. The
+    /// others must survive a kill after their acknowledgement, but not a power failure.
     #[must_use]
     pub const fn wants_sync(&self) -> bool {
         (self.number ^ self.writer as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 62 == 0
@@ -101,7 +102,8 @@ fn key(writer: u32, number: u64) -> Vec<u8> {
     format!("crash/{writer:02}/{number:04}").into_bytes()
 }
 
-/// Whether a read of `key`, which found this value, agrees with a scan of everything; `Err` says how it does not.
+/// Whether a read of `key`, which found this value, agrees with a scan of everything; `Err` says
+/// how it does not.
 pub fn agree(scanned: &Content, key: &[u8], found: Option<&[u8]>) -> Result<(), String> {
     let expected = scanned.get(key).map(Vec::as_slice);
     if found == expected {
@@ -112,7 +114,8 @@ pub fn agree(scanned: &Content, key: &[u8], found: Option<&[u8]>) -> Result<(), 
     Err(format!("a get of {key} finds {found}, and a scan {expected}"))
 }
 
-/// A value that names its origin: `w03 op 17.2 `, then random bytes; mostly short, some of many sectors.
+/// A value that names its origin: `w03 op 17.2 `, then random bytes; mostly short, some of many
+/// sectors.
 fn value(writer: u32, number: u64, change: u64, random: &mut SimRandom) -> Vec<u8> {
     let mut value = format!("w{writer:02} op {number}.{change} ").into_bytes();
     let filler = match random.below(32) {

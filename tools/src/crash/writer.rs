@@ -33,8 +33,8 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Writes until `send` fails, an outcome is unknown, or the database is gone; returns the reason. The second argument of `write` is
-    /// whether to sync.
+    /// Writes until `send` fails, an outcome is unknown, or the database is gone; returns the
+    /// reason. The second argument of `write` is whether to sync.
     pub fn run(
         self,
         mut send: impl FnMut(Message) -> bool,

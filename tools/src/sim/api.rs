@@ -12,8 +12,8 @@ const fn mix(hash: u64, word: u64) -> u64 {
     (hash.rotate_left(5) ^ word).wrapping_mul(0x517c_c1b7_2722_0a95)
 }
 
-/// A number that two different effects hardly share: of values, payloads, and outcomes, too. Entries that an append carries
-/// count when they are applied.
+/// A number that two different effects hardly share: of values, payloads, and outcomes, too.
+/// Entries that an append carries count when they are applied.
 #[must_use]
 pub fn digest(effect: &Action) -> u64 {
     match effect {
@@ -40,7 +40,8 @@ pub fn digest(effect: &Action) -> u64 {
     }
 }
 
-/// A number for what raft traced: its numbers, and no reason or other text, so that the hashes of seeds survive a change of words or names.
+/// A number for what raft traced: its numbers, and no reason or other text, so that the hashes of
+/// seeds survive a change of words or names.
 fn digest_trace(trace: &Trace) -> u64 {
     let replica = |at: &ReplicaId| mix(at.node.0, at.incarnation);
     let list = |hash, all: &[ReplicaId]| all.iter().fold(hash, |hash, at| mix(hash, replica(at)));

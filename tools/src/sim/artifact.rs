@@ -20,7 +20,8 @@ pub struct Artifact {
     pub schema: u32,
     /// The version of this program.
     pub version: String,
-    /// The commit it was built from, as `git describe` says where it runs; empty when git does not know.
+    /// The commit it was built from, as `git describe` says where it runs; empty when git does not
+    /// know.
     pub git: String,
     /// What to run.
     pub options: RunOptions,

@@ -1,16 +1,20 @@
-//! Links on which bytes take their time, in one world of eight: messages leave one behind the other, and heartbeats wait behind a large one.
+//! Links on which bytes take their time, in one world of eight: messages leave one behind the
+//! other, and heartbeats wait behind a large one.
 //!
 //! ```text
 //!  sent ─► the delay, and what was sent before it ─► a part, every 10 ms: `Event::PartArrived` ─► the last byte: `Event::Peer`
 //! ```
 //!
-//! Real large entries would make runs slow, so one in [`LARGE_EVERY`] counts as if it were of the largest size. It takes three election timeouts:
-//! no follower waits that long for a leader that it does not hear. For all the others there is more than enough room.
+//! Real large entries would make runs slow, so one in [`LARGE_EVERY`] counts as if it were of the
+//! largest size. It takes three election timeouts: no follower waits that long for a leader that it
+//! does not hear. For all the others there is more than enough room.
 //!
-//! Invariants: nothing overtakes on such a link. What is under way when the link is blocked, or when one of its ends dies, is lost.
+//! Invariants: nothing overtakes on such a link. What is under way when the link is blocked, or
+//! when one of its ends dies, is lost.
 //!
-//! What it does not do: heartbeats do not overtake entries that wait to be sent, as they do in `server::peer_link`, and pieces of snapshots,
-//! which have a connection of their own, take no time.
+//! What it does not do: heartbeats do not overtake entries that wait to be sent, as they do in
+//! `server::peer_link`, and pieces of snapshots, which have a connection of their own, take no
+//! time.
 
 use super::hooks::SimNode;
 use super::links::LinkEvent;
@@ -70,7 +74,8 @@ fn link_of(what: &What) -> Option<(usize, usize)> {
 }
 
 impl Core {
-    /// When a message that is sent now arrives: never, once, or twice. Of a large one parts arrive before.
+    /// When a message that is sent now arrives: never, once, or twice. Of a large one parts arrive
+    /// before.
     pub(super) fn route(
         &mut self,
         from: usize,
@@ -97,7 +102,8 @@ impl Core {
         self.give(to, Item::PartArrived(replica));
     }
 
-    /// How long the large entries of the longest log are on their way, one after the other, and one more that is written meanwhile.
+    /// How long the large entries of the longest log are on their way, one after the other, and one
+    /// more that is written meanwhile.
     pub(super) fn log_takes(&self) -> u64 {
         let logs = self.slots.iter().filter_map(|s| s.node.as_ref()).map(SimNode::log);
         let entries = logs.map(|log| log.last().0.next().0 - log.first_index().0).max();
@@ -129,7 +135,8 @@ mod tests {
         World::new(&RunOptions::given(9, 3, 1.0), Some(Vec::new()), steady::harness, false)
     }
 
-    /// Each part of a large entry counts as a heartbeat, so the leader keeps its role on a slow network.
+    /// Each part of a large entry counts as a heartbeat, so the leader keeps its role on a slow
+    /// network.
     /// Guarantee: N7
     #[test]
     fn a_large_entry_on_a_slow_link_deposes_nobody() {

@@ -1,5 +1,5 @@
-//! Runs in a process of its own. A node that panics aborts its process (the release profile says so), and a run
-//! that never ends must be killed: both are failures of a seed, not of the swarm.
+//! Runs in a process of its own. A node that panics aborts its process (the release profile says
+//! so), and a run that never ends must be killed: both are failures of a seed, not of the swarm.
 //!
 //! The parent writes one [`Job`] a line to the child's standard input and reads one
 //! [`RunReport`] a line from its standard output. A child does any number of jobs.
@@ -64,7 +64,8 @@ impl Worker {
         Self { process: None, patience, planted: Some(bug) }
     }
 
-    /// Runs a job. A child that dies or hangs is a violation of the run; the next job gets a new child.
+    /// Runs a job. A child that dies or hangs is a violation of the run; the next job gets a new
+    /// child.
     ///
     /// # Errors
     /// No child can be started.

@@ -1,13 +1,16 @@
-//! Checkpoints as a fault: an operator requests one, and it is restored on a separate machine after the node has replied.
+//! Checkpoints as a fault: an operator requests one, and it is restored on a separate machine after
+//! the node has replied.
 //!
 //! ```text
 //!  ADMIN checkpoint ─▶ node ─▶ "done, up to entry i" ─▶ a copy of the disk loses its power ─▶ `restore`, which may crash on
 //!  the way ─▶ a node opens what came of it ─▶ all its rows are what the model has at that place
 //! ```
 //!
-//! The copy is made at the moment of the reply, so it only has what was durable then. The node itself continues.
+//! The copy is made at the moment of the reply, so it only has what was durable then. The node
+//! itself continues.
 //!
-//! The restored cluster is not run here. `tests/black_box/checkpoint.rs` does that, with the real programs.
+//! The restored cluster is not run here. `tests/black_box/checkpoint.rs` does that, with the real
+//! programs.
 
 use super::hooks::{SimNode, SlotState, SlotView, Verdict, Violation};
 use super::slot::Health;

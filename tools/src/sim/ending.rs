@@ -1,19 +1,24 @@
 //! The end of a run: does the cluster still serve clients, and do all nodes have the same data?
 //!
-//! 0. **Formation.** If a disk was lost before the cluster was formed, a node may have begun a cluster that no other node joins.
-//!    Then that node is rebuilt. If no majority has formed a cluster, every node must report what it waits for.
-//! 1. **Liveness.** Faults stop. A random quorum of the voters stays up (the others go down), with whole disks and a
-//!    good network. Within [`LIVENESS_TIMEOUTS`] longest election timeouts it must have a leader that serves, a new write must be
-//!    acknowledged, and every one of the quorum must have applied what that leader had applied then. Where a snapshot has to be
-//!    sent in tiny chunks, or large entries on slow links, their way is added to the time.
-//!    In one run of four all disks are slow then, and writes must go on ([`super::slow_disks`]).
-//!    In some runs the history then fills the disks, and writes must resume ([`super::small_disks`]).
-//! 2. **A damaged leader.** In one run of four the leader's tables become unreadable, after all of its data is in them. It may
-//!    continue to serve. If it cannot read the key of a condition, or cannot flush, it transfers the leadership. After a while
-//!    the conditions of 1 must hold for the other nodes.
-//! 3. **Convergence.** All nodes start, damaged nodes are rebuilt, the operator makes every node a voter, and clients stop.
-//!    Within [`CONVERGENCE_TIMEOUTS`] longest election timeouts all nodes have applied the same entry.
-//! 4. **Rest.** All leases end in time, because no client renews them. The leader releases the log that it kept for lagging followers, even without further writes.
+//! 0. **Formation.** If a disk was lost before the cluster was formed, a node may have begun a
+//!    cluster that no other node joins. Then that node is rebuilt. If no majority has formed a
+//!    cluster, every node must report what it waits for.
+//! 1. **Liveness.** Faults stop. A random quorum of the voters stays up (the others go down), with
+//!    whole disks and a good network. Within [`LIVENESS_TIMEOUTS`] longest election timeouts it
+//!    must have a leader that serves, a new write must be acknowledged, and every one of the quorum
+//!    must have applied what that leader had applied then. Where a snapshot has to be sent in tiny
+//!    chunks, or large entries on slow links, their way is added to the time. In one run of four
+//!    all disks are slow then, and writes must go on ([`super::slow_disks`]). In some runs the
+//!    history then fills the disks, and writes must resume ([`super::small_disks`]).
+//! 2. **A damaged leader.** In one run of four the leader's tables become unreadable, after all of
+//!    its data is in them. It may continue to serve. If it cannot read the key of a condition, or
+//!    cannot flush, it transfers the leadership. After a while the conditions of 1 must hold for
+//!    the other nodes.
+//! 3. **Convergence.** All nodes start, damaged nodes are rebuilt, the operator makes every node a
+//!    voter, and clients stop. Within [`CONVERGENCE_TIMEOUTS`] longest election timeouts all nodes
+//!    have applied the same entry.
+//! 4. **Rest.** All leases end in time, because no client renews them. The leader releases the log
+//!    that it kept for lagging followers, even without further writes.
 //! 5. **Equality.** All user rows and all internal rows of all nodes are equal.
 
 use super::check::content::rows_from;
@@ -25,10 +30,12 @@ use beachdb_env::sim::{CrashKind, FailKind, FailOn, FailPoint, OpKind};
 use beachdb_node::{ReadFault, StateMachine};
 use beachdb_raft::LogView as _;
 
-/// Longest election timeouts (twice the shortest one) that a healthy quorum may take to elect, commit, and catch up.
-/// An election takes one or two; a split vote one more, rarely twice; a snapshot and a restart's replay the rest.
+/// Longest election timeouts (twice the shortest one) that a healthy quorum may take to elect,
+/// commit, and catch up. An election takes one or two; a split vote one more, rarely twice; a
+/// snapshot and a restart's replay the rest.
 pub const LIVENESS_TIMEOUTS: u64 = 20;
-/// The same for all nodes to come back (each after a remove, an add, a snapshot, and a promote) and be equal.
+/// The same for all nodes to come back (each after a remove, an add, a snapshot, and a promote) and
+/// be equal.
 pub const CONVERGENCE_TIMEOUTS: u64 = 100;
 /// Longest time of a job in the end of a run.
 const CALM_JOB_NS: u64 = 2_000_000;
@@ -159,9 +166,9 @@ impl World {
         Ok(())
     }
 
-    /// A disk was lost before there was a cluster: some may have begun one that others will never join. A node of
-    /// another cluster than the one with a leader is rebuilt, as an operator would. Returns whether there is a leader. If not,
-    /// every node must report why.
+    /// A disk was lost before there was a cluster: some may have begun one that others will never
+    /// join. A node of another cluster than the one with a leader is rebuilt, as an operator would.
+    /// Returns whether there is a leader. If not, every node must report why.
     fn settle_formation(&mut self) -> Result<bool, Violation> {
         for slot in 0..self.core.slots.len() {
             if !self.core.slots[slot].is_up() {
@@ -214,8 +221,8 @@ impl World {
             s.disk.clear_faults();
             s.disk.set_capacity(None);
             s.cramped = false;
-            // `excused` stays: a node may report a failure of a slow disk after the faults have stopped, and no new failure is of
-            // this kind.
+            // `excused` stays: a node may report a failure of a slow disk after the faults have
+            // stopped, and no new failure is of this kind.
             s.crash_on_start = None;
             s.slow = (1, now);
             for lane in &mut s.lanes {
@@ -226,7 +233,8 @@ impl World {
         }
     }
 
-    /// A random set of slots with whole data that is a quorum of every membership that may be in force.
+    /// A random set of slots with whole data that is a quorum of every membership that may be in
+    /// force.
     fn choose_core(&mut self) -> Vec<usize> {
         let mut order: Vec<usize> = (0..self.core.slots.len()).collect();
         for n in (1..order.len()).rev() {
@@ -302,7 +310,8 @@ impl World {
         Ok(())
     }
 
-    /// Runs until `done`, for this many longest election timeouts at most. Returns whether it is done.
+    /// Runs until `done`, for this many longest election timeouts at most. Returns whether it is
+    /// done.
     pub(super) fn wait_for(
         &mut self,
         timeouts: u64,
@@ -319,8 +328,8 @@ impl World {
         Ok(done(self))
     }
 
-    /// How long the largest snapshot there is may be on its way, a chunk at a time (chunks are tiny here), and the longest log behind
-    /// it; once more after a leader change.
+    /// How long the largest snapshot there is may be on its way, a chunk at a time (chunks are tiny
+    /// here), and the longest log behind it; once more after a leader change.
     fn transfer_ns(&self) -> u64 {
         let shape = &self.core.shape;
         let bytes = self.core.slots.iter().map(|s| s.disk.used_bytes()).max().unwrap_or(0);
@@ -329,10 +338,12 @@ impl World {
         2 * (chunks * one + self.core.log_takes())
     }
 
-    /// Whether the core has a leader that serves, and all of its nodes have caught up with the leader's log of that moment.
+    /// Whether the core has a leader that serves, and all of its nodes have caught up with the
+    /// leader's log of that moment.
     ///
-    /// It counts only after it has committed an entry above `known`, the last one when the faults stopped, and has acknowledged a write to a
-    /// client, because the first entry that a new leader commits is its own.
+    /// It counts only after it has committed an entry above `known`, the last one when the faults
+    /// stopped, and has acknowledged a write to a client, because the first entry that a new leader
+    /// commits is its own.
     fn lives(&self, core: &[usize], known: LogIndex, target: &mut Option<LogIndex>) -> bool {
         let leader = self.core.leader().and_then(|slot| self.core.slots[slot].node.as_ref());
         let Some(leader) = leader else { return false };
@@ -388,8 +399,8 @@ impl World {
         Err(Violation::new("log-is-given-up", what))
     }
 
-    /// Whether the leader has log from before its last flush, but for the tail that it always keeps. Until it has flushed anything it may have
-    /// what the process before it left.
+    /// Whether the leader has log from before its last flush, but for the tail that it always
+    /// keeps. Until it has flushed anything it may have what the process before it left.
     fn keeps_log(&self) -> bool {
         let leader = self.core.leader().and_then(|slot| self.core.slots[slot].node.as_ref());
         leader.is_none_or(|node| {
@@ -473,7 +484,8 @@ mod tests {
         Harness { observer: Box::new(Nobody), clients: Box::new(Nobody) }
     }
 
-    /// A cluster is alive only if a client gets an acknowledgement for its write, not after a new leader's first entry.
+    /// A cluster is alive only if a client gets an acknowledgement for its write, not after a new
+    /// leader's first entry.
     #[test]
     fn a_leader_that_acknowledges_no_write_is_not_alive_whether_it_is_new_or_not() {
         // It is down when the faults stop.

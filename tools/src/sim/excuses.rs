@@ -1,4 +1,5 @@
-//! When a node may stop itself, refuse to start, or fail to read: after a failure that the world injected, and for that reason.
+//! When a node may stop itself, refuse to start, or fail to read: after a failure that the world
+//! injected, and for that reason.
 //!
 //! | its disk | excused |
 //! |---|---|
@@ -7,9 +8,10 @@
 //! | is full | a refusal to start that names it |
 //! | has a flipped bit | an error that names damage, until it is rebuilt |
 //!
-//! Never excused: what raft calls fatal (two leaders in one term, a difference below the commit index), an entry or a row
-//! that cannot be understood, and an engine and a log that do not fit together. Checksums protect all of
-//! these from the disk. An excuse covers only the stop whose reason matches the injected failure.
+//! Never excused: what raft calls fatal (two leaders in one term, a difference below the commit
+//! index), an entry or a row that cannot be understood, and an engine and a log that do not fit
+//! together. Checksums protect all of these from the disk. An excuse covers only the stop whose
+//! reason matches the injected failure.
 
 use super::slot::{Health, Slot};
 use beachdb_node::{FatalError, OpenError};
@@ -40,7 +42,8 @@ pub fn may_stop(slot: &Slot, fatal: &FatalError) -> bool {
         || (slot.health == Health::Rotten && names(&text, &DAMAGED))
 }
 
-/// Whether a node whose disk did something wrong may refuse to start like this, and will start when it is asked again.
+/// Whether a node whose disk did something wrong may refuse to start like this, and will start when
+/// it is asked again.
 #[must_use]
 pub fn may_refuse(slot: &Slot, error: &OpenError) -> bool {
     let text = error.to_string();

@@ -1,11 +1,12 @@
 //! The faults, and the schedule of them that a seed makes.
 //!
-//! A schedule is a list of (time, fault), drawn before the run begins and independent of what happens in it, so that
-//! shrinking may take any of them out. Whether a fault may strike at its time is the atlas's word
-//! ([`super::strike`]): it keeps within what the cluster can survive, right at the limit.
+//! A schedule is a list of (time, fault), drawn before the run begins and independent of what
+//! happens in it, so that shrinking may take any of them out. Whether a fault may strike at its
+//! time is the atlas's word ([`super::strike`]): it keeps within what the cluster can survive,
+//! right at the limit.
 //!
-//! Each class is on or off with its own mean interval per seed, so that runs differ in kind: some have no fault at
-//! all, some have one class, some have all of them at once.
+//! Each class is on or off with its own mean interval per seed, so that runs differ in kind: some
+//! have no fault at all, some have one class, some have all of them at once.
 
 use beachdb_env::Lane;
 use beachdb_env::sim::SimRandom;
@@ -13,7 +14,8 @@ use beachdb_env::sim::SimRandom;
 /// The largest error of a clock's rate, in millionths.
 pub const MAX_CLOCK_ERROR_PPM: u64 = 100_000;
 
-/// One kind of trouble. Slots count from 0; times are virtual milliseconds; sets of slots are bit masks.
+/// One kind of trouble. Slots count from 0; times are virtual milliseconds; sets of slots are bit
+/// masks.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[expect(
@@ -27,15 +29,15 @@ pub enum Fault {
     OneWay { from: usize, to: usize, ms: u64 },
     /// A node receives all messages, but its own are lost; or the other way round.
     HalfDeaf { slot: usize, hears: bool, ms: u64 },
-    /// The current leader is cut off from its peers, but not from its clients: its log grows a tail that no other node has.
-    /// With `heard` it still hears them.
+    /// The current leader is cut off from its peers, but not from its clients: its log grows a tail
+    /// that no other node has. With `heard` it still hears them.
     CutOff { heard: bool, ms: u64 },
     /// Two halves that see each other only through one slot.
     Bridge { slot: usize, side: u64, ms: u64 },
     /// A node's links go down and come back, `times` times, `ms` each.
     Flap { slot: usize, times: u64, ms: u64 },
-    /// The links of the slots in `set` are clogged one after the other, `step_ms` apart, and released in another
-    /// order (swizzle-clogging).
+    /// The links of the slots in `set` are clogged one after the other, `step_ms` apart, and
+    /// released in another order (swizzle-clogging).
     Swizzle { set: u64, step_ms: u64, order: u64 },
     /// Loss, copies, and long delays on all links.
     Storm { loss_ppm: u64, duplicate_ppm: u64, slow_ppm: u64, ms: u64 },
@@ -43,7 +45,8 @@ pub enum Fault {
     Disconnect { slot: usize },
     /// The process dies, or (`power`) the machine with its un-synced data.
     Crash { slot: usize, power: bool, down_ms: u64 },
-    /// The same at the n-th change of the disk from now on, which happens in part, in full, or not at all.
+    /// The same at the n-th change of the disk from now on, which happens in part, in full, or not
+    /// at all.
     CrashAtIo { slot: usize, changes: u64, power: bool, down_ms: u64 },
     /// Many at once.
     CrashMany { set: u64, power: bool, down_ms: u64 },
@@ -67,25 +70,28 @@ pub enum Fault {
     Eio { slot: usize, op: u64, nth: u64, down_ms: u64 },
     /// The disk has this much room left.
     DiskFull { slot: usize, spare_bytes: u64, ms: u64 },
-    /// A bit on the medium flips, in the `kind`-th kind of file (log, table, manifest, any); `at` chooses the byte. Soon the
-    /// node is restarted, and if it is not whole it is rebuilt from its peers.
+    /// A bit on the medium flips, in the `kind`-th kind of file (log, table, manifest, any); `at`
+    /// chooses the byte. Soon the node is restarted, and if it is not whole it is rebuilt from its
+    /// peers.
     BitRot { slot: usize, kind: u64, at: u64, repair_ms: u64 },
     /// The disk is replaced by an empty one.
     Wipe { slot: usize, down_ms: u64 },
-    /// The log's files are gone, and nothing else: the node refuses to start, and is rebuilt from its peers.
+    /// The log's files are gone, and nothing else: the node refuses to start, and is rebuilt from
+    /// its peers.
     LostLog { slot: usize, down_ms: u64 },
     /// The operator takes the node out of the cluster and adds it again later.
     Leave { slot: usize, ms: u64 },
     /// The operator transfers the leadership, to this slot or to one that raft chooses.
     Transfer { to: Option<usize> },
-    /// Where a cluster forms itself: a node of another cluster of the same name, with the number of `number`, is found by `slot`
-    /// at that one's address, and speaks to it.
+    /// Where a cluster forms itself: a node of another cluster of the same name, with the number of
+    /// `number`, is found by `slot` at that one's address, and speaks to it.
     Stranger { slot: usize, number: usize, ms: u64 },
     /// The operator asks the node for a checkpoint; see [`super::copies`].
     Checkpoint { slot: usize },
     /// The operator adds a user, who logs in everywhere; see [`super::logins`].
     NewUser,
-    /// The operator makes a cluster of its own of this node, once it has begun; only in worlds that have this.
+    /// The operator makes a cluster of its own of this node, once it has begun; only in worlds that
+    /// have this.
     Recover { slot: usize },
 }
 
@@ -233,8 +239,8 @@ pub const RECOVER: &str = "recover";
 /// Longest time after the start in which a cluster is made to form in trouble, ms.
 const EARLY_MS: u64 = 4_000;
 
-/// What a cluster that forms itself meets in its first seconds besides: everything that can lose, delay, or part what a node
-/// begins with. None in a world of four.
+/// What a cluster that forms itself meets in its first seconds besides: everything that can lose,
+/// delay, or part what a node begins with. None in a world of four.
 #[must_use]
 pub fn early(random: &mut SimRandom, nodes: usize) -> Vec<TimedFault> {
     let mut faults = Vec::new();
@@ -271,7 +277,8 @@ pub fn early(random: &mut SimRandom, nodes: usize) -> Vec<TimedFault> {
     faults
 }
 
-/// The nodes to recover, and when; and power losses of many nodes at once, which often precede a recovery.
+/// The nodes to recover, and when; and power losses of many nodes at once, which often precede a
+/// recovery.
 #[must_use]
 pub fn impatient(random: &mut SimRandom, nodes: usize) -> Vec<TimedFault> {
     let mut dice = Dice { random, nodes, span_max: 2_000 };
@@ -340,7 +347,8 @@ impl Dice<'_> {
     }
 }
 
-/// The schedule of a run: `nodes`, until `duration_ns`, with election timeouts of about `election_ns`.
+/// The schedule of a run: `nodes`, until `duration_ns`, with election timeouts of about
+/// `election_ns`.
 #[must_use]
 pub fn schedule(
     random: &mut SimRandom,

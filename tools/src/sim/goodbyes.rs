@@ -1,4 +1,5 @@
-//! How the connections of clients end, and what nodes of a cluster that was given its members know of each other.
+//! How the connections of clients end, and what nodes of a cluster that was given its members know
+//! of each other.
 
 use super::slot::Item;
 use super::world::{CLOSE_DELAY_NS, Core, What};
@@ -6,7 +7,8 @@ use beachdb_base::Nanos;
 use beachdb_node::PeerFacts;
 
 impl Core {
-    /// A process has started: it and the others that are up learn of each other, unless [`super::links`] sees to it.
+    /// A process has started: it and the others that are up learn of each other, unless
+    /// [`super::links`] sees to it.
     pub(super) fn meet(&mut self, slot: usize) {
         if self.links.is_some() {
             return;
@@ -32,8 +34,8 @@ impl Core {
         }
     }
 
-    /// A node has drained: as the server does, it tells its clients behind its last answers that nothing else was taken. Some do
-    /// not hear it.
+    /// A node has drained: as the server does, it tells its clients behind its last answers that
+    /// nothing else was taken. Some do not hear it.
     pub(super) fn say_goodbye(&mut self, slot: usize) {
         let life = self.slots[slot].life;
         let mut plan: Vec<(Nanos, u64)> = Vec::new();

@@ -1,6 +1,7 @@
-//! What plugs into the simulated world: the [`Observer`] that judges every step, and the [`Clients`] that give the
-//! cluster something to do. The world ([`super::world`]) calls them; they never call the world except through
-//! what is handed to them, and they never touch a clock or a random source of their own, so that a seed stays a seed.
+//! What plugs into the simulated world: the [`Observer`] that judges every step, and the
+//! [`Clients`] that give the cluster something to do. The world ([`super::world`]) calls them; they
+//! never call the world except through what is handed to them, and they never touch a clock or a
+//! random source of their own, so that a seed stays a seed.
 //!
 //! ```text
 //!  Clients ── ClientPort::send ──► (latency, loss) ──► Node::step ──► Action::Reply ──► (latency) ──► Clients::reply
@@ -83,7 +84,8 @@ pub struct SlotView<'a> {
 pub trait WorldView {
     /// Virtual time.
     fn now(&self) -> Nanos;
-    /// A clock that runs as fast as the fastest clock of any node, and jumps whenever the clock of a leader does.
+    /// A clock that runs as fast as the fastest clock of any node, and jumps whenever the clock of
+    /// a leader does.
     fn fastest_clock(&self) -> Nanos;
     /// How many places for nodes there are.
     fn slots(&self) -> usize;
@@ -120,7 +122,8 @@ pub enum StepKind {
     EndOfTurn,
 }
 
-/// What an append that a node was given allows it (Figure 2 of the paper, AppendEntries, receiver rule 5).
+/// What an append that a node was given allows it (Figure 2 of the paper, AppendEntries, receiver
+/// rule 5).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Appended {
     /// The last entry that this very message verifies.
@@ -189,7 +192,8 @@ pub trait Observer {
     fn restored(&mut self, _view: &SlotView<'_>) -> Verdict {
         Ok(())
     }
-    /// Whether all leases have ended. The clients have stopped, and all nodes have been healthy since `calm_since`.
+    /// Whether all leases have ended. The clients have stopped, and all nodes have been healthy
+    /// since `calm_since`.
     fn leases_have_ended(
         &self,
         _world: &dyn WorldView,
@@ -197,11 +201,13 @@ pub trait Observer {
     ) -> Result<bool, Violation> {
         Ok(true)
     }
-    /// Every fault healed, the clients stopped, and all nodes converged. The last call of a run without a violation.
+    /// Every fault healed, the clients stopped, and all nodes converged. The last call of a run
+    /// without a violation.
     fn finish(&mut self, _world: &dyn WorldView) -> Verdict {
         Ok(())
     }
-    /// Adds what was covered ("how often did this rare thing happen") to `marks`; called once, at the end.
+    /// Adds what was covered ("how often did this rare thing happen") to `marks`; called once, at
+    /// the end.
     fn marks(&self, _marks: &mut Marks) {}
 }
 
@@ -213,15 +219,19 @@ pub trait ClientPort {
     fn fastest_clock(&self) -> Nanos;
     /// How many nodes there are to talk to.
     fn nodes(&self) -> usize;
-    /// A new connection to the node of this slot; its number is never used again. When the node is down, or goes
-    /// down, or the network says so, [`Clients::closed`] is called for it, once (perhaps late, perhaps never).
+    /// A new connection to the node of this slot; its number is never used again. When the node is
+    /// down, or goes down, or the network says so, [`Clients::closed`] is called for it, once
+    /// (perhaps late, perhaps never).
     fn connect(&mut self, slot: usize) -> u64;
-    /// Sends a request on a connection. The node's deadline is `deadline_ms` after it arrives. Requests and replies
-    /// of one connection stay in order; either may be lost with the connection.
+    /// Sends a request on a connection. The node's deadline is `deadline_ms` after it arrives.
+    /// Requests and replies of one connection stay in order; either may be lost with the
+    /// connection.
     fn send(&mut self, conn: u64, request_id: u64, request: &Request<'_>, deadline_ms: u32);
-    /// Asks the node to answer a watch now, even without a change. It arrives after the earlier requests of the connection.
+    /// Asks the node to answer a watch now, even without a change. It arrives after the earlier
+    /// requests of the connection.
     fn end_wait(&mut self, origin: Origin);
-    /// What the layer `etcd` knows of the node without a request; `None`: the process of this connection has ended.
+    /// What the layer `etcd` knows of the node without a request; `None`: the process of this
+    /// connection has ended.
     fn view(&mut self, conn: u64) -> Option<NodeView>;
     /// Closes the connection; nothing more comes from it.
     fn close(&mut self, conn: u64);
@@ -247,7 +257,8 @@ pub trait Clients {
     fn is_overwriting(&self) -> bool {
         false
     }
-    /// Begin nothing new from now on (the end of the run). What is in flight may still be answered or given up.
+    /// Begin nothing new from now on (the end of the run). What is in flight may still be answered
+    /// or given up.
     fn stop(&mut self);
     /// Operations answered with success so far: acknowledged writes and served reads.
     fn acknowledged(&self) -> u64;
@@ -346,7 +357,8 @@ pub struct Setup {
     pub election_timeout_ns: u64,
     /// How the cluster begins.
     pub begin: Begin,
-    /// Whether clients use what needs a history: transactions, watches, leases, and reads of the past.
+    /// Whether clients use what needs a history: transactions, watches, leases, and reads of the
+    /// past.
     pub history: bool,
 }
 

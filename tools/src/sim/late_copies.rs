@@ -1,7 +1,8 @@
 //! [`LateCopies`]: the network delivers a proposal once more, when its receiver leads again in a later term.
 //!
-//! A leader forgets the proposals of its earlier terms, so only the term protects against such a copy. Random delays are too short to
-//! span two elections. Where connections are simulated, no message outlives its connection, and there are no such copies.
+//! A leader forgets the proposals of its earlier terms, so only the term protects against such a
+//! copy. Random delays are too short to span two elections. Where connections are simulated, no
+//! message outlives its connection, and there are no such copies.
 
 use super::slot::Item;
 use super::world::Core;

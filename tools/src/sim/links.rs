@@ -1,6 +1,6 @@
-//! Connections between nodes of a cluster that forms itself: which node dialed, the handshake, and the order of the messages
-//! on a connection. A cluster that is given its members ([`super::shape::Begin::Given`]) has no connections: its messages are
-//! delivered directly.
+//! Connections between nodes of a cluster that forms itself: which node dialed, the handshake, and
+//! the order of the messages on a connection. A cluster that is given its members
+//! ([`super::shape::Begin::Given`]) has no connections: its messages are delivered directly.
 //!
 //! ```text
 //!  A                                             B
@@ -14,13 +14,16 @@
 //!
 //! Invariants:
 //! - What a node knows of a peer is as old as the handshake or the last PONG.
-//! - BEGIN is lost only with its connection, and nothing that was sent after it on that connection arrives before it. Other
-//!   messages are lost, copied, and reordered by [`super::net`] as they are without connections.
-//! - A connection ends some time after one of its ends did, or after nothing got through for a while; until then its other
-//!   end believes in it.
-//! - A connection of an earlier incarnation is not closed by the next one: what it carried may still arrive.
+//! - BEGIN is lost only with its connection, and nothing that was sent after it on that connection
+//!   arrives before it. Other messages are lost, copied, and reordered by [`super::net`] as they
+//!   are without connections.
+//! - A connection ends some time after one of its ends did, or after nothing got through for a
+//!   while; until then its other end believes in it.
+//! - A connection of an earlier incarnation is not closed by the next one: what it carried may
+//!   still arrive.
 //!
-//! What it does not do: bytes, versions, and addresses (`server::peers` has its own tests of those).
+//! What it does not do: bytes, versions, and addresses (`server::peers` has its own tests of
+//! those).
 
 use super::api;
 use super::hooks::{SimNode, StepKind, Verdict};
@@ -107,7 +110,8 @@ pub struct Links {
     nodes: usize,
     links: Vec<Link>,
     sessions: u64,
-    /// What each slot's node was at the beginning of its turn: its cluster, and whether it is blank.
+    /// What each slot's node was at the beginning of its turn: its cluster, and whether it is
+    /// blank.
     standing: Vec<(ClusterUid, bool)>,
     random: SimRandom,
 }
@@ -410,7 +414,8 @@ impl Core {
         }
     }
 
-    /// Accepts the facts about a peer if the connection is still the same. Returns whether to pass them to the node.
+    /// Accepts the facts about a peer if the connection is still the same. Returns whether to pass
+    /// them to the node.
     fn take_facts(&mut self, slot: usize, session: u64, facts: &PeerFacts) -> bool {
         let here = self.slots[slot].node.as_ref().map(standing);
         let to = facts.replica.node.0 as usize - 1;
@@ -432,7 +437,8 @@ impl Core {
 }
 
 impl Core {
-    /// A node of another cluster of the same name has `number`'s address: `slot` dials it; and what it says reaches `slot`.
+    /// A node of another cluster of the same name has `number`'s address: `slot` dials it; and what
+    /// it says reaches `slot`.
     pub(super) fn meet_stranger(&mut self, slot: usize, number: usize, ms: u64) {
         let Some(node) = self.slots[slot].node.as_ref() else { return };
         let (me, here, term) = (node.replica(), standing(node), node.raft().term());
@@ -461,7 +467,8 @@ impl Core {
             self.give(slot, Item::Begin { from: replica, cluster, members });
             return;
         }
-        // It speaks to a node that belongs elsewhere, at times under the name of a member: nothing of it is heard.
+        // It speaks to a node that belongs elsewhere, at times under the name of a member: nothing
+        // of it is heard.
         if here.0.is_none() {
             return;
         }

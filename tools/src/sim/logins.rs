@@ -1,13 +1,15 @@
-//! New users as a fault: an operator adds a user, who logs in at every node as soon as the operator has the reply.
+//! New users as a fault: an operator adds a user, who logs in at every node as soon as the operator
+//! has the reply.
 //!
 //! ```text
 //!  ADMIN access ─▶ leader ─▶ applied there ─▶ "done, by entry i" ─▶ AUTH at every node: some have not applied i, or have not heard of it
 //! ```
 //!
-//! A node that does not know the user yet may reply so, and clients try the next node. It must not reply that a valid token is wrong:
-//! [`super::check::fresh`] checks this.
+//! A node that does not know the user yet may reply so, and clients try the next node. It must not
+//! reply that a valid token is wrong: [`super::check::fresh`] checks this.
 //!
-//! Authentication is not required in these runs, so other clients are served as before. Access rights have their own tests.
+//! Authentication is not required in these runs, so other clients are served as before. Access
+//! rights have their own tests.
 
 use super::slot::Item;
 use super::world::{Core, OPERATOR_CONN};
@@ -17,7 +19,8 @@ use beachdb_node::Origin;
 use beachdb_proto::{AdminRequest, AuthRequest, ErrorCode, Request, Response};
 use std::collections::BTreeMap;
 
-/// Users are added on this connection. The connection and the request of each login are numbered after it, by the entry that added the user.
+/// Users are added on this connection. The connection and the request of each login are numbered
+/// after it, by the entry that added the user.
 pub const LOGIN_CONN: u64 = OPERATOR_CONN | 1 << 62;
 /// The mark of a login.
 pub const LOGGED_IN: &str = "new user logged in";

@@ -19,8 +19,9 @@
 //! | [`mod@run`], [`trace`], [`api`] | one run, its report, its hash, and its text |
 //! | [`child`], [`swarm`], [`shrink`], [`artifact`] | many runs in processes of their own, and what is kept of a failure |
 //!
-//! Invariant: a run follows from its options and plan. Nothing here looks at a clock of the machine, at threads, or at the order of a hash
-//! map, but for [`child`] and [`swarm`], which are outside of the runs.
+//! Invariant: a run follows from its options and plan. Nothing here looks at a clock of the
+//! machine, at threads, or at the order of a hash map, but for [`child`] and [`swarm`], which are
+//! outside of the runs.
 //!
 //! What it does not simulate: sockets, the bytes of peer messages, and damage after the log's last
 //! watermark, which one node cannot distinguish from a torn write.

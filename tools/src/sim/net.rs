@@ -156,7 +156,8 @@ impl Net {
         self.normal
     }
 
-    /// Everything is as it should be from now on: no loss, no copies, short delays, nothing blocked.
+    /// Everything is as it should be from now on: no loss, no copies, short delays, nothing
+    /// blocked.
     pub fn heal(&mut self) {
         for link in &mut self.links {
             *link = Link { last_arrival: link.last_arrival, ..Link::default() };

@@ -1,6 +1,6 @@
-//! The operator: sees to it that the cluster has the members it should have, one admin command at a time, and hands
-//! leadership over when a fault asks for it. It finds the leader as people do, by asking around (here: by looking), and
-//! sometimes asks the wrong node.
+//! The operator: sees to it that the cluster has the members it should have, one admin command at a
+//! time, and hands leadership over when a fault asks for it. It finds the leader as people do, by
+//! asking around (here: by looking), and sometimes asks the wrong node.
 
 use super::hooks::SlotState;
 use super::slot::{Goal, Health, Item};

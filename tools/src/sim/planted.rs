@@ -1,9 +1,10 @@
-//! The hunt: each planted bug ([`mod@beachdb_base::planted`]) must be found by the same seeds, faults, and checks that a
-//! swarm has. A bug that no seed finds is a hole in the simulator.
+//! The hunt: each planted bug ([`mod@beachdb_base::planted`]) must be found by the same seeds,
+//! faults, and checks that a swarm has. A bug that no seed finds is a hole in the simulator.
 //!
-//! Only in a build with `--cfg beach_planted`. Each bug has child processes of its own in which it is awake
-//! (`beach-sim worker --planted NAME`); the seeds are those of [`nodes_of`], from 1 on, until one of them breaks a rule. The same seed must
-//! break none without the bug, or else it has found something else.
+//! Only in a build with `--cfg beach_planted`. Each bug has child processes of its own in which it
+//! is awake (`beach-sim worker --planted NAME`); the seeds are those of [`nodes_of`], from 1 on,
+//! until one of them breaks a rule. The same seed must break none without the bug, or else it has
+//! found something else.
 
 use super::child::{Job, Worker, elapsed};
 use super::shape::{Begin, RunOptions};
@@ -19,8 +20,9 @@ use std::time::Duration;
 /// A run that takes longer than this, in wall time, hangs.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// All but those that no simulated cluster shows. For `CompactionIgnoresPins` the judge accepts `snapshot too old` for any later page of a scan.
-/// The engine's own tests find it, and the clients of real nodes (`scripts/planted.sh --wire`).
+/// All but those that no simulated cluster shows. For `CompactionIgnoresPins` the judge accepts
+/// `snapshot too old` for any later page of a scan. The engine's own tests find it, and the clients
+/// of real nodes (`scripts/planted.sh --wire`).
 #[must_use]
 pub fn prey() -> Vec<Bug> {
     Bug::ALL.iter().copied().filter(|bug| *bug != Bug::CompactionIgnoresPins).collect()
@@ -107,7 +109,8 @@ fn hunt(bug: Bug, options: &HuntOptions) -> io::Result<Hunt> {
         let seed = options.start_seed + hunt.seeds;
         let nodes = nodes_of(seed);
         let run = match super::regions::BUGS.contains(&bug) {
-            // Most of its faults are aimed at a few splits, so many short runs find more than a long one.
+            // Most of its faults are aimed at a few splits, so many short runs find more than a
+            // long one.
             true => {
                 RunOptions { seed, nodes, minutes: options.minutes / 15.0, begin: Begin::Regions }
             }

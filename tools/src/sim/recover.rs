@@ -1,11 +1,13 @@
-//! `beachd recover --force-new-cluster` as a fault: an operator who does not wait makes a cluster of one of a node, with the
-//! real [`Recovery`], which may crash on the way; the others come back later, as they were.
+//! `beachd recover --force-new-cluster` as a fault: an operator who does not wait makes a cluster
+//! of one of a node, with the real [`Recovery`], which may crash on the way; the others come back
+//! later, as they were.
 //!
-//! The result is two clusters, as requested. [`super::check::formation`] checks that neither accepts messages of the other, that no node
-//! joins the new one unasked, and that the recovered node does not ask any node to begin the old one.
+//! The result is two clusters, as requested. [`super::check::formation`] checks that neither
+//! accepts messages of the other, that no node joins the new one unasked, and that the recovered
+//! node does not ask any node to begin the old one.
 //!
-//! These runs ([`super::shape::Begin::Recovers`]) have no clients, because the replies of two clusters are not one history. They also have
-//! no membership changes.
+//! These runs ([`super::shape::Begin::Recovers`]) have no clients, because the replies of two
+//! clusters are not one history. They also have no membership changes.
 
 use super::hooks::{StopKind, Verdict, Violation};
 use super::slot::Health;
@@ -20,7 +22,8 @@ use beachdb_node::{NewCluster, RecoverError, Recovery};
 pub const RECOVERED: &str = "recovered as a cluster of its own";
 /// The mark of a crash during that.
 pub const RECOVER_CRASHED: &str = "crashed while recovering";
-/// A node that has not begun yet is looked at again after this at most: what its peers have not written yet is lost with them.
+/// A node that has not begun yet is looked at again after this at most: what its peers have not
+/// written yet is lost with them.
 const PATIENCE_NS: u64 = 10_000_000;
 /// So often.
 const LOOKS: u64 = 1_000;

@@ -1,8 +1,8 @@
 //! Bits that flip on the medium, and nodes that are built again.
 //!
-//! A bit may flip anywhere in a table, a manifest, and a log segment that newer ones continue. In the two newest segments
-//! of the log it flips only where opening must notice it: below a watermark that is itself durable, since a later group
-//! names it. Damage after it looks like a torn write.
+//! A bit may flip anywhere in a table, a manifest, and a log segment that newer ones continue. In
+//! the two newest segments of the log it flips only where opening must notice it: below a watermark
+//! that is itself durable, since a later group names it. Damage after it looks like a torn write.
 //!
 //! ```text
 //!  newest segment:  header ▒ group ▒▒▒▒▒▒▒▒▒▒ group ▒▒▒▒▒▒▒▒▒▒ group ▒▒▒▒▒
@@ -10,11 +10,13 @@
 //!                                             │ to its start ◀─┘ to its start: the group before stays, too
 //! ```
 //!
-//! The whole log may also be missing: an operator removed it, or it is on a separate disk that is not mounted. The log had the node's
-//! votes and acknowledged entries, so the node must refuse to start without it.
+//! The whole log may also be missing: an operator removed it, or it is on a separate disk that is
+//! not mounted. The log had the node's votes and acknowledged entries, so the node must refuse to
+//! start without it.
 //!
-//! A node that refuses to open, and some whose operator wants it so, gives its data up with the real
-//! [`rejoin`](fn@beachdb_node::rejoin), which may crash on the way; the others get an empty disk.
+//! A node that refuses to open, and some whose operator wants it so, gives its data up with the
+//! real [`rejoin`](fn@beachdb_node::rejoin), which may crash on the way; the others get an empty
+//! disk.
 
 use super::hooks::{SimNode, StopKind, Verdict, Violation};
 use super::slot::{CLUSTER, Health, Slot, new_disk};
@@ -53,7 +55,8 @@ struct Target {
     mark: &'static str,
 }
 
-/// The bytes of a segment at the end of the log that are durable for certain, and that opening must miss.
+/// The bytes of a segment at the end of the log that are durable for certain, and that opening must
+/// miss.
 fn proven(disk: &SimDisk, path: &Path) -> Option<Range<u64>> {
     // To look does not count as an operation, and meets no planned failure.
     let copy = disk.fork(0);
@@ -128,7 +131,8 @@ impl World {
         core.after(repair, What::Undo(Undo::Repair { slot, incarnation }));
     }
 
-    /// The process dies, and its log is gone. The next start is refused, and the operator makes it rejoin.
+    /// The process dies, and its log is gone. The next start is refused, and the operator makes it
+    /// rejoin.
     pub(super) fn lose_log(&mut self, slot: usize, down_ms: u64) -> Verdict {
         let core = &mut self.core;
         // As in `rot`.
@@ -159,8 +163,8 @@ impl World {
         self.rebuild(slot, down_ms, true)
     }
 
-    /// What was on this slot's disk is given up (with `aside`: moved aside by `rejoin`); another incarnation begins after
-    /// `down_ms`, and the operator takes it in.
+    /// What was on this slot's disk is given up (with `aside`: moved aside by `rejoin`); another
+    /// incarnation begins after `down_ms`, and the operator takes it in.
     pub(super) fn rebuild(&mut self, slot: usize, down_ms: u64, aside: bool) -> Verdict {
         if self.core.slots[slot].is_up() {
             self.stop(slot, StopKind::Wiped, CrashKind::PowerLoss, down_ms)?;
@@ -177,15 +181,16 @@ impl World {
         s.disk = new_disk(random.next_u64());
         s.returns();
         if !self.core.established {
-            // No node knows a cluster yet, so the operator starts it with its previous list of members.
+            // No node knows a cluster yet, so the operator starts it with its previous list of
+            // members.
             s.joins = false;
             self.core.lost_early = true;
         }
         Ok(())
     }
 
-    /// The operator runs `beachd rejoin` on the slot's disk, again and again until it is through, and throws the old data
-    /// away.
+    /// The operator runs `beachd rejoin` on the slot's disk, again and again until it is through,
+    /// and throws the old data away.
     fn move_aside(&mut self, slot: usize, random: &mut SimRandom) -> Verdict {
         let core = &mut self.core;
         let s = &mut core.slots[slot];

@@ -6,7 +6,8 @@ use super::shape::{Begin, RunOptions};
 use super::world::World;
 use beachdb_base::Nanos;
 
-/// What came of a run. Everything in it follows from the seed (and the plan), and from nothing else.
+/// What came of a run. Everything in it follows from the seed (and the plan), and from nothing
+/// else.
 #[derive(Clone, PartialEq, Debug, serde::Serialize, serde::Deserialize)]
 pub struct RunReport {
     /// What was run.
@@ -27,7 +28,8 @@ pub struct RunReport {
     pub plan: Vec<TimedFault>,
 }
 
-/// Runs. `plan` takes the place of the seed's own schedule of faults; with `text` the trace goes to stdout.
+/// Runs. `plan` takes the place of the seed's own schedule of faults; with `text` the trace goes to
+/// stdout.
 #[must_use]
 pub fn run(
     options: &RunOptions,

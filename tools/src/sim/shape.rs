@@ -1,5 +1,5 @@
-//! What kind of world a seed makes: timings, limits, latencies, and which faults there are. Everything a run needs
-//! to know before it begins follows from [`RunOptions`] alone.
+//! What kind of world a seed makes: timings, limits, latencies, and which faults there are.
+//! Everything a run needs to know before it begins follows from [`RunOptions`] alone.
 
 use super::bandwidth;
 use super::net::Quality;
@@ -31,11 +31,14 @@ pub enum Begin {
     /// Every node starts with the list of members; connections are not simulated
     #[default]
     Given,
-    /// The nodes start without data and form the cluster, as with --initial-cluster; connections can fail
+    /// The nodes start without data and form the cluster, as with --initial-cluster; connections
+    /// can fail
     Forms,
-    /// Like forms, but an operator also runs beachd recover on one or two nodes; the run is short and has no clients
+    /// Like forms, but an operator also runs beachd recover on one or two nodes; the run is short
+    /// and has no clients
     Recovers,
-    /// One or three members that split and move regions, with faults aimed at the splits; 0.07 minutes are enough
+    /// One or three members that split and move regions, with faults aimed at the splits; 0.07
+    /// minutes are enough
     Regions,
 }
 
@@ -121,11 +124,13 @@ pub struct Shape {
     pub max_uncommitted_bytes: usize,
     /// Levels and tables of a few keys each, so that there is always something to compact.
     pub compaction: CompactionOptions,
-    /// Capacity of the block cache. With none, whatever is in tables only is read from the disk each time.
+    /// Capacity of the block cache. With none, whatever is in tables only is read from the disk
+    /// each time.
     pub cache_bytes: u64,
     /// How long the history is. `None`: no client asks for one, so nodes drop old versions at once.
     pub history_ns: Option<u64>,
-    /// As in `NodeConfig`. With few bytes, watches search the tables all the time, and the searches stop at their limit.
+    /// As in `NodeConfig`. With few bytes, watches search the tables all the time, and the searches
+    /// stop at their limit.
     pub change_buffer_bytes: usize,
 }
 

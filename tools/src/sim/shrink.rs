@@ -1,6 +1,6 @@
-//! Makes a failing schedule smaller: first it ends where the failure was, then faults are taken out, many at a
-//! time and at last one by one, as long as the same rule is broken (delta debugging, Zeller 1999). Bounded in time; what is
-//! left when the time is over still fails.
+//! Makes a failing schedule smaller: first it ends where the failure was, then faults are taken
+//! out, many at a time and at last one by one, as long as the same rule is broken (delta debugging,
+//! Zeller 1999). Bounded in time; what is left when the time is over still fails.
 
 use super::child::Job;
 use super::faults::TimedFault;
@@ -25,7 +25,8 @@ pub struct Shrunk {
 /// Runs a job and says what it broke.
 pub type Runner<'a> = dyn FnMut(&Job) -> io::Result<Option<Violation>> + 'a;
 
-/// Shrinks the failure of `report`; `plan` is what was run. `goes_on` says whether there is time left.
+/// Shrinks the failure of `report`; `plan` is what was run. `goes_on` says whether there is time
+/// left.
 ///
 /// # Errors
 /// The runner's: no child process can be started.

@@ -1,4 +1,5 @@
-//! A place for a node: its machine (disk, clock, lanes of jobs) and, while it is up, the process on it.
+//! A place for a node: its machine (disk, clock, lanes of jobs) and, while it is up, the process on
+//! it.
 
 use super::hooks::{SimNode, SlotState, SlotView};
 use super::links::Hello;
@@ -171,7 +172,8 @@ pub struct Slot {
     pub wake_at: Option<Nanos>,
     /// What a planned crash of the disk means.
     pub crash_plan: Option<CrashPlan>,
-    /// The same for a process that is not there yet: the change (counted from the start) and the plan.
+    /// The same for a process that is not there yet: the change (counted from the start) and the
+    /// plan.
     pub crash_on_start: Option<(u64, CrashPlan)>,
     /// Its disk has a limit at the moment.
     pub cramped: bool,
@@ -247,7 +249,8 @@ impl Slot {
         self.node.is_some()
     }
 
-    /// A new process's environment: its own lanes, a clock with an origin of its own, the disk as it is.
+    /// A new process's environment: its own lanes, a clock with an origin of its own, the disk as
+    /// it is.
     pub fn boot(&mut self, now: Nanos, drift_ppm: u64) -> Env {
         self.life += 1;
         let rate = 1_000_000 - drift_ppm + self.random.below(2 * drift_ppm + 1);
@@ -308,7 +311,8 @@ impl Slot {
         config
     }
 
-    /// How long the next job of `lane` takes. A slow disk is slow until its time is over, also for what it has begun.
+    /// How long the next job of `lane` takes. A slow disk is slow until its time is over, also for
+    /// what it has begun.
     pub fn job_delay(&mut self, now: Nanos, lane: Lane, shape: &Shape) -> u64 {
         if let Some(sync_ns) = self.sync_ns.filter(|_| lane == Lane::Log) {
             return sync_ns;

@@ -1,8 +1,10 @@
-//! Disks that are slow on all nodes: in one run of `ONE_IN`, when the faults are over. Each sync of a log takes from half an election timeout to
-//! three of them, as on a storage network that is overloaded. In half of these runs the leader's process dies at the beginning.
+//! Disks that are slow on all nodes: in one run of `ONE_IN`, when the faults are over. Each sync of
+//! a log takes from half an election timeout to three of them, as on a storage network that is
+//! overloaded. In half of these runs the leader's process dies at the beginning.
 //!
-//! No disk hangs, so writes must go on being committed: in every `LOOK_SYNCS` syncs and `LOOK_TIMEOUTS` longest election timeouts some
-//! node of the quorum applies new ones. The first entry of each term is none of them.
+//! No disk hangs, so writes must go on being committed: in every `LOOK_SYNCS` syncs and
+//! `LOOK_TIMEOUTS` longest election timeouts some node of the quorum applies new ones. The first
+//! entry of each term is none of them.
 
 use super::hooks::{StopKind, Verdict, Violation};
 use super::shape::between;
@@ -13,7 +15,8 @@ use beachdb_node::StateMachine;
 
 /// All disks are slow in one of this many runs.
 const ONE_IN: u64 = 4;
-/// A write waits for two syncs of the leader and two of a follower, and an election for as many before that.
+/// A write waits for two syncs of the leader and two of a follower, and an election for as many
+/// before that.
 const LOOK_SYNCS: u64 = 10;
 /// An election, and the time for which a client waits for its last answer.
 const LOOK_TIMEOUTS: u64 = 4;
@@ -41,7 +44,8 @@ impl World {
         for slot in core {
             self.core.slots[*slot].sync_ns = Some(sync_ns);
         }
-        // A cluster of one that has no uid draws one when it starts, and would not hear its former members again.
+        // A cluster of one that has no uid draws one when it starts, and would not hear its former
+        // members again.
         let has_others = |slot: &usize| {
             let node = self.core.slots[*slot].node.as_ref();
             node.is_some_and(|node| node.raft().membership().voter_count() > 1)

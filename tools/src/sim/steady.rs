@@ -1,5 +1,6 @@
-//! The simplest users there are: each puts numbers under a key of its own, one after the other, and looks whether the
-//! last one is there. For tests of the world itself; what is run for real is [`super::check`].
+//! The simplest users there are: each puts numbers under a key of its own, one after the other, and
+//! looks whether the last one is there. For tests of the world itself; what is run for real is
+//! [`super::check`].
 
 use super::hooks::{ClientPort, Clients, Harness, Nobody, Setup};
 use beachdb_base::batch::{BatchRef, WriteBatch};

@@ -1,4 +1,5 @@
-//! Carries out faults (flipped bits: [`super::rot`]), within the limits of what the cluster can survive.
+//! Carries out faults (flipped bits: [`super::rot`]), within the limits of what the cluster can
+//! survive.
 //!
 //! | fault | limit |
 //! |---|---|

@@ -1,4 +1,5 @@
-//! Many seeds: workers that run whole seeds in child processes, the failures they find, and the sums.
+//! Many seeds: workers that run whole seeds in child processes, the failures they find, and the
+//! sums.
 
 use super::artifact::Artifact;
 use super::check::history::{CHECKED, GAVE_UP};
@@ -19,17 +20,18 @@ use std::time::Duration;
 
 /// A swarm of at least this many seeds fails when a mark was never hit.
 pub const MARKS_NEED_SEEDS: u64 = 300;
-/// A swarm of at least [`OPS_NEED_SEEDS`] seeds fails when fewer operations succeed per simulated second of faults.
+/// A swarm of at least [`OPS_NEED_SEEDS`] seeds fails when fewer operations succeed per simulated
+/// second of faults.
 pub const MIN_OPS_PER_SECOND: f64 = 10.0;
 /// See [`MIN_OPS_PER_SECOND`].
 pub const OPS_NEED_SEEDS: u64 = 20;
 /// A swarm fails when its checker gave up on a larger share of the keys.
 pub const GAVE_UP_AT_MOST_ONE_IN: u64 = 1_000;
-/// One of this many seeds is run twice, and the hashes must be equal. It shares no factor with the periods of [`nodes_of`] and [`begin_of`], so
-/// that every kind of cluster has its turn.
+/// One of this many seeds is run twice, and the hashes must be equal. It shares no factor with the
+/// periods of [`nodes_of`] and [`begin_of`], so that every kind of cluster has its turn.
 const TWICE_EVERY: u64 = 7;
-/// A run hangs if it takes longer than this, in wall time for each virtual minute. This is many times the usual time, even on
-/// a busy machine.
+/// A run hangs if it takes longer than this, in wall time for each virtual minute. This is many
+/// times the usual time, even on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(120);
 /// Failures after which a swarm gives up: there is enough to look at.
 const MAX_FAILURES: usize = 10;
@@ -165,8 +167,8 @@ pub const fn nodes_of(seed: u64) -> usize {
     [3, 5, 3, 5, 3, 4, 1, 3, 5, 3, 7, 5, 3, 2, 5, 6][(seed % 16) as usize]
 }
 
-/// How the cluster of a seed begins where the user did not choose: one in three forms itself, and in one of twelve nodes are
-/// recovered.
+/// How the cluster of a seed begins where the user did not choose: one in three forms itself, and
+/// in one of twelve nodes are recovered.
 #[must_use]
 pub const fn begin_of(seed: u64, nodes: usize) -> Begin {
     match seed % 12 {

@@ -1,7 +1,9 @@
-//! What a run leaves behind: a rolling hash over every event and effect, always; the same as text, when asked for.
+//! What a run leaves behind: a rolling hash over every event and effect, always; the same as text,
+//! when asked for.
 //!
-//! Two runs of one seed must have equal hashes: that is how nondeterminism is found. The hash is cheap and says
-//! nothing about where two runs part; the text does (`beach-sim run --seed N --trace`, twice, and `diff`).
+//! Two runs of one seed must have equal hashes: that is how nondeterminism is found. The hash is
+//! cheap and says nothing about where two runs part; the text does
+//! (`beach-sim run --seed N --trace`, twice, and `diff`).
 
 use beachdb_base::Nanos;
 use beachdb_node::Action;

@@ -1,5 +1,5 @@
-//! The world: N machines with real nodes on them, a network, clients, and one queue of events ordered by (virtual
-//! time, sequence number). One thread, one seed, no other source of anything.
+//! The world: N machines with real nodes on them, a network, clients, and one queue of events
+//! ordered by (virtual time, sequence number). One thread, one seed, no other source of anything.
 //!
 //! ```text
 //!             ┌───────────── events by (time, sequence) ──────────────┐
@@ -9,12 +9,12 @@
 //!                                                └─► new jobs ─► lane: run at one time, reported at a later one
 //! ```
 //!
-//! A turn is what the server's loop does between two waits: whatever arrived while the last turn was running is
-//! taken together. A job's I/O happens when it *runs*; a crash between that and its report is a write
-//! without an acknowledgement.
+//! A turn is what the server's loop does between two waits: whatever arrived while the last turn
+//! was running is taken together. A job's I/O happens when it *runs*; a crash between that and its
+//! report is a write without an acknowledgement.
 //!
-//! What it does not do: it decides nothing about right and wrong (observers do, [`super::hooks`]) and nothing about when
-//! what fails ([`super::faults`], carried out in [`super::strike`]).
+//! What it does not do: it decides nothing about right and wrong (observers do, [`super::hooks`])
+//! and nothing about when what fails ([`super::faults`], carried out in [`super::strike`]).
 
 use super::faults::TimedFault;
 use super::hooks::{
@@ -727,7 +727,8 @@ impl World {
                     self.core.send_begin(slot, to, cluster, members);
                 }
                 Action::Belongs(cluster) => self.core.links_belong(slot, cluster),
-                // The simulated operator names members by their replicas, so no node must be asked for its identity.
+                // The simulated operator names members by their replicas, so no node must be asked
+                // for its identity.
                 Action::Observed(_) | Action::Introduce { .. } => {}
                 Action::StartRegion(_) | Action::Removed => {
                     unreachable!("only `regions` splits and moves")

@@ -1,4 +1,5 @@
-//! Exit codes: 1 is an answer, 3 is no answer, and 4 is a write that may have been applied. The effect in `--json` errors agrees.
+//! Exit codes: 1 is an answer, 3 is no answer, and 4 is a write that may have been applied. The
+//! effect in `--json` errors agrees.
 
 use super::{Beachd, Ran, beachctl, serve, write};
 use beachdb_base::{LogIndex, SequenceNumber};

@@ -216,8 +216,8 @@ fn a_load_exactly_once_goes_on_through_a_kill_and_applies_each_line_once() {
         (field("lines"), field("batches"), field("acknowledged_through")),
         (6000, 600, 6000)
     );
-    // Every operation that is applied takes a number. Between two batches there are but the session's own rows: a batch
-    // that was applied twice would have taken ten more.
+    // Every operation that is applied takes a number. Between two batches there are but the
+    // session's own rows: a batch that was applied twice would have taken ten more.
     let numbers: Vec<Vec<u64>> = std::fs::read_to_string(&log)
         .unwrap()
         .lines()

@@ -173,7 +173,8 @@ fn concurrent_updates_lose_no_change() {
     let key = [Part::from("oslo"), Part::from(1)];
     let add =
         |row: &mut Row, column| row.set(column, row.get::<u64>(column).unwrap().unwrap_or(0) + 1);
-    // The other client writes between the read and the write, both of a new row and of an existing one.
+    // The other client writes between the read and the write, both of a new row and of an existing
+    // one.
     let (mut other, mut calls) = (client(&daemon), 0);
     let interrupted = readings.update(&mut client(&daemon), &key, |row| {
         calls += 1;

@@ -4,7 +4,8 @@ use super::Beachd;
 use std::io::{Read, Write};
 use std::process::{Command, Stdio};
 
-/// Types this when the first picture is there. What was shown, with the exit code at the end; `None` where there is no `script`.
+/// Types this when the first picture is there. What was shown, with the exit code at the end;
+/// `None` where there is no `script`.
 fn top(daemon: &Beachd, typed: &[u8]) -> Option<String> {
     let at = |name: &str| daemon.scratch().join(name);
     let (before, after) = (at("before"), at("after"));

@@ -1,4 +1,5 @@
-//! Disks that are full, or slow. Full ones are small file systems (as root); a slow one is a node whose syncs `strace` delays.
+//! Disks that are full, or slow. Full ones are small file systems (as root); a slow one is a node
+//! whose syncs `strace` delays.
 
 use crate::black_box::cluster::{Cluster, Place};
 use crate::black_box::small_disk::SmallDisk;
@@ -12,8 +13,9 @@ use std::time::{Duration, Instant};
 
 /// Each node's disk: a few segments of the log, memtables, their tables, and the reserve.
 const DISK_MIB: u32 = 320;
-/// How long a cluster may stand still because of one disk: the lead is offered five seconds after an election, which waits for
-/// several syncs, and a machine stalls. No pause may last until an operator acts.
+/// How long a cluster may stand still because of one disk: the lead is offered five seconds after
+/// an election, which waits for several syncs, and a machine stalls. No pause may last until an
+/// operator acts.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// Waits until another one of the three leads.
@@ -99,7 +101,8 @@ fn a_follower_whose_disk_is_full_says_so_and_comes_back_by_itself() {
 #[test]
 fn a_leader_whose_disk_is_full_lets_one_with_space_lead() {
     let Some((disks, mut cluster)) = on_small_disks("a leader's full disk") else { return };
-    // One without space may be elected all the same, when the others miss their leader for a moment.
+    // One without space may be elected all the same, when the others miss their leader for a
+    // moment.
     cluster.args.extend(["--election-timeout", "3s"].map(str::to_owned));
     run_on("a full leader", &mut cluster, |cluster, load| {
         let old = cluster.leader();
@@ -137,7 +140,8 @@ fn when_all_disks_are_full_writes_are_refused_at_once_and_the_first_with_space_l
             let mut writer = cluster.node(cluster.leader()).connect();
             let begin = Instant::now();
             let refused = writer.put(b"one more", &[7; 1 << 10]).error();
-            // A write that is not refused immediately waits for space, and is refused after ten seconds.
+            // A write that is not refused immediately waits for space, and is refused after ten
+            // seconds.
             assert!(begin.elapsed() < Duration::from_secs(6), "{:?}", begin.elapsed());
             // Or during a leadership transfer.
             let expected = [ErrorCode::NoSpace, ErrorCode::Busy, ErrorCode::NotLeader];

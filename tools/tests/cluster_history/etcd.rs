@@ -1,4 +1,5 @@
-//! Histories through etcd's API, over gRPC. BeachDB's own clients write other keys meanwhile, so the revisions have gaps.
+//! Histories through etcd's API, over gRPC. BeachDB's own clients write other keys meanwhile, so
+//! the revisions have gaps.
 //!
 //! | module | what |
 //! |---|---|
@@ -23,7 +24,8 @@ use std::time::Duration;
 use users::Users;
 use watcher::Watcher;
 
-/// Each node has one user with each timeout. The short one causes unknown outcomes, and the long one is enough on a busy machine.
+/// Each node has one user with each timeout. The short one causes unknown outcomes, and the long
+/// one is enough on a busy machine.
 const TIMEOUTS: [Duration; 2] = [Duration::from_millis(300), Duration::from_secs(10)];
 
 /// Runs `faults` while users and watchers work at all nodes, and judges what they saw.

@@ -110,7 +110,8 @@ pub fn joined(cluster: &mut Cluster, wrap: &[String]) -> u64 {
     new
 }
 
-/// Takes a node's disk away under it; with a new one it is refused until it is replaced by the documented command.
+/// Takes a node's disk away under it; with a new one it is refused until it is replaced by the
+/// documented command.
 pub fn wipe_and_replace(cluster: &mut Cluster, load: &Load, victim: u64) {
     let before = cluster.node(victim).field("incarnation");
     wipe(cluster, victim);

@@ -68,7 +68,8 @@ fn at_followers(cluster: &Cluster, leader: u64) -> impl Iterator<Item = Client> 
     (0..WRITERS).map(move |n| staying_client(&followers[n % 2..=n % 2], TIMEOUT))
 }
 
-/// Both kinds of clients meet the same kills. `BEACH_KILLS` sets their number, and `--nocapture` shows the figures.
+/// Both kinds of clients meet the same kills. `BEACH_KILLS` sets their number, and `--nocapture`
+/// shows the figures.
 #[test]
 fn killed_leaders_leave_fewer_unknown_outcomes_through_followers() {
     let kills: u64 = std::env::var("BEACH_KILLS").map_or(4, |n| n.parse().expect("a number"));
@@ -95,7 +96,8 @@ fn killed_leaders_leave_fewer_unknown_outcomes_through_followers() {
     assert!(acknowledged > 0 && unknown < at_leader, "{forwarded:?}, and at the leader {direct:?}");
 }
 
-/// The old leader's clients wait too: it proposes their writes again when it hears of the new leader.
+/// The old leader's clients wait too: it proposes their writes again when it hears of the new
+/// leader.
 #[test]
 fn writes_on_every_node_outlast_a_partition_of_the_leader() {
     let outcomes = Outcomes::default();

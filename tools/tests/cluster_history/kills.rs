@@ -28,8 +28,8 @@ fn killed_nodes_lose_nothing_and_no_read_is_stale() {
     });
 }
 
-/// Reads are sent to the stopped leader after another one has taken writes: it finds them in its sockets when it wakes up and
-/// still believes that it leads.
+/// Reads are sent to the stopped leader after another one has taken writes: it finds them in its
+/// sockets when it wakes up and still believes that it leads.
 #[test]
 fn a_leader_that_was_stopped_answers_no_stale_read_when_it_wakes_up() {
     run("stops", 3, |cluster, load| {

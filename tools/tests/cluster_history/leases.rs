@@ -1,7 +1,8 @@
 //! Leases and watches on every node, under load and faults.
 //!
-//! *Holders* attach a key to a lease, renew it a few times, and abandon it. *Watchers* record every change with the time of its arrival.
-//! A watcher sees the end of a lease after it has happened, so an end that is seen early was early.
+//! *Holders* attach a key to a lease, renew it a few times, and abandon it. *Watchers* record every
+//! change with the time of its arrival. A watcher sees the end of a lease after it has happened, so
+//! an end that is seen early was early.
 
 use crate::black_box::cluster::Cluster;
 use crate::black_box::{Wire, batch_ref, wait_until};
@@ -29,7 +30,8 @@ const PAUSE: Duration = Duration::from_millis(250);
 const RANGE: (&[u8], &[u8]) = (b"held/", b"s");
 const MARK: &[u8] = b"mark";
 
-/// The keys that were attached to a lease, each with the time at which its grant or its last acknowledged renewal was sent.
+/// The keys that were attached to a lease, each with the time at which its grant or its last
+/// acknowledged renewal was sent.
 type Held = BTreeMap<Vec<u8>, Instant>;
 /// What a watcher has received, and when.
 type Seen = Mutex<Vec<(Change, Instant)>>;

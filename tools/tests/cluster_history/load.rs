@@ -66,7 +66,8 @@ pub struct Habits {
     pub timeout: Duration,
     /// Longest pause between two requests, in milliseconds.
     pub pause_ms: u64,
-    /// Only what `beachd` could do from the first version on: no conditions, range deletes, or transactions.
+    /// Only what `beachd` could do from the first version on: no conditions, range deletes, or
+    /// transactions.
     pub old: bool,
 }
 
@@ -85,11 +86,13 @@ pub struct Notes {
     pub failed: BTreeSet<u64>,
     /// With the places of their operations in the history.
     pub unknown: BTreeMap<u64, Range<usize>>,
-    /// Errors of reads and of writes in sessions: the client tries these again, so it hides what passes.
+    /// Errors of reads and of writes in sessions: the client tries these again, so it hides what
+    /// passes.
     pub unhidden: Vec<String>,
     /// Which write set a value, by the sequence number of that.
     places: BTreeMap<u64, u64>,
-    /// What failed conditions found instead: the key, the call, the return, and the sequence number.
+    /// What failed conditions found instead: the key, the call, the return, and the sequence
+    /// number.
     found: Vec<(Vec<u8>, u64, u64, u64)>,
     /// Answers that contradict each other, or what was promised.
     contradictions: Vec<String>,
@@ -114,7 +117,8 @@ impl Notes {
         }
     }
 
-    /// A receipt says that a write took effect, and so did all of its batch: before `now`, when it was found.
+    /// A receipt says that a write took effect, and so did all of its batch: before `now`, when it
+    /// was found.
     fn learn_from_receipts(&mut self, found: &Entries, now: u64) {
         let applied =
             self.unknown.iter().filter(|(write, _)| found.contains_key(&receipt(**write)));
@@ -147,7 +151,8 @@ impl Drop for KeepAtPanic<'_> {
     }
 }
 
-/// Sets the flag that ends some threads, even if the test fails. Otherwise the test would wait for them forever.
+/// Sets the flag that ends some threads, even if the test fails. Otherwise the test would wait for
+/// them forever.
 pub struct Stop<'a>(pub &'a AtomicBool);
 
 impl Drop for Stop<'_> {
@@ -239,8 +244,9 @@ impl Load {
         self.rots.store(true, Ordering::Relaxed);
     }
 
-    /// Most reasons for which a read fails pass, but no node is to say that it cannot read its disk. The nodes are asked whether they did:
-    /// a client hides this, because it retries at the next node.
+    /// Most reasons for which a read fails pass, but no node is to say that it cannot read its
+    /// disk. The nodes are asked whether they did: a client hides this, because it retries at the
+    /// next node.
     pub fn check_reads(&self, cluster: &Cluster) {
         if self.rots.load(Ordering::Relaxed) {
             return;
@@ -254,7 +260,8 @@ impl Load {
 
     /// Reads and writes until the load is stopped.
     fn user(&self, endpoints: &[String], user: usize, mut random: SimRandom) {
-        // A client that only reads stays with its node. So does half of those that write; the others move to the leader.
+        // A client that only reads stays with its node. So does half of those that write; the
+        // others move to the leader.
         let writing = if user >= USERS / 2 { staying_client } else { client_for };
         let (mut reader, mut in_sessions) = (client(endpoints), writing(endpoints, TIMEOUT));
         let mut plain = writing(endpoints, self.habits.timeout);
@@ -331,8 +338,8 @@ impl Load {
         Some(Seen { value })
     }
 
-    /// Scans the contended keys page by page, and once more as of the same moment: it must be the same, and what was written together with
-    /// each value must be there, too.
+    /// Scans the contended keys page by page, and once more as of the same moment: it must be the
+    /// same, and what was written together with each value must be there, too.
     fn scan_twice(&self, client: &mut Client) {
         let call = self.tick();
         let mut options = ScanOptions { page_entries: 2, ..ScanOptions::prefix(b"key-") };
@@ -397,7 +404,8 @@ impl Load {
         self.send(writer, number, batch, &[key], action);
     }
 
-    /// Writes a receipt alone, and returns the number of the write. Many unknown outcomes of such writes do not slow the checker down.
+    /// Writes a receipt alone, and returns the number of the write. Many unknown outcomes of such
+    /// writes do not slow the checker down.
     pub fn write_receipt(&self, client: &mut Client) -> u64 {
         let number = self.number.fetch_add(1, Ordering::Relaxed) + 1;
         self.send(&mut Writer::Plain(client), number, WriteBatch::new(), &[], Action::Write(None));
@@ -502,7 +510,8 @@ impl Load {
         wait_until("more acknowledged writes", || self.writes.load(Ordering::Relaxed) >= until);
     }
 
-    /// Waits for a while, and then for a write more; the longest time without an acknowledged write.
+    /// Waits for a while, and then for a write more; the longest time without an acknowledged
+    /// write.
     pub fn longest_pause(&self, watched: Duration) -> Duration {
         let (begin, mut last, mut longest) = (Instant::now(), Instant::now(), Duration::ZERO);
         let mut writes = self.writes.load(Ordering::Relaxed);
@@ -547,7 +556,8 @@ pub fn judge(history: &[(Vec<u8>, Operation)]) -> Verdict {
     Ok(())
 }
 
-/// The same history, but the last read that can be made so returns a value that was overwritten before it began.
+/// The same history, but the last read that can be made so returns a value that was overwritten
+/// before it began.
 pub fn with_a_stale_read(history: &[(Vec<u8>, Operation)]) -> Option<Vec<(Vec<u8>, Operation)>> {
     let mut planted = history.to_vec();
     planted.sort_by_key(|(_, operation)| operation.call);
@@ -598,8 +608,8 @@ pub fn any_seed() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().expect("after 1970").as_micros() as u64
 }
 
-/// The same, whatever `BEACH_SEED` is, and with these habits. A history that is rejected is kept beside the
-/// nodes' directories.
+/// The same, whatever `BEACH_SEED` is, and with these habits. A history that is rejected is kept
+/// beside the nodes' directories.
 pub fn run_seeded(
     name: &str,
     seed: u64,
@@ -656,7 +666,8 @@ pub fn run_seeded(
     notes
 }
 
-/// Every node that runs gives the same answers, and they hold what was acknowledged and nothing that was refused.
+/// Every node that runs gives the same answers, and they hold what was acknowledged and nothing
+/// that was refused.
 fn check_nodes(cluster: &Cluster, load: &Load) {
     // Whatever was proposed before it is committed, or never will be.
     let mut last = client(&cluster.endpoints());

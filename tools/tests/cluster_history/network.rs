@@ -1,4 +1,5 @@
-//! A network that can be broken: a namespace for each node and one for the clients, behind `scripts/lib/netswitch.py`.
+//! A network that can be broken: a namespace for each node and one for the clients, behind
+//! `scripts/lib/netswitch.py`.
 //!
 //! ```text
 //!   namespace 1        namespace 2        namespace 3        namespace 4
@@ -7,11 +8,14 @@
 //!      └───── TUN ────────┴─────── netswitch.py ┴─────── TUN ─────┘   ◄── cut, join, loss, delay, heal
 //! ```
 //!
-//! - Nothing of it is seen outside: every network has the same addresses, and tests run side by side.
-//! - A thread is in the clients' namespace with everything that it starts; the test's other threads stay where they are.
-//! - It is removed with all of its processes even if the test is killed: the switch, which gets no signal of a terminal,
-//!   sees its standard input end.
-//! - It needs root, `ip`, `python3`, and `/dev/net/tun`. Where something is missing, [`Network::open`] says what.
+//! - Nothing of it is seen outside: every network has the same addresses, and tests run side by
+//!   side.
+//! - A thread is in the clients' namespace with everything that it starts; the test's other threads
+//!   stay where they are.
+//! - It is removed with all of its processes even if the test is killed: the switch, which gets no
+//!   signal of a terminal, sees its standard input end.
+//! - It needs root, `ip`, `python3`, and `/dev/net/tun`. Where something is missing,
+//!   [`Network::open`] says what.
 
 use crate::black_box::cluster::Place;
 use crate::black_box::{PATIENCE, is_root, skip, wait_until};
@@ -102,7 +106,8 @@ impl Network {
         let namespace = File::open(Path::new("/run/netns").join(clients)).expect("it was added");
         let outcome = thread::scope(|scope| {
             let moved = move || {
-                // SAFETY: setns(2) with an open descriptor of a network namespace; it changes this thread alone.
+                // SAFETY: setns(2) with an open descriptor of a network namespace; it changes this
+                // thread alone.
                 let entered = unsafe { libc::setns(namespace.as_raw_fd(), libc::CLONE_NEWNET) };
                 assert_eq!(entered, 0, "setns: {}", std::io::Error::last_os_error());
                 task()

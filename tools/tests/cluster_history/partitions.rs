@@ -1,5 +1,5 @@
-//! The network between the nodes breaks; the clients reach them all. Where there can be no such network, the tests say so
-//! and pass.
+//! The network between the nodes breaks; the clients reach them all. Where there can be no such
+//! network, the tests say so and pass.
 
 use crate::black_box::cluster::Cluster;
 use crate::black_box::wait_until;
@@ -14,8 +14,9 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Longest time without an acknowledged write, whatever breaks that leaves a majority connected: several election timeouts, and in each of
-/// them votes that wait for slow syncs. What is looked for lasts until the network heals.
+/// Longest time without an acknowledged write, whatever breaks that leaves a majority connected:
+/// several election timeouts, and in each of them votes that wait for slow syncs. What is looked
+/// for lasts until the network heals.
 const OUTAGE: Duration = Duration::from_secs(30);
 /// A leader with these settings gives up late. For the rounds of [`soak`](crate::soak).
 pub const PATIENT: [&str; 2] = ["--election-timeout", "4s"];
@@ -35,7 +36,8 @@ pub fn run_apart(
     }))
 }
 
-/// Clients that speak with one node only, a reader and a writer for every key, and are connected to it.
+/// Clients that speak with one node only, a reader and a writer for every key, and are connected to
+/// it.
 struct Pinned(Vec<(Client, Client)>);
 
 impl Pinned {
@@ -109,7 +111,8 @@ fn a_leader_that_hears_nobody_steps_down() {
     });
 }
 
-/// Reads do not rely on clocks: this leader considers itself the leader long after another one is elected, but still answers nothing.
+/// Reads do not rely on clocks: this leader considers itself the leader long after another one is
+/// elected, but still answers nothing.
 #[test]
 fn a_leader_that_is_cut_off_and_too_patient_answers_no_stale_read() {
     let name = "a patient leader";
@@ -154,7 +157,8 @@ fn a_follower_that_is_cut_off_is_not_missed_and_answers_no_stale_read() {
         }
         pinned.ask(load);
         load.goes_on();
-        // Every key is overwritten where it cannot see it, so every answer of its own is a stale one.
+        // Every key is overwritten where it cannot see it, so every answer of its own is a stale
+        // one.
         let writer = cluster.leader_of(&others(away));
         let mut writer = client_for(&[cluster.node(writer).listen.to_string()], OUTAGE);
         for n in 0..KEYS {

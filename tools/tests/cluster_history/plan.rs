@@ -5,7 +5,8 @@
 //!   step: the network breaks, or something happens to nodes, or both ─► a while ─► all is well again
 //! ```
 //!
-//! Who leads is known only when a step begins, so a plan says *the leader*; everything else is a number.
+//! Who leads is known only when a step begins, so a plan says *the leader*; everything else is a
+//! number.
 
 use beachdb_env::sim::SimRandom;
 use std::collections::VecDeque;
@@ -31,9 +32,11 @@ pub enum Fault {
     Paused(Vec<Who>),
     /// Killed, and back with a monotonic clock that is this many seconds ahead of the machine's.
     ClockJumped(Who, u64),
-    /// Its machine is suspended, for so many seconds by its monotonic clock: that one jumps in no other way, and never goes back.
+    /// Its machine is suspended, for so many seconds by its monotonic clock: that one jumps in no
+    /// other way, and never goes back.
     Suspended(Who, i64),
-    /// While it runs, its wall clock is set to this many seconds ahead of the machine's (negative: behind).
+    /// While it runs, its wall clock is set to this many seconds ahead of the machine's (negative:
+    /// behind).
     WallClockSet(Who, i64),
     /// Each of its syncs takes this many milliseconds more.
     SlowDisk(Who, u64),
@@ -47,7 +50,8 @@ pub enum Fault {
     MemberRemoved(Who),
     /// It is down until the others have given up the log that it misses.
     FellBehind(Who),
-    /// The patient node is made to lead and then cut off: it believes for long that it leads on, and its clients stay with it.
+    /// The patient node is made to lead and then cut off: it believes for long that it leads on,
+    /// and its clients stay with it.
     LeadsOnAlone(u64),
     /// The network is broken.
     Network(Break),
@@ -258,7 +262,8 @@ pub fn pairs(nodes: u64) -> impl Iterator<Item = (u64, u64)> {
 }
 
 impl Break {
-    /// Its commands to `scripts/lib/netswitch.py`; the clients' number is the one after the last node's.
+    /// Its commands to `scripts/lib/netswitch.py`; the clients' number is the one after the last
+    /// node's.
     pub fn commands(&self, nodes: u64, leader: u64) -> Vec<String> {
         let is = |who: Who| match who {
             Who::Leader => leader,

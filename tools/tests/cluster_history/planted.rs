@@ -1,11 +1,15 @@
-//! The judges of these tests, judged: known bugs are woken in real nodes, and what their clients see must be rejected.
+//! The judges of these tests, judged: known bugs are woken in real nodes, and what their clients
+//! see must be rejected.
 //!
-//! The nodes are `beach-sim --planted NAME beachd …` of a build with the bugs (`src/base/planted.rs`); `scripts/planted.sh --wire`
-//! makes one and runs this. Each bug has short rounds of [`soak`](crate::soak) from seed 1 on, until one of them fails. Not to wait for
-//! luck, they have only the faults that [`provoke`] it; the operations, the judges, and the moments are those of every round. A bug that
-//! such rounds do not meet has a [scenario](crate::scenarios) of its own instead. First the same program must pass the same without a bug.
+//! The nodes are `beach-sim --planted NAME beachd …` of a build with the bugs
+//! (`src/base/planted.rs`); `scripts/planted.sh --wire` makes one and runs this. Each bug has short
+//! rounds of [`soak`](crate::soak) from seed 1 on, until one of them fails. Not to wait for luck,
+//! they have only the faults that [`provoke`] it; the operations, the judges, and the moments are
+//! those of every round. A bug that such rounds do not meet has a [scenario](crate::scenarios) of
+//! its own instead. First the same program must pass the same without a bug.
 //!
-//! Not every bug can be seen by a client. [`unseen`] says which cannot, and why; the simulator finds all of them.
+//! Not every bug can be seen by a client. [`unseen`] says which cannot, and why; the simulator
+//! finds all of them.
 
 use crate::network;
 use crate::plan::{Break, Fault, Who};

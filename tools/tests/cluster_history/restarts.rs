@@ -1,11 +1,12 @@
-//! Nodes that are stopped in order and started again: their clients see neither an unknown outcome nor a long pause.
+//! Nodes that are stopped in order and started again: their clients see neither an unknown outcome
+//! nor a long pause.
 
 use crate::black_box::cluster::Cluster;
 use crate::load::run_on;
 use std::time::Duration;
 
-/// Handing over takes a few milliseconds, and the issue asks for less than 100 ms. These are debug builds of three nodes and
-/// twelve clients on a machine that does other things besides.
+/// Handing over takes a few milliseconds, and the issue asks for less than 100 ms. These are debug
+/// builds of three nodes and twelve clients on a machine that does other things besides.
 const MEDIAN_PAUSE: Duration = Duration::from_millis(150);
 
 /// Guarantee: N2
@@ -13,7 +14,8 @@ const MEDIAN_PAUSE: Duration = Duration::from_millis(150);
 fn a_rolling_restart_is_hidden_from_every_request() {
     let hidden = || {
         let [pause, calm] = median_pauses();
-        // A slow disk is no fault of theirs: a hand-over waits for a few syncs in a row, and a request for one.
+        // A slow disk is no fault of theirs: a hand-over waits for a few syncs in a row, and a
+        // request for one.
         pause < MEDIAN_PAUSE + 3 * calm
     };
     // A busy machine may be slow once.

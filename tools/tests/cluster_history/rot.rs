@@ -1,5 +1,5 @@
-//! Bit rot: bytes of one node's files change, while it is stopped or while it runs. The damage is found and never served, the node
-//! says what to do, that works, and the others serve throughout.
+//! Bit rot: bytes of one node's files change, while it is stopped or while it runs. The damage is
+//! found and never served, the node says what to do, that works, and the others serve throughout.
 
 use crate::black_box::cluster::{Cluster, Node};
 use crate::black_box::{PATIENCE, files, program, wait_until};
@@ -23,7 +23,8 @@ fn large(n: u32) -> (Vec<u8>, Vec<u8>) {
 
 const SMALL: [&str; 4] = ["--memtable-size", "1MiB", "--cache", "1MiB"];
 
-/// A cluster with small memtables and caches, so that there are tables, and they are read: by the node that was meant.
+/// A cluster with small memtables and caches, so that there are tables, and they are read: by the
+/// node that was meant.
 fn cluster() -> Cluster {
     let mut cluster = Cluster::prepared(3);
     cluster.be_patient();
@@ -46,7 +47,8 @@ pub fn of_kind(data: &Path, extension: &str) -> Vec<PathBuf> {
     found
 }
 
-/// Flips a bit in the middle of a file's contents, in place: a process that has the file open sees it, too.
+/// Flips a bit in the middle of a file's contents, in place: a process that has the file open sees
+/// it, too.
 pub fn rot(path: &Path) -> io::Result<()> {
     let bytes = fs::read(path)?;
     // A log ends with zeros, and a table that is being written may have nothing else yet.
@@ -58,7 +60,8 @@ pub fn rot(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// What the messages of the daemon and of `beachctl doctor` say: the copy is given up, and the node comes back as a new member.
+/// What the messages of the daemon and of `beachctl doctor` say: the copy is given up, and the node
+/// comes back as a new member.
 fn replace(cluster: &mut Cluster, load: &Load, victim: u64) {
     let data = &cluster.node(victim).data;
     let gave_up =
@@ -82,7 +85,8 @@ fn has_all(cluster: &Cluster, node: u64) {
     }
 }
 
-/// Reads everything at a node with damaged tables. Returns how many reads were refused with the name of the file. Damaged data is never served.
+/// Reads everything at a node with damaged tables. Returns how many reads were refused with the
+/// name of the file. Damaged data is never served.
 fn refused_reads(node: &Node) -> usize {
     // A new client each time, because a client that was redirected stays at the other node.
     let mut reader = client_for(&[node.listen.to_string()], PATIENCE);
@@ -177,8 +181,8 @@ fn a_running_node_never_serves_the_rot_of_its_tables_and_says_what_to_do() {
     });
 }
 
-/// Rots the tables that a node has and `rotten` does not know yet: a compaction that had read its inputs before they rotted still
-/// replaces them with a sound table.
+/// Rots the tables that a node has and `rotten` does not know yet: a compaction that had read its
+/// inputs before they rotted still replaces them with a sound table.
 fn rot_new_tables(data: &Path, rotten: &mut BTreeSet<PathBuf>) {
     rot_new(of_kind(data, "sst"), rotten);
 }
@@ -234,7 +238,8 @@ fn a_leader_whose_tables_rot_gives_them_to_nobody_by_snapshot() {
     });
 }
 
-/// Rots the table that a node is being sent, unless `rotten` knows it. One that is complete may have been checked, and rots later.
+/// Rots the table that a node is being sent, unless `rotten` knows it. One that is complete may
+/// have been checked, and rots later.
 fn rot_incoming_table(node: &Node, rotten: &mut BTreeSet<PathBuf>) {
     let daemon = node.daemon.as_ref().expect("it runs");
     daemon.signal("STOP");

@@ -1,7 +1,9 @@
-//! Scenarios for planted bugs that the rounds of [`planted`](crate::planted) do not meet: each goes straight to where its bug does harm.
+//! Scenarios for planted bugs that the rounds of [`planted`](crate::planted) do not meet: each goes
+//! straight to where its bug does harm.
 //!
-//! A scenario panics when its clients see something wrong, and passes without the bug. It is given what runs `beachd`. It has its
-//! own thread, because a file system that it mounts is visible to that thread only, and is removed with it.
+//! A scenario panics when its clients see something wrong, and passes without the bug. It is given
+//! what runs `beachd`. It has its own thread, because a file system that it mounts is visible to
+//! that thread only, and is removed with it.
 
 mod engine;
 mod raft;
@@ -98,7 +100,8 @@ fn flush(node: &Node) {
     beachctl(&["--endpoints", &at, "--timeout", "10s", "compact"], b"").ok();
 }
 
-/// The last node has a disk of its own, which loses its power after `before`. The node comes back, and has what was acknowledged.
+/// The last node has a disk of its own, which loses its power after `before`. The node comes back,
+/// and has what was acknowledged.
 fn outlives_the_power(nodes: u64, wrap: &[String], before: impl FnOnce(&mut Cluster)) {
     let dir = tempfile::tempdir().expect("a directory");
     let disk = Volume::create(dir.path(), "disk", FileSystem::Ext4).expect("a loop device");
@@ -121,7 +124,8 @@ fn a_write_outlives_the_power(wrap: &[String]) {
     outlives_the_power(1, wrap, |_| {});
 }
 
-/// The last writes of a killed process are in the page cache. The next process relies on them, and has nothing to write itself.
+/// The last writes of a killed process are in the page cache. The next process relies on them, and
+/// has nothing to write itself.
 fn a_restart_outlives_the_power(wrap: &[String]) {
     outlives_the_power(3, wrap, |cluster| {
         move_leader(cluster, 1);
@@ -203,7 +207,8 @@ fn a_checkpoint_is_restored(wrap: &[String]) {
     has_it(&new, 1);
 }
 
-/// Nodes 1 and 2 are blank, and node 3 is not. They are two of three, but what they would begin has nothing of what was acknowledged.
+/// Nodes 1 and 2 are blank, and node 3 is not. They are two of three, but what they would begin has
+/// nothing of what was acknowledged.
 fn nobody_begins_anew(cluster: &Cluster) {
     let begin = Instant::now();
     while begin.elapsed() < WATCHED {
@@ -228,7 +233,8 @@ fn a_majority_loses_its_disks(wrap: &[String]) {
     nobody_begins_anew(&cluster);
 }
 
-/// Two come back as they were before the cluster began, and the third one is a cluster of its own by then.
+/// Two come back as they were before the cluster began, and the third one is a cluster of its own
+/// by then.
 fn blank_nodes_meet_a_recovered_one(wrap: &[String]) {
     let mut cluster = prepared(3, wrap);
     for node in [1, 2] {

@@ -1,4 +1,5 @@
-//! Jepsen-style runs of real nodes: history after history under a planned mix of all faults. `scripts/soak.sh` runs it.
+//! Jepsen-style runs of real nodes: history after history under a planned mix of all faults.
+//! `scripts/soak.sh` runs it.
 //!
 //! ```text
 //!   round = a new cluster of three, four, or five nodes
@@ -7,9 +8,10 @@
 //!   seed of a round = the seed + its number, so one round can be run alone: --seed (that of the round)
 //! ```
 //!
-//! A round's seed is its whole [`Plan`]. When a fault meets which message is the machine's, so a seed repeats the faults and not the
-//! run. Of a round that fails the directory is kept: `plan` (each step, and whether it took effect), `history` (each
-//! operation, with its call and return), and the nodes' logs and data.
+//! A round's seed is its whole [`Plan`]. When a fault meets which message is the machine's, so a
+//! seed repeats the faults and not the run. Of a round that fails the directory is kept: `plan`
+//! (each step, and whether it took effect), `history` (each operation, with its call and return),
+//! and the nodes' logs and data.
 
 use crate::black_box::cluster::{Cluster, Node};
 use crate::black_box::preload::{CLOCKS, preload};
@@ -36,13 +38,14 @@ pub const FAULTS: u64 = 12;
 const OPERATIONS: u64 = 10_000;
 /// How long new rounds are begun, when neither `BEACH_SOAK_ROUNDS` nor `BEACH_SOAK_SECONDS` says.
 const SECONDS: u64 = 60;
-/// What each write leaves behind fills memtables of 1 MiB soon, so that they are flushed and tables compacted; and some clients give up
-/// before a fault is over.
+/// What each write leaves behind fills memtables of 1 MiB soon, so that they are flushed and tables
+/// compacted; and some clients give up before a fault is over.
 const HABITS: Habits =
     Habits { receipt_bytes: 8_000, timeout: Duration::from_millis(1_500), pause_ms: 2, old: false };
 /// For how long a network has been broken when something else happens.
 const BEFORE: Duration = Duration::from_millis(100);
-/// Slower than those of other tests: a busy machine delays votes, and no leader is elected if they take longer than an election timeout.
+/// Slower than those of other tests: a busy machine delays votes, and no leader is elected if they
+/// take longer than an election timeout.
 const SETTINGS: [&str; 6] =
     ["--heartbeat", "40ms", "--election-timeout", "400ms", "--memtable-size", "1MiB"];
 /// The others have elected a leader within this time, and clients have written there.
@@ -51,7 +54,8 @@ const LEADS_ON: Duration = Duration::from_millis(1_200);
 const LONG_SYNC: Duration = Duration::from_millis(400);
 /// `unshare --time --monotonic SECONDS --boottime SECONDS`, before whatever runs a node.
 const CLOCK_WORDS: usize = 6;
-/// What [`CLOCKS`] calls the files that say how far a node's clocks are ahead. They are beside its data.
+/// What [`CLOCKS`] calls the files that say how far a node's clocks are ahead. They are beside its
+/// data.
 const WALL: &str = "WALL_CLOCK";
 const BOOT: &str = "BOOT_CLOCK";
 
@@ -102,7 +106,8 @@ impl Tally {
         }
     }
 
-    /// For the last line: nothing, or what was left out. `.ci/run` and `scripts/nightly.sh` repeat it.
+    /// For the last line: nothing, or what was left out. `.ci/run` and `scripts/nightly.sh` repeat
+    /// it.
     fn left_out(&self) -> String {
         let reason = |(why, kinds): (&String, &BTreeSet<String>)| {
             let kinds: Vec<&str> = kinds.iter().map(String::as_str).collect();
@@ -188,7 +193,8 @@ fn soak() {
 pub struct Failure {
     /// Its panic has said what is wrong.
     pub panic: Box<dyn Any + Send>,
-    /// The last words of a node that ended by itself: then the others, or the test, may have waited for it in vain.
+    /// The last words of a node that ended by itself: then the others, or the test, may have waited
+    /// for it in vain.
     pub ended: Option<String>,
     /// Its directory.
     pub kept: String,
@@ -243,7 +249,8 @@ impl Round<'_> {
                 let mut mix = Mix { cluster, load, network, clocks: &clocks, nodes };
                 while tally.took() < self.faults || load.operations() < self.operations {
                     let step = steps.next().expect("a plan has no end");
-                    // This sets a clock ahead by more than the time that passes: no lease holds against that.
+                    // This sets a clock ahead by more than the time that passes: no lease holds
+                    // against that.
                     if by_lease && step.fault.kind().starts_with("Suspended") {
                         continue;
                     }
@@ -350,7 +357,8 @@ impl Mix<'_> {
         took
     }
 
-    /// Something happens in a network that is broken like this; it took effect if packets were lost or delayed, too.
+    /// Something happens in a network that is broken like this; it took effect if packets were lost
+    /// or delayed, too.
     fn broken(
         &mut self,
         broken: &Break,
@@ -462,7 +470,8 @@ impl Mix<'_> {
         self.cluster.kill(victim);
     }
 
-    /// Sets a clock of a running node to `ahead` seconds ahead of the machine's. Returns whether the node uses that clock.
+    /// Sets a clock of a running node to `ahead` seconds ahead of the machine's. Returns whether
+    /// the node uses that clock.
     fn set_clock(&self, node: &Node, clock: &str, ahead: i64) -> Took {
         self.clocks.as_ref().map_err(String::clone)?;
         fs::write(node.data.with_extension(clock), ahead.to_string()).expect("a file of ours");

@@ -4,8 +4,9 @@
 //!   git archive OLD ─► target/upgrade/OLD/src ─► cargo build ─► target/upgrade/build/debug/beachd ─► target/upgrade/OLD/beachd
 //! ```
 //!
-//! The rule is in `proto-spec/peer.md` (*Versions and features*): two versions whose HELLO ranges meet run in one cluster, so
-//! nodes are upgraded one by one, and one can go back as long as nothing new was used.
+//! The rule is in `proto-spec/peer.md` (*Versions and features*): two versions whose HELLO ranges
+//! meet run in one cluster, so nodes are upgraded one by one, and one can go back as long as
+//! nothing new was used.
 
 use crate::black_box::cluster::Cluster;
 use crate::black_box::skip;
@@ -23,7 +24,8 @@ fn repository() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
 }
 
-/// `beachd` of an earlier commit, with `beachctl` beside it; built now, unless an earlier run did. `Err` says why it cannot be.
+/// `beachd` of an earlier commit, with `beachctl` beside it; built now, unless an earlier run did.
+/// `Err` says why it cannot be.
 fn build(commit: &str) -> Result<PathBuf, String> {
     let upgrade = repository().join("target/upgrade");
     let (at, program) = (upgrade.join(commit), upgrade.join(commit).join("beachd"));
@@ -54,7 +56,8 @@ fn build(commit: &str) -> Result<PathBuf, String> {
     // Most dependencies are built already.
     cargo.arg("--config").arg(format!("build.build-dir={:?}", repository().join("target")));
     cargo.args(["--config", "profile.dev.package.beachdb.opt-level=0"]);
-    // Its crates must not be taken for ours of the same name: another profile gives them another hash.
+    // Its crates must not be taken for ours of the same name: another profile gives them another
+    // hash.
     cargo.args(["--config", "profile.dev.package.beach-register.opt-level=0"]);
     assert!(cargo.status().expect("cargo runs").success(), "beachd of {commit} does not build");
     for name in ["beachctl", "beachd"] {
@@ -135,7 +138,8 @@ fn assert_tables_work(endpoints: &[String]) {
     assert_eq!(Table::list(&mut client).count(), 0);
 }
 
-/// The released client writes and reads through each node, after a transaction has begun the history.
+/// The released client writes and reads through each node, after a transaction has begun the
+/// history.
 fn assert_old_client_works(beachctl: &Path, cluster: &Cluster) {
     let endpoints = cluster.endpoints();
     client(&endpoints).txn().put(b"by-txn", b"new").commit().expect("all nodes know transactions");

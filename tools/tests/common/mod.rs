@@ -50,8 +50,8 @@ pub fn beachctl_program() -> &'static Path {
     PROGRAM.get_or_init(|| program_of_beachdb("beachctl"))
 }
 
-/// A program of the package `beachdb`, beside those of this package. It is built now if it is missing or older than the sources,
-/// because the tests of a package build only its own programs.
+/// A program of the package `beachdb`, beside those of this package. It is built now if it is
+/// missing or older than the sources, because the tests of a package build only its own programs.
 fn program_of_beachdb(name: &str) -> PathBuf {
     let directory = Path::new(env!("CARGO_BIN_EXE_beach-sim")).parent().expect("has a directory");
     let program = directory.join(name);
@@ -271,8 +271,8 @@ impl Beachd {
         self.ctl_spawn_with(args, Stdio::null())
     }
 
-    /// Starts `beachctl` with these lines as its input, of which the last hundred come when the sender is dropped: so long it is not
-    /// over, however fast it is.
+    /// Starts `beachctl` with these lines as its input, of which the last hundred come when the
+    /// sender is dropped: so long it is not over, however fast it is.
     pub fn ctl_spawn_fed(&self, args: &[&str], lines: &str) -> (Child, mpsc::Sender<()>) {
         let mut child = self.ctl_spawn_with(args, Stdio::piped());
         let mut stdin = child.stdin.take().expect("piped");

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, ChildStdout, Stdio};
 
-/// A command that ignores SIGTERM, with a child that does so, too. Both have the output open, and end by themselves after a minute.
+/// A command that ignores SIGTERM, with a child that does so, too. Both have the output open, and
+/// end by themselves after a minute.
 const STUBBORN: &str = "trap '' TERM; sleep 60 & trap 'echo term' TERM; echo $BEACH_LEASE $BEACH_LOCK_KEY; wait; wait; echo survived";
 
 /// A `beachctl` that runs in the background.
@@ -40,7 +41,8 @@ impl Running {
         line.trim_end().to_owned()
     }
 
-    /// Waits until no process has the output open. Returns the exit code, the rest of the output, and the messages.
+    /// Waits until no process has the output open. Returns the exit code, the rest of the output,
+    /// and the messages.
     fn end(&mut self) -> (Option<i32>, String, String) {
         let (mut stdout, mut stderr) = (String::new(), String::new());
         self.stdout.read_to_string(&mut stdout).unwrap();

@@ -14,8 +14,9 @@ const CLIENTS: u32 = 100;
 /// Single requests that one connection sends before it reads a reply.
 const IN_FLIGHT: usize = 16;
 
-/// Prints the share of a core and the syncs per second. First one process keeps all leases. Then each lease is renewed by a request of
-/// its own, as if it belonged to another process. Pings at the same times show what part of this any request costs.
+/// Prints the share of a core and the syncs per second. First one process keeps all leases. Then
+/// each lease is renewed by a request of its own, as if it belonged to another process. Pings at
+/// the same times show what part of this any request costs.
 #[test]
 #[ignore = "a measurement of one minute"]
 fn cost_of_ten_thousand_leases() {
@@ -63,7 +64,8 @@ fn cost_of_ten_thousand_leases() {
     measure_singly("as many pings", &[Request::Ping]);
 }
 
-/// Sends one connection's share of the requests, each at its time. All connections together send [`LEASES`] in a third of the TTL.
+/// Sends one connection's share of the requests, each at its time. All connections together send
+/// [`LEASES`] in a third of the TTL.
 fn send_singly(mut wire: Wire, requests: &[Request<'_>], first: u32, begun: Instant) {
     let gap = TTL / 3 / LEASES;
     let turns = (first..).step_by(CLIENTS as usize).take_while(|turn| gap * *turn < WINDOW);

@@ -65,7 +65,8 @@ impl Proxy {
 }
 
 impl Faults {
-    /// The frames of these tests are short, and one is in flight at a time. So each read is one frame.
+    /// The frames of these tests are short, and one is in flight at a time. So each read is one
+    /// frame.
     fn forward(&self, mut from: TcpStream, mut to: TcpStream) {
         let mut frame = [0; 16 << 10];
         while let Ok(read @ 1..) = from.read(&mut frame) {

@@ -1,4 +1,5 @@
-//! Nodes whose further regions find their ports free, and a load that notices lost and repeated writes.
+//! Nodes whose further regions find their ports free, and a load that notices lost and repeated
+//! writes.
 
 use crate::common::{Ran, SMALL_SEGMENTS, beachctl, beachd_program, program, signal};
 use beachdb_base::RegionId;
@@ -24,7 +25,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// The system picks the ports. Each node has a loopback address of its own, so the ports above them are free, too.
+    /// The system picks the ports. Each node has a loopback address of its own, so the ports above
+    /// them are free, too.
     pub fn new(directory: &Path, id: u64) -> Self {
         static NEXT: AtomicU8 = AtomicU8::new(1);
         let [.., high, low] = std::process::id().to_be_bytes();
@@ -137,8 +139,8 @@ pub fn router(endpoints: &[String]) -> Regions {
         .unwrap()
 }
 
-/// One thread for each key counts it up, each time on the condition that nothing else has written it. So a write that is lost or
-/// applied twice fails the next one, and no request may fail at all.
+/// One thread for each key counts it up, each time on the condition that nothing else has written
+/// it. So a write that is lost or applied twice fails the next one, and no request may fail at all.
 pub struct Counters {
     is_over: Arc<AtomicBool>,
     threads: Vec<JoinHandle<u64>>,

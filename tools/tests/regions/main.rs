@@ -1,4 +1,5 @@
-//! Regions with real `beachd` and `beachctl`: splits, routing, moves, and what the other commands do afterwards.
+//! Regions with real `beachd` and `beachctl`: splits, routing, moves, and what the other commands
+//! do afterwards.
 
 #![allow(clippy::disallowed_methods, reason = "black-box tests start programs and keep time")]
 

@@ -222,7 +222,8 @@ fn transactions_watches_and_leases_belong_to_one_region() {
     );
     assert!(etcd(1, "cHA=").contains("the key belongs to region 2"));
     assert!(etcd(2, "cHA=").contains("this port belongs to region 2"));
-    // A get leads this client to region 2. Its renewal must still reach the lease, which the child does not have.
+    // A get leads this client to region 2. Its renewal must still reach the lease, which the child
+    // does not have.
     plain.get(b"z").unwrap();
     assert_eq!(plain.endpoint(), node.address(2));
     assert!(plain.renew_lease(lease).unwrap().is_some());
@@ -413,7 +414,8 @@ fn closed_terminal_ends_the_process() {
         let directory = tempfile::tempdir().unwrap();
         let mut node = Node::new(directory.path(), 1);
         let master = std::fs::File::options().read(true).write(true).open("/dev/ptmx").unwrap();
-        // SAFETY: `master` is open, and the descriptor that the second call returns has no other owner.
+        // SAFETY: `master` is open, and the descriptor that the second call returns has no other
+        // owner.
         let terminal = unsafe {
             assert_eq!(libc::unlockpt(master.as_raw_fd()), 0);
             let peer = libc::ioctl(

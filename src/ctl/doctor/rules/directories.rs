@@ -80,7 +80,8 @@ pub(super) fn no_member(survey: &Survey) -> Vec<Finding> {
     ]
 }
 
-/// A cluster that was formed minutes ago. It is urgent if beachctl's own login or expected cluster does not fit it.
+/// A cluster that was formed minutes ago. It is urgent if beachctl's own login or expected cluster
+/// does not fit it.
 pub(super) fn new_cluster(survey: &Survey) -> Vec<Finding> {
     let nodes: Vec<_> =
         survey.answers().filter(|(_, answer)| new_cluster::age(&answer.status).is_some()).collect();

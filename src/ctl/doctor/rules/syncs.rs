@@ -5,7 +5,8 @@ use crate::doctor::{Finding, Level};
 use crate::survey::{Answer, Survey, list, time};
 use beachdb_terminal::text::size;
 
-/// A disk is slow if its log sync takes at least this long, and this many times as long as that of the fastest other disk.
+/// A disk is slow if its log sync takes at least this long, and this many times as long as that of
+/// the fastest other disk.
 const SLOW_SYNC_NS: u64 = 10_000_000;
 const SLOW_SYNC_FACTOR: u64 = 5;
 /// A disk with this log sync is slow even if all others are the same.
@@ -17,13 +18,15 @@ const SYNCS_FOR_P99: u64 = 300;
 /// Users notice it if most of the last syncs took this long, or if one took much longer.
 const URGENT_SYNC_NS: u64 = 250_000_000;
 const STALLED_SYNC_NS: u64 = 5_000_000_000;
-/// A running sync is reported after it has taken this long. The largest group takes less on a healthy disk.
+/// A running sync is reported after it has taken this long. The largest group takes less on a
+/// healthy disk.
 const HANGING_SYNC_MS: u64 = 2_000;
 /// Most of the five syncs that a node reports.
 const MOST: usize = 3;
 /// Older syncs say nothing about the present.
 const RECENT_MS: u64 = 60_000;
-/// A sync of so many bytes, at this rate or faster, is slow because of its size and not because of the disk.
+/// A sync of so many bytes, at this rate or faster, is slow because of its size and not because of
+/// the disk.
 const LARGE_SYNC_BYTES: u64 = 1 << 20;
 const HEALTHY_BYTES_PER_S: f64 = 20e6;
 

@@ -64,7 +64,8 @@ fn everything_is_there_after_close_and_open_and_after_drop_and_open() {
     }
 }
 
-/// A read that ends after its database was closed starts no flush, because another process may use the directory.
+/// A read that ends after its database was closed starts no flush, because another process may use
+/// the directory.
 #[test]
 fn a_reader_that_comes_behind_a_close_begins_nothing() {
     let mut rig = Rig::new(1);
@@ -78,7 +79,8 @@ fn a_reader_that_comes_behind_a_close_begins_nothing() {
     assert!(!inner.engine().is_flushing());
 }
 
-/// A forked process that drops its copy of a database changes no file, and leaves the lock to its parent.
+/// A forked process that drops its copy of a database changes no file, and leaves the lock to its
+/// parent.
 #[test]
 fn a_fork_that_drops_its_copy_leaves_the_database_as_it_is() {
     #[derive(Debug)]
@@ -145,7 +147,8 @@ fn what_a_long_log_held_is_flushed_by_the_open_and_what_a_short_one_held_is_not(
     }
 }
 
-/// An open flushes a log that has many segments, because each open begins a new one and reads all of them.
+/// An open flushes a log that has many segments, because each open begins a new one and reads all
+/// of them.
 #[test]
 fn opens_for_one_small_write_each_do_not_pile_up_log_segments() {
     let (env, _sim) = sim::env(9);
@@ -176,7 +179,8 @@ fn a_second_open_of_the_same_directory_is_refused_until_the_first_is_closed() {
     assert_eq!(rig.db().get(b"k").unwrap().as_deref(), Some(&b"v"[..]));
 }
 
-/// A database stays in the directory to which its path led at the open, even if a link in the path changes.
+/// A database stays in the directory to which its path led at the open, even if a link in the path
+/// changes.
 #[test]
 fn a_database_stays_where_its_path_led_when_it_was_opened() {
     let dir = tempfile::tempdir().unwrap();
@@ -288,7 +292,8 @@ fn patiently(cursor: &mut DbCursor, mut moved: Result<(), DbError>) -> usize {
     times
 }
 
-/// A cursor with a limit returns after a limited number of deleted keys, and can continue from there (RocksDB #10300).
+/// A cursor with a limit returns after a limited number of deleted keys, and can continue from
+/// there (RocksDB #10300).
 #[test]
 fn a_cursor_with_a_limit_gives_up_among_deleted_and_newer_keys_and_goes_on_either_way() {
     let (env, _sim) = sim::env(1);
@@ -356,7 +361,8 @@ fn writers_wait_for_a_slow_flush_instead_of_filling_memory() {
     let value = [7; 4_000];
     let mut most = 0;
     std::thread::scope(|scope| {
-        // The lane is released from here when the writer has met the limit and time passes on the virtual clock.
+        // The lane is released from here when the writer has met the limit and time passes on the
+        // virtual clock.
         scope.spawn(|| {
             while rig.sim.clock.now().0 == 0 {
                 std::thread::yield_now();
@@ -519,7 +525,8 @@ fn memtables_that_a_cursor_holds_after_their_flush_are_counted() {
     assert_eq!((stats.held_memtables, stats.held_memtable_bytes), (0, 0));
 }
 
-/// Real threads, real disk: concurrent writers share syncs, and every batch is whole for every reader.
+/// Real threads, real disk: concurrent writers share syncs, and every batch is whole for every
+/// reader.
 /// Guarantee: W2
 #[test]
 fn concurrent_writers_and_readers_see_whole_batches() {
@@ -570,7 +577,8 @@ fn concurrent_writers_and_readers_see_whole_batches() {
     assert_eq!(contents(&db).unwrap(), expected);
 }
 
-/// A writer yields to a thread that already waits to lead, so that flushes and checkpoints get their turn.
+/// A writer yields to a thread that already waits to lead, so that flushes and checkpoints get
+/// their turn.
 #[test]
 fn who_writes_without_a_pause_lets_those_go_first_who_wait_to_lead() {
     let rig = Rig::new(1);

@@ -1,4 +1,5 @@
-//! Checkpoints: what is in them, and what a crash or a failing disk at any operation leaves of them.
+//! Checkpoints: what is in them, and what a crash or a failing disk at any operation leaves of
+//! them.
 
 use super::*;
 use crate::checkpoint::{self, CheckpointError};
@@ -126,7 +127,8 @@ fn no_checkpoint_has_the_name_of_an_unfinished_one() {
     assert!(!exists(&rig.env, "one.tmp"));
 }
 
-/// A checkpoint among the files of a database is refused, even through a link, because a table may need its name.
+/// A checkpoint among the files of a database is refused, even through a link, because a table may
+/// need its name.
 /// Guarantee: B1
 #[test]
 fn no_checkpoint_is_made_among_the_files_of_a_database() {

@@ -75,7 +75,8 @@ fn conditions_see_tables_and_what_a_replay_finds_is_what_was_answered() {
     }
 }
 
-/// A log that has grown by several memtables is flushed, because batches whose condition fails fill no memtable.
+/// A log that has grown by several memtables is flushed, because batches whose condition fails fill
+/// no memtable.
 #[test]
 fn a_log_of_batches_that_were_not_applied_is_released() {
     let mut rig = Rig::new(3);

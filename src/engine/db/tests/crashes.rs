@@ -1,7 +1,8 @@
-//! A crash at every change of the disk (k = 1 … end) of a scripted workload, both kinds, several seeds.
+//! A crash at every change of the disk (k = 1 … end) of a scripted workload, both kinds, several
+//! seeds.
 //!
-//! After each: what was acknowledged is there, the one batch in flight is there as a whole or not at all, and a second
-//! recovery finds the same.
+//! After each: what was acknowledged is there, the one batch in flight is there as a whole or not
+//! at all, and a second recovery finds the same.
 
 use super::*;
 

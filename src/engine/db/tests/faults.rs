@@ -6,8 +6,8 @@ use beachdb_env::Lane;
 use beachdb_env::sim::{FailKind, FailOn, FailPoint, OpKind};
 use beachdb_wal::WalError;
 
-/// Writes, flushes, and reads on a disk that fails; every answer must be right or an error. Returns what must be
-/// there, and what may be there besides.
+/// Writes, flushes, and reads on a disk that fails; every answer must be right or an error. Returns
+/// what must be there, and what may be there besides.
 fn survive(env: &Env, context: &str) -> (Map, Vec<Map>) {
     let mut sure = Map::new();
     // Every state that a write of unknown effect could have made.
@@ -209,8 +209,8 @@ fn an_open_does_not_wait_for_a_disk_that_hangs() {
     assert_eq!(contents(rig.db()).unwrap().len(), 1);
 }
 
-/// A close does not wait for a job that hangs on the disk. It keeps the helper threads, because their last handle waits
-/// for them.
+/// A close does not wait for a job that hangs on the disk. It keeps the helper threads, because
+/// their last handle waits for them.
 #[test]
 fn a_close_does_not_wait_for_a_disk_that_hangs() {
     let (env, sim) = sim::env(1);
@@ -225,7 +225,8 @@ fn a_close_does_not_wait_for_a_disk_that_hangs() {
     assert!(threads.upgrade().is_some(), "they are not waited for");
 }
 
-/// A database whose log is larger than its memtable opens for reads, even if the flushes fail or hang.
+/// A database whose log is larger than its memtable opens for reads, even if the flushes fail or
+/// hang.
 #[test]
 fn an_open_of_a_long_log_serves_reads_when_its_flushes_fail_or_hang() {
     for hangs in [false, true] {
@@ -261,7 +262,8 @@ fn a_failed_sync_of_a_compaction_stops_flushes_too_and_loses_nothing() {
     rig.sim.jobs.hold(Lane::Compact, true);
     rig.db().put(b"a", b"1").unwrap();
     rig.db().flush().unwrap();
-    // More than a memtable, so that the second table comes by itself, and behind it what is in the log only.
+    // More than a memtable, so that the second table comes by itself, and behind it what is in the
+    // log only.
     rig.db().put(b"a", &[2; 70_000]).unwrap();
     rig.db().put(b"b", b"3").unwrap();
     for _ in 0..10 {
@@ -386,7 +388,8 @@ fn a_full_log_is_written_when_there_is_space_also_when_nobody_writes() {
     assert_eq!(db.get(b"a").unwrap().as_deref(), Some(LONG_VALUE));
 }
 
-/// A full log retries a delete even while only the reserve is free, because the delete may free space.
+/// A full log retries a delete even while only the reserve is free, because the delete may free
+/// space.
 #[test]
 fn a_delete_that_a_full_log_left_is_written_also_while_only_the_reserve_is_free() {
     let (env, sim) = sim::env(2);
@@ -433,8 +436,8 @@ fn it_opens_on_a_full_disk_for_reading_and_recovers() {
     assert_eq!(rig.db().iter().count(), 21);
 }
 
-/// A database that opens without space for a manifest releases no log until it has written one. The end of the old
-/// manifest may not be durable.
+/// A database that opens without space for a manifest releases no log until it has written one. The
+/// end of the old manifest may not be durable.
 /// Guarantee: F3
 #[test]
 fn what_opens_on_a_full_disk_releases_no_log_before_it_has_a_manifest() {

@@ -1,6 +1,6 @@
-//! One flipped byte, at every place of every file of a small database and of a checkpoint: an error that names the file, or nothing at
-//! all, and never another answer. (The exception, the last log group without a watermark, is not here: a clean stop leaves none; see
-//! `wal::tests`.)
+//! One flipped byte, at every place of every file of a small database and of a checkpoint: an error
+//! that names the file, or nothing at all, and never another answer. (The exception, the last log
+//! group without a watermark, is not here: a clean stop leaves none; see `wal::tests`.)
 
 use super::*;
 use crate::{Scrub, checkpoint};
@@ -14,7 +14,8 @@ fn tiny(env: &Env, compression: Compression) -> DbOptions {
     DbOptions { segment_bytes: 4 << 10, block_bytes: 128, compression, ..options(env) }
 }
 
-/// A closed database: two tables of each kind, range deletes in the manifest and in the log, and a log with records; and a checkpoint of it.
+/// A closed database: two tables of each kind, range deletes in the manifest and in the log, and a
+/// log with records; and a checkpoint of it.
 fn closed(compression: Compression) -> (Rig, Map) {
     let (env, sim) = sim::env(7);
     let db = Db::open("db", tiny(&env, compression)).unwrap();
@@ -84,7 +85,8 @@ fn every_flipped_byte_of_every_kind_of_file_is_an_error_or_harmless() {
                     }
                 }
             }
-            // Of a log, only the last watermark, which says that nothing before it is torn: without it everything is still there.
+            // Of a log, only the last watermark, which says that nothing before it is torn: without
+            // it everything is still there.
             let is_log = path.ends_with(".manifest") || path.ends_with(".wal");
             let spare =
                 if is_log { used_to.saturating_sub(RECORD_HEADER_BYTES as u64) } else { used_to };

@@ -209,7 +209,8 @@ impl Checker {
         }
         self.rig.open().unwrap_or_else(|e| panic!("{context}: {e}"));
         let found = contents(self.rig.db()).unwrap();
-        // Whatever was synced must be there; what was not may be lost from the end, in whole batches.
+        // Whatever was synced must be there; what was not may be lost from the end, in whole
+        // batches.
         let lost_at_most = if crash == Some(CrashKind::PowerLoss) {
             self.history.iter().rev().take_while(|w| !w.synced).count()
         } else {
@@ -264,8 +265,8 @@ fn behaves_like_a_map_through_flushes_reopens_and_crashes() {
     }
 }
 
-/// The checker itself must be able to fail: writes that are not synced are lost by some power losses, and a checker
-/// that takes them for durable must see it.
+/// The checker itself must be able to fail: writes that are not synced are lost by some power
+/// losses, and a checker that takes them for durable must see it.
 /// Guarantee: W13
 #[test]
 fn the_checker_sees_a_database_that_acknowledges_before_the_sync() {

@@ -141,7 +141,8 @@ fn a_table_that_the_writer_removed_is_read_from_what_replaced_it() {
     rig.db().flush().unwrap();
     let expected = contents(rig.db()).unwrap();
     let reader = read(&rig.env);
-    // Nothing was read yet, so no table is open: as after a compaction, the old names are gone and a copy is there.
+    // Nothing was read yet, so no table is open: as after a compaction, the old names are gone and
+    // a copy is there.
     rig.db().checkpoint("copy").unwrap();
     drop(rig.db.take());
     for file in rig.files("db/engine", "") {
@@ -163,7 +164,8 @@ fn a_table_that_the_writer_removed_is_read_from_what_replaced_it() {
     assert_eq!(all(&reader), expected);
 }
 
-/// A get whose table is gone reads the current state. A get at an old snapshot returns an error instead.
+/// A get whose table is gone reads the current state. A get at an old snapshot returns an error
+/// instead.
 /// Guarantee: B8
 #[test]
 fn a_get_whose_table_is_gone_shows_what_is_there_now_and_one_of_an_old_moment_says_so() {
@@ -184,7 +186,8 @@ fn a_get_whose_table_is_gone_shows_what_is_there_now_and_one_of_an_old_moment_sa
     assert!(reader.get_at(b"k", seen).unwrap_err().snapshot_too_old().is_some());
 }
 
-/// An iterator whose table is gone continues in the state of the last refresh, and does not refresh the database.
+/// An iterator whose table is gone continues in the state of the last refresh, and does not refresh
+/// the database.
 #[test]
 fn an_iterator_whose_table_is_gone_goes_on_in_what_is_shown_now() {
     let rig = Rig::new(1);
@@ -222,7 +225,8 @@ fn what_is_damaged_is_told_and_a_directory_without_a_database_too() {
     assert!(!rig.env.disk.exists(Path::new("nothing")).unwrap());
 }
 
-/// A reader reports an error only if it finds the same one again, because the writer may be changing the files.
+/// A reader reports an error only if it finds the same one again, because the writer may be
+/// changing the files.
 #[test]
 fn what_is_wrong_is_believed_when_it_is_the_same_again() {
     let rig = Rig::new(1);
@@ -272,7 +276,8 @@ fn real_files_are_read_while_a_real_writer_writes_flushes_and_compacts() {
             let reader = Db::open_read_only(&path, small()).unwrap();
             let entries: Result<Vec<_>, _> = reader.iter().collect();
             let entries = match entries {
-                // Its tables were replaced between its opening and its first read, and nobody pins them for it.
+                // Its tables were replaced between its opening and its first read, and nobody pins
+                // them for it.
                 Err(DbError::Engine(EngineError::SnapshotTooOld { .. })) => continue,
                 entries => entries.unwrap(),
             };

@@ -1,6 +1,6 @@
-//! One scripted life of a database with everything in it: writes, range deletes, flushes, compactions, a checkpoint, a check of
-//! all files, a close, and an open. It is run once for each of its changes, which crashes or fails there (k = 1 … end), and for reads
-//! all over it.
+//! One scripted life of a database with everything in it: writes, range deletes, flushes,
+//! compactions, a checkpoint, a check of all files, a close, and an open. It is run once for each
+//! of its changes, which crashes or fails there (k = 1 … end), and for reads all over it.
 
 use super::*;
 use crate::checkpoint;
@@ -75,7 +75,8 @@ fn step(db: &Db, i: u32, told: &mut Told) -> Result<(), DbError> {
     })
 }
 
-/// The script. It ends at the first error when `stubborn` is not set; else it goes on with what is next.
+/// The script. It ends at the first error when `stubborn` is not set; else it goes on with what is
+/// next.
 fn life(env: &Env, told: &mut Told, stubborn: bool) -> Result<(), DbError> {
     let end = |result: Result<(), DbError>| if stubborn { Ok(()) } else { result };
     let db = Db::open("db", small(env))?;
@@ -109,7 +110,8 @@ fn life(env: &Env, told: &mut Told, stubborn: bool) -> Result<(), DbError> {
     end(db.close())
 }
 
-/// What a checkpoint made now holds, if there is only one possibility; an empty map stands for "one of several".
+/// What a checkpoint made now holds, if there is only one possibility; an empty map stands for "one
+/// of several".
 fn contents_of_copy(told: &Told) -> Map {
     match &told.possible[..] {
         [only] => only.clone(),
@@ -200,8 +202,8 @@ fn a_failure_at_every_change_of_a_life_once_and_for_ever_gives_no_wrong_answer()
     }
 }
 
-/// Lives for one kind of read, once and for ever each. Where there are more places than that, they are taken evenly from the first to
-/// the last: all of them would take a minute.
+/// Lives for one kind of read, once and for ever each. Where there are more places than that, they
+/// are taken evenly from the first to the last: all of them would take a minute.
 const LIVES: u64 = 150;
 
 /// Guarantee: C1

@@ -1,5 +1,6 @@
-//! Writes with and without a sync in one log, over several rotations, with its helper jobs now early and now late. A crash and a failure at every
-//! change of the disk: what was synced survives a power loss, what was acknowledged the death of the process, and what is there is a prefix.
+//! Writes with and without a sync in one log, over several rotations, with its helper jobs now
+//! early and now late. A crash and a failure at every change of the disk: what was synced survives
+//! a power loss, what was acknowledged the death of the process, and what is there is a prefix.
 
 use super::*;
 use beachdb_env::sim::{FailKind, FailOn, FailPoint};
@@ -64,7 +65,8 @@ fn check(env: &Env, told: &Told, at_least: usize, context: &str) {
     );
 }
 
-/// How many changes the workload makes. It fills several segments, and has a spare for some of them only.
+/// How many changes the workload makes. It fills several segments, and has a spare for some of them
+/// only.
 fn changes() -> u64 {
     let (env, sim) = sim::env(1);
     workload(&env, &sim, &mut Told::new()).unwrap();

@@ -183,8 +183,9 @@ fn payloads_are_shared_on_the_way_to_the_frame() {
     assert_eq!(entries[0].payload.as_ptr(), payload.as_ptr());
 }
 
-/// What the wire costs an APPEND, sender and receiver, checksums included. A measurement, so it only runs when asked:
-/// `cargo test --release -p beachdb-node --lib wire -- --ignored --nocapture`.
+/// What the wire costs an APPEND, sender and receiver, checksums included. A measurement, so it
+/// only runs when asked: `cargo test --release -p beachdb-node --lib wire -- --ignored
+/// --nocapture`.
 #[test]
 #[ignore = "a measurement"]
 fn what_an_append_costs_on_the_wire() {

@@ -170,8 +170,8 @@ fn failed_look_is_news_once() {
     assert_eq!(news, [false, true, false, true, true, false]);
 }
 
-/// A node that has lost its data directory serves reads from its applied entries, even if committed entries are not
-/// applied yet.
+/// A node that has lost its data directory serves reads from its applied entries, even if committed
+/// entries are not applied yet.
 #[test]
 fn lost_data_dir_serves_reads_while_entries_are_not_applied() {
     let mut world = World::up();

@@ -1,4 +1,5 @@
-//! Applies KEYS entries: the rows of regions, and the range delete that belongs to them, in one step.
+//! Applies KEYS entries: the rows of regions, and the range delete that belongs to them, in one
+//! step.
 
 use super::{Outcome, Replicated};
 use crate::replica::region_rows::RegionRefusal;
@@ -28,8 +29,9 @@ pub(super) fn unfinished_moved(owner: RegionId) -> Response {
 }
 
 impl Replicated {
-    /// The outcome of a user's batch that does not belong to this region. The session has the first word: a write that it remembers was
-    /// applied before the split. So this outcome also proves that no earlier attempt was applied here.
+    /// The outcome of a user's batch that does not belong to this region. The session has the first
+    /// word: a write that it remembers was applied before the split. So this outcome also proves
+    /// that no earlier attempt was applied here.
     pub(crate) fn misplaced(&self, index: LogIndex, batch: &BatchRef<'_>) -> Option<Outcome> {
         let misplaced = self.regions.range().check_batch(batch).err()?;
         self.takes(index, batch).then(|| match misplaced {
@@ -98,7 +100,8 @@ impl Replicated {
                 let lost = regions.begin(birth, rows);
                 // The leases stay with the parent, like all keys that have one.
                 self.leases.clear(rows);
-                // Roles and alarms are managed through etcd's API, which does not serve this region.
+                // Roles and alarms are managed through etcd's API, which does not serve this
+                // region.
                 self.users.clear_roles(rows);
                 self.alarms.clear(rows);
                 if beachdb_base::planted!(SessionsNotCopied) {

@@ -11,7 +11,8 @@ pub(crate) type Bounds = (Vec<u8>, Vec<u8>);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Permissions {
     granted: BTreeMap<Bounds, Rights>,
-    /// The ranges that may be read, and those that may be written. Each list is sorted, and its ranges neither overlap nor touch.
+    /// The ranges that may be read, and those that may be written. Each list is sorted, and its
+    /// ranges neither overlap nor touch.
     merged: OnceLock<[Vec<Bounds>; 2]>,
 }
 

@@ -1,13 +1,15 @@
-//! Which keys a lease has: for a transaction that attaches keys, for the end of a lease, and for a client that lists them.
+//! Which keys a lease has: for a transaction that attaches keys, for the end of a lease, and for a
+//! client that lists them.
 //!
-//! A *link* is a row that names a lease and a key. The links are on the disk only, and a link is a hint: the newest version of the key
-//! says which lease it has. A plain write therefore needs no lookup, and leaves a *stale* link behind.
+//! A *link* is a row that names a lease and a key. The links are on the disk only, and a link is a
+//! hint: the newest version of the key says which lease it has. A plain write therefore needs no
+//! lookup, and leaves a *stale* link behind.
 //!
 //! Invariants:
 //! - Every key with a lease has its link.
-//! - A lease has at most [`MAX_LEASE_KEYS`] links with [`MAX_LEASE_KEY_BYTES`]. The transaction that would exceed this removes the stale
-//!   links first, so only keys that have the lease count against a client. The search for
-//!   them is [not repeated](super::stale_links).
+//! - A lease has at most [`MAX_LEASE_KEYS`] links with [`MAX_LEASE_KEY_BYTES`]. The transaction
+//!   that would exceed this removes the stale links first, so only keys that have the lease count
+//!   against a client. The search for them is [not repeated](super::stale_links).
 
 use super::{Answer, Asked, Before, CACHED_KEYS, Missing, Step, TxnFacts, read_all};
 use crate::replica::leases::{Ending, LinkCount};
@@ -94,7 +96,8 @@ impl<S: StateMachine> Asked<'_, S> {
         for change in &changes {
             counts.entry(change.lease).and_modify(|count| count.change(change));
         }
-        // One lease at most is searched, so that the work of one entry is bounded. A second full one is searched by a later transaction.
+        // One lease at most is searched, so that the work of one entry is bounded. A second full
+        // one is searched by a later transaction.
         let mut full = counts.into_iter().filter(|(_, count)| count.is_too_large());
         if let Some((lease, mut count)) = full.next() {
             let stale = self.stale_links(lease)?;

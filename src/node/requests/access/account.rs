@@ -31,7 +31,8 @@ impl<'a> Account<'a> {
             || self.permissions().any(|role| role.end_around(right.write, key).is_some())
     }
 
-    /// Whether one grant or one role covers all keys from `start` up to and without `end` (empty: to the last one).
+    /// Whether one grant or one role covers all keys from `start` up to and without `end` (empty:
+    /// to the last one).
     pub fn may_range(self, right: Rights, start: &[u8], end: &[u8]) -> bool {
         let covers = |prefix: &[u8]| {
             start.starts_with(prefix) && ends_within(end, &prefix_end(prefix).unwrap_or_default())

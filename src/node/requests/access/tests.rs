@@ -1,4 +1,5 @@
-//! The table of permissions, request by request, for a user who may read one prefix, write another, and both on a third.
+//! The table of permissions, request by request, for a user who may read one prefix, write another,
+//! and both on a third.
 
 use super::*;
 use beachdb_base::SequenceNumber;

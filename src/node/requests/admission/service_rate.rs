@@ -5,8 +5,8 @@ use beachdb_base::Nanos;
 /// How long a new request would wait in one of the queues.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Wait {
-    /// Response time of the fastest request in the last window of [`WINDOW_NS`] in which a request was answered. It is halved in each
-    /// window since then.
+    /// Response time of the fastest request in the last window of [`WINDOW_NS`] in which a request
+    /// was answered. It is halved in each window since then.
     pub(super) quickest_ns: u64,
     /// The same for the present window, and when its last request was answered.
     in_window: Option<(u64, Nanos)>,
@@ -18,10 +18,12 @@ pub(super) struct Wait {
     stood: bool,
     /// Requests that were finished in this window.
     pub(super) finished: u64,
-    /// Turns of the event loop in which requests were finished, and the value of `finished` after the last of them.
+    /// Turns of the event loop in which requests were finished, and the value of `finished` after
+    /// the last of them.
     groups: u64,
     grouped: u64,
-    /// Time for each request, if the queue was long for the whole last window. A shorter queue shows only how many requests arrived.
+    /// Time for each request, if the queue was long for the whole last window. A shorter queue
+    /// shows only how many requests arrived.
     each_ns: Option<u64>,
 }
 
@@ -61,8 +63,9 @@ impl Wait {
         (self.stood, self.finished, self.groups, self.grouped) = (stands, 0, 0, 0);
     }
 
-    /// The time to serve all queued requests, and the shortest recent response time. `windows` have passed since the last measurement.
-    /// After more than one of them the event loop has slept, so older measurements count less.
+    /// The time to serve all queued requests, and the shortest recent response time. `windows` have
+    /// passed since the last measurement. After more than one of them the event loop has slept, so
+    /// older measurements count less.
     pub(super) fn expected_ns(&self, windows: u64) -> (u64, u64) {
         let queued_ns = self.each_ns.map_or(0, |ns| ns.saturating_mul(self.queued as u64));
         let slept = windows.saturating_sub(1);
@@ -74,7 +77,8 @@ fn halved(ns: u64, times: u64) -> u64 {
     ns >> times.min(63)
 }
 
-/// Requests and bytes served per second: a moving average over windows of `WINDOW_NS` in which at least one request waited.
+/// Requests and bytes served per second: a moving average over windows of `WINDOW_NS` in which at
+/// least one request waited.
 #[derive(Debug, Default)]
 pub struct ServiceRate {
     pub(super) window_start: Nanos,
@@ -85,7 +89,8 @@ pub struct ServiceRate {
 }
 
 pub(super) const WINDOW_NS: u64 = 100_000_000;
-/// In a window this long the event loop slept, because there were no requests or one sync was slow. Such a window shows no rate.
+/// In a window this long the event loop slept, because there were no requests or one sync was slow.
+/// Such a window shows no rate.
 const SLEPT_NS: u64 = 2 * WINDOW_NS;
 const RETRY_AFTER_MS_MIN: u64 = 1;
 pub(super) const RETRY_AFTER_MS_MAX: u64 = 5_000;

@@ -3,11 +3,13 @@
 //! user's other clients. Other users are protected by their
 //! [shares](crate::replica::session_shares).
 //!
-//! A bucket for each user, kept as the time at which it is full again: no user waits because of another one. All clients without a
-//! login share one bucket, and a connection may take as much of it as it leaves. (Each further connection takes a part of what is
-//! left. So the share protects against careless clients, not against one that connects again and again.)
+//! A bucket for each user, kept as the time at which it is full again: no user waits because of
+//! another one. All clients without a login share one bucket, and a connection may take as much of
+//! it as it leaves. (Each further connection takes a part of what is left. So the share protects
+//! against careless clients, not against one that connects again and again.)
 //!
-//! Looked at when REGISTER is admitted; what is in the log is applied everywhere, and no clock is asked.
+//! Looked at when REGISTER is admitted; what is in the log is applied everywhere, and no clock is
+//! asked.
 
 use beachdb_base::Nanos;
 use beachdb_base::access::User;
@@ -35,7 +37,8 @@ impl<'a> Beginner<'a> {
 pub(crate) struct SessionPace {
     /// By user, of those whose bucket is not full.
     full_at: BTreeMap<String, Nanos>,
-    /// What is gone of the bucket of those who have not logged in: when it is back, the first one first, and which connection took it.
+    /// What is gone of the bucket of those who have not logged in: when it is back, the first one
+    /// first, and which connection took it.
     taken: VecDeque<(Nanos, u64)>,
 }
 
@@ -116,7 +119,8 @@ mod tests {
         assert_eq!(pace.full_at.len(), 1, "who has rested is forgotten");
     }
 
-    /// A connection without a user can take at most half of the remaining sessions, so others always get some.
+    /// A connection without a user can take at most half of the remaining sessions, so others
+    /// always get some.
     /// Guarantee: S6
     #[test]
     fn a_connection_without_a_user_takes_as_many_sessions_as_it_leaves_to_others() {

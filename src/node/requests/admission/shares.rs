@@ -70,7 +70,8 @@ impl Shares {
         }
     }
 
-    /// How much of a limit this user may fill. Without logins there is no other user for whom to keep a reserve.
+    /// How much of a limit this user may fill. Without logins there is no other user for whom to
+    /// keep a reserve.
     pub fn part_of(&self, limit: usize, user: UserId) -> usize {
         let is_heavy = |held: &Held| {
             held.requests() > self.heavy_above_requests || held.bytes > self.heavy_above_bytes
@@ -81,8 +82,9 @@ impl Shares {
         }
     }
 
-    /// Whether a user has less than half of an equal share of the `total` requests in one queue. All such users together have less than
-    /// half of them, so the queue becomes shorter even if they are not refused.
+    /// Whether a user has less than half of an equal share of the `total` requests in one queue.
+    /// All such users together have less than half of them, so the queue becomes shorter even if
+    /// they are not refused.
     pub fn is_light(&self, user: UserId, queue: usize, total: usize) -> bool {
         let own =
             if user == UserId::default() { Some(&self.anonymous) } else { self.by_user.get(&user) };

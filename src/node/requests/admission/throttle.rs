@@ -8,23 +8,26 @@
 //!             BUSY, and when to come back
 //! ```
 //!
-//! How many bytes a second may go is the [`Pressure`]: all while it is 0, then smoothly fewer, and at 1 new
-//! writes are refused. So a client sees its writes take a little longer, and never seconds of silence.
+//! How many bytes a second may go is the [`Pressure`]: all while it is 0, then smoothly fewer, and
+//! at 1 new writes are refused. So a client sees its writes take a little longer, and never seconds
+//! of silence.
 //!
 //! # Whose pressure
-//! The pressure is the leader's own, and that of its fastest quorum. Each reply to an APPEND says how much the follower wants
-//! writes slowed down. Of the voters that were heard within an election timeout, those count that are needed for a majority beside
-//! the leader, the least pressed first. So no majority of replicas falls behind without end, and a single slow replica (of five:
-//! two) slows no writes: it falls behind, and returns by a snapshot. Followers alone never stop writes: below the rate of a
-//! pressure of 1, the limit of uncommitted bytes refuses them.
+//! The pressure is the leader's own, and that of its fastest quorum. Each reply to an APPEND says
+//! how much the follower wants writes slowed down. Of the voters that were heard within an election
+//! timeout, those count that are needed for a majority beside the leader, the least pressed first.
+//! So no majority of replicas falls behind without end, and a single slow replica (of five: two)
+//! slows no writes: it falls behind, and returns by a snapshot. Followers alone never stop writes:
+//! below the rate of a pressure of 1, the limit of uncommitted bytes refuses them.
 //!
 //! # Invariants
-//! - Nothing sleeps: [`Node::next_wakeup`] names the time. Writes leave in the order in which they came, and one whose deadline
-//!   passes meanwhile is answered: nothing was done for it.
-//! - Reads, heartbeats, replication, and changes of members do not pass here. Changes of users do, in their order; for how long they may
-//!   wait only their deadline says.
-//! - Only a leader holds writes for the pace, and a node that stops proposes all it has. The writes of other nodes are not held here:
-//!   they are charged to the pace at once, and their node pauses until the writes that wait here have had their turn.
+//! - Nothing sleeps: [`Node::next_wakeup`] names the time. Writes leave in the order in which they
+//!   came, and one whose deadline passes meanwhile is answered: nothing was done for it.
+//! - Reads, heartbeats, replication, and changes of members do not pass here. Changes of users do,
+//!   in their order; for how long they may wait only their deadline says.
+//! - Only a leader holds writes for the pace, and a node that stops proposes all it has. The writes
+//!   of other nodes are not held here: they are charged to the pace at once, and their node pauses
+//!   until the writes that wait here have had their turn.
 
 use crate::replica::Replica;
 use crate::replica::pace::Pace;
@@ -38,7 +41,8 @@ use beachdb_proto::{Opcode, Response};
 use beachdb_raft::{LogStore, Role};
 use std::collections::BTreeMap;
 
-/// Held writes go on together with those of about this long after: a sync for each would cost more than it waits.
+/// Held writes go on together with those of about this long after: a sync for each would cost more
+/// than it waits.
 const GROUP_NS: u64 = 1_000_000;
 /// Least advice to a client when nothing is let in: what it waits for is a flush or a compaction.
 pub(crate) const STALL_RETRY_MS_MIN: u32 = 50;
@@ -73,7 +77,8 @@ impl Requests {
         bytes: usize,
     ) -> Result<(), Response> {
         let wait_ns = self.held_ns(replica, now);
-        // All others are refused, so an operator waits for little more than the limit, and the few bytes do no harm in a stall.
+        // All others are refused, so an operator waits for little more than the limit, and the few
+        // bytes do no harm in a stall.
         let is_operator = arrival.opcode == Opcode::Admin;
         let is_stalled = replica.machine.room() == WriteRoom::Stalled && !is_operator;
         let may_wait = wait_ns <= MAX_WRITE_STALL_NS || is_operator;
@@ -129,7 +134,8 @@ impl Requests {
         replica: &Replica<L, S>,
     ) -> Pressure {
         let own = replica.machine.pressure();
-        // A node that is alone is a majority, and receives no replies that could change the last value.
+        // A node that is alone is a majority, and receives no replies that could change the last
+        // value.
         if replica.raft.membership().voter_count() > 1 {
             own.max(self.admission.throttle.followers)
         } else {
@@ -209,7 +215,8 @@ impl Requests {
         }
     }
 
-    /// When the turn wants to be proposed; `None`: there is none, or it waits until it is known who leads, or who may write.
+    /// When the turn wants to be proposed; `None`: there is none, or it waits until it is known who
+    /// leads, or who may write.
     pub(crate) fn turn_due_at<L: LogStore, S: StateMachine>(
         &self,
         replica: &Replica<L, S>,

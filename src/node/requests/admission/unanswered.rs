@@ -1,6 +1,7 @@
 //! [`Unanswered`]: the requests for whose reply a client still waits.
 //!
-//! Clients count their ids upwards, and most replies leave in order. Both operations therefore look at one end of a queue first.
+//! Clients count their ids upwards, and most replies leave in order. Both operations therefore look
+//! at one end of a queue first.
 
 use crate::Origin;
 use std::collections::btree_map::Entry;
@@ -17,7 +18,8 @@ type Queue = VecDeque<(u64, u64)>;
 pub(super) struct Unanswered {
     /// No queue here is empty.
     connections: BTreeMap<u64, Queue>,
-    /// Empty queues for the next connections, so that a request needs no allocation. There are at most [`SPARE_REQUESTS`] of them.
+    /// Empty queues for the next connections, so that a request needs no allocation. There are at
+    /// most [`SPARE_REQUESTS`] of them.
     spare: Vec<Queue>,
 }
 

@@ -1,8 +1,8 @@
 //! [`WatchPlaces`]: the number and the memory of the unanswered watches, and each holder's share.
 //!
-//! A *holder* is a user, or a connection without a login. A watch gives up its place with each reply,
-//! and its holder may be above its share by then. It can still *poll*, that is, ask for changes
-//! without waiting, and so misses none.
+//! A *holder* is a user, or a connection without a login. A watch gives up its place with each
+//! reply, and its holder may be above its share by then. It can still *poll*, that is, ask for
+//! changes without waiting, and so misses none.
 
 use crate::requests::fair_queue::UserId;
 use beachdb_base::limits::reserve_for_others;

@@ -1,7 +1,8 @@
-//! The messages of [`Forwarding`](super::Forwarding): a proposal, the question about its reply, and the reply.
+//! The messages of [`Forwarding`](super::Forwarding): a proposal, the question about its reply, and
+//! the reply.
 //!
-//! The batches of a proposal are sent once. If no reply arrives, the node sends the number alone. The leader repeats its reply, or
-//! promises that it will never append this proposal.
+//! The batches of a proposal are sent once. If no reply arrives, the node sends the number alone.
+//! The leader repeats its reply, or promises that it will never append this proposal.
 
 use super::sent::Sent;
 use super::{Path, unknown};
@@ -85,8 +86,8 @@ impl Requests {
         send(replica, (leader, forwarding.term), forwarding.last, batches, out);
     }
 
-    /// Asks the leader for an entry that only a leader makes. There is no reply, so the caller repeats the wish until such an entry is applied.
-    /// Returns whether it was sent.
+    /// Asks the leader for an entry that only a leader makes. There is no reply, so the caller
+    /// repeats the wish until such an entry is applied. Returns whether it was sent.
     pub(crate) fn send_wish<L: LogStore, S: StateMachine>(
         &self,
         replica: &mut Replica<L, S>,

@@ -1,8 +1,9 @@
 //! [`Sent`]: a proposal without a reply, and the applied entries that may belong to it.
 //!
-//! An entry does not show which node has proposed it. The leader sends its reply before the entries, but the reply may be lost. So the
-//! node keeps the outcome of each entry whose bytes equal a batch of the proposal. A late reply then selects the right ones. Without any
-//! reply, a batch that equals no entry of the term was certainly not applied.
+//! An entry does not show which node has proposed it. The leader sends its reply before the
+//! entries, but the reply may be lost. So the node keeps the outcome of each entry whose bytes
+//! equal a batch of the proposal. A late reply then selects the right ones. Without any reply, a
+//! batch that equals no entry of the term was certainly not applied.
 
 use super::Pending;
 use crate::requests::writes::Answer;

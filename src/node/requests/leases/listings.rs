@@ -1,7 +1,9 @@
 //! [`Listings`]: the long reads of leases: a lease with its keys, and a page of all leases.
 //!
-//! The keys of a lease are on the disk, and may have [`MAX_LEASE_KEY_BYTES`](beachdb_base::limits::MAX_LEASE_KEY_BYTES). A page may look at all
-//! leases. So one such read runs at a time. It pins the state at which it begins, and the others wait without holding anything.
+//! The keys of a lease are on the disk, and may have
+//! [`MAX_LEASE_KEY_BYTES`](beachdb_base::limits::MAX_LEASE_KEY_BYTES). A page may look at all
+//! leases. So one such read runs at a time. It pins the state at which it begins, and the others
+//! wait without holding anything.
 
 use super::LeaseQuery;
 use crate::Action;
@@ -49,7 +51,8 @@ impl Requests {
         self.begin_listing(replica, now, out);
     }
 
-    /// Begins the next read. Its first step is a job that reads nothing, so that one turn does not serve many of them.
+    /// Begins the next read. Its first step is a job that reads nothing, so that one turn does not
+    /// serve many of them.
     fn begin_listing<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,
@@ -115,7 +118,8 @@ impl Requests {
         self.begin_listing(replica, now, out);
     }
 
-    /// Answers the reads whose deadline passed, and returns the earliest deadline of the others. They leave when it is their turn.
+    /// Answers the reads whose deadline passed, and returns the earliest deadline of the others.
+    /// They leave when it is their turn.
     pub(crate) fn expire_listings(&mut self, now: Nanos, out: &mut Vec<Action>) -> Nanos {
         let Listings { waiting, running } = &self.listings;
         let mut earliest = Nanos::MAX;

@@ -6,12 +6,15 @@
 //!                                 └─ again after a while, or to a new leader
 //! ```
 //!
-//! One round is in flight at a time, and what arrives meanwhile is the next one. A round may be in several entries, because a renewal only
-//! prolongs a lease. So a change of leaders is not visible to a client.
+//! One round is in flight at a time, and what arrives meanwhile is the next one. A round may be in
+//! several entries, because a renewal only prolongs a lease. So a change of leaders is not visible
+//! to a client.
 //!
 //! Invariants:
-//! - A renewal is acknowledged only after an entry with its round is applied. A leader that fails earlier may lose the renewal.
-//! - The reply describes the state at its sequence number: a lease that it reports as alive exists there.
+//! - A renewal is acknowledged only after an entry with its round is applied. A leader that fails
+//!   earlier may lose the renewal.
+//! - The reply describes the state at its sequence number: a lease that it reports as alive exists
+//!   there.
 
 use crate::replica::Replica;
 use crate::replica::state_machine::StateMachine;
@@ -29,10 +32,12 @@ use std::collections::VecDeque;
 
 /// Most leases in a round. An entry has room for the rounds of several nodes.
 const ROUND_LEASES: usize = 3 * MAX_REQUEST_LEASES;
-/// A renewal gets `NOT_LEADER` after this many election timeouts without a leader, or without a leader that renews, so that its client can try another node in time.
+/// A renewal gets `NOT_LEADER` after this many election timeouts without a leader, or without a
+/// leader that renews, so that its client can try another node in time.
 const LEADERLESS_TIMEOUTS: u64 = 2;
 
-/// A node that cannot send its round yet, as just after an election, tries this often in each heartbeat's time.
+/// A node that cannot send its round yet, as just after an election, tries this often in each
+/// heartbeat's time.
 const TRIES_PER_HEARTBEAT: u64 = 4;
 
 /// One request.
@@ -74,7 +79,8 @@ impl Rounds {
         requests.chain(self.next.drain(..)).collect()
     }
 
-    /// Begins a round. No other one may have the same number, not even after a restart, so it is a hash that includes the node's seed.
+    /// Begins a round. No other one may have the same number, not even after a restart, so it is a
+    /// hash that includes the node's seed.
     fn begin(&mut self, seed: [u64; 3]) {
         self.begun += 1;
         let number =
@@ -158,7 +164,8 @@ impl Requests {
         }
     }
 
-    /// Passes the round to the leader, and on a leader proposes the entry that is due. The caller kicks the log.
+    /// Passes the round to the leader, and on a leader proposes the entry that is due. The caller
+    /// kicks the log.
     pub(crate) fn tend_leases<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,

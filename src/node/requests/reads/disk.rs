@@ -1,11 +1,14 @@
 //! [`DiskReads`]: the reads that wait for the disk, and their jobs.
 //!
-//! The size of a value is unknown before it is read, and the disk may be faster than the loop. Therefore a job skips its read if earlier
-//! results exceed [`RequestMemory::untaken_bytes`](beachdb_base::limits::RequestMemory::untaken_bytes). A result counts if the loop had not
-//! taken it when the job was submitted. The read then returns to the queue. This bounds the memory of results, and the time for which the jobs
-//! of one user delay those of another.
+//! The size of a value is unknown before it is read, and the disk may be faster than the loop.
+//! Therefore a job skips its read if earlier results exceed
+//! [`RequestMemory::untaken_bytes`](beachdb_base::limits::RequestMemory::untaken_bytes). A result
+//! counts if the loop had not taken it when the job was submitted. The read then returns to the
+//! queue. This bounds the memory of results, and the time for which the jobs of one user delay
+//! those of another.
 //!
-//! A skipped job costs the loop a little. So the window of submitted jobs shrinks by one with each of them, and grows by one with each result.
+//! A skipped job costs the loop a little. So the window of submitted jobs shrinks by one with each
+//! of them, and grows by one with each result.
 
 use super::Values;
 use super::scans::Scan;

@@ -1,9 +1,10 @@
 //! Reads whose leader did not answer this node wait for the next leader.
 //!
-//! A leader that is frozen or cut off leads for its followers until their election timeouts end. A client that was sent to it would wait for
-//! an answer in vain. So its reads stay here: the node asks the present leader again until one answers, the deadlines pass, or
-//! [`PATIENCE_TIMEOUTS`] are over. Reads that arrive meanwhile wait with them. When no read waits, a read that arrives while no leader is known is
-//! refused at once: the client may know a node that has a leader.
+//! A leader that is frozen or cut off leads for its followers until their election timeouts end. A
+//! client that was sent to it would wait for an answer in vain. So its reads stay here: the node
+//! asks the present leader again until one answers, the deadlines pass, or [`PATIENCE_TIMEOUTS`]
+//! are over. Reads that arrive meanwhile wait with them. When no read waits, a read that arrives
+//! while no leader is known is refused at once: the client may know a node that has a leader.
 //!
 //! Invariant: an answer never names the address of a leader that was asked and did not answer.
 

@@ -1,9 +1,13 @@
-//! Scans proceed in slices, round robin with each other and a bounded number a turn, so that a long one delays no other request.
+//! Scans proceed in slices, round robin with each other and a bounded number a turn, so that a long
+//! one delays no other request.
 //!
-//! Each reads one sequence number from its first slice to its last page. Only [`RequestMemory::scans`](beachdb_base::limits::RequestMemory::scans)
-//! of them hold entries or have a job; the others wait for one of these to end. Reserved keys are passed over, whatever the range.
+//! Each reads one sequence number from its first slice to its last page. Only
+//! [`RequestMemory::scans`](beachdb_base::limits::RequestMemory::scans) of them hold entries or
+//! have a job; the others wait for one of these to end. Reserved keys are passed over, whatever the
+//! range.
 //!
-//! A scan stops at the boundary of the region, and names it as the place to resume. The request for the next page gets `MOVED`.
+//! A scan stops at the boundary of the region, and names it as the place to resume. The request for
+//! the next page gets `MOVED`.
 
 use super::{Parked, aged};
 use crate::Action;
@@ -21,8 +25,9 @@ use beachdb_engine::ReadExtent;
 use beachdb_proto::{Response, ScanEntry, ScanReply, ScanRequest};
 use beachdb_raft::LogStore;
 
-/// Most entries that the scans of one iteration read in the event loop where tables may contain some, if all of them are cached. This
-/// takes about 0.2 ms. Jobs outside the event loop read the other entries.
+/// Most entries that the scans of one iteration read in the event loop where tables may contain
+/// some, if all of them are cached. This takes about 0.2 ms. Jobs outside the event loop read the
+/// other entries.
 const SCAN_CACHED_STEPS: usize = SCAN_SLICE_STEPS / 4;
 
 /// A range of keys: its start, and its end, `None` = past the last key.
@@ -66,7 +71,8 @@ impl ScanPlan {
         ReadExtent::Range { start: &self.start, end: self.end.as_deref(), limit: self.limit }
     }
 
-    /// Whether the first keys of the scan are in `range`. Every region can answer a scan without keys.
+    /// Whether the first keys of the scan are in `range`. Every region can answer a scan without
+    /// keys.
     pub fn begins_in(&self, range: &region::KeyRange) -> bool {
         match (&self.end, self.reverse) {
             (Some(end), _) if *end <= self.start => true,
@@ -113,15 +119,16 @@ impl ScanPlan {
         ]
     }
 
-    /// The range of the next slice: the part of what is left that comes first. An empty one when nothing is left.
+    /// The range of the next slice: the part of what is left that comes first. An empty one when
+    /// nothing is left.
     fn bounds(&self) -> (&[u8], Option<&[u8]>) {
         let [before, behind] = self.parts();
         let first = if self.reverse { behind.or(before) } else { before.or(behind) };
         first.unwrap_or((RESERVED_KEY_END, Some(RESERVED_KEY_END)))
     }
 
-    /// Where to go on when everything of [`ScanPlan::bounds`] was looked at: on the other side of the reserved keys, if
-    /// something of the range is there.
+    /// Where to go on when everything of [`ScanPlan::bounds`] was looked at: on the other side of
+    /// the reserved keys, if something of the range is there.
     fn across_reserved(&self) -> Option<Vec<u8>> {
         let [Some(_), Some(_)] = self.parts() else { return None };
         Some(if self.reverse { RESERVED_KEY_PREFIX } else { RESERVED_KEY_END }.to_vec())
@@ -152,7 +159,8 @@ enum Pin {
     Own,
     /// The table of wire snapshots, in which the scan is counted as a user.
     Wire,
-    /// Nobody: the client named a sequence number that is readable by chance, and may become too old.
+    /// Nobody: the client named a sequence number that is readable by chance, and may become too
+    /// old.
     Nobody,
 }
 

@@ -2,8 +2,10 @@
 //! here. So does a client whose changes need several replies.
 //!
 //! Invariants:
-//! - A result has all changes of its range from `from` up to `through`. They are committed, so they never become wrong.
-//! - The results are bounded in number, bytes, and time. Only the last one may exceed the bytes alone.
+//! - A result has all changes of its range from `from` up to `through`. They are committed, so they
+//!   never become wrong.
+//! - The results are bounded in number, bytes, and time. Only the last one may exceed the bytes
+//!   alone.
 
 use super::ranges::KeyRange;
 use beachdb_base::change::{Change, Changes};
@@ -56,7 +58,8 @@ impl Found {
         self.bytes -= first.map_or(0, |first| first.bytes);
     }
 
-    /// The changes of a range from a sequence number on, as many as fit; `None`: no result has them.
+    /// The changes of a range from a sequence number on, as many as fit; `None`: no result has
+    /// them.
     pub fn read(
         &self,
         range: &KeyRange,

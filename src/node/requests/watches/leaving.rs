@@ -21,8 +21,9 @@ impl Requests {
         closed.iter().for_each(|watch| self.admission.forget(&watch.ticket));
     }
 
-    /// Answers the watches whose deadline passed, and returns the earliest deadline of the others. Those that wait for a change stop waiting
-    /// before their deadline, and a turn looks at those that are ready.
+    /// Answers the watches whose deadline passed, and returns the earliest deadline of the others.
+    /// Those that wait for a change stop waiting before their deadline, and a turn looks at those
+    /// that are ready.
     pub(crate) fn expire_watches<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,

@@ -1,14 +1,16 @@
 //! [`Pacing`]: delays the replies to busy watches while each change causes many replies.
 //!
-//! A reply costs the node and its client much more than one further change in it. Without a delay, 1,000 watchers of one prefix would each
-//! get a reply for every log group, and the next group would wait for these replies. With it, a reply carries the changes of many groups.
+//! A reply costs the node and its client much more than one further change in it. Without a delay,
+//! 1,000 watchers of one prefix would each get a reply for every log group, and the next group
+//! would wait for these replies. With it, a reply carries the changes of many groups.
 //!
-//! The first [`FREE_REPLIES`] replies for the same range that end with the same change are never delayed. So the watcher of a lock
-//! does not wait for those of a busy prefix. Each further reply uses [`REPLY_NS`] of a budget that grows with time, or waits for it.
+//! The first [`FREE_REPLIES`] replies for the same range that end with the same change are never
+//! delayed. So the watcher of a lock does not wait for those of a busy prefix. Each further reply
+//! uses [`REPLY_NS`] of a budget that grows with time, or waits for it.
 //!
 //! Invariants:
-//! - A watch is delayed at most once, and only until [`MAX_DELAY_NS`] after its arrival. One that has waited longer for its change is
-//!   answered at once.
+//! - A watch is delayed at most once, and only until [`MAX_DELAY_NS`] after its arrival. One that
+//!   has waited longer for its change is answered at once.
 //! - A delayed watch has changes to report. Its delay never extends past its waiting time.
 
 use super::Watch;
@@ -30,7 +32,8 @@ const MAX_DELAY_NS: u64 = 100_000_000;
 pub(super) struct Pacing {
     /// The budget is full again at this time.
     full_at: Nanos,
-    /// The fingerprint of a recent change and the number of its replies, by the remainder of the fingerprint.
+    /// The fingerprint of a recent change and the number of its replies, by the remainder of the
+    /// fingerprint.
     replies: BTreeMap<u64, (u64, u32)>,
     /// The number of delays since the start.
     pub delays: u64,
@@ -60,7 +63,8 @@ impl Pacing {
         earlier < FREE_REPLIES
     }
 
-    /// Returns a watch if it may be answered now, with changes up to `newest`. Otherwise [`Pacing::take_due`] returns it later.
+    /// Returns a watch if it may be answered now, with changes up to `newest`. Otherwise
+    /// [`Pacing::take_due`] returns it later.
     pub fn admit(&mut self, now: Nanos, watch: Watch, newest: SequenceNumber) -> Option<Watch> {
         if self.is_free(&watch.range, newest) || watch.was_delayed || latest(&watch) <= now {
             return Some(watch);

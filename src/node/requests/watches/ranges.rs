@@ -5,10 +5,12 @@
 //!  who contains `i`?              z > i: look            │ k > i: look        │ m > i: the end
 //! ```
 //!
-//! A single key is a range of its own, and has a map of its own, because most clients wait for single keys.
+//! A single key is a range of its own, and has a map of its own, because most clients wait for
+//! single keys.
 //!
 //! Invariants:
-//! - The ranges are sorted by start and owner, also from block to block. No block is empty or has more than [`BLOCK`] ranges.
+//! - The ranges are sorted by start and owner, also from block to block. No block is empty or has
+//!   more than [`BLOCK`] ranges.
 //! - The end of a block is the largest end of its ranges.
 
 use crate::Origin;
@@ -136,7 +138,8 @@ impl Ranges {
         self.overlapping(key, |start| start <= key, found);
     }
 
-    /// Calls `found` for each owner of a range that shares keys with the one from `start` up to `end`; empty = to the last key.
+    /// Calls `found` for each owner of a range that shares keys with the one from `start` up to
+    /// `end`; empty = to the last key.
     pub fn with_range(&self, start: &[u8], end: &[u8], mut found: impl FnMut(Origin)) {
         let is_before_end = |key: &[u8]| end.is_empty() || key < end;
         if is_before_end(start) {

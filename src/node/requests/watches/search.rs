@@ -14,8 +14,8 @@ use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_env::{Completion, JobOutput, Lane};
 use beachdb_raft::LogStore;
 
-/// A search collects at most this fraction of what the buffer of recent changes holds. That is enough for several replies, because it may
-/// read whole tables for them.
+/// A search collects at most this fraction of what the buffer of recent changes holds. That is
+/// enough for several replies, because it may read whole tables for them.
 const SEARCH_SHARE: usize = 4;
 /// Most keys in the range of a small search.
 const SMALL_KEYS: usize = SCAN_SLICE_STEPS / 4;
@@ -103,7 +103,8 @@ impl Requests {
         self.serve_watches(replica, now, out);
     }
 
-    /// Keeps what a search has found. Its watches are looked at next, because newer results may replace this one.
+    /// Keeps what a search has found. Its watches are looked at next, because newer results may
+    /// replace this one.
     fn search_ended<L: LogStore, S: StateMachine>(
         &mut self,
         replica: &mut Replica<L, S>,

@@ -7,12 +7,14 @@
 //!                                           └─▶ one job ─▶ result
 //! ```
 //!
-//! A search is small until a look at its range finds too many keys. So small ones never wait until a large one has read whole tables.
+//! A search is small until a look at its range finds too many keys. So small ones never wait until
+//! a large one has read whole tables.
 //!
 //! Invariants:
 //! - All watches of a range share one search.
 //! - At most one job of each size runs. The lane has two threads.
-//! - A search in a queue has a watch, except one that begins at once. A job that runs may have none, because it outlives them.
+//! - A search in a queue has a watch, except one that begins at once. A job that runs may have
+//!   none, because it outlives them.
 //! - A watch that is answered or dropped is not here.
 
 use super::Watch;
@@ -80,7 +82,8 @@ impl Searches {
         self.queue.insert(place, range.clone());
     }
 
-    /// The next search of this size, and from where on it searches; `None`: one runs, or there is none.
+    /// The next search of this size, and from where on it searches; `None`: one runs, or there is
+    /// none.
     pub fn next(&self, size: Size) -> Option<(KeyRange, SequenceNumber)> {
         if self.running.values().any(|(running, _)| *running == size) {
             return None;
@@ -103,7 +106,8 @@ impl Searches {
         self.running.remove(&job).expect("each job has a search").1
     }
 
-    /// A search has more to read than a small one may. Its client may have left for a moment, so it begins at once if no other is large.
+    /// A search has more to read than a small one may. Its client may have left for a moment, so it
+    /// begins at once if no other is large.
     pub fn is_large(&mut self, range: &KeyRange) {
         let is_next = self.queue.keys().all(|(size, _)| *size == Size::Small)
             && self.running.values().all(|(size, _)| *size == Size::Small);

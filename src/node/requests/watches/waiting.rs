@@ -6,10 +6,11 @@
 //! ```
 //!
 //! Invariants:
-//! - A watch in the index has seen every change of its range up to `seen`. It leaves the index at its first match, so a large batch costs one
-//!   look for each change and one for each watch.
+//! - A watch in the index has seen every change of its range up to `seen`. It leaves the index at
+//!   its first match, so a large batch costs one look for each change and one for each watch.
 //! - A turn looks at a bounded number of changes. The rest has the next turn.
-//! - A watch leaves at the first change of its range, at the end of its time, or with its connection.
+//! - A watch leaves at the first change of its range, at the end of its time, or with its
+//!   connection.
 
 use super::Watch;
 use super::ranges::Ranges;
@@ -21,7 +22,8 @@ use std::ops::ControlFlow;
 
 /// Changes that one turn looks up in the index.
 const CHANGES_PER_TURN: usize = 16_384;
-/// While many watches wait, each is answered after this time. Living clients ask again, and the places of dead ones become free.
+/// While many watches wait, each is answered after this time. Living clients ask again, and the
+/// places of dead ones become free.
 const CROWDED_WAIT_NS: u64 = 30_000_000_000;
 
 /// See the module.
@@ -90,7 +92,8 @@ impl Waiting {
         }
         if from < recent.from() {
             self.seen = last;
-            // The tables have what is missing here, after an installed snapshot or a very large transaction.
+            // The tables have what is missing here, after an installed snapshot or a very large
+            // transaction.
             let all = self.watches.keys().copied().collect();
             return self.take_all(now, all, from);
         }
@@ -119,7 +122,8 @@ impl Waiting {
         changed
     }
 
-    /// Those whose first number was given out are looked at again. Those that begin with the next one wait in the index from now on.
+    /// Those whose first number was given out are looked at again. Those that begin with the next
+    /// one wait in the index from now on.
     fn take_begun(&mut self, now: Nanos) -> Vec<Watch> {
         let mut begun = Vec::new();
         let next = self.seen.next();
@@ -168,7 +172,8 @@ impl Waiting {
         own.into_iter().filter_map(|owner| self.take(owner)).collect()
     }
 
-    /// Takes out those that are refused, of at most `most` after `after`. Returns where to continue; `None`: all were looked at.
+    /// Takes out those that are refused, of at most `most` after `after`. Returns where to
+    /// continue; `None`: all were looked at.
     pub fn take_refused(
         &mut self,
         after: Option<Origin>,

@@ -1,8 +1,10 @@
-//! Watches whose changes only the tables have: who waits for which search, and who gets what it has found.
+//! Watches whose changes only the tables have: who waits for which search, and who gets what it has
+//! found.
 
 use super::*;
 
-/// A node whose tables have 2,000 keys under `job/`, and the key `tide`. Returns the number before these changes.
+/// A node whose tables have 2,000 keys under `job/`, and the key `tide`. Returns the number before
+/// these changes.
 fn with_old_changes() -> (World, u64) {
     let mut world = World::with(3, MapMachine::with_reads_on_disk(), |_| {});
     world.driver.settle();
@@ -53,7 +55,8 @@ fn watches_that_leave_free_their_places_and_hold_up_no_search() {
     assert_eq!(world.driver.node.requests.admission.watches(), (0, 0));
 }
 
-/// The client repeats its question until the search, which takes longer than the client waits, has ended.
+/// The client repeats its question until the search, which takes longer than the client waits, has
+/// ended.
 #[test]
 fn search_outlives_its_question_and_answers_the_next_ones() {
     let (mut world, last) = with_old_changes();

@@ -211,7 +211,8 @@ fn handshakes_of_nodes_use_up_the_budget_of_a_turn() {
     }
 }
 
-/// One turn reads all that a node has sent, up to the time for nodes, because a single TLS read returns little.
+/// One turn reads all that a node has sent, up to the time for nodes, because a single TLS read
+/// returns little.
 #[test]
 fn what_a_node_sends_is_read_in_one_turn() {
     let mut turning = Turning::new(PATIENT);

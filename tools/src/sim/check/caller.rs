@@ -56,7 +56,8 @@ impl<T> Caller<T> {
         Origin { conn, request_id: self.last_request }
     }
 
-    /// The request that a reply belongs to, if it is one of this client. The client then pauses for up to `think_ms`.
+    /// The request that a reply belongs to, if it is one of this client. The client then pauses for
+    /// up to `think_ms`.
     pub fn answered(&mut self, origin: Origin, now: Nanos, think_ms: u64) -> Option<T> {
         self.conn.filter(|conn| *conn == origin.conn)?;
         self.next_at = now.plus(millis(self.random.below(think_ms)));
@@ -76,7 +77,8 @@ impl<T> Caller<T> {
         }
     }
 
-    /// Closes the connection. The outcomes of its requests stay unknown, and the next request goes to any node, soon.
+    /// Closes the connection. The outcomes of its requests stay unknown, and the next request goes
+    /// to any node, soon.
     pub fn leave(&mut self, port: &mut dyn ClientPort) {
         if let Some(conn) = self.conn.take() {
             port.close(conn);

@@ -55,12 +55,14 @@ impl ChangeLog {
         self.floor
     }
 
-    /// A transaction or an entry about leases was applied under this number. The first one begins the history.
+    /// A transaction or an entry about leases was applied under this number. The first one begins
+    /// the history.
     pub fn need_history(&mut self, seq: SequenceNumber) {
         self.floor.get_or_insert(seq);
     }
 
-    /// An entry was applied that asks for the floor `asked`. The last sequence number after it is `last`.
+    /// An entry was applied that asks for the floor `asked`. The last sequence number after it is
+    /// `last`.
     ///
     /// The first floor is the number of its own entry, because some nodes have no older versions.
     pub fn raise_floor(&mut self, asked: SequenceNumber, last: SequenceNumber) {
@@ -84,7 +86,8 @@ impl ChangeLog {
 
     /// A watch of `range` from `from` on, or from an unknown present if that is 0, found this.
     pub fn check(&self, range: &KeyRange, from: SequenceNumber, found: &Changes) -> Verdict {
-        // Which number was the present is known from the first change. Later requests continue after `through`.
+        // Which number was the present is known from the first change. Later requests continue
+        // after `through`.
         let begins = match from {
             SequenceNumber::ZERO => found.changes.first().map_or(found.through.next(), |c| c.seq),
             from => from,

@@ -1,13 +1,14 @@
 //! [`Confirmed`]: whether a read was confirmed by a leader that knew that it was still the leader.
 //!
-//! A leader may answer when a majority of the voters, itself included, has answered an append *of its term* that was sent
-//! after the read arrived (section 6.4 of the thesis). What was sent after the arrival is answered after it, so it is
-//! enough to record when each voter last answered in which term. The check does not rely on the clocks of nodes, or on the rounds that
-//! raft reports. It finds an unconfirmed read even if there was no write that would make it visible.
+//! A leader may answer when a majority of the voters, itself included, has answered an append *of
+//! its term* that was sent after the read arrived (section 6.4 of the thesis). What was sent after
+//! the arrival is answered after it, so it is enough to record when each voter last answered in
+//! which term. The check does not rely on the clocks of nodes, or on the rounds that raft reports.
+//! It finds an unconfirmed read even if there was no write that would make it visible.
 //!
-//! With leases a leader may answer without, except after it told a successor to take over in the same term (pitfall 34).
-//! A read during which the membership changed is not judged, nor one at a node that has yet to hear of the newest membership: its
-//! leader counts by that one.
+//! With leases a leader may answer without, except after it told a successor to take over in the
+//! same term (pitfall 34). A read during which the membership changed is not judged, nor one at a
+//! node that has yet to hear of the newest membership: its leader counts by that one.
 
 use super::model::Model;
 use crate::sim::hooks::{SimNode, Step, Verdict, Violation};

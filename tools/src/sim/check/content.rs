@@ -1,9 +1,9 @@
 //! [`Sampler`]: compares all that a state machine holds with the model, now and then: after an installed snapshot, after
 //! a restart, at the end of a run, and regularly in between.
 //!
-//! User rows are compared with the model, one by one. Rows under the reserved prefix (sessions, membership) have no
-//! model; their hash at an applied index must be the same on every replica. Each key with a lease must have its link, and no link may outlive
-//! its lease.
+//! User rows are compared with the model, one by one. Rows under the reserved prefix (sessions,
+//! membership) have no model; their hash at an applied index must be the same on every replica.
+//! Each key with a lease must have its link, and no link may outlive its lease.
 
 use super::model::Model;
 use crate::sim::hooks::{SimNode, SlotView, Verdict, Violation};
@@ -52,12 +52,13 @@ impl Sampler {
         node.machine().internal_rows().map(drop).map_err(unreadable)
     }
 
-    /// Everything in this node's state machine is what the model has at its place. A disk that cannot be read says
-    /// nothing.
+    /// Everything in this node's state machine is what the model has at its place. A disk that
+    /// cannot be read says nothing.
     pub fn compare(&mut self, model: &Model, view: &SlotView<'_>) -> Verdict {
         let Some(node) = view.node else { return Ok(()) };
         if node.last_seq() > model.shown() {
-            // It replays what it had applied before the observer knew its place; a later sample will see it.
+            // It replays what it had applied before the observer knew its place; a later sample
+            // will see it.
             return Ok(());
         }
         if let Ok(entries) = rows_from(node, RESERVED_KEY_END) {
@@ -98,7 +99,8 @@ impl Sampler {
     }
 }
 
-/// A replica has these links as of `seq`. A live lease may have further ones, of keys that were overwritten.
+/// A replica has these links as of `seq`. A live lease may have further ones, of keys that were
+/// overwritten.
 fn check_links(
     model: &Model,
     replica: ReplicaId,

@@ -11,7 +11,8 @@
 //! | `txns` | transactions as etcd's messages, and back |
 //! | `watches` | a stream of watches, and which events it must get |
 //!
-//! The server runs `Calls` in the loop of the node. Here its requests have latency, so more happens between two steps of a call.
+//! The server runs `Calls` in the loop of the node. Here its requests have latency, so more happens
+//! between two steps of a call.
 
 mod connection;
 mod kv;
@@ -152,7 +153,8 @@ impl Client {
         }
     }
 
-    /// Closes the connection. The outcome of its call stays unknown, and the watches resume at any node.
+    /// Closes the connection. The outcome of its call stays unknown, and the watches resume at any
+    /// node.
     fn leave(&mut self, port: &mut dyn ClientPort) {
         if let Some(connection) = self.connection.take() {
             port.close(connection.conn);
@@ -185,7 +187,8 @@ fn check_passing(status: &Status) -> Verdict {
     Err(Violation::new("refused-for-a-reason", format!("etcd's API returned {status:?}")))
 }
 
-/// The response has the TTL of the lease at its revision, or 0 if there is none. The lease must then last for this TTL.
+/// The response has the TTL of the lease at its revision, or 0 if there is none. The lease must
+/// then last for this TTL.
 fn check_renewal(
     id: LeaseId,
     sent: Nanos,

@@ -1,13 +1,15 @@
 //! [`History`]: the requests and replies of all clients, in real time, and the checks that need them: floors on the total
 //! order, and linearizability per key at the end.
 //!
-//! *Floors.* Everything that was acknowledged before an operation began precedes it in the one total order
-//! (linearizability, in the words of sequence numbers). So an operation remembers at its beginning the highest place
-//! acknowledged so far, to any client, and its own place must not be below. That catches a stale read at once, where the
-//! black-box checker of [`beach_register`] waits for the end.
+//! *Floors.* Everything that was acknowledged before an operation began precedes it in the one
+//! total order (linearizability, in the words of sequence numbers). So an operation remembers at
+//! its beginning the highest place acknowledged so far, to any client, and its own place must not
+//! be below. That catches a stale read at once, where the black-box checker of [`beach_register`]
+//! waits for the end.
 //!
-//! *Attempts.* An attempt that was answered "not applied" never takes effect: of `sent` attempts with `refused` refusals at
-//! most `sent - refused` are ever applied (and with a session at most one, see [`super::model`]).
+//! *Attempts.* An attempt that was answered "not applied" never takes effect: of `sent` attempts
+//! with `refused` refusals at most `sent - refused` are ever applied (and with a session at most
+//! one, see [`super::model`]).
 
 use super::leases::LeaseEvent;
 use super::lifetimes::Lifetimes;
@@ -46,7 +48,8 @@ pub enum Fate {
 
 /// The mark of a key whose history was judged.
 pub const CHECKED: &str = "keys checked for linearizability";
-/// The mark of a request that its client knows was not taken, from the goodbye of a node that drained.
+/// The mark of a request that its client knows was not taken, from the goodbye of a node that
+/// drained.
 pub const GOODBYE: &str = "request not taken by the goodbye of a drained node";
 /// The mark of one whose history was too hard; also counted as checked.
 pub const GAVE_UP: &str = "checker gave up on a key";
@@ -128,8 +131,8 @@ impl History {
         self.check_attempts(id);
     }
 
-    /// An entry was applied at the virtual time `now`, when the fastest clock showed `fastest`. The end of a lease deletes its keys at the
-    /// moment at which the first replica applies it.
+    /// An entry was applied at the virtual time `now`, when the fastest clock showed `fastest`. The
+    /// end of a lease deletes its keys at the moment at which the first replica applies it.
     pub fn leases_applied(&mut self, now: Nanos, fastest: Nanos) -> Verdict {
         for event in self.model.take_lease_events() {
             self.lifetimes.applied(&event, now, fastest)?;
@@ -201,7 +204,8 @@ impl History {
         self.floor.index = self.floor.index.max(index);
     }
 
-    /// The client of a transaction that began above `floor` received the reply that apply has refused it.
+    /// The client of a transaction that began above `floor` received the reply that apply has
+    /// refused it.
     pub fn txn_refused(&mut self, id: WriteId, floor: Floor, code: ErrorCode) {
         self.refused(id);
         self.judge(self.model.check_txn_refused(id, floor.index, code));

@@ -5,7 +5,8 @@
 //!              keys are attached, moved to other leases, overwritten without a lease, and deleted
 //! ```
 //!
-//! They have keys of their own, which change so rarely that many still have their lease when it ends. `calls` judges the replies.
+//! They have keys of their own, which change so rarely that many still have their lease when it
+//! ends. `calls` judges the replies.
 
 mod calls;
 
@@ -35,7 +36,8 @@ const KEYS: u64 = 32;
 const THINK_MS: u64 = 400;
 /// Longest time to live.
 const MAX_TTL_MS: u64 = 9_000;
-/// The ids that clients choose themselves. There are few, so that they are in use or are used again. No sequence number is as high.
+/// The ids that clients choose themselves. There are few, so that they are in use or are used
+/// again. No sequence number is as high.
 const CHOSEN_IDS: std::ops::Range<u64> = 1 << 50..(1 << 50) + 3;
 
 /// See the module.
@@ -117,7 +119,8 @@ impl Holder {
         value(&mut self.random, self.number).to_vec()
     }
 
-    /// Changes a few keys in any order, mostly so that they have `lease`. A transaction with a compare reads its key if that has the lease already.
+    /// Changes a few keys in any order, mostly so that they have `lease`. A transaction with a
+    /// compare reads its key if that has the lease already.
     fn txn(&mut self, lease: LeaseId) -> Txn {
         let first = self.random.below(KEYS);
         let ops = (0..1 + self.random.below(3)).map(|n| {

@@ -1,14 +1,15 @@
 //! [`HungDisk`]: a leader whose disk completes nothing any more gives up the lead, if a majority can elect and serve without it.
 //!
-//! The answers of the other nodes show that: they arrive, and appends become durable there in much less time. Where all disks are as slow, or a
-//! majority cannot be reached, the leader leads on. The rule is the node's own, so it must have held for a while: a leader looks at each
-//! heartbeat.
+//! The answers of the other nodes show that: they arrive, and appends become durable there in much
+//! less time. Where all disks are as slow, or a majority cannot be reached, the leader leads on.
+//! The rule is the node's own, so it must have held for a while: a leader looks at each heartbeat.
 
 use crate::sim::hooks::{SimNode, Step, StepKind, Verdict, Violation};
 use beachdb_base::{Nanos, ReplicaId};
 use beachdb_raft::{ProgressState, Role};
 
-/// How much slower than the others the disk is. Higher than the factor of `raft::disks`, so that a leader has seen it before.
+/// How much slower than the others the disk is. Higher than the factor of `raft::disks`, so that a
+/// leader has seen it before.
 const SLOWER_BY: u64 = 5;
 
 /// See the module.

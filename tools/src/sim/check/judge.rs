@@ -27,7 +27,8 @@
 //! | accurate reports | [`super::fresh`]: the age of a stale read, and the refusal of a token |
 //! | bounded | uncommitted bytes, messages of one step |
 //!
-//! A leader that counted itself *promised* its own entries: the next power loss shows whether they were durable.
+//! A leader that counted itself *promised* its own entries: the next power loss shows whether they
+//! were durable.
 
 use super::confirmed::{Confirmed, Known};
 use super::content;
@@ -72,7 +73,8 @@ struct Word {
     votes: BTreeMap<Term, ReplicaId>,
     /// "I have the leader's log up to here", in the newest term it said so in.
     acked: (Term, LogIndex),
-    /// What it said in each term, whatever became of it since: a deposed leader may hear it late, and commit by it.
+    /// What it said in each term, whatever became of it since: a deposed leader may hear it late,
+    /// and commit by it.
     said: BTreeMap<Term, LogIndex>,
     /// What must be in its log after a crash.
     promised: Option<(LogIndex, Term)>,
@@ -99,7 +101,8 @@ pub struct Judge {
     memberships: BTreeMap<(LogIndex, Term), Membership>,
     words: BTreeMap<ReplicaId, Word>,
     shown: Vec<Shown>,
-    /// (index, term) of every entry that was sent: its payload's hash, and the term of the entry before it.
+    /// (index, term) of every entry that was sent: its payload's hash, and the term of the entry
+    /// before it.
     entries: BTreeMap<(LogIndex, Term), (u64, Term)>,
     pruned_below: LogIndex,
     reads: Confirmed,
@@ -310,7 +313,8 @@ impl Judge {
             );
             return broken("acknowledged-entries-stay", what);
         }
-        // What stands there now was not promised yet: a follower may know of a commit before its own sync.
+        // What stands there now was not promised yet: a follower may know of a commit before its
+        // own sync.
         word.promised = None;
         word.acked.1 = word.acked.1.min(commit);
         Ok(())
@@ -623,7 +627,8 @@ impl Judge {
             );
             return broken("term-durable-before-said", what);
         }
-        // Its vote for itself counts for nothing before it is durable, so only votes for others are promises.
+        // Its vote for itself counts for nothing before it is durable, so only votes for others are
+        // promises.
         let vote = word.votes.get(&hard_state.term).filter(|v| **v != view.replica);
         if vote.is_some_and(|v| hard_state.vote != Some(*v)) {
             let what = format!(
@@ -695,7 +700,8 @@ impl Observer for Judge {
         let (applied, seq) = (node.applied(), node.last_seq());
         let newest = self.history.borrow().model.applied();
         if applied > newest {
-            // Its tables have only entries that it applied itself, or that the sender of a snapshot had applied.
+            // Its tables have only entries that it applied itself, or that the sender of a snapshot
+            // had applied.
             let what = format!(
                 "{} restarted with entry {applied} applied, but no node had applied more than entry {newest}",
                 view.replica
@@ -795,8 +801,9 @@ impl Observer for Judge {
     }
 }
 
-/// Figure 2, AppendEntries, receiver rule 5: what an append lets its receiver commit is what the leader has committed of
-/// what this very append has verified. (This holds even if the entries after it happen to be the leader's.)
+/// Figure 2, AppendEntries, receiver rule 5: what an append lets its receiver commit is what the
+/// leader has committed of what this very append has verified. (This holds even if the entries
+/// after it happen to be the leader's.)
 fn check_followers_commit(step: &Step<'_>, before: LogIndex, commit: LogIndex) -> Verdict {
     let Some(append) = step.append else { return Ok(()) };
     if commit <= before.max(append.commit.min(append.verified)) {
@@ -809,7 +816,8 @@ fn check_followers_commit(step: &Step<'_>, before: LogIndex, commit: LogIndex) -
     broken("commits-what-the-append-verified", what)
 }
 
-/// A leader that is the only voter confirms reads itself, so none waits there (except for the first commit of its term).
+/// A leader that is the only voter confirms reads itself, so none waits there (except for the first
+/// commit of its term).
 fn check_lone_voter(step: &Step<'_>, leader: &SimNode) -> Verdict {
     let raft = leader.raft();
     let is_alone = raft.membership().voters().eq([step.replica]);
@@ -822,8 +830,8 @@ fn check_lone_voter(step: &Step<'_>, leader: &SimNode) -> Verdict {
     broken("a-lone-voter-reads", what)
 }
 
-/// The membership in force was set by an entry in the log. This is checked until the entry is committed; after that it cannot be
-/// removed.
+/// The membership in force was set by an entry in the log. This is checked until the entry is
+/// committed; after that it cannot be removed.
 fn check_membership(node: &SimNode) -> Verdict {
     let index = node.raft().membership_index();
     if index <= node.raft().commit() {

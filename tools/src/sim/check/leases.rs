@@ -6,7 +6,8 @@
 //! | revoke | the lease ends, if it exists |
 //! | clock | the listed leases and the new ones get a deadline. Then all leases end whose deadline has passed, the earliest first |
 //!
-//! Each lease ends under a sequence number of its own, which deletes the keys that still have this lease.
+//! Each lease ends under a sequence number of its own, which deletes the keys that still have this
+//! lease.
 
 use super::versions::Versions;
 use crate::sim::hooks::{Verdict, Violation};
@@ -58,7 +59,8 @@ pub struct Leases {
 }
 
 impl Leases {
-    /// The next entry about leases came to `outcome`. At least the numbers up to `before` were in use before it.
+    /// The next entry about leases came to `outcome`. At least the numbers up to `before` were in
+    /// use before it.
     pub fn apply(
         &mut self,
         change: &LeaseChange,
@@ -166,7 +168,8 @@ impl Leases {
         self.live.contains_key(&id) || last_end.is_some_and(|(_, end)| *end > since)
     }
 
-    /// A reply as of `seq` described the leases `ids` like this. A lease that does not exist has a TTL of 0.
+    /// A reply as of `seq` described the leases `ids` like this. A lease that does not exist has a
+    /// TTL of 0.
     pub fn check(&self, ids: &[LeaseId], seq: SequenceNumber, found: &[LeaseInfo]) -> Verdict {
         let ttl_of = |id: &LeaseId| (*id, self.at(*id, seq).map_or(0, |lease| lease.ttl_ms));
         let expected: Vec<_> = ids.iter().map(ttl_of).collect();
@@ -179,7 +182,8 @@ impl Leases {
         Err(Violation::new("leases-are-the-state-at-their-place", what))
     }
 
-    /// A request that began after `since` was acknowledged got the reply that this lease does not exist.
+    /// A request that began after `since` was acknowledged got the reply that this lease does not
+    /// exist.
     pub fn check_not_found(&self, id: LeaseId, since: SequenceNumber) -> Verdict {
         match self.live.get(&id) {
             Some((lease, _)) if lease.granted <= since => {
@@ -206,7 +210,8 @@ mod tests {
         LeaseChange::Clock { now_ms, renewals: Renewals { rounds: Vec::new(), ids } }
     }
 
-    /// Leases 1 and 2 have the deadline 1,100. Key `a` has lease 1, and key `b` has moved from lease 1 to lease 2.
+    /// Leases 1 and 2 have the deadline 1,100. Key `a` has lease 1, and key `b` has moved from
+    /// lease 1 to lease 2.
     fn two() -> (Leases, Versions) {
         let (mut leases, mut keys) = (Leases::default(), Versions::default());
         let grant = LeaseChange::Grant { id: LeaseId::ZERO, ttl_ms: 1_000, owner: None };

@@ -6,7 +6,8 @@
 //! | a lease lasts | it expires no earlier than its TTL after a grant or renewal was *sent* that was acknowledged |
 //! | a lease ends | without faults, it ends within its TTL and [`LATE_TIMEOUTS`] election timeouts after its last renewal was applied |
 //!
-//! Clocks drift and jump, so the first two rules measure with [`WorldView::fastest_clock`](crate::sim::hooks::WorldView::fastest_clock).
+//! Clocks drift and jump, so the first two rules measure with
+//! [`WorldView::fastest_clock`](crate::sim::hooks::WorldView::fastest_clock).
 
 use super::leases::{Lease, LeaseEvent};
 use crate::sim::faults::MAX_CLOCK_ERROR_PPM;
@@ -31,7 +32,8 @@ pub struct Lifetimes {
 }
 
 impl Lifetimes {
-    /// The first node has applied an entry with this event, at the virtual time `now`, when the fastest clock showed `fastest`.
+    /// The first node has applied an entry with this event, at the virtual time `now`, when the
+    /// fastest clock showed `fastest`.
     pub fn applied(&mut self, event: &LeaseEvent, now: Nanos, fastest: Nanos) -> Verdict {
         match *event {
             LeaseEvent::Renewed(lease) => {

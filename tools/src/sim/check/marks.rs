@@ -1,5 +1,5 @@
-//! Marks: rare events that a swarm must have covered. Each is counted where it can be observed from outside. A swarm in
-//! which one of [`ALL`] never happens fails.
+//! Marks: rare events that a swarm must have covered. Each is counted where it can be observed from
+//! outside. A swarm in which one of [`ALL`] never happens fails.
 
 use crate::sim::hooks::{Marks, Setup, SimNode, SlotView, Step, StepKind, StopKind, WorldView};
 use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
@@ -177,12 +177,13 @@ marks! {
     TAIL_CUT = "torn tail of the log cut";
 }
 
-/// A flush or a compaction met a full disk, so that the engine takes no writes. Too rare to be asked of every swarm: a node
-/// refuses writes before, at its reserve.
+/// A flush or a compaction met a full disk, so that the engine takes no writes. Too rare to be
+/// asked of every swarm: a node refuses writes before, at its reserve.
 pub const READ_ONLY: &str = "engine read-only on a full disk";
 /// And it takes them again, in the same life.
 pub const ROOM_AGAIN: &str = "engine writable again";
-/// A node that takes no puts for lack of space began a session, in which a client may have to delete. As rare.
+/// A node that takes no puts for lack of space began a session, in which a client may have to
+/// delete. As rare.
 pub const SESSION_WITHOUT_SPACE: &str = "session begun by a node without space";
 /// One of two voters was removed. As rare: few clusters have two.
 pub const ALONE: &str = "last other voter removed";

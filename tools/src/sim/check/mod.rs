@@ -8,9 +8,9 @@
 //!                                           └ register: linearizability of each key, at the end
 //! ```
 //!
-//! Two kinds of checks, on purpose: the black box ([`beach_register`]) knows only questions, answers, and times; the total
-//! order ([`model`], [`history`]) believes the numbers in the replies and compares everything at its place. What
-//! one of them is blind to, the other sees.
+//! Two kinds of checks, on purpose: the black box ([`beach_register`]) knows only questions,
+//! answers, and times; the total order ([`model`], [`history`]) believes the numbers in the replies
+//! and compares everything at its place. What one of them is blind to, the other sees.
 
 pub mod caller;
 pub mod changes;

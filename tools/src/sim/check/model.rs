@@ -1,10 +1,11 @@
 //! [`Model`]: what the cluster must be, kept beside it: the one committed log, and every key's versions by sequence
 //! number, built by this file's own few lines and not by the engine.
 //!
-//! The first replica that commits or applies an index sets what stands there; every other one must agree (state-machine
-//! safety). Replies carry their place in the one total order, so each is compared with the model *at that place*: a torn
-//! batch, a torn scan, a write that was applied twice or lost, or a sequence number that two replicas give to different
-//! operations shows as a difference, where a checker of single keys is blind (pitfall 56).
+//! The first replica that commits or applies an index sets what stands there; every other one must
+//! agree (state-machine safety). Replies carry their place in the one total order, so each is
+//! compared with the model *at that place*: a torn batch, a torn scan, a write that was applied
+//! twice or lost, or a sequence number that two replicas give to different operations shows as a
+//! difference, where a checker of single keys is blind (pitfall 56).
 //!
 //! It does not judge real time: [`super::history`] does, with floors.
 
@@ -61,13 +62,15 @@ pub struct Model {
     /// The last index applied here; all before it are applied too.
     applied: LogIndex,
     last_seq: SequenceNumber,
-    /// The highest that any state machine showed: rows that users do not see have sequence numbers too.
+    /// The highest that any state machine showed: rows that users do not see have sequence numbers
+    /// too.
     shown: SequenceNumber,
     /// Older states are not compared any more.
     oldest: SequenceNumber,
     /// Where each session's write was applied.
     sessions: BTreeMap<(u64, u64), LogIndex>,
-    /// Where each transaction was applied or refused. Those without a session can have the same name.
+    /// Where each transaction was applied or refused. Those without a session can have the same
+    /// name.
     txns: BTreeMap<WriteId, Vec<LogIndex>>,
     /// What every entry must come to.
     rules: Sessions,
@@ -78,7 +81,8 @@ pub struct Model {
 pub enum WriteId {
     /// With a session.
     Session(u64, u64),
-    /// Without one: the hash of its bytes. A transaction has that of its operations, without the reads, which are not in the log.
+    /// Without one: the hash of its bytes. A transaction has that of its operations, without the
+    /// reads, which are not in the log.
     Payload(u64),
 }
 
@@ -172,7 +176,8 @@ impl Model {
         Ok(())
     }
 
-    /// `by` applied an entry. Returns the write's name when it is the first to apply it, and it changed something.
+    /// `by` applied an entry. Returns the write's name when it is the first to apply it, and it
+    /// changed something.
     pub fn apply(
         &mut self,
         by: ReplicaId,
@@ -357,7 +362,8 @@ impl Model {
         self.changes.push(Change { seq, key: copy(key), kind });
     }
 
-    /// The numbers up to this one are in use. Rows that users do not see may have taken further ones.
+    /// The numbers up to this one are in use. Rows that users do not see may have taken further
+    /// ones.
     fn used(&self) -> SequenceNumber {
         self.last_seq.max(self.shown)
     }
@@ -367,7 +373,8 @@ impl Model {
         Before { keys: &self.keys, leases: &self.leases, floor, at }
     }
 
-    /// All changes of a transaction have one sequence number, and one without changes has none. Returns whether it has changes.
+    /// All changes of a transaction have one sequence number, and one without changes has none.
+    /// Returns whether it has changes.
     fn apply_txn(&mut self, txn: &Txn, outcome: EntryOutcome) -> Result<bool, Violation> {
         let at = match outcome {
             EntryOutcome::Written { first_seq, .. } => first_seq.prev(),
@@ -526,7 +533,8 @@ impl Model {
         }
     }
 
-    /// Checks the reply to a transaction. Returns the entry with its changes; `None`: it only reads, and has no `id`.
+    /// Checks the reply to a transaction. Returns the entry with its changes; `None`: it only
+    /// reads, and has no `id`.
     pub fn check_txn(
         &self,
         id: Option<WriteId>,
@@ -566,7 +574,8 @@ impl Model {
         )
     }
 
-    /// Checks the reply that apply has refused transaction `id`, which began after entry `after` was acknowledged.
+    /// Checks the reply that apply has refused transaction `id`, which began after entry `after`
+    /// was acknowledged.
     pub fn check_txn_refused(&self, id: WriteId, after: LogIndex, code: ErrorCode) -> Verdict {
         let entries = self.txns.get(&id).into_iter().flatten().filter(|index| **index > after);
         let outcomes: Vec<_> =
@@ -591,7 +600,8 @@ impl Model {
         self.keys.of_lease(lease, seq)
     }
 
-    /// A place in the order that replies may name: not from the future. `false`: so old that nothing is known.
+    /// A place in the order that replies may name: not from the future. `false`: so old that
+    /// nothing is known.
     pub fn known(&self, seq: SequenceNumber, what: &str) -> Result<bool, Violation> {
         if seq > self.shown {
             let what = format!(
@@ -648,7 +658,8 @@ impl Model {
         broken("read-is-the-state-at-its-place", what)
     }
 
-    /// A page of a scan as of `seq`, of all keys from `start` and below `end` (`None`: no end), found these.
+    /// A page of a scan as of `seq`, of all keys from `start` and below `end` (`None`: no end),
+    /// found these.
     pub fn check_scan(
         &self,
         start: &[u8],

@@ -1,4 +1,5 @@
-//! Right answers are accepted, and each kind of wrong one is refused by the rule that is there for it.
+//! Right answers are accepted, and each kind of wrong one is refused by the rule that is there for
+//! it.
 
 use super::*;
 use beachdb_base::NodeId;

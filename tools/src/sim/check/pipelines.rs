@@ -116,7 +116,8 @@ impl Pipeline {
     }
 }
 
-/// A stale read was sent after a write with the number `written` was acknowledged on its connection.
+/// A stale read was sent after a write with the number `written` was acknowledged on its
+/// connection.
 fn check_read(written: SequenceNumber, answer: &Response, history: &mut History) -> Verdict {
     match answer {
         Response::Value { seq, applied, value } if *seq >= written => {

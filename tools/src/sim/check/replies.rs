@@ -54,7 +54,8 @@ pub fn check_refusal(
     Err(Violation::new("refused-for-a-reason", format!("{:?}: {}", error.code, error.message)))
 }
 
-/// Whether the error says that apply has refused a transaction. `SNAPSHOT_TOO_OLD` may also mean that its result can no longer be read.
+/// Whether the error says that apply has refused a transaction. `SNAPSHOT_TOO_OLD` may also mean
+/// that its result can no longer be read.
 #[must_use]
 pub const fn is_refusal_of_apply(code: ErrorCode) -> bool {
     matches!(code, ErrorCode::LeaseNotFound | ErrorCode::KeyNotFound | ErrorCode::SnapshotTooNew)

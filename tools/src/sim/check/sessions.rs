@@ -1,5 +1,6 @@
 //! [`Sessions`]: what an entry must come to by the rules of sessions, from nothing but the log and the number of sessions
-//! that have room. Nothing of a node is believed: not that a write is refused, not which session makes room.
+//! that have room. Nothing of a node is believed: not that a write is refused, not which session
+//! makes room.
 //!
 //! | entry | outcome |
 //! |---|---|

@@ -1,8 +1,9 @@
 //! [`Space`]: what a node does while it has no space for writes, and when it has some again (pitfall 44).
 //!
-//! It refuses writes that need space, but serves reads, and also deletes, for which it has a reserve. So every write that it acknowledges in
-//! this state must only delete. Later it accepts all writes again, without a restart. These replies are checked like all others, and marks
-//! show that they happen.
+//! It refuses writes that need space, but serves reads, and also deletes, for which it has a
+//! reserve. So every write that it acknowledges in this state must only delete. Later it accepts
+//! all writes again, without a restart. These replies are checked like all others, and marks show
+//! that they happen.
 
 use super::marks::{self, Watch};
 use crate::sim::hooks::{Step, StepKind, Verdict, Violation, WorldView};
@@ -89,7 +90,8 @@ impl Space {
     }
 }
 
-/// The entry at `index`, if it was applied in this step: a retry is answered with that of the first try.
+/// The entry at `index`, if it was applied in this step: a retry is answered with that of the first
+/// try.
 fn only_deletes(step: &Step<'_>, index: LogIndex) -> Verdict {
     let applied = step.effects.iter().find_map(|effect| match effect {
         Action::Observed(Observed::Applied { index: at, payload, .. }) if *at == index => {

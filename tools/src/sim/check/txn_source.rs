@@ -49,7 +49,8 @@ impl<'a> TxnSource<'a> {
         Self { random, seen, newest, floor, leases, number, changed: Vec::new() }
     }
 
-    /// A transaction that nodes must refuse: it puts a key, and a transaction in the same branch puts it again.
+    /// A transaction that nodes must refuse: it puts a key, and a transaction in the same branch
+    /// puts it again.
     pub fn draw_invalid(&mut self) -> Txn {
         let key = key(self.random.below(KEYS));
         let mut ops = [(); 2].map(|()| TxnOp::put(key.to_vec(), self.value()));
@@ -127,7 +128,8 @@ impl<'a> TxnSource<'a> {
         self.leases.get(n as usize).copied().unwrap_or(LeaseId::ZERO)
     }
 
-    /// Mostly none. Otherwise it is one that a client has seen, one at the edge of the history, or one of the far future.
+    /// Mostly none. Otherwise it is one that a client has seen, one at the edge of the history, or
+    /// one of the far future.
     fn snapshot(&mut self) -> SequenceNumber {
         let Some(floor) = self.floor else { return SequenceNumber::ZERO };
         match self.random.below(40) {
@@ -164,7 +166,8 @@ impl<'a> TxnSource<'a> {
                 count: self.random.chance(1, 3),
                 snapshot: self.snapshot(),
             },
-            // An update may be refused. The model could not tell the number under which a refused transaction begins the history.
+            // An update may be refused. The model could not tell the number under which a refused
+            // transaction begins the history.
             10 if self.floor.is_some() => {
                 self.changed.push(number);
                 let value = self.random.chance(1, 2).then(|| self.value());

@@ -1,6 +1,7 @@
 //! What a transaction must come to: its operations are executed one after the other on a few maps.
 //!
-//! The product decides all branches first, and reads later, in parts. So the two have nothing in common but the rules.
+//! The product decides all branches first, and reads later, in parts. So the two have nothing in
+//! common but the rules.
 
 use super::leases::Leases;
 use super::versions::{Value, Versions};
@@ -45,7 +46,8 @@ impl<'a> Execution<'a> {
         Self { before, seq, changes: Vec::new() }
     }
 
-    /// Executes the transaction, or one that is nested in it. After an error, none of its changes count.
+    /// Executes the transaction, or one that is nested in it. After an error, none of its changes
+    /// count.
     pub fn run(&mut self, txn: &Txn) -> Result<TxnResult, ErrorCode> {
         let succeeded = txn.compares.iter().all(|compare| self.holds(compare));
         let ops = if succeeded { &txn.then_ops } else { &txn.else_ops };
@@ -221,7 +223,8 @@ mod tests {
         }
     }
 
-    /// `a` and `b` were put under the numbers 1 and 2. The floor is 1, and the transaction gets the number 9.
+    /// `a` and `b` were put under the numbers 1 and 2. The floor is 1, and the transaction gets the
+    /// number 9.
     fn execute(txn: &Txn) -> (Result<TxnResult, ErrorCode>, KeyChanges) {
         let (mut keys, leases) = (Versions::default(), Leases::default());
         for (key, seq) in [("a", 1), ("b", 2)] {

@@ -6,10 +6,12 @@
 //! | even | under a session (`Session`) | up to `PIPELINE` | sends the same write again, elsewhere, until it is answered |
 //! | odd | without one | one | forgets it: it may take effect at any time, or never |
 //!
-//! Most clients write through any node. The last [`REDIRECTED`] ask for `NOT_LEADER` instead, and search for the leader.
+//! Most clients write through any node. The last [`REDIRECTED`] ask for `NOT_LEADER` instead, and
+//! search for the leader.
 //!
-//! Few keys, so that clients meet; unique values, so that a read names the write it saw. Now and then a client with a
-//! session sends a write twice at once, to two nodes (a hedge), which must come to the same.
+//! Few keys, so that clients meet; unique values, so that a read names the write it saw. Now and
+//! then a client with a session sends a write twice at once, to two nodes (a hedge), which must
+//! come to the same.
 
 use super::history::{Fate, Floor, GOODBYE, History};
 use super::model::WriteId;
@@ -110,7 +112,8 @@ pub enum What {
     Register,
     /// A change.
     Write {
-        /// Key, the value's number and bytes; `None` deletes. Of a transaction: those of all branches.
+        /// Key, the value's number and bytes; `None` deletes. Of a transaction: those of all
+        /// branches.
         changes: Vec<(Bytes, Option<(u64, Bytes)>)>,
         /// Not each key of `changes` by itself but all keys of these numbers are deleted, at once.
         range: Option<Range<u64>>,
@@ -754,12 +757,14 @@ impl Client {
             history.judge(verdict);
             history.read_at(floor, at.applied);
             if let What::Write { condition: Some((key, _)), .. } = &operation.what {
-                // The refusal says what the key has: the next try expects that, as a careful client's would.
+                // The refusal says what the key has: the next try expects that, as a careful
+                // client's would.
                 let expect = at.failed.present.map_or(Expect::Absent, Expect::Seq);
                 self.seen.insert(key.clone(), expect);
             }
             history.marks.add(super::marks::CONDITION_FAILED, 1);
-            // Also of the tries without an answer: a session remembers it, and without one this was the only try.
+            // Also of the tries without an answer: a session remembers it, and without one this was
+            // the only try.
             history.end(id, Fate::Never);
             return Next::Done;
         }

@@ -6,7 +6,8 @@
 //!         └────────────────── SNAPSHOT_TOO_OLD ───────────────────┘
 //! ```
 //!
-//! Each answer is compared with [`ChangeLog`]. Because a watch continues after what was answered, it gets each change once over its whole life.
+//! Each answer is compared with [`ChangeLog`]. Because a watch continues after what was answered,
+//! it gets each change once over its whole life.
 
 use super::changes::{ChangeLog, KeyRange};
 use super::history::History;
@@ -43,7 +44,8 @@ struct Watcher {
     range: KeyRange,
     /// The first number whose changes it does not know; 0: it begins with the next change.
     next: SequenceNumber,
-    /// It asks again at once, at the same node, and waits briefly. Only then do a change and the end of a wait often meet in one turn.
+    /// It asks again at once, at the same node, and waits briefly. Only then do a change and the
+    /// end of a wait often meet in one turn.
     is_eager: bool,
     conn: Option<u64>,
     last_request: u64,

@@ -1,7 +1,8 @@
 //! [`Clients`]: puts in sessions, gets, and stale gets. They record a history for each key.
 //!
-//! Every second client is a router, which follows `MOVED` with a [`RegionMap`]. The others follow `NOT_LEADER`, as released clients do.
-//! A retry keeps its session and sequence, whichever region it reaches.
+//! Every second client is a router, which follows `MOVED` with a [`RegionMap`]. The others follow
+//! `NOT_LEADER`, as released clients do. A retry keeps its session and sequence, whichever region
+//! it reaches.
 
 use super::judge::number_in;
 use super::machine::{client_address, place_of};
@@ -145,7 +146,8 @@ impl Clients {
 
 impl Client {
     fn begin(&mut self, world: &mut World, history: &mut History) {
-        // Now and then a router is replaced by one that knows nothing, and a client begins a new session.
+        // Now and then a router is replaced by one that knows nothing, and a client begins a new
+        // session.
         if self.conn.is_multiple_of(2) && (self.map.is_none() || world.random.chance(1, 100)) {
             self.map = Some(first_map(world));
         }

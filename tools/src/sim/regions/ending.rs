@@ -1,4 +1,5 @@
-//! The end of a run: the faults stop, the operator repairs, and a client with the oldest map reads every key.
+//! The end of a run: the faults stop, the operator repairs, and a client with the oldest map reads
+//! every key.
 
 use super::clients::first_map;
 use super::judge::number_in;
@@ -59,8 +60,9 @@ impl Run {
         }
     }
 
-    /// A majority of a child's members may lack it, if each of them has lost its disk or has skipped the split by a snapshot.
-    /// The region then needs `beachd recover`, which this simulation does not run.
+    /// A majority of a child's members may lack it, if each of them has lost its disk or has
+    /// skipped the split by a snapshot. The region then needs `beachd recover`, which this
+    /// simulation does not run.
     fn excuse(&mut self) -> Verdict {
         let world = &self.world;
         let leaderless: Vec<RegionId> = world

@@ -11,7 +11,8 @@ use beachdb_env::sim::CrashKind;
 use beachdb_node::{StateMachine, region_dir};
 use beachdb_raft::LogView;
 
-/// A crash that is aimed at a split strikes within this many changes of the disk. The job that creates a child makes most of them.
+/// A crash that is aimed at a split strikes within this many changes of the disk. The job that
+/// creates a child makes most of them.
 const AIMED_CHANGES: u64 = 70;
 
 /// See the module.

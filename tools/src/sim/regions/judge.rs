@@ -1,7 +1,8 @@
 //! [`Judge`]: a model of each region, which follows its log, and the rules that the replicas must keep.
 //!
-//! The first replica that applies an entry adds it to the model, and all others must agree. A child's model begins as a copy of its
-//! parent's before the split. Each value is a number that was written once.
+//! The first replica that applies an entry adds it to the model, and all others must agree. A
+//! child's model begins as a copy of its parent's before the split. Each value is a number that was
+//! written once.
 
 use super::machine::ELECTION_TIMEOUT_MS;
 use super::{KEYS, Verdict, key};
@@ -16,7 +17,8 @@ use beachdb_raft::Role;
 use beachdb_raft::message::Body;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A leader that was cut off believes in itself for a while, and so do the followers that still hear it.
+/// A leader that was cut off believes in itself for a while, and so do the followers that still
+/// hear it.
 const AGE_SLACK_MS: u64 = 4 * ELECTION_TIMEOUT_MS;
 
 /// Where in a region's history something happened.
@@ -42,7 +44,8 @@ pub struct Judge {
     sessions: BTreeSet<u64>,
     leaders: BTreeMap<(RegionId, Term), ReplicaId>,
     votes: BTreeMap<(RegionId, ReplicaId, Term), ReplicaId>,
-    /// The disk on which each replica has lived, and the highest term in which it has voted; `None` after its removal.
+    /// The disk on which each replica has lived, and the highest term in which it has voted; `None`
+    /// after its removal.
     replicas: BTreeMap<(RegionId, ReplicaId), Option<(u64, Term)>>,
 }
 

@@ -90,12 +90,14 @@ impl Replica {
 }
 
 impl Machine {
-    /// A machine with an empty disk. It begins as one of `first`, if it is among them, and otherwise waits to be added.
+    /// A machine with an empty disk. It begins as one of `first`, if it is among them, and
+    /// otherwise waits to be added.
     pub fn new(replica: ReplicaId, first: &Membership, random: &mut SimRandom) -> Self {
         let mut random = random.fork();
         let bootstrap = match first.voter_count() {
             _ if !first.is_voter(replica) => Bootstrap::Join,
-            // With given members the cluster has no uid, and an only voter would draw one at its next start.
+            // With given members the cluster has no uid, and an only voter would draw one at its
+            // next start.
             1 => Bootstrap::Alone,
             _ => Bootstrap::Members(first.clone()),
         };

@@ -10,7 +10,8 @@
 //! | `judge` | a model of each region, and the rules |
 //! | `ending` | after the faults: every key has a leader, and no acknowledged write is lost |
 //!
-//! The nodes have no users, transactions, watches, or clock drift here. The simulation of one region covers these.
+//! The nodes have no users, transactions, watches, or clock drift here. The simulation of one
+//! region covers these.
 
 mod clients;
 mod ending;

@@ -1,6 +1,7 @@
 //! [`Operator`]: splits regions, and brings each one to the nodes that it should be on.
 //!
-//! It sees the nodes directly, and acts only through requests. Each look sends the next missing step of each region, and forgets the reply.
+//! It sees the nodes directly, and acts only through requests. Each look sends the next missing
+//! step of each region, and forgets the reply.
 
 use super::machine::member;
 use super::world::{Ask, DEADLINE_MS, Place, World};
@@ -208,8 +209,8 @@ impl Operator {
         Some((leader_place(world, *receiver)?, Ask::Locate(own.to_bytes())))
     }
 
-    /// Whether a node may lose its disk now: every region keeps a majority, and region 1 takes the node back. No other node may then,
-    /// until the operator has repaired this one.
+    /// Whether a node may lose its disk now: every region keeps a majority, and region 1 takes the
+    /// node back. No other node may then, until the operator has repaired this one.
     pub fn allow_wipe(&mut self, node: NodeId, now_ms: u64) -> bool {
         let is_in_first = self.goals.get(&RegionId::FIRST).is_some_and(|goal| goal.contains(&node));
         is_in_first

@@ -1,4 +1,5 @@
-//! A blocking gRPC client. It polls `h2` on the calling thread, and waits for the socket in between.
+//! A blocking gRPC client. It polls `h2` on the calling thread, and waits for the socket in
+//! between.
 
 use beachdb_etcd::messages::Message;
 use bytes::{Buf, Bytes, BytesMut};
@@ -181,7 +182,8 @@ impl Stream {
         Ok(self.requests.send_data(framed.into(), is_last)?)
     }
 
-    /// The next message. After the last one, the error has the status of the call, even if that is 0.
+    /// The next message. After the last one, the error has the status of the call, even if that
+    /// is 0.
     pub async fn message<M: Message>(&mut self) -> Result<M, Failure> {
         if self.body.is_none() {
             let (head, body) = (&mut self.head).await?.into_parts();

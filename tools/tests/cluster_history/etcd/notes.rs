@@ -135,7 +135,8 @@ impl Notes {
             damage(&mut notes);
             assert_eq!(notes.check().map_err(|violation| violation.rule), Err(rule.to_owned()));
         };
-        // An acknowledged put that a read has found, with its places among the changes and the events.
+        // An acknowledged put that a read has found, with its places among the changes and the
+        // events.
         let mut found = self.reads.iter().flat_map(|read| &read.found);
         let (put, event) = found
             .find_map(|found| {

@@ -77,7 +77,8 @@ impl Users {
         User { users: self, node, timeout, connection: None }
     }
 
-    /// Puts a key that no watcher sees. Returns the next revision, from which on a watch is possible.
+    /// Puts a key that no watcher sees. Returns the next revision, from which on a watch is
+    /// possible.
     pub fn begin_history(&self, node: SocketAddr) -> i64 {
         let request = PutRequest { key: "begin".into(), ..PutRequest::default() };
         let mut user = self.user(node, PATIENCE);
@@ -146,7 +147,8 @@ fn value_of(kvs: &[KeyValue], n: u64) -> Option<u64> {
 }
 
 impl User<'_> {
-    /// Makes a call. If its outcome is unknown, each of `writes` may take effect at any later time, or never.
+    /// Makes a call. If its outcome is unknown, each of `writes` may take effect at any later time,
+    /// or never.
     fn call<R: Message>(
         &mut self,
         method: &str,

@@ -1,7 +1,7 @@
 //! [`Watcher`]: a client that watches the keys of the users, and resumes at the next node as etcd's Go client does.
 //!
-//! It resumes after the revision of its last event or progress notification. It moves to the next node when its stream breaks or is silent.
-//! Sometimes it moves even if the stream works.
+//! It resumes after the revision of its last event or progress notification. It moves to the next
+//! node when its stream breaks or is silent. Sometimes it moves even if the stream works.
 
 use super::grpc::{Connection, Failure};
 use super::notes::{Change, key};
@@ -35,7 +35,8 @@ impl Watcher {
         Self { random, next: first, events: Vec::new(), resumed: 0 }
     }
 
-    /// Begins at the node `nodes[at]`, and watches until it has all events up to the revision `last`.
+    /// Begins at the node `nodes[at]`, and watches until it has all events up to the revision
+    /// `last`.
     pub fn run(
         mut self,
         nodes: &[SocketAddr],

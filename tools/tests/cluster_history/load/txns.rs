@@ -1,4 +1,5 @@
-//! Transactions in the load. What they returned is added to the history, and must not contradict the transaction itself.
+//! Transactions in the load. What they returned is added to the history, and must not contradict
+//! the transaction itself.
 
 use super::{Load, Notes, Seen, Writer, number, receipt};
 use beach_register::{Action, Operation};
@@ -12,7 +13,8 @@ use std::time::Instant;
 
 /// Sets both keys and the receipt if the first key still has what was seen; else reads both keys.
 ///
-/// The same compare follows in a nested transaction. It must hold again, because it does not see the new value.
+/// The same compare follows in a nested transaction. It must hold again, because it does not see
+/// the new value.
 fn set_both([first, second]: [&[u8]; 2], seen: Seen, written: u64) -> Txn {
     let modified = seen.value.map_or(SequenceNumber::ZERO, |(_, seq)| seq);
     let target = CompareTarget::Modified(modified);

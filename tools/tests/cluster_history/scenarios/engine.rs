@@ -1,6 +1,7 @@
 //! Scenarios for bugs of the engine, of the log as far as it follows the engine, and of sessions.
 //!
-//! Where the moment counts, `strace` holds the one system call that must not come too early: an edit of the manifest, say.
+//! Where the moment counts, `strace` holds the one system call that must not come too early: an
+//! edit of the manifest, say.
 
 use super::{KEY, SMALL_MEMTABLE, Scenario, VALUE, delay, formed, has_it, in_session, prepared};
 use crate::black_box::cluster::{Cluster, Node};
@@ -20,7 +21,8 @@ use std::time::Duration;
 
 /// Bytes of a value that fills a small memtable.
 const LARGE: usize = 2 << 20;
-/// How long a system call is held at most: enough to do something meanwhile, and not too long to wait for.
+/// How long a system call is held at most: enough to do something meanwhile, and not too long to
+/// wait for.
 const HELD: Duration = Duration::from_secs(10);
 
 /// The scenario that shows a bug, if it has one here.
@@ -40,7 +42,8 @@ pub fn of(bug: Bug) -> Option<Scenario> {
     Some(scenario)
 }
 
-/// Holds the edits of a node's manifest until the result is dropped, before anything of them is written.
+/// Holds the edits of a node's manifest until the result is dropped, before anything of them is
+/// written.
 fn hold_edits(node: &Node) -> Strace {
     delay(node, "pwrite64", HELD, &of_kind(&node.data, "manifest"))
 }
@@ -82,11 +85,13 @@ fn nodes_have_memtables_of_different_sizes(wrap: &[String]) {
     assert_eq!(seq(1), seq(3), "the sequence number of one write, read at nodes 1 and 3");
 }
 
-/// Its output is there, and the manifest still names its input: without that the node would not start any more.
+/// Its output is there, and the manifest still names its input: without that the node would not
+/// start any more.
 fn a_compaction_is_killed_before_its_edit(wrap: &[String]) {
     let mut cluster = formed(1, wrap);
     cluster.put(KEY, VALUE);
-    // It is in the last level then, which the next compaction rewrites. There is nothing to flush before.
+    // It is in the last level then, which the next compaction rewrites. There is nothing to flush
+    // before.
     ctl(&cluster, &["compact"]).ok();
     let held = hold_edits(cluster.node(1));
     begin_compaction(&cluster);
@@ -100,8 +105,8 @@ fn a_compaction_is_killed_before_its_edit(wrap: &[String]) {
     has_it(&cluster, 1);
 }
 
-/// A small database has no level between the first and the last one, except when there is no room to rewrite the last one: then the
-/// tombstone goes into the level above it, and must stay there.
+/// A small database has no level between the first and the last one, except when there is no room
+/// to rewrite the last one: then the tombstone goes into the level above it, and must stay there.
 fn a_key_is_deleted_while_there_is_little_space(wrap: &[String]) {
     let mut cluster = formed(1, wrap);
     cluster.put(KEY, &vec![7_u8; 3 * LARGE]);
@@ -129,7 +134,8 @@ fn a_range_of_a_table_is_deleted(wrap: &[String]) {
     assert_eq!(cluster.get(1, KEY), None, "a deleted key");
 }
 
-/// The versions that it would find were dropped: the reply must say so, and not that the key is missing.
+/// The versions that it would find were dropped: the reply must say so, and not that the key is
+/// missing.
 fn a_read_comes_too_late(wrap: &[String]) {
     let cluster = formed(1, wrap);
     let mut wire = cluster.node(1).connect();
@@ -142,7 +148,8 @@ fn a_read_comes_too_late(wrap: &[String]) {
     assert!(too_old, "a read as of {snapshot}, when there was a value: {read:?}");
 }
 
-/// More entries than the log keeps anyway. It must not release what the flush does not hold, or the node would not start any more.
+/// More entries than the log keeps anyway. It must not release what the flush does not hold, or the
+/// node would not start any more.
 fn much_is_written_during_a_flush(wrap: &[String]) {
     let mut cluster = formed(1, wrap);
     cluster.put(KEY, VALUE);
@@ -161,8 +168,9 @@ fn much_is_written_during_a_flush(wrap: &[String]) {
     has_it(&cluster, 1);
 }
 
-/// Node 3 votes for node 1, which has only a snapshot of older terms for it, and dies before it sends an entry of its own. Then nothing but
-/// the hard state tells the term, and with it that the vote is given.
+/// Node 3 votes for node 1, which has only a snapshot of older terms for it, and dies before it
+/// sends an entry of its own. Then nothing but the hard state tells the term, and with it that the
+/// vote is given.
 fn a_voter_installs_a_snapshot(wrap: &[String]) {
     let mut cluster = prepared(3, wrap);
     cluster.args.extend(SMALL_MEMTABLE.map(str::to_owned));
@@ -191,7 +199,8 @@ fn a_voter_installs_a_snapshot(wrap: &[String]) {
     assert_eq!(cluster.node(3).field("term"), term, "the term of a node that was started again");
 }
 
-/// Its own outcome is the oldest that its client may still ask for. What was written since must stay.
+/// Its own outcome is the oldest that its client may still ask for. What was written since must
+/// stay.
 fn a_write_that_was_applied_is_sent_again(wrap: &[String]) {
     let cluster = formed(1, wrap);
     let mut wire = cluster.node(1).connect();

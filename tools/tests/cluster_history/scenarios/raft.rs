@@ -1,9 +1,11 @@
 //! Scenarios for bugs of Raft: elections, majorities, and membership.
 //!
-//! A node that is down receives nothing. So nodes are killed and started one after the other, and each message reaches only the wanted ones. Where a
-//! node must have only a part on its disk of what it was sent, `strace` makes the disk slow: the rest is lost with the process.
+//! A node that is down receives nothing. So nodes are killed and started one after the other, and
+//! each message reaches only the wanted ones. Where a node must have only a part on its disk of
+//! what it was sent, `strace` makes the disk slow: the rest is lost with the process.
 //!
-//! What was acknowledged, or read, must be there in the end. A busy machine may miss the wanted moment, and then the scenario passes.
+//! What was acknowledged, or read, must be there in the end. A busy machine may miss the wanted
+//! moment, and then the scenario passes.
 
 use super::{
     HANGS, KEY, SMALL_MEMTABLE, Scenario, VALUE, WATCHED, delay, flush, formed, has_it, prepared,
@@ -27,12 +29,14 @@ use serde_json::Value;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Nobody is elected because the machine is busy, and large entries are not sent again all the time.
+/// Nobody is elected because the machine is busy, and large entries are not sent again all the
+/// time.
 const SETTINGS: [&str; 6] =
     ["--heartbeat", "200ms", "--election-timeout", "3s", "--segment-size", "32MiB"];
 /// Of a node that neither looks for a leader nor notices that it leads alone.
 const CALM: [&str; 2] = ["--election-timeout", "1m"];
-/// How much longer a slow disk takes: enough to kill who waits for it, and less than an election timeout.
+/// How much longer a slow disk takes: enough to kill who waits for it, and less than an election
+/// timeout.
 const SLOW: Duration = Duration::from_secs(1);
 /// When the client of a write that has to wait for elections gives up.
 const DEADLINE_MS: u32 = 120_000;
@@ -122,14 +126,15 @@ fn gets_it(cluster: &Cluster, member: u64) {
     }
 }
 
-/// Until the result is dropped, each write of a node's log takes so much longer. One that is under way is lost when the node is killed.
+/// Until the result is dropped, each write of a node's log takes so much longer. One that is under
+/// way is lost when the node is killed.
 fn slow_log(cluster: &Cluster, node: u64, by: Duration) -> Strace {
     let node = cluster.node(node);
     delay(node, "pwrite64", by, &of_kind(&node.data, "rlog"))
 }
 
-/// Two nodes that were down come back, and one is elected by the other, which is killed before it has more of the new term on its disk
-/// than its vote.
+/// Two nodes that were down come back, and one is elected by the other, which is killed before it
+/// has more of the new term on its disk than its vote.
 fn elect(cluster: &mut Cluster, candidate: u64, voter: u64) {
     cluster.spawn(voter);
     wait_until("it starts", || cluster.node(voter).status().is_some());
@@ -140,8 +145,9 @@ fn elect(cluster: &mut Cluster, candidate: u64, voter: u64) {
     drop(slow);
 }
 
-/// If node 2 has forgotten that it voted for node 1, it votes in the same term for node 3. Then two different entries have one place
-/// and one term, and node 1 keeps its own: no node notices the difference.
+/// If node 2 has forgotten that it voted for node 1, it votes in the same term for node 3. Then two
+/// different entries have one place and one term, and node 1 keeps its own: no node notices the
+/// difference.
 fn a_voter_dies_after_its_vote(wrap: &[String]) {
     let mut cluster = led_by_first(3, wrap, &[2]);
     for node in 1..=3 {
@@ -159,7 +165,8 @@ fn a_voter_dies_after_its_vote(wrap: &[String]) {
     has_it(&cluster, 1);
 }
 
-/// Node 1 has many entries that no other node ever had. The others have few, of a later term, and one of them was acknowledged.
+/// Node 1 has many entries that no other node ever had. The others have few, of a later term, and
+/// one of them was acknowledged.
 fn a_leader_that_was_left_alone_returns(wrap: &[String]) {
     let mut cluster = led_by_first(3, wrap, &[]);
     cluster.kill(2);
@@ -180,7 +187,8 @@ fn a_leader_that_was_left_alone_returns(wrap: &[String]) {
     has_it(&cluster, 2);
 }
 
-/// Of three nodes one is down, and the leader has not written the entry. So only node 2 has it, and no client may read it there.
+/// Of three nodes one is down, and the leader has not written the entry. So only node 2 has it, and
+/// no client may read it there.
 fn a_leader_dies_whose_log_hangs(wrap: &[String]) {
     let mut cluster = led_by_first(3, wrap, &[1]);
     let hung = slow_log(&cluster, 1, HANGS);
@@ -202,9 +210,10 @@ fn a_leader_dies_whose_log_hangs(wrap: &[String]) {
     }
 }
 
-/// Figure 8 of the paper. Node 1 has the write alone, and node 3 an entry of the next term in its place. Node 1 leads again, and node 2
-/// gets the write from it, but not yet the first entry of the new term, which waits until a large one is answered. A majority has the
-/// write then, and yet node 3 can be elected, and cuts it off.
+/// Figure 8 of the paper. Node 1 has the write alone, and node 3 an entry of the next term in its
+/// place. Node 1 leads again, and node 2 gets the write from it, but not yet the first entry of the
+/// new term, which waits until a large one is answered. A majority has the write then, and yet node
+/// 3 can be elected, and cuts it off.
 fn an_old_write_reaches_a_majority(wrap: &[String]) {
     let mut cluster = led_by_first(3, wrap, &[2]);
     cluster.kill(2);
@@ -240,9 +249,10 @@ fn an_old_write_reaches_a_majority(wrap: &[String]) {
     }
 }
 
-/// While node 2 writes a small entry it is sent a large one and the write, and, for want of an answer, all three again and again. If it
-/// cuts off each time what it has, its next group, which is full with two of the large ones, ends with a cut. The group makes the write
-/// before the cut durable, which is acknowledged. The one after the cut is in the next group.
+/// While node 2 writes a small entry it is sent a large one and the write, and, for want of an
+/// answer, all three again and again. If it cuts off each time what it has, its next group, which
+/// is full with two of the large ones, ends with a cut. The group makes the write before the cut
+/// durable, which is acknowledged. The one after the cut is in the next group.
 fn entries_are_sent_again(wrap: &[String]) {
     let mut cluster = led_by_first(3, wrap, &[1]);
     // Groups that fit in the present segment are one write each: it must be a long one.
@@ -266,8 +276,9 @@ fn entries_are_sent_again(wrap: &[String]) {
     }
 }
 
-/// Node 2 is still writing two entries of node 1 when the others have elected one of them, which puts two others in that place. Then the
-/// old ones are written, and the new ones are not. If it applies these, its tables get ahead of its log, and it does not start any more.
+/// Node 2 is still writing two entries of node 1 when the others have elected one of them, which
+/// puts two others in that place. Then the old ones are written, and the new ones are not. If it
+/// applies these, its tables get ahead of its log, and it does not start any more.
 fn what_is_being_written_is_cut_off(wrap: &[String]) {
     let mut cluster = led_by_first(5, wrap, &[1, 2]);
     // Longer than an election.
@@ -297,8 +308,9 @@ fn what_is_being_written_is_cut_off(wrap: &[String]) {
     has_it(&cluster, 2);
 }
 
-/// Node 1 is cut off and believes that it leads, and another one has taken a write since. What a follower had answered node 1 before that
-/// is lost, and TCP sends it again. It comes when node 1 wants to know whether it may answer a read, and says nothing about that.
+/// Node 1 is cut off and believes that it leads, and another one has taken a write since. What a
+/// follower had answered node 1 before that is lost, and TCP sends it again. It comes when node 1
+/// wants to know whether it may answer a read, and says nothing about that.
 fn an_old_answer_comes_late(wrap: &[String]) {
     let network = Network::open("an old answer", 3).expect("a network that can be broken");
     network.inside(|| {
@@ -344,8 +356,9 @@ fn a_learner_dies(wrap: &[String]) {
     cluster.put(KEY, VALUE);
 }
 
-/// After the first removal two are left, of which one is down: it is not committed, and the second one must wait for it. Else node 1 is
-/// a majority, and so are the others, which know nothing of that.
+/// After the first removal two are left, of which one is down: it is not committed, and the second
+/// one must wait for it. Else node 1 is a majority, and so are the others, which know nothing of
+/// that.
 fn the_others_are_removed_by_one_alone(wrap: &[String]) {
     let mut cluster = led_by_first(3, wrap, &[1]);
     cluster.kill(2);
@@ -362,8 +375,9 @@ fn the_others_are_removed_by_one_alone(wrap: &[String]) {
     }
 }
 
-/// Node 1 has removed node 3 in its own log only, so to it nodes 1 and 4 are two of three. Node 2 leads next, and node 4 has voted for it
-/// and has nothing of its term. If node 2 can remove node 1 now, nodes 2 and 3 are two of three as well.
+/// Node 1 has removed node 3 in its own log only, so to it nodes 1 and 4 are two of three. Node 2
+/// leads next, and node 4 has voted for it and has nothing of its term. If node 2 can remove node 1
+/// now, nodes 2 and 3 are two of three as well.
 fn a_new_leader_removes_the_old_one(wrap: &[String]) {
     let mut cluster = led_by_first(4, wrap, &[3, 4]);
     for node in 2..=4 {

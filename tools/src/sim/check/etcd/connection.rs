@@ -99,7 +99,8 @@ impl Connection {
         self.full.drain(..).for_each(|call| self.calls.has_room(call));
     }
 
-    /// Runs the calls until all of them wait, and returns their outputs; `None`: the node's process has ended.
+    /// Runs the calls until all of them wait, and returns their outputs; `None`: the node's process
+    /// has ended.
     pub fn run(
         &mut self,
         port: &mut dyn ClientPort,

@@ -1,6 +1,7 @@
 //! [`KvCall`]: a random Range, Put, DeleteRange, or Txn. [`History`] judges it like a transaction of BeachDB's own protocol.
 //!
-//! The revision in the header counts as the sequence number of the transaction. It must therefore name the call's own entry.
+//! The revision in the header counts as the sequence number of the transaction. It must therefore
+//! name the call's own entry.
 
 use super::connection::{Connection, decode};
 use super::txns::{request_of, result_of};
@@ -145,7 +146,8 @@ impl KvCall {
         Ok(())
     }
 
-    /// Only some errors leave the outcome of a write unknown. After all others, it must never be applied.
+    /// Only some errors leave the outcome of a write unknown. After all others, it must never be
+    /// applied.
     pub fn failed(&self, status: &Status, history: &mut History) -> Verdict {
         let code = REFUSALS.iter().find(|(refusal, _)| refusal == status).map(|(_, code)| *code);
         let floor = self.began.1;

@@ -1,4 +1,5 @@
-//! Transactions as etcd's requests, and etcd's responses as results. The layer `etcd` translates in the opposite directions.
+//! Transactions as etcd's requests, and etcd's responses as results. The layer `etcd` translates in
+//! the opposite directions.
 
 use super::unfit;
 use crate::sim::hooks::Violation;
@@ -13,7 +14,8 @@ use beachdb_etcd::messages::{
 };
 use bytes::Bytes;
 
-/// The request for a transaction whose ranges all have an end. Changes `txn` to exactly what the request means.
+/// The request for a transaction whose ranges all have an end. Changes `txn` to exactly what the
+/// request means.
 pub fn request_of(txn: &mut Txn, random: &mut SimRandom) -> TxnRequest {
     let compare = txn.compares.iter().map(compare_of).collect();
     let [success, failure] = [&mut txn.then_ops, &mut txn.else_ops].map(|ops| {
@@ -46,7 +48,8 @@ fn compare_of(Compare { start, end, target, is }: &Compare) -> messages::Compare
     compare
 }
 
-/// Appends what the request means to `ops`. A change with `prev_kv` means a read, and then the change.
+/// Appends what the request means to `ops`. A change with `prev_kv` means a read, and then the
+/// change.
 fn op_of(mut op: TxnOp, ops: &mut Vec<TxnOp>, random: &mut SimRandom) -> RequestOp {
     if let TxnOp::Update { key, value: Some(value), lease: Some(lease) } = op {
         op = TxnOp::Put { key, value, lease };

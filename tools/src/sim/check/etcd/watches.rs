@@ -42,7 +42,8 @@ pub struct Watches {
 }
 
 struct Watch {
-    /// Its `start_revision` is the cursor: the first revision whose events it does not have. 0: it begins with the next change.
+    /// Its `start_revision` is the cursor: the first revision whose events it does not have. 0: it
+    /// begins with the next change.
     request: WatchCreateRequest,
     /// The present stream has confirmed it.
     is_created: bool,
