@@ -26,8 +26,8 @@ impl<T: prost::Message + Json> Message for T {}
 /// A field is `[its attributes for prost] name: Type`, then `= "name"` if its name in JSON differs,
 /// and `; NAMES` for an enum.
 macro_rules! messages {
-    ($(#[$doc:meta] $name:ident { $([$($prost:tt)*] $field:ident: $type:ty $(= $json:literal)? $(; $names:ident)?,)* })*) => {$(
-        #[$doc]
+    ($($(#[$doc:meta])+ $name:ident { $([$($prost:tt)*] $field:ident: $type:ty $(= $json:literal)? $(; $names:ident)?,)* })*) => {$(
+        $(#[$doc])+
         #[derive(Clone, PartialEq, prost::Message)]
         pub struct $name {$(
             #[doc = concat!("The field `", stringify!($field), "`.")]
