@@ -105,16 +105,16 @@ pub use identity::{CLUSTER_ID_RULE, Identity, IdentityError, MAX_CLUSTER_ID_BYTE
 pub use last_syncs::LogSync;
 pub use node::{Node, Parts};
 pub use replica::apply::ReplayStatus;
-pub use replica::conditions::ConditionStats;
+pub use replica::apply::conditions::ConditionStats;
+pub use replica::disk::region_dirs::{Home, HomeError, clear_removed, hosted, region_dir};
 pub use replica::engine_machine::EngineMachine;
-pub use replica::leases::LeaseStats;
 pub use replica::neighbors::{Neighbors, RegionVersion};
-pub use replica::outbox::PeerCounters;
-pub use replica::region_dirs::{Home, HomeError, clear_removed, hosted, region_dir};
-pub use replica::replicated::Replicated;
-pub use replica::sessions::{RowError, SessionStats};
-pub use replica::snapshot_receive::SnapshotReceiveCounters;
-pub use replica::snapshot_send::{SnapshotSendCounters, TransferStatus, WaitingStatus};
+pub use replica::raft::outbox::PeerCounters;
+pub use replica::rows::Replicated;
+pub use replica::rows::leases::LeaseStats;
+pub use replica::rows::sessions::{RowError, SessionStats};
+pub use replica::snapshots::receive::SnapshotReceiveCounters;
+pub use replica::snapshots::send::{SnapshotSendCounters, TransferStatus, WaitingStatus};
 pub use replica::state_machine::{
     DiskRead, Lookup, MachineError, MachineOutcome, ReadFault, SeqLookup, SeqRead, SinkFault,
     SinkJob, Slice, SliceRange, SnapshotCheck, SnapshotRead, SnapshotSink, SnapshotSource,

@@ -1,9 +1,9 @@
 //! A node that has lost its data directory, or may have: it takes no writes, keeps its promises to
-//! other nodes, and serves the reads that it can. See [`data_dir`](crate::replica::data_dir).
+//! other nodes, and serves the reads that it can. See [`data_dir`](crate::replica::disk::data_dir).
 
 use crate::node::Node;
 use crate::replica::Phase;
-use crate::replica::data_dir::State;
+use crate::replica::disk::data_dir::State;
 use crate::replica::jobs::JobOwner;
 use crate::replica::state_machine::StateMachine;
 use crate::requests::admission::Arrival;

@@ -3,7 +3,7 @@
 use crate::cluster::Cluster;
 use crate::cluster::split::SplitRequest;
 use crate::replica::jobs::JobOwner;
-use crate::replica::replicated::Replicated;
+use crate::replica::rows::Replicated;
 use crate::replica::state_machine::{MachineOutcome, StateMachine};
 use crate::replica::{Phase, Replica};
 use crate::requests::Requests;

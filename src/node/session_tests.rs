@@ -3,8 +3,8 @@
 
 use super::*;
 use crate::machine_tests::{Kind, Place};
-use crate::replica::replicated::{Judged, Outcome};
-use crate::replica::sessions::{Refusal, SessionOutcome, SessionWrite, Sessions, Verdict};
+use crate::replica::rows::sessions::{Refusal, SessionOutcome, SessionWrite, Sessions, Verdict};
+use crate::replica::rows::{Judged, Outcome};
 use crate::testing::driver::SimDriver;
 use crate::testing::map_machine::MapMachine;
 use beachdb_base::LogIndex;

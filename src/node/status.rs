@@ -2,9 +2,9 @@
 //! renamed or removed, and `schema` counts incompatible changes.
 
 use crate::replica::apply::ReplayStatus;
-use crate::replica::outbox::PeerCounters;
-use crate::replica::snapshot_receive::SnapshotReceiveCounters;
-use crate::replica::snapshot_send::{SnapshotSendCounters, TransferStatus, WaitingStatus};
+use crate::replica::raft::outbox::PeerCounters;
+use crate::replica::snapshots::receive::SnapshotReceiveCounters;
+use crate::replica::snapshots::send::{SnapshotSendCounters, TransferStatus, WaitingStatus};
 use crate::requests::admission::{QueueStatus, RequestCounters};
 use crate::{
     CheckpointStatus, ConditionStats, Outcomes, Recent, SessionStats, Tally, VerifyStatus,

@@ -526,7 +526,7 @@ fn a_wire_snapshot_that_is_always_in_use_is_released_after_its_life_and_its_next
     let (mut world, next) = World::in_mid_scan();
     let (ttl, life) = (
         beachdb_base::limits::WIRE_SNAPSHOT_TTL_MS,
-        crate::requests::wire_snapshots::WIRE_SNAPSHOT_LIFE_MS,
+        crate::requests::reads::wire_snapshots::WIRE_SNAPSHOT_LIFE_MS,
     );
     for _ in 0..life / ttl {
         assert_eq!(world.scan(next).entries[0].value, "1");

@@ -46,7 +46,7 @@
 //! There are never two majorities.
 
 use crate::cluster::Cluster;
-use crate::replica::peers::names;
+use crate::replica::raft::peers::names;
 use crate::replica::state_machine::StateMachine;
 use crate::replica::{Phase, Replica};
 use crate::requests::Requests;

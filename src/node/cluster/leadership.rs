@@ -3,10 +3,10 @@
 //!
 //! | while | a leader |
 //! |---|---|
-//! | it has no space ([`space`](crate::replica::space)) | refuses the puts of a cluster whose other disks have room |
-//! | the key of a condition cannot be read ([`conditions`](crate::replica::conditions)) | commits the writes of all clients, and applies and answers none |
+//! | it has no space ([`space`](crate::replica::disk::space)) | refuses the puts of a cluster whose other disks have room |
+//! | the key of a condition cannot be read ([`conditions`](crate::replica::apply::conditions)) | commits the writes of all clients, and applies and answers none |
 //! | it waits with the range deletes that it got as a follower ([`apply`](crate::replica::apply)) | the same |
-//! | its tables are damaged, and a follower needs them ([`snapshot_send`](crate::replica::snapshot_send)) | sends the same snapshot without end |
+//! | its tables are damaged, and a follower needs them ([`snapshot_send`](crate::replica::snapshots::send)) | sends the same snapshot without end |
 //!
 //! It asks them in turn, one every [`OFFER_EVERY_NS`], the first when it has led for as long: on a
 //! full disk it takes deletes before. A node in one of the first three states does not take the

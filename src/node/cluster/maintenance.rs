@@ -29,8 +29,8 @@
 use crate::Action;
 use crate::cluster::Cluster;
 use crate::identity;
+use crate::replica::disk::region_dirs::REGIONS_DIR;
 use crate::replica::jobs::JobOwner;
-use crate::replica::region_dirs::REGIONS_DIR;
 use crate::replica::state_machine::StateMachine;
 use crate::replica::{Phase, Replica};
 use crate::requests::Requests;

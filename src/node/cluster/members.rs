@@ -187,7 +187,7 @@ impl Cluster {
             return Err(requests.admission.busy(
                 not_applied,
                 BusyReason::Turn,
-                crate::replica::peers::NO_LEADER_RETRY_MS,
+                crate::replica::raft::peers::NO_LEADER_RETRY_MS,
                 message,
             ));
         }
@@ -290,7 +290,7 @@ impl Cluster {
             return Err(requests.admission.busy(
                 not_applied,
                 BusyReason::Turn,
-                crate::replica::peers::NO_LEADER_RETRY_MS,
+                crate::replica::raft::peers::NO_LEADER_RETRY_MS,
                 message,
             ));
         }

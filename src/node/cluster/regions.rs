@@ -7,9 +7,9 @@
 use crate::cluster::Cluster;
 use crate::cluster::split::refusal;
 use crate::replica::Replica;
+use crate::replica::disk::region_dirs::{self, HomeError};
 use crate::replica::jobs::JobOwner;
-use crate::replica::peers::NO_LEADER_RETRY_MS;
-use crate::replica::region_dirs::{self, HomeError};
+use crate::replica::raft::peers::NO_LEADER_RETRY_MS;
 use crate::replica::state_machine::StateMachine;
 use crate::requests::Requests;
 use crate::requests::admission::{Arrival, BusyReason, Ticket};

@@ -1,4 +1,4 @@
-//! [`SplitRequest`]: the checks before a split, and its proposal. [`replica::split`](crate::replica::split) applies it.
+//! [`SplitRequest`]: the checks before a split, and its proposal. [`replica::apply::split`](crate::replica::apply::split) applies it.
 //!
 //! ```text
 //!  any node:    room in the process, free space ─▶ job: can tables be linked?
@@ -19,9 +19,9 @@
 use crate::Action;
 use crate::cluster::Cluster;
 use crate::identity::is_cluster_id;
+use crate::replica::disk::region_dirs::probe_links;
 use crate::replica::jobs::JobOwner;
-use crate::replica::peers::NO_LEADER_RETRY_MS;
-use crate::replica::region_dirs::probe_links;
+use crate::replica::raft::peers::NO_LEADER_RETRY_MS;
 use crate::replica::state_machine::{Lookup, ReadFault, SliceRange, StateMachine, VersionedSlice};
 use crate::replica::{Phase, Replica};
 use crate::requests::Requests;

@@ -1,7 +1,7 @@
 //! Leases among several nodes: when they end, which keys end with them, and who may use them.
 
 use super::*;
-use crate::replica::lease_clock::ENTRY_EVERY_NS;
+use crate::replica::apply::lease_clock::ENTRY_EVERY_NS;
 use crate::{FEATURE_LEASES, LOG_FEATURES};
 use beachdb_base::LeaseId;
 use beachdb_base::access::AccessChange;

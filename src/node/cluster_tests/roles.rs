@@ -2,7 +2,7 @@
 
 use super::users::{BOB, ROOT, add, ask, change, code, guarded, log_in, token};
 use super::*;
-use crate::replica::replicated::Replicated;
+use crate::replica::rows::Replicated;
 use beachdb_base::SequenceNumber;
 use beachdb_base::access::{AccessChange, AccessRefusal, Rights, RoleChange, RoleStep, Secret};
 use beachdb_base::batch::{BatchRef, WriteBatch};

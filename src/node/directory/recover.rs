@@ -44,7 +44,7 @@ use crate::directory::open::superseded;
 use crate::directory::rejoin::{DAMAGED, has_data};
 use crate::identity;
 use crate::identity::{IdentityFile, NAME};
-use crate::replica::region_dirs::append_entries;
+use crate::replica::disk::region_dirs::append_entries;
 use crate::{Identity, IdentityError, Replicated};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::{

@@ -26,7 +26,7 @@
 use crate::directory::recover::append_alone;
 use crate::identity;
 use crate::identity::{IdentityFile, NAME};
-use crate::replica::region_dirs::empty;
+use crate::replica::disk::region_dirs::empty;
 use crate::{Identity, IdentityError};
 use beachdb_base::limits::{MAX_STORED_INDEX, RECOVERED_TERM_STEP};
 use beachdb_base::region::KeysChange;

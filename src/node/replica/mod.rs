@@ -5,80 +5,54 @@
 //! It knows no client. What clients wait for is reported as [`ReplicaEvent`]s and [`Applied`]
 //! entries, and whoever steps the replica passes them on at once.
 
+use self::raft::fetch::{Durable, Fetches};
+use self::raft::outbox::Outbox;
+use self::raft::peers::Peers;
+use self::raft::quorum_path::QuorumPath;
 use crate::config::Tuning;
 use crate::replica::state_machine::StateMachine;
 use crate::types::FatalError;
 use crate::{Identity, NodeConfig, Parts, SnapshotStatus, Tally};
 use apply::Applied;
+use apply::change_buffer::ChangeBuffer;
+use apply::conditions::Conditions;
+use apply::history::History;
+use apply::lease_clock::LeaseClock;
+use apply::split::Splitting;
+use apply::txns::Txns;
+use apply::user_changes::UserChanges;
 use beachdb_base::limits::SEGMENTS_AT_OPEN;
 use beachdb_base::recorder::TraceRing;
 use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos, ReplicaId, SequenceNumber, Term};
 use beachdb_env::Env;
-use beachdb_raft as raft;
 use beachdb_raft::message::Body;
-use beachdb_raft::{LogStore, ProposeError, Raft, ReadId};
-use change_buffer::ChangeBuffer;
-use conditions::Conditions;
-use fetch::{Durable, Fetches};
-use history::History;
+use beachdb_raft::{Action, Entry, Event, LogStore, ProposeError, Raft, ReadId, Start};
+use disk::read_faults::ReadFaults;
+use disk::space::Space;
 use jobs::OwnedJobs;
-use lease_clock::LeaseClock;
-use log_retention::LogRetention;
 use neighbors::Neighbors;
-use outbox::Outbox;
-use peers::Peers;
-use quorum_path::QuorumPath;
 use rate_limited_events::RateLimitedEvents;
-use read_faults::ReadFaults;
-use replicated::Replicated;
-use session_shares::SharesProposal;
-use snapshot_receive::Receiver;
-use snapshot_send::Sender;
-use space::Space;
-use split::Splitting;
+use rows::Replicated;
+use rows::session_shares::SharesProposal;
+use snapshots::log_retention::LogRetention;
+use snapshots::receive::Receiver;
+use snapshots::send::Sender;
 use std::collections::VecDeque;
-use txns::Txns;
-use user_changes::UserChanges;
 
 /// Trace events kept in memory; the oldest is overwritten.
 const TRACE_EVENTS: usize = 4_096;
 
-pub(crate) mod alarms;
 pub mod apply;
-pub mod change_buffer;
-pub mod condition_keys;
-pub mod conditions;
-pub mod data_dir;
+pub mod disk;
 pub mod engine_machine;
-pub mod fetch;
-pub mod history;
 pub mod jobs;
-pub mod lease_clock;
-pub mod leases;
-pub mod log_retention;
 pub mod neighbors;
-pub mod outbox;
 pub mod pace;
-pub mod peers;
-pub mod quorum_path;
-pub mod raft_steps;
+pub mod raft;
 pub mod rate_limited_events;
-pub mod read_faults;
-pub mod region_dirs;
-pub mod region_rows;
-pub mod replicated;
-pub(crate) mod roles;
-pub(crate) mod session_shares;
-pub mod sessions;
-pub mod snapshot_receive;
-pub mod snapshot_send;
-pub mod space;
-pub mod split;
+pub mod rows;
+pub mod snapshots;
 pub mod state_machine;
-pub mod txn_facts;
-pub mod txns;
-pub mod user_changes;
-pub mod users;
 
 /// From start to stop.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -104,7 +78,7 @@ pub(crate) enum ReplicaEvent {
     TransferStarted,
     /// This node no longer leads in `term`. Its log had these entries after the last applied one,
     /// as far as they were in memory.
-    Deposed { term: Term, entries: Vec<raft::Entry> },
+    Deposed { term: Term, entries: Vec<Entry> },
     /// The role, the term, or the leader changed.
     RoleChanged { leads: bool },
 }
@@ -120,9 +94,9 @@ pub(crate) struct Replica<L, S> {
     pub phase: Phase,
     pub raft: Raft,
     /// A buffer that is used again.
-    pub raft_effects: Vec<raft::Action>,
+    pub raft_effects: Vec<Action>,
     /// Events for Raft, in order. Empty between two events of the node.
-    pub raft_next: VecDeque<raft::Event>,
+    pub raft_next: VecDeque<Event>,
     /// Why Raft did not take the last proposal or transfer. The caller takes it at once.
     pub refusal: Option<ProposeError>,
     /// Reports for the owner of the requests. Empty between two events of the node.
@@ -191,15 +165,12 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         // What the state machine has on the disk is committed, even if the log has no record of it.
         log.applied_to(applied);
         let committed = log.committed();
-        let start = raft::Start {
-            hard_state,
-            applied: applied.max(committed.unwrap_or_default()),
-            memberships,
-        };
+        let start =
+            Start { hard_state, applied: applied.max(committed.unwrap_or_default()), memberships };
         let raft = Raft::new(&config.raft_config(id), start, &log);
         // The log reserves no space before the free space is known.
         log.allow_spares(Some(0));
-        let data_dir = has_data_dir.then(|| data_dir::DataDir::open(&*env.disk, &config.dir));
+        let data_dir = has_data_dir.then(|| disk::data_dir::DataDir::open(&*env.disk, &config.dir));
         let most_segments = config.log_tail_entries + SEGMENTS_AT_OPEN as u64;
         let has_many_segments = log.stats().segments > most_segments;
         let mut replica = Self {
@@ -306,8 +277,13 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         &self,
         at: SequenceNumber,
         oldest: SequenceNumber,
-    ) -> txn_facts::Before<'_, S> {
-        txn_facts::Before { machine: &self.machine, leases: self.replicated.leases(), at, oldest }
+    ) -> apply::txn_facts::Before<'_, S> {
+        apply::txn_facts::Before {
+            machine: &self.machine,
+            leases: self.replicated.leases(),
+            at,
+            oldest,
+        }
     }
 
     /// The first sequence number whose changes a client may ask for.

@@ -1,5 +1,5 @@
 use crate::replica::Replica;
-use crate::replica::peers::Lack;
+use crate::replica::raft::peers::Lack;
 use crate::replica::state_machine::StateMachine;
 use crate::requests::Requests;
 use crate::requests::admission::Arrival;

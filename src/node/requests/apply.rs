@@ -3,7 +3,7 @@
 
 use crate::replica::Replica;
 use crate::replica::apply::Applied;
-use crate::replica::replicated::Outcome;
+use crate::replica::rows::Outcome;
 use crate::replica::state_machine::StateMachine;
 use crate::requests::Requests;
 use crate::requests::writes::Answer;

@@ -48,7 +48,7 @@
 //! [`drain-timeout`]: beachdb_server
 
 use crate::Action;
-use crate::replica::data_dir::State;
+use crate::replica::disk::data_dir::State;
 use crate::replica::state_machine::StateMachine;
 use crate::replica::{Phase, Replica};
 use crate::requests::Requests;

@@ -30,7 +30,7 @@
 
 use crate::replica::Replica;
 use crate::replica::apply::ReplayLack;
-use crate::replica::peers::NO_LEADER_RETRY_MS;
+use crate::replica::raft::peers::NO_LEADER_RETRY_MS;
 use crate::replica::state_machine::StateMachine;
 use crate::requests::Requests;
 use crate::requests::admission::BusyReason;

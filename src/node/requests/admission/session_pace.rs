@@ -1,7 +1,7 @@
 //! [`SessionPace`]: how many sessions a user may begin. Each new session may evict another
 //! session of the same user. Without a limit, one client could quickly evict the sessions of this
 //! user's other clients. Other users are protected by their
-//! [shares](crate::replica::session_shares).
+//! [shares](crate::replica::rows::session_shares).
 //!
 //! A bucket for each user, kept as the time at which it is full again: no user waits because of
 //! another one. All clients without a login share one bucket, and a connection may take as much of

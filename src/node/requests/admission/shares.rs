@@ -1,7 +1,7 @@
 //! [`Shares`]: how much of the queue each user holds, so that the requests of one user cannot keep the others out.
 
 use super::QUEUES;
-use crate::requests::fair_queue::UserId;
+use crate::requests::admission::fair_queue::UserId;
 use beachdb_base::limits::RESERVED_FRACTION;
 use std::collections::BTreeMap;
 

@@ -4,7 +4,7 @@
 //! reply, and its holder may be above its share by then. It can still *poll*, that is, ask for
 //! changes without waiting, and so misses none.
 
-use crate::requests::fair_queue::UserId;
+use crate::requests::admission::fair_queue::UserId;
 use beachdb_base::limits::reserve_for_others;
 use std::collections::BTreeMap;
 

@@ -8,12 +8,12 @@
 use super::LeaseQuery;
 use crate::Action;
 use crate::replica::Replica;
+use crate::replica::apply::txn_facts::{Answers, Step, TxnFacts};
 use crate::replica::jobs::JobOwner;
 use crate::replica::state_machine::{ReadFault, StateMachine};
-use crate::replica::txn_facts::{Answers, Step, TxnFacts};
 use crate::requests::Requests;
 use crate::requests::admission::Ticket;
-use crate::requests::fair_queue::FairQueue;
+use crate::requests::admission::fair_queue::FairQueue;
 use crate::requests::reads::fault_code;
 use beachdb_base::{LeaseId, Nanos};
 use beachdb_env::{Completion, JobOutput, Lane};

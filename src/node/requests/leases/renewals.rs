@@ -121,7 +121,7 @@ impl Requests {
             // Renewals would use up the space that is reserved for deletes.
             self.admission.counters.no_space += 1;
             return Err(Response::Error(ErrorReply {
-                retry_after_ms: crate::replica::space::RETRY_AFTER_MS,
+                retry_after_ms: crate::replica::disk::space::RETRY_AFTER_MS,
                 ..ErrorReply::new(ErrorCode::NoSpace, Effect::None, reason)
             }));
         }

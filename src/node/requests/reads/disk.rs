@@ -15,7 +15,7 @@ use super::scans::Scan;
 use crate::replica::jobs::{JobOwner, OwnedJobs};
 use crate::replica::state_machine::{ReadFault, Slice, Versioned};
 use crate::requests::admission::Ticket;
-use crate::requests::fair_queue::FairQueue;
+use crate::requests::admission::fair_queue::FairQueue;
 use crate::requests::freshness::Seen;
 use beachdb_base::SequenceNumber;
 use beachdb_env::{Completion, JobId, JobOutput, Lane};

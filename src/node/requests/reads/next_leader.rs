@@ -9,7 +9,7 @@
 //! Invariant: an answer never names the address of a leader that was asked and did not answer.
 
 use super::{Reads, Round};
-use crate::replica::peers::NO_LEADER_RETRY_MS;
+use crate::replica::raft::peers::NO_LEADER_RETRY_MS;
 use crate::replica::state_machine::StateMachine;
 use crate::replica::{Phase, Replica};
 use crate::requests::Requests;

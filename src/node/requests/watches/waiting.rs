@@ -15,7 +15,7 @@
 use super::Watch;
 use super::ranges::Ranges;
 use crate::Origin;
-use crate::replica::change_buffer::ChangeBuffer;
+use crate::replica::apply::change_buffer::ChangeBuffer;
 use beachdb_base::{Nanos, SequenceNumber};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;

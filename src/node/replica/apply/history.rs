@@ -1,0 +1,268 @@
+//! [`History`]: how long the versions of the past stay readable.
+//!
+//! The *floor* is a replicated sequence number
+//! ([`Replicated::floor`](crate::replica::rows::Replicated::floor)). Every node keeps all
+//! versions from the floor on, and for each key the newest version before it. So a read at the
+//! floor or above it works on every node, and a read below it fails on every node. The exception is
+//! a stale transaction. It may read the state just before the floor, which shows the keys of a
+//! range delete at the floor.
+//!
+//! ```text
+//!  first transaction or lease ───────────────────────▶ apply: floor = number of this entry
+//!  first WATCH ──▶ the leader proposes FLOOR ────────▶ the same
+//!  writes ──▶ marks (time, sequence number) ──▶ a mark is older than `--history` ──▶ the leader proposes FLOOR ──▶ apply: floor = its number
+//! ```
+//!
+//! Invariants:
+//! - Without a WATCH, a TXN, or a lease there is no floor, and the log has no FLOOR. Flushes and
+//!   compactions then drop versions as if this file did not exist. A read of a snapshot that is
+//!   gone does not begin the history, because it may be the next page of a slow SCAN.
+//! - The floor never decreases, and is never above the last applied entry.
+//! - Apply alone sets the floor. The clock only decides when the leader proposes it.
+//! - Nothing is proposed if nothing was written since the last floor. A FLOOR entry itself does not
+//!   count.
+//!
+//! If a new floor cannot help, a replica drops part of its own history
+//! ([`Replica::shorten_history`]). It then refuses to read that part. This happens in three cases:
+//! - Apply stops at a limit of live range deletes, and the floor that releases them is a later
+//!   entry.
+//! - The disk is full, and this node either is not the leader or cannot log a floor.
+//! - The disk is full, and the floor has reached the last write. This write may be a large delete.
+//!
+//! Every node keeps marks, so a new leader continues where the old one stopped. After a restart the
+//! marks begin again, and versions live longer by this.
+
+use crate::replica::state_machine::StateMachine;
+use crate::replica::{Phase, Replica};
+use crate::types::{Action, FEATURE_HISTORY};
+use beachdb_base::batch::WriteBatch;
+use beachdb_base::limits::MAX_RANGE_DELETES;
+use beachdb_base::{Nanos, SequenceNumber};
+use beachdb_raft as raft;
+use beachdb_raft::{LogStore, Role};
+use std::collections::VecDeque;
+
+/// The floor rises at most this often within the time of the history.
+const STEPS: u64 = 60;
+/// The shortest time between two marks, and so between two floors.
+const MARK_NS_MIN: u64 = 10_000_000_000;
+/// Most marks. There can be more than [`STEPS`] after the time of the history was changed.
+const MAX_MARKS: usize = 256;
+/// The shortest time between two proposals.
+const RETRY_NS: u64 = 1_000_000_000;
+/// Of a history with fewer sequence numbers, [`Replica::shorten_history`] keeps only the last
+/// second.
+const SHORTEST: u64 = 1_024;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct History {
+    /// A watch waits for the history to begin.
+    is_wanted: bool,
+    /// The last sequence number that a client's write got.
+    changed: SequenceNumber,
+    /// When `changed` was looked at, and what it was. Both ascend, and all numbers are above the
+    /// floor.
+    marks: VecDeque<(Nanos, SequenceNumber)>,
+    /// When a number that the floor has reached was the last one; `None`: this node does not know.
+    floor_at: Option<Nanos>,
+    /// The last mark, even if it is no longer in `marks`.
+    last_mark: Option<(Nanos, SequenceNumber)>,
+    /// Nothing is proposed before this time.
+    next_try: Nanos,
+    /// This replica drops nothing more of its own history before this time.
+    next_shortening: Nanos,
+    /// The last sequence number when this replica last tried to drop a part of its history.
+    shortened_at: SequenceNumber,
+}
+
+impl History {
+    /// A client's write was applied; `last` is its last sequence number.
+    pub const fn changed(&mut self, last: SequenceNumber) {
+        self.changed = last;
+    }
+
+    /// The state is new, and `last` was given out when it was made.
+    pub fn begin(&mut self, last: SequenceNumber) {
+        *self = Self { is_wanted: self.is_wanted, changed: last, ..Self::default() };
+    }
+
+    /// How long the history is, if this node was there when the floor was new.
+    pub fn length_ms(&self, now: Nanos) -> Option<u64> {
+        self.floor_at.map(|at| now.since(at) / 1_000_000)
+    }
+
+    /// Notes the time of the last write, if a new mark is due, and forgets the marks that the floor
+    /// has reached. `is_short`: as for [`History::due`].
+    fn mark(&mut self, now: Nanos, keep_ns: u64, floor: SequenceNumber, is_short: bool) {
+        let every_ns = if is_short { RETRY_NS } else { (keep_ns / STEPS).max(MARK_NS_MIN) };
+        let is_due =
+            self.last_mark.is_none_or(|(at, seq)| seq < self.changed && now.since(at) >= every_ns);
+        if is_due {
+            if self.marks.len() == MAX_MARKS {
+                self.marks.pop_front();
+            }
+            self.marks.push_back((now, self.changed));
+            self.last_mark = self.marks.back().copied();
+        }
+        while let Some((at, _)) = self.marks.pop_front_if(|(_, seq)| *seq <= floor) {
+            self.floor_at = Some(at);
+        }
+    }
+
+    /// The floor that is due. `is_short`: old versions hold up writes, so half of the history ends
+    /// now.
+    fn due(&self, now: Nanos, keep_ns: u64, is_short: bool) -> Option<SequenceNumber> {
+        let old = self.marks.partition_point(|(at, _)| at.plus(keep_ns) <= now);
+        let old = if is_short { old.max(self.marks.len().div_ceil(2)) } else { old };
+        old.checked_sub(1).map(|last| self.marks[last].1)
+    }
+}
+
+impl<L: LogStore, S: StateMachine> Replica<L, S> {
+    /// Whether the first FLOOR is to be proposed.
+    pub(crate) const fn wants_history(&self) -> bool {
+        self.history.is_wanted && self.replicated.floor().is_none()
+    }
+
+    /// A watch waits for the first FLOOR. It needs the changes from now on.
+    pub(crate) fn await_history(&mut self) {
+        self.history.is_wanted = true;
+        if !self.keeps_changes() {
+            self.recent_changes.reset(self.machine.last_seq());
+        }
+    }
+
+    /// Whether applied changes are kept in memory for watches.
+    pub(crate) fn keeps_changes(&self) -> bool {
+        self.replicated.floor().is_some() || self.recent_changes.from() > SequenceNumber::ZERO
+    }
+
+    /// Drops the older half of this replica's history, once in a while. Returns where the history
+    /// begins if something was dropped.
+    pub(crate) fn shorten_history(&mut self, now: Nanos) -> Option<SequenceNumber> {
+        let floor = self.replicated.local_floor()?;
+        let last = self.machine.last_seq();
+        if now < self.history.next_shortening || floor > last {
+            return None;
+        }
+        self.history.next_shortening = now.plus(RETRY_NS);
+        let half = (last.0 - floor.0) / 2;
+        let mut to = SequenceNumber(floor.0 + half);
+        // Watches need a moment to get the newest changes.
+        let aged = std::mem::replace(&mut self.history.shortened_at, last);
+        if half < SHORTEST {
+            to = to.max(aged.next());
+        }
+        if to <= floor {
+            return None;
+        }
+        self.replicated.shorten_history(&mut self.machine, to);
+        Some(to)
+    }
+
+    /// Proposes a floor if one is due. The caller passes on what Raft answers.
+    pub(crate) fn tend_history(&mut self, now: Nanos, out: &mut Vec<Action>) {
+        let keep_ns = self.config.history_ns;
+        let floor = self.replicated.floor();
+        // Old versions need disk space, and a range delete counts towards the limit until the floor
+        // has passed it.
+        let is_short = floor.is_some()
+            && (self.is_read_only() || self.machine.range_deletes() >= MAX_RANGE_DELETES / 2);
+        if let Some(floor) = floor {
+            self.history.mark(now, keep_ns, floor, is_short);
+        }
+        let leads = self.raft.role() == Role::Leader && self.phase == Phase::Running;
+        let floor_helps = leads && !self.space.log_is_full() && floor < Some(self.history.changed);
+        if self.is_read_only()
+            && !floor_helps
+            && let Some(to) = self.shorten_history(now)
+        {
+            log::warn!(
+                "history: disk space is short, so this node drops its history before sequence={to}"
+            );
+        }
+        if !leads || now < self.history.next_try {
+            return;
+        }
+        let next = match floor {
+            None => self.wants_history().then_some(SequenceNumber::ZERO),
+            Some(_) => self.history.due(now, keep_ns, is_short),
+        };
+        if let Some(next) = next
+            && self.lacks(FEATURE_HISTORY).is_none()
+        {
+            self.history.next_try = now.plus(RETRY_NS);
+            self.use_reserve_for_deletes();
+            let batch = WriteBatch::floor(next).into_bytes().into();
+            self.step_raft(now, raft::Event::Propose(vec![batch]), out);
+            // It is tried again.
+            self.refusal = None;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const S: u64 = 1_000_000_000;
+
+    fn at(s: u64) -> Nanos {
+        Nanos(s * S)
+    }
+
+    /// One write a second, and a floor whenever one is due.
+    fn floors(keep_s: u64, writes_s: u64, end_s: u64) -> Vec<(u64, u64)> {
+        let (mut history, mut floor, mut floors) = (History::default(), SequenceNumber(0), vec![]);
+        for s in 1..=end_s {
+            if s <= writes_s {
+                history.changed(SequenceNumber(s));
+            }
+            history.mark(at(s), keep_s * S, floor, false);
+            assert!(history.marks.len() <= STEPS as usize + 2, "{}", history.marks.len());
+            if let Some(next) = history.due(at(s), keep_s * S, false) {
+                assert!(next > floor);
+                floor = next;
+                floors.push((s, next.0));
+            }
+        }
+        floors
+    }
+
+    #[test]
+    fn history_floor_follows_the_writes_after_its_time() {
+        let floors = floors(600, 1_000, 3_000);
+        for (s, floor) in &floors {
+            assert!(floor + 600 <= *s, "what was readable {floor} {s}");
+            assert!(floor + 600 + 12 >= *s || *floor == 1_000, "{floor} {s}");
+        }
+        assert_eq!(floors.last().unwrap().1, 1_000, "the last write is reached");
+        assert!(floors.len() <= 102, "{}", floors.len());
+    }
+
+    #[test]
+    fn history_floor_rests_while_nothing_is_written() {
+        let floors = floors(0, 30, 10_000);
+        assert!((2..=5).contains(&floors.len()), "{floors:?}");
+    }
+
+    #[test]
+    fn history_ends_early_when_old_versions_hold_up_writes() {
+        let (mut history, keep) = (History::default(), 3_600 * S);
+        for n in 1..=8 {
+            history.changed(SequenceNumber(n));
+            history.mark(at(n * 100), 600 * S, SequenceNumber(0), false);
+        }
+        assert_eq!((history.due(at(800), keep, false), history.length_ms(at(800))), (None, None));
+        assert_eq!(history.due(at(800), keep, true), Some(SequenceNumber(4)));
+        history.mark(at(801), 600 * S, SequenceNumber(7), false);
+        assert_eq!(history.length_ms(at(801)), Some(101_000), "since 700 s");
+        assert_eq!(history.due(at(801), keep, true), Some(SequenceNumber(8)));
+        history.mark(at(802), 600 * S, SequenceNumber(8), false);
+        assert_eq!(history.due(at(802), keep, true), None);
+        history.changed(SequenceNumber(9));
+        history.mark(at(803), 600 * S, SequenceNumber(8), true);
+        assert_eq!(history.due(at(803), keep, true), Some(SequenceNumber(9)), "it does not wait");
+    }
+}

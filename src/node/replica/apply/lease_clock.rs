@@ -1,0 +1,154 @@
+//! [`LeaseClock`]: the time of [leases](crate::replica::rows::leases) on this node, and the entries by which a leader advances it.
+//!
+//! ```text
+//!  rounds of renewals, from this node and from others ─┐
+//!  a lease was granted, or its deadline has passed ────┼─▶ at most every 100 ms: CLOCK (time, rounds, leases) ─▶ log
+//!  five minutes have passed, and there are leases ─────┘
+//! ```
+//!
+//! A leader continues at the time of the last entry, from the moment at which it has applied an
+//! entry of its own term. So the clock stands still during an election, and it never runs faster
+//! than the clocks of the leaders.
+//!
+//! Invariants:
+//! - The time in an entry is taken after all of its renewals have arrived. So a lease lasts for its
+//!   TTL from the moment at which its client sent the renewal.
+//! - An entry contains all renewals that wait here. So a lease does not end while its renewal waits
+//!   for an entry.
+//! - Without leases and renewals nothing is proposed.
+
+use crate::replica::state_machine::StateMachine;
+use crate::replica::{Phase, Replica};
+use crate::types::Action;
+use beachdb_base::batch::WriteBatch;
+use beachdb_base::lease::{LeaseChange, Renewals};
+use beachdb_base::limits::{MAX_RENEWAL_ROUNDS, MAX_RENEWED_LEASES};
+use beachdb_base::{LeaseId, LogIndex, Nanos, Term};
+use beachdb_engine::WriteRoom;
+use beachdb_raft as raft;
+use beachdb_raft::{LogStore, Role};
+use std::collections::BTreeSet;
+
+const MS: u64 = 1_000_000;
+/// The shortest time between two entries. It bounds the syncs that leases cause.
+pub(crate) const ENTRY_EVERY_NS: u64 = 100 * MS;
+/// The longest time between two entries while there are leases. It bounds the time that a change of
+/// leaders adds to a lease.
+const CHECKPOINT_MS: u64 = 300_000;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct LeaseClock {
+    /// The term of the last applied entry.
+    term: Term,
+    /// The lease clock showed this many ms at this time.
+    set: (u64, Nanos),
+    /// The rounds that wait for the next entry, and their leases.
+    rounds: BTreeSet<u64>,
+    ids: BTreeSet<LeaseId>,
+    /// Nothing is proposed before this time.
+    next_entry: Nanos,
+    /// The last entry that this node has proposed in `term`.
+    proposed: LogIndex,
+}
+
+impl LeaseClock {
+    /// What the lease clock shows. On a follower this is an estimate.
+    pub fn now_ms(&self, now: Nanos) -> u64 {
+        self.set.0.saturating_add(now.since(self.set.1) / MS)
+    }
+
+    /// Entries were applied: the last one has `term`, and the log's clock shows `clock_ms`.
+    pub fn applied(&mut self, now: Nanos, term: Term, clock_ms: u64) {
+        if term != self.term {
+            (self.term, self.set, self.proposed) = (term, (clock_ms, now), LogIndex::ZERO);
+        } else if clock_ms > self.set.0 && clock_ms > self.now_ms(now) {
+            self.set = (clock_ms, now);
+        }
+    }
+
+    /// When the lease clock will show `ms`.
+    fn time_of(&self, ms: u64) -> Nanos {
+        self.set.1.plus(ms.saturating_sub(self.set.0).saturating_mul(MS))
+    }
+
+    /// This node no longer leads. The nodes that wait for their rounds send them to the next
+    /// leader.
+    pub fn forget_renewals(&mut self) {
+        self.rounds.clear();
+        self.ids.clear();
+    }
+}
+
+impl<L: LogStore, S: StateMachine> Replica<L, S> {
+    /// Takes renewals for the next entry. They are dropped if this node cannot write them; their
+    /// node repeats them.
+    pub(crate) fn take_renewals(&mut self, renewals: &Renewals) {
+        let is_writable = self.raft.role() == Role::Leader && !self.is_read_only();
+        let clock = &mut self.lease_clock;
+        let fits = clock.rounds.len() + renewals.rounds.len() <= MAX_RENEWAL_ROUNDS
+            && clock.ids.len() + renewals.ids.len() <= MAX_RENEWED_LEASES;
+        if is_writable && fits {
+            clock.rounds.extend(&renewals.rounds);
+            clock.ids.extend(renewals.ids.iter().filter(|id| **id != LeaseId::ZERO));
+        }
+    }
+
+    /// When this node may propose its next entry; `None`: it cannot propose one now.
+    pub(crate) fn next_lease_entry(&self) -> Option<Nanos> {
+        let clock = &self.lease_clock;
+        let leads = self.raft.role() == Role::Leader && clock.term == self.raft.term();
+        // With one entry in flight at a time, a slow disk gets larger entries and not more of them.
+        let is_free = clock.proposed <= self.machine.applied().0;
+        let runs = matches!(self.phase, Phase::Running | Phase::Draining);
+        (leads && is_free && runs).then_some(clock.next_entry)
+    }
+
+    /// When this node has an entry to propose.
+    pub(crate) fn lease_entry_due(&self) -> Option<Nanos> {
+        let (clock, leases) = (&self.lease_clock, self.replicated.leases());
+        let due = if clock.rounds.is_empty() {
+            clock
+                .time_of(leases.next_due_ms()?.min(leases.clock_ms().saturating_add(CHECKPOINT_MS)))
+        } else {
+            Nanos::ZERO
+        };
+        self.next_lease_entry().map(|next| next.max(due))
+    }
+
+    /// Proposes an entry if one is due. The caller passes on what Raft answers.
+    pub(crate) fn tend_leases(&mut self, now: Nanos, out: &mut Vec<Action>) {
+        if self.lease_entry_due().is_none_or(|due| now < due) {
+            return;
+        }
+        let clock = &mut self.lease_clock;
+        clock.next_entry = now.plus(ENTRY_EVERY_NS);
+        // Renewals write rows, so they wait for room like other writes. Nothing ends meanwhile.
+        if !clock.ids.is_empty()
+            && self.machine.room() != WriteRoom::Ok
+            && self.machine.read_only_reason().is_none()
+        {
+            return;
+        }
+        let rounds = clock.rounds.iter().copied().collect();
+        let renewals = Renewals { rounds, ids: clock.ids.iter().copied().collect() };
+        let change = LeaseChange::Clock { now_ms: clock.now_ms(now), renewals };
+        self.use_reserve_for_deletes();
+        let batch = WriteBatch::lease(&change).into_bytes().into();
+        self.step_raft(now, raft::Event::Propose(vec![batch]), out);
+        if self.refusal.take().is_none() {
+            self.lease_clock.forget_renewals();
+            self.lease_clock.proposed = self.log.last().0;
+        }
+    }
+
+    /// Entries were applied, or a snapshot was installed.
+    pub(crate) fn follow_lease_clock(&mut self, now: Nanos) {
+        let leases = self.replicated.leases();
+        self.lease_clock.applied(now, self.machine.applied().1, leases.clock_ms());
+        if self.lease_clock.proposed == self.machine.applied().0 && leases.has_overdue() {
+            // More leases were due than one entry ends.
+            self.lease_clock.next_entry = now;
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Which keys a lease has: for a transaction that attaches keys, for the end of a lease, and for a
+//! client that lists them.
+//!
+//! A *link* is a row that names a lease and a key. The links are on the disk only, and a link is a
+//! hint: the newest version of the key says which lease it has. A plain write therefore needs no
+//! lookup, and leaves a *stale* link behind.
+//!
+//! Invariants:
+//! - Every key with a lease has its link.
+//! - A lease has at most [`MAX_LEASE_KEYS`] links with [`MAX_LEASE_KEY_BYTES`]. The transaction
+//!   that would exceed this removes the stale links first, so only keys that have the lease count
+//!   against a client. The search for them is [not repeated](super::stale_links).
+
+use super::{Answer, Asked, Before, CACHED_KEYS, Missing, Step, TxnFacts, read_all};
+use crate::replica::rows::leases::{Ending, LinkCount};
+use crate::replica::state_machine::{Lookup, SliceRange, StateMachine, VersionedSlice};
+use beachdb_base::LeaseId;
+use beachdb_base::batch::RESERVED_KEY_PREFIX;
+use beachdb_base::lease::{link_name, links_of};
+#[cfg(doc)]
+use beachdb_base::limits::{MAX_LEASE_KEY_BYTES, MAX_LEASE_KEYS};
+use beachdb_base::limits::{MAX_SCAN_BYTES, MAX_SCAN_ENTRIES};
+use beachdb_base::txn::{Plan, State, TxnRefusal};
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A link that a transaction adds or removes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct LinkChange {
+    pub lease: LeaseId,
+    pub key: Vec<u8>,
+    pub is_added: bool,
+}
+
+/// The links of a lease, as far as they have been read.
+#[derive(Clone, Debug)]
+pub(super) struct Listed {
+    /// The row at which to continue; `None`: the list is complete.
+    next: Option<Vec<u8>>,
+    keys: Vec<Bytes>,
+}
+
+impl Listed {
+    fn with(mut self, slice: VersionedSlice) -> Self {
+        self.next = slice.resume;
+        // A copy, because a slice of a block would keep the whole block in memory.
+        self.keys.extend(slice.entries.iter().map(|link| Bytes::copy_from_slice(&link.value)));
+        self
+    }
+}
+
+impl TxnFacts {
+    /// The links and keys of these leases.
+    pub fn keys_of<S: StateMachine>(
+        &self,
+        ids: &[LeaseId],
+        before: &Before<'_, S>,
+    ) -> Step<Vec<Ending>> {
+        let mut state = self.ask(before);
+        // All leases are asked, so that one job reads everything that is missing.
+        let endings: Vec<_> = ids.iter().map(|id| state.ending(*id)).collect();
+        match endings.into_iter().collect() {
+            Ok(endings) => Step::Decided(endings),
+            Err(Missing) => Step::Read(Box::new({
+                let reads = state.reads;
+                move || read_all(reads, usize::MAX)
+            })),
+        }
+    }
+}
+
+impl<S: StateMachine> Asked<'_, S> {
+    /// The links that `plan` adds and removes.
+    pub(super) fn link_changes(
+        &mut self,
+        plan: &Plan,
+    ) -> Result<Result<Vec<LinkChange>, TxnRefusal>, Missing> {
+        let change =
+            |lease, key: &[u8], is_added| LinkChange { lease, key: key.to_vec(), is_added };
+        let mut changes: Vec<_> =
+            plan.detached.iter().map(|(key, lease)| change(*lease, key, false)).collect();
+        let mut attached = BTreeMap::<LeaseId, BTreeSet<&[u8]>>::new();
+        let mut all = Ok(());
+        for (key, lease) in plan.attached() {
+            attached.entry(lease).or_default().insert(key);
+            // A stale link is valid again.
+            match self.version(&[RESERVED_KEY_PREFIX, &link_name(lease, key)].concat()) {
+                Ok(None) => changes.push(change(lease, key, true)),
+                Ok(Some(_)) => {}
+                Err(missing) => all = Err(missing),
+            }
+        }
+        all?;
+        let mut counts: BTreeMap<LeaseId, LinkCount> =
+            attached.keys().filter_map(|id| Some((*id, self.leases.get(*id)?.links))).collect();
+        for change in &changes {
+            counts.entry(change.lease).and_modify(|count| count.change(change));
+        }
+        // One lease at most is searched, so that the work of one entry is bounded. A second full
+        // one is searched by a later transaction.
+        let mut full = counts.into_iter().filter(|(_, count)| count.is_too_large());
+        if let Some((lease, mut count)) = full.next() {
+            let stale = self.stale_links(lease)?;
+            for key in stale.iter().filter(|key| !attached[&lease].contains(&key[..])) {
+                let removed = change(lease, key, false);
+                count.change(&removed);
+                changes.push(removed);
+            }
+            if count.is_too_large() {
+                return Ok(Err(TxnRefusal::LeaseFull(lease)));
+            }
+        }
+        Ok(full.next().map_or(Ok(changes), |(lease, _)| Err(TxnRefusal::LeaseFull(lease))))
+    }
+
+    /// The keys of the stale links of a lease, from memory or from a search.
+    fn stale_links(&mut self, id: LeaseId) -> Result<Vec<Bytes>, Missing> {
+        if let Some(stale) = self.facts.stale_links.of(id) {
+            return Ok(stale);
+        }
+        let ending = self.ending(id)?;
+        Ok(self.searched.insert(ending).stale.clone())
+    }
+
+    fn ending(&mut self, id: LeaseId) -> Result<Ending, Missing> {
+        let mut ending = Ending { id, keys: Vec::new(), stale: Vec::new() };
+        let mut all = Ok(());
+        for key in self.links(id)? {
+            match self.version(&key) {
+                Ok(Some(version))
+                    if version.lease == id || beachdb_base::planted!(LeaseEndDeletesMovedKey) =>
+                {
+                    ending.keys.push(key);
+                }
+                Ok(_) => ending.stale.push(key),
+                Err(missing) => all = Err(missing),
+            }
+        }
+        ending.keys.sort_unstable();
+        all.map(|()| ending)
+    }
+
+    /// The keys that the links of a lease name.
+    fn links(&mut self, id: LeaseId) -> Result<Vec<Bytes>, Missing> {
+        let (start, end) = links_of(id);
+        let listed = self.facts.links.get(&id).cloned();
+        let listed = listed.unwrap_or(Listed { next: Some(start), keys: Vec::new() });
+        let Some(start) = &listed.next else { return Ok(listed.keys) };
+        let range = SliceRange {
+            start,
+            end: Some(&end),
+            limit: MAX_SCAN_ENTRIES,
+            max_bytes: MAX_SCAN_BYTES,
+            keys_only: false,
+            reverse: false,
+            at: self.at,
+            cached: CACHED_KEYS,
+        };
+        let read: super::ReadAnswer = match self.machine.scan_versioned(&range) {
+            Ok(Lookup::Ready(slice)) => match listed.with(slice) {
+                Listed { next: None, keys } => return Ok(keys),
+                // Other work has its turn before the next slice.
+                listed => Box::new(move || Ok(Answer::Links(id, listed))),
+            },
+            Ok(Lookup::Disk(read)) => Box::new(move || Ok(Answer::Links(id, listed.with(read()?)))),
+            Err(fault) => Box::new(|| Err(fault)),
+        };
+        self.reads.push(read);
+        Err(Missing)
+    }
+}

@@ -1,0 +1,540 @@
+//! [`TxnFacts`]: what a transaction must know of the state before it, from memory or from jobs.
+//!
+//! ```text
+//!  plan ─▶ each question: known here? in memory? ─┬─ all answered ─▶ branches and changes
+//!    ▲                                           └─ some are not ─▶ one job reads all of them ─▶ known here
+//!    └─────────────────────────────────────────────────────────────────┘
+//! ```
+//!
+//! The caller keeps the state as it is while a job runs: apply waits, and a transaction that
+//! changes nothing reads a snapshot.
+//!
+//! [`links`] asks in the same way which keys a lease has.
+//!
+//! Invariants:
+//! - The result depends on the transaction and on the state before it, not on what is in memory. So
+//!   all nodes decide alike.
+//! - The ranges of a transaction may contain [`MAX_TXN_RANGE_KEYS`] keys in total, and
+//!   [`MAX_BATCH_BYTES`] bytes of keys and compared values. With more it is refused, on every node,
+//!   because apply waits until all of them are read. Nothing is read after the limit is exceeded.
+
+use crate::replica::rows::leases::{Ending, Leases};
+use crate::replica::state_machine::{Lookup, ReadFault, SliceRange, StateMachine, VersionedSlice};
+use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
+use beachdb_base::limits::{MAX_BATCH_BYTES, MAX_SCAN_BYTES, MAX_SCAN_ENTRIES, MAX_TXN_RANGE_KEYS};
+use beachdb_base::txn::{Compare, CompareTarget, Plan, State, Txn, TxnOp, TxnRefusal};
+use beachdb_base::{KeyVersion, LeaseId, SequenceNumber};
+use beachdb_engine::VersionedValue;
+use links::LinkChange;
+use stale_links::StaleLinks;
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+pub mod links;
+pub mod stale_links;
+
+/// Keys of a range that are read without a job, if the tables with them are cached.
+const CACHED_KEYS: usize = 256;
+
+/// What a transaction does to keys, and to the links between leases and keys.
+#[derive(Debug)]
+pub(crate) struct Decision {
+    pub plan: Plan,
+    pub links: Vec<LinkChange>,
+    /// See [`Txn::uses_leases`].
+    pub uses_leases: bool,
+}
+
+/// The result of a transaction, or why it is not executed.
+pub(crate) type TxnVerdict = Result<Decision, TxnRefusal>;
+
+/// The state by which a transaction is judged.
+pub(crate) struct Before<'a, S> {
+    pub machine: &'a S,
+    pub leases: &'a Leases,
+    /// Its sequence number.
+    pub at: SequenceNumber,
+    /// The oldest snapshot that the transaction may read.
+    pub oldest: SequenceNumber,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct TxnFacts {
+    versions: BTreeMap<Vec<u8>, Option<KeyVersion>>,
+    /// The values that updates keep.
+    values: BTreeMap<Vec<u8>, Vec<u8>>,
+    ranges: BTreeMap<RangeId, Seen>,
+    links: BTreeMap<LeaseId, links::Listed>,
+    /// The only facts that outlast an entry. The apply step keeps them up to date.
+    stale_links: StaleLinks,
+}
+
+/// A question about all keys of a range, or about the value of a key: a compare in its encoding, or
+/// the bounds of a delete.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum RangeId {
+    Compare(Vec<u8>),
+    Delete(Vec<u8>, Vec<u8>),
+}
+
+/// What has been seen of a range.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Seen {
+    /// Where to go on; `None`: it is complete.
+    next: Option<Vec<u8>>,
+    size: RangeSize,
+    /// Whether the compare holds for all of them.
+    holds: bool,
+    /// Of a delete: these keys, with their leases.
+    keys: Vec<(Vec<u8>, LeaseId)>,
+}
+
+/// What ranges contain.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+struct RangeSize {
+    /// Keys with a value.
+    keys: usize,
+    /// Bytes of these keys, and of their values if these are compared.
+    bytes: usize,
+}
+
+impl RangeSize {
+    const fn add(&mut self, more: Self) {
+        self.keys += more.keys;
+        self.bytes += more.bytes;
+    }
+
+    const fn is_too_large(self) -> bool {
+        self.keys > MAX_TXN_RANGE_KEYS || self.bytes > MAX_BATCH_BYTES
+    }
+}
+
+/// Answers that a job has read.
+#[derive(Default)]
+pub(crate) struct Answers(Vec<Answer>);
+
+enum Answer {
+    Version(Vec<u8>, Option<KeyVersion>),
+    Value(Vec<u8>, Vec<u8>),
+    Range(RangeId, Seen),
+    Links(LeaseId, links::Listed),
+}
+
+/// Reads the answer to one question. Blocks on the disk.
+type ReadAnswer = Box<dyn FnOnce() -> Result<Answer, ReadFault> + Send>;
+
+/// Reads all answers that are missing. Blocks on the disk.
+pub(crate) type ReadAnswers = Box<dyn FnOnce() -> Result<Answers, ReadFault> + Send>;
+
+/// What an attempt to judge came to.
+pub(crate) enum Step<T> {
+    Decided(T),
+    /// Call [`TxnFacts::add`] with what this reads, and try again.
+    Read(ReadAnswers),
+}
+
+impl TxnFacts {
+    /// Judges `txn`.
+    pub fn plan<S: StateMachine>(&mut self, txn: &Txn, before: &Before<'_, S>) -> Step<TxnVerdict> {
+        let (mut state, uses_leases) = (self.ask(before), txn.uses_leases());
+        let verdict = Plan::new(txn, &mut state).and_then(|plan| match plan {
+            Ok(plan) => {
+                Ok(state.link_changes(&plan)?.map(|links| Decision { plan, links, uses_leases }))
+            }
+            Err(refusal) => Ok(Err(refusal)),
+        });
+        let searched = state.searched.take();
+        let step = match verdict {
+            _ if state.size.is_too_large() => Step::Decided(Err(TxnRefusal::TooManyKeys)),
+            Ok(verdict) => Step::Decided(verdict),
+            Err(Missing) => {
+                let needed = state.reads.len();
+                // The job also reads the versions that may be needed after the compares.
+                state.ask_versions(txn);
+                let reads = state.reads;
+                Step::Read(Box::new(move || read_all(reads, needed)))
+            }
+        };
+        if let Some(lease) = searched {
+            self.stale_links.searched(lease);
+        }
+        step
+    }
+
+    /// Drops the answers for an entry that is decided.
+    pub fn forget_answers(&mut self) {
+        *self = Self { stale_links: std::mem::take(&mut self.stale_links), ..Self::default() };
+    }
+
+    pub const fn stale_links(&mut self) -> &mut StaleLinks {
+        &mut self.stale_links
+    }
+
+    fn ask<'a, S>(&'a self, before: &Before<'a, S>) -> Asked<'a, S> {
+        let Before { machine, leases, at, oldest } = *before;
+        Asked {
+            facts: self,
+            machine,
+            leases,
+            at,
+            oldest,
+            last_version: None,
+            reads: Vec::new(),
+            size: RangeSize::default(),
+            searched: None,
+        }
+    }
+
+    pub fn add(&mut self, answers: Answers) {
+        for answer in answers.0 {
+            match answer {
+                Answer::Version(key, version) => drop(self.versions.insert(key, version)),
+                Answer::Range(id, seen) => drop(self.ranges.insert(id, seen)),
+                Answer::Value(key, value) => drop(self.values.insert(key, value)),
+                Answer::Links(id, listed) => drop(self.links.insert(id, listed)),
+            }
+        }
+    }
+}
+
+/// Fails only if one of the first `needed` reads fails. The others may be of a branch that is not
+/// chosen. If the transaction turns out to need them, they are read again.
+fn read_all(reads: Vec<ReadAnswer>, needed: usize) -> Result<Answers, ReadFault> {
+    let (mut answers, mut size) = (Vec::new(), RangeSize::default());
+    for (i, read) in reads.into_iter().enumerate() {
+        let answer = match read() {
+            Ok(answer) => answer,
+            Err(fault) if i < needed => return Err(fault),
+            Err(_) => continue,
+        };
+        match &answer {
+            Answer::Range(_, seen) => size.add(seen.size),
+            Answer::Value(_, value) => size.bytes += value.len(),
+            Answer::Version(..) | Answer::Links(..) => {}
+        }
+        answers.push(answer);
+        if size.is_too_large() {
+            // The transaction is refused, whatever the other answers are.
+            break;
+        }
+    }
+    Ok(Answers(answers))
+}
+
+/// An answer is not in memory.
+struct Missing;
+
+/// The questions of one attempt to judge.
+struct Asked<'a, S> {
+    facts: &'a TxnFacts,
+    machine: &'a S,
+    leases: &'a Leases,
+    at: SequenceNumber,
+    oldest: SequenceNumber,
+    /// The last version that memory had. Most transactions compare the key that they change.
+    last_version: Option<(Vec<u8>, Option<KeyVersion>)>,
+    /// For the answers that are missing.
+    reads: Vec<ReadAnswer>,
+    /// Of all ranges so far.
+    size: RangeSize,
+    /// The full lease whose links were searched.
+    searched: Option<Ending>,
+}
+
+impl<S: StateMachine> Asked<'_, S> {
+    /// Asks for the version of each key that an operation of any branch names.
+    fn ask_versions(&mut self, txn: &Txn) {
+        for op in txn.then_ops.iter().chain(&txn.else_ops) {
+            match op {
+                TxnOp::Put { key, .. } | TxnOp::Update { key, .. } | TxnOp::Delete { key } => {
+                    drop(self.version(key))
+                }
+                TxnOp::Txn(txn) => self.ask_versions(txn),
+                TxnOp::DeleteEach { .. } | TxnOp::Read { .. } => {}
+            }
+        }
+    }
+
+    fn value_holds(&mut self, compare: &Compare) -> Result<bool, Missing> {
+        let id = RangeId::of(compare);
+        if let Some(seen) = self.facts.ranges.get(&id) {
+            return Ok(seen.holds);
+        }
+        // A longer value compares like its first bytes, if they are one more than the operand has.
+        let most = match &compare.target {
+            CompareTarget::Value(operand) => operand.len() + 1,
+            _ => 0,
+        };
+        match self.machine.get_value_start(&compare.start, Some(self.at), most) {
+            Ok(Lookup::Ready(found)) => return Ok(holds_for(compare, found.as_ref())),
+            Ok(Lookup::Disk(read)) => {
+                let compare = compare.clone();
+                self.reads.push(Box::new(move || {
+                    let holds = holds_for(&compare, read()?.as_ref());
+                    Ok(Answer::Range(id, Seen { next: None, holds, ..Seen::from(b"") }))
+                }));
+            }
+            Err(fault) => self.reads.push(Box::new(|| Err(fault))),
+        }
+        Err(Missing)
+    }
+
+    /// All that is to be known of a range, of which `id` names the question. With `compare`,
+    /// whether it holds for each key.
+    fn range(
+        &mut self,
+        id: RangeId,
+        (start, end): (&[u8], &[u8]),
+        compare: Option<&Compare>,
+    ) -> Result<Seen, Missing> {
+        let known = self.facts.ranges.get(&id).cloned();
+        let mut seen = known.unwrap_or_else(|| Seen::from(start));
+        self.size.add(seen.size);
+        if self.size.is_too_large() {
+            // The transaction is refused, whatever else the range contains.
+            return Err(Missing);
+        }
+        if let Some(next) = seen.next.take() {
+            let (start, end, behind) = outside_reserved(&next, end);
+            let range = SliceRange {
+                start,
+                end,
+                limit: MAX_SCAN_ENTRIES,
+                max_bytes: MAX_SCAN_BYTES,
+                keys_only: !compare.is_some_and(needs_value),
+                reverse: false,
+                at: self.at,
+                cached: CACHED_KEYS,
+            };
+            match self.machine.scan_versioned(&range) {
+                Ok(Lookup::Ready(slice)) => self.size.add(seen.add(slice, behind, compare)),
+                Ok(Lookup::Disk(read)) => {
+                    let compare = compare.cloned();
+                    self.reads.push(Box::new(move || {
+                        seen.add(read()?, behind, compare.as_ref());
+                        Ok(Answer::Range(id, seen))
+                    }));
+                    return Err(Missing);
+                }
+                Err(fault) => {
+                    self.reads.push(Box::new(|| Err(fault)));
+                    return Err(Missing);
+                }
+            }
+        }
+        if seen.next.is_none() {
+            return Ok(seen);
+        }
+        // Other work has its turn before the next slice.
+        self.reads.push(Box::new(move || Ok(Answer::Range(id, seen))));
+        Err(Missing)
+    }
+}
+
+impl<S: StateMachine> State for Asked<'_, S> {
+    type Missing = Missing;
+
+    fn holds(&mut self, compare: &Compare) -> Result<bool, Missing> {
+        let Some(end) = &compare.end else {
+            if needs_value(compare) {
+                return self.value_holds(compare);
+            }
+            let version = self.version(&compare.start)?;
+            return Ok(compare.holds(version.map(|version| (version, &b""[..]))));
+        };
+        let seen = self.range(RangeId::of(compare), (&compare.start, end), Some(compare))?;
+        Ok(if seen.size.keys == 0 { compare.holds(None) } else { seen.holds })
+    }
+
+    fn version(&mut self, key: &[u8]) -> Result<Option<KeyVersion>, Missing> {
+        if let Some(version) = self.facts.versions.get(key) {
+            return Ok(*version);
+        }
+        if let Some((_, version)) = self.last_version.as_ref().filter(|(last, _)| last == key) {
+            return Ok(*version);
+        }
+        match self.machine.get_versioned(key, Some(self.at), false) {
+            Ok(Lookup::Ready(found)) => {
+                let version = found.map(|(version, _)| version);
+                self.last_version = Some((key.to_vec(), version));
+                return Ok(version);
+            }
+            Ok(Lookup::Disk(read)) => {
+                let key = key.to_vec();
+                self.reads.push(Box::new(move || {
+                    let found = read()?;
+                    Ok(Answer::Version(key, found.map(|(version, _)| version)))
+                }));
+            }
+            Err(fault) => self.reads.push(Box::new(|| Err(fault))),
+        }
+        Err(Missing)
+    }
+
+    /// A value that is kept counts towards the bytes of the ranges.
+    fn value(&mut self, key: &[u8]) -> Result<Vec<u8>, Missing> {
+        if self.size.is_too_large() {
+            return Err(Missing);
+        }
+        let value = |found: Option<VersionedValue>| {
+            found.map(|(_, value)| value.to_vec()).unwrap_or_default()
+        };
+        let known = match self.facts.values.get(key) {
+            Some(known) => known.clone(),
+            None => match self.machine.get_versioned(key, Some(self.at), true) {
+                Ok(Lookup::Ready(found)) => value(found),
+                Ok(Lookup::Disk(read)) => {
+                    let key = key.to_vec();
+                    self.reads.push(Box::new(move || Ok(Answer::Value(key, value(read()?)))));
+                    return Err(Missing);
+                }
+                Err(fault) => {
+                    self.reads.push(Box::new(|| Err(fault)));
+                    return Err(Missing);
+                }
+            },
+        };
+        self.size.bytes += known.len();
+        Ok(known)
+    }
+
+    fn has_lease(&self, lease: LeaseId) -> bool {
+        self.leases.get(lease).is_some()
+    }
+
+    fn snapshots(&self) -> RangeInclusive<SequenceNumber> {
+        self.oldest..=self.at
+    }
+
+    fn keys(&mut self, start: &[u8], end: &[u8]) -> Result<Vec<(Vec<u8>, LeaseId)>, Missing> {
+        let id = RangeId::Delete(start.to_vec(), end.to_vec());
+        self.range(id, (start, end), None).map(|seen| seen.keys)
+    }
+}
+
+const fn needs_value(compare: &Compare) -> bool {
+    matches!(compare.target, CompareTarget::Value(_))
+}
+
+fn holds_for(compare: &Compare, found: Option<&VersionedValue>) -> bool {
+    compare.holds(found.map(|(version, value)| (*version, &value[..])))
+}
+
+impl RangeId {
+    fn of(compare: &Compare) -> Self {
+        let mut encoded = Vec::new();
+        compare.encode(&mut encoded);
+        Self::Compare(encoded)
+    }
+}
+
+impl Seen {
+    /// Nothing yet of a range that begins at `start`.
+    fn from(start: &[u8]) -> Self {
+        let size = RangeSize::default();
+        Self { next: Some(start.to_vec()), size, holds: true, keys: Vec::new() }
+    }
+
+    /// Adds the next slice, and returns its size. After its end, the range goes on at `behind`.
+    fn add(
+        &mut self,
+        slice: VersionedSlice,
+        behind: Option<Vec<u8>>,
+        compare: Option<&Compare>,
+    ) -> RangeSize {
+        self.next = slice.resume.or(behind);
+        let mut size = RangeSize { keys: slice.entries.len(), bytes: 0 };
+        for entry in slice.entries {
+            let compared = if compare.is_some_and(needs_value) { entry.value.len() } else { 0 };
+            size.bytes += entry.key.len() + compared;
+            match compare {
+                Some(compare) => {
+                    self.holds &= compare.holds(Some((entry.key_version(), &entry.value)))
+                }
+                None => self.keys.push((entry.key.to_vec(), entry.lease)),
+            }
+        }
+        self.size.add(size);
+        size
+    }
+}
+
+/// The first part of a range that has no reserved keys, and where its other part begins, if there
+/// is one. An empty end is after the last key.
+pub(crate) fn outside_reserved<'a>(
+    start: &'a [u8],
+    end: &'a [u8],
+) -> (&'a [u8], Option<&'a [u8]>, Option<Vec<u8>>) {
+    let end = Some(end).filter(|end| !end.is_empty());
+    if start >= RESERVED_KEY_PREFIX {
+        return (start.max(RESERVED_KEY_END), end, None);
+    }
+    if end.is_some_and(|end| end <= RESERVED_KEY_PREFIX) {
+        return (start, end, None);
+    }
+    let has_more = end.is_none_or(|end| end > RESERVED_KEY_END);
+    (start, Some(RESERVED_KEY_PREFIX), has_more.then(|| RESERVED_KEY_END.to_vec()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::engine_machine::EngineMachine;
+    use beachdb_base::batch::{BatchRef, WriteBatch};
+    use beachdb_base::txn::CompareIs;
+    use beachdb_base::{LogIndex, Nanos, Term};
+    use beachdb_engine::{Engine, EngineOptions};
+    use beachdb_env::sim::{self, FailKind, FailOn, FailPoint, OpKind};
+
+    fn verdict(txn: &Txn, machine: &EngineMachine) -> Result<TxnVerdict, ReadFault> {
+        let mut facts = TxnFacts::default();
+        loop {
+            let (leases, at) = (&Leases::default(), machine.last_seq());
+            match facts.plan(txn, &Before { machine, leases, at, oldest: at }) {
+                Step::Decided(verdict) => return Ok(verdict),
+                Step::Read(read) => facts.add(read()?),
+            }
+        }
+    }
+
+    #[test]
+    fn txn_needs_only_the_keys_of_its_branch() {
+        let (env, sim) = sim::env(1);
+        let options = EngineOptions { cache_bytes: 0, ..EngineOptions::new("db") };
+        let mut machine = EngineMachine::new(Engine::open(&env, options).unwrap());
+        // One table for each key.
+        for (index, key) in [(1, b"damaged"), (2, b"healthy")] {
+            let mut batch = WriteBatch::new();
+            batch.put(key, b"1").unwrap();
+            let batch = BatchRef::parse(batch.as_bytes()).unwrap();
+            machine.apply(LogIndex(index), Term(1), Some(batch), &[]);
+            machine.maintain(Nanos::ZERO, true);
+            while sim.jobs.run_all() > 0 {
+                let mut done = Vec::new();
+                env.jobs.poll(&mut done);
+                done.into_iter().for_each(|done| drop(machine.job_done(done).unwrap()));
+            }
+        }
+        let tables = machine.tables();
+        assert_eq!(tables.len(), 2);
+        let path = format!("{:016x}.sst", tables.iter().min().unwrap());
+        let on = FailOn::Matching { op: Some(OpKind::Read), path, nth: 0 };
+        sim.disk.fail(FailPoint { on, error: FailKind::Eio, forever: true });
+
+        let put = |key: &[u8]| vec![TxnOp::put(key.to_vec(), b"2".to_vec())];
+        let txn = |version| Txn {
+            compares: vec![Compare {
+                start: b"healthy".to_vec(),
+                end: None,
+                target: CompareTarget::Version(version),
+                is: CompareIs::Equal,
+            }],
+            then_ops: put(b"healthy"),
+            else_ops: put(b"damaged"),
+        };
+        let plan = verdict(&txn(1), &machine).unwrap().unwrap().plan;
+        assert_eq!(plan.summary.succeeded, [true]);
+        verdict(&txn(2), &machine).expect_err("it needs the damaged table");
+    }
+}

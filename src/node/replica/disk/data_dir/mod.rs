@@ -1,0 +1,438 @@
+//! [`DataDir`]: whether the node still has the files that it opened.
+//!
+//! Every second a job checks ([`space`](crate::replica::disk::space)) that the paths of the data
+//! directory, `engine`, and `raft` lead to the directories that were opened, that they are
+//! writable, and that every file that the node relies on still has its name. If not, the data
+//! directory is *lost*, until the node is started again. The process continues, because its end
+//! would destroy data that only open files hold, and because a service manager would start it again
+//! on an empty directory.
+//!
+//! | what | without the data directory |
+//! |---|---|
+//! | leadership | a leader hands over first |
+//! | messages | after that the node neither sends nor takes any: it does not vote, and acknowledges nothing |
+//! | a finished sync | raft does not hear of it: an entry in a removed file counts for no majority |
+//! | a write | refused: `NOT_LEADER` from a member of a cluster, `INTERNAL` from a node that is alone |
+//! | a read | a node that is alone serves it, from memory and open files, if it had replayed its log; every other node answers `READ_ERROR`, and its client asks the next one |
+//! | a stale read | served |
+//! | SIGTERM | the process ends with the cause as its error |
+//!
+//! # Fatal errors
+//! A node whose directory is gone fails at the next file that it makes, maybe before the next look.
+//! An error that may have this cause waits for a look of its own, for [`SUSPECT_NS`] at most, and
+//! stops the process only if the directory is in its place. The log itself fails when the segment
+//! that it syncs was removed, so nothing is acknowledged that only a removed file has, not even
+//! before the next look.
+//!
+//! # What a node that is alone reads
+//! Nothing is applied any more, so some committed entries may not be. Their writes are answered
+//! with an unknown effect, and a read sees the state without them. It holds every write that was
+//! acknowledged.
+//!
+//! # What it does not do
+//! Take the directory back: raft and engine have missed too much. A start does that, after the
+//! directory is in its place again.
+
+use crate::identity;
+use crate::replica::state_machine::StateMachine;
+use crate::replica::{Phase, Replica};
+use crate::types::error_reply;
+use crate::{Action, FatalError};
+use beachdb_base::Nanos;
+use beachdb_engine::manifest::{parse_table_file_name, table_file_name};
+use beachdb_env::{DirFate, Disk, HeldDir, IoError, IoResult};
+use beachdb_proto as proto;
+use beachdb_proto::{ErrorCode, ErrorReply, Opcode, Request, Response};
+use beachdb_raft::{LogStore, Role};
+use beachdb_wal::LogKind;
+use std::collections::BTreeSet;
+use std::error::Error;
+use std::fmt::Write as _;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// A fatal error waits so long at most for the look that may explain it.
+const SUSPECT_NS: u64 = 2_000_000_000;
+/// Missing files that are named.
+const NAMED_FILES: usize = 3;
+/// What to do without `LOCK`, which every start creates.
+const START_AGAIN: &str = "if nothing else was removed, no data is lost: start the node again";
+/// What to do without `IDENTITY`: nothing starts in a directory that has data and no such file.
+const PUT_IDENTITY_BACK: &str = "if nothing else was removed, no data is lost. Restore the file from a backup of this directory, and \
+    start the node again. Without a backup, use beachd rejoin for a member of a cluster, or beachd recover for the only copy";
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct DataDir {
+    /// The data directory, `engine`, and `raft`. If they could not be opened at startup, a later
+    /// check opens them.
+    held: Option<HeldDirs>,
+    pub state: State,
+    /// Why the last look failed, if it did.
+    look_error: Option<String>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) enum State {
+    /// As far as is known.
+    #[default]
+    InPlace,
+    /// This error may come from its loss. Until then at most it is looked for.
+    Suspect {
+        fatal: FatalError,
+        until: Nanos,
+    },
+    Lost {
+        reason: String,
+        hands_over: bool,
+    },
+}
+
+type HeldDirs = Arc<[(PathBuf, Arc<dyn HeldDir>)]>;
+
+/// Numbers of the files that a node relies on.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct LiveFiles {
+    pub segments: Vec<u64>,
+    pub tables: Vec<u64>,
+}
+
+/// The job that looks.
+pub(crate) struct Look {
+    dir: PathBuf,
+    held: Option<HeldDirs>,
+    live: LiveFiles,
+}
+
+/// What it found.
+pub(crate) struct Looked {
+    held: Option<HeldDirs>,
+    found: IoResult<Found>,
+}
+
+enum Found {
+    InPlace,
+    Lost(String),
+    /// These have no name. Some may have been removed by the node itself since the job was
+    /// submitted.
+    Missing(LiveFiles),
+}
+
+impl Look {
+    /// Blocks.
+    pub fn run(self, disk: &dyn Disk) -> Looked {
+        let held = match self.held.clone().map_or_else(|| hold(disk, &self.dir), Ok) {
+            Ok(held) => held,
+            Err(e) if e.kind() == io::ErrorKind::NotFound => {
+                let found = Ok(Found::Lost(explain(&e.path, &DirFate::Removed)));
+                return Looked { held: None, found };
+            }
+            Err(e) => return Looked { held: None, found: Err(e) },
+        };
+        let found = self.look(disk, &held);
+        Looked { held: Some(held), found }
+    }
+
+    fn look(self, disk: &dyn Disk, held: &HeldDirs) -> IoResult<Found> {
+        // The directories come last. Otherwise, an unmount between the two checks would be reported
+        // as a removal of files.
+        let files = self.check_files(disk);
+        for (path, dir) in held.iter() {
+            let fate = dir.fate()?;
+            if fate != DirFate::InPlace {
+                return Ok(Found::Lost(explain(path, &fate)));
+            }
+        }
+        files
+    }
+
+    fn check_files(mut self, disk: &dyn Disk) -> IoResult<Found> {
+        let [engine, raft] = identity::PARTS.map(|part| self.dir.join(part));
+        let there = numbers(disk, &engine, parse_table_file_name)?;
+        self.live.tables.retain(|number| !there.contains(number));
+        let there = numbers(disk, &raft, |name| LogKind::RaftLog.parse_file_name(name))?;
+        self.live.segments.retain(|id| !there.contains(id));
+        if !self.live.is_empty() {
+            return Ok(Found::Missing(self.live));
+        }
+        for (name, todo) in
+            [(identity::NAME, PUT_IDENTITY_BACK), (identity::LOCK_NAME, START_AGAIN)]
+        {
+            let path = self.dir.join(name);
+            if !disk.exists(&path)? {
+                return Ok(Found::Lost(what_to_do(&path, &DirFate::Removed, todo)));
+            }
+        }
+        Ok(Found::InPlace)
+    }
+}
+
+fn hold(disk: &dyn Disk, dir: &Path) -> IoResult<HeldDirs> {
+    let parts = identity::PARTS.map(|part| dir.join(part));
+    let paths = std::iter::once(dir.to_path_buf()).chain(parts);
+    paths.map(|path| disk.hold_dir(&path).map(|held| (path, held))).collect()
+}
+
+fn numbers(
+    disk: &dyn Disk,
+    dir: &Path,
+    parse: impl Fn(&str) -> Option<u64>,
+) -> IoResult<BTreeSet<u64>> {
+    Ok(disk.list(dir)?.iter().filter_map(|entry| parse(&entry.name)).collect())
+}
+
+/// What happened, and what to do.
+fn explain(path: &Path, fate: &DirFate) -> String {
+    let todo = match fate {
+        DirFate::InPlace => "there is nothing to do",
+        DirFate::ReadOnly => {
+            "check the kernel log for disk errors, mount it writable, and start the node again"
+        }
+        DirFate::Renamed(_) => {
+            "its files are intact: stop the node, rename it back, and start the node again"
+        }
+        DirFate::Unmounted => {
+            "stop the node, mount the right file system, and start the node again"
+        }
+        DirFate::Removed => "data that only this node had is lost when the process ends",
+    };
+    what_to_do(path, fate, todo)
+}
+
+fn what_to_do(path: &Path, fate: &DirFate, todo: &str) -> String {
+    format!("{} {fate} while the node ran; {todo}", path.display())
+}
+
+impl LiveFiles {
+    const fn is_empty(&self) -> bool {
+        self.segments.is_empty() && self.tables.is_empty()
+    }
+
+    /// Those that `now` has, too.
+    fn still_in(mut self, now: &Self) -> Self {
+        self.segments.retain(|id| now.segments.contains(id));
+        self.tables.retain(|number| now.tables.contains(number));
+        self
+    }
+
+    fn explain(&self, dir: &Path) -> String {
+        let [engine, raft] = identity::PARTS.map(|part| dir.join(part));
+        let tables = self.tables.iter().map(|number| engine.join(table_file_name(*number)));
+        let segments = self.segments.iter().map(|id| raft.join(LogKind::RaftLog.file_name(*id)));
+        let count = self.tables.len() + self.segments.len();
+        let mut named = String::new();
+        for (n, path) in tables.chain(segments).take(NAMED_FILES).enumerate() {
+            let comma = if n == 0 { "" } else { ", " };
+            write!(named, "{comma}{}", path.display()).expect("writing to a string");
+        }
+        let more = if count > NAMED_FILES { ", …" } else { "" };
+        let files = if count == 1 { "a file was" } else { "files were" };
+        format!(
+            "{files} removed while the node ran ({count}: {named}{more}); data that was only in them is lost when the process ends"
+        )
+    }
+}
+
+/// Whether a directory that is gone gives such an error.
+fn may_come_from_loss(fatal: &FatalError) -> bool {
+    use io::ErrorKind::{NotADirectory, NotFound, ReadOnlyFilesystem, StaleNetworkFileHandle};
+    let first: &(dyn Error + 'static) = &*fatal.source;
+    let mut causes = std::iter::successors(Some(first), |&error| error.source());
+    causes.any(|error| {
+        let of_io = error.downcast_ref::<io::Error>().map(io::Error::kind);
+        let kind = of_io.or_else(|| error.downcast_ref::<IoError>().map(IoError::kind));
+        let gone = [NotADirectory, NotFound, ReadOnlyFilesystem, StaleNetworkFileHandle];
+        kind.is_some_and(|kind| gone.contains(&kind))
+    })
+}
+
+impl DataDir {
+    /// Opens the directories before the node serves anything. After an unmount or a rename, they
+    /// would seem to be removed.
+    pub fn open(disk: &dyn Disk, dir: &Path) -> Self {
+        Self { held: hold(disk, dir).ok(), ..Self::default() }
+    }
+
+    /// Why it is lost, if it is.
+    pub fn lost(&self) -> Option<&str> {
+        match &self.state {
+            State::Lost { reason, .. } => Some(reason),
+            State::InPlace | State::Suspect { .. } => None,
+        }
+    }
+
+    /// Whether nothing may rely on it now.
+    pub const fn is_in_doubt(&self) -> bool {
+        !matches!(self.state, State::InPlace)
+    }
+
+    /// A job that looks.
+    pub fn look(&self, dir: &Path, live: LiveFiles) -> Look {
+        Look { dir: dir.to_path_buf(), held: self.held.clone(), live }
+    }
+
+    /// A look has failed with this error, or has not. Whether that is news.
+    fn look_ended(&mut self, error: Option<String>) -> bool {
+        let is_news = self.look_error != error;
+        self.look_error = error;
+        is_news
+    }
+
+    pub const fn hands_over(&self) -> bool {
+        matches!(self.state, State::Lost { hands_over: true, .. })
+    }
+}
+
+impl<L: LogStore, S: StateMachine> Replica<L, S> {
+    /// The directory was examined and is in place: an error that it might have explained stands for
+    /// itself.
+    pub(crate) fn directory_examined(&mut self, now: Nanos) {
+        if let State::Suspect { until, .. } = &mut self.space.data_dir.state {
+            *until = now;
+        }
+    }
+}
+
+impl<L: LogStore, S: StateMachine> Replica<L, S> {
+    pub(crate) fn live_files(&self) -> LiveFiles {
+        LiveFiles { segments: self.log.segments(), tables: self.machine.tables() }
+    }
+
+    /// Takes what a look has found.
+    pub(crate) fn data_dir_looked(&mut self, looked: Looked) {
+        let now_live = self.live_files();
+        let data_dir = &mut self.space.data_dir;
+        data_dir.held = looked.held.or_else(|| data_dir.held.take());
+        let error = looked.found.as_ref().err().map(ToString::to_string);
+        if data_dir.look_ended(error.clone()) {
+            match error {
+                Some(error) => log::warn!("directory: cannot be examined error={error:?}"),
+                None => log::info!("directory: can be examined again"),
+            }
+        }
+        let reason = match looked.found {
+            Ok(Found::InPlace) => return,
+            Ok(Found::Lost(reason)) => reason,
+            Ok(Found::Missing(files)) => {
+                let missing = files.still_in(&now_live);
+                if missing.is_empty() {
+                    return;
+                }
+                missing.explain(&self.config.dir)
+            }
+            Err(_) => return,
+        };
+        match &self.space.data_dir.state {
+            State::Lost { .. } => return,
+            State::Suspect { fatal, .. } => {
+                log::error!(
+                    "directory: a part of the node has failed error={:?}",
+                    fatal.to_string()
+                );
+            }
+            State::InPlace => {}
+        }
+        log::error!(
+            "directory: lost, this node refuses writes and does not vote until it is restarted reason={reason:?}"
+        );
+        let hands_over = self.raft.role() == Role::Leader && !self.is_alone();
+        self.space.data_dir.state = State::Lost { reason, hands_over };
+    }
+
+    /// Whether no other node votes.
+    fn is_alone(&self) -> bool {
+        self.raft.membership().voters().all(|voter| voter == self.id())
+    }
+
+    /// The node cannot go on: stops it, unless the loss of its directory may be the cause.
+    pub(crate) fn fail(&mut self, now: Nanos, fatal: FatalError, out: &mut Vec<Action>) {
+        if self.space.has_data_dir() && may_come_from_loss(&fatal) {
+            self.space.data_dir.state = State::Suspect { fatal, until: now.plus(SUSPECT_NS) };
+            return self.look_at_space();
+        }
+        self.phase = Phase::Stopped;
+        out.push(Action::Fatal(fatal));
+    }
+
+    /// Drops every message by which others may count on this node: only what a leader says may
+    /// leave.
+    pub(crate) fn keep_promises_back(&self, first: usize, out: &mut Vec<Action>) {
+        let leads = self.space.data_dir.hands_over() && self.raft.role() == Role::Leader;
+        let may_leave = |effect: &Action| match effect {
+            Action::Send(message) => leads && message.body.is_from_leader(),
+            _ => true,
+        };
+        let kept: Vec<Action> = out.drain(first..).filter(may_leave).collect();
+        out.extend(kept);
+    }
+
+    /// Ends the node after a signal, or when the directory does not explain its error.
+    pub(crate) fn end_in_doubt(&mut self, now: Nanos, out: &mut Vec<Action>) {
+        let is_over = match &self.space.data_dir.state {
+            State::InPlace => return,
+            State::Suspect { until, .. } => *until <= now,
+            State::Lost { hands_over, .. } => self.phase != Phase::Running && !hands_over,
+        };
+        if !is_over {
+            return;
+        }
+        let fatal = match std::mem::take(&mut self.space.data_dir.state) {
+            State::Suspect { fatal, .. } => fatal,
+            State::Lost { reason, .. } => {
+                FatalError::new(crate::types::DATA_DIR, io::Error::other(reason))
+            }
+            State::InPlace => return,
+        };
+        self.phase = Phase::Stopped;
+        out.push(Action::Fatal(fatal));
+    }
+
+    /// Whether a request needs nothing but what is in memory and in open files.
+    pub(crate) fn serves_in_doubt(&self, request: &Request<'_>) -> bool {
+        match request {
+            Request::Write { .. }
+            | Request::Register
+            | Request::Admin(_)
+            | Request::Lease(_)
+            | Request::Watch { .. } => false,
+            Request::Get { .. } | Request::MultiGet(_) | Request::Scan(_) => {
+                self.confirms_reads_alone()
+            }
+            _ => true,
+        }
+    }
+
+    /// Whether a read needs no word of another node, and the state has every acknowledged write.
+    pub(crate) fn confirms_reads_alone(&self) -> bool {
+        self.is_alone() && self.raft.role() == Role::Leader && self.has_caught_up()
+    }
+
+    /// Whether reads see what is applied, even if more is committed.
+    pub(crate) fn reads_what_is_applied(&self) -> bool {
+        self.space.data_dir.is_in_doubt() && self.confirms_reads_alone()
+    }
+
+    pub(crate) fn refuse_in_doubt(&self, opcode: Opcode) -> Response {
+        let effect = proto::Effect::refused(opcode);
+        let why = match &self.space.data_dir.state {
+            State::Lost { reason, .. } => reason.clone(),
+            State::Suspect { fatal, .. } => fatal.to_string(),
+            State::InPlace => String::new(),
+        };
+        let message = format!("this node has lost its data directory: {why}");
+        if !opcode.is_write() {
+            return error_reply(ErrorCode::ReadError, effect, message);
+        }
+        if self.is_alone() {
+            return error_reply(ErrorCode::Internal, effect, message);
+        }
+        match self.no_leader(opcode) {
+            Response::Error(error) => Response::Error(ErrorReply { message, ..error }),
+            other => other,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

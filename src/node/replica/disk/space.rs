@@ -1,0 +1,386 @@
+//! [`Space`]: what happens when the disk is full (pitfall 44).
+//!
+//! | state | how it begins | what is taken | how it ends |
+//! |---|---|---|---|
+//! | low | less free space than the reserve (looked at every second, by a job) | deletes | the reserve is back, and an eighth more |
+//! | engine read-only | a flush found no space | deletes | a retried flush succeeds |
+//! | log full | the log found no space | deletes, which may use the log's own reserve, as may a term or a vote, and what waits while there is no leader | a retried write succeeds |
+//!
+//! Taken like deletes are new sessions, in which a client may have to write them, and changes of
+//! users, such as of who fills the disk.
+//!
+//! While it is low, what is applied is flushed every second: the deletes of a full node free
+//! nothing before. And the log has no segments ready that it does not need yet: their space is for
+//! flushes and compactions, and counts as part of the reserve until the log has them again.
+//!
+//! A node whose live data fits recovers from these states automatically. It drops its
+//! [`history`](crate::replica::apply::history) and releases its [log](crate::replica::snapshots::log_retention). Its
+//! engine rewrites the tables without the hidden versions. If space is still low after a few
+//! seconds, the node frees the log's spare segments and keeps no entries for followers.
+//!
+//! A follower logs what the leader sends, even while its own space is low. It stops accepting puts
+//! when it has used half of the reserve, because it needs the rest to free space. Open scans keep
+//! old versions, so their snapshots are released whenever the low free space has halved again.
+//!
+//! A file system may run out of inodes before it runs out of space: then it is *low*, too.
+//!
+//! Reads go on in all of them, and all end by themselves. What was proposed when the log found no
+//! space stays pending and is written by the retry; until then its clients wait, at most until
+//! their deadline (effect unknown).
+//!
+//! # A leader without space
+//! While it is low or its engine read-only, it offers the lead to a voter that has some
+//! ([`leadership`](crate::cluster::leadership)). If its log is full, the node reports that to raft
+//! ([`Raft::log_is_full`](beachdb_raft::Raft::log_is_full)). Such a leader steps down after an
+//! election timeout (pitfall 20). Nodes whose logs are full can be elected, because their reserve
+//! takes terms and votes: otherwise no node would lead and take deletes.
+
+use crate::replica::Replica;
+use crate::replica::disk::data_dir::{DataDir, Looked};
+use crate::replica::jobs::JobOwner;
+use crate::replica::state_machine::StateMachine;
+use beachdb_base::Nanos;
+use beachdb_base::recorder::TraceEvent;
+use beachdb_env::{Completion, Disk, IoResult, JobId, JobOutput, Lane, Reserve};
+use beachdb_raft::{IoId, LogStore};
+use std::path::Path;
+
+/// When a write refused for lack of space should be tried again.
+pub(crate) const RETRY_AFTER_MS: u32 = 1_000;
+const CHECK_EVERY_NS: u64 = 1_000_000_000;
+const LOG_RETRY_NS: u64 = 100_000_000;
+/// After space has been low for this long, the node gives up all space that it can do without.
+const LOW_FOR_LONG_NS: u64 = 5_000_000_000;
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Space {
+    reserve: Reserve,
+    /// Whether the applied data should be flushed, because that may free space.
+    flush: bool,
+    /// Whether it was ever tried to measure it.
+    looked: bool,
+    log_full: bool,
+    log_retry_at: Nanos,
+    /// The newest persist with a term or a vote that is not durable yet.
+    hard_state: Option<IoId>,
+    check: Option<JobId>,
+    next_check: Nanos,
+    /// Bytes that the log has written since the last measurement began.
+    logged_bytes: u64,
+    /// The first of the measurements that have found the space low, up to the last one.
+    low_since: Option<Nanos>,
+    is_low_for_long: bool,
+    /// Bytes that the log has written since the space became low.
+    logged_while_low: u64,
+    /// While space is low: the free bytes below which the snapshots of scans are released next.
+    release_scans_below: u64,
+    releases_scans: bool,
+    /// What the trace last said.
+    noted_read_only: bool,
+    /// The size of the file system, as last measured.
+    total_bytes: Option<u64>,
+    /// Whether there is a data directory: a simulated node may have none.
+    has_data_dir: bool,
+    /// Looked at by the same job.
+    pub data_dir: DataDir,
+}
+
+/// What a file system has left.
+#[derive(Clone, Copy, Debug)]
+struct Free {
+    bytes: u64,
+    inodes: Option<u64>,
+    total_bytes: Option<u64>,
+}
+
+impl Free {
+    fn measure(disk: &dyn Disk, dir: &Path) -> IoResult<Self> {
+        Ok(Self {
+            bytes: disk.free_bytes(dir)?,
+            inodes: disk.free_inodes(dir)?,
+            total_bytes: disk.total_bytes(dir)?,
+        })
+    }
+}
+
+/// What the job finds that looks every second.
+struct Check {
+    free: IoResult<Free>,
+    data_dir: Option<Looked>,
+}
+
+impl Space {
+    pub const fn set_reserve(&mut self, bytes: u64) {
+        self.reserve.resize(bytes);
+    }
+
+    pub fn new(reserve_bytes: u64, data_dir: Option<DataDir>) -> Self {
+        Self {
+            reserve: Reserve::new(reserve_bytes),
+            flush: false,
+            looked: false,
+            log_full: false,
+            log_retry_at: Nanos::ZERO,
+            hard_state: None,
+            check: None,
+            next_check: Nanos::ZERO,
+            logged_bytes: 0,
+            low_since: None,
+            is_low_for_long: false,
+            logged_while_low: 0,
+            release_scans_below: reserve_bytes / 2,
+            releases_scans: false,
+            noted_read_only: false,
+            total_bytes: None,
+            has_data_dir: data_dir.is_some(),
+            data_dir: data_dir.unwrap_or_default(),
+        }
+    }
+
+    /// Whether a flush is due for the sake of space.
+    pub const fn take_flush(&mut self) -> bool {
+        std::mem::replace(&mut self.flush, false)
+    }
+
+    /// Whether the snapshots of scans are to be released now, before the disk is completely full.
+    pub const fn take_scan_release(&mut self) -> bool {
+        std::mem::replace(&mut self.releases_scans, false)
+    }
+
+    /// When a tick is wanted. `log_writes`: the log tries already, and says how it went.
+    pub fn next_check(&self, log_writes: bool) -> Nanos {
+        let check = self.check_at();
+        if self.log_full && !log_writes { check.min(self.log_retry_at) } else { check }
+    }
+
+    /// When the next measurement is due. Fast writers could use up the reserve within a second, so
+    /// it is due at once when the log has taken a good part of the room that was left.
+    fn check_at(&self) -> Nanos {
+        let reserve = self.reserve.usual_bytes();
+        let room = self.free_bytes().map_or(u64::MAX, |free| free.saturating_sub(reserve));
+        if self.check.is_some() {
+            Nanos::MAX
+        } else if reserve > 0 && self.logged_bytes > (room / 4).max(reserve / 8) {
+            Nanos::ZERO
+        } else {
+            self.next_check
+        }
+    }
+
+    /// Takes a measurement.
+    fn measured(&mut self, now: Nanos, Free { bytes, inodes, total_bytes }: Free) {
+        self.total_bytes = total_bytes;
+        if self.is_low_for_long {
+            self.reserve.forget_added();
+        }
+        self.reserve.measured(bytes);
+        self.reserve.measured_inodes(inodes);
+        self.flush = self.is_low();
+        if !self.is_low() {
+            self.release_scans_below = self.reserve.usual_bytes() / 2;
+        } else if bytes < self.release_scans_below {
+            self.release_scans_below = bytes / 2;
+            self.releases_scans = true;
+        }
+        self.low_since = self.is_low().then(|| self.low_since.unwrap_or(now));
+        self.is_low_for_long = self.low_since.is_some_and(|at| now.since(at) >= LOW_FOR_LONG_NS);
+    }
+
+    /// Whether the log is about to take the space that flushes and compactions need. If other
+    /// programs have filled the disk, the log may still use a part of its present segment.
+    pub fn log_must_not_grow(&self) -> bool {
+        let reserve = self.reserve.usual_bytes();
+        self.free_bytes().is_some_and(|free| free < reserve / 2)
+            && self.logged_while_low > reserve / 8
+    }
+
+    /// Whether less than the reserve was free at the last measurement.
+    pub const fn is_low(&self) -> bool {
+        self.reserve.is_low()
+    }
+
+    /// Whether that has been so for several seconds.
+    pub const fn is_low_for_long(&self) -> bool {
+        self.is_low_for_long
+    }
+
+    pub const fn log_is_full(&self) -> bool {
+        self.log_full
+    }
+
+    /// Whether the log should try to write.
+    pub fn may_kick_log(&self, now: Nanos) -> bool {
+        !self.data_dir.is_in_doubt() && (!self.log_full || now >= self.log_retry_at)
+    }
+
+    pub const fn has_data_dir(&self) -> bool {
+        self.has_data_dir
+    }
+
+    /// The log wrote a group of `bytes`, which completes everything up to `through`.
+    pub fn log_has_space(&mut self, through: Option<IoId>, bytes: u64) {
+        self.logged_bytes += bytes;
+        self.logged_while_low = if self.is_low() { self.logged_while_low + bytes } else { 0 };
+        self.log_full = false;
+        self.hard_state.take_if(|io| Some(*io) <= through);
+    }
+
+    /// Writes that free space are about to be written: the log may try at once.
+    pub const fn retry_log_now(&mut self) {
+        self.log_retry_at = Nanos::ZERO;
+    }
+
+    /// Whether the free space was looked at, be it in vain.
+    pub const fn has_looked(&self) -> bool {
+        self.looked
+    }
+
+    /// The last measured size of the file system.
+    pub const fn total_bytes(&self) -> Option<u64> {
+        self.total_bytes
+    }
+
+    /// The last measured free space.
+    pub const fn free_bytes(&self) -> Option<u64> {
+        self.reserve.free_bytes()
+    }
+}
+
+impl<L: LogStore, S: StateMachine> Replica<L, S> {
+    /// Why all writes but deletes are refused now, if they are.
+    pub(crate) fn read_only_reason(&self) -> Option<String> {
+        if let Some(lost) = self.space.data_dir.lost() {
+            return Some(lost.to_owned());
+        }
+        let reserve = &self.space.reserve;
+        let reason = if let Some(inodes) = reserve.lack_of_inodes() {
+            inodes
+        } else if self.space.log_full {
+            match reserve.free_bytes().filter(|_| !reserve.is_low()) {
+                // The number may be a second old, and the disk full since.
+                Some(free) => format!(
+                    "the log cannot grow: the disk is full, or a quota or the file size limit (ulimit -f) is reached. At the last check \
+                     {free} bytes were free"
+                ),
+                None => "the log cannot grow, because the disk is full".to_owned(),
+            }
+        } else if let Some(low) = reserve.reason() {
+            low
+        } else {
+            self.machine.read_only_reason()?.to_owned()
+        };
+        Some(format!("{reason}; reads and deletes still work"))
+    }
+
+    pub(crate) fn log_disk_full(&mut self, now: Nanos) {
+        self.space.log_full = true;
+        self.space.log_retry_at = now.plus(LOG_RETRY_NS);
+        let needs_election = self.space.hard_state.is_some() || self.raft.leader().is_none();
+        if !self.has_caught_up() || needs_election {
+            // A vote and a no-op: without them a full node could not even serve reads after a
+            // restart, and full nodes could not elect the leader that takes deletes. Nor does raft
+            // campaign before the last entries are durable.
+            self.log.use_reserve();
+        }
+        self.note_read_only(now);
+    }
+
+    /// Raft wants a term or a vote to be durable.
+    pub(crate) fn hard_state_submitted(&mut self, io: IoId) {
+        self.space.hard_state = Some(io);
+        if self.space.log_full {
+            self.log.use_reserve();
+            self.space.retry_log_now();
+        }
+    }
+
+    /// Called every tick: measures the free space once a second.
+    pub(crate) fn check_space(&mut self, now: Nanos) {
+        self.note_read_only(now);
+        if now >= self.space.check_at() {
+            self.look_at_space();
+        }
+    }
+
+    /// Submits the job that measures the free space and looks at the data directory.
+    pub(crate) fn look_at_space(&mut self) {
+        self.space.logged_bytes = 0;
+        let (disk, dir) = (self.env.disk.clone(), self.config.dir.clone());
+        let look = self.space.has_data_dir.then(|| {
+            let live = self.live_files();
+            self.space.data_dir.look(&dir, live)
+        });
+        let job = Box::new(move || -> JobOutput {
+            let data_dir = look.map(|look| look.run(&*disk));
+            Box::new(Check { free: Free::measure(&*disk, &dir), data_dir })
+        });
+        self.space.check = Some(self.jobs.submit(JobOwner::Space, Lane::Maintenance, job));
+    }
+
+    /// Whether another node with free space should lead instead of this one.
+    pub(crate) fn lacks_space(&self) -> bool {
+        self.is_read_only() && !self.space.log_full
+    }
+
+    /// Whether it refuses whatever needs space: reads and deletes go on.
+    #[must_use]
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.space.log_full
+            || self.space.reserve.is_low()
+            || self.machine.read_only_reason().is_some()
+            || self.space.data_dir.lost().is_some()
+    }
+
+    /// Takes the completion of the measurement. Returns `false` for one that a newer check has
+    /// replaced: it may describe the directory as it was before a failure.
+    pub(crate) fn space_done(&mut self, now: Nanos, done: Completion) -> bool {
+        if self.space.check.take_if(|id| *id == done.id).is_none() {
+            return false;
+        }
+        self.space.next_check = now.plus(CHECK_EVERY_NS);
+        self.space.looked = true;
+        let check = *done.output.downcast::<Check>().expect("the space job's output");
+        if let Some(looked) = check.data_dir {
+            self.data_dir_looked(looked);
+        }
+        if self.space.data_dir.is_in_doubt() {
+            self.note_read_only(now);
+            return true;
+        }
+        match check.free {
+            Ok(free) => {
+                self.space.measured(now, free);
+                // Or what the log takes ahead of time would make it low again, and again.
+                let room = free.bytes.saturating_sub(self.config.reserve_bytes);
+                let room = (!self.space.reserve.is_low()).then_some(room);
+                let segments = self.log.allow_spares(room);
+                self.space.reserve.add(segments * self.config.segment_bytes);
+            }
+            // The writes themselves will tell if there is no space.
+            Err(e) => {
+                log::warn!("space: cannot measure free disk space error={:?}", e.to_string());
+                if self.space.free_bytes().is_none() {
+                    self.log.allow_spares(Some(u64::MAX));
+                }
+            }
+        }
+        let is_short = self.is_read_only();
+        self.machine.set_short_of_space(is_short);
+        self.note_read_only(now);
+        true
+    }
+
+    /// Records in the trace that taking puts ended or began again.
+    pub(crate) fn note_read_only(&mut self, now: Nanos) {
+        let on = self.is_read_only();
+        if on != self.space.noted_read_only {
+            self.space.noted_read_only = on;
+            self.trace.record(now, TraceEvent::ReadOnly { on });
+            match self.read_only_reason() {
+                Some(reason) => log::warn!("space: writes are refused reason={reason:?}"),
+                None => log::info!("space: writes are accepted again"),
+            }
+        }
+    }
+}

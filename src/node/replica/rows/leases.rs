@@ -1,0 +1,372 @@
+//! [`Leases`]: the leases of the cluster and the lease clock, as the applied entries have left them.
+//!
+//! ```text
+//!  GRANT ──▶ granted ── the next CLOCK ──▶ running ──┬─ a CLOCK that lists it: deadline = that clock + TTL
+//!                                                    ├─ a CLOCK that is past its deadline ──▶ ended, with its keys
+//!                                                    └─ REVOKE ─────────────────────────────▶ ended, with its keys
+//! ```
+//!
+//! | row | key | value |
+//! |---|---|---|
+//! | the lease clock | `\x00beach\x00t` | ms (8) |
+//! | a lease | `\x00beach\x00l`, id (8) | version (1), TTL in ms (8), deadline (8), links (4), their bytes (4), owner |
+//! | a link | `\x00beach\x00k`, id (8), hash of the key (16) | the key ([`links`](crate::replica::apply::txn_facts::links)) |
+//!
+//! Normative: `proto-spec/leases.md`.
+//!
+//! Invariants:
+//! - What is in memory is a function of the rows, and the rows change in the same apply as the
+//!   data.
+//! - Nothing here reads a clock. [`lease_clock`](crate::replica::apply::lease_clock) decides what the
+//!   leader proposes.
+//! - Every lease ends under a sequence number of its own.
+//! - One entry ends at most [`MAX_ENDINGS`] leases, with at most as many links as one lease may
+//!   have. The others remain until the next entry.
+
+use crate::replica::apply::txn_facts::links::LinkChange;
+use crate::replica::rows::sessions::RowError;
+use beachdb_base::batch::RESERVED_KEY_PREFIX;
+use beachdb_base::lease::{LeaseChange, link_name};
+use beachdb_base::limits::{MAX_LEASE_KEY_BYTES, MAX_LEASE_KEYS, MAX_LEASE_TTL_MS, MAX_LEASES};
+use beachdb_base::txn::Change;
+use beachdb_base::{InternalOp, LeaseId, SequenceNumber};
+use beachdb_proto::ErrorCode;
+use byteorder::{BigEndian, ByteOrder};
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+/// The byte after [`RESERVED_KEY_PREFIX`] in the keys of leases.
+pub(crate) const LEASE_ROWS: u8 = b'l';
+/// The byte after [`RESERVED_KEY_PREFIX`] in the key of the lease clock.
+pub(crate) const CLOCK_ROW: u8 = b't';
+const ROW_VERSION: u8 = 1;
+const ROW_FIXED_BYTES: usize = 25;
+/// The deadline of a lease whose time does not run yet.
+const NOT_STARTED: u64 = 0;
+/// Most leases that one entry ends.
+const MAX_ENDINGS: usize = 1_024;
+
+/// One lease.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Lease {
+    pub ttl_ms: u64,
+    /// It ends when the lease clock is past this time.
+    deadline_ms: u64,
+    /// The user who was granted it.
+    pub owner: Option<Box<str>>,
+    pub links: LinkCount,
+}
+
+/// The number of links, and the bytes of their keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct LinkCount {
+    keys: usize,
+    bytes: usize,
+}
+
+/// A lease with its keys, as they are before it ends.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Ending {
+    pub id: LeaseId,
+    /// The keys that have the lease, in ascending order.
+    pub keys: Vec<Bytes>,
+    /// The keys that have a link, but no longer the lease.
+    pub stale: Vec<Bytes>,
+}
+
+/// Why a grant or a revocation changes nothing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum LeaseRefusal {
+    #[error("lease {0} has ended or was never granted")]
+    NotFound(LeaseId),
+    #[error("lease {0} exists already; choose another id, or let the server choose one")]
+    Exists(LeaseId),
+    #[error(
+        "the cluster has {MAX_LEASES} leases, which is the limit; revoke some, or let keys share a lease"
+    )]
+    TooMany,
+    #[error("lease {0} belongs to another user")]
+    NotOwner(LeaseId),
+}
+
+/// Counts, for STATS.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize)]
+pub struct LeaseStats {
+    /// Leases that have not ended.
+    pub live: u64,
+    /// The limit on them.
+    pub max: u64,
+    /// The lease clock in the last applied entry.
+    pub clock_ms: u64,
+}
+
+/// See the module.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Leases {
+    clock_ms: u64,
+    by_id: BTreeMap<LeaseId, Lease>,
+    by_deadline: BTreeSet<(u64, LeaseId)>,
+    /// The number of leases of each user who owns any.
+    by_owner: BTreeMap<Box<str>, usize>,
+}
+
+impl LeaseRefusal {
+    pub const fn code(self) -> ErrorCode {
+        match self {
+            Self::NotFound(_) => ErrorCode::LeaseNotFound,
+            Self::Exists(_) => ErrorCode::LeaseExists,
+            Self::TooMany => ErrorCode::LeaseLimit,
+            Self::NotOwner(_) => ErrorCode::PermissionDenied,
+        }
+    }
+}
+
+impl LinkCount {
+    pub fn change(&mut self, link: &LinkChange) {
+        let sign: isize = if link.is_added { 1 } else { -1 };
+        self.keys = self.keys.saturating_add_signed(sign);
+        self.bytes = self.bytes.saturating_add_signed(sign * link.key.len() as isize);
+    }
+
+    pub const fn is_too_large(self) -> bool {
+        self.keys > MAX_LEASE_KEYS || self.bytes > MAX_LEASE_KEY_BYTES
+    }
+}
+
+impl Lease {
+    /// The time until it ends, if the lease clock shows `now_ms`.
+    pub fn remaining_ms(&self, now_ms: u64) -> u64 {
+        match self.deadline_ms {
+            NOT_STARTED => self.ttl_ms,
+            deadline_ms => deadline_ms.saturating_sub(now_ms).min(self.ttl_ms),
+        }
+    }
+
+    /// Whether `user` may use it. `None` is an admin, or any client of a cluster without logins.
+    pub fn is_open_to(&self, user: Option<&str>) -> bool {
+        user.is_none() || self.owner.is_none() || self.owner.as_deref() == user
+    }
+
+    fn row(&self, id: LeaseId) -> InternalOp {
+        let mut value = vec![ROW_VERSION; ROW_FIXED_BYTES];
+        BigEndian::write_u64(&mut value[1..], self.ttl_ms);
+        BigEndian::write_u64(&mut value[9..], self.deadline_ms);
+        BigEndian::write_u32(&mut value[17..], self.links.keys as u32);
+        BigEndian::write_u32(&mut value[21..], self.links.bytes as u32);
+        value.extend_from_slice(self.owner.as_deref().unwrap_or_default().as_bytes());
+        InternalOp::put(&row_name(id), value)
+    }
+
+    fn decode(value: &[u8]) -> Option<Self> {
+        let (fixed, owner) = value.split_first_chunk::<ROW_FIXED_BYTES>()?;
+        let [keys, bytes] = [17, 21].map(|at| BigEndian::read_u32(&fixed[at..]) as usize);
+        let owner = std::str::from_utf8(owner).ok()?;
+        let lease = Self {
+            ttl_ms: BigEndian::read_u64(&fixed[1..]),
+            deadline_ms: BigEndian::read_u64(&fixed[9..]),
+            owner: (!owner.is_empty()).then(|| owner.into()),
+            links: LinkCount { keys, bytes },
+        };
+        (fixed[0] == ROW_VERSION && (1..=MAX_LEASE_TTL_MS).contains(&lease.ttl_ms)).then_some(lease)
+    }
+}
+
+impl Ending {
+    /// The deletes of its keys.
+    pub fn changes(&self) -> Vec<(Vec<u8>, Change)> {
+        self.keys.iter().map(|key| (key.to_vec(), Change::Delete)).collect()
+    }
+}
+
+impl Leases {
+    /// Takes the row of a lease or of the clock.
+    pub fn take_row(&mut self, key: &[u8], value: &[u8]) -> Result<(), RowError> {
+        let damaged = || RowError::new(key, "not version 1 of a lease or of the lease clock");
+        match &key[RESERVED_KEY_PREFIX.len()..] {
+            [LEASE_ROWS, id @ ..] => {
+                let id = LeaseId(u64::from_be_bytes(id.try_into().map_err(|_| damaged())?));
+                self.insert(id, Lease::decode(value).ok_or_else(damaged)?);
+            }
+            _ => self.clock_ms = u64::from_be_bytes(value.try_into().map_err(|_| damaged())?),
+        }
+        Ok(())
+    }
+
+    pub fn get(&self, id: LeaseId) -> Option<&Lease> {
+        self.by_id.get(&id)
+    }
+
+    /// The number of leases that a user owns.
+    pub fn owned_by(&self, user: &str) -> usize {
+        self.by_owner.get(user).copied().unwrap_or(0)
+    }
+
+    /// The leases with a greater id than `id`, in order.
+    pub fn after(&self, id: LeaseId) -> impl Iterator<Item = (LeaseId, &Lease)> {
+        self.by_id.range((Bound::Excluded(id), Bound::Unbounded)).map(|(id, lease)| (*id, lease))
+    }
+
+    pub const fn clock_ms(&self) -> u64 {
+        self.clock_ms
+    }
+
+    /// The first time of the lease clock at which an entry would start or end a lease; `None`:
+    /// there are no leases.
+    pub fn next_due_ms(&self) -> Option<u64> {
+        self.by_deadline.first().map(|(deadline_ms, _)| match *deadline_ms {
+            NOT_STARTED => 0,
+            deadline_ms => deadline_ms.saturating_add(1),
+        })
+    }
+
+    /// Whether the last entry had to leave leases whose deadline it had passed.
+    pub fn has_overdue(&self) -> bool {
+        self.passed(self.clock_ms).next().is_some()
+    }
+
+    pub fn stats(&self) -> LeaseStats {
+        LeaseStats {
+            live: self.by_id.len() as u64,
+            max: MAX_LEASES as u64,
+            clock_ms: self.clock_ms,
+        }
+    }
+
+    /// The leases that `change` ends, in order. Changes nothing.
+    pub fn ended_by(&self, change: &LeaseChange, own_clock_ms: u64) -> Vec<LeaseId> {
+        let (now_ms, renewed) = match change {
+            LeaseChange::Grant { .. } => return Vec::new(),
+            LeaseChange::Revoke { id, user } => {
+                return self.owned(*id, user.as_deref()).map_or(Vec::new(), |_| vec![*id]);
+            }
+            LeaseChange::Clock { now_ms, renewals } => (self.clock_ms.max(*now_ms), &renewals.ids),
+        };
+        let now_ms =
+            if beachdb_base::planted!(LeaseEndsByOwnClock) { own_clock_ms } else { now_ms };
+        let due = self.passed(now_ms).filter(|id| renewed.binary_search(id).is_err());
+        let mut total = LinkCount::default();
+        let fits = |(n, id): &(usize, LeaseId)| {
+            let LinkCount { keys, bytes } = self.by_id[id].links;
+            total = LinkCount { keys: total.keys + keys, bytes: total.bytes + bytes };
+            *n == 0 || !total.is_too_large()
+        };
+        due.take(MAX_ENDINGS).enumerate().take_while(fits).map(|(_, id)| id).collect()
+    }
+
+    /// The running leases whose deadline is before `now_ms`, the earliest first.
+    fn passed(&self, now_ms: u64) -> impl Iterator<Item = LeaseId> {
+        let running = self.by_deadline.range((NOT_STARTED + 1, LeaseId::ZERO)..);
+        running.take_while(move |(deadline_ms, _)| *deadline_ms < now_ms).map(|(_, id)| *id)
+    }
+
+    /// A lease that exists, and that `user` [may use](Lease::is_open_to).
+    pub fn owned(&self, id: LeaseId, user: Option<&str>) -> Result<&Lease, LeaseRefusal> {
+        let lease = self.get(id).ok_or(LeaseRefusal::NotFound(id))?;
+        lease.is_open_to(user).then_some(lease).ok_or(LeaseRefusal::NotOwner(id))
+    }
+
+    /// Begins a lease under the sequence number `seq`, and returns its id. The changed rows are
+    /// appended to `rows`, here and below.
+    pub fn grant(
+        &mut self,
+        (id, ttl_ms, owner): (LeaseId, u64, Option<&str>),
+        seq: SequenceNumber,
+        rows: &mut Vec<InternalOp>,
+    ) -> Result<LeaseId, LeaseRefusal> {
+        if self.by_id.contains_key(&id) {
+            return Err(LeaseRefusal::Exists(id));
+        }
+        if self.by_id.len() >= MAX_LEASES {
+            return Err(LeaseRefusal::TooMany);
+        }
+        let id = match id {
+            // A client may have chosen this number. The others differ from it only in bits that no
+            // sequence number has.
+            LeaseId::ZERO => (0..0x80)
+                .map(|high: u64| LeaseId(high << 56 | seq.0))
+                .find(|id| !self.by_id.contains_key(id))
+                .ok_or(LeaseRefusal::TooMany)?,
+            id => id,
+        };
+        let (owner, links) = (owner.map(Box::from), LinkCount::default());
+        let lease = Lease { ttl_ms, deadline_ms: NOT_STARTED, owner, links };
+        rows.push(lease.row(id));
+        self.insert(id, lease);
+        Ok(id)
+    }
+
+    /// Sets the clock, renews those of `renewed` that exist, and starts the time of the leases that
+    /// were granted since the last call.
+    pub fn advance(&mut self, now_ms: u64, renewed: &[LeaseId], rows: &mut Vec<InternalOp>) {
+        self.clock_ms = self.clock_ms.max(now_ms);
+        rows.push(InternalOp::put(&[CLOCK_ROW], self.clock_ms.to_be_bytes().to_vec()));
+        renewed.iter().for_each(|id| self.renew(*id, rows));
+        while let Some(&(NOT_STARTED, id)) = self.by_deadline.first() {
+            self.renew(id, rows);
+        }
+    }
+
+    fn renew(&mut self, id: LeaseId, rows: &mut Vec<InternalOp>) {
+        let Some(lease) = self.by_id.get_mut(&id) else { return };
+        self.by_deadline.remove(&(lease.deadline_ms, id));
+        lease.deadline_ms = self.clock_ms.saturating_add(lease.ttl_ms);
+        self.by_deadline.insert((lease.deadline_ms, id));
+        rows.push(lease.row(id));
+    }
+
+    /// Removes a lease and its links. The caller deletes its keys under the same sequence number.
+    pub fn end(&mut self, ending: &Ending, rows: &mut Vec<InternalOp>) {
+        let Ending { id, keys, stale } = ending;
+        let lease = self.by_id.remove(id).expect("only a lease that exists ends");
+        self.by_deadline.remove(&(lease.deadline_ms, *id));
+        if let Some(owner) = lease.owner {
+            match self.owned_by(&owner) {
+                1 => self.by_owner.remove(&owner),
+                count => self.by_owner.insert(owner, count - 1),
+            };
+        }
+        rows.push(InternalOp::delete(&row_name(*id)));
+        rows.extend(keys.iter().chain(stale).map(|key| InternalOp::delete(&link_name(*id, key))));
+    }
+
+    /// Removes all leases. Their links remain, but are only hints about keys that this region does
+    /// not have.
+    pub fn clear(&mut self, rows: &mut Vec<InternalOp>) {
+        let ids = std::mem::take(&mut self.by_id).into_keys();
+        rows.extend(ids.map(|id| InternalOp::delete(&row_name(id))));
+        self.by_deadline.clear();
+        self.by_owner.clear();
+    }
+
+    /// Adds and removes the links of a transaction.
+    pub fn link(&mut self, changes: &[LinkChange], rows: &mut Vec<InternalOp>) {
+        let mut changed = BTreeSet::new();
+        for change @ LinkChange { lease: id, key, is_added } in changes {
+            let Some(lease) = self.by_id.get_mut(id) else { continue };
+            lease.links.change(change);
+            changed.insert(*id);
+            let name = link_name(*id, key);
+            rows.push(if *is_added {
+                InternalOp::put(&name, key.clone())
+            } else {
+                InternalOp::delete(&name)
+            });
+        }
+        rows.extend(changed.into_iter().map(|id| self.by_id[&id].row(id)));
+    }
+
+    fn insert(&mut self, id: LeaseId, lease: Lease) {
+        self.by_deadline.insert((lease.deadline_ms, id));
+        if let Some(owner) = &lease.owner {
+            *self.by_owner.entry(owner.clone()).or_default() += 1;
+        }
+        self.by_id.insert(id, lease);
+    }
+}
+
+fn row_name(id: LeaseId) -> [u8; 9] {
+    let mut name = [LEASE_ROWS; 9];
+    name[1..].copy_from_slice(&id.0.to_be_bytes());
+    name
+}

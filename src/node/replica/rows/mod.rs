@@ -1,0 +1,775 @@
+//! [`Replicated`]: what the cluster knows about itself, kept in the replicated data: sessions, members, users, and leases.
+//!
+//! It lives in rows under [`RESERVED_KEY_PREFIX`], written by the same apply as user data, so that
+//! a flush, a replay, a snapshot, and a checkpoint carry it with the data it belongs to (pitfalls
+//! 21, 26). In memory there is a mirror of the rows for quick answers; [`Replicated::from_rows`]
+//! builds it at open and after an installed snapshot.
+//!
+//! | row | key | value |
+//! |---|---|---|
+//! | the members | `\x00beach\x00m` | index of the entry that said so (8), the membership |
+//! | features in use | `\x00beach\x00f` | bits (8), as in HELLO between nodes |
+//! | where this history began | `\x00beach\x00h` | sequence number (8) |
+//! | the history floor | `\x00beach\x00c` | sequence number (8) |
+//! | sessions and outcomes | `\x00beach\x00s…` | [`sessions`](crate::replica::rows::sessions) |
+//! | leases, their keys, and their clock | `\x00beach\x00l…`, `\x00beach\x00k…`, `\x00beach\x00t` | [`leases`](crate::replica::rows::leases) |
+//! | this region, and the others | `\x00beach\x00r`, `\x00beach\x00g…` | [`region_rows`](crate::replica::rows::region_rows) |
+//! | users, roles, and whether authentication is required | `\x00beach\x00u…`, `\x00beach\x00o…`, `\x00beach\x00a` | [`users`](crate::replica::rows::users) |
+//! | alarms | `\x00beach\x00n…` | [`alarms`](crate::replica::rows::alarms) |
+//!
+//! ```text
+//!  entry ─► user's write, no session ─────────────────────────────► machine.apply(batch, no rows)
+//!        ─► user's write of a session ─► judge ─┬─ new ───────────► machine.apply(batch, outcome row, deletes)
+//!        │                                      └─ known, refused ► machine.apply(nothing)
+//!        ─► a transaction ────────────────────────────────────────► machine.apply_txn(changes, outcome row, deletes)
+//!        ─► a condition of it failed (`conditions`) ──────────────► machine.apply(no batch, outcome row, deletes)
+//!        ─► REGISTER ─► evict, begin ─────────────────────────────► machine.apply(session row, deletes)
+//!        ─► MEMBERSHIP ───────────────────────────────────────────► machine.apply(members row)
+//!           └─ of `beachd recover`, `restore`: another history ───► machine.skip_seqs()
+//!        ─► FLOOR ─► higher than before ──────────────────────────► machine.apply(floor row), machine.keep_history()
+//!        ─► LEASE ────────────────────────────────────────────────► machine.apply_txn(rows), continue_entry(keys) for each that ends
+//!        ─► KEYS ─────────────────────────────────────────────────► machine.apply(range delete, rows)
+//!        ─► ACCESS ─► change of users ────────────────────────────► machine.apply(rows, or nothing when it cannot be)
+//! ```
+//!
+//! Invariant: what an entry comes to depends on the entries before it alone. Nothing here looks at
+//! a clock, at who leads, or at who waits for an answer.
+
+use crate::replica::apply::txn_facts::{Decision, TxnVerdict};
+use crate::replica::rows::alarms::{ALARM_ROWS, Alarms};
+use crate::replica::rows::leases::{CLOCK_ROW, Ending, LEASE_ROWS, LeaseRefusal, Leases};
+use crate::replica::rows::region_rows::{OTHER_ROWS, OWN_ROW, RegionRefusal, RegionRows};
+use crate::replica::rows::roles::ROLE_ROWS;
+use crate::replica::rows::sessions::{
+    KeptTxn, Refusal, RowError, SESSION_ROWS, SessionOutcome, SessionStats, SessionWrite, Sessions,
+    Verdict,
+};
+use crate::replica::rows::users::{REQUIRED_ROW, Users, features_of};
+use crate::replica::state_machine::StateMachine;
+use crate::types::{
+    EntryOutcome, FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_RANGE_DELETES,
+    FEATURE_SEQ_STEP, FEATURE_SESSION_SHARES, FEATURE_TXNS, LOG_FEATURES, error_reply,
+};
+use beachdb_base::access::{AccessChange, AccessRefusal, Secret, USER_ROWS};
+use beachdb_base::batch::{BatchRef, Op, RESERVED_KEY_PREFIX};
+use beachdb_base::conditions::FailedCondition;
+use beachdb_base::lease::LeaseChange;
+use beachdb_base::limits::{MAX_SESSION_WINDOW, RECOVERED_SEQ_STEP, RECOVERED_TERM_STEP};
+use beachdb_base::txn::TxnRefusal;
+use beachdb_base::{
+    InternalOp, LeaseId, LogIndex, Membership, MembershipHistory, RegionId, SequenceNumber, Term,
+};
+use beachdb_engine::Applied;
+use beachdb_proto as proto;
+use beachdb_proto::{
+    ConditionFailed, ErrorCode, ErrorReply, LeaseInfo, LeaseReply, Registered, Response,
+};
+use bytes::Bytes;
+use std::borrow::Borrow;
+
+pub mod alarms;
+pub mod leases;
+pub mod region_rows;
+pub mod roles;
+pub mod session_shares;
+pub mod sessions;
+pub mod users;
+
+pub(crate) mod regions;
+
+/// The byte behind [`RESERVED_KEY_PREFIX`] in the key of the members.
+const MEMBERS_ROW: u8 = b'm';
+/// The byte behind [`RESERVED_KEY_PREFIX`] in the key of the features in use.
+const FEATURES_ROW: u8 = b'f';
+/// The byte behind [`RESERVED_KEY_PREFIX`] in the key of the row that says where this history
+/// began.
+const HISTORY_ROW: u8 = b'h';
+/// The byte behind [`RESERVED_KEY_PREFIX`] in the key of the history floor.
+const FLOOR_ROW: u8 = b'c';
+
+/// What was decided about an entry that is [taken](Replicated::takes), by the state before it.
+#[derive(Debug)]
+pub(crate) enum Judged {
+    /// It has no conditions, or all of them hold.
+    Apply,
+    /// This condition does not hold.
+    Failed(FailedCondition),
+    Txn(TxnVerdict),
+    /// The change, and the leases that it ends.
+    Leases(LeaseChange, Vec<Ending>),
+    /// Its keys are not those of this region.
+    Misplaced(Outcome),
+}
+
+impl Judged {
+    const fn failed(&self) -> Option<FailedCondition> {
+        match self {
+            Self::Failed(failed) => Some(*failed),
+            Self::Apply | Self::Txn(_) | Self::Leases(..) | Self::Misplaced(_) => None,
+        }
+    }
+}
+
+/// What applying an entry came to; the answer to the one who wrote it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Outcome {
+    /// Its operations were applied, or a condition failed.
+    Written(SessionOutcome),
+    /// They had been applied by an earlier entry.
+    Duplicate(SessionOutcome),
+    /// They are not applied.
+    Refused(SessionWrite, Refusal),
+    /// A session began.
+    Registered { client_id: u64, evicted: Option<u64>, applied: SequenceNumber },
+    /// The members changed, or the users, or leases were renewed or ended.
+    Changed { index: LogIndex, seq: SequenceNumber },
+    /// This history floor is in force. It may be higher than the entry asked for.
+    Floor { index: LogIndex, seq: SequenceNumber, floor: SequenceNumber },
+    /// The users did not.
+    UsersRefused(AccessRefusal),
+    /// The transaction changed nothing.
+    TxnRefused(TxnRefusal),
+    /// A lease began.
+    Granted { id: LeaseId, ttl_ms: u64, seq: SequenceNumber },
+    /// No lease began or ended.
+    LeaseRefused(LeaseRefusal),
+    /// The write belongs to this other region; 0 = to an unknown one.
+    Moved(RegionId),
+    /// The write begins in this region, and also uses keys of another one.
+    CrossRegion(RegionId),
+    /// A region number was issued.
+    Reserved { index: LogIndex, region: RegionId },
+    /// The regions did not change.
+    RegionRefused(RegionRefusal),
+}
+
+impl Outcome {
+    /// The reply to the one who wrote the entry.
+    pub fn response(self) -> Response {
+        match self {
+            Self::Written(o) | Self::Duplicate(o) => {
+                let SessionOutcome { index, first_seq, last_seq, failed } = o;
+                match failed {
+                    None => Response::Written { index, first_seq, last_seq },
+                    Some(failed) => {
+                        let at = ConditionFailed { index, applied: last_seq, failed };
+                        Response::Error(ErrorReply::condition_failed(at))
+                    }
+                }
+            }
+            Self::Changed { index, seq } => {
+                Response::Written { index, first_seq: seq, last_seq: seq }
+            }
+            Self::Floor { index, seq, floor } => {
+                Response::Written { index, first_seq: floor, last_seq: seq }
+            }
+            Self::Registered { client_id, applied, .. } => {
+                let window = MAX_SESSION_WINDOW.into();
+                Response::Registered(Registered { client_id, applied, window })
+            }
+            Self::Refused(write, refusal) => refused(write, refusal),
+            Self::Moved(owner) => regions::unfinished_moved(owner),
+            Self::CrossRegion(own) => regions::cross_region(own, proto::Effect::NotApplied),
+            Self::Reserved { index, region } => {
+                let number = SequenceNumber(region.0);
+                Response::Written { index, first_seq: number, last_seq: number }
+            }
+            Self::RegionRefused(refusal) => {
+                error_reply(ErrorCode::BadRequest, proto::Effect::NotApplied, refusal.to_string())
+            }
+            Self::UsersRefused(refusal) => {
+                let not_applied = proto::Effect::NotApplied;
+                error_reply(ErrorCode::BadRequest, not_applied, refusal.to_string())
+            }
+            Self::TxnRefused(refusal) => error_reply(
+                ErrorCode::of_txn(refusal),
+                proto::Effect::NotApplied,
+                refusal.to_string(),
+            ),
+            Self::Granted { id, ttl_ms, seq } => {
+                let leases = vec![LeaseInfo { id, ttl_ms, remaining_ms: ttl_ms }];
+                Response::Leases(LeaseReply { seq, leases, ..LeaseReply::default() })
+            }
+            Self::LeaseRefused(refusal) => {
+                error_reply(refusal.code(), proto::Effect::NotApplied, refusal.to_string())
+            }
+        }
+    }
+
+    /// Whether operations were applied that have sequence numbers.
+    pub const fn has_operations(self) -> bool {
+        matches!(self, Self::Written(outcome) if outcome.first_seq.0 <= outcome.last_seq.0)
+    }
+
+    /// The same, for checkers.
+    pub fn observed(self) -> EntryOutcome {
+        match self {
+            Self::Written(SessionOutcome { failed: Some(failed), .. }) => {
+                EntryOutcome::ConditionFailed(failed)
+            }
+            Self::Written(SessionOutcome { first_seq, last_seq, .. }) => {
+                EntryOutcome::Written { first_seq, last_seq }
+            }
+            Self::Duplicate(SessionOutcome { index, .. }) => EntryOutcome::Duplicate { index },
+            Self::Refused(_, refusal) => EntryOutcome::Refused(code(refusal)),
+            Self::Registered { client_id, evicted, .. } => {
+                EntryOutcome::Registered { client_id, evicted }
+            }
+            Self::UsersRefused(_) | Self::RegionRefused(_) => {
+                EntryOutcome::Refused(ErrorCode::BadRequest)
+            }
+            Self::Moved(_) => EntryOutcome::Refused(ErrorCode::Moved),
+            Self::CrossRegion(_) => EntryOutcome::Refused(ErrorCode::CrossRegion),
+            Self::Reserved { region, .. } => {
+                let number = SequenceNumber(region.0);
+                EntryOutcome::Written { first_seq: number, last_seq: number }
+            }
+            Self::TxnRefused(refusal) => EntryOutcome::Refused(ErrorCode::of_txn(refusal)),
+            Self::LeaseRefused(refusal) => EntryOutcome::Refused(refusal.code()),
+            Self::Changed { seq, .. } | Self::Granted { seq, .. } | Self::Floor { seq, .. } => {
+                EntryOutcome::Written { first_seq: seq, last_seq: seq }
+            }
+        }
+    }
+}
+
+const fn code(refusal: Refusal) -> ErrorCode {
+    match refusal {
+        Refusal::NeverIssued | Refusal::Unknown => ErrorCode::UnknownSession,
+        Refusal::Stale { .. } => ErrorCode::SessionStale,
+    }
+}
+
+/// The entry was not applied. But the effect is about the *write*, of which this entry may be one
+/// try of several: only of an id that did not exist yet it is certain that no earlier try was
+/// applied.
+fn refused(write: SessionWrite, refusal: Refusal) -> Response {
+    let SessionWrite { client_id, sequence, .. } = write;
+    let (effect, message) = match refusal {
+        Refusal::NeverIssued => (
+            proto::Effect::NotApplied,
+            format!("session {client_id} was never registered; send REGISTER to get a session"),
+        ),
+        Refusal::Unknown => (
+            proto::Effect::Unknown,
+            format!(
+                "session {client_id} is unknown or was evicted. This attempt of write {sequence} was not applied, but an earlier one may \
+                 have been. REGISTER a new session"
+            ),
+        ),
+        Refusal::Stale { acked_below } => (
+            proto::Effect::Unknown,
+            format!(
+                "this attempt of write {sequence} in session {client_id} was not applied, because the client has already acknowledged all \
+                 outcomes below {acked_below}"
+            ),
+        ),
+    };
+    error_reply(code(refusal), effect, message)
+}
+
+/// See the module.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Replicated {
+    sessions: Sessions,
+    /// In force from some applied entry on.
+    members: MembershipHistory,
+    users: Users,
+    alarms: Alarms,
+    leases: Leases,
+    regions: RegionRows,
+    /// What entries of the log have used that not every software knows.
+    features: u64,
+    /// The last sequence number that `beachd recover` or `restore` had left out; 0: neither made
+    /// this cluster.
+    history_from: SequenceNumber,
+    /// The versions from this sequence number on are kept ([`history`](crate::replica::apply::history));
+    /// `None`: no client has asked for any.
+    floor: Option<SequenceNumber>,
+    /// This replica alone has dropped the history before this sequence number, until it restarts.
+    shortened_to: SequenceNumber,
+    /// The rows of the entry that is being applied; kept for its memory.
+    rows: Vec<InternalOp>,
+}
+
+impl Replicated {
+    /// From all rows under the reserved prefix, in the order of their keys. `max_sessions` is the
+    /// same on every replica.
+    pub fn from_rows(max_sessions: usize, rows: &[(Vec<u8>, Bytes)]) -> Result<Self, RowError> {
+        Self::read(max_sessions, rows.iter().map(Ok))
+    }
+
+    /// The same from a source that may fail. It keeps no row, so a start needs no second copy of
+    /// the sessions.
+    pub(crate) fn read<E: From<RowError>>(
+        max_sessions: usize,
+        rows: impl Iterator<Item = Result<impl Borrow<(Vec<u8>, Bytes)>, E>>,
+    ) -> Result<Self, E> {
+        let mut all = Self { sessions: Sessions::new(max_sessions), ..Self::default() };
+        for row in rows {
+            let row = row?;
+            let (key, value) = row.borrow();
+            all.take_row(key, value)?;
+        }
+        all.sessions.check_uses()?;
+        all.sessions.set_region(all.regions.id());
+        Ok(all)
+    }
+
+    fn take_row(&mut self, key: &[u8], value: &Bytes) -> Result<(), RowError> {
+        match key.strip_prefix(RESERVED_KEY_PREFIX) {
+            Some([MEMBERS_ROW]) => self.members.reset(decode_members(key, value)?),
+            Some([SESSION_ROWS, ..]) => self.sessions.take_row(key, value)?,
+            Some(name @ ([USER_ROWS | ROLE_ROWS, ..] | [REQUIRED_ROW])) => {
+                self.users.take_row(key, name, value)?
+            }
+            Some([ALARM_ROWS, member @ ..]) => self.alarms.take_row(key, member, value)?,
+            Some([LEASE_ROWS, ..] | [CLOCK_ROW]) => self.leases.take_row(key, value)?,
+            Some([OTHER_ROWS, ..] | [OWN_ROW]) => self.regions.take_row(key, value)?,
+            Some([FEATURES_ROW]) => self.features = decode_features(key, value)?,
+            Some([HISTORY_ROW]) => self.history_from = SequenceNumber(decode_number(key, value)?),
+            Some([FLOOR_ROW]) => self.floor = Some(SequenceNumber(decode_number(key, value)?)),
+            _ => return Err(RowError::new(key, "this version has no row with such a key")),
+        }
+        Ok(())
+    }
+
+    /// Whether the entry's operations are applied if its conditions hold: it repeats nothing and is
+    /// not refused.
+    pub(crate) fn takes(&self, index: LogIndex, batch: &BatchRef<'_>) -> bool {
+        let write = SessionWrite::of(batch);
+        write.is_none_or(|write| matches!(self.sessions.judge(index, write), Verdict::Apply))
+    }
+
+    /// The users and their permissions.
+    pub(crate) const fn users(&self) -> &Users {
+        &self.users
+    }
+
+    /// The alarms that clients have raised.
+    pub(crate) const fn alarms(&self) -> &Alarms {
+        &self.alarms
+    }
+
+    /// The leases and their clock.
+    pub(crate) const fn leases(&self) -> &Leases {
+        &self.leases
+    }
+
+    /// The keys of this region, and the other regions.
+    pub(crate) const fn regions(&self) -> &RegionRows {
+        &self.regions
+    }
+
+    /// The entry of this log that begins a session; 0 if another region has issued the id.
+    pub(crate) fn session_begins_at(&self, id: u64) -> LogIndex {
+        self.sessions.begins_at(id)
+    }
+
+    /// The user whose session this is.
+    pub(crate) fn session_owner(&self, id: u64) -> Option<&str> {
+        self.sessions.owner(id)
+    }
+
+    /// Whether one user could soon displace the sessions of another, because they have no shares.
+    pub(crate) fn needs_session_shares(&self) -> bool {
+        self.features & FEATURE_SESSION_SHARES == 0 && self.sessions.are_contested()
+    }
+
+    /// What the log has used that not every software knows.
+    pub(crate) const fn features(&self) -> u64 {
+        self.features
+    }
+
+    /// Reads below this sequence number are refused: in the history that `beachd recover` or
+    /// `restore` ended, it may have meant another state.
+    pub(crate) const fn history_from(&self) -> SequenceNumber {
+        self.history_from
+    }
+
+    /// The versions from this sequence number on are kept; `None`: there is no history.
+    pub(crate) const fn floor(&self) -> Option<SequenceNumber> {
+        self.floor
+    }
+
+    /// The same for this replica, which may have dropped more than the others.
+    pub(crate) fn local_floor(&self) -> Option<SequenceNumber> {
+        self.floor.map(|floor| floor.max(self.shortened_to))
+    }
+
+    /// Drops the history of this replica before a sequence number.
+    pub(crate) fn shorten_history(&mut self, machine: &mut impl StateMachine, to: SequenceNumber) {
+        self.shortened_to = self.shortened_to.max(to);
+        machine.keep_history(self.local_floor());
+    }
+
+    /// An entry that needs `feature` is applied: from now on every replica is known to have it.
+    fn uses(&mut self, feature: u64) {
+        if self.features & feature != feature {
+            self.features |= feature;
+            let row = InternalOp::put(&[FEATURES_ROW], self.features.to_be_bytes().to_vec());
+            // The rows of a transaction have one sequence number, under which a row can change only
+            // once.
+            self.rows.retain(|other| other.key() != row.key());
+            self.rows.push(row);
+        }
+    }
+
+    /// What a session keeps of a transaction that it has applied; `None`: the write was none.
+    pub(crate) fn kept_txn(&self, batch: &BatchRef<'_>) -> Option<&KeptTxn> {
+        SessionWrite::of(batch).and_then(|write| self.sessions.txn(write))
+    }
+
+    /// Applies one entry: decides what it comes to, and hands the machine its operations and rows
+    /// together. `judged` counts only if it [takes](Self::takes) the entry.
+    pub(crate) fn apply(
+        &mut self,
+        machine: &mut impl StateMachine,
+        (index, term): (LogIndex, Term),
+        batch: BatchRef<'_>,
+        judged: &Judged,
+    ) -> Result<Outcome, RowError> {
+        if let Judged::Misplaced(outcome) = judged {
+            self.apply_rows(machine, (index, term));
+            return Ok(*outcome);
+        }
+        if let Some(change) = batch.keys() {
+            return Ok(self.apply_keys(machine, (index, term), &change));
+        }
+        if let Some(write) = SessionWrite::of(&batch) {
+            return Ok(self.apply_session_write(machine, (index, term), batch, write, judged));
+        }
+        if let Judged::Leases(change, endings) = judged {
+            return Ok(self.apply_leases(machine, (index, term), change, endings));
+        }
+        match batch.internal() {
+            Some(Op::Register) => Ok(self.begin_session(machine, (index, term), None)),
+            Some(Op::Membership(encoded)) => {
+                let row = [&index.0.to_be_bytes(), encoded].concat();
+                let (set_at, membership) = decode_members(&[MEMBERS_ROW], &row)?;
+                self.members.push(set_at, membership);
+                self.rows.push(InternalOp::put(&[MEMBERS_ROW], row));
+                // No election comes to this: a leader's first entry in its term is a no-op.
+                let gap = term.0.saturating_sub(machine.applied().1.0);
+                let begins = gap >= RECOVERED_TERM_STEP;
+                if begins {
+                    self.begin_history(machine.last_seq());
+                    self.regions.forget_addresses(&mut self.rows);
+                }
+                self.apply_rows(machine, (index, term));
+                if begins {
+                    machine.skip_seqs(self.history_from);
+                    // Older software would apply this entry without that. It refuses the row of
+                    // features, once that is in a table.
+                    machine.freeze();
+                }
+                Ok(Outcome::Changed { index, seq: machine.last_seq() })
+            }
+            Some(Op::Access(Secret(encoded))) => {
+                let change = AccessChange::decode(encoded)
+                    .map_err(|e| RowError::new(&[USER_ROWS], e.to_string()))?;
+                self.uses(features_of(&change));
+                if let AccessChange::Session(user) = &change {
+                    return Ok(self.begin_session(machine, (index, term), Some(user)));
+                }
+                let refused = match change {
+                    AccessChange::Alarm { member, on } => {
+                        self.alarms.change(member, on, &mut self.rows).err()
+                    }
+                    change => self.users.change(index, change, &mut self.rows).err(),
+                };
+                let seq = self.apply_rows(machine, (index, term));
+                Ok(refused.map_or(Outcome::Changed { index, seq }, Outcome::UsersRefused))
+            }
+            Some(Op::Floor(asked)) => {
+                let last = machine.last_seq();
+                // Versions up to `last` may be gone on some nodes before there is a floor, but none
+                // is newer than this entry.
+                let floor =
+                    self.floor.map_or_else(|| last.next(), |floor| floor.max(asked.min(last)));
+                self.set_floor(machine, floor);
+                // Its rows have one sequence number, that of the first floor.
+                machine.apply_txn(index, term, &[], &self.rows);
+                self.rows.clear();
+                Ok(Outcome::Floor { index, seq: machine.last_seq(), floor })
+            }
+            _ => {
+                self.note_features(&batch, judged);
+                let Applied { first_seq, last_seq } =
+                    self.apply_user(machine, (index, term), batch, judged);
+                if let Judged::Txn(Err(refusal)) = judged {
+                    return Ok(Outcome::TxnRefused(*refusal));
+                }
+                let failed = judged.failed();
+                Ok(Outcome::Written(SessionOutcome { index, first_seq, last_seq, failed }))
+            }
+        }
+    }
+
+    fn set_floor(&mut self, machine: &mut impl StateMachine, floor: SequenceNumber) {
+        if self.floor != Some(floor) {
+            self.uses(FEATURE_HISTORY);
+            self.floor = Some(floor);
+            self.rows.push(InternalOp::put(&[FLOOR_ROW], floor.0.to_be_bytes().to_vec()));
+        }
+        machine.keep_history(self.local_floor());
+    }
+
+    /// The first transaction or lease begins the history under its own sequence number.
+    fn need_history(&mut self, machine: &mut impl StateMachine) {
+        if self.floor.is_none() {
+            self.set_floor(machine, machine.last_seq().next());
+        }
+    }
+
+    /// Applies an entry about leases. Each lease that ends gets a sequence number, after the one
+    /// for the other rows.
+    fn apply_leases(
+        &mut self,
+        machine: &mut impl StateMachine,
+        (index, term): (LogIndex, Term),
+        change: &LeaseChange,
+        endings: &[Ending],
+    ) -> Outcome {
+        self.uses(FEATURE_LEASES);
+        self.need_history(machine);
+        let seq = machine.last_seq().next();
+        let outcome = match change {
+            LeaseChange::Grant { id, ttl_ms, owner } => {
+                let granted =
+                    self.leases.grant((*id, *ttl_ms, owner.as_deref()), seq, &mut self.rows);
+                granted.map(|id| Some(Outcome::Granted { id, ttl_ms: *ttl_ms, seq }))
+            }
+            LeaseChange::Revoke { id, user } => {
+                self.leases.owned(*id, user.as_deref()).map(|_| None)
+            }
+            LeaseChange::Clock { now_ms, renewals } => {
+                self.leases.advance(*now_ms, &renewals.ids, &mut self.rows);
+                Ok(None)
+            }
+        };
+        machine.apply_txn(index, term, &[], &self.rows);
+        for ending in endings {
+            self.rows.clear();
+            self.leases.end(ending, &mut self.rows);
+            machine.continue_entry(&ending.changes(), &self.rows);
+        }
+        self.rows.clear();
+        let changed = Outcome::Changed { index, seq: machine.last_seq() };
+        outcome.map_or_else(Outcome::LeaseRefused, |granted| granted.unwrap_or(changed))
+    }
+
+    /// Applies a user's batch as it was judged, with the rows that changed.
+    fn apply_user(
+        &mut self,
+        machine: &mut impl StateMachine,
+        (index, term): (LogIndex, Term),
+        batch: BatchRef<'_>,
+        judged: &Judged,
+    ) -> Applied {
+        let applied = match judged {
+            Judged::Apply => machine.apply(index, term, Some(batch), &self.rows),
+            Judged::Failed(_) => machine.apply(index, term, None, &self.rows),
+            Judged::Txn(verdict) => {
+                self.need_history(machine);
+                let decision = verdict.as_ref().ok();
+                let (changes, links) =
+                    decision.map_or((&[][..], &[][..]), |d| (&d.plan.changes, &d.links));
+                self.leases.link(links, &mut self.rows);
+                machine.apply_txn(index, term, changes, &self.rows)
+            }
+            Judged::Leases(..) | Judged::Misplaced(_) => {
+                unreachable!("no user's batch of this region")
+            }
+        };
+        self.rows.clear();
+        applied
+    }
+
+    /// What was lost behind `last` had given out sequence numbers, and clients may have kept some:
+    /// none of them is given out again.
+    fn begin_history(&mut self, last: SequenceNumber) {
+        self.uses(FEATURE_SEQ_STEP);
+        self.history_from = SequenceNumber(last.0 + RECOVERED_SEQ_STEP);
+        let from = self.history_from.0.to_be_bytes();
+        self.rows.push(InternalOp::put(&[HISTORY_ROW], from.to_vec()));
+    }
+
+    fn begin_session(
+        &mut self,
+        machine: &mut impl StateMachine,
+        (index, term): (LogIndex, Term),
+        owner: Option<&str>,
+    ) -> Outcome {
+        let shares = (self.features & FEATURE_SESSION_SHARES != 0).then_some(&self.users);
+        let evicted = self.sessions.register(index, owner, shares, &mut self.rows);
+        let applied = self.apply_rows(machine, (index, term));
+        Outcome::Registered { client_id: self.sessions.id_at(index), evicted, applied }
+    }
+
+    /// The first batch that needs a feature writes a row that says so. From then on, members are no
+    /// longer checked for the feature.
+    fn note_features(&mut self, batch: &BatchRef<'_>, judged: &Judged) {
+        if batch.has_conditions() {
+            self.uses(FEATURE_CONDITIONS);
+        }
+        if batch.has_range_deletes() {
+            self.uses(FEATURE_RANGE_DELETES);
+        }
+        if batch.begins_session_shares() {
+            self.uses(FEATURE_SESSION_SHARES);
+        }
+        if batch.is_txn() {
+            self.uses(FEATURE_TXNS);
+            let uses_leases = match judged {
+                Judged::Txn(Ok(decision)) => decision.uses_leases,
+                _ => batch.txn().is_some_and(|txn| txn.uses_leases()),
+            };
+            if uses_leases {
+                self.uses(FEATURE_LEASES);
+            }
+        }
+    }
+
+    fn apply_session_write(
+        &mut self,
+        machine: &mut impl StateMachine,
+        (index, term): (LogIndex, Term),
+        batch: BatchRef<'_>,
+        write: SessionWrite,
+        judged: &Judged,
+    ) -> Outcome {
+        let failed = judged.failed();
+        let outcome = match self.sessions.judge(index, write) {
+            Verdict::Apply => {
+                // The row says what the machine is about to answer.
+                let last = machine.last_seq().0;
+                let (ops, txn) = match judged {
+                    Judged::Apply => (batch.len() as u64, None),
+                    Judged::Txn(Ok(Decision { plan, .. })) => {
+                        (u64::from(!plan.changes.is_empty()), Some(Ok(&plan.summary)))
+                    }
+                    Judged::Txn(Err(refusal)) => (0, Some(Err(*refusal))),
+                    Judged::Failed(_) | Judged::Leases(..) | Judged::Misplaced(_) => (0, None),
+                };
+                let outcome = SessionOutcome {
+                    index,
+                    first_seq: SequenceNumber(last + 1),
+                    last_seq: SequenceNumber(last + ops),
+                    failed,
+                };
+                if failed.is_none() || !beachdb_base::planted!(FailureForgotten) {
+                    self.sessions.written(write, outcome, txn, &mut self.rows);
+                }
+                self.note_features(&batch, judged);
+                let applied = self.apply_user(machine, (index, term), batch, judged);
+                assert_eq!(
+                    (applied.first_seq, applied.last_seq),
+                    (outcome.first_seq, outcome.last_seq),
+                    "the sequence numbers of entry {index}"
+                );
+                return txn
+                    .and_then(Result::err)
+                    .map_or(Outcome::Written(outcome), Outcome::TxnRefused);
+            }
+            Verdict::Duplicate(outcome) => Outcome::Duplicate(outcome),
+            Verdict::Refused(_) if beachdb_base::planted!(EvictedApplied) => {
+                let Applied { first_seq, last_seq } = machine.apply(index, term, Some(batch), &[]);
+                return Outcome::Written(SessionOutcome {
+                    index,
+                    first_seq,
+                    last_seq,
+                    failed: None,
+                });
+            }
+            Verdict::Refused(refusal) => Outcome::Refused(write, refusal),
+        };
+        self.apply_rows(machine, (index, term));
+        outcome
+    }
+
+    /// Applies an entry without operations of a user; the sequence number of its last row.
+    fn apply_rows(
+        &mut self,
+        machine: &mut impl StateMachine,
+        (index, term): (LogIndex, Term),
+    ) -> SequenceNumber {
+        machine.apply(index, term, None, &self.rows);
+        self.rows.clear();
+        machine.last_seq()
+    }
+
+    /// A snapshot with these rows replaced the state.
+    pub(crate) fn installed(
+        &mut self,
+        membership: (LogIndex, Membership),
+        rows: &[(Vec<u8>, Bytes)],
+    ) -> Result<(), RowError> {
+        let rows = if beachdb_base::planted!(SessionsNotInstalled) { &[] } else { rows };
+        let (shortened_to, max_sessions) = (self.shortened_to, self.sessions.max_sessions());
+        // The new sessions can then use the memory of the old ones.
+        self.sessions = Sessions::new(max_sessions);
+        *self = Self { shortened_to, ..Self::from_rows(max_sessions, rows)? };
+        if beachdb_base::planted!(FloorNotInstalled) {
+            self.floor = None;
+        }
+        self.members.reset(membership);
+        Ok(())
+    }
+
+    /// The membership before the first entry that changes it, for a data directory without a row of
+    /// members.
+    pub(crate) fn bootstrap(&mut self, membership: (LogIndex, Membership)) {
+        if self.members.newest().is_none() {
+            self.members.reset(membership);
+        }
+    }
+
+    /// A blank node begins as one of these first members.
+    pub(crate) fn begin(&mut self, first: Membership) {
+        self.members.reset((LogIndex::ZERO, first));
+    }
+
+    /// The membership in force at an applied entry, at or above the one last
+    /// [released](Self::release_members).
+    pub(crate) fn members_at(&self, index: LogIndex) -> Option<&(LogIndex, Membership)> {
+        self.members.at(index).or_else(|| self.members.oldest())
+    }
+
+    /// Nobody asks for the membership at an entry below `index` again.
+    pub(crate) fn release_members(&mut self, index: LogIndex) {
+        self.members.release(index);
+    }
+
+    pub(crate) fn session_stats(&self) -> SessionStats {
+        self.sessions.stats()
+    }
+}
+
+/// One that this version does not know is refused: the others apply entries that it could not, or
+/// not in the same way.
+fn decode_features(key: &[u8], value: &[u8]) -> Result<u64, RowError> {
+    let bits = decode_number(key, value)?;
+    match bits & !LOG_FEATURES {
+        0 => Ok(bits),
+        newer => {
+            let problem =
+                format!("features {newer:016x} are in use, but this version does not know them");
+            Err(RowError::new(key, problem))
+        }
+    }
+}
+
+fn decode_number(key: &[u8], value: &[u8]) -> Result<u64, RowError> {
+    let bytes = <[u8; 8]>::try_from(value)
+        .map_err(|_| RowError::new(key, format!("{} bytes, 8 are needed", value.len())))?;
+    Ok(u64::from_be_bytes(bytes))
+}
+
+fn decode_members(key: &[u8], value: &[u8]) -> Result<(LogIndex, Membership), RowError> {
+    let Some((index, encoded)) = value.split_first_chunk::<8>() else {
+        return Err(RowError::new(key, format!("{} bytes, at least 8 are needed", value.len())));
+    };
+    let membership = Membership::decode(encoded).map_err(|e| RowError::new(key, e.to_string()))?;
+    Ok((LogIndex(u64::from_be_bytes(*index)), membership))
+}

@@ -1,0 +1,582 @@
+//! [`Sessions`]: which writes of which client were applied, so that a retry is answered and not applied again.
+//!
+//! A client registers once (a log entry, whose index is its id) and numbers its writes. Every
+//! replica keeps, for each session, the outcomes of the writes that the client may still ask about.
+//! Whether an entry is applied, answered from an outcome, or refused is decided here, at apply,
+//! from nothing but the log: all replicas decide the same.
+//!
+//! ```text
+//!  sequence:   … 6   7   8 │ 9   10   11   12 │ 13 …
+//!                          │ └ outcomes kept ┘
+//!              stale: the  │                  │  new: applied, and its outcome kept, as long as the
+//!              client said └ acked below      │  header's window (sequence − acked below) is in bounds
+//!              it has it                       (gaps are writes still on their way: pipelined, out of order)
+//! ```
+//!
+//! | row | key | value |
+//! |---|---|---|
+//! | a session | `\x00beach\x00s`, id (8) | version (1); for a session with an owner, 2 and the user's name |
+//! | an outcome | `\x00beach\x00s`, id (8), sequence (8) | version, kind (1 each), window (2), 0 or the failed condition (4), index (8), first or the key's present (8), last sequence number (8); of a transaction also its result |
+//!
+//! Normative: `proto-spec/batch.md`, *Rows under the reserved prefix*.
+//!
+//! Invariants:
+//! - What is in memory is a function of the rows, and the rows change in the same apply as the data
+//!   ([`Sessions::take_row`] at open and after an installed snapshot). Therefore a duplicate
+//!   changes nothing at all, and *acked below* is the highest that an outcome's own write said: the
+//!   outcome that said it is only dropped for a later one that says more.
+//! - An id is known or it is not: an evicted one is never known again, since ids are log indexes.
+//! - Region n adds (n − 1) · 2^48 to the index. A split copies the sessions, so no two regions may
+//!   issue the same id.
+//! - At most `max_sessions`, each with at most [`MAX_SESSION_WINDOW`] outcomes. To make room the
+//!   session goes whose last use (its registration, or the last write applied in its name) has the
+//!   lowest log index. Two never have the same. Once users have
+//!   [shares](crate::replica::rows::session_shares), only the sessions of some owners are candidates.
+//!
+//! What it does not do: look at clocks (a session does not expire by time), or compare the
+//! operations of a retry with those of the write it repeats (a client that uses a sequence twice
+//! gets the first one's outcome).
+
+use crate::replica::rows::session_shares::SessionCounts;
+use crate::replica::rows::users::Users;
+use beachdb_base::batch::{BatchRef, RESERVED_KEY_PREFIX};
+use beachdb_base::conditions::FailedCondition;
+use beachdb_base::limits::{MAX_BATCH_CONDITIONS, MAX_SESSION_WINDOW, MAX_SESSIONS};
+use beachdb_base::txn::{TxnRefusal, TxnSummary};
+use beachdb_base::{InternalOp, LogIndex, RegionId, SequenceNumber};
+use byteorder::BigEndian;
+use byteorder::ByteOrder;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The byte behind [`RESERVED_KEY_PREFIX`] in the keys of sessions and outcomes.
+pub(crate) const SESSION_ROWS: u8 = b's';
+const ROW_VERSION: u8 = 1;
+/// The first byte in the row of a session that has an owner.
+const OWNED: u8 = 2;
+const KIND_WRITTEN: u8 = 1;
+const KIND_CONDITION_FAILED: u8 = 2;
+const KIND_TXN: u8 = 3;
+const KIND_TXN_REFUSED: u8 = 4;
+/// The largest result of a transaction that a session keeps for retries, without its reads. It has
+/// a byte for each executed transaction and one to three for each delete.
+const MAX_SUMMARY_BYTES: usize = 256;
+const SESSION_KEY_BYTES: usize = RESERVED_KEY_PREFIX.len() + 9;
+const OUTCOME_KEY_BYTES: usize = SESSION_KEY_BYTES + 8;
+const OUTCOME_BYTES: usize = 32;
+/// The bits of an id that are a log index.
+const INDEX_BITS: u32 = 48;
+const INDEX_MASK: u64 = (1 << INDEX_BITS) - 1;
+
+/// What a write of a session came to: the answer that every retry gets. When a condition failed
+/// there are no operations, and the first sequence number is one more than the last.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SessionOutcome {
+    /// The entry that was applied.
+    pub index: LogIndex,
+    /// The sequence number of its first operation.
+    pub first_seq: SequenceNumber,
+    /// The sequence number of its last operation.
+    pub last_seq: SequenceNumber,
+    /// The condition because of which nothing was applied.
+    pub failed: Option<FailedCondition>,
+}
+
+/// What is to be done with a write of a session.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Verdict {
+    /// Apply it and call [`Sessions::written`].
+    Apply,
+    /// It was applied before.
+    Duplicate(SessionOutcome),
+    /// It is not applied.
+    Refused(Refusal),
+}
+
+/// Why a write of a session is not applied.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Refusal {
+    /// No such session was ever registered when this entry was applied.
+    NeverIssued,
+    /// There is no such session (any more).
+    Unknown,
+    /// The client said that it needs no outcome below this sequence.
+    Stale { acked_below: u64 },
+}
+
+/// The session of a write, from the header of its batch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct SessionWrite {
+    pub client_id: u64,
+    pub sequence: u64,
+    pub acked_below: u64,
+}
+
+impl SessionWrite {
+    /// `None` for a write of no session.
+    pub fn of(batch: &BatchRef<'_>) -> Option<Self> {
+        let client_id = batch.client_id();
+        (client_id != 0).then(|| Self {
+            client_id,
+            sequence: batch.client_sequence(),
+            acked_below: batch.acked_below(),
+        })
+    }
+}
+
+/// Why rows under the reserved prefix cannot be understood: they are of a newer version, or damaged
+/// beyond what checksums see.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("internal row {key}: {problem}; open the directory with the version that wrote it")]
+pub struct RowError {
+    /// The row's key.
+    pub key: String,
+    /// What is wrong with it.
+    pub problem: String,
+}
+
+impl RowError {
+    pub(crate) fn new(key: &[u8], problem: impl Into<String>) -> Self {
+        Self { key: key.escape_ascii().to_string(), problem: problem.into() }
+    }
+}
+
+/// Counts, for STATS.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize)]
+pub struct SessionStats {
+    /// Sessions registered and not evicted.
+    pub open: u64,
+    /// Most at once; one more evicts the one unused the longest.
+    pub max: u64,
+    /// Outcomes kept for retries.
+    pub outcomes: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Kept {
+    outcome: SessionOutcome,
+    /// What the write itself said.
+    acked_below: u64,
+    /// Of a transaction.
+    txn: Option<KeptTxn>,
+}
+
+/// What is known of the result of a transaction.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum KeptTxn {
+    /// It was applied now.
+    Summary(Arc<TxnSummary>),
+    /// What its session keeps for a retry: the encoded summary, which needs less memory.
+    Encoded(Box<[u8]>),
+    /// It was too large to be kept. The transaction has nevertheless been applied.
+    TooLarge,
+    /// It has changed nothing. A retry is refused as well, whatever the state is by then.
+    Refused(TxnRefusal),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Session {
+    /// The user who began it.
+    owner: Option<Box<str>>,
+    last_used: LogIndex,
+    acked_below: u64,
+    outcomes: BTreeMap<u64, Kept>,
+}
+
+/// See the module.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Sessions {
+    by_id: BTreeMap<u64, Session>,
+    /// Ids by last use.
+    by_use: BTreeMap<LogIndex, u64>,
+    counts: SessionCounts,
+    outcomes: usize,
+    max_sessions: usize,
+    /// `None` if the cluster has never used regions.
+    region: Option<RegionId>,
+}
+
+impl Default for Sessions {
+    fn default() -> Self {
+        Self::new(MAX_SESSIONS)
+    }
+}
+
+impl Sessions {
+    /// None. `max_sessions` is the same on every replica, or they would evict different ones.
+    pub fn new(max_sessions: usize) -> Self {
+        assert!(max_sessions > 0, "a session that is registered must have room");
+        Self {
+            by_id: BTreeMap::new(),
+            by_use: BTreeMap::new(),
+            counts: SessionCounts::default(),
+            outcomes: 0,
+            max_sessions,
+            region: None,
+        }
+    }
+
+    /// Sets the region whose ids are issued from now on.
+    pub const fn set_region(&mut self, region: Option<RegionId>) {
+        self.region = region;
+    }
+
+    /// The id of a session that begins at `index`.
+    pub fn id_at(&self, index: LogIndex) -> u64 {
+        let region = self.region.filter(|_| !beachdb_base::planted!(SessionIdReused));
+        index.0 + region.map_or(0, |region| (region.0 - 1) << INDEX_BITS)
+    }
+
+    /// The entry of this log that begins a session; 0 if another region has issued the id.
+    pub fn begins_at(&self, id: u64) -> LogIndex {
+        match self.region {
+            None => LogIndex(id),
+            Some(region) if id >> INDEX_BITS == region.0 - 1 => LogIndex(id & INDEX_MASK),
+            Some(_) => LogIndex::ZERO,
+        }
+    }
+
+    /// For a planted bug.
+    pub fn forget_outcomes(&mut self) {
+        self.by_id.values_mut().for_each(|session| session.outcomes.clear());
+        self.outcomes = 0;
+    }
+
+    /// Takes the next row of sessions, in the order of the keys. [`Sessions::check_uses`] follows
+    /// the last one.
+    pub fn take_row(&mut self, key: &[u8], value: &[u8]) -> Result<(), RowError> {
+        match RowKey::decode(key)? {
+            Some(RowKey { id, sequence: None }) => {
+                let owner = match value.split_first() {
+                    Some((&ROW_VERSION, [])) => None,
+                    Some((&OWNED, name)) if name.is_ascii() && !name.is_empty() => {
+                        Some(name.iter().copied().map(char::from).collect())
+                    }
+                    _ => return Err(RowError::new(key, "not version 1 or 2 of a session")),
+                };
+                self.insert(id, owner);
+            }
+            Some(RowKey { id, sequence: Some(sequence) }) => {
+                let (kept, value) = decode_txn(key, value)?;
+                let (outcome, acked_below) = decode_outcome(key, sequence, value)?;
+                if !self.by_id.contains_key(&id) {
+                    return Err(RowError::new(key, "the outcome of a session without a row"));
+                }
+                if outcome.index.0 <= id & INDEX_MASK {
+                    let problem = format!("written at {}, before the session", outcome.index);
+                    return Err(RowError::new(key, problem));
+                }
+                self.keep(id, sequence, Kept { outcome, acked_below, txn: kept });
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// What to do with a write of a session at `index` of the log. Changes nothing.
+    pub fn judge(&self, index: LogIndex, write: SessionWrite) -> Verdict {
+        let SessionWrite { client_id, sequence, .. } = write;
+        let Some(session) = self.by_id.get(&client_id) else {
+            let never = self.begins_at(client_id) >= index;
+            return Verdict::Refused(if never { Refusal::NeverIssued } else { Refusal::Unknown });
+        };
+        let acked_below = session.acked_below;
+        if beachdb_base::planted!(RefusesARegisteredSession) && sequence % 40 == 39 {
+            return Verdict::Refused(Refusal::Unknown);
+        }
+        match session.outcomes.get(&sequence) {
+            _ if sequence < acked_below => Verdict::Refused(Refusal::Stale { acked_below }),
+            Some(kept) if !beachdb_base::planted!(DuplicateApplied) => {
+                Verdict::Duplicate(kept.outcome)
+            }
+            Some(_) | None => Verdict::Apply,
+        }
+    }
+
+    /// Keeps the outcome of a write that is applied now, and drops those that its client no longer
+    /// needs. The changed rows are appended to `rows`.
+    pub fn written(
+        &mut self,
+        write: SessionWrite,
+        outcome: SessionOutcome,
+        txn: Option<Result<&TxnSummary, TxnRefusal>>,
+        rows: &mut Vec<InternalOp>,
+    ) {
+        let SessionWrite { client_id: id, sequence, acked_below } = write;
+        let mut value = encode_outcome(sequence, outcome, acked_below);
+        let txn = txn.map(|result| {
+            let summary = match result {
+                Ok(summary) => summary,
+                Err(refusal) => {
+                    value[1] = KIND_TXN_REFUSED;
+                    refusal.encode(&mut value);
+                    return KeptTxn::Refused(refusal);
+                }
+            };
+            value[1] = KIND_TXN;
+            summary.encode(&mut value);
+            if value.len() <= OUTCOME_BYTES + MAX_SUMMARY_BYTES {
+                return KeptTxn::Encoded(value[OUTCOME_BYTES..].into());
+            }
+            value.truncate(OUTCOME_BYTES);
+            KeptTxn::TooLarge
+        });
+        rows.push(InternalOp::put(&outcome_row(id, sequence), value));
+        self.keep(id, sequence, Kept { outcome, acked_below, txn });
+        let session = self.by_id.get_mut(&id).expect("judged before");
+        let first = session.acked_below + u64::from(beachdb_base::planted!(TrimsOneTooMany));
+        let needed = session.outcomes.split_off(&first);
+        let acked = std::mem::replace(&mut session.outcomes, needed);
+        self.outcomes -= acked.len();
+        rows.extend(acked.into_keys().map(|s| InternalOp::delete(&outcome_row(id, s))));
+    }
+
+    /// What is kept of a transaction that was applied; `None` if the write was none.
+    pub fn txn(&self, write: SessionWrite) -> Option<&KeptTxn> {
+        self.by_id.get(&write.client_id)?.outcomes.get(&write.sequence)?.txn.as_ref()
+    }
+
+    /// Begins the session whose REGISTER is at `index`, for `owner` if there was a login, and
+    /// returns the id of the session that was evicted for it. `shares`: the users, if they have
+    /// equal shares of the sessions.
+    pub fn register(
+        &mut self,
+        index: LogIndex,
+        owner: Option<&str>,
+        shares: Option<&Users>,
+        rows: &mut Vec<InternalOp>,
+    ) -> Option<u64> {
+        let mut evicted = None;
+        while self.by_id.len() >= self.max_sessions {
+            let id = self.choose_evicted(owner, shares);
+            let session = self.by_id.remove(&id).expect("by_use names sessions");
+            self.by_use.remove(&session.last_used);
+            self.counts.remove(session.owner.as_deref());
+            self.outcomes -= session.outcomes.len();
+            rows.push(InternalOp::delete(&session_row(id)));
+            let outcomes = session.outcomes.into_keys();
+            rows.extend(outcomes.map(|s| InternalOp::delete(&outcome_row(id, s))));
+            evicted = Some(id);
+        }
+        let value = match owner {
+            None => vec![ROW_VERSION],
+            Some(owner) => [&[OWNED], owner.as_bytes()].concat(),
+        };
+        let id = self.id_at(index);
+        rows.push(InternalOp::put(&session_row(id), value));
+        self.insert(id, owner.map(Box::from));
+        evicted
+    }
+
+    /// The session that makes room for a new one of `owner`.
+    fn choose_evicted(&self, owner: Option<&str>, shares: Option<&Users>) -> u64 {
+        let exists = |name: &str| shares.is_some_and(|users| users.get(name).is_some());
+        let losers = shares.map(|_| self.counts.losers(owner, exists));
+        let may_lose =
+            |id: &&u64| losers.as_ref().is_none_or(|losers| losers.contains(&self.owner(**id)));
+        let mut candidates = self.by_use.values().filter(may_lose);
+        let wrong = beachdb_base::planted!(EvictsTheWrongSession);
+        let chosen = if wrong { candidates.next_back() } else { candidates.next() };
+        *chosen.expect("each loser has a session")
+    }
+
+    /// Whether several owners have sessions, and half of the places are taken.
+    pub fn are_contested(&self) -> bool {
+        self.counts.owners() > 1 && 2 * self.by_id.len() >= self.max_sessions
+    }
+
+    /// The user who owns this session, if it exists and has an owner.
+    pub fn owner(&self, id: u64) -> Option<&str> {
+        self.by_id.get(&id)?.owner.as_deref()
+    }
+
+    pub const fn max_sessions(&self) -> usize {
+        self.max_sessions
+    }
+
+    pub fn stats(&self) -> SessionStats {
+        SessionStats {
+            open: self.by_id.len() as u64,
+            max: self.max_sessions as u64,
+            outcomes: self.outcomes as u64,
+        }
+    }
+
+    /// An entry is of one session. (Two that claim the same one, and the rows are not ours.)
+    pub fn check_uses(&mut self) -> Result<(), RowError> {
+        self.by_use = self.by_id.iter().map(|(id, session)| (session.last_used, *id)).collect();
+        match self.by_id.iter().find(|(id, s)| self.by_use.get(&s.last_used) != Some(*id)) {
+            None => Ok(()),
+            Some((id, session)) => {
+                let problem =
+                    format!("entry {} is the last use of two sessions", session.last_used);
+                Err(RowError::new(&session_row(*id), problem))
+            }
+        }
+    }
+
+    fn insert(&mut self, id: u64, owner: Option<Box<str>>) {
+        let last_used = LogIndex(id & INDEX_MASK);
+        self.counts.add(owner.as_deref());
+        let session = Session { owner, last_used, acked_below: 0, outcomes: BTreeMap::new() };
+        self.by_id.insert(id, session);
+        self.by_use.insert(last_used, id);
+    }
+
+    fn keep(&mut self, id: u64, sequence: u64, kept: Kept) {
+        let session = self.by_id.get_mut(&id).expect("the caller has looked");
+        let last_used = session.last_used.max(kept.outcome.index);
+        if last_used != session.last_used {
+            self.by_use.remove(&session.last_used);
+            self.by_use.insert(last_used, id);
+            session.last_used = last_used;
+        }
+        session.acked_below = session.acked_below.max(kept.acked_below);
+        session.outcomes.insert(sequence, kept);
+        self.outcomes += 1;
+    }
+}
+
+struct RowKey {
+    id: u64,
+    sequence: Option<u64>,
+}
+
+impl RowKey {
+    /// `None` when it is not a row of sessions.
+    fn decode(key: &[u8]) -> Result<Option<Self>, RowError> {
+        let Some(rest) = key.strip_prefix(RESERVED_KEY_PREFIX) else {
+            return Err(RowError::new(key, "it is not under the reserved prefix"));
+        };
+        if rest.first() != Some(&SESSION_ROWS) {
+            return Ok(None);
+        }
+        let sequence = match key.len() {
+            SESSION_KEY_BYTES => None,
+            OUTCOME_KEY_BYTES => Some(BigEndian::read_u64(&key[SESSION_KEY_BYTES..])),
+            other => {
+                return Err(RowError::new(key, format!("a session's key has {other} bytes")));
+            }
+        };
+        Ok(Some(Self { id: BigEndian::read_u64(&rest[1..9]), sequence }))
+    }
+}
+
+fn session_row(id: u64) -> [u8; 9] {
+    let mut name = [SESSION_ROWS; 9];
+    name[1..].copy_from_slice(&id.to_be_bytes());
+    name
+}
+
+fn outcome_row(id: u64, sequence: u64) -> [u8; 17] {
+    let mut name = [SESSION_ROWS; 17];
+    name[1..9].copy_from_slice(&id.to_be_bytes());
+    name[9..].copy_from_slice(&sequence.to_be_bytes());
+    name
+}
+
+fn encode_outcome(sequence: u64, outcome: SessionOutcome, acked_below: u64) -> Vec<u8> {
+    let mut value = vec![0; OUTCOME_BYTES];
+    let failed = outcome.failed;
+    (value[0], value[1]) =
+        (ROW_VERSION, if failed.is_some() { KIND_CONDITION_FAILED } else { KIND_WRITTEN });
+    BigEndian::write_u16(&mut value[2..4], (sequence - acked_below) as u16);
+    BigEndian::write_u64(&mut value[8..16], outcome.index.0);
+    let first_or_present = match failed {
+        Some(FailedCondition { condition, present }) => {
+            BigEndian::write_u32(&mut value[4..8], condition);
+            present.unwrap_or(SequenceNumber::ZERO)
+        }
+        None => outcome.first_seq,
+    };
+    BigEndian::write_u64(&mut value[16..24], first_or_present.0);
+    BigEndian::write_u64(&mut value[24..32], outcome.last_seq.0);
+    value
+}
+
+/// What a row has of a transaction, if its write was one, and the bytes that all outcomes have.
+fn decode_txn<'a>(key: &[u8], value: &'a [u8]) -> Result<(Option<KeptTxn>, &'a [u8]), RowError> {
+    let Some((outcome, summary)) = value.split_at_checked(OUTCOME_BYTES) else {
+        return Ok((None, value));
+    };
+    if outcome[..2] == [ROW_VERSION, KIND_TXN_REFUSED] {
+        let refusal = TxnRefusal::decode(summary)
+            .ok_or_else(|| RowError::new(key, "not the refusal of a transaction"))?;
+        return Ok((Some(KeptTxn::Refused(refusal)), outcome));
+    }
+    if outcome[..2] != [ROW_VERSION, KIND_TXN] {
+        return Ok((None, value));
+    }
+    if summary.is_empty() {
+        return Ok((Some(KeptTxn::TooLarge), outcome));
+    }
+    if TxnSummary::decode(summary).is_none() {
+        return Err(RowError::new(key, "not the result of a transaction"));
+    }
+    Ok((Some(KeptTxn::Encoded(summary.into())), outcome))
+}
+
+fn decode_outcome(
+    key: &[u8],
+    sequence: u64,
+    value: &[u8],
+) -> Result<(SessionOutcome, u64), RowError> {
+    let kinds = [KIND_WRITTEN, KIND_CONDITION_FAILED, KIND_TXN, KIND_TXN_REFUSED]
+        .map(|kind| [ROW_VERSION, kind]);
+    if value.len() != OUTCOME_BYTES || !kinds.iter().any(|kind| value[..2] == *kind) {
+        return Err(RowError::new(key, "not version 1 of an outcome"));
+    }
+    let window = u64::from(BigEndian::read_u16(&value[2..4]));
+    let condition = BigEndian::read_u32(&value[4..8]);
+    let word = |at| BigEndian::read_u64(&value[at..at + 8]);
+    let (index, second, last_seq) =
+        (LogIndex(word(8)), SequenceNumber(word(16)), SequenceNumber(word(24)));
+    let outcome = if value[1] != KIND_CONDITION_FAILED {
+        SessionOutcome { index, first_seq: second, last_seq, failed: None }
+    } else {
+        let present = (second != SequenceNumber::ZERO).then_some(second);
+        let Some(first_seq) = last_seq.0.checked_add(1).map(SequenceNumber) else {
+            return Err(RowError::new(key, "a last sequence number of 2^64 - 1"));
+        };
+        let failed = Some(FailedCondition { condition, present });
+        SessionOutcome { index, first_seq, last_seq, failed }
+    };
+    let known = if outcome.failed.is_some() {
+        (condition as usize) < MAX_BATCH_CONDITIONS
+    } else {
+        condition == 0
+    };
+    match sequence.checked_sub(window) {
+        Some(acked_below) if known && window < u64::from(MAX_SESSION_WINDOW) => {
+            Ok((outcome, acked_below))
+        }
+        _ => Err(RowError::new(key, format!("window {window} of sequence {sequence}"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn txn_results_are_kept_encoded_and_up_to_a_limit() {
+        let (mut sessions, mut rows) = (Sessions::new(1), Vec::new());
+        sessions.register(LogIndex(1), None, None, &mut rows);
+        // The number of transactions, one transaction, and the deletes have a byte each.
+        for (sequence, deletes) in [(1, MAX_SUMMARY_BYTES - 2), (2, MAX_SUMMARY_BYTES - 1)] {
+            let write = SessionWrite { client_id: 1, sequence, acked_below: 1 };
+            let summary = TxnSummary { succeeded: vec![true], deleted: vec![1; deletes] };
+            let seq = SequenceNumber(sequence);
+            let index = LogIndex(1 + sequence);
+            let outcome = SessionOutcome { index, first_seq: seq, last_seq: seq, failed: None };
+            sessions.written(write, outcome, Some(Ok(&summary)), &mut rows);
+            match sessions.txn(write) {
+                Some(KeptTxn::Encoded(bytes)) if sequence == 1 => {
+                    assert_eq!(bytes.len(), MAX_SUMMARY_BYTES);
+                    assert_eq!(TxnSummary::decode(bytes), Some(summary));
+                }
+                kept => assert_eq!((sequence, kept), (2, Some(&KeptTxn::TooLarge))),
+            }
+        }
+    }
+}

@@ -1,0 +1,349 @@
+//! [`Users`]: the users, their permissions, and whether the cluster requires authentication.
+//!
+//! | row | key | value |
+//! |---|---|---|
+//! | a user | `\x00beach\x00u`, name | index of the entry that last changed the token or certificate (8), the user as in an *add* |
+//! | authentication is required | `\x00beach\x00a` | `01`; no row: it is not |
+//! | roles | `\x00beach\x00o…` | see [`roles`](crate::replica::rows::roles) |
+//!
+//! Normative: `proto-spec/batch.md`, *Rows under the reserved prefix*.
+//!
+//! Invariants:
+//! - What is in memory is a function of the rows, and the rows change in the apply of the entry
+//!   that says so: every replica comes to the same, and a snapshot or checkpoint carries them.
+//! - While the cluster requires authentication there is an admin, and an admin has a token or a
+//!   certificate.
+//! - A certificate's name is that of one user.
+//! - A connection that logged in before its user got another token, or was deleted and added again,
+//!   has no longer that user ([`Known::since`]).
+
+use crate::config::Logins;
+use crate::replica::Replica;
+use crate::replica::rows::roles::{Permissions, ROLE_ROWS, Roles};
+use crate::replica::rows::sessions::RowError;
+use crate::replica::state_machine::StateMachine;
+use crate::status::{GrantStatus, PermissionStatus, RoleStatus, UserStatus, UsersStatus};
+use crate::types::{FEATURE_ROLES, FEATURE_USERS};
+use beachdb_base::access::{
+    ADMIN_ROLE, AccessChange, AccessRefusal, Rights, RoleChange, RoleStep, USER_ROWS, User,
+    Verifier,
+};
+use beachdb_base::limits::{MAX_GRANTS, MAX_USERS};
+use beachdb_base::{InternalOp, LogIndex};
+use beachdb_proto::text;
+use beachdb_raft::LogStore;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+
+/// The byte after [`RESERVED_KEY_PREFIX`](beachdb_base::batch::RESERVED_KEY_PREFIX) in the key of
+/// the row that turns on authentication.
+pub(crate) const REQUIRED_ROW: u8 = b'a';
+const ON: &[u8] = &[1];
+
+/// A user, as stored in the rows.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Known {
+    pub user: User,
+    /// The entry that last changed the user's token or certificate.
+    pub since: LogIndex,
+}
+
+/// See the module.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Users {
+    by_name: BTreeMap<String, Known>,
+    /// Names of certificates, and of the users who have them.
+    certificates: BTreeMap<String, String>,
+    required: bool,
+    roles: Roles,
+}
+
+impl Users {
+    /// Takes one row of this module; `name` is its key without the prefix.
+    pub fn take_row(&mut self, key: &[u8], name: &[u8], value: &Bytes) -> Result<(), RowError> {
+        if let [ROLE_ROWS, removal @ ..] = name {
+            return self.roles.take_row(key, removal, value);
+        }
+        if name == [REQUIRED_ROW] {
+            self.required = true;
+            let sound = &value[..] == ON;
+            return sound.then_some(()).ok_or_else(|| RowError::new(key, "01 is meant"));
+        }
+        let Some((index, encoded)) = value.split_first_chunk::<8>() else {
+            return Err(RowError::new(
+                key,
+                format!("{} bytes, at least 8 are needed", value.len()),
+            ));
+        };
+        match AccessChange::decode(encoded).map_err(|e| RowError::new(key, e.to_string()))? {
+            AccessChange::Add(user) if user.name.as_bytes() == &name[1..] => {
+                self.keep(Known { user, since: LogIndex(u64::from_be_bytes(*index)) });
+                Ok(())
+            }
+            other => Err(RowError::new(key, format!("{other}: not the user of this key"))),
+        }
+    }
+
+    /// Makes the change of the entry at `index`, and adds the rows that say so to `rows`.
+    pub fn change(
+        &mut self,
+        index: LogIndex,
+        change: AccessChange,
+        rows: &mut Vec<InternalOp>,
+    ) -> Result<(), AccessRefusal> {
+        if self.required && self.removes_last_admin(&change) {
+            return Err(AccessRefusal::LastAdmin);
+        }
+        let name = change.user().to_owned();
+        let mut known = self.by_name.get(&name).cloned();
+        match change {
+            AccessChange::Require(on) => {
+                if on && self.admins() == 0 {
+                    return Err(AccessRefusal::NoAdmin);
+                }
+                if on != self.required {
+                    let row = &[REQUIRED_ROW];
+                    rows.push(if on { InternalOp::put(row, ON) } else { InternalOp::delete(row) });
+                }
+                self.required = on;
+                return Ok(());
+            }
+            AccessChange::Add(user) => {
+                let taken =
+                    user.certificate.as_ref().is_some_and(|c| self.certificates.contains_key(c));
+                match known {
+                    Some(_) => return Err(AccessRefusal::UserExists),
+                    None if self.by_name.len() >= MAX_USERS => {
+                        return Err(AccessRefusal::TooManyUsers);
+                    }
+                    None if taken => return Err(AccessRefusal::CertificateTaken),
+                    None => known = Some(Known { user, since: index }),
+                }
+            }
+            AccessChange::RequireFor(_) if self.required => return Ok(()),
+            AccessChange::RequireFor(_) => {
+                return match known.ok_or(AccessRefusal::NoUser)?.user {
+                    User { admin: false, .. } => Err(AccessRefusal::RoleNotAssigned),
+                    User { token: None, .. } => Err(AccessRefusal::NoToken),
+                    _ => self.change(index, AccessChange::Require(true), rows),
+                };
+            }
+            AccessChange::Role(change) => return self.change_role(&change, rows),
+            // These are not about users. The caller applies them.
+            AccessChange::Session(_) | AccessChange::Alarm { .. } => return Ok(()),
+            AccessChange::Delete(_) => {
+                let Known { user, .. } = known.take().ok_or(AccessRefusal::NoUser)?;
+                self.by_name.remove(&name);
+                self.roles.forget_user(&name, rows);
+                if let Some(certificate) = &user.certificate {
+                    self.certificates.remove(certificate);
+                }
+            }
+            AccessChange::Grant { prefix, rights, .. } => {
+                let Known { user, .. } = known.as_mut().ok_or(AccessRefusal::NoUser)?;
+                if rights == Rights::default() {
+                    user.grants.remove(&prefix);
+                } else {
+                    user.grants.insert(prefix, rights);
+                }
+                if user.grants.len() > MAX_GRANTS {
+                    return Err(AccessRefusal::TooManyGrants);
+                }
+            }
+            AccessChange::Token { token, .. } => {
+                let known = known.as_mut().ok_or(AccessRefusal::NoUser)?;
+                (known.user.token, known.since) = (Some(token), index);
+            }
+        }
+        match known {
+            None => rows.push(InternalOp::delete(&row(&name))),
+            Some(known) => self.store(known, rows),
+        }
+        Ok(())
+    }
+
+    /// The users with [`ADMIN_ROLE`] are the admins.
+    fn change_role(
+        &mut self,
+        change: &RoleChange,
+        rows: &mut Vec<InternalOp>,
+    ) -> Result<(), AccessRefusal> {
+        let known = self.by_name.get(change.user()).cloned();
+        match (&change.step, known) {
+            (RoleStep::Assign(_) | RoleStep::Unassign(_), None) => {
+                return Err(AccessRefusal::NoUser);
+            }
+            _ if change.role != ADMIN_ROLE => self.roles.change(change, rows)?,
+            (RoleStep::Assign(_), Some(known)) => self.set_admin(known, true, rows),
+            (RoleStep::Unassign(_), Some(known)) if known.user.admin => {
+                self.set_admin(known, false, rows)
+            }
+            (RoleStep::Unassign(_), Some(_)) => return Err(AccessRefusal::RoleNotAssigned),
+            (RoleStep::Delete, _) => {
+                self.roles.change(change, rows)?;
+                let admins: Vec<Known> =
+                    self.all().filter(|known| known.user.admin).cloned().collect();
+                admins.into_iter().for_each(|known| self.set_admin(known, false, rows));
+            }
+            _ => self.roles.change(change, rows)?,
+        }
+        Ok(())
+    }
+
+    /// Whether there is an admin, and none would be left after this change.
+    pub fn removes_last_admin(&self, change: &AccessChange) -> bool {
+        let is_last =
+            |name: &str| self.get(name).is_some_and(|known| known.user.admin) && self.admins() == 1;
+        match change {
+            AccessChange::Delete(name) => is_last(name),
+            AccessChange::Role(RoleChange { role, step }) if role == ADMIN_ROLE => match step {
+                RoleStep::Unassign(name) => is_last(name),
+                RoleStep::Delete => self.admins() > 0,
+                _ => false,
+            },
+            _ => false,
+        }
+    }
+
+    fn set_admin(&mut self, mut known: Known, admin: bool, rows: &mut Vec<InternalOp>) {
+        known.user.admin = admin;
+        self.store(known, rows);
+    }
+
+    /// Deletes all roles. The admins stay.
+    pub fn clear_roles(&mut self, rows: &mut Vec<InternalOp>) {
+        self.roles.clear(rows);
+    }
+
+    fn store(&mut self, known: Known, rows: &mut Vec<InternalOp>) {
+        let encoded = AccessChange::Add(known.user.clone()).encode();
+        let value = [&known.since.0.to_be_bytes(), &encoded[..]].concat();
+        rows.push(InternalOp::put(&row(&known.user.name), value));
+        self.keep(known);
+    }
+
+    fn keep(&mut self, known: Known) {
+        let name = known.user.name.clone();
+        if let Some(certificate) = known.user.certificate.clone() {
+            self.certificates.insert(certificate, name.clone());
+        }
+        self.by_name.insert(name, known);
+    }
+
+    fn admins(&self) -> usize {
+        self.by_name.values().filter(|known| known.user.admin).count()
+    }
+
+    /// Whether the cluster requires authentication.
+    pub const fn required(&self) -> bool {
+        self.required
+    }
+
+    pub const fn roles(&self) -> &Roles {
+        &self.roles
+    }
+
+    /// All of them, by name.
+    pub fn all(&self) -> impl Iterator<Item = &Known> {
+        self.by_name.values()
+    }
+
+    pub fn get(&self, name: &str) -> Option<&Known> {
+        self.by_name.get(name)
+    }
+
+    /// The user with this token. It takes as long whether the name or the token is wrong.
+    pub fn log_in(&self, name: &str, token: &[u8]) -> Option<&Known> {
+        let fits = self.verifier(name).fits(token);
+        self.by_name.get(name).filter(|_| fits)
+    }
+
+    /// The verifier of a user's token; [`Verifier::NOBODY`] if there is none.
+    pub fn verifier(&self, name: &str) -> Verifier {
+        self.by_name.get(name).and_then(|known| known.user.token).unwrap_or(Verifier::NOBODY)
+    }
+
+    /// The user whom a certificate with these names belongs to; the first name that belongs to a
+    /// user counts.
+    pub fn of_certificate(&self, names: &[String]) -> Option<&Known> {
+        let name = names.iter().find_map(|name| self.certificates.get(name))?;
+        self.by_name.get(name)
+    }
+}
+
+/// The features that every member needs to apply a change.
+pub(crate) const fn features_of(change: &AccessChange) -> u64 {
+    match change {
+        AccessChange::Role(_) | AccessChange::RequireFor(_) | AccessChange::Alarm { .. } => {
+            FEATURE_USERS | FEATURE_ROLES
+        }
+        _ => FEATURE_USERS,
+    }
+}
+
+fn row(user: &str) -> Vec<u8> {
+    [&[USER_ROWS], user.as_bytes()].concat()
+}
+
+fn escaped(key: &[u8]) -> String {
+    let mut shown = Vec::new();
+    text::escape_into(&mut shown, key);
+    String::from_utf8_lossy(&shown).into_owned()
+}
+
+impl<L: LogStore, S: StateMachine> Replica<L, S> {
+    /// Whether this node has applied every change of users that may have been acknowledged before
+    /// it started, or became leader.
+    pub(crate) fn knows_users(&self) -> bool {
+        self.config.logins == Logins::Off
+            || self.machine.applied().0 >= self.user_changes.known_from
+    }
+
+    /// Whether the leader accepts changes of users from other nodes.
+    pub(crate) fn may_forward_user_changes(&self) -> bool {
+        self.raft
+            .leader()
+            .is_some_and(|leader| self.has_feature(leader, FEATURE_ROLES) == Some(true))
+    }
+
+    pub(crate) fn requires_login(&self) -> bool {
+        match self.config.logins {
+            Logins::Cluster => self.replicated.users().required(),
+            Logins::Required => true,
+            Logins::Off => false,
+        }
+    }
+
+    /// USERS.
+    pub(crate) fn users(&self) -> UsersStatus {
+        let roles = self.replicated.users().roles();
+        let grant = |(prefix, &Rights { read, write }): (&Vec<u8>, &Rights)| GrantStatus {
+            prefix: escaped(prefix),
+            read,
+            write,
+        };
+        let role = |(name, permissions): (&String, &Permissions)| {
+            let permissions =
+                permissions.granted().iter().map(|((start, end), &Rights { read, write })| {
+                    PermissionStatus { start: escaped(start), end: escaped(end), read, write }
+                });
+            RoleStatus { name: name.clone(), permissions: permissions.collect() }
+        };
+        let user = |Known { user, .. }: &Known| UserStatus {
+            name: user.name.clone(),
+            admin: user.admin,
+            token: user.token.is_some(),
+            certificate: user.certificate.clone(),
+            grants: user.grants.iter().map(grant).collect(),
+            roles: roles.of_user(&user.name).map(|(name, _)| name.clone()).collect(),
+        };
+        UsersStatus {
+            schema: 1,
+            node: self.identity.node_id.0,
+            required: self.replicated.users().required(),
+            required_here: self.requires_login(),
+            users: self.replicated.users().all().map(user).collect(),
+            roles: roles.all().map(role).collect(),
+        }
+    }
+}

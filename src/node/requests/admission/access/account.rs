@@ -1,0 +1,58 @@
+//! [`Account`]: the keys that a user may use, by the user's own grants and by those of the user's roles.
+
+use crate::replica::rows::roles::{Permissions, Roles, ends_within};
+use beachdb_base::access::{Rights, User};
+use beachdb_base::batch::prefix_end;
+
+/// See the module. It does not consider whether the user is an admin.
+#[derive(Clone, Copy)]
+pub(super) struct Account<'a> {
+    pub user: &'a User,
+    pub roles: &'a Roles,
+}
+
+const fn includes(rights: Rights, right: Rights) -> bool {
+    rights.read && right.read || rights.write && right.write
+}
+
+impl<'a> Account<'a> {
+    pub fn name(self) -> &'a str {
+        &self.user.name
+    }
+
+    pub fn may_write_anything(self) -> bool {
+        let write = Rights { read: false, write: true };
+        self.prefixes(write).next().is_some()
+            || self.permissions().any(|role| !role.ranges(true).is_empty())
+    }
+
+    pub fn may(self, right: Rights, key: &[u8]) -> bool {
+        self.prefixes(right).any(|prefix| key.starts_with(prefix))
+            || self.permissions().any(|role| role.end_around(right.write, key).is_some())
+    }
+
+    /// Whether one grant or one role covers all keys from `start` up to and without `end` (empty:
+    /// to the last one).
+    pub fn may_range(self, right: Rights, start: &[u8], end: &[u8]) -> bool {
+        let covers = |prefix: &[u8]| {
+            start.starts_with(prefix) && ends_within(end, &prefix_end(prefix).unwrap_or_default())
+        };
+        self.prefixes(right).any(covers)
+            || self
+                .permissions()
+                .filter_map(|role| role.end_around(right.write, start))
+                .any(|last| ends_within(end, last))
+    }
+
+    fn prefixes(self, right: Rights) -> impl Iterator<Item = &'a [u8]> {
+        self.user
+            .grants
+            .iter()
+            .filter(move |(_, rights)| includes(**rights, right))
+            .map(|(prefix, _)| &prefix[..])
+    }
+
+    fn permissions(self) -> impl Iterator<Item = &'a Permissions> {
+        self.roles.of_user(&self.user.name).map(|(_, permissions)| permissions)
+    }
+}

@@ -1,0 +1,684 @@
+//! Authorization: every request of a client is checked here before anything else is done with it.
+//!
+//! ```text
+//!  AUTH user token ──────────┐
+//!  a client's certificate ───┴─► who is on this connection ─► may he do this? ─► admission
+//!                                                             └ no: UNAUTHENTICATED, PERMISSION_DENIED; nothing was done
+//! ```
+//!
+//! Invariants:
+//! - [`judge`] is the only table of what each request needs, and it names every request: a new
+//!   request does not compile before its permission is defined.
+//! - A connection remembers only the name of its user and the time of the login. Permissions are
+//!   looked up with every request. So a change of them takes effect on every node as soon as the
+//!   node has applied it, even on open connections, and for requests that still wait to be read or
+//!   proposed.
+//! - A request is never judged by an outdated state after a restart or an election: the node first
+//!   applies the changes of users that are in its log ([`ConnectionAuth::known_from`]). Otherwise a
+//!   node that restarts would refuse every request until its log is replayed.
+//! - A wrong name and a wrong token are refused with the same message after the same work, and the
+//!   connection is closed. Only a node that has caught up can know that they are wrong. Another one
+//!   answers `BUSY`, and clients ask the next.
+//!
+//! The node that has the connection judges a request, even if it forwards the write. The leader
+//! then checks that this node has applied every change of users
+//! ([`proposals`](crate::requests::writes::proposals)).
+
+use crate::replica::Replica;
+use crate::replica::rows::users::{Known, Users, features_of};
+use crate::replica::state_machine::StateMachine;
+use crate::requests::Requests;
+use crate::requests::admission::fair_queue::UserId;
+use crate::requests::admission::session_pace::Beginner;
+use crate::requests::admission::{Arrival, BusyReason, Ticket};
+use crate::requests::reads::ReadWork;
+use crate::types::error_reply;
+use crate::{FEATURE_ROLES, FEATURE_USERS};
+use account::Account;
+use beachdb_base::access::{AccessChange, AccessRefusal, Rights, Secret, User};
+use beachdb_base::batch::{BatchRef, Op, WriteBatch, prefix_end};
+use beachdb_base::txn::{Compare, Txn, TxnOp};
+use beachdb_base::{LogIndex, Nanos};
+use beachdb_proto as proto;
+use beachdb_proto::{
+    AuthRequest, ErrorCode, Opcode, Request, Response, ScanRange, TraceRequest, text,
+};
+use beachdb_raft::LogStore;
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+mod account;
+
+/// Bytes of a key that a refusal shows.
+const KEY_SHOWN_BYTES: usize = 64;
+
+/// The user of a connection, from AUTH or from its certificate.
+#[derive(Clone, Debug, Default)]
+struct Credentials {
+    /// The names in the certificate.
+    certificate: Vec<String>,
+    said: Said,
+}
+
+#[derive(Clone, Debug, Default)]
+enum Said {
+    /// Nothing.
+    #[default]
+    Nothing,
+    /// The user has logged in with the token that this entry had set.
+    User(String, LogIndex),
+    /// This node could not check the token yet, and replied with `BUSY`. The client must log in
+    /// again.
+    Undecided,
+    /// A token that was wrong. The connection is about to be closed.
+    Wrong,
+}
+
+/// The users of the connections.
+#[derive(Debug, Default)]
+pub(crate) struct ConnectionAuth {
+    by_connection: BTreeMap<u64, Credentials>,
+}
+
+impl ConnectionAuth {
+    /// The client of this connection has shown a certificate.
+    pub fn certificate(&mut self, conn: u64, names: Vec<String>) {
+        self.by_connection.entry(conn).or_default().certificate = names;
+    }
+
+    pub fn closed(&mut self, conn: u64) {
+        self.by_connection.remove(&conn);
+    }
+
+    /// `is_sure`: who fails now would fail again.
+    fn log_in(&mut self, conn: u64, users: &Users, auth: &AuthRequest<'_>, is_sure: bool) -> bool {
+        let credentials = self.by_connection.entry(conn).or_default();
+        if matches!(credentials.said, Said::Wrong) {
+            return false;
+        }
+        let known = users.log_in(auth.user, auth.token.0);
+        credentials.said = match known {
+            Some(known) => Said::User(known.user.name.clone(), known.since),
+            None if is_sure => Said::Wrong,
+            None => Said::Undecided,
+        };
+        known.is_some()
+    }
+
+    fn said(&self, conn: u64) -> &Said {
+        self.by_connection.get(&conn).map_or(&Said::Nothing, |client| &client.said)
+    }
+
+    /// The user of a connection, with the current permissions.
+    fn who<'u>(&self, conn: u64, users: &'u Users) -> Option<Account<'u>> {
+        self.known(conn, users).map(|known| Account { user: &known.user, roles: users.roles() })
+    }
+
+    fn known<'u>(&self, conn: u64, users: &'u Users) -> Option<&'u Known> {
+        let credentials = self.by_connection.get(&conn)?;
+        match &credentials.said {
+            Said::Nothing | Said::Undecided => users.of_certificate(&credentials.certificate),
+            Said::User(name, since) => users.get(name).filter(|known| known.since == *since),
+            Said::Wrong => None,
+        }
+    }
+}
+
+/// Why a request is refused.
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Denied<'a> {
+    /// Nobody has logged in.
+    Stranger,
+    /// Only an admin may do this.
+    NotAdmin,
+    /// The user may not write anything, and this is for writers.
+    NoWriter,
+    /// The user may not read, or write, these keys.
+    Keys { right: &'static str, first: Cow<'a, [u8]>, is_range: bool },
+}
+
+const READ: Rights = Rights { read: true, write: false };
+const WRITE: Rights = Rights { read: false, write: true };
+
+/// Whether `user` (`None`: no login) may send this request, if authentication is required.
+fn judge<'a>(user: Option<Account<'_>>, request: &Request<'a>) -> Result<(), Denied<'a>> {
+    if matches!(request, Request::Hello(_) | Request::Ping | Request::Auth(_)) {
+        return Ok(());
+    }
+    let Some(user) = bounded(user)? else { return Ok(()) };
+    match request {
+        // Requests that need no login, and whose replies contain no keys.
+        Request::Hello(_)
+        | Request::Ping
+        | Request::Auth(_)
+        | Request::Status
+        | Request::Stats
+        | Request::Members
+        // Every client must find the region of a key, so all users see the boundaries.
+        | Request::Regions
+        // What one's own requests waited for.
+        | Request::Trace(TraceRequest::Request(_)) => Ok(()),
+        Request::Get { key, .. } | Request::StaleGet { key, .. } => may(user, READ, key),
+        Request::MultiGet(keys) | Request::StaleMultiGet(keys) => {
+            keys.keys().try_for_each(|key| may(user, READ, key))
+        }
+        Request::Scan(scan) | Request::StaleScan(scan) => match scan.range {
+            ScanRange::Range { start, end } => may_range(user, READ, start, end),
+            ScanRange::Prefix(prefix) => {
+                let end = prefix_end(prefix).unwrap_or_default();
+                may_range(user, READ, prefix, &end)
+            }
+        },
+        Request::Watch { start, end, .. } => may_range(user, READ, start, end),
+        Request::Write { batch, .. } | Request::Txn(batch) | Request::StaleTxn(batch) => may_write(user, batch),
+        // A new session may evict the session of another user.
+        Request::Register => may_register(user),
+        // Leases are for users who can attach keys to them. `leases` checks whose they are.
+        Request::Lease(_) => may_register(user),
+        Request::Trace(TraceRequest::Events | TraceRequest::Slow | TraceRequest::Clients)
+        | Request::Monitor(_)
+        | Request::Users
+        | Request::Admin(_) => Err(Denied::NotAdmin),
+    }
+}
+
+/// The user, unless it is an admin, who may do everything.
+fn bounded<'a>(user: Option<Account<'_>>) -> Result<Option<Account<'_>>, Denied<'a>> {
+    user.ok_or(Denied::Stranger).map(|user| Some(user).filter(|account| !account.user.admin))
+}
+
+fn may_register<'a>(user: Account<'_>) -> Result<(), Denied<'a>> {
+    user.may_write_anything().then_some(()).ok_or(Denied::NoWriter)
+}
+
+/// Conditions tell what is there, so they are reads.
+fn may_write<'a>(user: Account<'_>, batch: &BatchRef<'a>) -> Result<(), Denied<'a>> {
+    batch.conditions().try_for_each(|condition| may(user, READ, condition.key))?;
+    batch.ops().try_for_each(|op| match op {
+        Op::Put { key, .. } | Op::Delete { key } => may(user, WRITE, key),
+        Op::DeleteRange { start, end } => may_range(user, WRITE, start, end),
+        Op::Txn(_) => {
+            let txn = batch.txn().expect("it is the first operation");
+            may_txn(user, &txn).map_err(Denied::into_owned)
+        }
+        // A client cannot send these.
+        Op::NoOp
+        | Op::Register
+        | Op::Membership(_)
+        | Op::Access(_)
+        | Op::Floor(_)
+        | Op::Keys(_)
+        | Op::Lease(_) => Err(Denied::NotAdmin),
+    })
+}
+
+/// The user must be allowed every operation of every branch. Compares show what is there, so they
+/// are reads.
+fn may_txn<'a>(user: Account<'_>, txn: &'a Txn) -> Result<(), Denied<'a>> {
+    let may_keys = |right, start: &'a [u8], end: Option<&[u8]>| match end {
+        None => may(user, right, start),
+        Some(end) => may_range(user, right, start, end),
+    };
+    for Compare { start, end, .. } in &txn.compares {
+        may_keys(READ, start, end.as_deref())?;
+    }
+    txn.then_ops.iter().chain(&txn.else_ops).try_for_each(|op| match op {
+        TxnOp::Put { key, .. } | TxnOp::Update { key, .. } | TxnOp::Delete { key } => {
+            may(user, WRITE, key)
+        }
+        TxnOp::DeleteEach { start, end } => may_range(user, WRITE, start, end),
+        TxnOp::Read { start, end, .. } => may_keys(READ, start, end.as_deref()),
+        TxnOp::Txn(txn) => may_txn(user, txn),
+    })
+}
+
+/// Whether a request may come before it is known who may do what: it is judged again when it is
+/// read or proposed, or tells nothing that is in the database.
+const fn can_wait(request: &Request<'_>) -> bool {
+    matches!(
+        request,
+        Request::Hello(_)
+            | Request::Ping
+            | Request::Auth(_)
+            | Request::Status
+            | Request::Stats
+            | Request::Members
+            | Request::Get { .. }
+            | Request::MultiGet(_)
+            | Request::Scan(_)
+            | Request::Write { .. }
+            | Request::Register
+    )
+}
+
+fn may<'a>(user: Account<'_>, right: Rights, key: &'a [u8]) -> Result<(), Denied<'a>> {
+    let allowed = user.may(right, key);
+    let denied = Denied::Keys { right: right.name(), first: key.into(), is_range: false };
+    allowed.then_some(()).ok_or(denied)
+}
+
+fn may_range<'a>(
+    user: Account<'_>,
+    right: Rights,
+    start: &'a [u8],
+    end: &[u8],
+) -> Result<(), Denied<'a>> {
+    let allowed = user.may_range(right, start, end);
+    let denied = Denied::Keys { right: right.name(), first: start.into(), is_range: true };
+    allowed.then_some(()).ok_or(denied)
+}
+
+impl Denied<'_> {
+    fn into_owned(self) -> Denied<'static> {
+        match self {
+            Self::Stranger => Denied::Stranger,
+            Self::NotAdmin => Denied::NotAdmin,
+            Self::NoWriter => Denied::NoWriter,
+            Self::Keys { right, first, is_range } => {
+                Denied::Keys { right, first: first.into_owned().into(), is_range }
+            }
+        }
+    }
+
+    fn response(&self, user: Option<Account<'_>>, opcode: Opcode) -> Response {
+        let name = user.map_or("", Account::name);
+        let (code, message) = match self {
+            Self::Stranger => (
+                ErrorCode::Unauthenticated,
+                "this cluster requires authentication: use beachctl --user NAME --token-file FILE, AUTH user token in netcat, or a \
+                 client certificate of a user"
+                    .to_owned(),
+            ),
+            Self::NotAdmin => {
+                (ErrorCode::PermissionDenied, format!("{name} is not an admin, and only admins may do this"))
+            }
+            Self::NoWriter => {
+                (ErrorCode::PermissionDenied, format!("{name} may not write any key"))
+            }
+            Self::Keys { right, first, is_range } => {
+                let key = text::quote(&first[..first.len().min(KEY_SHOWN_BYTES)]);
+                let message = if *is_range {
+                    format!(
+                        "{name} may not {right} all keys in the range that begins at {key}; choose a range within a prefix that this user \
+                         may {right}"
+                    )
+                } else {
+                    format!("{name} may not {right} key {key}")
+                };
+                (ErrorCode::PermissionDenied, message)
+            }
+        };
+        error_reply(code, proto::Effect::refused(opcode), message)
+    }
+}
+
+impl Requests {
+    /// Refuses a request that the client of this connection may not send. The node does so by
+    /// itself; a driver asks about requests that it answers without the node.
+    ///
+    /// # Errors
+    /// The answer.
+    pub(crate) fn check_access<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        conn: u64,
+        request: &Request<'_>,
+    ) -> Result<(), Response> {
+        let user = self.auth.who(conn, replica.replicated.users());
+        // A client counts the requests after a refused login as refused, even if authentication is
+        // off.
+        match self.auth.said(conn) {
+            Said::Wrong if !replica.requires_login() && judge(None, request).is_err() => {
+                let effect = proto::Effect::refused(request.opcode());
+                let message = "the login of this connection was refused";
+                return Err(error_reply(ErrorCode::Unauthenticated, effect, message));
+            }
+            Said::Undecided if request.opcode().is_write() => {
+                let message =
+                    "this node could not check the login of this connection; log in again";
+                return Err(self.admission.busy(
+                    proto::Effect::NotApplied,
+                    BusyReason::Turn,
+                    0,
+                    message,
+                ));
+            }
+            _ => {}
+        }
+        let denied = match replica.requires_login() {
+            true => judge(user, request).err(),
+            false => None,
+        };
+        let opcode = request.opcode();
+        match denied {
+            None if replica.knows_users() || can_wait(request) => Ok(()),
+            Some(denied) if replica.knows_users() => Err(denied.response(user, opcode)),
+            _ => Err(self.users_unknown(opcode)),
+        }
+    }
+
+    /// Whether the client of this connection must log in before any other request.
+    #[must_use]
+    pub(crate) fn is_stranger<L: LogStore, S: StateMachine>(
+        &self,
+        replica: &Replica<L, S>,
+        conn: u64,
+    ) -> bool {
+        let is_known = || self.auth.who(conn, replica.replicated.users()).is_some();
+        replica.requires_login() && replica.knows_users() && !is_known()
+    }
+
+    fn users_unknown(&mut self, opcode: Opcode) -> Response {
+        let message = "this node does not know all users and their permissions yet, because it has not caught up with the cluster; retry";
+        self.admission.busy(proto::Effect::refused(opcode), BusyReason::Turn, 0, message)
+    }
+
+    /// Judges a read again whose turn has come, if users changed since it was let in.
+    pub(crate) fn check_read_again<L: LogStore, S: StateMachine>(
+        &self,
+        replica: &Replica<L, S>,
+        ticket: &Ticket,
+        work: &ReadWork,
+    ) -> Result<(), Response> {
+        self.check_again(replica, ticket, |user| match work {
+            ReadWork::Get { key, .. } => may(user, READ, key),
+            ReadWork::MultiGet { keys, .. } => keys.iter().try_for_each(|key| may(user, READ, key)),
+            ReadWork::Txn(txn) => may_txn(user, txn),
+            ReadWork::Leases(_) => may_register(user),
+            ReadWork::Scan(plan) => {
+                let (start, end) = plan.range();
+                may_range(user, READ, start, end.unwrap_or_default())
+            }
+        })
+    }
+
+    /// Judges a watch of a range again, likewise.
+    pub(crate) fn check_range_again<L: LogStore, S: StateMachine>(
+        &self,
+        replica: &Replica<L, S>,
+        ticket: &Ticket,
+        start: &[u8],
+        end: &[u8],
+    ) -> Result<(), Response> {
+        self.check_again(replica, ticket, |user| may_range(user, READ, start, end))
+    }
+
+    /// Judges a write again that is about to be proposed, likewise.
+    pub(crate) fn check_write_again<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        now: Nanos,
+        ticket: &Ticket,
+        batch: &[u8],
+    ) -> Result<(), Response> {
+        if let Some(txn) = ticket.txn.as_ref().filter(|_| replica.requires_login()) {
+            // This node may have applied their grants in the meantime.
+            self.check_lease_owners(replica, &ticket.arrival(), &txn.leases())?;
+        }
+        if ticket.admitted_at > replica.user_changes.applied_at {
+            return Ok(());
+        }
+        let batch = BatchRef::parse(batch).expect("it was validated at admission");
+        self.check_again(replica, ticket, |user| match ticket.opcode {
+            Opcode::Admin => Err(Denied::NotAdmin),
+            Opcode::Register | Opcode::LeaseGrant | Opcode::LeaseRevoke => may_register(user),
+            // The batch has no reads.
+            _ if ticket.txn.is_some() => ticket
+                .txn
+                .as_ref()
+                .map_or(Ok(()), |txn| may_txn(user, txn).map_err(Denied::into_owned)),
+            _ => may_write(user, &batch),
+        })?;
+        if ticket.opcode == Opcode::Register
+            && self.new_session(replica, ticket.origin.conn).as_bytes() != batch.as_bytes()
+        {
+            // The user was not known when the request arrived, so the session would have no owner.
+            return Err(self.users_unknown(ticket.opcode));
+        }
+        self.check_session(replica, now, ticket.origin.conn, &batch)
+    }
+
+    /// The user of a connection, if there is a login.
+    pub(crate) fn user_of<'a, L, S>(
+        &self,
+        replica: &'a Replica<L, S>,
+        conn: u64,
+    ) -> Option<&'a User> {
+        self.auth.who(conn, replica.replicated.users()).map(|account| account.user)
+    }
+
+    /// The user whose share of the node this connection uses.
+    pub(crate) fn user_id<L, S>(&self, replica: &Replica<L, S>, conn: u64) -> UserId {
+        self.auth
+            .known(conn, replica.replicated.users())
+            .map_or_else(UserId::default, |known| UserId(known.since.0))
+    }
+
+    /// The name of the user of a connection, if it may use only its own leases. `None`: it may use
+    /// all of them. A client that has lost its login gets a name that owns nothing.
+    pub(crate) fn lease_user<'a, L: LogStore, S: StateMachine>(
+        &self,
+        replica: &'a Replica<L, S>,
+        conn: u64,
+    ) -> Option<&'a str> {
+        match bounded(self.auth.who(conn, replica.replicated.users())) {
+            _ if !replica.requires_login() => None,
+            Ok(user) => user.map(Account::name),
+            Err(_) => Some(""),
+        }
+    }
+
+    /// Whether the client of a connection may read a key.
+    pub(crate) fn may_read<L: LogStore, S: StateMachine>(
+        &self,
+        replica: &Replica<L, S>,
+        conn: u64,
+        key: &[u8],
+    ) -> bool {
+        let user = bounded(self.auth.who(conn, replica.replicated.users()));
+        !replica.requires_login()
+            || user.is_ok_and(|user| user.is_none_or(|user| may(user, READ, key).is_ok()))
+    }
+
+    /// Judges an operator again whose wish waited for another node, likewise.
+    pub(crate) fn check_admin_again<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &Replica<L, S>,
+        ticket: &Ticket,
+    ) -> Result<(), Response> {
+        self.check_forwarded_users(replica)?;
+        self.check_again(replica, ticket, |_| Err(Denied::NotAdmin))
+    }
+
+    /// Refuses a command of an admin while another node may have acknowledged a change of users
+    /// that this leader has not applied.
+    pub(crate) fn check_forwarded_users<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &Replica<L, S>,
+    ) -> Result<(), Response> {
+        match self.proposals.awaits_user_change(replica) {
+            true => Err(self.users_unknown(Opcode::Admin)),
+            false => Ok(()),
+        }
+    }
+
+    fn check_again<'a, L: LogStore, S: StateMachine>(
+        &self,
+        replica: &Replica<L, S>,
+        ticket: &Ticket,
+        judge: impl FnOnce(Account<'_>) -> Result<(), Denied<'a>>,
+    ) -> Result<(), Response> {
+        if ticket.admitted_at > replica.user_changes.applied_at || !replica.requires_login() {
+            return Ok(());
+        }
+        let user = self.auth.who(ticket.origin.conn, replica.replicated.users());
+        let verdict = bounded(user).and_then(|user| user.map_or(Ok(()), judge));
+        verdict.map_err(|denied| denied.response(user, ticket.opcode))
+    }
+
+    /// A session belongs to the user that began it: the write of another user would be taken for a
+    /// retry of the owner's write, or the reverse. Sessions that were begun without a login are
+    /// open to every user.
+    pub(crate) fn check_session<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        now: Nanos,
+        conn: u64,
+        batch: &BatchRef<'_>,
+    ) -> Result<(), Response> {
+        let id = batch.client_id();
+        if id == 0 || !replica.requires_login() {
+            return Ok(());
+        }
+        let not_applied = proto::Effect::NotApplied;
+        let begins_at = replica.replicated.session_begins_at(id);
+        if begins_at > replica.machine.applied().0 {
+            if begins_at >= self.next_place(replica) {
+                // No entry up to this one can have begun it, so applying refuses it for good, here
+                // as on a cluster without users. Until it is proposed its place may be another one.
+                replica.user_changes.applied(now);
+                return Ok(());
+            }
+            let message = format!("the owner of session {id} is not known on this node yet; retry");
+            return Err(self.admission.busy(not_applied, BusyReason::Turn, 0, message));
+        }
+        let user = self.auth.who(conn, replica.replicated.users()).map(Account::name);
+        match replica.replicated.session_owner(id) {
+            Some(owner) if Some(owner) != user => {
+                let message = format!("session {id} belongs to another user");
+                Err(error_reply(ErrorCode::PermissionDenied, not_applied, message))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The entry by which the client of this connection begins a session, in the name of its user,
+    /// if there is one.
+    pub(crate) fn new_session<L: LogStore, S: StateMachine>(
+        &self,
+        replica: &Replica<L, S>,
+        conn: u64,
+    ) -> WriteBatch {
+        match self.auth.who(conn, replica.replicated.users()) {
+            None => WriteBatch::register(),
+            Some(user) => {
+                let session = AccessChange::Session(user.name().to_owned());
+                WriteBatch::access(Secret(&session.encode()))
+            }
+        }
+    }
+
+    /// Refuses a new session to a user that has begun very many recently.
+    pub(crate) fn check_session_pace<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        now: Nanos,
+        conn: u64,
+    ) -> Result<(), Response> {
+        let user = self.user_of(replica, conn);
+        let may_begin = self.admission.session_pace.check(now, Beginner::of(user, conn));
+        may_begin.map_err(|wait_ns| {
+            let ms = u32::try_from(wait_ns.div_ceil(1_000_000)).unwrap_or(u32::MAX);
+            let message =
+                "too many sessions were registered recently; use one session for many writes";
+            self.admission.busy(proto::Effect::NotApplied, BusyReason::Turn, ms, message)
+        })
+    }
+
+    /// Somebody begins one.
+    pub(crate) fn pace_session<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        now: Nanos,
+        conn: u64,
+    ) {
+        let user = self.user_of(replica, conn);
+        self.admission.session_pace.begin(now, Beginner::of(user, conn));
+    }
+
+    /// AUTH. It also works while authentication is off, so that open connections can stay when it
+    /// is turned on.
+    pub(crate) fn log_in<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        now: Nanos,
+        conn: u64,
+        auth: &AuthRequest<'_>,
+    ) -> Response {
+        // A node that is new, or was down, may lack some users, as may one that has not applied the
+        // end of its log.
+        let last_change = replica.user_changes.last.min(replica.log.last().0);
+        let has_applied = replica.knows_users() && replica.machine.applied().0 >= last_change;
+        let has_applied = has_applied || beachdb_base::planted!(WrongBeforeApplied);
+        let is_sure = has_applied && replica.is_ready() && !self.lags(replica, now);
+        if self.auth.log_in(conn, replica.replicated.users(), auth, is_sure) {
+            return Response::LoggedIn;
+        }
+        if !is_sure {
+            return self.users_unknown(Opcode::Auth);
+        }
+        let message = format!("no user has this name and this token{}", replica.newness(now));
+        error_reply(ErrorCode::AuthFailed, proto::Effect::None, message)
+    }
+
+    /// An admin wants to change who may do what: a write like any other. Whether it can be is found
+    /// out when it is applied.
+    pub(crate) fn change_users<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        now: Nanos,
+        arrival: &Arrival,
+        change: Secret<'_>,
+    ) -> Result<(), Response> {
+        let refused = |message: String| {
+            Err(error_reply(ErrorCode::BadRequest, proto::Effect::NotApplied, message))
+        };
+        let decoded = match AccessChange::decode(change.0) {
+            Ok(decoded) => decoded,
+            Err(e) => return refused(format!("invalid change of users: {e}")),
+        };
+        if let AccessChange::Session(_) = decoded {
+            return refused("use REGISTER to register a session".into());
+        }
+        // Without a login as an admin, this would lock out the sender, and perhaps every user.
+        let admin = self.user_of(replica, arrival.origin.conn).cloned();
+        if decoded == AccessChange::Require(true) && !admin.as_ref().is_some_and(|user| user.admin)
+        {
+            return refused("authentication was not enabled. Log in as an admin first, so that you cannot lock yourself out".into());
+        }
+        // The apply step checks this only if the cluster requires logins. `--auth on` also requires
+        // them.
+        let users = replica.replicated.users();
+        if replica.requires_login() && !users.required() && users.removes_last_admin(&decoded) {
+            return refused(AccessRefusal::LastAdmin.to_string());
+        }
+        let batch = WriteBatch::access(change);
+        let batch = BatchRef::parse(batch.as_bytes()).expect("a WriteBatch is a valid batch");
+        // etcd's clients send such a change to any node, so a follower forwards it like a write.
+        let opcode =
+            if replica.may_forward_user_changes() { Opcode::Write } else { arrival.opcode };
+        self.check_writable(replica, now, &Arrival { opcode, ..*arrival }, &batch)?;
+        self.check_access_features(replica, &decoded)?;
+        let ticket = self.admission.admit(now, arrival)?;
+        self.writes.add(ticket, batch);
+        let by = admin.map_or_else(|| "\"no login\"".to_owned(), |user| user.name);
+        log::info!("users: change requested by={by} change={:?}", decoded.to_string());
+        Ok(())
+    }
+
+    /// Refuses a change that a member could not apply.
+    pub(crate) fn check_access_features<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        change: &AccessChange,
+    ) -> Result<(), Response> {
+        self.check_feature(replica, "users", FEATURE_USERS)?;
+        match features_of(change) & FEATURE_ROLES {
+            0 => Ok(()),
+            feature => self.check_feature(replica, "roles and alarms", feature),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

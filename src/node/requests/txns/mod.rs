@@ -1,0 +1,658 @@
+//! The replies to transactions: what is decided at apply, and the reads, which only the node with
+//! the client executes.
+//!
+//! ```text
+//!  with changes      admission ─▶ log, without the reads ─▶ apply ─▶ summary ─▶ pins the states before and after ─▶ reads ─▶ reply
+//!  without changes   admission ─▶ read index ─▶ pins the present state ─▶ compares ────────────────────────────────▶ reads ─▶ reply
+//! ```
+//!
+//! Reads of memory run on the loop, a slice at a time, and all others as jobs. At most
+//! [`RequestMemory::scans`](beachdb_base::limits::RequestMemory::scans) transactions hold entries;
+//! the others wait for one of these to end. The replies of a turn have about [`READ_TURN_BYTES`].
+//! What is left over waits for the next turn, which begins at once.
+//!
+//! Small reads that would have to wait use a second `ReplyQueue` with the same limits. Counting a
+//! large range occupies a slot for seconds, so reordering a single queue would not help them.
+//!
+//! Invariants:
+//! - The states are pinned in the event in which the transaction is applied. No flush or compaction
+//!   can begin in between, so nothing that the reads need is gone.
+//! - If a read fails after changes were applied, the reply says that they were applied.
+
+use crate::replica::Replica;
+use crate::replica::apply::txn_facts::{Answers, Decision, Step, TxnFacts};
+use crate::replica::jobs::JobOwner;
+use crate::replica::rows::Outcome;
+use crate::replica::rows::sessions::{KeptTxn, SessionOutcome};
+use crate::replica::state_machine::{
+    DiskRead, Lookup, ReadFault, SliceRange, StateMachine, VersionedSlice,
+};
+use crate::requests::Requests;
+use crate::requests::admission::fair_queue::FairQueue;
+use crate::requests::admission::{Arrival, Ticket};
+use crate::requests::freshness::Seen;
+use crate::requests::reads::size::ReadSize;
+use crate::requests::reads::{ReadWork, aged, fault_code, value_bytes};
+use crate::types::error_reply;
+use crate::{Action, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_TXNS, NodeConfig};
+use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
+use beachdb_base::limits::{
+    MAX_MULTI_GET_BYTES, MAX_SCAN_BYTES, MAX_SCAN_ENTRIES, MAX_TXN_READS, READ_TURN_BYTES,
+    SMALL_READ_BYTES,
+};
+use beachdb_base::trace::Stage;
+use beachdb_base::txn::{Entry, ExecutedRead, OpResult, ReadPart, Txn, TxnSummary};
+use beachdb_base::{Nanos, SequenceNumber};
+use beachdb_engine::VersionedValue;
+use beachdb_env::{Completion, JobId, JobOutput, Lane};
+use beachdb_proto as proto;
+use beachdb_proto::{ErrorCode, Response};
+use beachdb_raft::LogStore;
+use bytes::Bytes;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+/// Slices that a transaction reads on the loop before other work has its turn.
+const SLICES_PER_TURN: usize = 4;
+/// Keys of a range that are read without a job, if the tables with them are cached.
+const CACHED_KEYS: usize = 256;
+
+/// Transactions that are decided, or only read.
+#[derive(Default)]
+pub(crate) struct Txns {
+    /// Applied in this event: their states are still to be pinned.
+    applied: Vec<(Ticket, SessionOutcome, Option<KeptTxn>)>,
+    /// The general queue, and that of small reads.
+    queues: [ReplyQueue; 2],
+    /// Those that have a job.
+    parked: BTreeMap<JobId, TxnReply>,
+}
+
+/// The replies that share one set of limits.
+#[derive(Default)]
+struct ReplyQueue {
+    /// Those whose job is done. They hold entries, so they continue first.
+    resumed: VecDeque<TxnReply>,
+    /// Those that have not begun to read.
+    waiting: FairQueue<TxnReply>,
+    /// Bytes of the entries in the replies of this turn.
+    turn_bytes: usize,
+    /// How many of its replies have a job.
+    parked: usize,
+}
+
+/// A reply on its way.
+struct TxnReply {
+    ticket: Ticket,
+    txn: Arc<Txn>,
+    /// Whether the transaction has changed something.
+    changed: bool,
+    /// The sequence number of the state after the transaction, and of that before it. Both are the
+    /// same without a change.
+    after: SequenceNumber,
+    before: SequenceNumber,
+    /// Those of them that are pinned.
+    pins: Vec<SequenceNumber>,
+    stage: ReplyStage,
+    /// How old the state is, if the client accepts an old one.
+    stale: Option<Seen>,
+    /// Whether it uses the queue of small reads.
+    is_small: bool,
+}
+
+enum ReplyStage {
+    /// A transaction without changes is judged here.
+    Judge(TxnFacts),
+    Read(Reading),
+}
+
+struct Reading {
+    summary: Arc<TxnSummary>,
+    /// Of the reads that are complete.
+    results: Vec<OpResult>,
+    /// The read after these, once it has begun.
+    read: Option<ExecutedRead>,
+    /// What `read` has found.
+    entries: Vec<Entry>,
+    /// The keys of its range after `entries`, as far as they were seen.
+    further: u64,
+    /// Of all entries so far.
+    bytes: usize,
+}
+
+/// What a job found.
+enum Found {
+    Answers(Answers),
+    Slice(VersionedSlice),
+    /// Other work had its turn.
+    Nothing,
+}
+
+type ReadJob = DiskRead<Found>;
+
+/// What a reply needs next.
+enum Next {
+    Continue,
+    Read(ReadJob),
+    Done(Response),
+}
+
+impl Txns {
+    /// The transaction of `ticket` was applied, now or by an earlier entry. It is answered in the
+    /// same event, by [`Requests::answer_txns`].
+    pub fn applied(&mut self, ticket: Ticket, outcome: SessionOutcome, txn: Option<KeptTxn>) {
+        self.applied.push((ticket, outcome, txn));
+    }
+
+    fn queue_of(&mut self, reply: &TxnReply) -> &mut ReplyQueue {
+        &mut self.queues[usize::from(reply.is_small)]
+    }
+
+    /// The next reply that may continue. Small reads come first.
+    fn next(&mut self, config: &NodeConfig) -> Option<TxnReply> {
+        let mut open = self.queues.iter_mut().rev().filter(|queue| queue.may_run(config));
+        open.find_map(|queue| queue.resumed.pop_front().or_else(|| queue.waiting.pop()))
+    }
+}
+
+impl ReplyQueue {
+    fn has_waiting(&self) -> bool {
+        !self.resumed.is_empty() || !self.waiting.is_empty()
+    }
+
+    fn may_run(&self, config: &NodeConfig) -> bool {
+        self.turn_bytes < READ_TURN_BYTES && self.parked < config.request_memory.scans
+    }
+}
+
+impl TxnReply {
+    /// Pins what the reads need. An error is the answer, also if there is nothing to read.
+    fn begin(
+        machine: &mut impl StateMachine,
+        ticket: &Ticket,
+        outcome: SessionOutcome,
+        kept: Option<KeptTxn>,
+    ) -> Result<Self, Response> {
+        let txn = Arc::clone(ticket.txn.as_ref().expect("the ticket of a transaction"));
+        let changed = outcome.first_seq <= outcome.last_seq;
+        let after = outcome.last_seq;
+        let before = if changed { after.prev() } else { after };
+        let summary = match kept {
+            Some(KeptTxn::Summary(summary)) => summary,
+            Some(KeptTxn::Encoded(bytes)) => {
+                Arc::new(TxnSummary::decode(&bytes).expect("checked when it was kept"))
+            }
+            Some(KeptTxn::TooLarge) => {
+                let message = "its result is too large to be kept for a retry";
+                return Err(failure(ErrorCode::ReplyTooLarge, changed, message));
+            }
+            Some(KeptTxn::Refused(refusal)) => return Err(Outcome::TxnRefused(refusal).response()),
+            None => return Err(other_write()),
+        };
+        let Some(ops) = txn.executed_ops(&summary) else {
+            return Err(other_write());
+        };
+        if !ops.has_reads() {
+            return Err(Response::Txn(txn.result(after, &summary, Vec::new())));
+        }
+        let shows_before = ops.has_reads_before_changes();
+        let mut pins = Vec::new();
+        for seq in
+            [Some(after), Some(before).filter(|_| shows_before && changed), ops.oldest_snapshot()]
+        {
+            let Some(seq) = seq else { continue };
+            if !machine.snapshot_at(seq) {
+                pins.into_iter().for_each(|seq| machine.release_snapshot(seq));
+                let message = format!(
+                    "sequence number {seq} can no longer be read on this node; if this is a retry, the transaction was applied earlier"
+                );
+                return Err(failure(ErrorCode::SnapshotTooOld, changed, message));
+            }
+            pins.push(seq);
+        }
+        let stage = ReplyStage::Read(Reading::new(summary));
+        let ticket = ticket.clone();
+        Ok(Self { ticket, txn, changed, after, before, pins, stage, stale: None, is_small: false })
+    }
+
+    /// Goes on by one slice.
+    fn step<L: LogStore, S: StateMachine>(&mut self, replica: &mut Replica<L, S>) -> Next {
+        // A watch from the floor may need the state before its first change. A stale read cannot
+        // rely on the latest floor anyway.
+        let oldest = match self.stale {
+            Some(_) => replica.first_change().prev(),
+            None => replica.oldest_readable_seq(),
+        };
+        let reading = match &mut self.stage {
+            ReplyStage::Judge(facts) => {
+                match facts.plan(&self.txn, &replica.state_at(self.after, oldest)) {
+                    Step::Decided(Ok(Decision { plan, .. })) => {
+                        let ops = self.txn.executed_ops(&plan.summary).expect("its own summary");
+                        let snapshot = ops.oldest_snapshot();
+                        self.pins.extend(snapshot.filter(|seq| replica.machine.snapshot_at(*seq)));
+                        self.stage = ReplyStage::Read(Reading::new(Arc::new(plan.summary)));
+                        return Next::Continue;
+                    }
+                    Step::Decided(Err(refusal)) => {
+                        return Next::Done(Outcome::TxnRefused(refusal).response());
+                    }
+                    Step::Read(read) => {
+                        return Next::Read(Box::new(move || read().map(Found::Answers)));
+                    }
+                }
+            }
+            ReplyStage::Read(reading) => reading,
+        };
+        let Some(read) = reading.next_read(&self.txn) else {
+            let results = std::mem::take(&mut reading.results);
+            return Next::Done(Response::Txn(self.txn.result(
+                self.after,
+                &reading.summary,
+                results,
+            )));
+        };
+        let at = match read.snapshot {
+            SequenceNumber::ZERO if read.parts[0].after => self.after,
+            SequenceNumber::ZERO => self.before,
+            snapshot => snapshot,
+        };
+        let slice = match reading.read_slice(&replica.machine, at) {
+            Ok(Lookup::Ready(slice)) => slice,
+            Ok(Lookup::Disk(read)) => {
+                return Next::Read(Box::new(move || read().map(Found::Slice)));
+            }
+            Err(fault) => return Next::Done(read_failed(self.changed, &fault)),
+        };
+        self.add(slice)
+    }
+
+    fn add(&mut self, slice: VersionedSlice) -> Next {
+        let ReplyStage::Read(reading) = &mut self.stage else { unreachable!("it reads") };
+        if reading.add(slice) {
+            return Next::Continue;
+        }
+        let message = format!(
+            "the entries have more than {MAX_MULTI_GET_BYTES} bytes in total: read less in one transaction"
+        );
+        Next::Done(failure(ErrorCode::ReplyTooLarge, self.changed, message))
+    }
+}
+
+impl Reading {
+    const fn new(summary: Arc<TxnSummary>) -> Self {
+        Self { summary, results: Vec::new(), read: None, entries: Vec::new(), further: 0, bytes: 0 }
+    }
+
+    /// Ends the reads that are complete, and returns the one whose first part is read next.
+    fn next_read(&mut self, txn: &Txn) -> Option<&ExecutedRead> {
+        while self.read.as_ref().is_none_or(|read| read.parts.is_empty()) {
+            self.end_read();
+            let ops = txn.executed_ops(&self.summary).expect("its own summary");
+            self.read = Some(ops.read(self.results.len())?);
+        }
+        self.read.as_ref()
+    }
+
+    fn end_read(&mut self) {
+        let Some(read) = self.read.take() else { return };
+        let (entries, further) =
+            (std::mem::take(&mut self.entries), std::mem::take(&mut self.further));
+        let count = read.count.then_some(entries.len() as u64 + further);
+        self.results.push(OpResult::Read { entries, more: further > 0, count });
+    }
+
+    /// The next slice of the part that is read. One entry more than wanted shows whether there are
+    /// more.
+    fn read_slice<S: StateMachine>(
+        &self,
+        machine: &S,
+        at: SequenceNumber,
+    ) -> Result<Lookup<VersionedSlice>, ReadFault> {
+        let read = self.read.as_ref().expect("it has begun");
+        let ReadPart { start, end, .. } = &read.parts[0];
+        if end.as_ref().and_then(|end| end.strip_suffix(b"\0")) == Some(&start[..]) {
+            let found = machine.get_versioned(start, Some(at), !read.keys_only)?;
+            let key = start.clone();
+            let slice = move |found: Option<VersionedValue>| {
+                let entry = found.map(|(version, value)| Entry::new(key.into(), version, value));
+                VersionedSlice { entries: entry.into_iter().collect(), ..VersionedSlice::default() }
+            };
+            return Ok(match found {
+                Lookup::Ready(found) => Lookup::Ready(slice(found)),
+                Lookup::Disk(read) => Lookup::Disk(Box::new(move || read().map(slice))),
+            });
+        }
+        let only_counts = self.further > 0;
+        machine.scan_versioned(&SliceRange {
+            start,
+            end: end.as_deref(),
+            limit: if only_counts {
+                MAX_SCAN_ENTRIES
+            } else {
+                wanted(read) + 1 - self.entries.len()
+            },
+            max_bytes: if only_counts {
+                MAX_SCAN_BYTES
+            } else {
+                MAX_SCAN_BYTES.min(MAX_MULTI_GET_BYTES - self.bytes).max(1)
+            },
+            keys_only: read.keys_only || only_counts,
+            reverse: false,
+            at,
+            cached: CACHED_KEYS,
+        })
+    }
+
+    /// Adds a slice. `false`: the result does not fit in a reply.
+    fn add(&mut self, slice: VersionedSlice) -> bool {
+        let read = self.read.as_mut().expect("it has begun");
+        for mut entry in slice.entries {
+            if read.keys_only {
+                entry.value = Bytes::new();
+            }
+            let bytes = entry.reply_bytes();
+            let is_full = self.bytes + bytes > MAX_MULTI_GET_BYTES;
+            if is_full && self.entries.is_empty() {
+                return false;
+            }
+            if is_full || self.further > 0 || self.entries.len() == wanted(read) {
+                self.further += 1;
+                if read.count {
+                    continue;
+                }
+                self.end_read();
+                return true;
+            }
+            self.bytes += bytes;
+            self.entries.push(entry);
+        }
+        match slice.resume {
+            Some(resume) => read.parts[0].start = resume,
+            None => drop(read.parts.pop_front()),
+        }
+        true
+    }
+}
+
+/// The largest number of entries of a read.
+fn wanted(read: &ExecutedRead) -> usize {
+    match read.limit as usize {
+        0 => MAX_SCAN_ENTRIES,
+        limit => limit.min(MAX_SCAN_ENTRIES),
+    }
+}
+
+fn read_failed(changed: bool, fault: &ReadFault) -> Response {
+    failure(fault_code(fault), changed, fault)
+}
+
+fn failure(code: ErrorCode, changed: bool, why: impl std::fmt::Display) -> Response {
+    if changed {
+        let message = format!("the transaction was applied, but its result cannot be read: {why}");
+        return error_reply(code, proto::Effect::Applied, message);
+    }
+    error_reply(code, proto::Effect::NotApplied, why.to_string())
+}
+
+fn other_write() -> Response {
+    let message = "the transaction was not applied, because its session has used the same sequence number for another write";
+    error_reply(ErrorCode::BadRequest, proto::Effect::NotApplied, message)
+}
+
+impl Requests {
+    pub(crate) fn admit_txn<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        now: Nanos,
+        arrival: &Arrival,
+        batch: &BatchRef<'_>,
+        is_stale: bool,
+    ) -> Result<(), Response> {
+        let refused = |error: BatchError| {
+            let not_applied = proto::Effect::NotApplied;
+            error_reply(ErrorCode::of_batch(&error), not_applied, error.to_string())
+        };
+        let txn = batch.txn().ok_or_else(|| refused(BatchError::Empty))?;
+        txn.check_user(replica.config.max_txn_ops).map_err(refused)?;
+        let reads = txn.reads();
+        if reads > MAX_TXN_READS {
+            return Err(refused(BatchError::TooManyTxnReads { found: reads }));
+        }
+        if !txn.has_changes() {
+            return self.admit_read(replica, now, arrival, ReadWork::Txn(Arc::new(txn)), is_stale);
+        }
+        if is_stale {
+            let message = "a transaction with changes cannot have the flag STALE";
+            return Err(error_reply(ErrorCode::BadRequest, proto::Effect::NotApplied, message));
+        }
+        let too_early = beachdb_base::planted!(BranchAtPropose);
+        let without_reads = (reads > 0 || too_early).then(|| {
+            let mut rest = txn.clone().without_reads();
+            if too_early {
+                rest = replica.choose_too_early(rest);
+            }
+            let rest = WriteBatch::txn(&rest);
+            let mut rest = rest.expect("a part of a valid transaction");
+            if batch.client_id() != 0 {
+                rest.set_client(batch.client_id(), batch.client_sequence(), batch.acked_below());
+            }
+            rest
+        });
+        let entry = without_reads.as_ref().map_or(*batch, |rest| {
+            BatchRef::parse(rest.as_bytes()).expect("a WriteBatch is a valid batch")
+        });
+        self.check_writable(replica, now, arrival, &entry)?;
+        self.check_session(replica, now, arrival.origin.conn, &entry)?;
+        self.check_feature(replica, "transactions", FEATURE_TXNS)?;
+        // The first transaction begins the history.
+        self.check_feature(replica, "transactions", FEATURE_HISTORY)?;
+        if txn.uses_leases() {
+            self.check_feature(replica, "leases", FEATURE_LEASES)?;
+            self.check_lease_owners(replica, arrival, &txn.leases())?;
+        }
+        let txn = txn.without_values();
+        let bytes = arrival.bytes + txn.memory_bytes();
+        let mut ticket = self.admission.admit_decoded(now, arrival, bytes, None)?;
+        ticket.txn = Some(Arc::new(txn));
+        self.writes.add(ticket, entry);
+        Ok(())
+    }
+
+    /// Answers the transactions that were applied in this event, or begins to read for them.
+    pub(crate) fn answer_txns<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        now: Nanos,
+        out: &mut Vec<Action>,
+    ) {
+        if self.txns.applied.is_empty() {
+            return;
+        }
+        for (ticket, outcome, kept) in std::mem::take(&mut self.txns.applied) {
+            if let Err(refused) = replica.check_applied_txn(&ticket) {
+                self.admission.end(now, &ticket, refused, out);
+                continue;
+            }
+            match TxnReply::begin(&mut replica.machine, &ticket, outcome, kept) {
+                Ok(reply) => self.begin_reply(replica, now, reply, out),
+                Err(answer) => self.admission.end(now, &ticket, answer, out),
+            }
+        }
+    }
+
+    /// Executes a transaction that changes nothing, in the present state.
+    pub(crate) fn read_txn<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        now: Nanos,
+        ticket: Ticket,
+        txn: Arc<Txn>,
+        stale: Option<Seen>,
+        out: &mut Vec<Action>,
+    ) {
+        let seq = replica.machine.snapshot();
+        let stage = ReplyStage::Judge(TxnFacts::default());
+        let (after, before, pins) = (seq, seq, vec![seq]);
+        let (changed, is_small) = (false, false);
+        let reply = TxnReply { ticket, txn, changed, after, before, pins, stage, stale, is_small };
+        self.begin_reply(replica, now, reply, out);
+    }
+
+    /// Reads for a reply now, or lets it wait in the queue for its size.
+    fn begin_reply<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        now: Nanos,
+        mut reply: TxnReply,
+        out: &mut Vec<Action>,
+    ) {
+        let general = self.txns.queue_of(&reply);
+        if !general.has_waiting() && general.may_run(&replica.config) {
+            return self.run_txn(replica, now, reply, Next::Continue, out);
+        }
+        let estimate = || ReadSize::of_txn(&replica.machine, &reply.txn);
+        reply.is_small = self.admission.classify(&mut reply.ticket, estimate) == ReadSize::Small;
+        self.txns.queue_of(&reply).waiting.push(reply.ticket.requester(), reply);
+        self.run_txns(replica, now, out);
+    }
+
+    /// Continues with the transactions for which the last turn had no bytes left.
+    pub(super) fn begin_txn_turn<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        now: Nanos,
+        out: &mut Vec<Action>,
+    ) {
+        self.txns.queues.iter_mut().for_each(|queue| queue.turn_bytes = 0);
+        self.run_txns(replica, now, out);
+    }
+
+    fn run_txns<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        now: Nanos,
+        out: &mut Vec<Action>,
+    ) {
+        while let Some(reply) = self.txns.next(&replica.config) {
+            self.run_txn(replica, now, reply, Next::Continue, out);
+        }
+        let places = replica.config.request_memory.scans;
+        self.reads.txns_wait =
+            self.txns.queues.iter().any(|queue| queue.has_waiting() && queue.parked < places);
+    }
+
+    fn run_txn<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        now: Nanos,
+        mut reply: TxnReply,
+        mut next: Next,
+        out: &mut Vec<Action>,
+    ) {
+        for _ in 0..SLICES_PER_TURN {
+            if matches!(next, Next::Continue) && self.admission.is_open(&reply.ticket) {
+                next = reply.step(replica);
+            }
+        }
+        let read: ReadJob = match next {
+            Next::Read(read) => read,
+            Next::Continue if self.admission.is_open(&reply.ticket) => {
+                Box::new(|| Ok(Found::Nothing))
+            }
+            next => {
+                for seq in std::mem::take(&mut reply.pins) {
+                    replica.machine.release_snapshot(seq);
+                }
+                if let Next::Done(response) = next {
+                    let stale = reply.stale.filter(|_| !matches!(response, Response::Error(_)));
+                    let first = out.len();
+                    self.admission.reply(now, &reply.ticket, aged(now, stale, response), out);
+                    let bytes = out[first..].iter().map(value_bytes).sum();
+                    let queue = self.txns.queue_of(&reply);
+                    queue.turn_bytes += bytes;
+                    queue.waiting.charge(reply.ticket.requester(), bytes);
+                }
+                return self.admission.finish(&reply.ticket);
+            }
+        };
+        let job = Box::new(move || Box::new(read()) as JobOutput);
+        let job = replica.jobs.submit(JobOwner::TxnReplies, Lane::Read, job);
+        let queue = self.txns.queue_of(&reply);
+        queue.parked += 1;
+        // A count reads many slices, and its reply is short.
+        queue.waiting.charge(reply.ticket.requester(), SMALL_READ_BYTES);
+        self.txns.parked.insert(job, reply);
+    }
+
+    /// The job of a reply is done.
+    pub(crate) fn txn_reply_read<L: LogStore, S: StateMachine>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        now: Nanos,
+        done: Completion,
+        out: &mut Vec<Action>,
+    ) {
+        let mut reply = self.txns.parked.remove(&done.id).expect("every job belongs to a reply");
+        self.txns.queue_of(&reply).parked -= 1;
+        reply.ticket.path.until(Stage::ReadJob, now);
+        let found = done.output.downcast::<Result<Found, ReadFault>>();
+        let next = match *found.expect("the output of a reply's job") {
+            Ok(Found::Nothing) => Next::Continue,
+            Ok(Found::Slice(slice)) => reply.add(slice),
+            Ok(Found::Answers(answers)) => {
+                if let ReplyStage::Judge(facts) = &mut reply.stage {
+                    facts.add(answers);
+                }
+                Next::Continue
+            }
+            Err(fault) => {
+                if let ReadFault::Failed(what) = &fault {
+                    replica.read_faults.met(now, what);
+                }
+                Next::Done(read_failed(reply.changed, &fault))
+            }
+        };
+        if matches!(next, Next::Continue) {
+            self.txns.queue_of(&reply).resumed.push_front(reply);
+        } else {
+            self.run_txn(replica, now, reply, next, out);
+        }
+        self.run_txns(replica, now, out);
+    }
+
+    /// Answers the transactions whose deadline passed, and returns the earliest deadline of the
+    /// others. They leave when their job is done.
+    pub(crate) fn expire_txns(&mut self, now: Nanos, out: &mut Vec<Action>) -> Nanos {
+        let mut earliest = Nanos::MAX;
+        let queued = self.txns.queues.iter();
+        let queued = queued.flat_map(|queue| queue.resumed.iter().chain(queue.waiting.iter()));
+        for reply in self.txns.parked.values().chain(queued) {
+            let ticket = &reply.ticket;
+            if ticket.deadline > now {
+                earliest = earliest.min(ticket.deadline);
+            } else if self.admission.is_open(ticket) {
+                let effect =
+                    if reply.changed { proto::Effect::Applied } else { proto::Effect::NotApplied };
+                self.admission.reply(now, ticket, ticket.expired(now, effect), out);
+            }
+        }
+        earliest
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_snapshot_is_not_reported_as_a_disk_fault() {
+        let [at, oldest] = [3, 5].map(SequenceNumber);
+        let found = [true, false].map(|changed| {
+            let response = read_failed(changed, &ReadFault::SnapshotTooOld { at, oldest });
+            let Response::Error(error) = response else { panic!("{response:?}") };
+            (error.code, error.effect)
+        });
+        let code = ErrorCode::SnapshotTooOld;
+        assert_eq!(found, [(code, proto::Effect::Applied), (code, proto::Effect::NotApplied)]);
+    }
+}
