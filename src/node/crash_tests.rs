@@ -132,7 +132,8 @@ impl World {
 
     /// Proposes a write of these operations and the marker; the turn stays open.
     fn write(&mut self, mut operations: Vec<Operation>) -> Origin {
-        let (number, origin) = (self.next_number, self.origin());
+        let number = self.next_number;
+        let origin = self.origin();
         self.next_number += 1;
         operations.push((MARKER.to_vec(), Some(number.to_string().into_bytes())));
         let mut batch = WriteBatch::new();
@@ -206,8 +207,9 @@ impl World {
 
     /// Everything, read through the node in pages of random size at one snapshot.
     fn read_all(&mut self) -> State {
-        let (mut state, mut resume, mut snapshot) =
-            (State::new(), Vec::new(), SequenceNumber::ZERO);
+        let mut state = State::new();
+        let mut resume = Vec::new();
+        let mut snapshot = SequenceNumber::ZERO;
         loop {
             let origin = self.origin();
             let limit = 1 + self.random.below(20) as u32;
@@ -393,7 +395,8 @@ fn a_crash_at_every_operation_of_a_recovery_can_be_recovered_from() {
 
 #[test]
 fn random_runs_with_crashes_and_full_disks_keep_every_acknowledged_write() {
-    let (seeds, mut acknowledged) = (0..100, 0);
+    let seeds = 0..100;
+    let mut acknowledged = 0;
     for seed in seeds.clone() {
         println!("seed {seed}");
         let mut world = World::up(seed);
@@ -549,7 +552,7 @@ fn what_cannot_be_read_stops_no_entry_before_the_one_that_needs_it() {
     for key in [b"a", b"b"] {
         world.write(vec![(key.to_vec(), Some(b"1".to_vec()))]);
         world.settle();
-        world.driver().node.replica.machine.freeze();
+        world.driver().node.cx.replica.machine_mut().freeze();
         world.settle();
     }
     let files = world.env.disk.list(std::path::Path::new("data/engine")).unwrap();
@@ -562,7 +565,8 @@ fn what_cannot_be_read_stops_no_entry_before_the_one_that_needs_it() {
     batches[1].put(b"a", b"2").unwrap();
     batches[2].require(b"a", Expect::Exists).unwrap();
     let origins = batches.map(|batch| {
-        let (origin, batch) = (world.origin(), BatchRef::parse(batch.as_bytes()).unwrap());
+        let origin = world.origin();
+        let batch = BatchRef::parse(batch.as_bytes()).unwrap();
         let request = Request::Write { opcode: Opcode::Write, batch };
         world.driver().request(origin, request, DEADLINE_MS);
         origin
@@ -625,13 +629,14 @@ fn nothing_is_due_while_a_full_log_tries_again() {
     world.open().unwrap();
     world.settle();
     world.sim.disk.set_capacity(Some(world.sim.disk.used_bytes()));
-    while !world.driver().node.replica.space.log_is_full() {
+    while !world.driver().node.cx.replica.space().log_is_full() {
         world.write(vec![(b"fill".to_vec(), Some(vec![b'f'; 3_000]))]);
         world.settle();
     }
     world.sim.clock.advance(Nanos::from_millis(150).0);
     (0..3).for_each(|_| world.turn());
-    let (now, due) = (world.env.clock.now(), world.driver().node.next_wakeup());
+    let now = world.env.clock.now();
+    let due = world.driver().node.next_wakeup();
     assert!(due > Some(now), "{due:?} at {now}");
 }
 
@@ -749,7 +754,9 @@ fn a_paged_scan_sees_one_snapshot_through_writes_and_flushes() {
         world.write(vec![(format!("p{n:02}").into_bytes(), Some(b"before".to_vec()))]);
     }
     world.settle();
-    let (mut seen, mut resume, mut snapshot) = (Vec::new(), Vec::new(), SequenceNumber::ZERO);
+    let mut seen = Vec::new();
+    let mut resume = Vec::new();
+    let mut snapshot = SequenceNumber::ZERO;
     loop {
         let origin = world.origin();
         let request = ScanRequest {

@@ -242,8 +242,8 @@ fn the_first_members_are_told_also_when_the_log_begins_behind_them() {
     world.pass(5_000);
     let leader = world.leaders()[0];
     let node = &mut world.slots.get_mut(&leader).unwrap().driver.node;
-    node.replica.config.log_tail_entries = 0;
-    node.replica.machine.freeze();
+    node.cx.replica.parts_mut().0.config.log_tail_entries = 0;
+    node.cx.replica.machine_mut().freeze();
     world.pass(100);
     assert!(world.node(leader).log().first_index() > LogIndex(1));
     world.slots.insert(3, late);
@@ -359,7 +359,8 @@ fn a_node_takes_no_beginning_that_is_not_its_own() {
     world.link_all();
     world.settle();
     let members = world.node(1).raft().membership().clone();
-    let (from, cluster) = (world.node(1).replica(), world.node(1).cluster());
+    let from = world.node(1).replica();
+    let cluster = world.node(1).cluster();
     // Another life of node 2, and a node that waits to be added.
     world.start(2, 5, Bootstrap::Initial(list(&[1, 2, 3])));
     world.start(4, 0, Bootstrap::Join);
@@ -467,8 +468,10 @@ fn a_node_without_a_majority_says_whom_it_misses() {
 fn a_node_that_cannot_answer_its_leader_says_why() {
     let mut world = World::new();
     world.start(9, 0, Bootstrap::Join);
-    let (me, leader) = (world.node(9).replica(), ReplicaId { node: NodeId(1), incarnation: 7 });
-    let (message, cluster) = (probe(leader, me, 1), ClusterUid(0xf1));
+    let me = world.node(9).replica();
+    let leader = ReplicaId { node: NodeId(1), incarnation: 7 };
+    let message = probe(leader, me, 1);
+    let cluster = ClusterUid(0xf1);
     let driver = &mut world.slots.get_mut(&9).unwrap().driver;
     driver.event(Event::Peer { message, cluster, after: Nanos::ZERO });
     driver.settle();
@@ -482,7 +485,8 @@ fn a_node_that_cannot_answer_its_leader_says_why() {
     ];
     for (address, why, told) in cases {
         let mut link = LinkStatus { node: 1, lane: "raft", ..LinkStatus::default() };
-        (link.address, link.last_error) = (address.to_owned(), why.map(str::to_owned));
+        link.address = address.to_owned();
+        link.last_error = why.map(str::to_owned);
         world.slots.get_mut(&9).unwrap().driver.node.set_links(vec![link], 0);
         assert!(world.reason(9).contains(told), "{}", world.reason(9));
     }
@@ -538,7 +542,8 @@ fn a_node_belongs_to_the_first_cluster_that_counts_it_before_it_acknowledges_any
     world.start(9, 0, Bootstrap::Join);
     let me = world.node(9).replica();
     let leader = |node| ReplicaId { node: NodeId(node), incarnation: 7 };
-    let (first, second) = (ClusterUid(0xf1), ClusterUid(0x5e));
+    let first = ClusterUid(0xf1);
+    let second = ClusterUid(0x5e);
     let tell = |world: &mut World, cluster, message| {
         let after = Nanos::ZERO;
         let driver = &mut world.slots.get_mut(&9).unwrap().driver;
@@ -588,7 +593,8 @@ fn a_former_does_not_count_on_somebody_who_belongs_elsewhere_by_now() {
     let mut world = World::form(&[1, 2, 3]);
     world.link(1, 2);
     let mut facts = world.facts(2, 1);
-    (facts.blank, facts.cluster) = (false, ClusterUid(0x5e));
+    facts.blank = false;
+    facts.cluster = ClusterUid(0x5e);
     world.slots.get_mut(&1).unwrap().driver.event(Event::PeerUp(facts));
     world.link(1, 3);
     world.pass(3_000);

@@ -639,7 +639,8 @@ mod tests {
     /// A data directory counts as empty if it contains only `lost+found` and empty mount points.
     #[test]
     fn new_file_systems_are_an_empty_directory() {
-        let (disk, dir) = (SimDisk::new(1), Path::new("data"));
+        let disk = SimDisk::new(1);
+        let dir = Path::new("data");
         for new in ["lost+found", "engine/lost+found", "raft"] {
             disk.create_dir_all(&dir.join(new)).unwrap();
         }

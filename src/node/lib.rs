@@ -10,7 +10,7 @@
 //!
 //! ```text
 //! directory/  opens the data directory, and checks, restores, or repairs that of a node that does not run
-//! node.rs     routes events to their owners
+//! node/       routes events to their owners
 //! cluster/    forming a cluster, its members, transfers of leadership, splits, checkpoints and checks
 //! requests/   requests of clients: admission, throttling, reads, writes, deadlines, replies
 //! replica/    Raft, the log, the state machine, apply, sessions, snapshots, log retention, space
@@ -61,7 +61,7 @@ mod directory;
 mod figures;
 mod identity;
 mod last_syncs;
-mod lost_directory;
+
 mod node;
 mod replica;
 mod requests;

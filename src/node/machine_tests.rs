@@ -125,7 +125,8 @@ impl<M: Kind> Place<M> {
 
     fn all(&self) -> Vec<(Bytes, Bytes)> {
         let at = self.machine.last_seq();
-        let (limit, max_bytes) = (1_000, usize::MAX);
+        let limit = 1_000;
+        let max_bytes = usize::MAX;
         let range = SliceRange {
             start: b"a",
             end: None,

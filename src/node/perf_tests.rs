@@ -35,8 +35,10 @@ fn puts_per_second_64_by_16() {
 #[ignore = "a measurement"]
 fn waiting_watches_cost_a_put_less_than_5_us() {
     // The first watch begins the history, which has its own price.
-    let (without, one) = (put_ns(0, 0), put_ns(1, 0));
-    let (keys, ranges) = (put_ns(10_000, 0), put_ns(0, 10_000));
+    let without = put_ns(0, 0);
+    let one = put_ns(1, 0);
+    let keys = put_ns(10_000, 0);
+    let ranges = put_ns(0, 10_000);
     println!(
         "ns of the loop's processor time a put: {without:.0} without watches, {one:.0} with one"
     );
@@ -59,7 +61,8 @@ fn watch(
         start: start.as_bytes(),
         end: end.as_bytes(),
     };
-    let (origin, deadline) = (Origin { conn: 1_000 + n, request_id: 1 }, now.plus(10_000_000_000));
+    let origin = Origin { conn: 1_000 + n, request_id: 1 };
+    let deadline = now.plus(10_000_000_000);
     node.step(now, Event::Request { origin, request, deadline, received_at: now, bytes: 80 }, out);
 }
 
@@ -76,10 +79,13 @@ fn put_ns(keys: u64, ranges: u64) -> f64 {
     let mut free: Vec<Origin> = (0..CONNECTIONS)
         .flat_map(|conn| (0..PIPELINE).map(move |request_id| Origin { conn, request_id }))
         .collect();
-    let (mut start, mut answered, mut n) = (None, 0_u64, 0_u64);
+    let mut start = None;
+    let mut answered = 0_u64;
+    let mut n = 0_u64;
     let mut batch = WriteBatch::new();
     let mut asked = 0;
-    let (mut waiting_cpu_ns, mut cpu_start) = (0, 0);
+    let mut waiting_cpu_ns = 0;
+    let mut cpu_start = 0;
     while start.is_none_or(|start| env.clock.now().since(start) < SECONDS * 1_000_000_000) {
         let turn = env.clock.now();
         env.jobs.poll(&mut done);
@@ -91,7 +97,8 @@ fn put_ns(keys: u64, ranges: u64) -> f64 {
             asked = watches;
         }
         if start.is_none() && node.is_ready() && node.stats(turn).reads.watches == watches {
-            (start, cpu_start) = (Some(turn), cpu_ns());
+            start = Some(turn);
+            cpu_start = cpu_ns();
         }
         if start.is_some() {
             for origin in free.drain(..) {

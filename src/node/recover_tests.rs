@@ -51,7 +51,8 @@ fn recover(disk: &SimDisk, incarnation: u64) -> Result<RecoveryPlan, RecoverErro
 fn append(disk: &SimDisk, payloads: Vec<bytes::Bytes>) -> LogIndex {
     let (mut log, recovery) =
         RaftLog::open(&machine(disk).0, &dir().join("raft"), SEGMENT_BYTES).unwrap();
-    let (first, term) = (recovery.last.0.next(), recovery.hard_state.term);
+    let first = recovery.last.0.next();
+    let term = recovery.hard_state.term;
     let entry = |(n, payload)| Entry { index: LogIndex(first.0 + n), term, payload };
     let entries: Vec<Entry> = (0u64..).zip(payloads).map(entry).collect();
     let last = entries.last().unwrap().index;
@@ -97,7 +98,7 @@ fn check_serves(disk: &SimDisk, incarnation: u64, tail: bool, context: &str) {
     assert_eq!(driver.node.role(), Role::Leader, "{context}");
     assert_eq!(driver.node.raft().membership(), &Membership::of_voters([me]), "{context}");
     let applied = driver.node.applied();
-    let (_, members) = driver.node.replica.replicated.members_at(applied).unwrap();
+    let (_, members) = driver.node.cx.replica.rows().members_at(applied).unwrap();
     assert_eq!(members, &Membership::of_voters([me]), "{context}: the row of the members");
     for id in 1..=60 {
         assert!(get(&mut driver, &format!("key{id:02}")), "{context}: key {id}");
@@ -186,7 +187,7 @@ fn what_older_software_refuses_of_a_recovery_is_soon_in_a_table() {
     recover(&disk, NEW).unwrap();
     for flushed in [false, true] {
         let (mut driver, sim) = open(&disk).unwrap();
-        assert_eq!(driver.node.replica.replicated.features() != 0, flushed, "what tables hold");
+        assert_eq!(driver.node.cx.replica.rows().features() != 0, flushed, "what tables hold");
         driver.pass(1_100);
         drop(driver);
         sim.jobs.abandon();
@@ -198,7 +199,9 @@ fn what_older_software_refuses_of_a_recovery_is_soon_in_a_table() {
 fn a_crash_at_any_step_of_a_recovery_leaves_the_old_node_or_one_that_a_second_run_finishes() {
     let base = minority();
     let before = files(&base, dir());
-    let (mut old, mut refused, mut logged) = (0, 0, 0);
+    let mut old = 0;
+    let mut refused = 0;
+    let mut logged = 0;
     for step in 0.. {
         let mut finished = false;
         for (seed, kind) in
@@ -210,7 +213,8 @@ fn a_crash_at_any_step_of_a_recovery_leaves_the_old_node_or_one_that_a_second_ru
             finished = recover(&disk, NEW).is_ok();
             disk.crash(kind);
             disk.restart();
-            let (looked, opened) = (disk.fork(8), disk.fork(8));
+            let looked = disk.fork(8);
+            let opened = disk.fork(8);
             let looked = LogImage::read(&machine(&looked).0, &dir().join("raft")).unwrap();
             let opened =
                 RaftLog::open(&machine(&opened).0, &dir().join("raft"), SEGMENT_BYTES).unwrap().1;
@@ -225,7 +229,8 @@ fn a_crash_at_any_step_of_a_recovery_leaves_the_old_node_or_one_that_a_second_ru
                 found.remove("IDENTITY.tmp");
                 assert_eq!(found, before, "{context}: the old node");
                 drop(open(&disk.fork(9)).unwrap_or_else(|e| panic!("{context}: {e}")));
-                (old, incarnation) = (old + 1, 99);
+                old = old + 1;
+                incarnation = 99;
             } else if text.contains("recovering 0000000000000007") {
                 assert!(!finished, "{context}: it said that it was done");
                 let error = open(&disk.fork(9)).map(|_| ()).unwrap_err();

@@ -136,7 +136,9 @@ fn checkpoints_in_the_data_directory_stay_where_they_are() {
 /// file systems. The next run completes it.
 #[test]
 fn a_part_that_is_a_mount_of_its_own_is_moved_by_hand() {
-    let (disk, dir, engine) = (used(), Path::new("data"), Path::new("data/engine"));
+    let disk = used();
+    let dir = Path::new("data");
+    let engine = Path::new("data/engine");
     disk.write_file("data/engine/lost+found/1", b"root's own");
     let on = FailOn::Matching { op: Some(OpKind::Rename), path: "data/engine".into(), nth: 0 };
     disk.fail(FailPoint { on, error: FailKind::Exdev, forever: true });
@@ -159,7 +161,8 @@ fn a_crash_at_any_step_leaves_the_old_node_or_one_that_a_second_run_finishes() {
     let base = used();
     let before = files(&base, Path::new("data"));
     let dir = Path::new("data");
-    let (mut old, mut refused) = (0, 0);
+    let mut old = 0;
+    let mut refused = 0;
     for step in 0.. {
         let mut finished = false;
         for (seed, kind) in
@@ -275,7 +278,8 @@ fn what_is_not_this_nodes_is_left_alone() {
 /// directory.
 #[test]
 fn a_directory_without_the_parts_of_a_node_has_nothing_to_give_up() {
-    let (disk, above) = (SimDisk::new(1), Path::new("above"));
+    let disk = SimDisk::new(1);
+    let above = Path::new("above");
     disk.write_file("above/data/raft/1.rlog", b"a node's");
     let before = files(&disk, above);
     let stated = Stated { cluster_id: Some("beach".into()), node_id: Some(NodeId(3)) };

@@ -119,7 +119,7 @@ fn check_restored(disk: &SimDisk, incarnation: u64, context: &str) {
     put(&mut driver, "anew");
     assert!(driver.node.last_seq().0 > RECOVERED_SEQ_STEP, "{context}: a number of its own");
     let applied = driver.node.applied();
-    let (_, row) = driver.node.replica.replicated.members_at(applied).unwrap();
+    let (_, row) = driver.node.cx.replica.rows().members_at(applied).unwrap();
     assert_eq!(row, &members, "{context}: the row of the members");
     stop(driver, &sim);
 }
@@ -149,7 +149,8 @@ fn a_checkpoint_becomes_a_cluster_of_one_with_what_was_applied_before_it() {
 #[test]
 fn a_checkpoint_that_was_copied_here_a_moment_ago_is_restored_durably() {
     let base = copied();
-    let (from, to) = (Path::new("/").join(COPY), Path::new("/arrived"));
+    let from = Path::new("/").join(COPY);
+    let to = Path::new("/arrived");
     base.create_dir_all(&to.join("engine")).unwrap();
     for name in files(&base, &from).keys() {
         let file = base.open(&to.join(name), OpenMode::CreateNew).unwrap();
@@ -179,7 +180,8 @@ fn a_checkpoint_that_cannot_be_synced_is_not_to_be_restored_again() {
 #[test]
 fn a_crash_at_any_step_of_a_restore_leaves_what_no_start_takes_and_the_next_run_finishes() {
     let base = copied();
-    let (mut nothing, mut refused) = (0, 0);
+    let mut nothing = 0;
+    let mut refused = 0;
     for step in 0.. {
         let mut finished = false;
         for (seed, kind) in

@@ -113,12 +113,16 @@ fn sessions_behave_like_a_model_that_forgets_nothing_and_rows_alone_rebuild_them
         println!("seed {seed}");
         let mut random = SimRandom::new(seed);
         let max = 1 + random.below(6) as usize;
-        let (mut sessions, mut model) = (Sessions::new(max), Model::default());
-        let (mut rows, mut ops) = (Rows::new(), Vec::new());
+        let mut sessions = Sessions::new(max);
+        let mut model = Model::default();
+        let mut rows = Rows::new();
+        let mut ops = Vec::new();
         // What each client would send next; clients of evicted sessions go on as if nothing had
         // happened.
         let mut next: BTreeMap<u64, u64> = BTreeMap::new();
-        let (mut duplicates, mut refused, mut evicted) = (0, 0, 0);
+        let mut duplicates = 0;
+        let mut refused = 0;
+        let mut evicted = 0;
         for index in 1..600 {
             if random.chance(1, 20) || next.is_empty() {
                 let gone = sessions.register(LogIndex(index), None, None, &mut ops);
@@ -162,7 +166,9 @@ fn sessions_behave_like_a_model_that_forgets_nothing_and_rows_alone_rebuild_them
 /// Guarantee: S4
 #[test]
 fn a_window_of_outcomes_is_bounded_by_what_the_client_says_it_has() {
-    let (mut sessions, mut rows, mut ops) = (Sessions::new(4), Rows::new(), Vec::new());
+    let mut sessions = Sessions::new(4);
+    let mut rows = Rows::new();
+    let mut ops = Vec::new();
     sessions.register(LogIndex(1), None, None, &mut ops);
     let mut write = |sequence: u64, acked_below: u64, index: u64| {
         let write = SessionWrite { client_id: 1, sequence, acked_below };
@@ -182,7 +188,8 @@ fn a_window_of_outcomes_is_bounded_by_what_the_client_says_it_has() {
 /// Guarantee: S7
 #[test]
 fn rows_that_make_no_sense_are_refused_by_name() {
-    let (mut rows, mut ops) = (Rows::new(), Vec::new());
+    let mut rows = Rows::new();
+    let mut ops = Vec::new();
     let mut sessions = Sessions::new(4);
     sessions.register(LogIndex(3), None, None, &mut ops);
     let write = SessionWrite { client_id: 3, sequence: 1, acked_below: 1 };
@@ -190,7 +197,8 @@ fn rows_that_make_no_sense_are_refused_by_name() {
     change(&mut rows, &mut ops);
     let good = listed(&rows);
     assert!(Replicated::from_rows(4, &good).is_ok());
-    let (session, outcome) = (&good[0], &good[1]);
+    let session = &good[0];
+    let outcome = &good[1];
     let with = |at: usize, byte: u8| {
         let mut value = outcome.1.to_vec();
         value[at] = byte;
@@ -247,7 +255,8 @@ fn features_in_use_that_this_version_does_not_know_are_refused() {
 /// Guarantee: S7
 #[test]
 fn rows_have_the_bytes_of_the_page() {
-    let (mut sessions, mut ops) = (Sessions::new(1), Vec::new());
+    let mut sessions = Sessions::new(1);
+    let mut ops = Vec::new();
     sessions.register(LogIndex(3), None, None, &mut ops);
     let write = |sequence, acked_below| SessionWrite { client_id: 3, sequence, acked_below };
     sessions.written(write(1, 1), outcome_at(4), None, &mut ops);
@@ -259,8 +268,8 @@ fn rows_have_the_bytes_of_the_page() {
         ops.iter().map(|op| (name(op), op.value().map(|value| hex(value)))).collect();
     let set = |key: &str, value: &str| (key.to_owned(), Some(value.to_owned()));
     let gone = |key: &str| (key.to_owned(), None);
-    let (first, fifth) =
-        ("7300000000000000030000000000000001", "7300000000000000030000000000000005");
+    let first = "7300000000000000030000000000000001";
+    let fifth = "7300000000000000030000000000000005";
     assert_eq!(
         found,
         [
@@ -426,7 +435,8 @@ fn recognizes_after_a_snapshot<M: Kind>() {
         let at = (place.machine.applied().0.next(), Term(3));
         replicated.apply(&mut place.machine, at, batch, &Judged::Apply).unwrap()
     };
-    let (mut from, mut mine) = (Place::<M>::new(1), Replicated::from_rows(4, &[]).unwrap());
+    let mut from = Place::<M>::new(1);
+    let mut mine = Replicated::from_rows(4, &[]).unwrap();
     let membership = members(&[1, 2]);
     let first = session_put(1, 1, 1, "k", "one");
     apply(&mut from, &mut mine, WriteBatch::register().as_bytes());
@@ -437,7 +447,8 @@ fn recognizes_after_a_snapshot<M: Kind>() {
     let in_force = mine.members_at(LogIndex(3)).unwrap().clone();
     let source = from.machine.file_snapshot(in_force.clone()).unwrap();
 
-    let (mut to, mut theirs) = (Place::<M>::new(2), Replicated::from_rows(4, &[]).unwrap());
+    let mut to = Place::<M>::new(2);
+    let mut theirs = Replicated::from_rows(4, &[]).unwrap();
     let sink = to.receive(&*source, 64);
     let rows = to.install(sink).unwrap();
     theirs.installed(in_force.clone(), &rows).unwrap();
@@ -596,7 +607,8 @@ fn an_unknown_or_evicted_session_is_refused_and_the_effect_says_what_can_be_know
     let mut world = World::up(3, 2);
     let never = world.refusal(&session_put(1 << 40, 1, 1, "k", "v"));
     assert_eq!((never.code, never.effect), (ErrorCode::UnknownSession, Fate::NotApplied));
-    let (first, second) = (world.register(), world.register());
+    let first = world.register();
+    let second = world.register();
     world.write(&session_put(first, 1, 1, "k", "first"));
     let third = world.register();
     assert_eq!(world.driver().node.stats(Nanos(0)).sessions.open, 2);

@@ -1,5 +1,6 @@
 //! The node over a log and a state machine in memory: what does not need a disk.
 
+use crate::replica::step::Step;
 use crate::testing::map_machine::MapMachine;
 use beachdb_base::ClusterUid;
 use beachdb_base::LogIndex;
@@ -316,11 +317,11 @@ fn a_full_queue_answers_busy_with_a_hint_and_takes_requests_again() {
 #[test]
 fn writes_are_busy_while_flushes_lag_and_reads_go_on() {
     let mut world = World::ready();
-    world.driver.node.replica.machine.set_room(false);
+    world.driver.node.cx.replica.machine_mut().set_room(false);
     let put = world.put("a", "1");
     assert_eq!(error(world.reply(put)).code, ErrorCode::Busy);
     assert_eq!(world.value("a"), None);
-    world.driver.node.replica.machine.set_room(true);
+    world.driver.node.cx.replica.machine_mut().set_room(true);
     let put = world.put("a", "1");
     assert!(is_written(Some(world.answer(put))));
 }
@@ -481,7 +482,7 @@ fn a_paged_scan_sees_one_snapshot_while_writes_go_on() {
         assert_eq!((keys.len(), pages), (10, 4));
         assert!(keys.iter().all(|e| e.value == "before"));
         let held = world.driver.node.stats(Nanos(0)).reads.wire_snapshots;
-        assert_eq!((held, world.driver.node.replica.machine.holds()), (1, 1));
+        assert_eq!((held, world.driver.node.cx.replica.machine().holds()), (1, 1));
     }
 }
 
@@ -514,7 +515,7 @@ fn a_wire_snapshot_is_released_after_its_ttl_and_its_next_page_is_too_old() {
     world.driver.pass(beachdb_base::limits::WIRE_SNAPSHOT_TTL_MS - 1);
     assert_eq!(world.scan(next).entries[0].value, "1", "and this use renews it");
     world.driver.pass(beachdb_base::limits::WIRE_SNAPSHOT_TTL_MS);
-    assert_eq!(world.driver.node.replica.machine.holds(), 0);
+    assert_eq!(world.driver.node.cx.replica.machine().holds(), 0);
     let origin = world.send(Request::Scan(next), 10_000);
     let reply = error(Some(world.answer(origin)));
     assert_eq!((reply.code, reply.effect), (ErrorCode::SnapshotTooOld, Outcome::None));
@@ -524,17 +525,15 @@ fn a_wire_snapshot_is_released_after_its_ttl_and_its_next_page_is_too_old() {
 #[test]
 fn a_wire_snapshot_that_is_always_in_use_is_released_after_its_life_and_its_next_page_is_too_old() {
     let (mut world, next) = World::in_mid_scan();
-    let (ttl, life) = (
-        beachdb_base::limits::WIRE_SNAPSHOT_TTL_MS,
-        crate::requests::reads::wire_snapshots::WIRE_SNAPSHOT_LIFE_MS,
-    );
+    let ttl = beachdb_base::limits::WIRE_SNAPSHOT_TTL_MS;
+    let life = crate::requests::reads::wire_snapshots::WIRE_SNAPSHOT_LIFE_MS;
     for _ in 0..life / ttl {
         assert_eq!(world.scan(next).entries[0].value, "1");
         world.driver.pass(ttl - 1);
     }
     assert_eq!(world.scan(next).entries[0].value, "1", "it has some milliseconds left");
     world.driver.pass(ttl - 1);
-    assert_eq!(world.driver.node.replica.machine.holds(), 0);
+    assert_eq!(world.driver.node.cx.replica.machine().holds(), 0);
     let origin = world.send(Request::Scan(next), 10_000);
     let reply = error(Some(world.answer(origin)));
     assert_eq!((reply.code, reply.effect), (ErrorCode::SnapshotTooOld, Outcome::None));
@@ -546,11 +545,11 @@ fn a_scan_without_a_next_page_holds_nothing() {
     let put = world.put("a", "1");
     world.answer(put);
     assert_eq!(world.scan(ScanRequest::new(ALL)).resume, None);
-    assert_eq!(world.driver.node.replica.machine.holds(), 0);
+    assert_eq!(world.driver.node.cx.replica.machine().holds(), 0);
     let expired = world.send(Request::Scan(ScanRequest::new(ALL)), 1);
     world.sim.clock.advance(Nanos::from_millis(2).0);
     assert!(matches!(world.answer(expired), Response::Error(_)));
-    assert_eq!(world.driver.node.replica.machine.holds(), 0);
+    assert_eq!(world.driver.node.cx.replica.machine().holds(), 0);
 }
 
 /// A scan skips reserved keys for every range, limit, and page.
@@ -591,7 +590,9 @@ fn a_scan_never_shows_reserved_keys_whatever_its_range_and_pages() {
             let visible = rows.into_iter().filter(|key| in_range(key) && !is_reserved(key));
             let expected: Vec<&[u8]> = visible.collect();
             for limit in [0, 1, 2] {
-                let (mut found, mut resume, mut snapshot) = (Vec::new(), Vec::new(), 0.into());
+                let mut found = Vec::new();
+                let mut resume = Vec::new();
+                let mut snapshot = 0.into();
                 loop {
                     let request =
                         ScanRequest { limit, resume: &resume, snapshot, ..ScanRequest::new(range) };
@@ -703,23 +704,23 @@ fn few_scans_run_at_once_and_the_others_wait_for_them() {
         world.driver.turn();
     }
     assert_eq!(
-        world.driver.node.requests.reads.parked(),
+        world.driver.node.requests.reads().parked(),
         MAX_RUNNING_SCANS,
         "each may hold megabytes"
     );
-    assert_eq!(world.driver.node.requests.reads.scans(), 500 - MAX_RUNNING_SCANS);
+    assert_eq!(world.driver.node.requests.reads().scans(), 500 - MAX_RUNNING_SCANS);
     assert_ne!(world.driver.node.next_wakeup(), Some(Nanos(0)), "there is nothing to do but wait");
     let get = world.get("k000001");
     world.driver.turn();
     assert!(
-        world.driver.run_lane(Lane::Read) && world.driver.node.requests.reads.parked() > 0,
+        world.driver.run_lane(Lane::Read) && world.driver.node.requests.reads().parked() > 0,
         "{get:?}"
     );
     world.driver.event(Event::ConnectionClosed { conn: CONN });
     scans.clear();
     world.driver.settle();
     let waiting =
-        (world.driver.node.requests.reads.parked(), world.driver.node.requests.reads.scans());
+        (world.driver.node.requests.reads().parked(), world.driver.node.requests.reads().scans());
     assert_eq!(waiting, (0, 0), "those of a closed connection leave");
     scans.extend((0..500).map(|_| scan(&mut world)));
     world.driver.settle();
@@ -743,7 +744,7 @@ fn what_reads_of_several_keys_hold_while_they_wait_for_the_disk_is_bounded() {
     for _ in 0..140 {
         world.driver.turn();
     }
-    assert_eq!(world.driver.node.requests.reads.parked(), 128, "64 MiB, with 512 bytes a key");
+    assert_eq!(world.driver.node.requests.reads().parked(), 128, "64 MiB, with 512 bytes a key");
     assert_ne!(world.driver.node.next_wakeup(), Some(Nanos(0)), "there is nothing to do but wait");
     world.driver.settle();
     for origin in reads {
@@ -761,7 +762,7 @@ fn what_reads_have_found_on_the_disk_is_bounded_until_the_loop_takes_it() {
     world.driver.settle();
     let gets: Vec<Origin> = (0..12).map(|_| world.get("k")).collect();
     world.driver.turn();
-    assert_eq!(world.driver.node.requests.reads.parked(), gets.len());
+    assert_eq!(world.driver.node.requests.reads().parked(), gets.len());
     while world.driver.run_lane(Lane::Read) {}
     world.driver.turn();
     let is_answered = |world: &mut World, origin: &&Origin| {
@@ -784,7 +785,7 @@ fn few_reads_are_on_the_disk_at_once_and_the_others_follow() {
     let gets: Vec<Origin> = (0..MAX_SUBMITTED_READS + 10).map(|_| world.get("k")).collect();
     world.driver.turn();
     assert_eq!(world.sim.jobs.queued(Lane::Read), MAX_SUBMITTED_READS);
-    assert_eq!(world.driver.node.requests.reads.parked(), gets.len());
+    assert_eq!(world.driver.node.requests.reads().parked(), gets.len());
     world.driver.settle();
     for origin in gets {
         assert!(matches!(world.reply(origin), Some(Response::NotFound { .. })));
@@ -806,7 +807,7 @@ fn a_read_that_nobody_waits_for_any_more_does_not_go_to_the_disk() {
     world.driver.turn();
     assert!(world.driver.run_lane(Lane::Read), "one of them makes room for the next");
     world.driver.turn();
-    assert_eq!(world.driver.node.requests.reads.parked(), MAX_SUBMITTED_READS - 1);
+    assert_eq!(world.driver.node.requests.reads().parked(), MAX_SUBMITTED_READS - 1);
     world.driver.settle();
     assert_eq!(world.driver.node.status(Nanos(0)).queue.requests, 0);
 }
@@ -898,7 +899,8 @@ fn the_same_seed_gives_the_same_trace_of_effects() {
         world.driver.settle();
         world.driver.trace().to_vec()
     };
-    let (first, second) = (run(), run());
+    let first = run();
+    let second = run();
     assert!(first.len() >= 400);
     assert_eq!(first, second);
 }
@@ -911,10 +913,11 @@ fn asked_for_a_snapshot(members: Membership) -> World {
     machine.apply(LogIndex(1), Term(1), Some(parsed), &[]);
     let mut world = World::over(1, machine.flushed(), &[batch], |_| {});
     let node = &mut world.driver.node;
-    node.replica.replicated = Replicated::default();
-    node.replica.replicated.bootstrap((LogIndex::ZERO, members));
+    let (core, sender, _) = node.cx.replica.parts_mut();
+    core.replicated = Replicated::default();
+    core.replicated.bootstrap((LogIndex::ZERO, members));
     let other = ReplicaId { node: NodeId(2), incarnation: 2 };
-    node.replica.snapshot_needed(Nanos(1), other, 1);
+    sender.needed(core, &mut Step::new(Nanos(1), &mut Vec::new()), other, 1);
     world
 }
 
@@ -924,8 +927,8 @@ fn asked_for_a_snapshot(members: Membership) -> World {
 fn a_snapshot_with_the_members_of_another_cluster_is_not_sent_but_waits_for_a_flush() {
     let old = [1, 2].map(|node| ReplicaId { node: NodeId(node), incarnation: 6 });
     let world = asked_for_a_snapshot(Membership::of_voters(old));
-    let sender = &world.driver.node.replica.sender;
-    assert!(sender.wants_flush && sender.status(Nanos::ZERO).is_empty());
+    let sender = &world.driver.node.cx.replica.sender();
+    assert!(sender.wants_flush() && sender.status(Nanos::ZERO).is_empty());
 }
 
 /// A node whose flushed state has no members flushes again before it sends a snapshot, because
@@ -934,11 +937,15 @@ fn a_snapshot_with_the_members_of_another_cluster_is_not_sent_but_waits_for_a_fl
 fn a_snapshot_of_nobody_is_not_sent_but_waits_for_a_flush() {
     let mut world = asked_for_a_snapshot(Membership::new());
     let node = &mut world.driver.node;
-    assert!(node.replica.sender.wants_flush && node.replica.sender.status(Nanos::ZERO).is_empty());
+    assert!(
+        node.cx.replica.sender().wants_flush()
+            && node.cx.replica.sender().status(Nanos::ZERO).is_empty()
+    );
     // The flush was behind the entry that says who the members are.
     let members = Membership::of_voters([node.replica()]);
-    node.replica.replicated = Replicated::default();
-    node.replica.replicated.bootstrap((LogIndex(1), members));
-    node.replica.start_snapshots(Nanos(2));
-    assert_eq!(node.replica.sender.status(Nanos::ZERO).len(), 1);
+    let (core, sender, _) = node.cx.replica.parts_mut();
+    core.replicated = Replicated::default();
+    core.replicated.bootstrap((LogIndex(1), members));
+    sender.start_transfers(core, &mut Step::new(Nanos(2), &mut Vec::new()));
+    assert_eq!(node.cx.replica.sender().status(Nanos::ZERO).len(), 1);
 }

@@ -45,26 +45,29 @@
 //! another uid. A member that has begun with the first uid is refused, and has to be replaced.
 //! There are never two majorities.
 
-use crate::cluster::Cluster;
-use crate::replica::raft::peers::names;
+use crate::replica::apply::has_too_many_range_deletes;
+use crate::replica::machine::MachineState;
+use crate::requests::context::Context;
+use crate::requests::feature::Feature;
+use beachdb_base::checksum;
+
 use crate::replica::state_machine::StateMachine;
 use crate::replica::{Phase, Replica};
 use crate::requests::Requests;
 use crate::types::PeerFacts;
 use crate::{Action, Bootstrap, LinkStatus};
-use beachdb_base::recorder::TraceEvent;
-use beachdb_base::{
-    ClusterUid, LogIndex, Member, MemberRole, Membership, Nanos, NodeId, ReplicaId,
-};
+use beachdb_base::{ClusterUid, LogIndex, Member, MemberRole, Membership, NodeId, ReplicaId};
 use beachdb_raft as raft;
-use beachdb_raft::{HardState, LogStore, Raft};
+use beachdb_raft::LogStore;
 use std::fmt::Write;
 
-/// See the module.
+/// The state of a node that may have to form or join a cluster.
 #[derive(Debug, Default)]
 pub(crate) struct Formation {
-    /// The last reason not to form that was logged.
-    said: String,
+    /// The last reason not to form the cluster that was logged.
+    logged_reason: String,
+    /// The links to other nodes, as the driver last reported them.
+    links: Vec<LinkStatus>,
 }
 
 fn names_and_addresses(members: &Membership) -> String {
@@ -72,99 +75,93 @@ fn names_and_addresses(members: &Membership) -> String {
     members.members().map(name).collect::<Vec<_>>().join(",")
 }
 
-impl Cluster {
+impl Formation {
+    pub fn links(&self) -> &[LinkStatus] {
+        &self.links
+    }
+
+    pub fn set_links(&mut self, links: Vec<LinkStatus>) {
+        self.links = links;
+    }
+
     /// A link to this replica is up.
-    pub(crate) fn peer_up<L: LogStore, S: StateMachine>(
+    pub fn peer_up(
         &mut self,
-        replica: &mut Replica<L, S>,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
         requests: &mut Requests,
-        now: Nanos,
         facts: PeerFacts,
-        out: &mut Vec<Action>,
     ) {
         let blank = facts.blank;
         let other = facts.replica;
-        replica.peers.features.insert(other, facts.features);
-        if replica.peers.linked.insert(other.node, facts).is_none() {
-            replica.trace.record(now, TraceEvent::PeerUp { node: other.node.0 });
-        }
-        let (members, linked) = (replica.raft.membership(), &replica.peers.linked);
-        replica.peers.features.retain(|of, _| {
-            members.replica(*of).is_some() || linked.get(&of.node).is_some_and(|f| f.replica == *of)
-        });
+        cx.replica.peer_up(cx.now, facts);
         if blank {
-            replica.tell_to_begin(other, out);
+            tell_to_begin(cx, other);
         }
-        self.try_to_form(replica, requests, now, out);
+        self.try_to_form(cx, requests);
     }
 
     /// A member that has begun says with whom.
-    pub(crate) fn asked_to_begin<L: LogStore, S: StateMachine>(
+    pub fn asked_to_begin(
         &mut self,
-        replica: &mut Replica<L, S>,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
         requests: &mut Requests,
-        now: Nanos,
         from: ReplicaId,
         cluster: ClusterUid,
         members: Membership,
-        out: &mut Vec<Action>,
     ) {
-        if !replica.cluster_uid.is_none() && replica.cluster_uid != cluster {
+        if !cx.replica.cluster_uid().is_none() && cx.replica.cluster_uid() != cluster {
             log::warn!(
                 "cluster: ignored the initial members of another cluster from={from} uid={cluster} own_uid={}",
-                replica.cluster_uid
+                cx.replica.cluster_uid()
             );
-        } else if !replica.is_blank() || replica.phase != Phase::Running {
+        } else if !cx.replica.is_blank() || cx.replica.phase() != Phase::Running {
             log::debug!("cluster: ignored the initial members, they are already known from={from}");
         } else if let Err(error) = members.check() {
             log::warn!(
                 "cluster: ignored an invalid list of initial members from={from} error={:?}",
                 error.to_string()
             );
-        } else if !members.is_voter(replica.id()) {
-            let (me, names) = (replica.id(), names(&members));
+        } else if !members.is_voter(cx.replica.id()) {
+            let me = cx.replica.id();
+            let names = names(&members);
             log::warn!(
                 "cluster: ignored a list of initial members without this node from={from} node={me} members={names}"
             );
         } else {
             self.begin(
-                replica,
+                cx,
                 requests,
-                now,
                 cluster,
                 members,
                 &format!("received the initial members from {from}"),
-                out,
             );
         }
     }
 
     /// Forms the cluster, if this node has to do that and every other node is connected.
-    fn try_to_form<L: LogStore, S: StateMachine>(
+    fn try_to_form(
         &mut self,
-        replica: &mut Replica<L, S>,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
         requests: &mut Requests,
-        now: Nanos,
-        out: &mut Vec<Action>,
     ) {
-        let Bootstrap::Initial(list) = &replica.config.bootstrap else { return };
-        let me = replica.id();
-        let forms = list.keys().next() == Some(&me.node) && !replica.identity.joining;
-        if !forms || !replica.is_blank() || replica.phase != Phase::Running {
+        let Bootstrap::Initial(list) = &cx.replica.config().bootstrap else { return };
+        let me = cx.replica.id();
+        let forms = list.keys().next() == Some(&me.node) && !cx.replica.identity().joining;
+        if !forms || !cx.replica.is_blank() || cx.replica.phase() != Phase::Running {
             return;
         }
         let others = list.keys().filter(|node| **node != me.node);
         let Some(facts) =
-            others.map(|node| replica.peers.linked.get(node)).collect::<Option<Vec<_>>>()
+            others.map(|node| cx.replica.peers().linked().get(node)).collect::<Option<Vec<_>>>()
         else {
             return;
         };
         // One that is blank and has a cluster's uid has heard from that cluster: it has begun
         // without us, and will tell us.
         let is_new = |facts: &&PeerFacts| facts.blank && facts.cluster.is_none();
-        let all_new = replica.cluster_uid.is_none() && facts.iter().all(is_new);
+        let all_new = cx.replica.cluster_uid().is_none() && facts.iter().all(is_new);
         if !all_new && !beachdb_base::planted!(FormsBesideOthers) {
-            self.say_why_not(replica);
+            self.say_why_not(cx);
             return;
         }
         let mut members = Membership::new();
@@ -174,77 +171,72 @@ impl Cluster {
             peer_address: peer.to_owned(),
             client_address: client.to_owned(),
         };
-        members.insert(voter(me, &replica.config.peer_address, &replica.config.client_address));
+        members.insert(voter(
+            me,
+            &cx.replica.config().peer_address,
+            &cx.replica.config().client_address,
+        ));
         for facts in facts {
             members.insert(voter(facts.replica, &facts.peer_address, &facts.client_address));
         }
         match members.check() {
             Ok(()) => {
-                let (cluster, why) =
-                    (replica.config.new_cluster, "every node of --initial-cluster is connected");
-                self.begin(replica, requests, now, cluster, members, why, out);
+                let (cluster, why) = (
+                    cx.replica.config().new_cluster,
+                    "every node of --initial-cluster is connected",
+                );
+                self.begin(cx, requests, cluster, members, why);
             }
             Err(error) => log::error!("cluster: cannot be formed error={:?}", error.to_string()),
         }
     }
 
-    fn say_why_not<L: LogStore, S: StateMachine>(&mut self, replica: &mut Replica<L, S>) {
-        let reason = self.waits_to_belong(replica).unwrap_or_default();
-        if self.formation.said != reason {
+    fn say_why_not(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>) {
+        let reason = self.waits_to_belong(cx).unwrap_or_default();
+        if self.logged_reason != reason {
             log::warn!("cluster: not formed by this node reason={reason:?}");
-            self.formation.said = reason;
+            self.logged_reason = reason;
         }
     }
 
     /// Begins as one of these first members.
-    pub(crate) fn begin<L: LogStore, S: StateMachine>(
+    fn begin(
         &mut self,
-        replica: &mut Replica<L, S>,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
         requests: &mut Requests,
-        now: Nanos,
         cluster: ClusterUid,
         members: Membership,
         why: &str,
-        out: &mut Vec<Action>,
     ) {
         // Nodes that were started on the wrong directories get here, too.
         log::warn!(
             "cluster: formed a new cluster without data, use --join and --advertise-peer instead of --initial-cluster from now on name={:?} \
              uid={cluster} dir={:?} reason={why:?} members={}",
-            replica.identity.cluster_id,
-            replica.config.dir,
+            cx.replica.identity().cluster_id,
+            cx.replica.config().dir,
             names_and_addresses(&members)
         );
-        replica.peers.formed_at = Some(now);
-        replica.belong(cluster, out);
-        replica.log.bootstrap(members.clone());
-        replica.replicated.begin(members.clone());
-        let start = raft::Start {
-            hard_state: HardState::default(),
-            applied: LogIndex::ZERO,
-            memberships: vec![(LogIndex::ZERO, members)],
-        };
-        replica.raft = Raft::new(&replica.config.raft_config(replica.id()), start, &replica.log);
-        let blank = replica.peers.linked.values().filter(|f| f.blank).map(|f| f.replica);
+        cx.replica.begin_cluster(cx.now, cluster, members, &mut cx.out);
+        let blank = cx.replica.peers().linked().values().filter(|f| f.blank).map(|f| f.replica);
         for to in blank.collect::<Vec<_>>() {
-            replica.tell_to_begin(to, out);
+            tell_to_begin(cx, to);
         }
-        replica.compare_list();
-        requests.step_raft(replica, now, raft::Event::Tick, out);
-        replica.kick_log(now);
+        compare_list(&cx.replica);
+        requests.tell_raft(cx, raft::Event::Tick);
+        cx.replica.kick_log(cx.now);
     }
 
     /// What a node without members waits for, and what to do about it; `None` when it knows its
     /// members.
-    pub(crate) fn waits_to_belong<L: LogStore, S: StateMachine>(
+    pub fn waits_to_belong(
         &self,
-        replica: &Replica<L, S>,
+        cx: &Context<impl LogStore, impl StateMachine>,
     ) -> Option<String> {
-        if !replica.raft.membership().is_empty() {
+        if !cx.replica.raft().membership().is_empty() {
             return None;
         }
-        let me = replica.id();
-        let linked = replica.peers.linked.values();
+        let me = cx.replica.id();
+        let linked = cx.replica.peers().linked().values();
         if let Some(facts) = linked.clone().find(|f| f.known != 0 && f.known != me.incarnation) {
             return Some(format!(
                 "the cluster knows node {} with incarnation {:016x}, but this directory has incarnation {:016x}. If the data of the node \
@@ -253,11 +245,11 @@ impl Cluster {
                 me.node,
                 facts.known,
                 me.incarnation,
-                replica.config.dir.display(),
+                cx.replica.config().dir.display(),
                 me.node
             ));
         }
-        let peer_address = &replica.config.peer_address;
+        let peer_address = &cx.replica.config().peer_address;
         let add = format!("beachctl member add {}={peer_address}", me.node);
         if let Some(facts) = linked.clone().find(|f| !f.blank) {
             return Some(format!(
@@ -265,13 +257,13 @@ impl Cluster {
                 facts.replica.node, facts.peer_address
             ));
         }
-        let cluster = &replica.identity.cluster_id;
-        let list = match &replica.config.bootstrap {
-            Bootstrap::Initial(list) if !replica.identity.joining => list,
+        let cluster = &cx.replica.identity().cluster_id;
+        let list = match &cx.replica.config().bootstrap {
+            Bootstrap::Initial(list) if !cx.replica.identity().joining => list,
             Bootstrap::Join => {
                 return Some(format!("waiting to be added to cluster {cluster}: run {add}"));
             }
-            _ if replica.identity.joining => {
+            _ if cx.replica.identity().joining => {
                 return Some(format!("waiting to be added to cluster {cluster}: run {add}"));
             }
             _ => {
@@ -289,7 +281,7 @@ impl Cluster {
                 let missing = list
                     .iter()
                     .filter(|(node, _)| **node != me.node)
-                    .filter(|(node, _)| !replica.peers.linked.contains_key(node));
+                    .filter(|(node, _)| !cx.replica.peers().linked().contains_key(node));
                 let mut text =
                     "waiting for every node of --initial-cluster before the cluster is formed:"
                         .to_owned();
@@ -304,12 +296,12 @@ impl Cluster {
     }
 
     /// Why there is no leader, as far as this node can tell.
-    fn why_no_leader<L: LogStore, S: StateMachine>(&self, replica: &Replica<L, S>) -> String {
-        let me = replica.id();
-        let members = replica.raft.membership();
+    fn why_no_leader(&self, cx: &Context<impl LogStore, impl StateMachine>) -> String {
+        let me = cx.replica.id();
+        let members = cx.replica.raft().membership();
         let voters = members.voter_count();
         let reached = |m: &&Member| {
-            let linked = replica.peers.linked.get(&m.replica.node);
+            let linked = cx.replica.peers().linked().get(&m.replica.node);
             m.replica == me || linked.is_some_and(|facts| facts.replica == m.replica)
         };
         let needed = voters / 2 + 1;
@@ -319,14 +311,14 @@ impl Cluster {
         // others knows.
         let others = here.iter().chain(&missing).filter(|m| m.replica != me).count();
         let denies = |m: &&&Member| {
-            let linked = replica.peers.linked.get(&m.replica.node);
+            let linked = cx.replica.peers().linked().get(&m.replica.node);
             m.replica != me && linked.is_some_and(|f| !f.blank && f.known != me.incarnation)
         };
         if here.iter().filter(denies).count() > others / 2 {
             return format!(
                 "this node is no longer a member of its cluster: it was removed, or replaced by a node with another disk. Stop it. To add \
                  it again, run beachd rejoin --data-dir {}",
-                replica.config.dir.display()
+                cx.replica.config().dir.display()
             );
         }
         if here.len() >= needed {
@@ -338,7 +330,8 @@ impl Cluster {
             here.len()
         );
         for (n, m) in missing.iter().enumerate() {
-            let (comma, node) = (if n == 0 { "" } else { "," }, m.replica.node);
+            let comma = if n == 0 { "" } else { "," };
+            let node = m.replica.node;
             write!(text, "{comma} node {node} at {}", m.peer_address).expect("a String takes it");
         }
         text + &self.why_not_reached(missing.iter().map(|m| m.replica.node))
@@ -346,12 +339,9 @@ impl Cluster {
 
     /// Why the leader does not hear this node, which hears it; empty while it is reached, or may be
     /// in a moment.
-    fn why_leader_not_reached<L: LogStore, S: StateMachine>(
-        &self,
-        replica: &Replica<L, S>,
-    ) -> String {
-        let leader = replica.raft.leader().map(|leader| leader.node);
-        let leader = leader.filter(|node| !replica.peers.linked.contains_key(node));
+    fn why_leader_not_reached(&self, cx: &Context<impl LogStore, impl StateMachine>) -> String {
+        let leader = cx.replica.raft().leader().map(|leader| leader.node);
+        let leader = leader.filter(|node| !cx.replica.peers().linked().contains_key(node));
         let is_to = |link: &&LinkStatus| {
             link.lane == "raft" && leader.is_some_and(|leader| leader.0 == link.node)
         };
@@ -379,42 +369,40 @@ impl Cluster {
         text
     }
 
-    pub(crate) fn not_ready_reason<L: LogStore, S: StateMachine>(
+    pub fn not_ready_reason(
         &self,
-        replica: &Replica<L, S>,
+        cx: &Context<impl LogStore, impl StateMachine>,
     ) -> Option<String> {
-        match replica.phase {
+        match cx.replica.phase() {
             Phase::Draining | Phase::Closing => {
                 return Some("shutting down".to_owned());
             }
             Phase::Stopped => return Some("stopped".to_owned()),
             Phase::Running => {}
         }
-        if let Some(lost) = replica.space.data_dir.lost() {
+        if let Some(lost) = cx.replica.space().data_dir().lost() {
             return Some(lost.to_owned());
         }
-        if replica.raft.leader().is_none() {
-            return Some(
-                self.waits_to_belong(replica).unwrap_or_else(|| self.why_no_leader(replica)),
-            );
+        if cx.replica.raft().leader().is_none() {
+            return Some(self.waits_to_belong(cx).unwrap_or_else(|| self.why_no_leader(cx)));
         }
-        if let Some(reason) = replica.stuck() {
+        if let Some(reason) = cx.replica.apply().stuck() {
             return Some(reason.to_owned());
         }
-        if replica.apply_stands_still_on_ranges() {
+        if has_too_many_range_deletes(cx.replica.machine()) {
             return Some(
                 "log entries are not applied until compaction catches up with range deletes".into(),
             );
         }
-        if replica.receiver.is_installing() {
+        if cx.replica.receiver().is_installing() {
             return Some("installing a snapshot".to_owned());
         }
-        let replay = replica.replay_status();
-        let applied = replica.machine.applied().0;
+        let replay = cx.replica.replay_status();
+        let applied = cx.replica.machine().applied().0;
         match replay.to_index {
             _ if replay.done => None,
             None => {
-                let why = self.why_leader_not_reached(replica);
+                let why = self.why_leader_not_reached(cx);
                 Some(format!("waiting for the commit index of the leader{why}"))
             }
             Some(to) => Some(format!(
@@ -423,4 +411,75 @@ impl Cluster {
             )),
         }
     }
+}
+
+impl<L, S> Feature<L, S> for Formation {}
+
+/// Whom this node should reach, with the addresses it knows: the other members, or while it
+/// knows of none those of `--initial-cluster`.
+pub(crate) fn wants_links(
+    replica: &Replica<impl LogStore, impl MachineState>,
+) -> impl Iterator<Item = (NodeId, &str)> {
+    let members = replica.raft().membership();
+    let list = match &replica.config().bootstrap {
+        Bootstrap::Initial(list) if members.is_empty() => Some(list),
+        _ => None,
+    };
+    let me = replica.identity().node_id;
+    let members = members.members().map(|m| (m.replica.node, m.peer_address.as_str()));
+    let list = list.into_iter().flatten().map(|(node, address)| (*node, address.as_str()));
+    members.chain(list).filter(move |(node, _)| *node != me)
+}
+
+/// A check of the node numbers of `--initial-cluster`, while this node is blank and may form
+/// the cluster by it; else 0.
+
+pub(crate) fn list_check(replica: &Replica<impl LogStore, impl MachineState>) -> u32 {
+    match &replica.config().bootstrap {
+        Bootstrap::Initial(list) if replica.is_blank() && !replica.identity().joining => {
+            let numbers: Vec<u8> = list.keys().flat_map(|node| node.0.to_be_bytes()).collect();
+            checksum::crc32c(&numbers).max(1)
+        }
+        _ => 0,
+    }
+}
+
+/// A directory that belongs to a cluster does not look at the list any more.
+pub(crate) fn compare_list(replica: &Replica<impl LogStore, impl MachineState>) {
+    let (Bootstrap::Initial(list), members) =
+        (&replica.config().bootstrap, replica.raft().membership())
+    else {
+        return;
+    };
+    let differs = !members.members().map(|m| m.replica.node).eq(list.keys().copied());
+    if !members.is_empty() && differs {
+        log::info!(
+            "cluster: ignoring --initial-cluster, this directory already belongs to a cluster members={}",
+            names(members)
+        );
+    }
+}
+
+/// The initial members, while they are known here, and if this replica is one of them. A
+/// replica that `recover` made a cluster of its own is not. They are sent even if the log does
+/// not begin there any more, because no entry of it names them.
+fn first_members(replica: &Replica<impl LogStore, impl MachineState>) -> Option<&Membership> {
+    let (set_at, members) = replica.raft().membership_at(LogIndex::ZERO)?;
+    let mine = members.is_voter(replica.id()) || beachdb_base::planted!(BeginByRecovered);
+    (*set_at == LogIndex::ZERO && mine).then_some(members)
+}
+
+/// Tells a blank replica that it is one of the first members, if it is, and is still a member.
+fn tell_to_begin(cx: &mut Context<impl LogStore, impl MachineState>, to: ReplicaId) {
+    let belongs = beachdb_base::planted!(BeginByRecovered)
+        || cx.replica.raft().membership().replica(to).is_some();
+    let first = first_members(&cx.replica).filter(|members| belongs && members.is_voter(to));
+    if let Some(members) = first.cloned() {
+        cx.out.push(Action::Begin { to, cluster: cx.replica.cluster_uid(), members });
+    }
+}
+
+fn names(members: &Membership) -> String {
+    let names: Vec<String> = members.members().map(|m| m.replica.to_string()).collect();
+    names.join(",")
 }

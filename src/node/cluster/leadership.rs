@@ -14,11 +14,11 @@
 //! is one. If there is none, no term changes, and no log grows. In the last state a leader serves
 //! all clients, so it asks one voter each time that the damage is found.
 
-use crate::Action;
-use crate::cluster::Cluster;
+use crate::replica::Phase;
 use crate::replica::state_machine::StateMachine;
-use crate::replica::{Phase, Replica};
 use crate::requests::Requests;
+use crate::requests::context::Context;
+use crate::requests::feature::Feature;
 use beachdb_base::{Nanos, NodeId};
 use beachdb_raft as raft;
 use beachdb_raft::{LogStore, ProgressState, Role};
@@ -26,7 +26,7 @@ use beachdb_raft::{LogStore, ProgressState, Role};
 /// While an offer stands, at most an election timeout, the leader takes no writes at all.
 const OFFER_EVERY_NS: u64 = 5_000_000_000;
 
-/// See the module.
+/// Whom this leader has offered leadership to, and when it may again.
 #[derive(Debug, Default)]
 pub(crate) struct LeadershipOffers {
     /// The node that this leader asked last.
@@ -36,45 +36,44 @@ pub(crate) struct LeadershipOffers {
     leads_since: Nanos,
 }
 
-impl Cluster {
+impl LeadershipOffers {
     /// Called every tick: a leader that serves badly offers the lead to the next voter that follows
     /// closely.
-    pub(crate) fn offer_lead<L: LogStore, S: StateMachine>(
+    pub fn offer_lead(
         &mut self,
-        replica: &mut Replica<L, S>,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
         requests: &mut Requests,
-        now: Nanos,
-        out: &mut Vec<Action>,
     ) {
-        if self.offers.leads_since != replica.leads_since {
-            let (leads_since, next_at) =
-                (replica.leads_since, replica.leads_since.plus(OFFER_EVERY_NS));
-            self.offers = LeadershipOffers { last: None, next_at, leads_since };
+        if self.leads_since != cx.replica.io().leads_since() {
+            let leads_since = cx.replica.io().leads_since();
+            let next_at = cx.replica.io().leads_since().plus(OFFER_EVERY_NS);
+            *self = Self { last: None, next_at, leads_since };
         }
-        let wants_successor = replica.serves_badly() || replica.sender.has_damage;
-        if replica.raft.role() != Role::Leader
-            || replica.phase != Phase::Running
-            || now < self.offers.next_at
+        let wants_successor = cx.replica.serves_badly() || cx.replica.sender().has_damage();
+        if cx.replica.raft().role() != Role::Leader
+            || cx.replica.phase() != Phase::Running
+            || cx.now < self.next_at
             || !wants_successor
         {
             return;
         }
-        self.offers.next_at = now.plus(OFFER_EVERY_NS);
-        let status = replica.raft.status();
+        self.next_at = cx.now.plus(OFFER_EVERY_NS);
+        let status = cx.replica.raft().status();
         let close =
             |f: &&raft::FollowerStatus| f.voter && f.recent && f.state == ProgressState::Replicate;
         let voters: Vec<NodeId> =
             status.followers.iter().filter(close).map(|f| f.replica.node).collect();
-        let after = self.offers.last.unwrap_or(replica.identity.node_id);
+        let after = self.last.unwrap_or(cx.replica.identity().node_id);
         let next = voters.iter().find(|node| **node > after).or(voters.first());
         let (Some(to), None) = (next.copied(), status.transfer) else { return };
-        self.offers.last = Some(to);
-        replica.sender.has_damage = false;
+        self.last = Some(to);
+        cx.replica.sender_mut().forget_damage();
         log::warn!(
             "leadership: offered to another node, because this one serves clients or followers badly to={to}"
         );
-        requests.step_raft(replica, now, raft::Event::Transfer(Some(to)), out);
-        // A leader that may not hand over yet offers again.
-        replica.refusal = None;
+        // If Raft refuses, the leader offers again later.
+        requests.tell_raft(cx, raft::Event::Transfer(Some(to)));
     }
 }
+
+impl<L, S> Feature<L, S> for LeadershipOffers {}

@@ -26,15 +26,15 @@
 //!
 //! What it does not do: repair. A member whose copy is damaged gives it up (`beachd rejoin`).
 
-use crate::Action;
-use crate::cluster::Cluster;
 use crate::identity;
+use crate::replica::Phase;
 use crate::replica::disk::region_dirs::REGIONS_DIR;
 use crate::replica::jobs::JobOwner;
+use crate::replica::machine::Files;
 use crate::replica::state_machine::StateMachine;
-use crate::replica::{Phase, Replica};
-use crate::requests::Requests;
 use crate::requests::admission::{Arrival, BusyReason, Ticket};
+use crate::requests::context::Context;
+use crate::requests::feature::Feature;
 use crate::types::error_reply;
 use beachdb_base::{LogIndex, Nanos};
 use beachdb_engine::checkpoint::{
@@ -88,7 +88,7 @@ pub struct VerifyStatus {
     pub report: ScrubReport,
 }
 
-/// See the module.
+/// The checkpoint and the check that run, and the last ones for STATUS.
 #[derive(Default)]
 pub(crate) struct Maintenance {
     checkpoint: Option<Checkpointing>,
@@ -130,14 +130,6 @@ struct Scrubbed {
 }
 
 impl Maintenance {
-    /// When a tick is wanted.
-    pub fn next_wakeup(&self) -> Option<Nanos> {
-        match &self.verify.as_ref()?.next {
-            Next::Step(_) => None,
-            Next::Pause(until, _) => Some(*until),
-        }
-    }
-
     pub const fn is_checkpointing(&self) -> bool {
         self.checkpoint.is_some()
     }
@@ -148,6 +140,238 @@ impl Maintenance {
 
     pub fn verify_status(&self) -> Option<VerifyStatus> {
         self.last_verify.clone()
+    }
+
+    /// ADMIN checkpoint arrived.
+    pub fn checkpoint(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl Files>,
+        arrival: &Arrival,
+        dir: &str,
+    ) {
+        match self.begin_checkpoint(cx, arrival, dir) {
+            Ok(()) => self.advance(cx),
+            Err(refused) => {
+                cx.reply_unadmitted(arrival, refused);
+            }
+        }
+    }
+
+    fn begin_checkpoint(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl Files>,
+        arrival: &Arrival,
+        dir: &str,
+    ) -> Result<(), Response> {
+        let not_applied = proto::Effect::NotApplied;
+        let bad = |why| error_reply(ErrorCode::BadRequest, not_applied, why);
+        let dir = target(dir, cx.replica.config().root()).map_err(bad)?;
+        if let Some(other) = &self.checkpoint {
+            let message = format!("another checkpoint is in progress: {}", other.dir.display());
+            return Err(cx.admission.busy(not_applied, BusyReason::Turn, RETRY_MS, message));
+        }
+        // As of what it will hold: a node that was added may have flushed nothing since.
+        let members = cx.replica.rows().members_at(cx.replica.machine().applied().0);
+        if members.is_none_or(|(_, members)| members.is_empty()) {
+            return Err(bad(
+                "this node is not a member of a cluster yet: there is nothing to copy".into(),
+            ));
+        }
+        let ticket = cx.admission.admit(cx.now, arrival)?;
+        cx.replica.machine_mut().freeze();
+        let through = cx.replica.machine().applied().0;
+        log::info!("checkpoint: begins dir={dir:?} through={through}");
+        self.last_checkpoint = Some(CheckpointStatus {
+            dir: dir.display().to_string(),
+            state: "flushing",
+            error: None,
+            applied: None,
+            last_seq: None,
+            done_bytes: 0,
+            bytes: 0,
+            ms: 0,
+        });
+        let stage = Stage::Flushing(through);
+        self.checkpoint = Some(Checkpointing { ticket, dir, began: cx.now, stage });
+        Ok(())
+    }
+
+    /// Goes on with what waits; called every tick and after every flush.
+    pub fn advance(&mut self, cx: &mut Context<impl LogStore, impl Files>) {
+        if let Some(Verifying { next: Next::Pause(until, _), .. }) = &self.verify
+            && *until <= cx.now
+        {
+            self.go_on_verifying(cx);
+        }
+        let Some(checkpointing) = &self.checkpoint else { return };
+        let Stage::Flushing(through) = checkpointing.stage else { return };
+        if cx.replica.phase() != Phase::Running {
+            let message = "the server is shutting down".to_owned();
+            return self.checkpoint_failed(cx, ErrorCode::ShuttingDown, message);
+        }
+        if cx.replica.machine().durable_applied().0 >= through {
+            return self.start_copying(cx);
+        }
+        if let Some(reason) = cx.replica.machine().read_only_reason() {
+            let message = format!("the data in memory cannot be flushed: {reason}");
+            self.checkpoint_failed(cx, ErrorCode::NoSpace, message);
+        }
+    }
+
+    fn start_copying(&mut self, cx: &mut Context<impl LogStore, impl Files>) {
+        let dir = self.checkpoint.as_ref().map(|c| c.dir.clone()).unwrap_or_default();
+        let origin = cx
+            .replica
+            .durable_membership()
+            .filter(|(_, members)| !members.is_empty())
+            .cloned()
+            .map(|members| Origin {
+                cluster_id: cx.replica.identity().cluster_id.clone(),
+                cluster: cx.replica.cluster_uid(),
+                replica: cx.replica.identity().replica(),
+                members,
+            });
+        match origin.and_then(|origin| cx.replica.machine_mut().checkpoint(dir, origin)) {
+            Some(work) => self.submit_checkpoint(cx, Box::new(work)),
+            None => {
+                let message = "this node has no files to copy".to_owned();
+                self.checkpoint_failed(cx, ErrorCode::BadRequest, message);
+            }
+        }
+    }
+
+    fn submit_checkpoint(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl Files>,
+        work: Box<CheckpointWork>,
+    ) {
+        let (done, bytes) = work.progress();
+        let job = Box::new(move || -> JobOutput { Box::new(work.step()) });
+        let job = cx.replica.jobs().submit(JobOwner::of::<Maintenance>(), Lane::Checkpoint, job);
+        let Some(checkpointing) = &mut self.checkpoint else { return };
+        checkpointing.stage = Stage::Copying(job);
+        let ms = cx.now.since(checkpointing.began) / 1_000_000;
+        if let Some(status) = &mut self.last_checkpoint {
+            status.state = "copying";
+            status.done_bytes = done;
+            status.bytes = bytes;
+            status.ms = ms;
+        }
+    }
+
+    fn checkpoint_failed(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl Files>,
+        code: ErrorCode,
+        message: String,
+    ) {
+        let Some(Checkpointing { ticket, dir, began, .. }) = self.checkpoint.take() else {
+            return;
+        };
+        log::warn!("checkpoint: failed dir={dir:?} reason={message:?}");
+        if let Some(status) = &mut self.last_checkpoint {
+            status.state = "failed";
+            status.ms = cx.now.since(began) / 1_000_000;
+            status.error = Some(message.clone());
+        }
+        let response = ticket.refusal(code, message);
+        cx.end(&ticket, response);
+    }
+
+    fn checkpoint_done(&mut self, cx: &mut Context<impl LogStore, impl Files>, done: &Checkpoint) {
+        let Some(Checkpointing { ticket, began, .. }) = self.checkpoint.take() else {
+            return;
+        };
+        let Checkpoint { dir, description, linked, copied_bytes } = done;
+        let index = description.applied.0;
+        let seq = description.last_seq;
+        log::info!(
+            "checkpoint: done dir={dir:?} entry={index} linked={linked} copied_bytes={copied_bytes}"
+        );
+        if let Some(status) = &mut self.last_checkpoint {
+            status.state = "done";
+            status.ms = cx.now.since(began) / 1_000_000;
+            status.done_bytes = description.bytes;
+            status.bytes = description.bytes;
+            status.applied = Some(index.0);
+            status.last_seq = Some(seq.0);
+        }
+        let response = Response::Written { index, first_seq: seq, last_seq: seq };
+        cx.end(&ticket, response);
+    }
+
+    /// ADMIN compact arrived.
+    pub fn compact(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl Files>,
+        arrival: &Arrival,
+        (start, end): (&[u8], &[u8]),
+    ) {
+        let not_applied = proto::Effect::NotApplied;
+        let response = if cx.replica.phase() != Phase::Running {
+            let message = "the server is shutting down";
+            error_reply(ErrorCode::ShuttingDown, not_applied, message)
+        } else if !cx.replica.machine_mut().compact(start, end) {
+            let message = "this node has no files to compact";
+            error_reply(ErrorCode::BadRequest, not_applied, message)
+        } else {
+            log::info!("compaction: requested by an operator");
+            let index = cx.replica.machine().applied().0;
+            let seq = cx.replica.machine().last_seq();
+            Response::Written { index, first_seq: seq, last_seq: seq }
+        };
+        cx.reply_unadmitted(arrival, response);
+        cx.replica.machine_mut().maintain(cx.now, false);
+    }
+
+    /// ADMIN verify arrived.
+    pub fn verify(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl Files>,
+        arrival: &Arrival,
+        rate: u64,
+    ) {
+        let response = self.begin_verify(cx, rate);
+        cx.reply_unadmitted(arrival, response);
+    }
+
+    fn begin_verify(&mut self, cx: &mut Context<impl LogStore, impl Files>, rate: u64) -> Response {
+        let not_applied = proto::Effect::NotApplied;
+        if self.verify.is_some() {
+            let message =
+                "a check of all files is already running; STATUS reports its progress".to_owned();
+            return cx.admission.busy(not_applied, BusyReason::Turn, RETRY_MS, message);
+        }
+        let log_dir = cx.replica.config().dir.join("raft");
+        let Some(scrub) = cx.replica.machine_mut().scrub(log_dir) else {
+            let message = "this node has no files to check";
+            return error_reply(ErrorCode::BadRequest, not_applied, message);
+        };
+        let rate = (rate > 0).then_some(rate);
+        log::info!("verify: begins bytes={}", scrub.report().total_bytes);
+        let report = scrub.report().clone();
+        self.last_verify = Some(VerifyStatus { done: false, rate, ms: 0, report });
+        let next = Next::Pause(cx.now, Box::new(scrub));
+        self.verify = Some(Verifying { began: cx.now, rate, next });
+        self.go_on_verifying(cx);
+        let index = cx.replica.machine().applied().0;
+        let seq = cx.replica.machine().last_seq();
+        Response::Written { index, first_seq: seq, last_seq: seq }
+    }
+
+    fn go_on_verifying(&mut self, cx: &mut Context<impl LogStore, impl Files>) {
+        if cx.replica.phase() != Phase::Running {
+            self.verify = None;
+            return;
+        }
+        let Some(verifying) = self.verify.take() else { return };
+        let Verifying { began, rate, next: Next::Pause(_, mut scrub) } = verifying else { return };
+        let job = Box::new(move || -> JobOutput {
+            let rest_ns = scrub.step_at(rate);
+            Box::new(Scrubbed { scrub, rest_ns })
+        });
+        let job = cx.replica.jobs().submit(JobOwner::of::<Maintenance>(), Lane::Maintenance, job);
+        self.verify = Some(Verifying { began, rate, next: Next::Step(job) });
     }
 }
 
@@ -179,352 +403,89 @@ fn code_of(error: &CheckpointError) -> ErrorCode {
     }
 }
 
-impl Cluster {
-    /// ADMIN checkpoint arrived.
-    pub(crate) fn checkpoint<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        requests: &mut Requests,
-        now: Nanos,
-        arrival: &Arrival,
-        dir: &str,
-        out: &mut Vec<Action>,
-    ) {
-        match self.begin_checkpoint(replica, requests, now, arrival, dir) {
-            Ok(()) => self.tend_maintenance(replica, requests, now, out),
-            Err(refused) => {
-                requests.admission.reply_unadmitted(now, arrival, refused, out);
-            }
+impl<L: LogStore, S: Files> Feature<L, S> for Maintenance {
+    fn next_wakeup(&self, _cx: &Context<L, S>) -> Option<Nanos> {
+        match &self.verify.as_ref()?.next {
+            Next::Step(_) => None,
+            Next::Pause(until, _) => Some(*until),
         }
     }
 
-    fn begin_checkpoint<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        requests: &mut Requests,
-        now: Nanos,
-        arrival: &Arrival,
-        dir: &str,
-    ) -> Result<(), Response> {
-        let not_applied = proto::Effect::NotApplied;
-        let bad = |why| error_reply(ErrorCode::BadRequest, not_applied, why);
-        let dir = target(dir, replica.config.root()).map_err(bad)?;
-        if let Some(other) = &self.maintenance.checkpoint {
-            let message = format!("another checkpoint is in progress: {}", other.dir.display());
-            return Err(requests.admission.busy(not_applied, BusyReason::Turn, RETRY_MS, message));
-        }
-        // As of what it will hold: a node that was added may have flushed nothing since.
-        let members = replica.replicated.members_at(replica.machine.applied().0);
-        if members.is_none_or(|(_, members)| members.is_empty()) {
-            return Err(bad(
-                "this node is not a member of a cluster yet: there is nothing to copy".into(),
-            ));
-        }
-        let ticket = requests.admission.admit(now, arrival)?;
-        replica.machine.freeze();
-        let through = replica.machine.applied().0;
-        log::info!("checkpoint: begins dir={dir:?} through={through}");
-        self.maintenance.last_checkpoint = Some(CheckpointStatus {
-            dir: dir.display().to_string(),
-            state: "flushing",
-            error: None,
-            applied: None,
-            last_seq: None,
-            done_bytes: 0,
-            bytes: 0,
-            ms: 0,
-        });
-        let stage = Stage::Flushing(through);
-        self.maintenance.checkpoint = Some(Checkpointing { ticket, dir, began: now, stage });
-        Ok(())
-    }
-
-    fn members_for_checkpoint<L: LogStore, S: StateMachine>(
-        &self,
-        replica: &Replica<L, S>,
-    ) -> Option<(LogIndex, beachdb_base::Membership)> {
-        replica.durable_membership().filter(|(_, members)| !members.is_empty()).cloned()
-    }
-
-    /// Goes on with what waits; called every tick and after every flush.
-    pub(crate) fn tend_maintenance<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        requests: &mut Requests,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) {
-        if let Some(Verifying { next: Next::Pause(until, _), .. }) = &self.maintenance.verify
-            && *until <= now
-        {
-            self.go_on_verifying(replica);
-        }
-        let Some(checkpointing) = &self.maintenance.checkpoint else { return };
-        let Stage::Flushing(through) = checkpointing.stage else { return };
-        if replica.phase != Phase::Running {
-            let message = "the server is shutting down".to_owned();
-            return self.checkpoint_failed(requests, now, ErrorCode::ShuttingDown, message, out);
-        }
-        if replica.machine.durable_applied().0 >= through {
-            return self.start_copying(replica, requests, now, out);
-        }
-        if let Some(reason) = replica.machine.read_only_reason() {
-            let message = format!("the data in memory cannot be flushed: {reason}");
-            self.checkpoint_failed(requests, now, ErrorCode::NoSpace, message, out);
-        }
-    }
-
-    fn start_copying<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        requests: &mut Requests,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) {
-        let dir = self.maintenance.checkpoint.as_ref().map(|c| c.dir.clone()).unwrap_or_default();
-        let origin = self.members_for_checkpoint(replica).map(|members| Origin {
-            cluster_id: replica.identity.cluster_id.clone(),
-            cluster: replica.cluster_uid,
-            replica: replica.identity.replica(),
-            members,
-        });
-        match origin.and_then(|origin| replica.machine.checkpoint(dir, origin)) {
-            Some(work) => self.submit_checkpoint(replica, now, Box::new(work)),
-            None => {
-                let message = "this node has no files to copy".to_owned();
-                self.checkpoint_failed(requests, now, ErrorCode::BadRequest, message, out);
-            }
-        }
-    }
-
-    fn submit_checkpoint<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        work: Box<CheckpointWork>,
-    ) {
-        let (done, bytes) = work.progress();
-        let job = Box::new(move || -> JobOutput { Box::new(work.step()) });
-        let job = replica.jobs.submit(JobOwner::Maintenance, Lane::Checkpoint, job);
-        let Some(checkpointing) = &mut self.maintenance.checkpoint else { return };
-        checkpointing.stage = Stage::Copying(job);
-        let ms = now.since(checkpointing.began) / 1_000_000;
-        if let Some(status) = &mut self.maintenance.last_checkpoint {
-            (status.state, status.done_bytes, status.bytes) = ("copying", done, bytes);
-            status.ms = ms;
-        }
-    }
-
-    fn checkpoint_failed(
-        &mut self,
-        requests: &mut Requests,
-        now: Nanos,
-        code: ErrorCode,
-        message: String,
-        out: &mut Vec<Action>,
-    ) {
-        let Some(Checkpointing { ticket, dir, began, .. }) = self.maintenance.checkpoint.take()
-        else {
-            return;
-        };
-        log::warn!("checkpoint: failed dir={dir:?} reason={message:?}");
-        if let Some(status) = &mut self.maintenance.last_checkpoint {
-            (status.state, status.ms) = ("failed", now.since(began) / 1_000_000);
-            status.error = Some(message.clone());
-        }
-        let response = ticket.refusal(code, message);
-        requests.admission.end(now, &ticket, response, out);
-    }
-
-    fn checkpoint_done(
-        &mut self,
-        requests: &mut Requests,
-        now: Nanos,
-        done: &Checkpoint,
-        out: &mut Vec<Action>,
-    ) {
-        let Some(Checkpointing { ticket, began, .. }) = self.maintenance.checkpoint.take() else {
-            return;
-        };
-        let Checkpoint { dir, description, linked, copied_bytes } = done;
-        let (index, seq) = (description.applied.0, description.last_seq);
-        log::info!(
-            "checkpoint: done dir={dir:?} entry={index} linked={linked} copied_bytes={copied_bytes}"
-        );
-        if let Some(status) = &mut self.maintenance.last_checkpoint {
-            (status.state, status.ms) = ("done", now.since(began) / 1_000_000);
-            (status.done_bytes, status.bytes) = (description.bytes, description.bytes);
-            (status.applied, status.last_seq) = (Some(index.0), Some(seq.0));
-        }
-        let response = Response::Written { index, first_seq: seq, last_seq: seq };
-        requests.admission.end(now, &ticket, response, out);
+    fn tick(&mut self, cx: &mut Context<L, S>) {
+        self.advance(cx);
     }
 
     /// Answers an operator whose deadline passed during a checkpoint, which continues. Returns the
     /// deadline of an operator who still waits.
-    pub(crate) fn expire_checkpoint(
-        &mut self,
-        requests: &mut Requests,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) -> Nanos {
-        let Some(Checkpointing { ticket, .. }) = &self.maintenance.checkpoint else {
+    fn expire(&mut self, cx: &mut Context<L, S>) -> Nanos {
+        let Some(Checkpointing { ticket, .. }) = &self.checkpoint else {
             return Nanos::MAX;
         };
-        if !requests.admission.is_open(ticket) {
+        if !cx.admission.is_open(ticket) {
             return Nanos::MAX;
         }
-        if ticket.deadline > now {
+        if ticket.deadline > cx.now {
             return ticket.deadline;
         }
         let message =
             "the deadline passed, but the checkpoint continues; STATUS reports its progress";
         let response = error_reply(ErrorCode::DeadlineExceeded, proto::Effect::Unknown, message);
         let ticket = ticket.clone();
-        requests.admission.reply(now, &ticket, response, out);
+        cx.reply(&ticket, response);
         Nanos::MAX
     }
 
-    /// ADMIN compact arrived.
-    pub(crate) fn compact<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        requests: &mut Requests,
-        now: Nanos,
-        arrival: &Arrival,
-        (start, end): (&[u8], &[u8]),
-        out: &mut Vec<Action>,
-    ) {
-        let not_applied = proto::Effect::NotApplied;
-        let response = if replica.phase != Phase::Running {
-            let message = "the server is shutting down";
-            error_reply(ErrorCode::ShuttingDown, not_applied, message)
-        } else if !replica.machine.compact(start, end) {
-            let message = "this node has no files to compact";
-            error_reply(ErrorCode::BadRequest, not_applied, message)
-        } else {
-            log::info!("compaction: requested by an operator");
-            let (index, seq) = (replica.machine.applied().0, replica.machine.last_seq());
-            Response::Written { index, first_seq: seq, last_seq: seq }
-        };
-        requests.admission.reply_unadmitted(now, arrival, response, out);
-        replica.machine.maintain(now, false);
-    }
-
-    /// ADMIN verify arrived.
-    pub(crate) fn verify<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        requests: &mut Requests,
-        now: Nanos,
-        arrival: &Arrival,
-        rate: u64,
-        out: &mut Vec<Action>,
-    ) {
-        let response = self.begin_verify(replica, requests, now, rate);
-        requests.admission.reply_unadmitted(now, arrival, response, out);
-    }
-
-    fn begin_verify<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        requests: &mut Requests,
-        now: Nanos,
-        rate: u64,
-    ) -> Response {
-        let not_applied = proto::Effect::NotApplied;
-        if self.maintenance.verify.is_some() {
-            let message =
-                "a check of all files is already running; STATUS reports its progress".to_owned();
-            return requests.admission.busy(not_applied, BusyReason::Turn, RETRY_MS, message);
-        }
-        let Some(scrub) = replica.machine.scrub(replica.config.dir.join("raft")) else {
-            let message = "this node has no files to check";
-            return error_reply(ErrorCode::BadRequest, not_applied, message);
-        };
-        let rate = (rate > 0).then_some(rate);
-        log::info!("verify: begins bytes={}", scrub.report().total_bytes);
-        let report = scrub.report().clone();
-        self.maintenance.last_verify = Some(VerifyStatus { done: false, rate, ms: 0, report });
-        let next = Next::Pause(now, Box::new(scrub));
-        self.maintenance.verify = Some(Verifying { began: now, rate, next });
-        self.go_on_verifying(replica);
-        let (index, seq) = (replica.machine.applied().0, replica.machine.last_seq());
-        Response::Written { index, first_seq: seq, last_seq: seq }
-    }
-
-    fn go_on_verifying<L: LogStore, S: StateMachine>(&mut self, replica: &mut Replica<L, S>) {
-        if replica.phase != Phase::Running {
-            self.maintenance.verify = None;
-            return;
-        }
-        let Some(verifying) = self.maintenance.verify.take() else { return };
-        let Verifying { began, rate, next: Next::Pause(_, mut scrub) } = verifying else { return };
-        let job = Box::new(move || -> JobOutput {
-            let rest_ns = scrub.step_at(rate);
-            Box::new(Scrubbed { scrub, rest_ns })
-        });
-        let job = replica.jobs.submit(JobOwner::Maintenance, Lane::Maintenance, job);
-        self.maintenance.verify = Some(Verifying { began, rate, next: Next::Step(job) });
-    }
-
     /// Takes the completion of a step.
-    pub(crate) fn maintenance_done<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        requests: &mut Requests,
-        now: Nanos,
-        done: Completion,
-        out: &mut Vec<Action>,
-    ) {
-        if let Some(Checkpointing { stage: Stage::Copying(job), .. }) = &self.maintenance.checkpoint
+    fn job_done(&mut self, cx: &mut Context<L, S>, done: Completion) {
+        if let Some(Checkpointing { stage: Stage::Copying(job), .. }) = &self.checkpoint
             && *job == done.id
         {
             let step = done.output.downcast::<CheckpointStep>().expect("a checkpoint's step");
             match *step {
-                CheckpointStep::More(work) if replica.phase == Phase::Running => {
-                    self.submit_checkpoint(replica, now, work);
+                CheckpointStep::More(work) if cx.replica.phase() == Phase::Running => {
+                    self.submit_checkpoint(cx, work);
                 }
                 CheckpointStep::More(_) => {
                     let message = "the server is shutting down".to_owned();
-                    self.checkpoint_failed(requests, now, ErrorCode::ShuttingDown, message, out);
+                    self.checkpoint_failed(cx, ErrorCode::ShuttingDown, message);
                 }
-                CheckpointStep::Done(made) => self.checkpoint_done(requests, now, &made, out),
+                CheckpointStep::Done(made) => self.checkpoint_done(cx, &made),
                 CheckpointStep::Failed(error) => {
                     let code = code_of(&error);
-                    self.checkpoint_failed(requests, now, code, error.to_string(), out);
+                    self.checkpoint_failed(cx, code, error.to_string());
                 }
             }
             return;
         }
-        if let Some(Verifying { next: Next::Step(job), began, rate }) = &self.maintenance.verify
+        if let Some(Verifying { next: Next::Step(job), began, rate }) = &self.verify
             && *job == done.id
         {
-            let (began, rate) = (*began, *rate);
+            let began = *began;
+            let rate = *rate;
             let scrubbed = done.output.downcast::<Scrubbed>().expect("a check's step");
             let Scrubbed { scrub, rest_ns } = *scrubbed;
             let report = scrub.report().clone();
-            let ms = now.since(began) / 1_000_000;
+            let ms = cx.now.since(began) / 1_000_000;
             if let Some(rest_ns) = rest_ns {
-                let next = Next::Pause(now.plus(rest_ns), scrub);
-                self.maintenance.verify = Some(Verifying { began, rate, next });
+                let next = Next::Pause(cx.now.plus(rest_ns), scrub);
+                self.verify = Some(Verifying { began, rate, next });
                 if rest_ns == 0 {
-                    self.go_on_verifying(replica);
+                    self.go_on_verifying(cx);
                 }
             } else {
                 match report.damaged {
                     0 => {
                         log::info!("verify: no damage bytes={} ms={ms}", report.bytes);
-                        replica.read_faults.all_sound_since(began);
+                        cx.replica.read_faults_mut().all_sound_since(began);
                     }
                     n => log::error!(
                         "verify: files are damaged or cannot be read, STATUS lists them files={n} ms={ms}"
                     ),
                 }
-                self.maintenance.verify = None;
+                self.verify = None;
             }
             let done = rest_ns.is_none();
-            self.maintenance.last_verify = Some(VerifyStatus { done, rate, ms, report });
+            self.last_verify = Some(VerifyStatus { done, rate, ms, report });
         }
     }
 }

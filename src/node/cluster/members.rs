@@ -25,24 +25,30 @@
 //! `beachctl member replace` learns by that whether the new life of a node can be added, before it
 //! removes the old one.
 
-use crate::cluster::Cluster;
+use crate::replica::Phase;
+use crate::replica::machine::MachineState;
 use crate::replica::state_machine::StateMachine;
-use crate::replica::{Phase, Replica};
 use crate::requests::Requests;
+use crate::requests::admission::access;
 use crate::requests::admission::{Arrival, BusyReason, Ticket};
+use crate::requests::context::Context;
+use crate::requests::feature::Feature;
+use crate::requests::leadership::next_successor;
+use crate::requests::writes::propose_refused;
 use crate::types::error_reply;
 use crate::{Action, Admin};
 use beachdb_base::limits::MAX_MEMBERS;
 use beachdb_base::{Member, MemberRole, Nanos, NodeId, ReplicaId};
 use beachdb_proto as proto;
-use beachdb_proto::{AdminRequest, ErrorCode, ErrorReply, Opcode, Response};
+use beachdb_proto::{ErrorCode, ErrorReply, Opcode, Response};
 use beachdb_raft as raft;
+use beachdb_raft::Raft;
 use beachdb_raft::{Change, LogStore, Role};
 
 /// A transfer of leadership on its way.
 #[derive(Debug)]
-pub(crate) struct Handover {
-    pub ticket: Ticket,
+struct Handover {
+    ticket: Ticket,
     /// The node that is to lead; `None`: any other.
     to: Option<NodeId>,
     /// The nodes that were asked.
@@ -51,123 +57,70 @@ pub(crate) struct Handover {
 
 /// A node that is asked who it is, so that it can be added.
 #[derive(Debug)]
-pub(crate) struct Introduction {
-    pub ticket: Ticket,
+struct Introduction {
+    ticket: Ticket,
     token: u64,
     node: NodeId,
     address: String,
 }
 
-impl Cluster {
+/// The changes of members and of the leader for which operators wait.
+#[derive(Debug, Default)]
+pub(crate) struct Members {
+    handover: Option<Handover>,
+    introduction: Option<Introduction>,
+    /// The number of introductions so far, from which each gets its token.
+    introductions: u64,
+}
+
+impl Members {
     /// An operator's command.
-    pub(crate) fn admin<L: LogStore, S: StateMachine>(
+    pub fn admin(
         &mut self,
-        replica: &mut Replica<L, S>,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
         requests: &mut Requests,
-        now: Nanos,
         arrival: &Arrival,
         command: Admin,
-        out: &mut Vec<Action>,
     ) {
         let admitted = self
-            .check_admin(replica, requests, &command)
-            .and_then(|()| requests.admission.admit(now, arrival));
+            .check_admin(cx, requests, &command)
+            .and_then(|()| cx.admission.admit(cx.now, arrival));
         let ticket = match admitted {
             Ok(ticket) => ticket,
             Err(refused) => {
-                return requests.admission.reply_unadmitted(now, arrival, refused, out);
+                return cx.reply_unadmitted(arrival, refused);
             }
         };
         match command {
-            Admin::Transfer(to) => self.transfer(replica, requests, now, ticket, to, out),
+            Admin::Transfer(to) => self.transfer(cx, requests, ticket, to),
             Admin::AddLearner(member) => {
-                self.change(replica, requests, now, ticket, Change::AddLearner(member), out);
+                requests.propose_command(
+                    cx,
+                    ticket,
+                    raft::Event::ProposeChange(Change::AddLearner(member)),
+                );
             }
-            Admin::Promote(node) => {
-                self.change_member(replica, requests, now, ticket, node, Change::Promote, out)
-            }
-            Admin::Remove(node) => {
-                self.change_member(replica, requests, now, ticket, node, Change::Remove, out)
-            }
+            Admin::Promote(node) => self.change_member(cx, requests, ticket, node, Change::Promote),
+            Admin::Remove(node) => self.change_member(cx, requests, ticket, node, Change::Remove),
         }
-        replica.kick_log(now);
-    }
-
-    /// ADMIN arrived.
-    pub(crate) fn admin_request<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        requests: &mut Requests,
-        now: Nanos,
-        arrival: &Arrival,
-        request: AdminRequest<'_>,
-        out: &mut Vec<Action>,
-    ) {
-        let command = match request {
-            AdminRequest::Add { node, peer_address } => {
-                if let Err(refused) =
-                    self.introduce(replica, requests, now, arrival, node, peer_address, out)
-                {
-                    requests.admission.reply_unadmitted(now, arrival, refused, out);
-                }
-                return;
-            }
-            AdminRequest::Access(change) => {
-                if let Err(refused) = requests.change_users(replica, now, arrival, change) {
-                    requests.admission.reply_unadmitted(now, arrival, refused, out);
-                }
-                return;
-            }
-            AdminRequest::Region(request) => {
-                if let Err(refused) = self.region_request(replica, requests, now, arrival, request)
-                {
-                    requests.admission.reply_unadmitted(now, arrival, refused, out);
-                }
-                return;
-            }
-            AdminRequest::Promote(node) => Admin::Promote(node),
-            AdminRequest::Remove(node) => Admin::Remove(node),
-            AdminRequest::Transfer(to) => Admin::Transfer(to),
-            AdminRequest::Checkpoint { dir } => {
-                return self.checkpoint(replica, requests, now, arrival, dir, out);
-            }
-            AdminRequest::Verify { rate } => {
-                return self.verify(replica, requests, now, arrival, rate, out);
-            }
-            AdminRequest::Compact { start, end } => {
-                return self.compact(replica, requests, now, arrival, (start, end), out);
-            }
-            AdminRequest::Disconnect(_) => {
-                unreachable!("the node refuses it, because only its driver has connections")
-            }
-            AdminRequest::TrimHistory(floor) => {
-                if let Err(refused) = requests.trim_history(replica, now, arrival, floor) {
-                    requests.admission.reply_unadmitted(now, arrival, refused, out);
-                }
-                return;
-            }
-        };
-        self.admin(replica, requests, now, arrival, command, out);
+        cx.replica.kick_log(cx.now);
     }
 
     /// Has the node at `address` asked who it is.
-    fn introduce<L: LogStore, S: StateMachine>(
+    pub fn introduce(
         &mut self,
-        replica: &mut Replica<L, S>,
-        requests: &mut Requests,
-        now: Nanos,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
         arrival: &Arrival,
         node: NodeId,
         address: &str,
-        out: &mut Vec<Action>,
     ) -> Result<(), Response> {
         let not_applied = proto::Effect::NotApplied;
-        if replica.raft.role() != Role::Leader {
-            return Err(replica.no_leader(arrival.opcode));
+        if cx.replica.raft().role() != Role::Leader {
+            return Err(cx.no_leader(arrival.opcode));
         }
-        let members = replica.raft.membership();
+        let members = cx.replica.raft().membership();
         let is_member = members.member(node).is_some();
-        if is_member && replica.hears(node) {
+        if is_member && hears(cx.replica.raft(), node) {
             // To ask it would end the connection on which it gets the log: it keeps one of each
             // node.
             let message =
@@ -184,30 +137,29 @@ impl Cluster {
                 "another node is being added, node {} at {}; retry",
                 other.node, other.address
             );
-            return Err(requests.admission.busy(
+            return Err(cx.admission.busy(
                 not_applied,
                 BusyReason::Turn,
                 crate::replica::raft::peers::NO_LEADER_RETRY_MS,
                 message,
             ));
         }
-        let ticket = requests.admission.admit(now, arrival)?;
+        let ticket = cx.admission.admit(cx.now, arrival)?;
         self.introductions += 1;
-        let (token, address) = (self.introductions, address.to_owned());
-        out.push(Action::Introduce { token, node, address: address.clone() });
+        let token = self.introductions;
+        let address = address.to_owned();
+        cx.out.push(Action::Introduce { token, node, address: address.clone() });
         self.introduction = Some(Introduction { ticket, token, node, address });
         Ok(())
     }
 
     /// The driver has asked the node, or could not.
-    pub(crate) fn introduced<L: LogStore, S: StateMachine>(
+    pub fn introduced(
         &mut self,
-        replica: &mut Replica<L, S>,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
         requests: &mut Requests,
-        now: Nanos,
         token: u64,
         result: Result<Member, String>,
-        out: &mut Vec<Action>,
     ) {
         let Some(asked) = self.introduction.take_if(|asked| asked.token == token) else { return };
         let Introduction { ticket, node, address, .. } = asked;
@@ -219,75 +171,56 @@ impl Cluster {
             },
         });
         match found {
-            Ok(member) if requests.admission.is_open(&ticket) => match requests
-                .check_admin_again(replica, &ticket)
-            {
-                Ok(()) => {
-                    self.change(replica, requests, now, ticket, Change::AddLearner(member), out);
-                    replica.kick_log(now);
+            Ok(member) if cx.admission.is_open(&ticket) => {
+                match check_admin_again(cx, requests, &ticket) {
+                    Ok(()) => {
+                        requests.propose_command(
+                            cx,
+                            ticket,
+                            raft::Event::ProposeChange(Change::AddLearner(member)),
+                        );
+                    }
+                    Err(refused) => cx.end(&ticket, refused),
                 }
-                Err(refused) => requests.admission.end(now, &ticket, refused, out),
-            },
+            }
             // Whoever wanted it has gone.
-            Ok(_) => requests.admission.finish(&ticket),
+            Ok(_) => cx.admission.finish(&ticket),
             Err(why) => {
-                let is_member = replica.raft.membership().member(node).is_some();
+                let is_member = cx.replica.raft().membership().member(node).is_some();
                 let also = if is_member { "; it is already a member" } else { "" };
                 let message = format!("node {node} at {address} cannot be added: {why}{also}");
                 let refused = ticket.refusal(ErrorCode::BadRequest, message);
-                requests.admission.end(now, &ticket, refused, out);
+                cx.end(&ticket, refused);
             }
         }
     }
 
     /// The server is shutting down: no node is added any more.
-    pub(crate) fn cancel_introduction(
-        &mut self,
-        requests: &mut Requests,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) {
+    pub fn cancel_introduction(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>) {
         if let Some(Introduction { ticket, .. }) = self.introduction.take() {
             let refused = ticket.refusal(ErrorCode::ShuttingDown, "the server is shutting down");
-            requests.admission.end(now, &ticket, refused, out);
+            cx.end(&ticket, refused);
         }
     }
 
-    /// Answers an operator whose deadline passed while a node was asked; returns the deadline of
-    /// one who waits.
-    pub(crate) fn expire_introduction(
+    fn check_admin(
         &mut self,
-        requests: &mut Requests,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) -> Nanos {
-        let late = self.introduction.take_if(|asked| asked.ticket.deadline <= now);
-        if let Some(Introduction { ticket, node, address, .. }) = late {
-            let message = format!("node {node} at {address} did not answer in time");
-            let refused = ticket.refusal(ErrorCode::DeadlineExceeded, message);
-            requests.admission.end(now, &ticket, refused, out);
-        }
-        self.introduction.as_ref().map_or(Nanos::MAX, |asked| asked.ticket.deadline)
-    }
-
-    fn check_admin<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
         requests: &mut Requests,
         command: &Admin,
     ) -> Result<(), Response> {
         let not_applied = proto::Effect::NotApplied;
-        if replica.phase != Phase::Running {
+        if cx.replica.phase() != Phase::Running {
             let message = "the server is shutting down";
             return Err(error_reply(ErrorCode::ShuttingDown, not_applied, message));
         }
-        if replica.raft.role() != Role::Leader {
-            return Err(replica.no_leader(Opcode::Admin));
+        if cx.replica.raft().role() != Role::Leader {
+            return Err(cx.no_leader(Opcode::Admin));
         }
-        requests.check_forwarded_users(replica)?;
+        check_forwarded_users(cx, requests)?;
         if matches!(command, Admin::Transfer(_)) && self.handover.is_some() {
             let message = "a leadership transfer is already in progress".to_owned();
-            return Err(requests.admission.busy(
+            return Err(cx.admission.busy(
                 not_applied,
                 BusyReason::Turn,
                 crate::replica::raft::peers::NO_LEADER_RETRY_MS,
@@ -297,104 +230,82 @@ impl Cluster {
         Ok(())
     }
 
-    fn change_member<L: LogStore, S: StateMachine>(
+    fn change_member(
         &mut self,
-        replica: &mut Replica<L, S>,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
         requests: &mut Requests,
-        now: Nanos,
         ticket: Ticket,
         node: NodeId,
         change: impl FnOnce(ReplicaId) -> Change,
-        out: &mut Vec<Action>,
     ) {
-        match replica.raft.membership().member(node).map(|member| member.replica) {
-            Some(member) => self.change(replica, requests, now, ticket, change(member), out),
+        match cx.replica.raft().membership().member(node).map(|member| member.replica) {
+            Some(member) => {
+                requests.propose_command(cx, ticket, raft::Event::ProposeChange(change(member)))
+            }
             None => {
                 let message = format!("node {node} is not a member of the cluster");
                 let refused = ticket.refusal(ErrorCode::BadRequest, message);
-                requests.admission.end(now, &ticket, refused, out);
+                cx.end(&ticket, refused);
             }
         }
     }
 
-    pub(crate) fn change<L: LogStore, S: StateMachine>(
+    fn transfer(
         &mut self,
-        replica: &mut Replica<L, S>,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
         requests: &mut Requests,
-        now: Nanos,
-        ticket: Ticket,
-        change: Change,
-        out: &mut Vec<Action>,
-    ) {
-        requests.writes.offer(ticket);
-        requests.step_raft(replica, now, raft::Event::ProposeChange(change), out);
-        requests.refuse_offered(replica, now, out);
-    }
-
-    fn transfer<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        requests: &mut Requests,
-        now: Nanos,
         ticket: Ticket,
         to: Option<NodeId>,
-        out: &mut Vec<Action>,
     ) {
-        replica.refusal = None;
-        requests.step_raft(replica, now, raft::Event::Transfer(to), out);
-        match replica.refusal.take() {
-            Some(refusal) => {
-                let refused = requests.propose_refused(replica, Opcode::Admin, &refusal);
-                requests.admission.end(now, &ticket, refused, out);
+        match requests.step_raft(cx, raft::Event::Transfer(to)) {
+            Err(refusal) => {
+                let refused = propose_refused(cx, Opcode::Admin, &refusal);
+                cx.end(&ticket, refused);
             }
-            None => {
-                let asked = replica.raft.status().transfer.map(|to| to.node).into_iter().collect();
+            Ok(_) => {
+                let asked =
+                    cx.replica.raft().status().transfer.map(|to| to.node).into_iter().collect();
                 self.handover = Some(Handover { ticket, to, asked });
             }
         }
     }
 
     /// If any node may lead, and the one that was asked did not take over: asks the next one.
-    fn ask_next_successor<L: LogStore, S: StateMachine>(
+    fn ask_next_successor(
         &mut self,
-        replica: &mut Replica<L, S>,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
         requests: &mut Requests,
-        now: Nanos,
-        out: &mut Vec<Action>,
     ) {
         let Some(Handover { ticket, to: None, asked }) = &self.handover else { return };
-        let is_over =
-            replica.raft.role() == Role::Leader && replica.raft.status().transfer.is_none();
+        let is_over = cx.replica.raft().role() == Role::Leader
+            && cx.replica.raft().status().transfer.is_none();
         // A leader that is about to stop asks them all anyway.
-        if !is_over || replica.phase != Phase::Running || ticket.deadline <= now {
+        if !is_over || cx.replica.phase() != Phase::Running || ticket.deadline <= cx.now {
             return;
         }
-        let Some(next) = replica.next_successor(asked) else { return };
+        let Some(next) = next_successor(cx.replica.raft(), asked) else { return };
         if let Some(handover) = &mut self.handover {
             handover.asked.push(next);
         }
-        requests.step_raft(replica, now, raft::Event::Transfer(Some(next)), out);
-        replica.refusal = None;
-        replica.kick_log(now);
+        requests.tell_raft(cx, raft::Event::Transfer(Some(next)));
+        cx.replica.kick_log(cx.now);
     }
 
     /// Answers a transfer that has come to its end; called after every event.
-    pub(crate) fn check_handover<L: LogStore, S: StateMachine>(
+    pub fn check_handover(
         &mut self,
-        replica: &mut Replica<L, S>,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
         requests: &mut Requests,
-        now: Nanos,
-        out: &mut Vec<Action>,
     ) {
-        self.ask_next_successor(replica, requests, now, out);
+        self.ask_next_successor(cx, requests);
         let Some(Handover { ticket, to, .. }) = &self.handover else { return };
-        let leads = replica.raft.role() == Role::Leader;
-        let other = replica.raft.leader().filter(|_| !leads);
+        let leads = cx.replica.raft().role() == Role::Leader;
+        let other = cx.replica.raft().leader().filter(|_| !leads);
         let response = if let Some((other, to)) = other.zip(*to).filter(|(o, to)| o.node != *to) {
             // The word to the one that was wanted may still be on its way.
             let node = other.node;
             Response::Error(ErrorReply {
-                leader: replica.client_address(node).unwrap_or("").to_owned(),
+                leader: cx.replica.client_address(node).unwrap_or("").to_owned(),
                 ..ErrorReply::new(
                     ErrorCode::NotLeader,
                     proto::Effect::Unknown,
@@ -404,18 +315,64 @@ impl Cluster {
                 )
             })
         } else if other.is_some() {
-            let (index, seq) = (replica.machine.applied().0, replica.machine.last_seq());
+            let index = cx.replica.machine().applied().0;
+            let seq = cx.replica.machine().last_seq();
             Response::Written { index, first_seq: seq, last_seq: seq }
-        } else if leads && replica.raft.status().transfer.is_none() {
+        } else if leads && cx.replica.raft().status().transfer.is_none() {
             let message = "the leadership transfer timed out. This node still leads, but the transfer may yet complete. A node with a full disk, \
                  or one that has stopped applying entries, declines leadership: run beachctl doctor";
             error_reply(ErrorCode::DeadlineExceeded, proto::Effect::Unknown, message)
-        } else if ticket.deadline <= now {
-            ticket.expired(now, proto::Effect::Unknown)
+        } else if ticket.deadline <= cx.now {
+            ticket.expired(cx.now, proto::Effect::Unknown)
         } else {
             return;
         };
         let Some(Handover { ticket, .. }) = self.handover.take() else { return };
-        requests.admission.end(now, &ticket, response, out);
+        cx.end(&ticket, response);
     }
+}
+
+impl<L: LogStore, S: MachineState> Feature<L, S> for Members {
+    /// Answers an operator whose deadline passed while a node was asked; returns the deadline of
+    /// one who waits.
+    fn expire(&mut self, cx: &mut Context<L, S>) -> Nanos {
+        let late = self.introduction.take_if(|asked| asked.ticket.deadline <= cx.now);
+        if let Some(Introduction { ticket, node, address, .. }) = late {
+            let message = format!("node {node} at {address} did not answer in time");
+            let refused = ticket.refusal(ErrorCode::DeadlineExceeded, message);
+            cx.end(&ticket, refused);
+        }
+        // `check_handover` answers a transfer.
+        let handover = self.handover.iter().map(|handover| &handover.ticket);
+        let waiting = self.introduction.iter().map(|asked| &asked.ticket).chain(handover);
+        waiting.map(|ticket| ticket.deadline).fold(Nanos::MAX, Nanos::min)
+    }
+}
+
+/// Judges an admin's command again that has waited for another node, or for a job.
+pub(super) fn check_admin_again(
+    cx: &mut Context<impl LogStore, impl MachineState>,
+    requests: &Requests,
+    ticket: &Ticket,
+) -> Result<(), Response> {
+    check_forwarded_users(cx, requests)?;
+    access::check_admin_again(cx, ticket)
+}
+
+/// Refuses an admin's command while another node may have acknowledged a change of users that this
+/// leader has not applied.
+fn check_forwarded_users(
+    cx: &mut Context<impl LogStore, impl MachineState>,
+    requests: &Requests,
+) -> Result<(), Response> {
+    match requests.writes().awaits_user_change(cx) {
+        true => Err(access::users_unknown(cx, Opcode::Admin)),
+        false => Ok(()),
+    }
+}
+
+/// Whether `node` is this leader, or a member that it has heard recently.
+fn hears(raft: &Raft, node: NodeId) -> bool {
+    let heard = |f: &raft::FollowerStatus| f.replica.node == node && f.recent;
+    node == raft.id().node || raft.status().followers.iter().any(heard)
 }

@@ -1,4 +1,4 @@
-//! [`SplitRequest`]: the checks before a split, and its proposal. [`replica::apply::split`](crate::replica::apply::split) applies it.
+//! [`Splits`]: the checks before a split, and its proposal. [`replica::apply::split`](crate::replica::apply::split) applies it.
 //!
 //! ```text
 //!  any node:    room in the process, free space ─▶ job: can tables be linked?
@@ -16,16 +16,21 @@
 //! passes this check. Naming the key is safe, because only admins can split and they may read all
 //! keys.
 
-use crate::Action;
-use crate::cluster::Cluster;
+use super::maintenance::Maintenance;
+use super::members::check_admin_again;
 use crate::identity::is_cluster_id;
+use crate::replica::Phase;
 use crate::replica::disk::region_dirs::probe_links;
 use crate::replica::jobs::JobOwner;
+use crate::replica::machine::Files;
+use crate::replica::machine::MachineState;
+use crate::replica::machine::Reader;
 use crate::replica::raft::peers::NO_LEADER_RETRY_MS;
 use crate::replica::state_machine::{Lookup, ReadFault, SliceRange, StateMachine, VersionedSlice};
-use crate::replica::{Phase, Replica};
 use crate::requests::Requests;
 use crate::requests::admission::{Arrival, BusyReason, Ticket};
+use crate::requests::context::Context;
+use crate::requests::feature::Feature;
 use crate::types::{FEATURE_REGIONS, error_reply};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::hash::key_hash;
@@ -45,7 +50,7 @@ const SHOWN_KEY_BYTES: usize = 180;
 
 /// A check or a split that an operator waits for.
 #[derive(Debug)]
-pub(crate) struct SplitRequest {
+struct SplitRequest {
     ticket: Ticket,
     key: Vec<u8>,
     /// The child and its first leader; `None` for a check.
@@ -70,7 +75,7 @@ enum Stage {
 
 impl SplitRequest {
     /// When the next turn is wanted.
-    pub const fn next_wakeup(&self) -> Nanos {
+    const fn next_wakeup(&self) -> Nanos {
         match self.stage {
             Stage::Searching(_) => Nanos::ZERO,
             Stage::Probing(_) | Stage::Reading(..) | Stage::Flushing(_) => self.ticket.deadline,
@@ -97,7 +102,7 @@ impl SplitRequest {
     }
 
     /// Goes on with the search at `resume`, or with what follows it.
-    fn go_on(&mut self, machine: &mut impl StateMachine, resume: Option<Vec<u8>>) {
+    fn go_on(&mut self, machine: &mut impl Files, resume: Option<Vec<u8>>) {
         self.stage = match resume {
             Some(key) => Stage::Searching(key),
             None => {
@@ -122,160 +127,100 @@ fn written_by_txn(key: &[u8]) -> Response {
     ))
 }
 
-fn not_now(requests: &mut Requests, why: &str) -> Response {
+fn not_now(cx: &mut Context<impl LogStore, impl MachineState>, why: &str) -> Response {
     let message = format!("the region cannot be split now: {why}");
-    requests.admission.busy(Effect::NotApplied, BusyReason::Turn, NO_LEADER_RETRY_MS, message)
+    cx.admission.busy(Effect::NotApplied, BusyReason::Turn, NO_LEADER_RETRY_MS, message)
 }
 
-impl Cluster {
+/// The check or split that an operator waits for, if there is one.
+#[derive(Debug, Default)]
+pub(crate) struct Splits {
+    request: Option<SplitRequest>,
+}
+
+impl Splits {
     /// ADMIN asks for a split, or without `child` for a check.
-    pub(super) fn begin_split<L: LogStore, S: StateMachine>(
+    pub fn begin_split(
         &mut self,
-        replica: &mut Replica<L, S>,
-        requests: &mut Requests,
-        now: Nanos,
+        cx: &mut Context<impl LogStore, impl Reader + Files>,
+        requests: &Requests,
+        maintenance: &Maintenance,
         arrival: &Arrival,
         key: &[u8],
         child: Option<(RegionId, NodeId)>,
     ) -> Result<(), Response> {
-        let leads = replica.raft.role() == Role::Leader;
+        let leads = cx.replica.raft().role() == Role::Leader;
         if child.is_some() && !leads {
-            return Err(replica.no_leader(arrival.opcode));
+            return Err(cx.no_leader(arrival.opcode));
         }
-        if self.split.is_some() || !replica.has_caught_up() {
-            return Err(not_now(
-                requests,
-                "this node is busy with another split, or with its replay",
-            ));
+        if self.request.is_some() || !cx.replica.has_caught_up() {
+            return Err(not_now(cx, "this node is busy with another split, or with its replay"));
         }
-        check_node(replica, key)?;
+        check_node(cx, key)?;
         if leads {
-            self.check_members(replica, requests)?;
+            check_members(cx, requests, maintenance)?;
             // A check does not know the number yet. The next one shows most problems with
             // addresses, too.
-            let highest = replica.region_map().iter().map(|region| region.id).max();
+            let highest = cx.replica.regions().map().iter().map(|region| region.id).max();
             let next = (highest.unwrap_or(RegionId::FIRST).next(), NodeId::ZERO);
-            describe(replica, key, child.unwrap_or(next))?;
+            describe(cx, key, child.unwrap_or(next))?;
         }
-        let ticket = requests.admission.admit(now, arrival)?;
-        let leads = leads.then(|| (replica.raft.term(), replica.machine.snapshot()));
-        replica.split.watched = Some((key.to_vec(), None));
-        let (disk, own) = (replica.env.disk.clone(), replica.replicated.regions().own().id);
-        let (root, dir) = (replica.config.root().to_path_buf(), replica.config.dir.clone());
+        let ticket = cx.admission.admit(cx.now, arrival)?;
+        let leads = leads.then(|| (cx.replica.raft().term(), cx.replica.machine_mut().snapshot()));
+        cx.replica.apply_mut().split_mut().watch(Some(key.to_vec()));
+        let disk = cx.replica.env().disk.clone();
+        let own = cx.replica.rows().regions().own().id;
+        let root = cx.replica.config().root().to_path_buf();
+        let dir = cx.replica.config().dir.clone();
         let probe = Box::new(move || Box::new(probe_links(&*disk, &root, &dir, own)) as _);
-        let stage =
-            Stage::Probing(replica.jobs.submit(JobOwner::SplitCheck, Lane::Maintenance, probe));
-        let (key, slice_keys) = (key.to_vec(), MAX_SCAN_ENTRIES);
-        self.split = Some(SplitRequest { ticket, key, child, leads, slice_keys, stage });
+        let stage = Stage::Probing(cx.replica.jobs().submit(
+            JobOwner::of::<Splits>(),
+            Lane::Maintenance,
+            probe,
+        ));
+        let key = key.to_vec();
+        let slice_keys = MAX_SCAN_ENTRIES;
+        self.request = Some(SplitRequest { ticket, key, child, leads, slice_keys, stage });
         Ok(())
     }
 
-    /// Every member must be able to create its replica of the child soon.
-    fn check_members<L: LogStore, S: StateMachine>(
-        &self,
-        replica: &mut Replica<L, S>,
-        requests: &mut Requests,
-    ) -> Result<(), Response> {
-        requests.check_feature(replica, "regions", FEATURE_REGIONS)?;
-        let status = replica.raft.status();
-        if let Some(learner) =
-            replica.raft.membership().members().find(|m| m.role != MemberRole::Voter)
-        {
-            let node = learner.replica.node;
-            return Err(refusal(format!(
-                "node {node} is a learner; promote or remove it before a split"
-            )));
-        }
-        let why = if let Some(late) = status.followers.iter().find(|f| !f.recent || !f.caught_up) {
-            format!("node {} is not connected, or has not caught up", late.replica.node)
-        } else if status.membership_index > replica.machine.applied().0 {
-            "the members are changing".to_owned()
-        } else if status.transfer.is_some() || requests.holds_writes(replica) {
-            "the leader is changing".to_owned()
-        } else if !replica.sender.status(Nanos::ZERO).is_empty() {
-            "the leader is sending a snapshot".to_owned()
-        } else if self.maintenance.is_checkpointing() {
-            "the leader is making a checkpoint".to_owned()
-        } else {
-            return Ok(());
-        };
-        Err(not_now(requests, &why))
-    }
-
-    /// Takes the completion of the probe, or of a step of the search.
-    pub(crate) fn split_job_done<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        requests: &mut Requests,
-        now: Nanos,
-        done: Completion,
-        out: &mut Vec<Action>,
-    ) {
-        let Some(split) = &mut self.split else { return };
-        let resume = match split.stage {
-            Stage::Probing(job) if job == done.id => {
-                let probed = done.output.downcast::<IoResult<()>>().expect("a probe's output");
-                // Without a history there has been no transaction.
-                let searches = split.leads.is_some() && replica.replicated.floor().is_some();
-                let end = &replica.replicated.regions().range().end;
-                probed.map(|()| searches.then(|| end.clone())).map_err(|error| {
-                    refusal(format!(
-                        "node {} cannot link its tables into the directory of a new region ({error}); engine/ and regions/ must be on one \
-                         file system with free space",
-                        replica.identity.node_id
-                    ))
-                })
-            }
-            Stage::Reading(job, _) if job == done.id => {
-                split.searched(*done.output.downcast().expect("a search's output"))
-            }
-            _ => return,
-        };
-        match resume {
-            Ok(resume) => split.go_on(&mut replica.machine, resume),
-            Err(refused) => self.end_split(replica, requests, now, refused, out),
-        }
-    }
-
     /// Does the next step. Called at the end of every turn.
-    pub(crate) fn tend_split<L: LogStore, S: StateMachine>(
+    pub fn end_turn(
         &mut self,
-        replica: &mut Replica<L, S>,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
         requests: &mut Requests,
-        now: Nanos,
-        out: &mut Vec<Action>,
+        maintenance: &Maintenance,
     ) {
-        match self.step_split(replica, requests, now) {
+        match self.step_split(cx, requests, maintenance) {
             Ok(None) => {}
             Ok(Some(change)) => {
-                let Some(ticket) = self.take_split(replica) else { return };
-                requests.writes.offer(ticket);
+                let Some(ticket) = self.take_split(cx) else { return };
+
                 let entry = WriteBatch::keys(&change).into_bytes().into();
-                requests.step_raft(replica, now, raft::Event::Propose(vec![entry]), out);
-                requests.refuse_offered(replica, now, out);
-                replica.kick_log(now);
+                requests.propose_command(cx, ticket, raft::Event::Propose(vec![entry]));
             }
-            Err(answer) => self.end_split(replica, requests, now, answer, out),
+            Err(answer) => self.end_split(cx, answer),
         }
     }
 
     /// Returns the entry when it can be proposed. An error is the answer, which may also be the
     /// success of a check.
-    fn step_split<L: LogStore, S: StateMachine>(
+    fn step_split(
         &mut self,
-        replica: &mut Replica<L, S>,
-        requests: &mut Requests,
-        now: Nanos,
+        cx: &mut Context<impl LogStore, impl Reader + Files>,
+        requests: &Requests,
+        maintenance: &Maintenance,
     ) -> Result<Option<KeysChange>, Response> {
-        let Some(split) = &mut self.split else { return Ok(None) };
-        let still_leads =
-            |(term, _)| replica.raft.role() == Role::Leader && replica.raft.term() == term;
-        if replica.phase != Phase::Running {
-            return Err(replica.refuse_stopping(Opcode::Admin));
-        } else if split.ticket.deadline <= now || !requests.admission.is_open(&split.ticket) {
-            return Err(split.ticket.expired(now, Effect::NotApplied));
+        let Some(split) = &mut self.request else { return Ok(None) };
+        let still_leads = |(term, _)| {
+            cx.replica.raft().role() == Role::Leader && cx.replica.raft().term() == term
+        };
+        if cx.replica.phase() != Phase::Running {
+            return Err(cx.refuse_stopping(Opcode::Admin));
+        } else if split.ticket.deadline <= cx.now || !cx.admission.is_open(&split.ticket) {
+            return Err(split.ticket.expired(cx.now, Effect::NotApplied));
         } else if !split.leads.is_none_or(still_leads) {
-            return Err(replica.no_leader(Opcode::Admin));
+            return Err(cx.no_leader(Opcode::Admin));
         }
         match (&split.stage, split.leads, split.child) {
             (Stage::Searching(end), Some((_, at)), _) => {
@@ -289,10 +234,11 @@ impl Cluster {
                     at,
                     cached: 0,
                 };
-                let slice = match replica.machine.scan_versioned(&range) {
+                let slice = match cx.replica.machine().scan_versioned(&range) {
                     Ok(Lookup::Disk(read)) => {
                         let job = Box::new(move || Box::new(read()) as _);
-                        let job = replica.jobs.submit(JobOwner::SplitCheck, Lane::Read, job);
+                        let job =
+                            cx.replica.jobs().submit(JobOwner::of::<Splits>(), Lane::Read, job);
                         split.stage = Stage::Reading(job, end.clone());
                         return Ok(None);
                     }
@@ -300,19 +246,21 @@ impl Cluster {
                     Err(fault) => Err(fault),
                 };
                 let resume = split.searched(slice)?;
-                split.go_on(&mut replica.machine, resume);
+                split.go_on(cx.replica.machine_mut(), resume);
                 if matches!(split.stage, Stage::Flushing(_)) {
                     // If there is nothing to flush, no job will cause another turn.
-                    return self.step_split(replica, requests, now);
+                    return self.step_split(cx, requests, maintenance);
                 }
             }
-            (Stage::Flushing(through), ..) if replica.machine.durable_applied().0 < *through => {}
+            (Stage::Flushing(through), ..)
+                if cx.replica.machine().durable_applied().0 < *through => {}
             (Stage::Flushing(_), _, None) => {
-                let (kept, all) = replica
-                    .machine
+                let (kept, all) = cx
+                    .replica
+                    .machine()
                     .pin_tables()
                     .map_or((0, 0), |tables| tables.bytes_before(&split.key));
-                let index = replica.machine.applied().0;
+                let index = cx.replica.machine().applied().0;
                 return Err(Response::Written {
                     index,
                     first_seq: SequenceNumber(kept),
@@ -321,11 +269,11 @@ impl Cluster {
             }
             (Stage::Flushing(_), _, Some(child)) => {
                 let key = split.key.clone();
-                requests.check_admin_again(replica, &split.ticket)?;
-                check_node(replica, &key)?;
-                self.check_members(replica, requests)?;
-                check_unapplied(replica, requests, &key)?;
-                return describe(replica, &key, child)
+                check_admin_again(cx, requests, &split.ticket)?;
+                check_node(cx, &key)?;
+                check_members(cx, requests, maintenance)?;
+                check_unapplied(cx, &key)?;
+                return describe(cx, &key, child)
                     .map(|split| Some(KeysChange::Split(Box::new(split))));
             }
             _ => {}
@@ -333,42 +281,105 @@ impl Cluster {
         Ok(None)
     }
 
-    fn end_split<L: LogStore, S: StateMachine>(
+    fn end_split(
         &mut self,
-        replica: &mut Replica<L, S>,
-        requests: &mut Requests,
-        now: Nanos,
+        cx: &mut Context<impl LogStore, impl Reader + Files>,
         answer: Response,
-        out: &mut Vec<Action>,
     ) {
-        if let Some(ticket) = self.take_split(replica) {
-            requests.admission.end(now, &ticket, answer, out);
+        if let Some(ticket) = self.take_split(cx) {
+            cx.end(&ticket, answer);
         }
     }
 
-    fn take_split<L, S: StateMachine>(&mut self, replica: &mut Replica<L, S>) -> Option<Ticket> {
-        let SplitRequest { ticket, leads, .. } = self.split.take()?;
-        replica.split.watched = None;
+    fn take_split(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl Reader + Files>,
+    ) -> Option<Ticket> {
+        let SplitRequest { ticket, leads, .. } = self.request.take()?;
+        cx.replica.apply_mut().split_mut().watch(None);
         if let Some((_, snapshot)) = leads {
-            replica.machine.release_snapshot(snapshot);
+            cx.replica.machine_mut().release_snapshot(snapshot);
         }
         Some(ticket)
     }
 }
 
-/// What every member checks.
-fn check_node<L: LogStore, S: StateMachine>(
-    replica: &Replica<L, S>,
-    key: &[u8],
+impl<L: LogStore, S: Reader + Files> Feature<L, S> for Splits {
+    fn next_wakeup(&self, _cx: &Context<L, S>) -> Option<Nanos> {
+        self.request.as_ref().map(SplitRequest::next_wakeup)
+    }
+
+    /// Takes the completion of the probe, or of a step of the search.
+    fn job_done(&mut self, cx: &mut Context<L, S>, done: Completion) {
+        let Some(split) = &mut self.request else { return };
+        let resume = match split.stage {
+            Stage::Probing(job) if job == done.id => {
+                let probed = done.output.downcast::<IoResult<()>>().expect("a probe's output");
+                // Without a history there has been no transaction.
+                let searches = split.leads.is_some() && cx.replica.rows().floor().is_some();
+                let end = &cx.replica.rows().regions().range().end;
+                probed.map(|()| searches.then(|| end.clone())).map_err(|error| {
+                    refusal(format!(
+                        "node {} cannot link its tables into the directory of a new region ({error}); engine/ and regions/ must be on one \
+                         file system with free space",
+                        cx.replica.identity().node_id
+                    ))
+                })
+            }
+            Stage::Reading(job, _) if job == done.id => {
+                split.searched(*done.output.downcast().expect("a search's output"))
+            }
+            _ => return,
+        };
+        match resume {
+            Ok(resume) => split.go_on(cx.replica.machine_mut(), resume),
+            Err(refused) => self.end_split(cx, refused),
+        }
+    }
+}
+
+/// Every member must be able to create its replica of the child soon.
+fn check_members(
+    cx: &mut Context<impl LogStore, impl Reader + Files>,
+    requests: &Requests,
+    maintenance: &Maintenance,
 ) -> Result<(), Response> {
-    let (node, Region { id, range, .. }) =
-        (replica.identity.node_id, replica.replicated.regions().own());
+    cx.check_feature("regions", FEATURE_REGIONS)?;
+    let status = cx.replica.raft().status();
+    if let Some(learner) =
+        cx.replica.raft().membership().members().find(|m| m.role != MemberRole::Voter)
+    {
+        let node = learner.replica.node;
+        return Err(refusal(format!(
+            "node {node} is a learner; promote or remove it before a split"
+        )));
+    }
+    let why = if let Some(late) = status.followers.iter().find(|f| !f.recent || !f.caught_up) {
+        format!("node {} is not connected, or has not caught up", late.replica.node)
+    } else if status.membership_index > cx.replica.machine().applied().0 {
+        "the members are changing".to_owned()
+    } else if status.transfer.is_some() || requests.writes().are_held(cx) {
+        "the leader is changing".to_owned()
+    } else if !cx.replica.sender().status(Nanos::ZERO).is_empty() {
+        "the leader is sending a snapshot".to_owned()
+    } else if maintenance.is_checkpointing() {
+        "the leader is making a checkpoint".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(not_now(cx, &why))
+}
+
+/// What every member checks.
+fn check_node(cx: &Context<impl LogStore, impl MachineState>, key: &[u8]) -> Result<(), Response> {
+    let node = cx.replica.identity().node_id;
+    let Region { id, range, .. } = cx.replica.rows().regions().own();
     if !range.contains(key) || *key == *range.start {
         return Err(refusal(format!(
             "the key is not inside region {id}; see beachctl region list"
         )));
     }
-    match replica.read_only_reason().or_else(|| replica.neighbors.no_room.clone()) {
+    match cx.replica.read_only_reason().or_else(|| cx.replica.neighbors().no_room.clone()) {
         Some(why) => Err(refusal(format!("node {node} has no room for another region: {why}"))),
         None => Ok(()),
     }
@@ -376,23 +387,23 @@ fn check_node<L: LogStore, S: StateMachine>(
 
 /// Refuses if a transaction after the search has written a key from `key` on, or if an entry that
 /// is not applied yet may do so.
-fn check_unapplied<L: LogStore, S: StateMachine>(
-    replica: &Replica<L, S>,
-    requests: &mut Requests,
+fn check_unapplied(
+    cx: &mut Context<impl LogStore, impl MachineState>,
     key: &[u8],
 ) -> Result<(), Response> {
-    if let Some((_, Some(written))) = &replica.split.watched {
+    if let Some(written) = cx.replica.apply().split().last_written() {
         return Err(written_by_txn(written));
     }
     let kept = KeyRange::new(b"", key);
-    let (mut next, last) = (replica.machine.applied().0.next(), replica.log.last().0);
+    let mut next = cx.replica.machine().applied().0.next();
+    let last = cx.replica.log().last().0;
     while next <= last {
-        let entries = replica.log.entries(next, last, usize::MAX).filter(|some| !some.is_empty());
         let entries =
-            entries.ok_or_else(|| not_now(requests, "the leader has not applied its log"))?;
+            cx.replica.log().entries(next, last, usize::MAX).filter(|some| !some.is_empty());
+        let entries = entries.ok_or_else(|| not_now(cx, "the leader has not applied its log"))?;
         for batch in entries.iter().filter_map(|entry| BatchRef::parse(&entry.payload).ok()) {
             if batch.is_txn() && kept.check_batch(&batch).is_err() {
-                return Err(not_now(requests, "a transaction uses a key that would move"));
+                return Err(not_now(cx, "a transaction uses a key that would move"));
             }
         }
         next = LogIndex(next.0 + entries.len() as u64);
@@ -401,30 +412,30 @@ fn check_unapplied<L: LogStore, S: StateMachine>(
 }
 
 /// The entry of a split.
-fn describe<L: LogStore, S: StateMachine>(
-    replica: &Replica<L, S>,
+fn describe(
+    cx: &Context<impl LogStore, impl MachineState>,
     key: &[u8],
     (id, leader): (RegionId, NodeId),
 ) -> Result<Split, Response> {
-    let before = replica.region().ok_or_else(|| replica.no_leader(Opcode::Admin))?;
-    let first_leader = if leader == NodeId::ZERO { replica.identity.node_id } else { leader };
-    if replica.region_map().get(id).is_some() || replica.neighbors.hosted.contains(&id) {
+    let before = cx.replica.regions().own().ok_or_else(|| cx.no_leader(Opcode::Admin))?;
+    let first_leader = if leader == NodeId::ZERO { cx.replica.identity().node_id } else { leader };
+    if cx.replica.regions().map().get(id).is_some() || cx.replica.neighbors().hosted.contains(&id) {
         return Err(refusal(format!("region {id} exists already; see beachctl region list")));
     }
-    if replica.raft.membership().member(first_leader).is_none() {
+    if cx.replica.raft().membership().member(first_leader).is_none() {
         return Err(refusal(format!(
             "node {first_leader} is not a member of region {}",
             before.id
         )));
     }
-    if !is_cluster_id(&id.name(before.id.first_name(&replica.identity.cluster_id))) {
+    if !is_cluster_id(&id.name(before.id.first_name(&cx.replica.identity().cluster_id))) {
         return Err(refusal("the name of the cluster is too long to add the number of a region"));
     }
     let mut members = Membership::new();
-    for member in replica.raft.membership().members() {
-        members.insert(child_member(replica, member, (before.id, id))?);
+    for member in cx.replica.raft().membership().members() {
+        members.insert(child_member(cx, member, (before.id, id))?);
     }
-    check_addresses(replica, &members, id)?;
+    check_addresses(cx, &members, id)?;
     let epoch = before.epoch + 1;
     let addresses = members.members().map(|member| member.client_address.clone()).collect();
     let child = Region {
@@ -435,13 +446,13 @@ fn describe<L: LogStore, S: StateMachine>(
         ..Region::default()
     };
     let first_uid = if before.id == RegionId::FIRST {
-        replica.cluster_uid
+        cx.replica.cluster_uid()
     } else {
-        replica.replicated.regions().first_uid()
+        cx.replica.rows().regions().first_uid()
     };
     let range = KeyRange::new(&before.range.start, key);
     let parent = Region { range, epoch, leader: String::new(), ..before };
-    let uid = key_hash([replica.cluster_uid.0, id.0].map(u64::to_be_bytes).as_flattened());
+    let uid = key_hash([cx.replica.cluster_uid().0, id.0].map(u64::to_be_bytes).as_flattened());
     Ok(Split {
         birth: Birth { parent, child, first_leader, first_uid },
         uid: ClusterUid::drawn(uid),
@@ -451,8 +462,8 @@ fn describe<L: LogStore, S: StateMachine>(
 
 /// A child whose addresses belong to the cluster already could never start, as with nodes on one
 /// host whose ports are 100 apart.
-fn check_addresses<L: LogStore, S: StateMachine>(
-    replica: &Replica<L, S>,
+fn check_addresses(
+    cx: &Context<impl LogStore, impl MachineState>,
     child_members: &Membership,
     child: RegionId,
 ) -> Result<(), Response> {
@@ -460,8 +471,8 @@ fn check_addresses<L: LogStore, S: StateMachine>(
         let both = |member: &Member| [member.client_address.clone(), member.peer_address.clone()];
         members.members().flat_map(both).collect()
     };
-    let mut taken = addresses(replica.raft.membership());
-    taken.extend(replica.region_map().iter().flat_map(|region| region.addresses.clone()));
+    let mut taken = addresses(cx.replica.raft().membership());
+    taken.extend(cx.replica.regions().map().iter().flat_map(|region| region.addresses.clone()));
     addresses(child_members).into_iter().find(|new| taken.contains(new)).map_or(Ok(()), |address| {
         Err(refusal(format!(
             "region {child} needs the address {address}, which the cluster uses already; restart that node with another port"
@@ -470,14 +481,14 @@ fn check_addresses<L: LogStore, S: StateMachine>(
 }
 
 /// A member of the parent, with the addresses that its replica of the child will have.
-fn child_member<L: LogStore, S: StateMachine>(
-    replica: &Replica<L, S>,
+fn child_member(
+    cx: &Context<impl LogStore, impl MachineState>,
     member: &Member,
     (parent, child): (RegionId, RegionId),
 ) -> Result<Member, Response> {
     let node = member.replica.node;
-    let peer = match replica.peers.linked.get(&node) {
-        _ if node == replica.identity.node_id => &replica.config.peer_address,
+    let peer = match cx.replica.peers().linked().get(&node) {
+        _ if node == cx.replica.identity().node_id => &cx.replica.config().peer_address,
         Some(facts) if !facts.peer_address.is_empty() => &facts.peer_address,
         _ => &member.peer_address,
     };
@@ -488,7 +499,7 @@ fn child_member<L: LogStore, S: StateMachine>(
         })
     };
     Ok(Member {
-        client_address: moved(replica.client_address(node).unwrap_or_default(), "--advertise")?,
+        client_address: moved(cx.replica.client_address(node).unwrap_or_default(), "--advertise")?,
         peer_address: moved(peer, "--advertise-peer")?,
         ..member.clone()
     })

@@ -27,7 +27,7 @@ fn read_ahead_for_entries_that_are_truncated_changes_no_verdict() {
     cluster.put(old, "a", "1");
     cluster.pass(500);
     for node in 1..=3 {
-        cluster.driver(node).node.replica.machine.freeze();
+        cluster.driver(node).node.cx.replica.machine_mut().freeze();
     }
     cluster.settle();
     let lookups = |cluster: &Cluster| cluster.node(old).stats(Nanos(0)).conditions.lookups;
@@ -47,7 +47,11 @@ fn read_ahead_for_entries_that_are_truncated_changes_no_verdict() {
     assert!(matches!(cluster.answer(new, create), Response::Written { .. }));
     cluster.pass(500);
     for node in 1..=3 {
-        assert_eq!(cluster.node(node).replica.conditions.keys.len(), 0, "node {node}");
+        assert_eq!(
+            cluster.node(node).cx.replica.apply().conditions().keys().len(),
+            0,
+            "node {node}"
+        );
     }
     cluster.same_state();
 }

@@ -160,7 +160,8 @@ fn nobody_waits_longer_than_an_election_timeout_for_a_leader_that_does_not_come(
     let alone = cluster.another(leader);
     cluster.cut_off(alone);
     cluster.run_until(5_000, |c| c.node(alone).raft().leader().is_none());
-    let (put, read) = (cluster.send_put(alone, "a", "1"), cluster.send_get(alone, "a"));
+    let put = cluster.send_put(alone, "a", "1");
+    let read = cluster.send_get(alone, "a");
     assert_eq!(cluster.reply(alone, put), None);
     assert_eq!(cluster.reply(alone, read), None);
     cluster.pass(1_100);
@@ -181,7 +182,8 @@ fn a_follower_that_drains_names_the_leader_to_writes() {
     let follower = cluster.another(leader);
     cluster.hold(follower, Lane::Log, true);
     cluster.drain(follower);
-    let (put, read) = (cluster.send_put(follower, "a", "1"), cluster.send_get(follower, "a"));
+    let put = cluster.send_put(follower, "a", "1");
+    let read = cluster.send_get(follower, "a");
     let sent_on = error(cluster.reply(follower, put));
     assert_eq!(
         (sent_on.code, sent_on.leader),
@@ -219,11 +221,13 @@ fn a_transfer_that_another_one_won_is_not_answered_as_done() {
     let [wanted, other] = cluster.others(leader)[..] else { panic!() };
     cluster.cut(leader, wanted);
     let asked = wire(&mut cluster, leader, AdminRequest::Transfer(Some(NodeId(wanted))));
-    let (from, to) = (cluster.replica(leader), cluster.replica(other));
+    let from = cluster.replica(leader);
+    let to = cluster.replica(other);
     let term = cluster.node(leader).raft().term();
     let body = Body::TransferNow;
     let message = Message { from, to, term, body };
-    let (of, after) = (cluster.node(leader).cluster(), cluster.now());
+    let of = cluster.node(leader).cluster();
+    let after = cluster.now();
     cluster.driver(other).event(Event::Peer { message, cluster: of, after });
     cluster.settle();
     cluster.heal();

@@ -310,7 +310,8 @@ fn snapshot_hides_the_outcome_with_and_without_the_reply() {
         cluster.cut_off(follower);
         outgrow(&mut cluster, leader, stands_at.next());
         cluster.heal();
-        cluster.run_until(5_000, |c| c.node(follower).replica.receiver.counters.installed == 1);
+        cluster
+            .run_until(5_000, |c| c.node(follower).cx.replica.receiver().counters().installed == 1);
         cluster.intercept(nothing);
         let answer = refusal(cluster.answer(follower, origin));
         assert_eq!(answer, (ErrorCode::NotLeader, Outcome::Unknown));
@@ -369,7 +370,8 @@ fn older_leader_and_admin_commands_get_not_leader() {
 #[test]
 fn queues_of_follower_and_leader_are_bounded() {
     let (mut cluster, leader, follower) = three(|config| config.max_queued_requests = 4);
-    let (other, before) = (6 - leader - follower, cluster.seq(leader));
+    let other = 6 - leader - follower;
+    let before = cluster.seq(leader);
     cluster.intercept(|m| matches!(&m.body, Body::Append(append) if !append.entries.is_empty()));
     let origins = [0, 1, 2, 3, 4].map(|n| cluster.send_put(follower, "a", &n.to_string()));
     let full = error(cluster.reply(follower, origins[4]));
@@ -406,12 +408,14 @@ fn leader_refuses_one_batch_of_a_proposal_and_appends_the_others() {
 #[test]
 fn leader_appends_only_what_a_client_may_write() {
     let (mut cluster, leader, follower) = three(|_| {});
-    let (term, applied) = (cluster.node(leader).raft().term(), cluster.node(leader).applied());
+    let term = cluster.node(leader).raft().term();
+    let applied = cluster.node(leader).applied();
     let clock = LeaseChange::Clock { now_ms: 1, renewals: Renewals::default() };
     let batches = vec![WriteBatch::lease(&clock).into_bytes().into(), b"no batch".to_vec().into()];
     let body =
         Body::Propose(Proposal { run: 1, number: 1, applied, requires_login: false, batches });
-    let (from, to) = (cluster.replica(follower), cluster.replica(leader));
+    let from = cluster.replica(follower);
+    let to = cluster.replica(leader);
     cluster.intercept(replies);
     cluster.deliver(Message { from, to, term, body });
     cluster.settle();
@@ -458,7 +462,8 @@ fn lagging_follower_does_not_write_with_a_revoked_right() {
     let origin = cluster.begin_write(follower, BOB, &put("b/1", "1"));
     written(cluster.answer(follower, origin));
     cluster.hold(follower, Lane::Log, true);
-    let (user, prefix) = ("bob".into(), b"b/".to_vec());
+    let user = "bob".into();
+    let prefix = b"b/".to_vec();
     let revoke = AccessChange::Grant { user, prefix, rights: Rights::default() };
     assert_eq!(code(&change(&mut cluster, leader, ROOT, &revoke)), None);
     let before = cluster.seq(leader);
@@ -603,7 +608,8 @@ fn pipelined_writes_are_applied_once_and_in_order_while_messages_are_lost() {
             }
         }
         cluster.heal();
-        let (mut last, mut applied) = ([0; 4], 0);
+        let mut last = [0; 4];
+        let mut applied = 0;
         for (n, (node, origin)) in origins.into_iter().enumerate() {
             let answer = cluster.answer(node, origin);
             let is_there = cluster.get(node, &format!("k{n}")).is_some();

@@ -197,7 +197,8 @@ impl Cluster {
                 return;
             }
             for message in mail {
-                let (from, to) = (message.from.node.0, message.to.node.0);
+                let from = message.from.node.0;
+                let to = message.to.node.0;
                 self.messages += 1;
                 let lost =
                     self.lose_one_of > 0 && scatter(self.messages).is_multiple_of(self.lose_one_of);
@@ -221,7 +222,8 @@ impl Cluster {
         };
         if let Some(driver) = slot.driver.as_mut().filter(|driver| !driver.drained) {
             // As if of the same cluster: what is tested here must hold by incarnations alone.
-            let (cluster, after) = (driver.node.cluster(), self.now);
+            let cluster = driver.node.cluster();
+            let after = self.now;
             driver.event(Event::Peer { message, cluster, after });
         }
     }
@@ -473,7 +475,8 @@ impl Cluster {
         let before = disk.op_count();
         disk.crash_at(before + operations);
         run(self);
-        let (done, crashed) = (disk.op_count() - before, disk.is_down());
+        let done = disk.op_count() - before;
+        let crashed = disk.is_down();
         disk.crash(kind);
         self.slots.get_mut(&node).expect("a node").down = true;
         (done, crashed)
@@ -504,7 +507,8 @@ impl Cluster {
         slot.driver = None;
         slot.sim.disk.restart();
         let last = LogImage::read(&slot.env, RAFT_DIR.as_ref()).expect("a whole log").last().0;
-        let (dir, wishes) = (&slot.config.dir, NewCluster::default());
+        let dir = &slot.config.dir;
+        let wishes = NewCluster::default();
         let fresh = (incarnation(node, life), ClusterUid(life));
         let recovery = Recovery::prepare(&slot.env, dir, fresh, &wishes)?;
         let plan = recovery.carry_out()?;
@@ -659,7 +663,8 @@ impl Cluster {
         }
         for (_, slot) in self.slots.iter().filter(|(_, slot)| !slot.down) {
             let node = &slot.driver.as_ref().expect("it is up").node;
-            let (applied, term) = (node.applied(), node.log().term(node.applied()));
+            let applied = node.applied();
+            let term = node.log().term(node.applied());
             assert!(term.is_some(), "entry {applied} is not in the log");
             assert!(slot.sim.jobs.outstanding() < 100);
         }

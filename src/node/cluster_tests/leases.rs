@@ -47,7 +47,7 @@ impl Cluster {
     }
 
     pub(super) fn has_lease(&self, node: u64, id: LeaseId) -> bool {
-        self.node(node).replica.replicated.leases().get(id).is_some()
+        self.node(node).cx.replica.rows().leases().get(id).is_some()
     }
 
     fn lease_keys(&mut self, node: u64, id: LeaseId) -> Result<Vec<String>, ErrorCode> {
@@ -217,7 +217,8 @@ fn leases_that_end_together_have_a_sequence_number_each() {
 fn lease_renewals_share_entries_and_no_lease_means_no_entry() {
     let (mut cluster, leader) = Cluster::with_leader(3, tiny);
     let ids: Vec<_> = (0..20).map(|_| cluster.grant(leader, 3_000)).collect();
-    let (first, began) = (cluster.node(leader).applied(), cluster.now());
+    let first = cluster.node(leader).applied();
+    let began = cluster.now();
     let mut origins = Vec::new();
     for id in ids.iter().cycle().take(200) {
         origins.push(cluster.send_renewal(leader, *id));
@@ -244,7 +245,7 @@ fn lease_comes_with_a_snapshot_and_ends_there() {
     cluster.restart(follower);
     crash_and_outgrow(&mut cluster, leader, follower);
     cluster.restart(follower);
-    cluster.run_until(20_000, |c| c.node(follower).replica.receiver.counters.installed == 1);
+    cluster.run_until(20_000, |c| c.node(follower).cx.replica.receiver().counters().installed == 1);
     assert_eq!(cluster.lease_keys(follower, id).unwrap(), ["k"]);
     cluster.run_until(70_000, |c| !c.has_lease(follower, id));
     assert_eq!(cluster.get(follower, "k"), None);
@@ -287,7 +288,7 @@ impl Cluster {
     /// The keys that a node looks up to refuse one more key of a full lease.
     fn lookups_of_refusal(&mut self, node: u64, id: LeaseId) -> u64 {
         // Only lookups in tables are counted.
-        self.driver(node).node.replica.machine.freeze();
+        self.driver(node).node.cx.replica.machine_mut().freeze();
         self.settle();
         let lookups = |cluster: &Self| {
             let lookups = cluster.node(node).machine().engine().stats().lookups;
@@ -321,11 +322,12 @@ fn full_lease_is_searched_at_most_once() {
 #[test]
 fn full_lease_is_judged_alike_after_restarts() {
     let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
-    let (id, follower) = (cluster.full_lease(leader), cluster.another(leader));
+    let id = cluster.full_lease(leader);
+    let follower = cluster.another(leader);
     let mut next = FULL;
     // Checks that the lease has room for exactly this many keys, and fills it.
     let mut fill = |cluster: &mut Cluster, room: usize| {
-        cluster.driver(follower).node.replica.machine.freeze();
+        cluster.driver(follower).node.cx.replica.machine_mut().freeze();
         cluster.pass(300);
         cluster.restart(follower);
         let too_many = cluster.attach(leader, id, next..next + room + 1);
@@ -352,7 +354,7 @@ fn full_lease_is_judged_alike_after_restarts() {
     cluster.send_delete(leader, &long_key(21));
     fill(&mut cluster, 1);
     cluster.same_state();
-    let links = |node| cluster.node(node).replica.replicated.leases().get(id).unwrap().links;
+    let links = |node| cluster.node(node).cx.replica.rows().leases().get(id).unwrap().links;
     assert_eq!(links(follower), links(leader));
 }
 

@@ -6,7 +6,8 @@ use beachdb_proto::Response;
 
 /// Milliseconds that 2 MiB of puts take, all sent at once.
 fn time_of_writes(cluster: &mut Cluster, leader: u64) -> u64 {
-    let (value, begun) = ("v".repeat(64 << 10), cluster.now());
+    let value = "v".repeat(64 << 10);
+    let begun = cluster.now();
     let keys = (0..32).map(|n| format!("key-{n}"));
     let puts: Vec<_> = keys.map(|key| cluster.send_put(leader, &key, &value)).collect();
     for put in puts {
@@ -33,7 +34,8 @@ fn writers_are_slowed_down_for_a_majority_of_replicas_and_not_for_one_alone() {
     // 8 MiB a second, but for the first few and a burst.
     let ms = time_of_writes(&mut cluster, leader);
     assert!((80..400).contains(&ms), "{ms} ms");
-    let (node, now) = (cluster.node(leader), cluster.now());
+    let node = cluster.node(leader);
+    let now = cluster.now();
     let shown = node.figures(now).engine.unwrap().write_pressure;
     assert!(shown > 0.0 && node.stats(now).engine["write_pressure"] == shown, "{shown}");
     // What one said that is not heard any more does not count for long.

@@ -29,7 +29,8 @@ fn write(cluster: &mut Cluster, leader: u64, batch: &WriteBatch) {
 fn range_deletes(n: usize) -> WriteBatch {
     let mut batch = WriteBatch::new();
     for n in n * MAX_BATCH_RANGE_DELETES..(n + 1) * MAX_BATCH_RANGE_DELETES {
-        let (start, end) = (format!("key-{n:05}"), format!("key-{n:05}~"));
+        let start = format!("key-{n:05}");
+        let end = format!("key-{n:05}~");
         batch.delete_range(start.as_bytes(), end.as_bytes()).unwrap();
     }
     batch
@@ -41,7 +42,8 @@ fn range_deletes(n: usize) -> WriteBatch {
 #[test]
 fn a_follower_that_cannot_compact_waits_with_range_deletes_and_goes_on_when_it_can() {
     let (mut cluster, leader) = Cluster::with_leader(3, tiny);
-    let (slow, other) = (cluster.others(leader)[0], cluster.others(leader)[1]);
+    let slow = cluster.others(leader)[0];
+    let other = cluster.others(leader)[1];
     // One table, in whose range all of them lie.
     let mut ends = WriteBatch::new();
     ends.put(b"key-", b"first").unwrap();
@@ -93,10 +95,11 @@ fn history_does_not_stop_apply_at_the_limit_for_range_deletes() {
     let old = cluster.node(alone).last_seq();
     let batches = 2 * MAX_APPLIED_RANGE_DELETES / MAX_BATCH_RANGE_DELETES;
     let batches = (0..batches).map(|n| range_deletes(n).into_bytes().into()).collect();
-    let (now, mut out) = (cluster.now(), Vec::new());
+    let now = cluster.now();
+    let mut out = Vec::new();
     let node = &mut cluster.driver(alone).node;
-    node.replica.step_raft(now, beachdb_raft::Event::Propose(batches), &mut out);
-    assert!(out.is_empty() && node.replica.refusal.is_none());
+    let stepped = node.cx.replica.step_raft(now, beachdb_raft::Event::Propose(batches), &mut out);
+    assert!(out.is_empty() && matches!(stepped.answer, Ok(Some(_))));
     let last = node.log().last().0;
     cluster.pass(60_000);
     let applied = cluster.node(alone).applied();

@@ -60,7 +60,8 @@ fn pitfall_36_a_try_that_is_still_in_the_log_of_a_deposed_leader_is_not_applied_
     for seed in 0..5 {
         let (mut cluster, old, id) = with_session(seed);
         cluster.redirect();
-        let (mine, other) = (session_put(id, 1, "mine"), session_put(id, 2, "changed since"));
+        let mine = session_put(id, 1, "mine");
+        let other = session_put(id, 2, "changed since");
         // The first try reaches nobody but its leader.
         cluster.cut_off(old);
         let lost = cluster.send(old, write(&mine));
@@ -129,7 +130,7 @@ fn register_as(cluster: &mut Cluster, node: u64, conn: u64) -> u64 {
 }
 
 fn has_shares(cluster: &Cluster, node: u64) -> bool {
-    cluster.node(node).replica.replicated.features() & FEATURE_SESSION_SHARES != 0
+    cluster.node(node).cx.replica.rows().features() & FEATURE_SESSION_SHARES != 0
 }
 
 /// Guarantee: S6
@@ -142,7 +143,7 @@ fn sessions_of_other_users_are_not_displaced() {
     for n in 0..30 {
         if n == 15 {
             // It counts the sessions in its tables.
-            cluster.driver(follower).node.replica.machine.freeze();
+            cluster.driver(follower).node.cx.replica.machine_mut().freeze();
             cluster.settle();
             cluster.restart(follower);
         }
@@ -153,7 +154,7 @@ fn sessions_of_other_users_are_not_displaced() {
         assert_eq!(code(&written), None, "session {id}");
     }
     cluster.same_state();
-    assert_eq!(cluster.node(follower).replica.replicated.session_stats().outcomes, 4);
+    assert_eq!(cluster.node(follower).cx.replica.rows().session_stats().outcomes, 4);
 }
 
 /// Guarantee: N8

@@ -52,7 +52,8 @@ impl Cluster {
                 Err(error) => panic!("{error:?}"),
             }
             if source.below(4) == 0 {
-                let (key, value) = (source.key(), source.value());
+                let key = source.key();
+                let value = source.value();
                 let mut batch = WriteBatch::new();
                 match source.below(3) {
                     0 => batch.delete(&key).unwrap(),
@@ -83,7 +84,8 @@ fn small(config: &mut NodeConfig) {
 fn txn_branches_are_the_same_on_every_node_and_after_restarts() {
     for seed in 0..4 {
         let mut cluster = Cluster::seeded(seed, 3, small);
-        let (mut source, mut model) = (TxnSource::new(seed), TxnModel::default());
+        let mut source = TxnSource::new(seed);
+        let mut model = TxnModel::default();
         cluster.elect();
         for round in 0..6 {
             cluster.run_txns(&mut source, &mut model, 60);
@@ -110,11 +112,12 @@ fn txn_branches_are_the_same_on_every_node_and_after_restarts() {
 fn versions_come_with_a_snapshot() {
     let (mut cluster, leader) = Cluster::with_leader(3, tiny);
     let follower = cluster.another(leader);
-    let (mut source, mut model) = (TxnSource::new(7), TxnModel::default());
+    let mut source = TxnSource::new(7);
+    let mut model = TxnModel::default();
     cluster.run_txns(&mut source, &mut model, 60);
     crash_and_outgrow(&mut cluster, leader, follower);
     cluster.restart(follower);
-    cluster.run_until(20_000, |c| c.node(follower).replica.receiver.counters.installed == 1);
+    cluster.run_until(20_000, |c| c.node(follower).cx.replica.receiver().counters().installed == 1);
     cluster.pass(3_000);
     assert_eq!(cluster.txn_keys(follower), model.keys);
     cluster.admin(leader, crate::Admin::Transfer(Some(NodeId(follower)))).unwrap();
@@ -143,7 +146,7 @@ fn txns_wait_until_every_member_supports_them() {
 fn txn_that_cannot_be_judged_stops_apply_until_the_disk_works() {
     let (mut cluster, alone) = Cluster::with_leader(1, |config| config.cache_bytes = 0);
     cluster.put(alone, "txn-a", "1");
-    cluster.driver(alone).node.replica.machine.freeze();
+    cluster.driver(alone).node.cx.replica.machine_mut().freeze();
     cluster.settle();
     cluster.break_tables(alone, true);
     let batch = WriteBatch::txn(&Txn {

@@ -109,7 +109,8 @@ fn what_a_user_may_do_changes_on_connections_that_stand_and_on_every_node() {
     assert_eq!(both(&mut cluster, "c/1"), [None, None]);
     assert_eq!(both(&mut cluster, "b/1"), [denied, denied]);
     // Who logged in with the old token is nobody any more.
-    let (new, user) = (token("bob-again"), "bob".to_owned());
+    let new = token("bob-again");
+    let user = "bob".to_owned();
     let other = AccessChange::Token { user, token: Verifier::new(&new, || 5) };
     assert_eq!(code(&change(&mut cluster, leader, ROOT, &other)), None);
     assert_eq!(both(&mut cluster, "c/1"), [stranger, stranger]);
@@ -164,7 +165,7 @@ fn a_session_that_nobody_has_yet_is_refused_for_good_and_one_that_is_being_given
     );
     // Root's session will be the next entry, which bob has guessed. Both are in one turn.
     let node = cluster.node(leader);
-    let next = node.requests.next_place(&node.replica).0;
+    let next = beachdb_raft::LogStore::last(node.log()).0.next().0;
     let guess = write(next);
     let batch = BatchRef::parse(guess.as_bytes()).unwrap();
     let [roots, bobs] = [ROOT, BOB].map(|conn| Origin { conn, request_id: cluster.next_request() });
@@ -272,7 +273,8 @@ fn a_new_leader_proposes_nothing_before_it_knows_what_was_acknowledged_before_it
 #[test]
 fn nothing_is_due_while_writes_wait_until_it_is_known_who_may_write() {
     let (mut cluster, alone) = leads_without_its_users();
-    let (now, origin) = (cluster.now(), Origin { conn: STRANGER, request_id: 1 });
+    let now = cluster.now();
+    let origin = Origin { conn: STRANGER, request_id: 1 };
     let driver = cluster.driver(alone);
     driver.request(origin, Request::Register, 10_000);
     // Its log is not read back meanwhile.
@@ -295,7 +297,7 @@ fn a_session_that_was_asked_for_before_its_user_was_known_is_not_everybodys() {
         panic!("root may write");
     };
     assert_eq!(
-        cluster.node(alone).replica.replicated.session_owner(session.client_id),
+        cluster.node(alone).cx.replica.rows().session_owner(session.client_id),
         Some("root")
     );
 }
@@ -481,7 +483,8 @@ fn whatever_breaks_no_stranger_gets_in_and_nobody_who_was_shut_out() {
     for seed in 0..10 {
         let mut random = SimRandom::new(seed);
         let (mut cluster, _) = guarded(|_| {});
-        let (mut conn, mut shut_out) = (1_000, false);
+        let mut conn = 1_000;
+        let mut shut_out = false;
         let mut hopeless: Vec<(u64, Origin)> = Vec::new();
         for _ in 0..80 {
             let node = 1 + random.below(3);
@@ -501,7 +504,8 @@ fn whatever_breaks_no_stranger_gets_in_and_nobody_who_was_shut_out() {
                 && log_in(&mut cluster, leader, conn, "root", &token("root")) == Response::LoggedIn
             {
                 let rights = Rights { read: shut_out, write: shut_out };
-                let (user, prefix) = ("bob".to_owned(), b"b/".to_vec());
+                let user = "bob".to_owned();
+                let prefix = b"b/".to_vec();
                 let revokes = !std::mem::take(&mut shut_out);
                 // What bob still waits for may be his by then.
                 hopeless.retain(|(_, origin)| origin.conn % 10 == 2);

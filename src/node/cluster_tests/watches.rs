@@ -33,7 +33,8 @@ impl Entries {
 
     /// All changes of clients, in order.
     fn changes(&self) -> Vec<Change> {
-        let (mut model, mut changes) = (TxnModel::default(), Vec::new());
+        let mut model = TxnModel::default();
+        let mut changes = Vec::new();
         for (index, (payload, outcome)) in (1..).map(LogIndex).zip(self.0.values()) {
             assert!(self.0.contains_key(&index), "entry {index} was applied by no node");
             let batch = BatchRef::parse(payload).unwrap();
@@ -124,7 +125,8 @@ struct Client {
 
 impl Client {
     fn new(source: &mut TxnSource, next: SequenceNumber) -> Self {
-        let (a, b) = (source.key(), source.key());
+        let a = source.key();
+        let b = source.key();
         let (start, end) = match source.below(5) {
             0 => (vec![], vec![]),
             1 => (a, vec![]),
@@ -208,7 +210,8 @@ fn write_something(cluster: &mut Cluster, source: &mut TxnSource) {
         }
         3 => batch.delete(&source.key()).unwrap(),
         4 => {
-            let (a, b) = (source.key(), source.key());
+            let a = source.key();
+            let b = source.key();
             let end = [&a.clone().max(b.clone())[..], b"0"].concat();
             batch.delete_range(&a.min(b), &end).unwrap();
         }
@@ -260,10 +263,13 @@ fn disturb(cluster: &mut Cluster, entries: &mut Entries, source: &mut TxnSource)
 /// Guarantee: R13
 #[test]
 fn every_change_is_heard_once_and_in_order_over_restarts_snapshots_and_leaders() {
-    let (mut replies, mut installed, mut heard) = (0, 0, 0);
+    let mut replies = 0;
+    let mut installed = 0;
+    let mut heard = 0;
     for seed in 0..6 {
         let mut cluster = Cluster::seeded(seed, 3, observed);
-        let (mut source, mut entries) = (TxnSource::new(seed), Entries::default());
+        let mut source = TxnSource::new(seed);
+        let mut entries = Entries::default();
         let first = begin_history(&mut cluster);
         let mut clients: Vec<_> = (0..10).map(|_| Client::new(&mut source, first)).collect();
         for round in 0..400 {
@@ -302,9 +308,10 @@ fn every_change_is_heard_once_and_in_order_over_restarts_snapshots_and_leaders()
             let differ = expected.iter().zip(found).position(|(a, b)| a != b);
             let at = differ.map(|n| (&expected[n], &found[n]));
             assert!(at.is_none() && expected.len() == found.len(), "{range}: {at:?}");
-            (replies, heard) = (replies + count, heard + found.len());
+            replies = replies + count;
+            heard = heard + found.len();
         }
-        let count = |node| cluster.node(node).replica.receiver.counters.installed;
+        let count = |node| cluster.node(node).cx.replica.receiver().counters().installed;
         installed += (1..=3).map(count).sum::<u64>();
     }
     assert!(installed > 0 && replies > 2_000 && heard > 2_000, "{installed} {replies} {heard}");
@@ -318,7 +325,8 @@ fn waiting_watches_continue_after_an_installed_snapshot() {
     let follower = cluster.another(leader);
     cluster.pass(300);
     let watch = |cluster: &mut Cluster, node, key: &str, from, wait_ms| {
-        let (start, end) = (key.as_bytes(), [key.as_bytes(), b"\0"].concat());
+        let start = key.as_bytes();
+        let end = [key.as_bytes(), b"\0"].concat();
         let watch = Request::Watch { from, wait_ms, max_bytes: 0, start, end: &end };
         let origin = Origin { conn: 9, request_id: cluster.next_request() };
         cluster.driver(node).request(origin, watch, 1_000);
@@ -338,7 +346,7 @@ fn waiting_watches_continue_after_an_installed_snapshot() {
     // The tables have the changes, and its disk hangs.
     cluster.hold(follower, Lane::Read, true);
     cluster.pause(follower, false);
-    cluster.run_until(20_000, |c| c.node(follower).replica.receiver.counters.installed == 1);
+    cluster.run_until(20_000, |c| c.node(follower).cx.replica.receiver().counters().installed == 1);
     assert!(cluster.now().since(begun_at) < 30_000_000_000);
     assert_eq!(cluster.reply(follower, short), None);
     cluster.pass(31_100);
@@ -401,7 +409,7 @@ fn reads_below_the_floor_are_refused_alike_on_every_node() {
     let follower = cluster.another(leader);
     crash_and_outgrow(&mut cluster, leader, follower);
     cluster.restart(follower);
-    cluster.run_until(20_000, |c| c.node(follower).replica.receiver.counters.installed == 1);
+    cluster.run_until(20_000, |c| c.node(follower).cx.replica.receiver().counters().installed == 1);
     cluster.pass(3_000);
     for node in 1..=3 {
         let floor = cluster.node(node).status(Nanos(0)).history_floor;

@@ -376,10 +376,10 @@ impl Node<RaftLog, EngineMachine> {
         if node.is_blank() {
             // A power loss may have left no more than the uid of how it began. Nothing was promised
             // to that cluster, which will say its uid again.
-            node.replica.cluster_uid = ClusterUid::NONE;
+            node.cx.replica.forget_cluster();
         }
-        node.replica.compare_list();
-        if let Some(waits) = node.cluster.waits_to_belong(&node.replica) {
+        crate::cluster::formation::compare_list(&node.cx.replica);
+        if let Some(waits) = node.cluster.formation().waits_to_belong(&node.cx) {
             log::warn!("cluster: this node is not a member of a cluster yet reason={waits:?}");
         }
         Ok(node)
@@ -398,7 +398,8 @@ mod tests {
         let mut log = MemLog::new(sim::env(1).0.jobs);
         let check = |log: &MemLog, index, term| check_fit(log, (LogIndex(index), Term(term)));
         assert_eq!(check(&log, 0, 0), Ok(()), "both empty");
-        let (applied, last) = (LogIndex(3), LogIndex(0));
+        let applied = LogIndex(3);
+        let last = LogIndex(0);
         assert_eq!(
             check(&log, 3, 1),
             Err(UnfitError::LogBehind { applied, last }),
@@ -418,7 +419,8 @@ mod tests {
         assert_eq!(check(&log, 0, 0), Ok(()), "engine/ can be built again from a whole log");
         assert_eq!(check(&log, 3, 2), Ok(()));
         assert_eq!(check(&log, 6, 3), Ok(()));
-        let (expected, found) = (Term(1), Term(2));
+        let expected = Term(1);
+        let found = Term(2);
         assert_eq!(check(&log, 3, 1), Err(UnfitError::OtherHistory { applied, expected, found }));
         log.release_to(LogIndex(4));
         assert_eq!(check(&log, 4, 2), Ok(()), "released exactly up to what was applied");

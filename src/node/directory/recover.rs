@@ -258,10 +258,12 @@ impl Recovery {
         }
         let Found { image, applied, superseded } = Found::read(env, dir)?;
         let mut memberships = image.recovery.memberships.clone();
-        let (mut first, mut last) = (image.first_index(), image.last());
+        let mut first = image.first_index();
+        let mut last = image.last();
         if let Some(members) = &superseded {
             memberships = vec![members.clone()];
-            (first, last) = (applied.0.next(), applied);
+            first = applied.0.next();
+            last = applied;
         }
         if memberships.iter().all(|(_, members)| members.is_empty()) {
             let given_up = given_up(&*env.disk, dir)?;

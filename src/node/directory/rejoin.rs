@@ -260,7 +260,8 @@ fn move_all(
     kept: &dyn Fn(&str) -> bool,
 ) -> Result<(), IoError> {
     for entry in disk.list(from)? {
-        let (here, there) = (from.join(&entry.name), to.join(&entry.name));
+        let here = from.join(&entry.name);
+        let there = to.join(&entry.name);
         if kept(&entry.name) {
             continue;
         }

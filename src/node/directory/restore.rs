@@ -223,7 +223,8 @@ pub fn restore(env: &Env, plan: &RestorePlan) -> Result<Restored, RestoreError> 
     check_target(disk, dir)?;
     let settled = IdentityFile::settled(identity);
     IdentityFile { restoring: true, ..settled.clone() }.write(disk, dir)?;
-    let (engine, log) = (dir.join(ENGINE_DIR), dir.join(LOG_DIR));
+    let engine = dir.join(ENGINE_DIR);
+    let log = dir.join(LOG_DIR);
     for part in [&engine, &log] {
         empty(disk, part)?;
     }

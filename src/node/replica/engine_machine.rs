@@ -253,7 +253,8 @@ impl StateMachine for EngineMachine {
     ) -> Option<Box<dyn SnapshotSource>> {
         let files = self.engine.file_snapshot()?;
         let (index, term) = files.applied();
-        let (bytes, body) = (files.bytes(), files.body().clone());
+        let bytes = files.bytes();
+        let body = files.body().clone();
         let meta = Arc::new(SnapshotMeta { index, term, membership, bytes, body });
         Some(Box::new(EngineSource { meta, files }))
     }

@@ -1,46 +1,26 @@
 //! [`OwnedJobs`]: each job is submitted with its owner, so that its completion is passed to that owner at once.
 
 use beachdb_env::{Job, JobId, Jobs, Lane};
+use std::any::TypeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Who takes the completion of a job. Those of the log and of the state machine have none here:
-/// both know their own jobs.
+/// The type that takes the completion of a job. The log and the state machine know their own jobs,
+/// so those have no owner.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum JobOwner {
-    /// Reads entries back that are to be applied.
-    Replay,
-    /// Looks up the keys of conditions.
-    Conditions,
-    /// Reads what transactions must know.
-    Txns,
-    /// Measures the free space, and examines the data directory.
-    Space,
-    /// Reads entries back for a follower.
-    Fetch,
-    /// Reads a piece of a snapshot for a follower, or checks it.
-    SnapshotSender,
-    /// Writes a piece of a snapshot from the leader.
-    SnapshotReceiver,
-    /// Finds what a client wants to read.
-    Reads,
-    /// Finds what the reply to a transaction needs.
-    TxnReplies,
-    /// Finds the keys of a lease for a client.
-    LeaseListings,
-    /// Finds old changes for a watch.
-    Watches,
-    /// Makes a checkpoint, or checks all files.
-    Maintenance,
-    /// Creates the directory of a child.
-    Split,
-    /// Checks whether a split is possible.
-    SplitCheck,
-    /// Creates an empty replica of another region, or marks this one as removed.
-    Hosting,
+pub(crate) struct JobOwner(TypeId);
+
+impl JobOwner {
+    pub fn of<T: 'static>() -> Self {
+        Self(TypeId::of::<T>())
+    }
+
+    pub fn is<T: 'static>(self) -> bool {
+        self == Self::of::<T>()
+    }
 }
 
-/// See the module.
+/// The jobs that are not done, each with its owner.
 pub(crate) struct OwnedJobs {
     jobs: Arc<dyn Jobs>,
     owners: BTreeMap<JobId, JobOwner>,

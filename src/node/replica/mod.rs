@@ -1,58 +1,70 @@
-//! [`Replica`]: this node's copy of the cluster's log and state. It owns Raft, the log, the state machine, and all that keeps them
-//! alike on every node: apply, snapshots, log retention, the space on the disk, and what is known
-//! of the other nodes.
+//! [`Replica`]: this node's copy of the cluster's log and state. It knows no client.
 //!
-//! It knows no client. What clients wait for is reported as [`ReplicaEvent`]s and [`Applied`]
-//! entries, and whoever steps the replica passes them on at once.
+//! ```text
+//! raft/       Raft's writes and messages, old entries for followers, the other nodes
+//! apply/      from a committed entry to the state: conditions, transactions, history, splits
+//! rows/       the replicated rows: members, sessions, users, leases, regions
+//! snapshots/  snapshots to and from other replicas, and what the log keeps for them
+//! disk/       free space, the data directory, read errors
+//! ```
+//!
+//! Each part owns its state and its methods, and receives the shared [`Core`] as a parameter. This
+//! file passes events to the parts, and answers questions that concern several of them. Each call
+//! that steps Raft returns its [`Consequences`].
 
-use self::raft::fetch::{Durable, Fetches};
-use self::raft::outbox::Outbox;
-use self::raft::peers::Peers;
-use self::raft::quorum_path::QuorumPath;
+use self::core::Core;
+use self::raft::RaftIo;
+use self::raft::fetch::Fetches;
+use self::raft::peers::{Lack, Peers};
 use crate::config::Tuning;
-use crate::replica::state_machine::StateMachine;
-use crate::types::FatalError;
-use crate::{Identity, NodeConfig, Parts, SnapshotStatus, Tally};
-use apply::Applied;
-use apply::change_buffer::ChangeBuffer;
-use apply::conditions::Conditions;
-use apply::history::History;
-use apply::lease_clock::LeaseClock;
-use apply::split::Splitting;
-use apply::txns::Txns;
-use apply::user_changes::UserChanges;
-use beachdb_base::limits::SEGMENTS_AT_OPEN;
-use beachdb_base::recorder::TraceRing;
-use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos, ReplicaId, SequenceNumber, Term};
-use beachdb_env::Env;
+use crate::types::{FatalError, Observed, RAFT};
+use crate::{Action, Identity, Logins, NodeConfig, Parts, PeerFacts, Tally};
+use apply::txn_facts::Before;
+use apply::{
+    Applied, Applier, ReplayLack, ReplayStatus, has_too_many_range_deletes, trace_machine,
+};
+use beachdb_base::batch::{BatchRef, WriteBatch};
+use beachdb_base::lease::Renewals;
+use beachdb_base::recorder::{TraceEvent, TraceRing};
+use beachdb_base::trace::StageStats;
+use beachdb_base::{
+    ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId, SequenceNumber, Term,
+};
+use beachdb_env::{Completion, Env};
 use beachdb_raft::message::Body;
-use beachdb_raft::{Action, Entry, Event, LogStore, ProposeError, Raft, ReadId, Start};
+use beachdb_raft::{
+    Action as RaftAction, Entry, Event, HardState, LogOutcome, LogStore, Message, Raft, Role, Start,
+};
+use disk::data_dir::DataDir;
 use disk::read_faults::ReadFaults;
 use disk::space::Space;
-use jobs::OwnedJobs;
-use neighbors::Neighbors;
-use rate_limited_events::RateLimitedEvents;
+use jobs::{JobOwner, OwnedJobs};
+use machine::MachineState;
+use neighbors::{Neighbors, RegionView};
 use rows::Replicated;
 use rows::session_shares::SharesProposal;
 use snapshots::log_retention::LogRetention;
 use snapshots::receive::Receiver;
 use snapshots::send::Sender;
-use std::collections::VecDeque;
-
-/// Trace events kept in memory; the oldest is overwritten.
-const TRACE_EVENTS: usize = 4_096;
+use state_machine::{MachineOutcome, StateMachine};
+use step::{Consequences, Step};
 
 pub mod apply;
+mod core;
 pub mod disk;
 pub mod engine_machine;
 pub mod jobs;
+pub mod machine;
 pub mod neighbors;
 pub mod pace;
 pub mod raft;
-pub mod rate_limited_events;
 pub mod rows;
 pub mod snapshots;
 pub mod state_machine;
+pub mod step;
+
+/// Trace events kept in memory; the oldest is overwritten.
+const TRACE_EVENTS: usize = 4_096;
 
 /// From start to stop.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -67,97 +79,40 @@ pub(crate) enum Phase {
     Stopped,
 }
 
-/// What Raft decided about requests of clients.
-#[derive(Debug)]
-pub(crate) enum ReplicaEvent {
-    /// The offered writes are in the log, from `first` on.
-    Proposed { first: LogIndex, term: Term },
-    /// The answer to a read index: the entry to wait for, or `None` without a leader.
-    ReadIndex { read: ReadId, index: Option<LogIndex> },
-    /// The leader has begun to transfer its leadership.
-    TransferStarted,
-    /// This node no longer leads in `term`. Its log had these entries after the last applied one,
-    /// as far as they were in memory.
-    Deposed { term: Term, entries: Vec<Entry> },
-    /// The role, the term, or the leader changed.
-    RoleChanged { leads: bool },
+/// The result of a job of the log or of the state machine.
+#[must_use]
+pub(crate) enum Stored {
+    /// The state machine has flushed.
+    Flushed(Consequences),
+    /// A snapshot has replaced the state. The caller answers the writes whose entries it has
+    /// replaced, and then calls [`Replica::report_installed`].
+    Installed {
+        at: (LogIndex, Term),
+        membership: (LogIndex, Membership),
+    },
+    Other(Consequences),
 }
 
-/// See the module.
+/// Raft, the log, the state machine, and the parts that keep them alike on every node.
 pub(crate) struct Replica<L, S> {
-    pub config: NodeConfig,
-    pub identity: Identity,
-    /// The cluster that this node belongs to; none while the node is blank.
-    pub cluster_uid: ClusterUid,
-    pub env: Env,
-    pub jobs: OwnedJobs,
-    pub phase: Phase,
-    pub raft: Raft,
-    /// A buffer that is used again.
-    pub raft_effects: Vec<Action>,
-    /// Events for Raft, in order. Empty between two events of the node.
-    pub raft_next: VecDeque<Event>,
-    /// Why Raft did not take the last proposal or transfer. The caller takes it at once.
-    pub refusal: Option<ProposeError>,
-    /// Reports for the owner of the requests. Empty between two events of the node.
-    pub events: VecDeque<ReplicaEvent>,
-    /// Entries that were applied and not answered yet. Empty between two events of the node.
-    pub applied_entries: Vec<Applied>,
-    pub log: L,
-    pub machine: S,
-    pub replicated: Replicated,
-    pub apply: apply::Progress,
-    pub conditions: Conditions,
-    pub txns: Txns,
-    pub split: Splitting,
-    pub neighbors: Neighbors,
-    pub history: History,
-    /// When this node may propose shares of the sessions.
-    pub(crate) shares_proposal: SharesProposal,
-    pub lease_clock: LeaseClock,
-    /// The rounds of renewals in the entries that were just applied. Empty between two events of
-    /// the node.
-    pub applied_rounds: Vec<u64>,
-    pub recent_changes: ChangeBuffer,
-    pub outbox: Outbox,
-    pub durable: Durable,
-    pub fetches: Fetches,
-    pub sender: Sender,
-    pub receiver: Receiver,
-    pub retention: LogRetention,
-    /// The log is kept for followers only, up to this entry.
-    pub log_kept_to: Option<LogIndex>,
-    pub peers: Peers,
-    pub user_changes: UserChanges,
-    pub space: Space,
-    pub read_faults: ReadFaults,
-    pub quorum_path: QuorumPath,
-    pub trace: TraceRing,
-    pub rate_limited: RateLimitedEvents,
-    pub tally: Tally,
-    /// The leader and its term, as last logged.
-    pub logged_leader: Option<(ReplicaId, Term)>,
-    /// When this node last became the leader.
-    pub leads_since: Nanos,
-    /// Raft found an impossible state: the process must stop.
-    pub broken: Option<FatalError>,
+    core: Core<L, S>,
+    io: RaftIo,
+    peers: Peers,
+    fetches: Fetches,
+    apply: Applier,
+    shares: SharesProposal,
+    sender: Sender,
+    receiver: Receiver,
+    retention: LogRetention,
+    space: Space,
+    neighbors: Neighbors,
 }
 
+/// Events.
 impl<L: LogStore, S: StateMachine> Replica<L, S> {
     /// A follower. If it is the only voter, it campaigns at its first step.
     pub fn new(config: NodeConfig, env: Env, has_data_dir: bool, parts: Parts<L, S>) -> Self {
-        let Parts {
-            identity,
-            mut log,
-            hard_state,
-            memberships,
-            users_changed,
-            cluster,
-            machine,
-            ..
-        } = parts;
-        let mut replicated = parts.replicated;
-        let id = identity.replica();
+        let Parts { identity, mut log, memberships, machine, mut replicated, .. } = parts;
         let applied = machine.applied().0;
         if let Some(membership) = memberships.iter().rfind(|(index, _)| *index <= applied) {
             replicated.bootstrap(membership.clone());
@@ -165,172 +120,890 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         // What the state machine has on the disk is committed, even if the log has no record of it.
         log.applied_to(applied);
         let committed = log.committed();
-        let start =
-            Start { hard_state, applied: applied.max(committed.unwrap_or_default()), memberships };
-        let raft = Raft::new(&config.raft_config(id), start, &log);
+        let start = Start {
+            hard_state: parts.hard_state,
+            applied: applied.max(committed.unwrap_or_default()),
+            memberships,
+        };
+        let raft = Raft::new(&config.raft_config(identity.replica()), start, &log);
         // The log reserves no space before the free space is known.
         log.allow_spares(Some(0));
-        let data_dir = has_data_dir.then(|| disk::data_dir::DataDir::open(&*env.disk, &config.dir));
-        let most_segments = config.log_tail_entries + SEGMENTS_AT_OPEN as u64;
-        let has_many_segments = log.stats().segments > most_segments;
-        let mut replica = Self {
+        let data_dir = has_data_dir.then(|| DataDir::open(&*env.disk, &config.dir));
+        let mut core = Core {
+            config,
             identity,
-            cluster_uid: cluster,
+            cluster_uid: parts.cluster,
             jobs: OwnedJobs::new(env.jobs.clone()),
             env,
             phase: Phase::Running,
             raft,
-            raft_effects: Vec::new(),
-            raft_next: VecDeque::new(),
-            refusal: None,
-            events: VecDeque::new(),
-            applied_entries: Vec::new(),
-            replicated,
-            apply: apply::Progress::new(applied, committed, has_many_segments),
-            conditions: Conditions::default(),
-            txns: Txns::default(),
-            split: Splitting::default(),
-            neighbors: Neighbors::default(),
-            history: History::default(),
-            shares_proposal: SharesProposal::default(),
-            lease_clock: LeaseClock::default(),
-            applied_rounds: Vec::new(),
-            recent_changes: ChangeBuffer::new(config.change_buffer_bytes),
-            outbox: Outbox::default(),
-            durable: Durable::new(log.last().0),
-            fetches: Fetches::default(),
-            sender: Sender::new(config.snapshot_rate),
-            receiver: Receiver::default(),
-            retention: LogRetention::default(),
-            log_kept_to: None,
-            peers: Peers::default(),
-            user_changes: UserChanges::new(users_changed),
-            space: Space::new(config.reserve_bytes, data_dir),
-            read_faults: ReadFaults::default(),
-            quorum_path: QuorumPath::default(),
-            trace: TraceRing::new(TRACE_EVENTS),
-            rate_limited: RateLimitedEvents::default(),
-            tally: Tally::default(),
-            logged_leader: None,
-            leads_since: Nanos::ZERO,
-            broken: None,
             log,
             machine,
-            config,
+            replicated,
+            read_faults: ReadFaults::default(),
+            trace: TraceRing::new(TRACE_EVENTS),
+            tally: Tally::default(),
         };
-        replica.begin_history();
-        replica
-    }
-}
-
-impl<L: LogStore, S: StateMachine> Replica<L, S> {
-    /// Whether the node is about to stop, or may have to.
-    pub(crate) fn is_stopping(&self) -> bool {
-        self.phase != Phase::Running || self.space.data_dir.is_in_doubt()
-    }
-
-    /// Whether reads are served, here, and writes, here or by the leader it knows: it has applied
-    /// everything that was committed when it came up, and is not about to be replaced by a
-    /// snapshot.
-    #[must_use]
-    pub(crate) fn is_ready(&self) -> bool {
-        !self.is_stopping()
-            && self.has_caught_up()
-            && self.raft.leader().is_some()
-            && !self.receiver.is_installing()
-            && self.stuck().is_none()
-            && !self.apply_stands_still_on_ranges()
-    }
-
-    /// Which life of which node it is.
-    #[must_use]
-    pub(crate) const fn id(&self) -> ReplicaId {
-        self.identity.replica()
-    }
-
-    /// The membership in force at what is durable without the log, and the entry that set it: what
-    /// a snapshot carries.
-    #[must_use]
-    pub(crate) fn durable_membership(&self) -> Option<&(LogIndex, Membership)> {
-        self.replicated.members_at(self.machine.durable_applied().0)
-    }
-
-    /// Whether another node should lead, if one can.
-    pub(crate) fn serves_badly(&self) -> bool {
-        self.lacks_space() || self.stuck().is_some() || self.apply_stands_still_on_ranges()
-    }
-
-    /// Whether a request to campaign is dropped here, because another node should lead.
-    pub(crate) fn refuses_lead(&self, body: &Body) -> bool {
-        matches!(body, Body::TransferNow) && self.serves_badly()
-    }
-
-    /// Reads below this sequence number are refused.
-    pub(crate) fn oldest_readable_seq(&self) -> SequenceNumber {
-        // The present state is readable, even if this replica has dropped the last change.
-        let floor = self.replicated.local_floor().unwrap_or_default().min(self.machine.last_seq());
-        self.machine.oldest_readable_seq().max(self.replicated.history_from()).max(floor)
-    }
-
-    /// The state at `at`. A transaction may read snapshots from `oldest` on.
-    pub(crate) const fn state_at(
-        &self,
-        at: SequenceNumber,
-        oldest: SequenceNumber,
-    ) -> apply::txn_facts::Before<'_, S> {
-        apply::txn_facts::Before {
-            machine: &self.machine,
-            leases: self.replicated.leases(),
-            at,
-            oldest,
+        Self {
+            io: RaftIo::new(core.log.last().0),
+            peers: Peers::default(),
+            fetches: Fetches::default(),
+            apply: Applier::new(&mut core, committed, parts.users_changed),
+            shares: SharesProposal::default(),
+            sender: Sender::new(core.config.snapshot_rate),
+            receiver: Receiver::default(),
+            retention: LogRetention::default(),
+            space: Space::new(core.config.reserve_bytes, data_dir),
+            neighbors: Neighbors::default(),
+            core,
         }
     }
 
-    /// The first sequence number whose changes a client may ask for.
-    pub(crate) fn first_change(&self) -> SequenceNumber {
-        let gone = self.machine.oldest_readable_seq().max(self.replicated.history_from());
-        self.replicated.local_floor().unwrap_or_default().max(gone.next())
+    /// Passes an event to Raft, and carries out its actions. The caller starts the log's job.
+    pub fn step_raft(&mut self, now: Nanos, event: Event, out: &mut Vec<Action>) -> Consequences {
+        let mut step = Step::new(now, out);
+        self.run_raft(&mut step, Some(event));
+        step.consequences
     }
 
-    /// The state, or the node, is new: it keeps the history that the cluster wants, and there are
-    /// no recent changes yet.
-    pub(crate) fn begin_history(&mut self) {
-        let (floor, last) = (self.replicated.local_floor(), self.machine.last_seq());
-        self.machine.keep_history(floor);
-        self.recent_changes = ChangeBuffer::new(self.config.change_buffer_bytes);
-        if floor.is_some() {
-            self.recent_changes.reset(last);
+    /// Passes `first` to Raft, and then the events that the parts have queued. A closing log takes
+    /// no more writes, so Raft then gets no events.
+    fn run_raft(&mut self, step: &mut Step<'_>, mut first: Option<Event>) {
+        while self.core.phase != Phase::Closing
+            && let Some(event) = first.take().or_else(|| step.next_for_raft())
+        {
+            self.core.raft.trust_leases(self.peers.keep_read_leases(&self.core));
+            self.core.raft.log_is_full(self.space.log_is_full());
+            let mut actions = self.io.step(&mut self.core, step.now, event);
+            for action in actions.drain(..) {
+                self.carry_out(step, action);
+            }
+            self.io.recycle(actions);
         }
-        self.history.begin(last);
     }
 
-    pub(crate) fn snapshot_status(&self, now: Nanos) -> SnapshotStatus {
-        SnapshotStatus {
-            sending: self.sender.status(now),
-            waiting: self.sender.waiting(now),
-            rate_limit: self.sender.bytes_per_s(),
-            receiving: self.receiver.progress(now),
-            installing: self.receiver.is_installing(),
-            refused_reason: self.receiver.refusal().map(str::to_owned),
-            sent: self.sender.counters,
-            received: self.receiver.counters,
+    /// Ends a step whose parts may have queued events for Raft.
+    fn finish(&mut self, mut step: Step<'_>) -> Consequences {
+        self.run_raft(&mut step, None);
+        step.consequences
+    }
+
+    fn carry_out(&mut self, step: &mut Step<'_>, action: RaftAction) {
+        let Self { core, io, apply, sender, retention, .. } = self;
+        match action {
+            RaftAction::Persist(persist) => {
+                apply.logged(core, &persist);
+                let hard_state = persist.hard_state.map(|_| persist.io);
+                io.persist(&mut core.log, persist);
+                if let Some(id) = hard_state {
+                    self.space.hard_state_submitted(core, id);
+                }
+            }
+            RaftAction::Send { message, after } => io.send(core, step, &self.peers, message, after),
+            RaftAction::Proposed { first, term } => {
+                step.consequences.answer = Ok(Some(step::Placement { first, term }));
+            }
+            RaftAction::ProposeRefused(refusal) => step.consequences.answer = Err(refusal),
+            RaftAction::TransferStarted { .. } => step.consequences.began_transfer = true,
+            RaftAction::Apply { through } => {
+                apply.committed(through);
+                if core.raft.role() == Role::Leader {
+                    io.committed(step.now, through, core.machine.applied().0);
+                    apply.find_replay_target(core, through);
+                }
+            }
+            RaftAction::ReadReady { read, index } => {
+                step.consequences.read = Some((read, Some(index)))
+            }
+            RaftAction::ReadRefused { read } => step.consequences.read = Some((read, None)),
+            RaftAction::RoleChange { role, term, leader, reason } => {
+                log::info!("raft: role changed role={} term={term} reason={reason:?}", role.name());
+                let change = io.role_changed(core, step.now, (role, term, leader));
+                if change.leads {
+                    self.receiver.abandon();
+                    apply.user_changes_mut().leads(core.log.last().0);
+                } else {
+                    sender.clear();
+                    apply.lease_clock_mut().forget_renewals();
+                }
+                step.consequences.role_changes.push(change);
+            }
+            RaftAction::Fetch { to, session, lo, hi, max_bytes } => {
+                self.fetches.begin(core, step, io.durable(), (to, session), (lo, hi), max_bytes);
+            }
+            RaftAction::SnapshotNeeded { to, session } => sender.needed(core, step, to, session),
+            RaftAction::SnapshotOver { to } => sender.over(core, step, retention, to),
+            RaftAction::SnapshotAck { from, reply } => {
+                sender.acked(core, step, retention, from, reply)
+            }
+            RaftAction::SnapshotChunk { from, chunk } => {
+                self.receiver.chunk(core, step, &self.space, apply.split(), from, chunk);
+            }
+            RaftAction::LogLost { follower, acknowledged } => log::error!(
+                "raft: a node lost log entries that it had acknowledged, and receives them again; \
+                 its disk loses writes, or was restored to an earlier state, and its votes may be \
+                 lost as well: run beachd rejoin there, then beachctl member replace node={} \
+                 acknowledged={acknowledged}",
+                follower.node
+            ),
+            RaftAction::Trace(trace) => step.out.push(Action::Observed(Observed::Raft(trace))),
+            RaftAction::Fatal { reason } => {
+                step.fail(FatalError::new(RAFT, std::io::Error::other(reason)))
+            }
         }
+    }
+
+    /// Proposes an entry for which no client waits. Returns whether Raft has taken it.
+    fn propose_own(&mut self, step: &mut Step<'_>, batch: WriteBatch) -> bool {
+        self.use_log_reserve();
+        self.run_raft(step, Some(Event::Propose(vec![batch.into_bytes().into()])));
+        std::mem::replace(&mut step.consequences.answer, Ok(None)).is_ok()
+    }
+
+    /// The time at which a part has work without another event.
+    pub fn next_wakeup(&self) -> Option<Nanos> {
+        // A new part does not compile before it is named here.
+        let Self {
+            core,
+            apply,
+            sender,
+            receiver,
+            retention,
+            space,
+            io: _,
+            peers: _,
+            fetches: _,
+            shares: _,
+            neighbors: _,
+        } = self;
+        let timeout = core.config.raft.election_timeout_ns;
+        let is_open = core.phase != Phase::Closing;
+        let times = [
+            self.can_apply().then_some(Nanos::ZERO),
+            is_open.then(|| core.raft.next_deadline()),
+            apply.next_wakeup().filter(|_| is_open),
+            apply.lease_clock().due_at(core),
+            sender.next_deadline(timeout),
+            receiver.next_deadline(timeout),
+            retention.next_expiry(),
+            Some(space.next_check(core.log.in_flight().is_some())),
+        ];
+        times.into_iter().flatten().min()
+    }
+
+    /// Raft's timers, and the check of the disk.
+    pub fn tick_raft(&mut self, now: Nanos, out: &mut Vec<Action>) -> Consequences {
+        self.apply.split_mut().hasten_first_election(&mut self.core, now);
+        let consequences = self.step_raft(now, Event::Tick, out);
+        self.kick_log(now);
+        self.space.tick(&mut self.core, now);
+        consequences
+    }
+
+    /// The timers of snapshots, and the entries that a leader proposes by itself.
+    pub fn tick_parts(&mut self, now: Nanos, out: &mut Vec<Action>) -> Consequences {
+        let mut step = Step::new(now, out);
+        self.sender.tick(&mut self.core, &mut step);
+        // Transfers come first, because one that has failed no longer holds the log.
+        self.retention.follow_progress(&self.core, now);
+        if self.retention.expire(now) || self.retention.keeps_log_for_nobody(&self.core) {
+            self.release_log(&mut step);
+        }
+        self.run_raft(&mut step, None);
+        if let Some(entry) = self.shares.due(&self.core, &self.peers, now) {
+            self.propose_own(&mut step, entry);
+        }
+        self.propose_due_floor(&mut step);
+        self.receiver.tick(&self.core, now);
+        step.consequences
+    }
+
+    /// Proposes the entries for which clients of this turn may wait: lease renewals, and the first
+    /// history floor.
+    pub fn end_turn(&mut self, now: Nanos, out: &mut Vec<Action>) -> Consequences {
+        let mut step = Step::new(now, out);
+        if let Some(entry) = self.apply.lease_clock_mut().take_due(&self.core, now)
+            && self.propose_own(&mut step, entry)
+        {
+            self.apply.lease_clock_mut().proposed(self.core.log.last().0);
+        }
+        if self.apply.history().is_awaited(&self.core) {
+            self.propose_due_floor(&mut step);
+        }
+        self.kick_log(now);
+        let core = &mut self.core;
+        core.tally.syncing(now, core.log.in_flight());
+        core.tally.leader(now, core.raft.leader(), core.raft.term());
+        step.consequences
+    }
+
+    fn propose_due_floor(&mut self, step: &mut Step<'_>) {
+        let history = self.apply.history_mut();
+        if let Some(entry) = history.due_floor(&mut self.core, &self.space, &self.peers, step.now) {
+            self.propose_own(step, entry);
+        }
+    }
+
+    fn release_log(&mut self, step: &mut Step<'_>) {
+        self.retention.release(&mut self.core, step, &self.space, &self.sender);
+    }
+
+    /// Takes the completion of a job that has no [`JobOwner`].
+    pub fn storage_job_done(
+        &mut self,
+        now: Nanos,
+        done: Completion,
+        stages: &mut StageStats,
+        out: &mut Vec<Action>,
+    ) -> Result<Stored, FatalError> {
+        let mut step = Step::new(now, out);
+        match self.core.log.job_done(done).map_err(|e| FatalError::new("the log", e))? {
+            LogOutcome::NotMine(done) => return self.machine_job_done(step, done),
+            LogOutcome::Nothing => {}
+            LogOutcome::Durable(group) => {
+                // The next group starts first, so that the disk is never idle.
+                self.space.log_has_space(group.through, group.bytes);
+                self.core.log.kick();
+                self.io.group_durable(&mut self.core, &mut step, &group, stages);
+                self.run_raft(&mut step, group.through.map(Event::Persisted));
+                self.core.log.kick();
+                self.space.note_read_only(&mut self.core, now);
+            }
+            LogOutcome::DiskFull => {
+                let has_caught_up = self.has_caught_up();
+                self.space.log_disk_full(&mut self.core, now, has_caught_up);
+            }
+            LogOutcome::Closed => {
+                self.set_phase(Phase::Stopped);
+                step.out.push(Action::Drained);
+            }
+        }
+        Ok(Stored::Other(step.consequences))
+    }
+
+    fn machine_job_done(
+        &mut self,
+        mut step: Step<'_>,
+        done: Completion,
+    ) -> Result<Stored, FatalError> {
+        let core = &mut self.core;
+        let outcome = core.machine.job_done(done).map_err(|e| FatalError::new("the engine", e))?;
+        trace_machine(core, step.now);
+        match outcome {
+            MachineOutcome::NotMine(done) => unreachable!("job {:?} has no owner", done.id),
+            MachineOutcome::Nothing => {}
+            MachineOutcome::Flushed { index, table, ns } => {
+                if let Some((table, bytes)) = table {
+                    core.trace.record(step.now, TraceEvent::Flush { table, bytes, ns });
+                    log::debug!(
+                        "engine: flushed table={table} bytes={bytes} ms={}",
+                        ns / 1_000_000
+                    );
+                }
+                core.replicated.release_members(index);
+                self.release_log(&mut step);
+                self.apply.flushed();
+                // The flush has made a new snapshot, for which a follower may wait.
+                self.sender.set_wants_flush(false);
+                self.sender.start_transfers(&mut self.core, &mut step);
+                return Ok(Stored::Flushed(self.finish(step)));
+            }
+            MachineOutcome::Installed { index, term, membership, rows } => {
+                // 1. The machine has the snapshot durably. Only now may the log lose its entries.
+                //    The next start completes this step if the node crashes before it.
+                if core.log.installed((index, term), membership.clone()) {
+                    self.io.log_reset(index);
+                }
+                // 2. All state in memory follows the machine, before anything reads it again.
+                let installed = core.replicated.installed(membership.clone(), &rows);
+                installed.map_err(|e| FatalError::new("an installed snapshot", e))?;
+                self.apply.installed(core, step.now, index);
+                return Ok(Stored::Installed { at: (index, term), membership });
+            }
+            MachineOutcome::InstallFailed { reason } => {
+                self.receiver.install_failed(&mut step, reason)
+            }
+        }
+        Ok(Stored::Other(self.finish(step)))
+    }
+
+    /// The last step of an installation: Raft and the leader learn of it.
+    pub fn report_installed(
+        &mut self,
+        now: Nanos,
+        at: (LogIndex, Term),
+        membership: (LogIndex, Membership),
+        out: &mut Vec<Action>,
+    ) -> Consequences {
+        let mut step = Step::new(now, out);
+        self.receiver.installed(&mut self.core, &mut step, at, membership);
+        self.release_log(&mut step);
+        self.run_raft(&mut step, None);
+        self.run_raft(&mut step, Some(Event::Applied(at.0)));
+        self.kick_log(now);
+        step.consequences
+    }
+
+    /// Takes the completion of a job of one of the parts, or returns it if it has another owner.
+    /// [`Replica::apply_job_done`] takes those of the apply step.
+    pub fn job_done(
+        &mut self,
+        now: Nanos,
+        owner: JobOwner,
+        done: Completion,
+        out: &mut Vec<Action>,
+    ) -> Result<Consequences, Completion> {
+        let mut step = Step::new(now, out);
+        let Self { core, space, sender, .. } = self;
+        if owner.is::<Space>() {
+            if space.job_done(core, now, done) {
+                space.data_dir_mut().end_suspicion(now);
+            }
+        } else if owner.is::<Fetches>() {
+            self.fetches.job_done(core, &mut step, sender, done);
+        } else if owner.is::<Sender>() {
+            sender.job_done(core, &mut step, done);
+        } else if owner.is::<Receiver>() && !space.data_dir().is_in_doubt() {
+            self.receiver.job_done(core, &mut step, self.apply.split(), done);
+        } else {
+            return Err(done);
+        }
+        Ok(self.finish(step))
+    }
+
+    /// Takes the completion of a job that [`Applier::owns`]. Returns the entries to apply next.
+    pub fn apply_job_done(
+        &mut self,
+        now: Nanos,
+        owner: JobOwner,
+        done: Completion,
+        out: &mut Vec<Action>,
+    ) -> Result<Option<Vec<Entry>>, FatalError> {
+        self.apply.job_done(&mut self.core, &mut Step::new(now, out), owner, done)
+    }
+
+    /// Lets the state machine do its own work, and returns the next entries to apply.
+    pub fn next_slice(&mut self, now: Nanos, out: &mut Vec<Action>) -> Option<Vec<Entry>> {
+        if self.core.phase == Phase::Closing {
+            return None;
+        }
+        let needs_space = self.space.take_flush();
+        if needs_space {
+            self.release_log(&mut Step::new(now, out));
+        }
+        self.apply.maintain(&mut self.core, now, needs_space || self.sender.wants_flush());
+        if !self.can_apply() {
+            return None;
+        }
+        self.apply.next_slice(&mut self.core, self.io.durable().to())
+    }
+
+    /// Applies `entries` as far as possible. Those that were applied are returned even with an
+    /// error, because their clients get a reply.
+    pub fn apply_entries(
+        &mut self,
+        now: Nanos,
+        entries: &[Entry],
+    ) -> (Vec<Applied>, Result<(), FatalError>) {
+        let mut applied = Vec::with_capacity(entries.len());
+        let is_installing = self.receiver.is_installing();
+        let result = self.apply.apply(&mut self.core, now, entries, is_installing, &mut applied);
+        (applied, result)
+    }
+
+    /// The replies to a slice are on their way. Raft and the log learn how far the state is.
+    pub fn report_applied(&mut self, now: Nanos, out: &mut Vec<Action>) -> Consequences {
+        trace_machine(&mut self.core, now);
+        let applied = self.core.machine.applied().0;
+        self.core.log.applied_to(applied);
+        self.apply.begin_measuring(now);
+        self.step_raft(now, Event::Applied(applied), out)
+    }
+
+    /// The link that carries snapshots to `peer` broke.
+    pub fn bulk_link_lost(
+        &mut self,
+        now: Nanos,
+        peer: ReplicaId,
+        out: &mut Vec<Action>,
+    ) -> Consequences {
+        let mut step = Step::new(now, out);
+        self.sender.link_lost(&mut step, peer);
+        self.finish(step)
+    }
+
+    /// The node cannot continue.
+    pub fn fail(&mut self, now: Nanos, fatal: FatalError, out: &mut Vec<Action>) {
+        self.space.fail(&mut self.core, now, fatal, out);
     }
 
     /// Changes what may change while the node runs.
-    pub(crate) fn tune(&mut self, now: Nanos, tuning: Tuning) {
-        self.config.idle_timeout_ms = tuning.idle_timeout_ms;
-        self.config.snapshot_rate = tuning.snapshot_rate;
-        self.config.history_ns = tuning.history_ns;
-        self.config.request_memory = tuning.request_memory;
-        self.config.memtable_bytes = tuning.memtable_bytes;
-        self.machine.set_memtable_bytes(tuning.memtable_bytes);
-        self.config.reserve_bytes = tuning.reserve_bytes;
+    pub fn tune(&mut self, now: Nanos, tuning: Tuning) {
+        self.core.config.idle_timeout_ms = tuning.idle_timeout_ms;
+        self.core.config.snapshot_rate = tuning.snapshot_rate;
+        self.core.config.history_ns = tuning.history_ns;
+        self.core.config.request_memory = tuning.request_memory;
+        self.core.config.memtable_bytes = tuning.memtable_bytes;
+        self.core.machine.set_memtable_bytes(tuning.memtable_bytes);
+        self.core.config.reserve_bytes = tuning.reserve_bytes;
         self.space.set_reserve(tuning.reserve_bytes);
         self.sender.set_rate(now, tuning.snapshot_rate);
-        if self.config.cache_bytes != tuning.cache_bytes {
-            self.config.cache_bytes = tuning.cache_bytes;
-            self.machine.set_cache_bytes(tuning.cache_bytes);
+        if self.core.config.cache_bytes != tuning.cache_bytes {
+            self.core.config.cache_bytes = tuning.cache_bytes;
+            self.core.machine.set_cache_bytes(tuning.cache_bytes);
         }
+    }
+}
+
+/// Changes that do not step Raft.
+impl<L: LogStore, S: MachineState> Replica<L, S> {
+    pub const fn set_phase(&mut self, phase: Phase) {
+        self.core.phase = phase;
+    }
+
+    /// Starts the log's job, unless the disk is full and the next attempt is not due.
+    pub fn kick_log(&mut self, now: Nanos) {
+        if self.space.may_kick_log(now) {
+            self.core.log.kick();
+        }
+    }
+
+    /// Called before a proposal. While the log is full, only deletes are admitted, and the entries
+    /// that they depend on.
+    pub fn use_log_reserve(&mut self) {
+        self.space.use_log_reserve(&mut self.core.log);
+    }
+
+    /// A watch waits for the history to begin.
+    pub fn await_history(&mut self) {
+        self.apply.await_history(&self.core);
+    }
+
+    /// Takes renewals for the leader's next entry. A node that cannot write them drops them.
+    pub fn take_renewals(&mut self, renewals: &Renewals) {
+        if self.core.raft.role() == Role::Leader && !self.is_read_only() {
+            self.apply.lease_clock_mut().take_renewals(renewals);
+        }
+    }
+
+    /// The leader has sent this commit index.
+    pub fn find_replay_target(&mut self, commit: LogIndex) {
+        self.apply.find_replay_target(&self.core, commit);
+    }
+
+    pub fn peer_up(&mut self, now: Nanos, facts: PeerFacts) {
+        let node = facts.replica.node.0;
+        if self.peers.up(self.core.raft.membership(), facts) {
+            self.core.trace.record(now, TraceEvent::PeerUp { node });
+        }
+    }
+
+    pub fn peer_down(&mut self, now: Nanos, peer: ReplicaId) {
+        self.peers.down(peer);
+        self.core.trace.record(now, TraceEvent::PeerDown { node: peer.node.0 });
+    }
+
+    /// This blank node becomes one of the first members of a new cluster.
+    pub fn begin_cluster(
+        &mut self,
+        now: Nanos,
+        cluster: ClusterUid,
+        members: Membership,
+        out: &mut Vec<Action>,
+    ) {
+        debug_assert!(self.is_blank());
+        self.peers.formed(now);
+        self.belong(cluster, out);
+        let core = &mut self.core;
+        core.log.bootstrap(members.clone());
+        core.replicated.begin(members.clone());
+        let memberships = vec![(LogIndex::ZERO, members)];
+        let start =
+            Start { hard_state: HardState::default(), applied: LogIndex::ZERO, memberships };
+        core.raft = Raft::new(&core.config.raft_config(core.id()), start, &core.log);
+    }
+
+    /// This node is still blank after a restart, so it belongs to no cluster.
+    pub const fn forget_cluster(&mut self) {
+        self.core.cluster_uid = ClusterUid::NONE;
+    }
+
+    /// This node belongs to a cluster from now on. The log says so durably before it says anything
+    /// that follows.
+    fn belong(&mut self, cluster: ClusterUid, out: &mut Vec<Action>) {
+        if self.core.cluster_uid != cluster {
+            self.core.cluster_uid = cluster;
+            if !beachdb_base::planted!(ClusterNotPersisted) {
+                self.core.log.set_cluster(cluster);
+            }
+            out.push(Action::Belongs(cluster));
+        }
+    }
+
+    /// Whether a message comes from this node's cluster. A blank node belongs to the first one that
+    /// counts it as a member: only such a one asks for a vote, or sends a log or a snapshot, to
+    /// this very replica.
+    fn is_of_this_cluster(
+        &mut self,
+        cluster: ClusterUid,
+        message: &Message,
+        out: &mut Vec<Action>,
+    ) -> bool {
+        if self.core.cluster_uid == cluster || beachdb_base::planted!(HearsOtherClusters) {
+            return true;
+        }
+        let counts_me = matches!(
+            message.body,
+            Body::Append(_) | Body::Snapshot(_) | Body::Vote { .. } | Body::PreVote { .. }
+        );
+        if !self.core.cluster_uid.is_none() || !self.is_blank() || !counts_me {
+            return false;
+        }
+        let name = &self.core.identity.cluster_id;
+        log::info!("cluster: joined name={name:?} uid={cluster} counted_by={}", message.from);
+        self.belong(cluster, out);
+        true
+    }
+
+    /// Counts a message, and returns whether this replica takes it.
+    pub fn accepts(
+        &mut self,
+        cluster: ClusterUid,
+        message: &Message,
+        out: &mut Vec<Action>,
+    ) -> bool {
+        if message.to != self.id() || message.from == self.id() {
+            self.io.counters_mut().misaddressed += 1;
+            return false;
+        }
+        if !self.is_of_this_cluster(cluster, message, out) {
+            self.io.counters_mut().other_cluster += 1;
+            return false;
+        }
+        self.io.counters_mut().received += 1;
+        match &message.body {
+            Body::Append(append)
+                if !append.entries.is_empty() && self.has_no_room_for(&append.entries) =>
+            {
+                self.io.counters_mut().dropped_no_room += 1;
+                false
+            }
+            Body::TransferNow if self.serves_badly() => {
+                log::warn!(
+                    "leadership: declined, because this node would serve writes badly from={}",
+                    message.from.node
+                );
+                false
+            }
+            _ => true,
+        }
+    }
+
+    /// A follower's backpressure. It drops appends as if the network had lost them, so the leader
+    /// waits and retries. Heartbeats pass, so the leader stays.
+    ///
+    /// This happens if apply cannot continue and the unapplied entries have reached their limit. It
+    /// also happens to puts while the log must leave the last disk space to the engine.
+    fn has_no_room_for(&self, entries: &[Entry]) -> bool {
+        let is_stopped = self.apply.is_paused(&self.core, self.receiver.is_installing())
+            || self.apply.split().is_waiting()
+            || self.apply.stuck().is_some();
+        let is_behind = is_stopped
+            && self.core.log.stats().memory_bytes > self.core.config.request_memory.unapplied_bytes;
+        let puts = |entry: &Entry| {
+            BatchRef::parse(&entry.payload)
+                .is_ok_and(|batch| batch.internal().is_none() && !batch.needs_no_space())
+        };
+        self.core.raft.role() != Role::Leader
+            && (is_behind || self.space.log_must_not_grow() && entries.iter().any(puts))
+    }
+}
+
+/// Questions that concern several parts.
+impl<L: LogStore, S: MachineState> Replica<L, S> {
+    pub fn leads(&self) -> bool {
+        self.core.raft.role() == Role::Leader
+    }
+
+    /// Whether the node is about to stop, or may have to.
+    pub fn is_stopping(&self) -> bool {
+        self.core.phase != Phase::Running || self.space.data_dir().is_in_doubt()
+    }
+
+    /// Whether the node serves reads, and writes itself or through a known leader.
+    pub fn is_ready(&self) -> bool {
+        !self.is_stopping()
+            && self.has_caught_up()
+            && self.core.raft.leader().is_some()
+            && !self.receiver.is_installing()
+            && !self.cannot_apply()
+    }
+
+    /// Whether another node should lead, if one can. Raft itself handles a full log.
+    pub fn serves_badly(&self) -> bool {
+        self.is_read_only() && !self.space.log_is_full() || self.cannot_apply()
+    }
+
+    fn cannot_apply(&self) -> bool {
+        self.apply.stuck().is_some() || has_too_many_range_deletes(&self.core.machine)
+    }
+
+    fn can_apply(&self) -> bool {
+        self.apply.can_apply(&self.core, self.receiver.is_installing())
+    }
+
+    /// Whether the replay is done.
+    pub fn has_caught_up(&self) -> bool {
+        self.apply.has_caught_up(&self.core)
+    }
+
+    pub fn replay_status(&self) -> ReplayStatus {
+        self.apply.replay_status(&self.core)
+    }
+
+    /// Why the state is too old even for a stale read; `None` if it is not.
+    pub fn lacks_replay(&self) -> Option<ReplayLack> {
+        if self.has_caught_up() {
+            return None;
+        }
+        self.apply.lacks_replay(&self.core, self.regions().knows_own())
+    }
+
+    /// Whether writes that need space are refused. Reads and deletes still work.
+    pub fn is_read_only(&self) -> bool {
+        self.space.is_read_only(&self.core)
+    }
+
+    pub fn read_only_reason(&self) -> Option<String> {
+        self.space.read_only_reason(&self.core)
+    }
+
+    /// Why the log cannot have entries that need this feature yet.
+    pub fn lacks(&self, feature: u64) -> Option<Lack> {
+        self.peers.lacks(&self.core, feature)
+    }
+
+    pub fn is_alone(&self) -> bool {
+        self.core.is_alone()
+    }
+
+    /// Whether a read needs no other node, and the state has every acknowledged write.
+    pub fn confirms_reads_alone(&self) -> bool {
+        self.is_alone() && self.leads() && self.has_caught_up()
+    }
+
+    /// When this node may propose its next entry about leases; `None` if it cannot now.
+    pub fn next_lease_entry(&self) -> Option<Nanos> {
+        self.apply.lease_clock().next_entry(&self.core)
+    }
+
+    pub fn requires_login(&self) -> bool {
+        match self.core.config.logins {
+            Logins::Cluster => self.core.replicated.users().required(),
+            Logins::Required => true,
+            Logins::Off => false,
+        }
+    }
+
+    /// Whether this node has applied every change of users that may have been acknowledged before
+    /// it started, or became the leader.
+    pub fn knows_users(&self) -> bool {
+        self.core.config.logins == Logins::Off
+            || self.core.machine.applied().0 >= self.apply.user_changes().known_from()
+    }
+
+    /// No entry of the log after this one changes users.
+    pub fn last_user_change(&self) -> LogIndex {
+        self.apply.user_changes().last(self.core.log.last().0)
+    }
+
+    /// The membership at the last flush, and the entry that set it.
+    pub fn durable_membership(&self) -> Option<&(LogIndex, Membership)> {
+        self.core.durable_membership()
+    }
+
+    /// The state at `at`. A transaction may read older states from `oldest` on.
+    pub const fn state_at(&self, at: SequenceNumber, oldest: SequenceNumber) -> Before<'_, S> {
+        self.core.state_at(at, oldest)
+    }
+
+    /// Where clients reach the leader; empty if this node leads, or the address is not known.
+    pub fn leader_address(&self) -> &str {
+        self.peers.leader_address(&self.core.raft)
+    }
+
+    /// Reads below this sequence number are refused.
+    pub fn oldest_readable_seq(&self) -> SequenceNumber {
+        // The present state is readable, even if this replica has dropped the last change.
+        let floor = self
+            .core
+            .replicated
+            .local_floor()
+            .unwrap_or_default()
+            .min(self.core.machine.last_seq());
+        self.core.machine.oldest_readable_seq().max(self.core.replicated.history_from()).max(floor)
+    }
+
+    /// The first sequence number whose changes a client may ask for.
+    pub fn first_change(&self) -> SequenceNumber {
+        let gone = self.core.machine.oldest_readable_seq().max(self.core.replicated.history_from());
+        self.core.replicated.local_floor().unwrap_or_default().max(gone.next())
+    }
+
+    /// Whether this node belongs to its cluster, as far as it knows.
+    pub fn is_member(&self) -> bool {
+        self.core.raft.membership().replica(self.id()).is_some()
+    }
+
+    /// Whether this node has promised nothing yet: an empty log, term 0, and no members known.
+    pub fn is_blank(&self) -> bool {
+        self.core.raft.term() == Term::ZERO
+            && self.core.log.last() == (LogIndex::ZERO, Term::ZERO)
+            && self.core.machine.applied().0 == LogIndex::ZERO
+            && self.core.raft.membership().is_empty()
+    }
+
+    /// Where clients reach a node, if it has said so.
+    pub fn client_address(&self, node: NodeId) -> Option<&str> {
+        if node == self.core.identity.node_id {
+            return Some(self.core.config.client_address.as_str()).filter(|a| !a.is_empty());
+        }
+        self.peers.client_address(self.core.raft.membership(), node)
+    }
+}
+
+/// The parts.
+impl<L, S> Replica<L, S> {
+    pub const fn id(&self) -> ReplicaId {
+        self.core.identity.replica()
+    }
+
+    #[cfg(test)]
+    pub const fn parts_mut(&mut self) -> (&mut Core<L, S>, &mut Sender, &mut Space) {
+        (&mut self.core, &mut self.sender, &mut self.space)
+    }
+
+    pub const fn regions(&self) -> RegionView<'_, L, S> {
+        RegionView(self)
+    }
+
+    pub const fn phase(&self) -> Phase {
+        self.core.phase
+    }
+
+    pub const fn cluster_uid(&self) -> ClusterUid {
+        self.core.cluster_uid
+    }
+
+    pub const fn config(&self) -> &NodeConfig {
+        &self.core.config
+    }
+
+    pub const fn identity(&self) -> &Identity {
+        &self.core.identity
+    }
+
+    pub const fn env(&self) -> &Env {
+        &self.core.env
+    }
+
+    pub const fn raft(&self) -> &Raft {
+        &self.core.raft
+    }
+
+    pub const fn log(&self) -> &L {
+        &self.core.log
+    }
+
+    pub const fn log_mut(&mut self) -> &mut L {
+        &mut self.core.log
+    }
+
+    pub const fn machine(&self) -> &S {
+        &self.core.machine
+    }
+
+    pub const fn machine_mut(&mut self) -> &mut S {
+        &mut self.core.machine
+    }
+
+    pub const fn rows(&self) -> &Replicated {
+        &self.core.replicated
+    }
+
+    pub const fn jobs(&mut self) -> &mut OwnedJobs {
+        &mut self.core.jobs
+    }
+
+    pub const fn read_faults(&self) -> &ReadFaults {
+        &self.core.read_faults
+    }
+
+    pub const fn read_faults_mut(&mut self) -> &mut ReadFaults {
+        &mut self.core.read_faults
+    }
+
+    pub const fn trace(&self) -> &TraceRing {
+        &self.core.trace
+    }
+
+    pub const fn trace_mut(&mut self) -> &mut TraceRing {
+        &mut self.core.trace
+    }
+
+    pub const fn tally(&self) -> &Tally {
+        &self.core.tally
+    }
+
+    pub const fn tally_mut(&mut self) -> &mut Tally {
+        &mut self.core.tally
+    }
+
+    pub const fn io(&self) -> &RaftIo {
+        &self.io
+    }
+
+    pub const fn io_mut(&mut self) -> &mut RaftIo {
+        &mut self.io
+    }
+
+    pub const fn peers(&self) -> &Peers {
+        &self.peers
+    }
+
+    pub const fn apply(&self) -> &Applier {
+        &self.apply
+    }
+
+    pub const fn apply_mut(&mut self) -> &mut Applier {
+        &mut self.apply
+    }
+
+    pub const fn sender(&self) -> &Sender {
+        &self.sender
+    }
+
+    pub const fn sender_mut(&mut self) -> &mut Sender {
+        &mut self.sender
+    }
+
+    pub const fn receiver(&self) -> &Receiver {
+        &self.receiver
+    }
+
+    pub const fn space(&self) -> &Space {
+        &self.space
+    }
+
+    pub const fn space_mut(&mut self) -> &mut Space {
+        &mut self.space
+    }
+
+    pub const fn neighbors(&self) -> &Neighbors {
+        &self.neighbors
+    }
+
+    pub const fn neighbors_mut(&mut self) -> &mut Neighbors {
+        &mut self.neighbors
     }
 }

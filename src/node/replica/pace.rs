@@ -116,7 +116,8 @@ mod tests {
 
     /// Takes whenever it may, looking every `every_ns`; how many bytes in `for_ns`.
     fn taken(rate: u64, piece: u64, every_ns: u64, for_ns: u64) -> u64 {
-        let (mut pace, mut total) = (Pace::new(Some(rate)), 0);
+        let mut pace = Pace::new(Some(rate));
+        let mut total = 0;
         let mut now = Nanos(7 * MS);
         let end = now.plus(for_ns);
         while now < end {

@@ -1,143 +1,387 @@
-//! [`Requests`]: the requests of clients, from admission to the reply. It owns who is let in, what waits, and when each request
-//! is answered, and asks the [`Replica`] below it for everything else.
+//! [`Requests`]: the requests of clients, from admission to the reply.
+//!
+//! ```text
+//! admission/  who may do what, the queue and its limits, regions
+//! writes/     groups, the throttle, forwarding to the leader
+//! reads/      read indices, gets, scans
+//! txns/       the replies to transactions
+//! watches/    changes from a sequence number on
+//! leases/     renewals and listings
+//! ```
+//!
+//! Each [`Feature`] owns its state and its methods, and works with the [`Context`]. This file lists
+//! the features, and has the steps that involve several of them. Only these steps drive Raft: a
+//! feature returns what it needs from Raft, and [`Requests::follow`] passes on the consequences.
 
-use crate::NodeConfig;
+use crate::replica::Phase;
+use crate::replica::apply::Applied;
+use crate::replica::jobs::JobOwner;
 use crate::replica::state_machine::StateMachine;
-use crate::replica::{Replica, ReplicaEvent};
-use crate::status::{StageDetail, Stages};
-use crate::types::Action;
-use admission::Admission;
-use admission::access::ConnectionAuth;
-use admission::regions::Routers;
-use beachdb_base::Nanos;
-use beachdb_base::limits::RequestMemory;
+use crate::replica::step::{Consequences, RaftAnswer};
+use crate::types::{Action, FatalError, Observed};
+use admission::{Arrival, Ticket, access, regions};
+use beachdb_base::batch::BatchRef;
 use beachdb_base::trace::Stage;
-use beachdb_raft as raft;
-use beachdb_raft::LogStore;
-use drain::Moving;
-use freshness::Freshness;
+use beachdb_base::{LogIndex, Membership, Nanos, Term};
+use beachdb_env::Completion;
+use beachdb_proto::{Request, Response};
+use beachdb_raft::message::Body;
+use beachdb_raft::{Entry, Event, LogStore, Message};
+use bytes::Bytes;
+use context::Context;
+use feature::{Feature, features};
 use leases::listings::Listings;
 use leases::renewals::Rounds;
-use reads::Reads;
-use std::collections::BTreeMap;
+use reads::{Others, ReadWork, Reads};
 use txns::Txns;
 use watches::Watches;
 use writes::Writes;
-use writes::forwarding::Forwarding;
-use writes::proposals::Proposals;
 
 pub mod admission;
-pub mod admit;
-pub mod apply;
-pub mod drain;
+pub mod context;
+pub mod feature;
 pub mod freshness;
+pub mod leadership;
 pub mod leases;
 pub mod reads;
 pub mod txns;
 pub mod watches;
 pub mod writes;
 
-/// See the module.
-pub(crate) struct Requests {
-    pub admission: Admission,
-    pub auth: ConnectionAuth,
-    pub writes: Writes,
-    pub forwarding: Forwarding,
-    pub proposals: Proposals,
-    pub reads: Reads,
-    pub txns: Txns,
-    pub watches: Watches,
-    pub rounds: Rounds,
-    pub listings: Listings,
-    pub freshness: Freshness,
-    pub moving: Moving,
-    pub routers: Routers,
-    /// When unanswered requests were last checked for passed deadlines.
-    pub last_expiry_scan: Nanos,
+features! {
+    /// The features that serve clients. The node calls them in this order.
+    struct Requests {
+        writes: Writes,
+        reads: Reads,
+        txns: Txns,
+        renewals: Rounds,
+        listings: Listings,
+        watches: Watches,
+    }
 }
 
 impl Requests {
-    pub fn new(config: &NodeConfig) -> Self {
-        Self {
-            admission: Admission::new(
-                config.max_queued_requests,
-                config.request_memory.queued_bytes,
-            ),
-            auth: ConnectionAuth::default(),
-            writes: Writes::default(),
-            forwarding: Forwarding::default(),
-            proposals: Proposals::default(),
-            reads: Reads::new(config.request_memory),
-            txns: Txns::default(),
-            watches: Watches::default(),
-            rounds: Rounds::default(),
-            listings: Listings::default(),
-            freshness: Freshness::default(),
-            moving: Moving::default(),
-            routers: Routers::new(),
-            last_expiry_scan: Nanos::ZERO,
+    /// Passes a request to its feature, or refuses it.
+    pub fn admit(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
+        arrival: &Arrival,
+        request: Request<'_>,
+    ) -> Result<(), Response> {
+        regions::check_region(cx, arrival, &request)?;
+        let Self { writes, reads, .. } = self;
+        let is_stale = matches!(
+            request,
+            Request::StaleGet { .. }
+                | Request::StaleMultiGet(_)
+                | Request::StaleScan(_)
+                | Request::StaleTxn(_)
+        );
+        match request {
+            Request::Write { batch, .. } => writes.admit(cx, arrival, batch),
+            Request::Register => {
+                let batch = access::new_session(cx, arrival.origin.conn);
+                writes.admit(cx, arrival, BatchRef::of_valid(batch.as_bytes()))
+            }
+            Request::Get { key, snapshot } | Request::StaleGet { key, snapshot } => {
+                reads.admit(cx, arrival, ReadWork::Get { key: key.into(), snapshot }, is_stale)
+            }
+            Request::MultiGet(keys) | Request::StaleMultiGet(keys) => {
+                reads.admit(cx, arrival, ReadWork::multi_get(&keys), is_stale)
+            }
+            Request::Scan(scan) | Request::StaleScan(scan) => {
+                reads.admit(cx, arrival, ReadWork::scan(&scan), is_stale)
+            }
+            Request::Txn(batch) | Request::StaleTxn(batch) => {
+                txns::admit(cx, reads, writes, arrival, &batch, is_stale)
+            }
+            Request::Lease(request) => {
+                leases::admit(cx, reads, writes, &mut self.renewals, arrival, request)
+            }
+            Request::Watch { from, wait_ms, max_bytes, start, end } => {
+                self.watches.admit(cx, arrival, (from, wait_ms, max_bytes), (start, end))
+            }
+            // The node answers these itself.
+            Request::Hello(_)
+            | Request::Ping
+            | Request::Status
+            | Request::Stats
+            | Request::Members
+            | Request::Regions
+            | Request::Auth(_)
+            | Request::Users
+            | Request::Trace(_)
+            | Request::Monitor(_)
+            | Request::Admin(_) => Ok(()),
         }
     }
 
-    /// Changes the limits for new requests.
-    pub const fn set_memory(&mut self, memory: RequestMemory) {
-        self.admission.set_max_bytes(memory.queued_bytes);
-        self.reads.set_memory(memory);
+    /// Passes one event to Raft, and returns its answer. The caller starts the log's job.
+    pub fn step_raft(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
+        event: Event,
+    ) -> RaftAnswer {
+        let mut consequences = cx.replica.step_raft(cx.now, event, &mut cx.out);
+        let answer = std::mem::replace(&mut consequences.answer, Ok(None));
+        self.follow(cx, consequences);
+        answer
     }
 
-    /// One event for Raft, with its consequences for the requests.
-    pub fn step_raft<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        event: raft::Event,
-        out: &mut Vec<Action>,
-    ) {
-        replica.step_raft(now, event, out);
-        self.take_events(replica, now);
+    /// Passes an event to Raft that it cannot refuse.
+    pub fn tell_raft(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>, event: Event) {
+        let consequences = cx.replica.step_raft(cx.now, event, &mut cx.out);
+        self.follow(cx, consequences);
     }
 
-    /// Takes what the replica has reported. Called after every call that may step Raft, before
-    /// anything else uses the requests.
-    pub fn take_events<L: LogStore, S: StateMachine>(
+    /// Passes the consequences of a step to the features that wait for them.
+    pub fn follow(
         &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
+        consequences: Consequences,
     ) {
-        while let Some(event) = replica.events.pop_front() {
-            match event {
-                ReplicaEvent::Proposed { first, term } => self.writes.proposed(first, term),
-                ReplicaEvent::ReadIndex { read, index } => self.reads.ready(now, read, index),
-                ReplicaEvent::TransferStarted => self.leadership_moves(replica, now),
-                ReplicaEvent::Deposed { term, entries } => self.deposed(term, &entries),
-                ReplicaEvent::RoleChanged { leads } => {
-                    self.forwarding.leader_changed(now);
-                    self.admission.throttle.forget_followers();
-                    if leads {
-                        self.proposals.leads(replica.raft.term());
-                    } else {
-                        self.writes.leadership_lost();
-                        replica.lease_clock.forget_renewals();
-                    }
+        let Consequences { answer: _, read, began_transfer, role_changes, fatal } = consequences;
+        if let Some((id, index)) = read {
+            self.reads.ready(cx.now, id, index);
+        }
+        if began_transfer {
+            cx.leadership.begin_move(cx.replica.config(), cx.now);
+        }
+        for change in role_changes {
+            self.writes.role_changed(cx, change);
+        }
+        if let Some(fatal) = fatal {
+            cx.fail(fatal);
+        }
+    }
+
+    /// Proposes the writes of this turn as one group.
+    pub fn propose_turn(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>) {
+        if let Some(group) = self.writes.end_turn(cx) {
+            let answer = self.propose_batches(cx, group);
+            self.writes.placed(cx, answer);
+        }
+        self.writes.expire_throttled(cx);
+    }
+
+    /// Proposes all writes that wait, because the node is about to stop.
+    pub fn propose_last_turn(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>) {
+        if let Some(group) = self.writes.end_last_turn(cx) {
+            let answer = self.propose_batches(cx, group);
+            self.writes.placed(cx, answer);
+        }
+    }
+
+    /// Proposes the entry of an operator's command. It is answered like a write.
+    pub fn propose_command(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
+        ticket: Ticket,
+        proposal: Event,
+    ) {
+        self.writes.offer(ticket);
+        let answer = self.step_raft(cx, proposal);
+        self.writes.placed(cx, answer);
+        cx.replica.kick_log(cx.now);
+    }
+
+    fn propose_batches(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
+        batches: Vec<Bytes>,
+    ) -> RaftAnswer {
+        cx.replica.use_log_reserve();
+        self.step_raft(cx, Event::Propose(batches))
+    }
+
+    /// Passes this turn's renewals on, lets the replica propose its own entries, and starts the
+    /// log's job.
+    pub fn flush_turn(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>) {
+        self.renewals.end_turn(cx);
+        let consequences = cx.replica.end_turn(cx.now, &mut cx.out);
+        self.follow(cx, consequences);
+    }
+
+    /// A PROPOSE or its reply has arrived.
+    pub fn forwarded_message(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
+        message: Message,
+    ) {
+        if message.check().is_err() {
+            return;
+        }
+        let sender = (message.from, message.term);
+        match message.body {
+            Body::Propose(proposal) => {
+                let first = cx.out.len();
+                let Some(mut decision) = self.writes.decide_proposal(cx, sender, &proposal) else {
+                    return;
+                };
+                let answer =
+                    decision.take_payloads().map(|batches| self.propose_batches(cx, batches));
+                self.writes.reply_to_proposal(cx, decision, answer.and_then(|answer| answer.ok()?));
+                // The reply leaves before the entries, so that the origin recognizes them.
+                cx.out[first..].rotate_right(1);
+            }
+            Body::ProposeReply(reply) => {
+                let txns = self.writes.forwarding_mut().proposal_answered(cx, sender, reply);
+                self.txns.answer(cx, txns);
+            }
+            _ => {}
+        }
+    }
+
+    /// Applies `entries` as far as possible, and answers the requests that waited for them.
+    /// `observer` gets each applied entry, too.
+    pub fn apply<L: LogStore, S: StateMachine>(
+        &mut self,
+        cx: &mut Context<L, S>,
+        entries: &[Entry],
+        mut observer: impl FnMut(&mut Context<L, S>, &Applied),
+    ) -> Result<(), FatalError> {
+        let first = cx.out.len();
+
+        // 1. Change the state. Forwarding looks at the entries first, because it recognizes its
+        //    writes by their bytes if the leader's reply is lost.
+        self.writes.will_apply(entries);
+        let (applied, result) = cx.replica.apply_entries(cx.now, entries);
+
+        // 2. Answer the writes, even if a later entry has failed. A transaction pins the states of
+        //    its reads here, before a flush can drop them.
+        for mut entry in applied {
+            if let Some(payload) = entry.payload.take() {
+                let Applied { index, term, outcome, .. } = entry;
+                let outcome = outcome.observed();
+                cx.out.push(Action::Observed(Observed::Applied { index, term, payload, outcome }));
+            }
+            self.applied(cx, &entry);
+            observer(cx, &entry);
+        }
+        self.txns.answer(cx, self.writes.take_applied_txns());
+        result?;
+        // No reply leaves before the whole slice is applied, so one reading of the clock is enough.
+        if cx.out.len() > first {
+            let applied_at = cx.replica.env().clock.now();
+            for action in &mut cx.out[first..] {
+                if let Action::Reply { path, .. } = action {
+                    path.until(Stage::Apply, applied_at);
                 }
             }
         }
-    }
-}
 
-impl Requests {
-    pub(crate) fn stages(&self) -> Stages {
-        Stage::ALL
-            .into_iter()
-            .map(|stage| (stage.name(), self.admission.stages.summary(stage)))
-            .collect()
+        // 3. Raft learns of the new state, and may confirm reads that waited for it.
+        let consequences = cx.replica.report_applied(cx.now, &mut cx.out);
+        self.follow(cx, consequences);
+        self.serve(cx);
+        Ok(())
     }
 
-    pub(crate) fn stage_details(&self) -> BTreeMap<&'static str, StageDetail> {
-        let detail = |stage| StageDetail {
-            summary: self.admission.stages.summary(stage),
-            buckets: self.admission.stages.buckets(stage),
-        };
-        Stage::ALL.into_iter().map(|stage| (stage.name(), detail(stage))).collect()
+    /// A snapshot has replaced the state of the replica.
+    pub fn installed(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
+        at: (LogIndex, Term),
+        membership: (LogIndex, Membership),
+    ) {
+        self.writes.installed(cx, at);
+        let consequences = cx.replica.report_installed(cx.now, at, membership, &mut cx.out);
+        self.follow(cx, consequences);
+        self.serve(cx);
+    }
+
+    /// Serves a turn's share of the watches and the reads from the present state.
+    pub fn serve(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>) {
+        self.watches.serve(cx);
+        self.txns.begin_turn(cx);
+        let others = &mut Others { txns: &mut self.txns, listings: &mut self.listings };
+        if let Some(round) = self.reads.begin_turn(cx, others) {
+            self.tell_raft(cx, Event::Read(round));
+        }
+        self.reads.end_turn(cx, &mut Others { txns: &mut self.txns, listings: &mut self.listings });
+    }
+
+    /// Continues a move of leadership, and the drain. Called after every event.
+    pub fn drain(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>) {
+        cx.leadership.update(&cx.replica, cx.now);
+        if cx.replica.phase() == Phase::Draining
+            && !self.hands_over(cx)
+            && !cx.admission.anybody_waits()
+        {
+            cx.replica.set_phase(Phase::Closing);
+            cx.replica.log_mut().close();
+            cx.replica.log_mut().kick();
+        }
+        if cx.replica.phase() == Phase::Closing && cx.replica.space().log_is_full() {
+            // Without its final watermark, the log opens as after a crash.
+            cx.replica.set_phase(Phase::Stopped);
+            cx.out.push(Action::Drained);
+        }
+    }
+
+    /// The counterpart of [`Requests::drain`] while the data directory is in doubt.
+    pub fn drain_in_doubt(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>) {
+        if cx.replica.space().data_dir().hands_over() {
+            cx.leadership.update(&cx.replica, cx.now);
+            if !self.hands_over(cx) {
+                cx.replica.space_mut().data_dir_mut().end_handover();
+            }
+        }
+        self.writes.answer_in_doubt(cx);
+        self.reads.answer_in_doubt(cx);
+    }
+
+    /// When reads and watches have work while the data directory is in doubt.
+    pub fn next_wakeup_in_doubt(
+        &self,
+        cx: &Context<impl LogStore, impl StateMachine>,
+    ) -> Option<Nanos> {
+        let is_runnable = self.watches.has_runnable() || self.reads.has_runnable(cx);
+        let times = [
+            is_runnable.then_some(Nanos::ZERO),
+            Feature::next_wakeup(&self.txns, cx),
+            self.reads.wire_snapshots().next_expiry(),
+        ];
+        times.into_iter().flatten().min()
+    }
+
+    /// Asks the next voter to lead, unless leadership already moves. Returns whether it moves now.
+    fn hands_over(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>) -> bool {
+        if !cx.leadership.is_moving()
+            && let Some(next) = cx.leadership.next_to_ask(cx.replica.raft())
+        {
+            if let Err(refusal) = self.step_raft(cx, Event::Transfer(Some(next))) {
+                log::info!(
+                    "drain: cannot transfer leadership to={next} reason={:?}",
+                    refusal.to_string()
+                );
+            }
+            cx.replica.kick_log(cx.now);
+        }
+        cx.leadership.is_moving()
+    }
+
+    pub const fn writes(&self) -> &Writes {
+        &self.writes
+    }
+
+    pub const fn writes_mut(&mut self) -> &mut Writes {
+        &mut self.writes
+    }
+
+    pub const fn reads(&self) -> &Reads {
+        &self.reads
+    }
+
+    pub const fn reads_mut(&mut self) -> &mut Reads {
+        &mut self.reads
+    }
+
+    pub const fn watches(&self) -> &Watches {
+        &self.watches
+    }
+
+    pub const fn watches_mut(&mut self) -> &mut Watches {
+        &mut self.watches
     }
 }

@@ -219,7 +219,8 @@ impl MapMachine {
         if range.end.is_some_and(|end| end <= range.start) {
             return Default::default();
         }
-        let (mut slice, mut looked) = (VersionedSlice::default(), 0);
+        let mut slice = VersionedSlice::default();
+        let mut looked = 0;
         let mut bytes = 0;
         let keys = self.content.versions.range::<[u8], _>((Bound::Included(range.start), end));
         let mut keys: Box<dyn Iterator<Item = _>> =

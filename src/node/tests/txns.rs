@@ -61,7 +61,8 @@ fn txn_results_equal_the_model() {
     {
         let mut world = World::with(seed, machine, |_| {});
         world.driver.settle();
-        let (mut source, mut model) = (TxnSource::new(seed), TxnModel::default());
+        let mut source = TxnSource::new(seed);
+        let mut model = TxnModel::default();
         let mut changed = 0;
         for _ in 0..150 {
             // Several in one group: each sees those before it. One that changes nothing does not
@@ -79,7 +80,8 @@ fn txn_results_equal_the_model() {
                 assert_eq!(found, model.txn(txn, found.seq), "seed {seed}, {txn:?}");
                 changed += u64::from(found.seq > seq);
             }
-            let (key, value) = (source.key(), source.value());
+            let key = source.key();
+            let value = source.value();
             let mut plain = WriteBatch::new();
             plain.put(&key, &value).unwrap();
             let origin = world.send(write(&plain), 10_000);

@@ -63,7 +63,8 @@ fn with_history() -> (World, u64) {
 #[test]
 fn watch_waits_for_the_next_change_of_its_key() {
     let (mut world, last) = with_history();
-    let (tide, surf) = (Key::of("tide"), Key::of("surf"));
+    let tide = Key::of("tide");
+    let surf = Key::of("surf");
     let watches = [tide.from(0, 5_000), surf.from(last + 1, 5_000), all(last + 1, 5_000)];
     let watches = watches.map(|watch| world.send(watch, 1_000));
     world.driver.settle();
@@ -131,7 +132,7 @@ fn watch_of_a_closed_connection_is_dropped() {
     assert_eq!(waiting(&world), 0);
     let put = world.put("tide", "low");
     assert!(is_written(Some(world.answer(put))));
-    assert_eq!(world.driver.node.requests.admission.watches(), (0, 0));
+    assert_eq!(world.driver.node.cx.admission.watches(), (0, 0));
 }
 
 /// Watches have limits of their own, so that they neither fill the memory nor the queue.
@@ -184,7 +185,7 @@ fn watch_of_old_changes_reads_the_tables_and_then_waits() {
         world.answer(put);
     }
     // As after an installed snapshot.
-    world.driver.node.replica.recent_changes.reset(SequenceNumber(last + 3));
+    world.driver.node.cx.replica.apply_mut().recent_changes_mut().reset(SequenceNumber(last + 3));
     let key = Key::of("tide");
     let old = world.send(key.from(last + 2, 5_000), 10_000);
     world.driver.turn();
@@ -367,7 +368,7 @@ fn without_a_watch_or_a_transaction_there_is_no_history() {
     world.driver.pass(2_000);
     assert_eq!(world.driver.node.status(Nanos(0)).history_floor, None);
     assert_eq!(world.driver.node.log().last().0, LogIndex(11), "the no-op and ten puts");
-    assert_eq!(world.driver.node.replica.replicated.features(), 0);
+    assert_eq!(world.driver.node.cx.replica.rows().features(), 0);
     let trim = Request::Admin(AdminRequest::TrimHistory(SequenceNumber(3)));
     let trim = world.send(trim, 10_000);
     assert_eq!(error(Some(world.answer(trim))).code, ErrorCode::BadRequest);

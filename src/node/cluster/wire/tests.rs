@@ -202,7 +202,9 @@ fn what_an_append_costs_on_the_wire() {
             commit: LogIndex::ZERO,
         };
         let message = Message { from: FROM, to: TO, term: Term(1), body: Body::Append(append) };
-        let (mut sent_ns, mut received_ns, mut out) = (0, 0, Vec::new());
+        let mut sent_ns = 0;
+        let mut received_ns = 0;
+        let mut out = Vec::new();
         for _ in 0..rounds {
             out.clear();
             let start = clock.now();

@@ -91,8 +91,10 @@ pub(crate) struct ChangeBuffer {
 impl ChangeBuffer {
     /// An empty one for at most `max_bytes` of changes.
     pub fn new(max_bytes: usize) -> Self {
-        let (from, through) = (SequenceNumber::ZERO, SequenceNumber::ZERO);
-        let (entries, part) = (VecDeque::new(), WriteBatch::new());
+        let from = SequenceNumber::ZERO;
+        let through = SequenceNumber::ZERO;
+        let entries = VecDeque::new();
+        let part = WriteBatch::new();
         let limit_bytes = max_bytes.min(FIRST_LIMIT_BYTES);
         Self {
             max_bytes,
@@ -153,7 +155,8 @@ impl ChangeBuffer {
         if self.part.is_empty() {
             return;
         }
-        let (first, bytes) = (self.part_from, self.part.as_bytes().len());
+        let first = self.part_from;
+        let bytes = self.part.as_bytes().len();
         self.part_from = SequenceNumber(first.0 + self.part.len() as u64);
         let source = Source::Batch(Bytes::copy_from_slice(self.part.as_bytes()));
         self.add(Entry { first, last: self.part_from.prev(), bytes, source });
@@ -221,7 +224,8 @@ impl ChangeBuffer {
     /// subtracted.
     pub fn read(&self, of: &ChangesOf<'_>, steps: &mut usize) -> Changes {
         debug_assert!(of.from >= self.from, "{} is not here any more", of.from);
-        let (mut found, mut bytes) = (Changes::default(), 0);
+        let mut found = Changes::default();
+        let mut bytes = 0;
         // Keeps the changes from `first` on, which have one sequence number, unless they are too
         // many.
         let mut keep = |changes: &mut Vec<Change>, first: usize| {
@@ -348,7 +352,8 @@ mod tests {
 
     fn of<'a>(from: u64, start: &'a [u8], end: &'a [u8], max_bytes: usize) -> ChangesOf<'a> {
         let end = Some(end).filter(|end| !end.is_empty());
-        let (from, through) = (SequenceNumber(from), SequenceNumber::MAX);
+        let from = SequenceNumber(from);
+        let through = SequenceNumber::MAX;
         ChangesOf { start, end, from, through, max_bytes }
     }
 
@@ -380,7 +385,8 @@ mod tests {
 
     #[test]
     fn change_buffer_answers_by_range_and_never_splits_a_number() {
-        let (buffer, most) = (filled(), 1 << 20);
+        let buffer = filled();
+        let most = 1 << 20;
         let read = |of: ChangesOf<'_>| seqs(&buffer.read(&of, &mut 1_000));
         assert_eq!(read(of(5, b"", b"", most)), (vec![5, 6, 7, 9, 9], 10));
         assert_eq!(read(of(6, b"b", b"c", most)), (vec![6, 7], 10));

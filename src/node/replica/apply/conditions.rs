@@ -27,24 +27,20 @@
 //! - A snapshot that is installed makes everything here void. A truncation of the log drops all
 //!   keys, because the entries that would drop them later may be gone.
 //!
-//! A failed read is retried after a while, and apply waits at the entry until it succeeds: the
-//! entry cannot be skipped, because the other replicas apply it, and its result cannot be guessed.
-//! The node stays up: it votes, takes the log up to a limit ([`outbox`](crate::replica::raft::outbox)),
-//! and serves stale reads. STATUS reports that it is not ready, and why (a disk to repair, or a
-//! member to replace). If it leads, it offers leadership to others
-//! ([`leadership`](crate::cluster::leadership)).
+//! [`disk_wait`](super::disk_wait) describes what follows a failed read.
 
 use crate::ReadFault;
 use crate::replica::apply::condition_keys::{ConditionKeys, Version};
+use crate::replica::core::Core;
 use crate::replica::jobs::JobOwner;
+use crate::replica::machine::Prefetcher;
 use crate::replica::rows::Outcome;
 use crate::replica::rows::sessions::SessionOutcome;
 use crate::replica::state_machine::{SeqLookup, SeqRead, StateMachine};
-use crate::replica::{Phase, Replica};
 use beachdb_base::batch::{BatchRef, FLAG_CONDITIONS};
 use beachdb_base::conditions::{FailedCondition, first_failed};
 use beachdb_base::txn::Change;
-use beachdb_base::{LogIndex, Nanos, SequenceNumber};
+use beachdb_base::{LogIndex, SequenceNumber};
 use beachdb_env::{Completion, JobOutput, Lane};
 use beachdb_raft::{Entry, LogStore, Persist};
 
@@ -58,9 +54,6 @@ const MAX_KEY_BYTES: usize = 4 << 20;
 
 /// Keys that one job reads. Their blocks are requested from the disk together.
 const JOB_KEYS: usize = 64;
-
-/// After a failed read, how long until the next try.
-const RETRY_NS: u64 = 1_000_000_000;
 
 /// Counters since start-up, for STATS.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize)]
@@ -77,28 +70,15 @@ pub struct ConditionStats {
     pub waits: u64,
 }
 
-/// See the module.
+/// The versions of the keys in the conditions of unapplied entries.
 #[derive(Debug, Default)]
 pub(crate) struct Conditions {
-    pub keys: ConditionKeys,
+    keys: ConditionKeys,
     /// The number of the last round of reads.
     round: u64,
-    /// Keys in jobs that are not done.
+    /// The number of keys in jobs that are not done.
     reading: usize,
-    /// Apply waits at the first of these entries for its keys.
-    waiting: Option<Vec<Entry>>,
-    stuck: Option<Stuck>,
-    /// Why apply has stopped, until the failed read succeeds. It stays set during a retry, which
-    /// may take long.
-    fault: Option<String>,
-    pub stats: ConditionStats,
-}
-
-/// Apply waits at the first of these entries, because the keys in its conditions could not be read.
-#[derive(Debug)]
-struct Stuck {
-    entries: Vec<Entry>,
-    retry_at: Nanos,
+    stats: ConditionStats,
 }
 
 /// What memory cannot tell.
@@ -108,36 +88,22 @@ struct Undecided;
 type KeyRead = (Vec<u8>, Result<Box<dyn SeqRead>, ReadFault>);
 
 /// A key and the sequence number that wrote its value, or why it could not be read.
-type FoundKey = (Vec<u8>, Result<Option<SequenceNumber>, ReadFault>);
+type KeyVersion = (Vec<u8>, Result<Option<SequenceNumber>, ReadFault>);
 
 /// What a job returns.
-struct Found {
+struct KeyVersions {
     round: u64,
-    keys: Vec<FoundKey>,
+    keys: Vec<KeyVersion>,
 }
 
 impl Conditions {
-    /// Whether apply waits for a job.
-    pub const fn is_waiting(&self) -> bool {
-        self.waiting.is_some() || self.stuck.is_some()
-    }
-
-    /// Why apply has stopped, for people, even during a retry; `None` if it has not.
-    pub fn stuck(&self) -> Option<&str> {
-        self.fault.as_deref()
-    }
-
-    /// When a failed read is to be tried again.
-    pub fn retry_at(&self) -> Option<Nanos> {
-        self.stuck.as_ref().map(|stuck| stuck.retry_at)
-    }
-
     /// An entry was applied, and came to this.
     pub fn applied(&mut self, index: LogIndex, batch: &BatchRef<'_>, outcome: Outcome) {
         let first_seq = match outcome {
             Outcome::Written(SessionOutcome { first_seq, failed: None, .. }) => Some(first_seq),
             _ => None,
         };
+        let first_seq = first_seq.filter(|_| !beachdb_base::planted!(ConditionAtPropose));
         self.keys.applied(index, batch, first_seq);
     }
 
@@ -149,7 +115,6 @@ impl Conditions {
     /// A snapshot replaced the state.
     pub fn installed(&mut self) {
         self.keys.clear();
-        (self.waiting, self.stuck, self.fault) = (None, None, None);
     }
 
     /// Whether nothing more is looked up before apply needs it.
@@ -161,8 +126,8 @@ impl Conditions {
 
     /// Takes what a job found. Returns the keys that it could not read and that still waited for
     /// it.
-    fn found(&mut self, found: Found) -> Vec<(Vec<u8>, ReadFault)> {
-        let Found { round, keys } = found;
+    pub fn job_done(&mut self, done: Completion) -> Vec<(Vec<u8>, ReadFault)> {
+        let KeyVersions { round, keys } = *done.output.downcast().expect("the output of a lookup");
         self.reading -= keys.len();
         let mut unread = Vec::new();
         for (key, present) in keys {
@@ -179,76 +144,49 @@ impl Conditions {
         }
         unread
     }
-}
 
-impl<L: LogStore, S: StateMachine> Replica<L, S> {
     /// The log gets new entries: looks up the keys of their conditions.
-    pub(crate) fn read_ahead(&mut self, persist: &Persist) {
+    pub fn read_ahead(
+        &mut self,
+        core: &mut Core<impl LogStore, impl Prefetcher>,
+        persist: &Persist,
+    ) {
         if persist.truncate_from.is_some() {
-            self.conditions.keys.clear();
+            self.keys.clear();
         }
         let mut reads = Vec::new();
-        self.conditions.round += 1;
+        self.round += 1;
         for entry in &persist.entries {
-            if self.conditions.is_full(reads.len()) {
+            if self.is_full(reads.len()) {
                 break;
             }
-            self.gather(entry, &mut reads);
+            self.gather(core, entry, &mut reads);
         }
-        self.submit_reads(reads);
+        self.submit_reads(core, reads);
     }
 
-    /// Takes the completion of a lookup, and returns the entries from the one where apply waits.
-    pub(crate) fn lookup_done(&mut self, now: Nanos, done: Completion) -> Option<Vec<Entry>> {
-        let found = done.output.downcast::<Found>().expect("the lookup job's output");
-        let unread = self.conditions.found(*found);
-        let entries = self.conditions.waiting.take()?;
-        if self.can_judge(&entries[0]) {
-            self.conditions.fault = None;
-            return Some(entries);
-        }
-        let needed = |(key, _): &(Vec<u8>, ReadFault)| names(&entries[0], key);
-        let Some((_, fault)) = unread.into_iter().find(needed) else {
-            self.look_up(entries);
-            return None;
-        };
-        self.read_faults.met(now, &fault.to_string());
-        let reason = format!(
-            "this node has stopped applying log entries, because it cannot read the keys in the conditions of entry {} ({fault}). \
-             The entry is committed and cannot be skipped. Other replicas continue. Repair the disk, or replace this member",
-            entries[0].index
-        );
-        log::error!("apply: stopped by a read error retry_ms=1000 reason={reason:?}");
-        self.conditions.fault = Some(reason);
-        self.conditions.stuck = Some(Stuck { entries, retry_at: now.plus(RETRY_NS) });
-        None
-    }
-}
-
-/// Whether a condition of the entry is on `key`.
-fn names(entry: &Entry, key: &[u8]) -> bool {
-    let batch = BatchRef::parse(&entry.payload);
-    batch.is_ok_and(|batch| batch.conditions().any(|condition| condition.key == key))
-}
-
-impl<L: LogStore, S: StateMachine> Replica<L, S> {
     /// The first condition of the entry that is applied next which does not hold; the outer `None`:
     /// memory cannot tell.
-    pub(crate) fn judge(&mut self, batch: &BatchRef<'_>) -> Option<Option<FailedCondition>> {
-        if beachdb_base::planted!(ConditionAtPropose) {
-            return Some(None);
-        }
-        let verdict = self.verdict(batch).ok()?;
-        self.conditions.stats.judged += 1;
-        self.conditions.stats.failed += u64::from(verdict.is_some());
+    pub fn judge(
+        &mut self,
+        core: &Core<impl LogStore, impl Prefetcher>,
+        batch: &BatchRef<'_>,
+    ) -> Option<Option<FailedCondition>> {
+        let verdict = self.verdict(core, batch).ok()?;
+        self.stats.judged += 1;
+        self.stats.failed += u64::from(verdict.is_some());
         Some(verdict)
     }
 
-    fn verdict(&self, batch: &BatchRef<'_>) -> Result<Option<FailedCondition>, Undecided> {
-        first_failed(batch, |key| match self.conditions.keys.get(key) {
+    fn verdict(
+        &self,
+        core: &Core<impl LogStore, impl Prefetcher>,
+        batch: &BatchRef<'_>,
+    ) -> Result<Option<FailedCondition>, Undecided> {
+        first_failed(batch, |key| match self.keys.get(key) {
             Some(Version::Known(present)) => Ok(present),
             Some(Version::Reading(_)) => Err(Undecided),
-            None => match self.machine.get_seq(key) {
+            None => match core.machine.get_seq(key) {
                 Ok(SeqLookup::Ready(present)) => Ok(present),
                 // The job meets the fault again, and says what it was.
                 Ok(SeqLookup::Disk(_)) | Err(_) => Err(Undecided),
@@ -257,60 +195,59 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
     }
 
     /// Whether memory can tell whether the conditions of the entry that is applied next hold.
-    fn can_judge(&self, entry: &Entry) -> bool {
-        BatchRef::parse(&entry.payload).is_ok_and(|batch| self.verdict(&batch).is_ok())
-    }
-
-    /// What the leader would say now; the planted bug that takes it for the verdict.
-    pub(crate) fn judge_too_early(&self, batch: &BatchRef<'_>) -> Option<FailedCondition> {
-        self.verdict(batch).ok().flatten()
+    pub fn can_judge(&self, core: &Core<impl LogStore, impl Prefetcher>, entry: &Entry) -> bool {
+        BatchRef::parse(&entry.payload).is_ok_and(|batch| self.verdict(core, &batch).is_ok())
     }
 
     /// Apply cannot continue before the keys in the conditions of the first of `entries` are read.
     /// If they were not read ahead, those of the later entries are looked up as well.
-    pub(crate) fn look_up(&mut self, entries: Vec<Entry>) {
-        self.conditions.stats.waits += 1;
+    pub fn look_up(&mut self, core: &mut Core<impl LogStore, impl Prefetcher>, entries: &[Entry]) {
+        self.stats.waits += 1;
         if !self.is_being_read(&entries[0]) {
             let mut reads = Vec::new();
-            self.conditions.round += 1;
+            self.round += 1;
             for (n, entry) in entries.iter().enumerate() {
-                if n > 0 && self.conditions.is_full(reads.len()) {
+                if n > 0 && self.is_full(reads.len()) {
                     break;
                 }
-                self.gather(entry, &mut reads);
+                self.gather(core, entry, &mut reads);
             }
-            self.submit_reads(reads);
+            self.submit_reads(core, reads);
         }
         if !self.is_being_read(&entries[0]) {
             // Everything is in memory by now. An empty job continues with the entry.
-            self.submit_job(Vec::new());
+            self.submit_job(core, Vec::new());
         }
-        self.conditions.waiting = Some(entries);
     }
 
     /// Whether a job reads a key in the conditions of the entry.
     fn is_being_read(&self, entry: &Entry) -> bool {
-        let reads = |key| matches!(self.conditions.keys.get(key), Some(Version::Reading(_)));
+        let reads = |key| matches!(self.keys.get(key), Some(Version::Reading(_)));
         let batch = BatchRef::parse(&entry.payload);
         batch.is_ok_and(|batch| batch.conditions().any(|condition| reads(condition.key)))
     }
 
     /// Looks up the keys in the conditions of an entry. The reads of those that are not in memory
     /// are added to `reads`.
-    fn gather(&mut self, entry: &Entry, reads: &mut Vec<KeyRead>) {
+    fn gather(
+        &mut self,
+        core: &Core<impl LogStore, impl Prefetcher>,
+        entry: &Entry,
+        reads: &mut Vec<KeyRead>,
+    ) {
         // Most batches have no conditions, so only the flag is read of them.
         if entry.payload.get(1).is_none_or(|flags| flags & FLAG_CONDITIONS == 0) {
             return;
         }
         // One that is not a batch is found when it is its turn.
         let Ok(batch) = BatchRef::parse(&entry.payload) else { return };
-        let Conditions { keys, round, .. } = &mut self.conditions;
+        let Self { keys, round, .. } = self;
         for condition in batch.conditions() {
             let key = condition.key;
             if keys.extend(key, entry.index) {
                 continue;
             }
-            let version = match self.machine.get_seq(key) {
+            let version = match core.machine.get_seq(key) {
                 Ok(SeqLookup::Ready(present)) => Version::Known(present),
                 Ok(SeqLookup::Disk(read)) => {
                     reads.push((key.to_vec(), Ok(read)));
@@ -326,36 +263,45 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
     }
 
     /// Submits the reads of the present round.
-    fn submit_reads(&mut self, mut reads: Vec<KeyRead>) {
+    fn submit_reads(
+        &mut self,
+        core: &mut Core<impl LogStore, impl Prefetcher>,
+        mut reads: Vec<KeyRead>,
+    ) {
         while !reads.is_empty() {
             let rest = reads.split_off(reads.len().min(JOB_KEYS));
-            self.submit_job(std::mem::replace(&mut reads, rest));
+            self.submit_job(core, std::mem::replace(&mut reads, rest));
         }
     }
 
-    fn submit_job(&mut self, reads: Vec<KeyRead>) {
-        let round = self.conditions.round;
-        self.conditions.reading += reads.len();
-        self.conditions.stats.lookups += 1;
-        self.conditions.stats.keys += reads.len() as u64;
+    fn submit_job(&mut self, core: &mut Core<impl LogStore, impl Prefetcher>, reads: Vec<KeyRead>) {
+        let round = self.round;
+        self.reading += reads.len();
+        self.stats.lookups += 1;
+        self.stats.keys += reads.len() as u64;
         let work = move || {
             if reads.len() > 1 {
                 reads.iter().filter_map(|(_, read)| read.as_ref().ok()).for_each(|r| r.prefetch());
             }
             let found = reads.into_iter().map(|(key, read)| (key, read.and_then(SeqRead::run)));
-            Found { round, keys: found.collect() }
+            KeyVersions { round, keys: found.collect() }
         };
         let job = Box::new(move || Box::new(work()) as JobOutput);
-        self.jobs.submit(JobOwner::Conditions, Lane::Replica, job);
+        core.jobs.submit(JobOwner::of::<Self>(), Lane::Replica, job);
     }
 
-    /// Tries a failed read again when its time has come.
-    pub(crate) fn retry_lookup(&mut self, now: Nanos) {
-        if self.phase == Phase::Closing {
-            return;
-        }
-        if let Some(stuck) = self.conditions.stuck.take_if(|stuck| stuck.retry_at <= now) {
-            self.look_up(stuck.entries);
-        }
+    pub const fn stats(&self) -> ConditionStats {
+        self.stats
     }
+
+    #[cfg(test)]
+    pub const fn keys(&self) -> &ConditionKeys {
+        &self.keys
+    }
+}
+
+/// Whether a condition of the entry is on `key`.
+pub(super) fn names(entry: &Entry, key: &[u8]) -> bool {
+    let batch = BatchRef::parse(&entry.payload);
+    batch.is_ok_and(|batch| batch.conditions().any(|condition| condition.key == key))
 }

@@ -23,7 +23,7 @@
 //!   count.
 //!
 //! If a new floor cannot help, a replica drops part of its own history
-//! ([`Replica::shorten_history`]). It then refuses to read that part. This happens in three cases:
+//! ([`History::shorten`]). It then refuses to read that part. This happens in three cases:
 //! - Apply stops at a limit of live range deletes, and the floor that releases them is a later
 //!   entry.
 //! - The disk is full, and this node either is not the leader or cannot log a floor.
@@ -32,14 +32,16 @@
 //! Every node keeps marks, so a new leader continues where the old one stopped. After a restart the
 //! marks begin again, and versions live longer by this.
 
+use crate::replica::core::Core;
+use crate::replica::disk::space::Space;
+use crate::replica::machine::Writer;
+use crate::replica::raft::peers::Peers;
 use crate::replica::state_machine::StateMachine;
-use crate::replica::{Phase, Replica};
-use crate::types::{Action, FEATURE_HISTORY};
+use crate::types::FEATURE_HISTORY;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::MAX_RANGE_DELETES;
 use beachdb_base::{Nanos, SequenceNumber};
-use beachdb_raft as raft;
-use beachdb_raft::{LogStore, Role};
+use beachdb_raft::LogStore;
 use std::collections::VecDeque;
 
 /// The floor rises at most this often within the time of the history.
@@ -50,11 +52,11 @@ const MARK_NS_MIN: u64 = 10_000_000_000;
 const MAX_MARKS: usize = 256;
 /// The shortest time between two proposals.
 const RETRY_NS: u64 = 1_000_000_000;
-/// Of a history with fewer sequence numbers, [`Replica::shorten_history`] keeps only the last
+/// Of a history with fewer sequence numbers, [`History::shorten`] keeps only the last
 /// second.
 const SHORTEST: u64 = 1_024;
 
-/// See the module.
+/// The times of past writes, from which the next floor follows.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     /// A watch waits for the history to begin.
@@ -117,88 +119,81 @@ impl History {
         let old = if is_short { old.max(self.marks.len().div_ceil(2)) } else { old };
         old.checked_sub(1).map(|last| self.marks[last].1)
     }
-}
 
-impl<L: LogStore, S: StateMachine> Replica<L, S> {
+    /// A watch waits for the first FLOOR.
+    pub const fn request(&mut self) {
+        self.is_wanted = true;
+    }
+
     /// Whether the first FLOOR is to be proposed.
-    pub(crate) const fn wants_history(&self) -> bool {
-        self.history.is_wanted && self.replicated.floor().is_none()
-    }
-
-    /// A watch waits for the first FLOOR. It needs the changes from now on.
-    pub(crate) fn await_history(&mut self) {
-        self.history.is_wanted = true;
-        if !self.keeps_changes() {
-            self.recent_changes.reset(self.machine.last_seq());
-        }
-    }
-
-    /// Whether applied changes are kept in memory for watches.
-    pub(crate) fn keeps_changes(&self) -> bool {
-        self.replicated.floor().is_some() || self.recent_changes.from() > SequenceNumber::ZERO
+    pub fn is_awaited(&self, core: &Core<impl LogStore, impl Writer>) -> bool {
+        self.is_wanted && core.replicated.floor().is_none()
     }
 
     /// Drops the older half of this replica's history, once in a while. Returns where the history
     /// begins if something was dropped.
-    pub(crate) fn shorten_history(&mut self, now: Nanos) -> Option<SequenceNumber> {
-        let floor = self.replicated.local_floor()?;
-        let last = self.machine.last_seq();
-        if now < self.history.next_shortening || floor > last {
+    pub fn shorten(
+        &mut self,
+        core: &mut Core<impl LogStore, impl Writer>,
+        now: Nanos,
+    ) -> Option<SequenceNumber> {
+        let floor = core.replicated.local_floor()?;
+        let last = core.machine.last_seq();
+        if now < self.next_shortening || floor > last {
             return None;
         }
-        self.history.next_shortening = now.plus(RETRY_NS);
+        self.next_shortening = now.plus(RETRY_NS);
         let half = (last.0 - floor.0) / 2;
         let mut to = SequenceNumber(floor.0 + half);
         // Watches need a moment to get the newest changes.
-        let aged = std::mem::replace(&mut self.history.shortened_at, last);
+        let aged = std::mem::replace(&mut self.shortened_at, last);
         if half < SHORTEST {
             to = to.max(aged.next());
         }
         if to <= floor {
             return None;
         }
-        self.replicated.shorten_history(&mut self.machine, to);
+        core.replicated.shorten_history(&mut core.machine, to);
         Some(to)
     }
 
-    /// Proposes a floor if one is due. The caller passes on what Raft answers.
-    pub(crate) fn tend_history(&mut self, now: Nanos, out: &mut Vec<Action>) {
-        let keep_ns = self.config.history_ns;
-        let floor = self.replicated.floor();
+    /// Returns the floor that this node is to propose now. If Raft refuses it, it is due again later.
+    pub fn due_floor(
+        &mut self,
+        core: &mut Core<impl LogStore, impl Writer>,
+        space: &Space,
+        peers: &Peers,
+        now: Nanos,
+    ) -> Option<WriteBatch> {
+        let keep_ns = core.config.history_ns;
+        let floor = core.replicated.floor();
         // Old versions need disk space, and a range delete counts towards the limit until the floor
         // has passed it.
         let is_short = floor.is_some()
-            && (self.is_read_only() || self.machine.range_deletes() >= MAX_RANGE_DELETES / 2);
+            && (space.is_read_only(core) || core.machine.range_deletes() >= MAX_RANGE_DELETES / 2);
         if let Some(floor) = floor {
-            self.history.mark(now, keep_ns, floor, is_short);
+            self.mark(now, keep_ns, floor, is_short);
         }
-        let leads = self.raft.role() == Role::Leader && self.phase == Phase::Running;
-        let floor_helps = leads && !self.space.log_is_full() && floor < Some(self.history.changed);
-        if self.is_read_only()
+        let leads = core.is_running_leader();
+        let floor_helps = leads && !space.log_is_full() && floor < Some(self.changed);
+        if space.is_read_only(core)
             && !floor_helps
-            && let Some(to) = self.shorten_history(now)
+            && let Some(to) = self.shorten(core, now)
         {
             log::warn!(
                 "history: disk space is short, so this node drops its history before sequence={to}"
             );
         }
-        if !leads || now < self.history.next_try {
-            return;
+        if !leads || now < self.next_try {
+            return None;
         }
         let next = match floor {
-            None => self.wants_history().then_some(SequenceNumber::ZERO),
-            Some(_) => self.history.due(now, keep_ns, is_short),
+            None => self.is_awaited(core).then_some(SequenceNumber::ZERO),
+            Some(_) => self.due(now, keep_ns, is_short),
         };
-        if let Some(next) = next
-            && self.lacks(FEATURE_HISTORY).is_none()
-        {
-            self.history.next_try = now.plus(RETRY_NS);
-            self.use_reserve_for_deletes();
-            let batch = WriteBatch::floor(next).into_bytes().into();
-            self.step_raft(now, raft::Event::Propose(vec![batch]), out);
-            // It is tried again.
-            self.refusal = None;
-        }
+        let next = next.filter(|_| peers.lacks(core, FEATURE_HISTORY).is_none())?;
+        self.next_try = now.plus(RETRY_NS);
+        Some(WriteBatch::floor(next))
     }
 }
 
@@ -214,7 +209,9 @@ mod tests {
 
     /// One write a second, and a floor whenever one is due.
     fn floors(keep_s: u64, writes_s: u64, end_s: u64) -> Vec<(u64, u64)> {
-        let (mut history, mut floor, mut floors) = (History::default(), SequenceNumber(0), vec![]);
+        let mut history = History::default();
+        let mut floor = SequenceNumber(0);
+        let mut floors = vec![];
         for s in 1..=end_s {
             if s <= writes_s {
                 history.changed(SequenceNumber(s));
@@ -249,7 +246,8 @@ mod tests {
 
     #[test]
     fn history_ends_early_when_old_versions_hold_up_writes() {
-        let (mut history, keep) = (History::default(), 3_600 * S);
+        let mut history = History::default();
+        let keep = 3_600 * S;
         for n in 1..=8 {
             history.changed(SequenceNumber(n));
             history.mark(at(n * 100), 600 * S, SequenceNumber(0), false);

@@ -17,15 +17,15 @@
 //!   for an entry.
 //! - Without leases and renewals nothing is proposed.
 
+use crate::replica::Phase;
+use crate::replica::core::Core;
+use crate::replica::machine::MachineState;
 use crate::replica::state_machine::StateMachine;
-use crate::replica::{Phase, Replica};
-use crate::types::Action;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::lease::{LeaseChange, Renewals};
 use beachdb_base::limits::{MAX_RENEWAL_ROUNDS, MAX_RENEWED_LEASES};
 use beachdb_base::{LeaseId, LogIndex, Nanos, Term};
 use beachdb_engine::WriteRoom;
-use beachdb_raft as raft;
 use beachdb_raft::{LogStore, Role};
 use std::collections::BTreeSet;
 
@@ -36,7 +36,7 @@ pub(crate) const ENTRY_EVERY_NS: u64 = 100 * MS;
 /// leaders adds to a lease.
 const CHECKPOINT_MS: u64 = 300_000;
 
-/// See the module.
+/// The time of leases, and the renewals that wait for the next entry.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseClock {
     /// The term of the last applied entry.
@@ -61,7 +61,9 @@ impl LeaseClock {
     /// Entries were applied: the last one has `term`, and the log's clock shows `clock_ms`.
     pub fn applied(&mut self, now: Nanos, term: Term, clock_ms: u64) {
         if term != self.term {
-            (self.term, self.set, self.proposed) = (term, (clock_ms, now), LogIndex::ZERO);
+            self.term = term;
+            self.set = (clock_ms, now);
+            self.proposed = LogIndex::ZERO;
         } else if clock_ms > self.set.0 && clock_ms > self.now_ms(now) {
             self.set = (clock_ms, now);
         }
@@ -78,77 +80,75 @@ impl LeaseClock {
         self.rounds.clear();
         self.ids.clear();
     }
-}
 
-impl<L: LogStore, S: StateMachine> Replica<L, S> {
-    /// Takes renewals for the next entry. They are dropped if this node cannot write them; their
-    /// node repeats them.
-    pub(crate) fn take_renewals(&mut self, renewals: &Renewals) {
-        let is_writable = self.raft.role() == Role::Leader && !self.is_read_only();
-        let clock = &mut self.lease_clock;
-        let fits = clock.rounds.len() + renewals.rounds.len() <= MAX_RENEWAL_ROUNDS
-            && clock.ids.len() + renewals.ids.len() <= MAX_RENEWED_LEASES;
-        if is_writable && fits {
-            clock.rounds.extend(&renewals.rounds);
-            clock.ids.extend(renewals.ids.iter().filter(|id| **id != LeaseId::ZERO));
+    /// Takes renewals for the next entry. They are dropped if the entry is full, and their node
+    /// repeats them.
+    pub fn take_renewals(&mut self, renewals: &Renewals) {
+        let fits = self.rounds.len() + renewals.rounds.len() <= MAX_RENEWAL_ROUNDS
+            && self.ids.len() + renewals.ids.len() <= MAX_RENEWED_LEASES;
+        if fits {
+            self.rounds.extend(&renewals.rounds);
+            self.ids.extend(renewals.ids.iter().filter(|id| **id != LeaseId::ZERO));
         }
     }
 
     /// When this node may propose its next entry; `None`: it cannot propose one now.
-    pub(crate) fn next_lease_entry(&self) -> Option<Nanos> {
-        let clock = &self.lease_clock;
-        let leads = self.raft.role() == Role::Leader && clock.term == self.raft.term();
+    pub fn next_entry(&self, core: &Core<impl LogStore, impl MachineState>) -> Option<Nanos> {
+        let leads = core.raft.role() == Role::Leader && self.term == core.raft.term();
         // With one entry in flight at a time, a slow disk gets larger entries and not more of them.
-        let is_free = clock.proposed <= self.machine.applied().0;
-        let runs = matches!(self.phase, Phase::Running | Phase::Draining);
-        (leads && is_free && runs).then_some(clock.next_entry)
+        let is_free = self.proposed <= core.machine.applied().0;
+        let runs = matches!(core.phase, Phase::Running | Phase::Draining);
+        (leads && is_free && runs).then_some(self.next_entry)
     }
 
     /// When this node has an entry to propose.
-    pub(crate) fn lease_entry_due(&self) -> Option<Nanos> {
-        let (clock, leases) = (&self.lease_clock, self.replicated.leases());
-        let due = if clock.rounds.is_empty() {
-            clock
-                .time_of(leases.next_due_ms()?.min(leases.clock_ms().saturating_add(CHECKPOINT_MS)))
+    pub fn due_at(&self, core: &Core<impl LogStore, impl MachineState>) -> Option<Nanos> {
+        let leases = core.replicated.leases();
+        let due = if self.rounds.is_empty() {
+            self.time_of(leases.next_due_ms()?.min(leases.clock_ms().saturating_add(CHECKPOINT_MS)))
         } else {
             Nanos::ZERO
         };
-        self.next_lease_entry().map(|next| next.max(due))
+        self.next_entry(core).map(|next| next.max(due))
     }
 
-    /// Proposes an entry if one is due. The caller passes on what Raft answers.
-    pub(crate) fn tend_leases(&mut self, now: Nanos, out: &mut Vec<Action>) {
-        if self.lease_entry_due().is_none_or(|due| now < due) {
-            return;
+    /// Returns the entry that this node is to propose now.
+    pub fn take_due(
+        &mut self,
+        core: &Core<impl LogStore, impl MachineState>,
+        now: Nanos,
+    ) -> Option<WriteBatch> {
+        if self.due_at(core).is_none_or(|due| now < due) {
+            return None;
         }
-        let clock = &mut self.lease_clock;
-        clock.next_entry = now.plus(ENTRY_EVERY_NS);
+
+        self.next_entry = now.plus(ENTRY_EVERY_NS);
         // Renewals write rows, so they wait for room like other writes. Nothing ends meanwhile.
-        if !clock.ids.is_empty()
-            && self.machine.room() != WriteRoom::Ok
-            && self.machine.read_only_reason().is_none()
+        if !self.ids.is_empty()
+            && core.machine.room() != WriteRoom::Ok
+            && core.machine.read_only_reason().is_none()
         {
-            return;
+            return None;
         }
-        let rounds = clock.rounds.iter().copied().collect();
-        let renewals = Renewals { rounds, ids: clock.ids.iter().copied().collect() };
-        let change = LeaseChange::Clock { now_ms: clock.now_ms(now), renewals };
-        self.use_reserve_for_deletes();
-        let batch = WriteBatch::lease(&change).into_bytes().into();
-        self.step_raft(now, raft::Event::Propose(vec![batch]), out);
-        if self.refusal.take().is_none() {
-            self.lease_clock.forget_renewals();
-            self.lease_clock.proposed = self.log.last().0;
-        }
+        let rounds = self.rounds.iter().copied().collect();
+        let renewals = Renewals { rounds, ids: self.ids.iter().copied().collect() };
+        let change = LeaseChange::Clock { now_ms: self.now_ms(now), renewals };
+        Some(WriteBatch::lease(&change))
     }
 
     /// Entries were applied, or a snapshot was installed.
-    pub(crate) fn follow_lease_clock(&mut self, now: Nanos) {
-        let leases = self.replicated.leases();
-        self.lease_clock.applied(now, self.machine.applied().1, leases.clock_ms());
-        if self.lease_clock.proposed == self.machine.applied().0 && leases.has_overdue() {
+    pub fn follow(&mut self, core: &Core<impl LogStore, impl MachineState>, now: Nanos) {
+        let leases = core.replicated.leases();
+        self.applied(now, core.machine.applied().1, leases.clock_ms());
+        if self.proposed == core.machine.applied().0 && leases.has_overdue() {
             // More leases were due than one entry ends.
-            self.lease_clock.next_entry = now;
+            self.next_entry = now;
         }
+    }
+
+    /// The entry of [`LeaseClock::take_due`] is in the log.
+    pub fn proposed(&mut self, index: LogIndex) {
+        self.forget_renewals();
+        self.proposed = index;
     }
 }

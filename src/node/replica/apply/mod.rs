@@ -1,46 +1,62 @@
-//! From commit to applied: at start-up the replay of the log, afterwards every write.
+//! [`Applier`]: applies committed entries. The replay of the log at startup takes the same path.
 //!
 //! A node starts its replay at once, up to the entry that its log [recorded](LogStore::committed)
-//! as committed. It continues when a leader sends a higher commit index.
+//! as committed. It continues when a leader sends a higher commit index. Entries are applied in
+//! slices of `APPLY_SLICE_BYTES`, so that other work has its turn.
 //!
-//! Both take the same path, in slices of `APPLY_SLICE_BYTES`, so that other work has its turn.
-//! Entries that are no longer in memory are read back by a job, and so is what conditions ask for
-//! ([`conditions`](crate::replica::apply::conditions)). A state machine out of room pauses apply until a
-//! flush is through: during the replay (unless the flush waits for disk space: then the memtables
-//! that were in memory before the restart are built again, and reads can be served), and on a node
-//! that does not lead, whose log then grows to a limit ([`outbox`](crate::replica::raft::outbox)). On a
-//! leader, admission keeps the room. More range deletes than this replica's compaction keeps up
-//! with pause apply on a leader, too: it bounds those that it admits, and may have thousands of
-//! others in its log when it is elected. The history floor that would release them may be a later
-//! entry, so the replica then drops a part of its own [`history`](crate::replica::apply::history). While a
-//! snapshot is installed nothing is applied.
+//! Apply [waits for the disk](disk_wait) if the entries are no longer in memory, if an entry needs
+//! keys that are not in memory ([`conditions`], [`txns`]), and during a [`split`].
+//!
+//! Apply *pauses* in these cases:
+//! - A snapshot is being installed.
+//! - The state machine has no room until a flush ends. A follower's log then grows up to a limit. A
+//!   leader does not pause, because admission keeps the room. A replay does not pause if the flush
+//!   waits for disk space: it rebuilds the memtables from before the restart, and can serve reads.
+//! - There are more range deletes than compaction keeps up with. A leader limits those that it
+//!   admits, but its log may have thousands of others when it is elected. The floor that releases
+//!   them may be a later entry, so the replica drops a part of its own [`history`].
 
+use crate::FatalError;
+use crate::replica::Phase;
 use crate::replica::apply::txn_facts::Decision;
+use crate::replica::core::Core;
 use crate::replica::jobs::JobOwner;
+use crate::replica::machine::MachineState;
 use crate::replica::rows::sessions::{KeptTxn, SessionOutcome};
 use crate::replica::rows::{Judged, Outcome};
+use crate::replica::state_machine::ReadFault;
 use crate::replica::state_machine::{Compacted, StateMachine};
-use crate::replica::{Phase, Replica};
-use crate::{Action, FatalError};
+use crate::replica::step::Step;
 use beachdb_base::access::changes_users;
+use beachdb_base::batch::BatchError;
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::lease::LeaseChange;
 use beachdb_base::limits::MAX_APPLIED_RANGE_DELETES;
+use beachdb_base::limits::SEGMENTS_AT_OPEN;
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::trace::{Stage, StageStats};
 use beachdb_base::txn::Change;
 use beachdb_base::{LogIndex, Nanos, SequenceNumber, Term};
 use beachdb_engine::{FrozenSize, WriteRoom};
-use beachdb_env::{Completion, JobId, Lane};
-use beachdb_raft as raft;
+use beachdb_env::JobOutput;
+use beachdb_env::{Completion, Lane};
+use beachdb_raft::Persist;
 use beachdb_raft::{Entry, LogStore, Role};
 use bytes::Bytes;
-use std::collections::BTreeSet;
+use change_buffer::ChangeBuffer;
+use conditions::Conditions;
+use disk_wait::{DiskWait, Need};
+use history::History;
+use lease_clock::LeaseClock;
+use split::Splitting;
 use std::sync::Arc;
+use txns::Txns;
+use user_changes::UserChanges;
 
 pub mod change_buffer;
 pub mod condition_keys;
 pub mod conditions;
+pub mod disk_wait;
 pub mod history;
 pub mod lease_clock;
 pub mod split;
@@ -51,16 +67,15 @@ pub mod user_changes;
 /// Payload bytes that are applied in one step of the node before other work's turn.
 pub(crate) const APPLY_SLICE_BYTES: usize = 4 << 20;
 
-/// How far apply is.
+/// The apply step: how far it is, what it waits for, and the state that follows the entries.
 #[derive(Debug)]
-pub(crate) struct Progress {
-    /// The commit index, as raft last said.
+pub(crate) struct Applier {
+    /// Raft's last commit index. It is at least the applied index.
     commit: LogIndex,
-    committed_at: Nanos,
-    /// The first commit that is known to hold everything that was committed when the node came up,
-    /// because it is at an entry of its leader's own term: the replay ends there. What an earlier
-    /// one says may be less than nothing: a new leader does not know yet what is committed, and a
-    /// heartbeat says no more than its receiver is known to have.
+
+    /// Where the replay ends: the first commit index at an entry of its leader's own term. An
+    /// earlier one may lack committed entries, because a new leader does not know them all yet, and
+    /// a heartbeat names only entries that its receiver is known to have. It is set once.
     replay_target: Option<LogIndex>,
     /// How far the log was committed when the node opened, as far as that was known.
     recorded: Option<LogIndex>,
@@ -70,14 +85,20 @@ pub(crate) struct Progress {
     opened_at: LogIndex,
     /// The log has so many segments that the replayed entries are flushed after the replay.
     flushes_replay: bool,
-    /// The job that reads entries back from the disk.
-    job: Option<JobId>,
-    /// Those whose entries a snapshot has overtaken.
-    stale_jobs: BTreeSet<JobId>,
+
     /// Something was applied at this moment; when the next event comes tells how long it took.
     measuring: Option<Nanos>,
     /// What was left of the log after the last flush: whole segments and a tail stay behind.
-    pub log_bytes_at_flush: u64,
+    log_bytes_at_flush: u64,
+    wait: DiskWait,
+    conditions: Conditions,
+    txns: Txns,
+    split: Splitting,
+    history: History,
+    lease_clock: LeaseClock,
+    /// While there is a history, it is complete up to the last applied entry.
+    recent_changes: ChangeBuffer,
+    user_changes: UserChanges,
 }
 
 /// How far the replay of the log is, for STATUS.
@@ -92,53 +113,16 @@ pub struct ReplayStatus {
     pub done: bool,
 }
 
-impl Progress {
-    pub fn new(applied: LogIndex, recorded: Option<LogIndex>, flushes_replay: bool) -> Self {
-        Self {
-            commit: applied.max(recorded.unwrap_or_default()),
-            committed_at: Nanos::ZERO,
-            replay_target: None,
-            recorded,
-            // A flush of nothing but the cluster's own rows is rare.
-            has_client_data: applied > LogIndex::ZERO,
-            opened_at: applied,
-            flushes_replay,
-            job: None,
-            stale_jobs: BTreeSet::new(),
-            measuring: None,
-            log_bytes_at_flush: 0,
-        }
-    }
-
-    /// Raft committed everything up to `through`.
-    pub fn committed(&mut self, now: Nanos, through: LogIndex) {
-        self.commit = self.commit.max(through);
-        self.committed_at = now;
-    }
-
-    /// A snapshot of everything up to `index` replaced the state.
-    pub fn installed(&mut self, index: LogIndex) {
-        self.commit = self.commit.max(index);
-        self.has_client_data = true;
-        // Its entries may not even be there any more.
-        self.stale_jobs.extend(self.job.take());
-    }
-
-    /// Called at the start of every step.
-    pub fn measure(&mut self, now: Nanos, stages: &mut StageStats) {
-        if let Some(from) = self.measuring.take() {
-            stages.span(Stage::Apply, from, now);
-        }
-    }
-}
-
 /// An entry that was applied, for those who wait for it.
+#[derive(Clone)]
 pub(crate) struct Applied {
     pub index: LogIndex,
     pub term: Term,
     pub outcome: Outcome,
     /// Of a transaction that was applied now or earlier.
     pub txn: Option<KeptTxn>,
+    /// The rounds of lease renewals in the entry.
+    pub rounds: Vec<u64>,
     /// For observers, if there are any.
     pub payload: Option<Bytes>,
 }
@@ -152,141 +136,429 @@ pub(crate) enum ReplayLack {
     Leader,
 }
 
-impl<L: LogStore, S: StateMachine> Replica<L, S> {
-    /// Lets the state machine do its own work, and returns the next committed entries to apply. If
-    /// they are no longer in memory, a job reads them back.
-    pub(crate) fn next_slice(&mut self, now: Nanos, out: &mut Vec<Action>) -> Option<Vec<Entry>> {
-        if self.phase == Phase::Closing {
-            return None;
-        }
-        let live_bytes = self.log.live_bytes();
-        self.apply.log_bytes_at_flush = self.apply.log_bytes_at_flush.min(live_bytes);
-        let log_is_large = self.log_bytes_above_flush() > self.config.log_bytes_before_flush;
-        let is_short = self.space.take_flush();
-        if is_short {
-            self.release_log(out);
-        }
-        let is_replayed = self.has_caught_up() && std::mem::take(&mut self.apply.flushes_replay);
-        let flush = is_short || log_is_large || is_replayed || self.sender.wants_flush;
-        let is_behind = self.machine.applied().0 < self.apply.commit;
-        if is_behind
-            && self.apply_stands_still_on_ranges()
-            && let Some(to) = self.shorten_history(now)
+impl Applier {
+    /// `recorded`: the commit index in the log. `users_changed`: no later entry changes users.
+    pub fn new(
+        core: &mut Core<impl LogStore, impl StateMachine>,
+        recorded: Option<LogIndex>,
+        users_changed: LogIndex,
+    ) -> Self {
+        let applied = core.machine.applied().0;
+        let max_segments = core.config.log_tail_entries + SEGMENTS_AT_OPEN as u64;
+        let mut applier = Self {
+            commit: applied.max(recorded.unwrap_or_default()),
+            replay_target: None,
+            recorded,
+            // A flush of nothing but the cluster's own rows is rare.
+            has_client_data: applied > LogIndex::ZERO,
+            opened_at: applied,
+            flushes_replay: core.log.stats().segments > max_segments,
+            measuring: None,
+            log_bytes_at_flush: 0,
+            wait: DiskWait::default(),
+            conditions: Conditions::default(),
+            txns: Txns::default(),
+            split: Splitting::default(),
+            history: History::default(),
+            lease_clock: LeaseClock::default(),
+            recent_changes: ChangeBuffer::new(core.config.change_buffer_bytes),
+            user_changes: UserChanges::new(users_changed),
+        };
+        applier.begin_history(core);
+        applier
+    }
+
+    /// The log gets new entries. Their keys are read while the entries are synced and replicated.
+    pub fn logged(&mut self, core: &mut Core<impl LogStore, impl StateMachine>, persist: &Persist) {
+        self.user_changes.logged(&persist.entries);
+        self.txns.read_ahead(core, &persist.entries);
+        self.conditions.read_ahead(core, persist);
+    }
+
+    /// Raft has committed everything up to `through`.
+    pub fn committed(&mut self, through: LogIndex) {
+        self.commit = self.commit.max(through);
+    }
+
+    /// Lets the state machine flush and compact. `wants_flush`: another part needs a flush.
+    pub fn maintain(
+        &mut self,
+        core: &mut Core<impl LogStore, impl StateMachine>,
+        now: Nanos,
+        wants_flush: bool,
+    ) {
+        // A flush also bounds the log, and so the replay after the next restart.
+        let live_bytes = core.log.live_bytes();
+        self.log_bytes_at_flush = self.log_bytes_at_flush.min(live_bytes);
+        let log_is_large =
+            live_bytes - self.log_bytes_at_flush > core.config.log_bytes_before_flush;
+        let is_replayed = self.has_caught_up(core) && std::mem::take(&mut self.flushes_replay);
+
+        // The history is shortened first, so that the compaction below can drop range deletes.
+        if core.machine.applied().0 < self.commit
+            && has_too_many_range_deletes(&core.machine)
+            && let Some(to) = self.history.shorten(core, now)
         {
             log::warn!(
                 "history: range deletes hold up the log, so this node drops its history before sequence={to}"
             );
         }
-        self.machine.maintain(now, flush);
-        self.tend_split(now);
-        self.trace_machine(now);
-        if !self.can_apply() {
-            return None;
+        core.machine.maintain(now, wants_flush || log_is_large || is_replayed);
+
+        // A split continues after its flush, and apply continues after the split.
+        self.split.create_child(core, now);
+        if !self.split.is_waiting() {
+            self.wait.end(Need::Child);
         }
-        let (lo, hi) = (self.machine.applied().0.next(), self.apply.commit);
-        let entries = self.log.entries(lo, hi, APPLY_SLICE_BYTES);
+        trace_machine(core, now);
+    }
+
+    /// Whether a committed entry can be applied now.
+    pub fn can_apply(
+        &self,
+        core: &Core<impl LogStore, impl MachineState>,
+        is_installing: bool,
+    ) -> bool {
+        let is_behind = core.machine.applied().0 < self.commit && core.phase != Phase::Closing;
+        is_behind && !self.wait.is_waiting() && !self.is_paused(core, is_installing)
+    }
+
+    /// Whether committed entries wait for something other than a read. The module lists the cases.
+    pub fn is_paused(
+        &self,
+        core: &Core<impl LogStore, impl MachineState>,
+        is_installing: bool,
+    ) -> bool {
+        if is_installing || has_too_many_range_deletes(&core.machine) {
+            return true;
+        }
+        let leads = core.raft.role() == Role::Leader;
+        if (leads && self.has_caught_up(core)) || core.machine.room() == WriteRoom::Ok {
+            return false;
+        }
+        self.has_caught_up(core) || core.machine.read_only_reason().is_none()
+    }
+
+    /// The next committed entries. If they are no longer in memory, a job reads them back.
+    pub fn next_slice(
+        &mut self,
+        core: &mut Core<impl LogStore, impl StateMachine>,
+        durable: LogIndex,
+    ) -> Option<Vec<Entry>> {
+        let first = core.machine.applied().0.next();
+        let entries = core.log.entries(first, self.commit, APPLY_SLICE_BYTES);
         if entries.is_none() {
-            self.submit_replay(lo, hi);
+            // Entries that have left memory are durable. Later ones may not be.
+            let read = core.log.read_job(first, self.commit.min(durable), APPLY_SLICE_BYTES);
+            let job = Box::new(move || Box::new(read()) as JobOutput);
+            let job = core.jobs.submit(JobOwner::of::<Self>(), Lane::Replica, job);
+            self.wait.begin(Need::Job(job), Vec::new());
         }
         entries
     }
 
-    /// Applies `entries` until there is no room, or a condition that memory cannot judge. What was
-    /// applied is in `applied_entries`, even after an error.
-    pub(crate) fn apply_entries(
+    /// Applies `entries` until apply has to pause or wait. Each applied entry is added to `applied`,
+    /// even if a later one fails.
+    pub fn apply(
         &mut self,
+        core: &mut Core<impl LogStore, impl StateMachine>,
         now: Nanos,
-        entries: Vec<Entry>,
+        entries: &[Entry],
+        is_installing: bool,
+        applied: &mut Vec<Applied>,
     ) -> Result<(), FatalError> {
         for (n, entry) in entries.iter().enumerate() {
-            if entry.index <= self.machine.applied().0 {
+            // A snapshot may have replaced the entry while a job read it.
+            if entry.index <= core.machine.applied().0 {
                 continue;
             }
-            if self.apply_is_paused() {
-                // The rest is read again when there is room.
+            // The rest is read again when the pause ends.
+            if self.is_paused(core, is_installing) {
                 break;
             }
-            let batch = BatchRef::parse(&entry.payload).map_err(|e| {
-                let what = std::io::Error::other(format!(
-                    "entry {} of term {} is not a batch ({e}): it was written by a newer beachd, or damaged in \
-                     memory; open the directory with the version that wrote it",
-                    entry.index, entry.term
-                ));
-                FatalError::new("apply", what)
-            })?;
-            let at = (entry.index, entry.term);
-            let depends_on_state = batch.has_conditions() || batch.is_txn() || batch.is_lease();
-            if batch.keys().is_some_and(|change| self.waits_for_child(now, at, change)) {
-                break;
-            }
-            let misplaced = self.replicated.misplaced(entry.index, &batch);
-            let misplaced =
-                misplaced.filter(|_| !beachdb_base::planted!(RangeCheckedAtAdmissionOnly));
-            let judged = if let Some(outcome) = misplaced {
-                Judged::Misplaced(outcome)
-            } else if !depends_on_state || !self.replicated.takes(entry.index, &batch) {
-                Judged::Apply
-            } else if batch.is_txn() {
-                match self.judge_txn(&batch) {
-                    Ok(verdict) => Judged::Txn(verdict),
-                    Err(read) => {
-                        self.wait_for_txn(read, entries[n..].to_vec());
-                        break;
-                    }
-                }
-            } else if let Some(change) = batch.lease() {
-                match self.judge_leases(now, &change) {
-                    Ok(endings) => Judged::Leases(change, endings),
-                    Err(read) => {
-                        self.wait_for_txn(read, entries[n..].to_vec());
-                        break;
-                    }
-                }
-            } else {
-                let Some(failed) = self.judge(&batch) else {
-                    self.look_up(entries[n..].to_vec());
+            debug_assert!(entry.index <= self.commit);
+
+            // 1. Judge the entry by the state before it. This may need the disk, so it changes
+            //    nothing, and can be repeated.
+            let batch = BatchRef::parse(&entry.payload).map_err(|e| not_a_batch(entry, &e))?;
+            let judged = match self.judge(core, now, &entries[n..], &batch) {
+                Ok(judged) => judged,
+                Err(need) => {
+                    self.wait.begin(need, entries[n..].to_vec());
                     break;
-                };
-                failed.map_or(Judged::Apply, Judged::Failed)
+                }
             };
-            let before = self.machine.last_seq();
-            let outcome = self
-                .replicated
-                .apply(&mut self.machine, at, batch, &judged)
-                .map_err(|e| FatalError::new("apply", e))?;
-            if self.keeps_changes() && self.recent_changes.from() == SequenceNumber::ZERO {
+
+            // 2. Change the state. This depends only on the entry and the verdict, so all replicas
+            //    get the same result.
+            let before = core.machine.last_seq();
+            let at = (entry.index, entry.term);
+            let outcome = core.replicated.apply(&mut core.machine, at, batch, &judged);
+            let outcome = outcome.map_err(|e| FatalError::new("apply", e))?;
+            self.wait.forget_fault();
+
+            // 3. Update what is derived from the state, before the next entry is judged by it.
+            if self.keeps_changes(core) && self.recent_changes.from() == SequenceNumber::ZERO {
                 // The entry has begun the history.
                 self.recent_changes.reset(before);
             }
-            self.follow_links(&batch, &judged, outcome);
-            let txn = self.judged_applied(&batch, judged, outcome);
-            if batch.internal().is_none() && outcome.has_operations() {
-                self.apply.has_client_data = true;
-                self.history.changed(self.machine.last_seq());
-            }
-            if self.keeps_changes() {
-                self.buffer_changes(&batch, outcome);
-            }
-            self.conditions.applied(entry.index, &batch, outcome);
-            if changes_users(&entry.payload) {
-                self.user_changes.applied(now);
-            }
-            if matches!(batch.internal(), Some(Op::Keys(_))) {
-                // Watches that wait are judged again, and the history floor has to pass the range
-                // delete.
-                self.user_changes.applied(now);
-                self.history.changed(self.machine.last_seq());
-                self.apply.has_client_data = true;
-            }
-            let payload = self.config.observe.then(|| entry.payload.clone());
-            let (index, term) = at;
-            self.applied_entries.push(Applied { index, term, outcome, txn, payload });
+            applied.push(self.follow_entry(core, now, entry, &batch, judged, outcome));
         }
-        if self.keeps_changes() {
-            self.recent_changes.advance(self.machine.last_seq());
+        if self.keeps_changes(core) {
+            self.recent_changes.advance(core.machine.last_seq());
         }
-        self.follow_lease_clock(now);
+        self.lease_clock.follow(core, now);
         Ok(())
+    }
+
+    /// The verdict on `batch`, which is that of the first of `entries`.
+    fn judge(
+        &mut self,
+        core: &mut Core<impl LogStore, impl StateMachine>,
+        now: Nanos,
+        entries: &[Entry],
+        batch: &BatchRef<'_>,
+    ) -> Result<Judged, Need> {
+        let Entry { index, term, .. } = entries[0];
+        if batch
+            .keys()
+            .is_some_and(|change| self.split.waits_for_child(core, now, (index, term), change))
+        {
+            return Err(Need::Child);
+        }
+        let misplaced = core.replicated.misplaced(index, batch);
+        if let Some(outcome) =
+            misplaced.filter(|_| !beachdb_base::planted!(RangeCheckedAtAdmissionOnly))
+        {
+            return Ok(Judged::Misplaced(outcome));
+        }
+        let depends_on_state = batch.has_conditions() || batch.is_txn() || batch.is_lease();
+        if !depends_on_state || !core.replicated.takes(index, batch) {
+            return Ok(Judged::Apply);
+        }
+        let judged = if batch.is_txn() {
+            self.txns.judge_txn(core, batch).map(Judged::Txn)
+        } else if let Some(change) = batch.lease() {
+            let endings = self.txns.judge_leases(core, self.lease_clock.now_ms(now), &change);
+            endings.map(|endings| Judged::Leases(change, endings))
+        } else if let Some(failed) = self.conditions.judge(core, batch) {
+            Ok(failed.map_or(Judged::Apply, Judged::Failed))
+        } else {
+            self.conditions.look_up(core, entries);
+            return Err(Need::ConditionKeys);
+        };
+        judged.map_err(|read| Need::Job(self.txns.job_for(&mut core.jobs, index, read)))
+    }
+
+    /// Updates the parts with an entry that was just applied.
+    fn follow_entry(
+        &mut self,
+        core: &Core<impl LogStore, impl StateMachine>,
+        now: Nanos,
+        entry: &Entry,
+        batch: &BatchRef<'_>,
+        judged: Judged,
+        outcome: Outcome,
+    ) -> Applied {
+        self.txns.follow_attachments(core, batch, &judged, outcome);
+        let rounds = match &judged {
+            Judged::Leases(LeaseChange::Clock { renewals, .. }, _) => renewals.rounds.clone(),
+            _ => Vec::new(),
+        };
+        let txn = self.judged_applied(core, batch, judged, outcome);
+        // The history floor has to pass the range delete of a split, too.
+        let changes_range = matches!(batch.internal(), Some(Op::Keys(_)));
+        if changes_range || batch.internal().is_none() && outcome.has_operations() {
+            self.has_client_data = true;
+            self.history.changed(core.machine.last_seq());
+        }
+        if self.keeps_changes(core) {
+            self.buffer_changes(batch, outcome);
+        }
+        self.conditions.applied(entry.index, batch, outcome);
+        // Requests that wait are checked again.
+        if changes_range || changes_users(&entry.payload) {
+            self.user_changes.applied(now);
+        }
+        let payload = core.config.observe.then(|| entry.payload.clone());
+        Applied { index: entry.index, term: entry.term, outcome, txn, rounds, payload }
+    }
+
+    /// Whether the apply step takes the completion of a job with this owner.
+    pub fn owns(owner: JobOwner) -> bool {
+        owner.is::<Self>()
+            || owner.is::<Conditions>()
+            || owner.is::<Txns>()
+            || owner.is::<Splitting>()
+    }
+
+    /// Takes the completion of a job. Returns the entries with which apply continues.
+    pub fn job_done<L: LogStore>(
+        &mut self,
+        core: &mut Core<L, impl StateMachine>,
+        step: &mut Step<'_>,
+        owner: JobOwner,
+        done: Completion,
+    ) -> Result<Option<Vec<Entry>>, FatalError> {
+        if owner.is::<Conditions>() {
+            return Ok(self.lookup_done(core, step.now, done));
+        }
+        if owner.is::<Txns>() {
+            return Ok(self.txn_read_done(core, step.now, done));
+        }
+        if owner.is::<Splitting>() {
+            if let Some(reason) = self.split.job_done(step, done)?
+                && let Some(entries) = self.wait.end(Need::Child)
+            {
+                self.wait.fail(step.now, entries, reason);
+            }
+            return Ok(None);
+        }
+        if self.wait.end(Need::Job(done.id)).is_none() {
+            return Ok(None);
+        }
+        // A disk that cannot read back what it has acknowledged is fatal.
+        let read = done.output.downcast::<Result<Vec<Entry>, L::Error>>();
+        let read = *read.expect("the replay job's output");
+        read.map(Some).map_err(|e| FatalError::new("replay of the log", e))
+    }
+
+    fn lookup_done(
+        &mut self,
+        core: &mut Core<impl LogStore, impl StateMachine>,
+        now: Nanos,
+        done: Completion,
+    ) -> Option<Vec<Entry>> {
+        let unread = self.conditions.job_done(done);
+        let entries = self.wait.end(Need::ConditionKeys)?;
+        if self.conditions.can_judge(core, &entries[0]) {
+            return Some(entries);
+        }
+        match unread.into_iter().find(|(key, _)| conditions::names(&entries[0], key)) {
+            Some((_, fault)) => {
+                self.read_failed(core, now, entries, "in the conditions of", &fault)
+            }
+            // Other jobs have the remaining keys.
+            None => {
+                self.conditions.look_up(core, &entries);
+                self.wait.begin(Need::ConditionKeys, entries);
+            }
+        }
+        None
+    }
+
+    fn txn_read_done(
+        &mut self,
+        core: &mut Core<impl LogStore, impl StateMachine>,
+        now: Nanos,
+        done: Completion,
+    ) -> Option<Vec<Entry>> {
+        let entries = self.wait.end(Need::Job(done.id));
+        let own_read = self.txns.read_ahead_done(core, done);
+        let entries = entries?;
+        match own_read.map(|done| self.txns.read_done(done)) {
+            Some(Ok(())) => return Some(entries),
+            Some(Err(fault)) => self.read_failed(core, now, entries, "for", &fault),
+            // An entry with many keys needs several jobs. It is judged again after the last one.
+            None => match self.txns.job_ahead_of(entries[0].index) {
+                Some(job) => self.wait.begin(Need::Job(job), entries),
+                None => return Some(entries),
+            },
+        }
+        None
+    }
+
+    /// The first of `entries` needs keys that cannot be read. `which` names them in the message.
+    fn read_failed(
+        &mut self,
+        core: &mut Core<impl LogStore, impl StateMachine>,
+        now: Nanos,
+        entries: Vec<Entry>,
+        which: &str,
+        fault: &ReadFault,
+    ) {
+        core.read_faults.met(now, &fault.to_string());
+        let reason = format!(
+            "this node has stopped applying log entries, because it cannot read the keys {which} \
+             entry {} ({fault}). The entry is committed and cannot be skipped. Other replicas \
+             continue. Repair the disk, or replace this member",
+            entries[0].index
+        );
+        log::error!("apply: stopped by a read error retry_ms=1000 reason={reason:?}");
+        self.wait.fail(now, entries, reason);
+    }
+
+    /// The entries with which apply continues, if it is time to repeat a failed job.
+    pub fn retry(&mut self, now: Nanos) -> Option<Vec<Entry>> {
+        self.wait.retry(now)
+    }
+
+    /// When a failed job is repeated, or a new region campaigns.
+    pub fn next_wakeup(&self) -> Option<Nanos> {
+        self.wait.retry_at().into_iter().chain(self.split.next_campaign()).min()
+    }
+
+    /// Why apply is stuck at an entry, for people.
+    pub fn stuck(&self) -> Option<&str> {
+        self.wait.fault()
+    }
+
+    /// The state machine has flushed, and the log is released.
+    pub const fn flushed(&mut self) {
+        self.log_bytes_at_flush = u64::MAX;
+    }
+
+    /// A snapshot of everything up to `index` has replaced the state, and all that was read from it.
+    pub fn installed(
+        &mut self,
+        core: &mut Core<impl LogStore, impl StateMachine>,
+        now: Nanos,
+        index: LogIndex,
+    ) {
+        self.committed(index);
+        self.has_client_data = true;
+        self.wait = DiskWait::default();
+        self.conditions.installed();
+        self.txns.installed();
+        self.begin_history(core);
+        self.lease_clock.follow(core, now);
+        self.user_changes.applied(now);
+    }
+
+    /// The state is new. It keeps the history that the cluster wants, and has no recent changes.
+    fn begin_history(&mut self, core: &mut Core<impl LogStore, impl StateMachine>) {
+        let floor = core.replicated.local_floor();
+        let last = core.machine.last_seq();
+        core.machine.keep_history(floor);
+        self.recent_changes = ChangeBuffer::new(core.config.change_buffer_bytes);
+        if floor.is_some() {
+            self.recent_changes.reset(last);
+        }
+        self.history.begin(last);
+    }
+
+    /// A watch waits for the first FLOOR. It needs the changes from now on.
+    pub fn await_history(&mut self, core: &Core<impl LogStore, impl MachineState>) {
+        self.history.request();
+        if !self.keeps_changes(core) {
+            self.recent_changes.reset(core.machine.last_seq());
+        }
+    }
+
+    /// Whether applied changes are kept in memory for watches.
+    fn keeps_changes(&self, core: &Core<impl LogStore, impl MachineState>) -> bool {
+        core.replicated.floor().is_some() || self.recent_changes.from() > SequenceNumber::ZERO
+    }
+
+    /// A slice was applied at `now`. The start of the next event shows how long that took.
+    pub const fn begin_measuring(&mut self, now: Nanos) {
+        self.measuring = Some(now);
+    }
+
+    pub fn end_measuring(&mut self, now: Nanos, stages: &mut StageStats) {
+        if let Some(from) = self.measuring.take() {
+            stages.span(Stage::Apply, from, now);
+        }
     }
 
     /// An entry was applied while watches need recent changes. Those of a transaction or of leases
@@ -304,6 +576,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
     /// An entry was applied. Returns what the reply needs if it is a transaction.
     fn judged_applied(
         &mut self,
+        core: &Core<impl LogStore, impl MachineState>,
         batch: &BatchRef<'_>,
         judged: Judged,
         outcome: Outcome,
@@ -313,171 +586,146 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
                 Outcome::Written(SessionOutcome { last_seq, .. }),
                 Judged::Txn(Ok(Decision { plan, .. })),
             ) => {
-                self.keys_changed(last_seq, plan.changes);
+                self.keys_changed(core, last_seq, plan.changes);
                 Some(KeptTxn::Summary(Arc::new(plan.summary)))
             }
-            (_, Judged::Leases(change, endings)) => {
+            (_, Judged::Leases(_, endings)) => {
                 // The ends of leases have the last sequence numbers of the entry.
-                let last = self.machine.last_seq();
+                let last = core.machine.last_seq();
                 for (ending, back) in endings.iter().zip((0..endings.len() as u64).rev()) {
-                    self.keys_changed(SequenceNumber(last.0 - back), ending.changes());
+                    self.keys_changed(core, SequenceNumber(last.0 - back), ending.changes());
                 }
                 // Their rows have old versions, too.
                 self.history.changed(last);
-                if let LeaseChange::Clock { renewals, .. } = change {
-                    self.applied_rounds.extend(renewals.rounds);
-                }
+
                 None
             }
-            (Outcome::Duplicate(_), _) => self.replicated.kept_txn(batch).cloned(),
+            (Outcome::Duplicate(_), _) => core.replicated.kept_txn(batch).cloned(),
             _ => None,
         }
     }
 
-    fn keys_changed(&mut self, seq: SequenceNumber, changes: Vec<(Vec<u8>, Change)>) {
+    fn keys_changed(
+        &mut self,
+        core: &Core<impl LogStore, impl MachineState>,
+        seq: SequenceNumber,
+        changes: Vec<(Vec<u8>, Change)>,
+    ) {
         self.conditions.txn_applied(&changes, seq);
         self.split.txn_applied(&changes);
-        if self.keeps_changes() && !changes.is_empty() {
+        if self.keeps_changes(core) && !changes.is_empty() {
             self.recent_changes.add_txn(seq, changes);
         }
     }
 
-    /// The replies to a slice are on their way: Raft and the log learn how far the state is.
-    pub(crate) fn applied_through(&mut self, now: Nanos, out: &mut Vec<Action>) {
-        self.trace_machine(now);
-        let applied = self.machine.applied().0;
-        self.log.applied_to(applied);
-        self.apply.measuring = Some(now);
-        self.step_raft(now, raft::Event::Applied(applied), out);
-    }
-
-    /// The state machine has flushed everything up to `index`.
-    pub(crate) fn flushed(
-        &mut self,
-        now: Nanos,
-        index: LogIndex,
-        table: Option<(u64, u64)>,
-        ns: u64,
-        out: &mut Vec<Action>,
-    ) {
-        if let Some((table, bytes)) = table {
-            self.trace.record(now, TraceEvent::Flush { table, bytes, ns });
-            log::debug!("engine: flushed table={table} bytes={bytes} ms={}", ns / 1_000_000);
-        }
-        self.replicated.release_members(index);
-        self.release_log(out);
-        self.apply.log_bytes_at_flush = u64::MAX;
-        self.sender.wants_flush = false;
-        self.start_snapshots(now);
-    }
-
-    /// Takes the entries that a job has read back; `None` if a snapshot has overtaken them. A disk
-    /// that cannot read back what it acknowledged is fatal: nothing after it can be applied.
-    pub(crate) fn replay_done(
-        &mut self,
-        done: Completion,
-    ) -> Result<Option<Vec<Entry>>, FatalError> {
-        if self.apply.stale_jobs.remove(&done.id) {
-            return Ok(None);
-        }
-        self.apply.job = None;
-        let read = *done
-            .output
-            .downcast::<Result<Vec<Entry>, L::Error>>()
-            .expect("the replay job's output");
-        read.map(Some).map_err(|e| FatalError::new("replay of the log", e))
-    }
-}
-
-impl<L: LogStore, S: StateMachine> Replica<L, S> {
     /// Checks whether the end of the replay is known by now: the commit index has reached an entry
-    /// of the current term. `told` is the leader's commit index, if this node does not lead.
-    pub(crate) fn find_replay_target(&mut self, told: LogIndex) {
-        let commit = self.raft.commit();
-        if self.apply.replay_target.is_none() && self.log.term(commit) == Some(self.raft.term()) {
-            self.apply.replay_target = Some(commit.max(told));
+    /// of the current term. `leader_commit` is the leader's commit index, if this node does not lead.
+    pub fn find_replay_target(
+        &mut self,
+        core: &Core<impl LogStore, impl MachineState>,
+        leader_commit: LogIndex,
+    ) {
+        let commit = core.raft.commit();
+        if self.replay_target.is_none() && core.log.term(commit) == Some(core.raft.term()) {
+            self.replay_target = Some(commit.max(leader_commit));
         }
     }
 
     /// Whether the replay is done.
-    pub(crate) fn has_caught_up(&self) -> bool {
-        let applied = self.machine.applied().0;
-        self.apply.replay_target.is_some_and(|target| target <= applied)
+    pub fn has_caught_up(&self, core: &Core<impl LogStore, impl MachineState>) -> bool {
+        let applied = core.machine.applied().0;
+        self.replay_target.is_some_and(|target| target <= applied)
     }
 
-    /// Whether the state holds anything that a client wrote.
-    const fn has_client_data(&self) -> bool {
-        self.apply.has_client_data
-    }
-
-    /// How far the log was committed when the node opened, as far as that was known.
-    const fn recorded_commit(&self) -> Option<LogIndex> {
-        self.apply.recorded
-    }
-
-    pub(crate) fn replay_status(&self) -> ReplayStatus {
+    pub fn replay_status(&self, core: &Core<impl LogStore, impl MachineState>) -> ReplayStatus {
         ReplayStatus {
-            from_index: self.apply.opened_at.0,
-            to_index: self.apply.replay_target.map(|index| index.0),
-            done: self.has_caught_up(),
+            from_index: self.opened_at.0,
+            to_index: self.replay_target.map(|index| index.0),
+            done: self.has_caught_up(core),
         }
-    }
-
-    /// Whether a committed entry can be applied right now.
-    pub(crate) fn can_apply(&self) -> bool {
-        let behind = self.machine.applied().0 < self.apply.commit && self.phase != Phase::Closing;
-        let waits =
-            self.apply.job.is_some() || self.conditions.is_waiting() || self.txns.is_waiting();
-        behind && !waits && !self.apply_is_paused()
-    }
-
-    /// Whether committed entries must wait. See the module.
-    pub(crate) fn apply_is_paused(&self) -> bool {
-        if self.receiver.is_installing()
-            || self.split.is_waiting()
-            || self.apply_stands_still_on_ranges()
-        {
-            return true;
-        }
-        let leads = self.raft.role() == Role::Leader;
-        if (leads && self.has_caught_up()) || self.machine.room() == WriteRoom::Ok {
-            return false;
-        }
-        self.has_caught_up() || self.machine.read_only_reason().is_none()
-    }
-
-    /// Whether nothing is applied until compaction has applied some range deletes.
-    pub(crate) fn apply_stands_still_on_ranges(&self) -> bool {
-        self.machine.range_deletes() > MAX_APPLIED_RANGE_DELETES
-    }
-
-    /// Records what the machine did by itself.
-    pub(crate) fn trace_machine(&mut self, now: Nanos) {
-        while let Some(FrozenSize { entries, bytes }) = self.machine.take_frozen() {
-            self.trace.record(now, TraceEvent::MemtableFrozen { entries, bytes });
-        }
-        if let Some(Compacted { level, bytes, ns }) = self.machine.take_compacted() {
-            self.trace.record(now, TraceEvent::Compaction { level, bytes, ns });
-        }
-    }
-
-    fn submit_replay(&mut self, lo: LogIndex, hi: LogIndex) {
-        // What left memory is durable; what follows it may not be yet.
-        let read = self.log.read_job(lo, hi.min(self.durable.to()), APPLY_SLICE_BYTES);
-        let job =
-            self.jobs.submit(JobOwner::Replay, Lane::Replica, Box::new(move || Box::new(read())));
-        self.apply.job = Some(job);
     }
 
     /// Why the state would be less than a stale read may see; `None` when it is enough.
-    pub(crate) fn lacks_replay(&self) -> Option<ReplayLack> {
-        if self.has_caught_up() {
+    pub fn lacks_replay(
+        &self,
+        core: &Core<impl LogStore, impl MachineState>,
+        knows_region: bool,
+    ) -> Option<ReplayLack> {
+        if self.has_caught_up(core) {
             return None;
         }
-        match self.recorded_commit() {
-            Some(to) if self.machine.applied().0 < to => Some(ReplayLack::Entries(to)),
-            Some(_) if self.has_client_data() && self.knows_region() => None,
+        match self.recorded {
+            Some(to) if core.machine.applied().0 < to => Some(ReplayLack::Entries(to)),
+            Some(_) if self.has_client_data && knows_region => None,
             _ => Some(ReplayLack::Leader),
         }
     }
+
+    pub const fn conditions(&self) -> &Conditions {
+        &self.conditions
+    }
+
+    pub const fn split(&self) -> &Splitting {
+        &self.split
+    }
+
+    pub const fn split_mut(&mut self) -> &mut Splitting {
+        &mut self.split
+    }
+
+    pub const fn history(&self) -> &History {
+        &self.history
+    }
+
+    pub const fn history_mut(&mut self) -> &mut History {
+        &mut self.history
+    }
+
+    pub const fn lease_clock(&self) -> &LeaseClock {
+        &self.lease_clock
+    }
+
+    pub const fn lease_clock_mut(&mut self) -> &mut LeaseClock {
+        &mut self.lease_clock
+    }
+
+    pub const fn recent_changes(&self) -> &ChangeBuffer {
+        &self.recent_changes
+    }
+
+    pub const fn recent_changes_mut(&mut self) -> &mut ChangeBuffer {
+        &mut self.recent_changes
+    }
+
+    pub const fn user_changes(&self) -> &UserChanges {
+        &self.user_changes
+    }
+
+    pub const fn user_changes_mut(&mut self) -> &mut UserChanges {
+        &mut self.user_changes
+    }
+}
+
+/// Whether apply pauses until compaction has applied some range deletes.
+pub(crate) fn has_too_many_range_deletes(machine: &impl MachineState) -> bool {
+    machine.range_deletes() > MAX_APPLIED_RANGE_DELETES
+}
+
+/// Records the flushes and compactions that the state machine has begun by itself.
+pub(super) fn trace_machine(core: &mut Core<impl LogStore, impl StateMachine>, now: Nanos) {
+    while let Some(FrozenSize { entries, bytes }) = core.machine.take_frozen() {
+        core.trace.record(now, TraceEvent::MemtableFrozen { entries, bytes });
+    }
+    if let Some(Compacted { level, bytes, ns }) = core.machine.take_compacted() {
+        core.trace.record(now, TraceEvent::Compaction { level, bytes, ns });
+    }
+}
+
+fn not_a_batch(entry: &Entry, error: &BatchError) -> FatalError {
+    let what = std::io::Error::other(format!(
+        "entry {} of term {} is not a batch ({error}): it was written by a newer beachd, or \
+         damaged in memory; open the directory with the version that wrote it",
+        entry.index, entry.term
+    ));
+    FatalError::new("apply", what)
 }

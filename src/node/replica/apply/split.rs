@@ -16,10 +16,13 @@
 //! A failed job is repeated every second, and apply waits until it succeeds. The node reports that
 //! it is not ready.
 
+use crate::replica::Phase;
+use crate::replica::core::Core;
 use crate::replica::disk::region_dirs::{self, HomeError, NewChild};
 use crate::replica::jobs::JobOwner;
+use crate::replica::machine::Files;
 use crate::replica::state_machine::StateMachine;
-use crate::replica::{Phase, Replica};
+use crate::replica::step::Step;
 use crate::{Action, FatalError, Identity};
 use beachdb_base::limits::RECOVERED_TERM_STEP;
 use beachdb_base::region::{KeysChange, Split};
@@ -28,23 +31,21 @@ use beachdb_base::{LogIndex, Nanos, Term};
 use beachdb_env::{Completion, Lane};
 use beachdb_raft::LogStore;
 
-const RETRY_NS: u64 = 1_000_000_000;
 /// For this many election timeouts, the child's first leader campaigns once per heartbeat. The
 /// other replicas start a moment later.
 const EAGER_TIMEOUTS: u64 = 2;
 
-/// See the module.
+/// The split that this replica applies or checks.
 #[derive(Debug, Default)]
 pub(crate) struct Splitting {
     waiting: Option<Waiting>,
     /// The split at this entry has its child.
     created: LogIndex,
-    /// Why the last job failed.
-    fault: Option<String>,
+
     first_campaign: Option<FirstCampaign>,
     /// While a leader checks a split: its key, and the last key from there on that a transaction
     /// has written since.
-    pub watched: Option<(Vec<u8>, Option<Vec<u8>>)>,
+    watched: Option<(Vec<u8>, Option<Vec<u8>>)>,
 }
 
 #[derive(Debug)]
@@ -52,8 +53,8 @@ struct Waiting {
     at: (LogIndex, Term),
     split: Box<Split>,
     began: Nanos,
-    /// When the job may be submitted; `None` while it runs.
-    submit_at: Option<Nanos>,
+    /// Whether the job of this attempt was submitted.
+    is_submitted: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -69,16 +70,24 @@ impl Splitting {
         self.waiting.is_some() && !beachdb_base::planted!(ChildFromLaterState)
     }
 
-    /// Why apply has stopped, for people.
-    pub fn stuck(&self) -> Option<&str> {
-        self.fault.as_deref()
+    /// When the first leader of a new child campaigns next.
+    pub fn next_campaign(&self) -> Option<Nanos> {
+        self.first_campaign.map(|campaign| campaign.next)
     }
 
-    /// When a tick is wanted.
-    pub fn next_wakeup(&self) -> Option<Nanos> {
-        let retry = self.waiting.as_ref().filter(|_| self.fault.is_some());
-        let campaign = self.first_campaign.map(|campaign| campaign.next);
-        [retry.and_then(|waiting| waiting.submit_at), campaign].into_iter().flatten().min()
+    /// A split needs the state before its entry, which a snapshot would replace.
+    pub fn refuses_snapshots(&self) -> bool {
+        self.is_waiting() && !beachdb_base::planted!(SnapshotDuringSplit)
+    }
+
+    /// From now on, notes the writes of transactions to the keys from `key` on. `None` ends this.
+    pub fn watch(&mut self, key: Option<Vec<u8>>) {
+        self.watched = key.map(|key| (key, None));
+    }
+
+    /// The last watched key that a transaction has written.
+    pub fn last_written(&self) -> Option<&[u8]> {
+        self.watched.as_ref()?.1.as_deref()
     }
 
     /// A transaction has made these changes.
@@ -88,67 +97,107 @@ impl Splitting {
             *written = written.take().max(last.cloned());
         }
     }
-}
 
-impl<L: LogStore, S: StateMachine> Replica<L, S> {
     /// Prepares for a KEYS entry that is applied next. Returns whether apply must wait.
-    pub(crate) fn waits_for_child(
+    pub fn waits_for_child(
         &mut self,
+        core: &mut Core<impl LogStore, impl Files>,
         now: Nanos,
         at: (LogIndex, Term),
         change: KeysChange,
     ) -> bool {
         match change {
-            KeysChange::Begin(birth) if birth.first_leader == self.id().node => {
-                let until = now.plus(EAGER_TIMEOUTS * self.config.raft.election_timeout_ns);
-                self.split.first_campaign = Some(FirstCampaign { term: at.1, next: now, until });
+            KeysChange::Begin(birth) if birth.first_leader == core.id().node => {
+                let until = now.plus(EAGER_TIMEOUTS * core.config.raft.election_timeout_ns);
+                self.first_campaign = Some(FirstCampaign { term: at.1, next: now, until });
             }
+            // After a failure, the entry is tried again with the same child.
             KeysChange::Split(split)
-                if self.split.created != at.0 && self.creates(&split, at.1) =>
+                if self.is_waiting()
+                    || self.created != at.0 && self.creates(core, &split, at.1) =>
             {
-                log::info!("split: begins region={} entry={}", split.birth.child.id, at.0);
-                self.split.waiting = Some(Waiting { at, split, began: now, submit_at: Some(now) });
-                if self.split.is_waiting() {
-                    self.tend_split(now);
+                if self.waiting.is_none() {
+                    log::info!("split: begins region={} entry={}", split.birth.child.id, at.0);
+                }
+                let began = self.waiting.as_ref().map_or(now, |waiting| waiting.began);
+                self.waiting = Some(Waiting { at, split, began, is_submitted: false });
+                if self.is_waiting() {
+                    self.create_child(core, now);
                 }
             }
             _ => {}
         }
-        self.split.is_waiting()
+        self.is_waiting()
     }
 
-    fn creates(&self, split: &Split, term: Term) -> bool {
+    /// Takes the completion of the job. Returns why apply is stuck, if the job has failed.
+    pub fn job_done(
+        &mut self,
+        step: &mut Step<'_>,
+        done: Completion,
+    ) -> Result<Option<String>, FatalError> {
+        let created = done.output.downcast::<Result<(), HomeError>>().expect("a split's output");
+        let waiting = self.waiting.as_ref().expect("a split waits for its job");
+        let region = waiting.split.birth.child.id;
+        let index = waiting.at.0;
+        match *created {
+            Ok(()) => {
+                let ms = step.now.since(waiting.began) / 1_000_000;
+                log::info!("split: done region={region} entry={index} ms={ms}");
+                self.created = index;
+                self.waiting = None;
+                if !beachdb_base::planted!(ChildStartLost) {
+                    step.out.push(Action::StartRegion(region));
+                }
+                Ok(None)
+            }
+            Err(error) if error.is_fatal() => Err(FatalError::new("a split", error)),
+            Err(error) => {
+                let reason = format!(
+                    "this node has stopped applying log entries, because it cannot create region \
+                     {region} ({error}). The split is committed and cannot be skipped. The node \
+                     continues as soon as the cause is gone"
+                );
+                log::error!("split: failed retry_ms=1000 reason={reason:?}");
+                Ok(Some(reason))
+            }
+        }
+    }
+
+    fn creates(&self, core: &Core<impl LogStore, impl Files>, split: &Split, term: Term) -> bool {
         // `beachd recover` changes the incarnation. Its only member must create the child, or no
         // copy of the child's keys remains.
-        let is_recovered = self.log.last().1.0 >= term.0 + RECOVERED_TERM_STEP
-            && self.raft.membership().members().map(|member| member.replica).eq([self.id()]);
-        let listed = split.members.member(self.id().node).filter(|member| {
-            member.replica == self.id()
+        let is_recovered = core.log.last().1.0 >= term.0 + RECOVERED_TERM_STEP
+            && core.raft.membership().members().map(|member| member.replica).eq([core.id()]);
+        let listed = split.members.member(core.id().node).filter(|member| {
+            member.replica == core.id()
                 || is_recovered
                 || beachdb_base::planted!(UnlistedReplicaSplits)
         });
-        listed.is_some() && self.replicated.regions().check_split(&split.birth).is_ok()
+        listed.is_some() && core.replicated.regions().check_split(&split.birth).is_ok()
     }
 
     /// Starts the flush of a split that waits, or its job after the flush.
-    pub(crate) fn tend_split(&mut self, now: Nanos) {
-        let Some(waiting) = &mut self.split.waiting else { return };
-        if waiting.submit_at.is_none_or(|at| now < at) {
-            return;
-        }
-        if self.machine.durable_applied().0 < self.machine.applied().0 {
-            self.machine.freeze();
-            return self.machine.maintain(now, false);
-        }
-        let (Waiting { at, split, .. }, node) = (&*waiting, self.identity.node_id);
-        let Some((tables, listed)) = self.machine.pin_tables().zip(split.members.member(node))
-        else {
-            // A machine without files has nothing to give to a child.
-            (self.split.created, self.split.waiting) = (at.0, None);
+    pub fn create_child(&mut self, core: &mut Core<impl LogStore, impl Files>, now: Nanos) {
+        let Some(waiting) = self.waiting.as_mut().filter(|waiting| !waiting.is_submitted) else {
             return;
         };
-        let first_name = split.birth.parent.id.first_name(&self.identity.cluster_id);
-        let baseline = self.machine.durable_applied();
+        if core.machine.durable_applied().0 < core.machine.applied().0 {
+            core.machine.freeze();
+            return core.machine.maintain(now, false);
+        }
+        let Waiting { at, ref split, .. } = *waiting;
+        let node = core.identity.node_id;
+        waiting.is_submitted = true;
+        let Some((tables, listed)) = core.machine.pin_tables().zip(split.members.member(node))
+        else {
+            // A machine without files has nothing to give to a child.
+            self.created = at.0;
+            self.waiting = None;
+            return;
+        };
+        let first_name = split.birth.parent.id.first_name(&core.identity.cluster_id);
+        let baseline = core.machine.durable_applied();
         let child = NewChild {
             identity: Identity {
                 cluster_id: split.birth.child.id.name(first_name),
@@ -159,63 +208,34 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             split: Split::clone(split),
             term: at.1,
             baseline,
-            members: self.replicated.members_at(baseline.0).cloned().unwrap_or_default(),
+            members: core.replicated.members_at(baseline.0).cloned().unwrap_or_default(),
             tables,
-            segment_bytes: self.config.segment_bytes,
+            segment_bytes: core.config.segment_bytes,
         };
-        let (env, root) = (self.env.clone(), self.config.root().to_path_buf());
+        let env = core.env.clone();
+        let root = core.config.root().to_path_buf();
         let job = Box::new(move || Box::new(region_dirs::create_child(&env, &root, &child)) as _);
-        self.jobs.submit(JobOwner::Split, Lane::Flush, job);
-        waiting.submit_at = None;
-    }
-
-    /// Takes the completion of the job.
-    pub(crate) fn child_created(
-        &mut self,
-        now: Nanos,
-        done: Completion,
-        out: &mut Vec<Action>,
-    ) -> Result<(), FatalError> {
-        let created = done.output.downcast::<Result<(), HomeError>>().expect("a split's output");
-        let waiting = self.split.waiting.as_mut().expect("a split waits for its job");
-        let (region, index) = (waiting.split.birth.child.id, waiting.at.0);
-        match *created {
-            Ok(()) => {
-                let ms = now.since(waiting.began) / 1_000_000;
-                log::info!("split: done region={region} entry={index} ms={ms}");
-                (self.split.created, self.split.waiting, self.split.fault) = (index, None, None);
-                if !beachdb_base::planted!(ChildStartLost) {
-                    out.push(Action::StartRegion(region));
-                }
-            }
-            Err(error) if error.is_fatal() => return Err(FatalError::new("a split", error)),
-            Err(error) => {
-                waiting.submit_at = Some(now.plus(RETRY_NS));
-                let reason = format!(
-                    "this node has stopped applying log entries, because it cannot create region {region} ({error}). The split is \
-                     committed and cannot be skipped. The node continues as soon as the cause is gone"
-                );
-                log::error!("split: failed retry_ms=1000 reason={reason:?}");
-                self.split.fault = Some(reason);
-            }
-        }
-        Ok(())
+        core.jobs.submit(JobOwner::of::<Self>(), Lane::Flush, job);
     }
 
     /// Lets the first leader of a new child campaign early. Called before Raft's tick.
-    pub(crate) fn hasten_first_election(&mut self, now: Nanos) {
-        let Some(campaign) = self.split.first_campaign.take() else { return };
-        if self.raft.term() != campaign.term
+    pub fn hasten_first_election(
+        &mut self,
+        core: &mut Core<impl LogStore, impl Files>,
+        now: Nanos,
+    ) {
+        let Some(campaign) = self.first_campaign.take() else { return };
+        if core.raft.term() != campaign.term
             || campaign.until <= now
-            || self.phase != Phase::Running
+            || core.phase != Phase::Running
         {
             return;
         }
         let mut next = campaign.next;
         if next <= now {
-            self.raft.hasten_election();
-            next = now.plus(self.config.raft.heartbeat_ns);
+            core.raft.hasten_election();
+            next = now.plus(core.config.raft.heartbeat_ns);
         }
-        self.split.first_campaign = Some(FirstCampaign { next, ..campaign });
+        self.first_campaign = Some(FirstCampaign { next, ..campaign });
     }
 }

@@ -4,16 +4,16 @@ use beachdb_base::access::changes_users;
 use beachdb_base::{LogIndex, Nanos};
 use beachdb_raft::Entry;
 
-/// See the module.
+/// The changes of users in the log and in the state.
 #[derive(Debug)]
 pub(crate) struct UserChanges {
     /// No log entry after this one changes users.
-    pub last: LogIndex,
+    last: LogIndex,
     /// No request is judged before this entry is applied.
-    pub known_from: LogIndex,
+    known_from: LogIndex,
     /// Users changed here for the last time, or a write named a session that did not exist yet.
     /// Requests that were admitted before are judged again.
-    pub applied_at: Nanos,
+    applied_at: Nanos,
 }
 
 impl UserChanges {
@@ -41,6 +41,19 @@ impl UserChanges {
     /// Requests that were admitted up to now must be judged again.
     pub const fn applied(&mut self, now: Nanos) {
         self.applied_at = now;
+    }
+
+    /// No entry after this one changes users, in a log that ends at `log_end`.
+    pub fn last(&self, log_end: LogIndex) -> LogIndex {
+        self.last.min(log_end)
+    }
+
+    pub const fn known_from(&self) -> LogIndex {
+        self.known_from
+    }
+
+    pub const fn applied_at(&self) -> Nanos {
+        self.applied_at
     }
 }
 

@@ -150,7 +150,8 @@ pub(crate) struct NewChild {
 /// Creates the directory of a child, unless it is finished or removed. It is durable when this
 /// returns. Blocks.
 pub(crate) fn create_child(env: &Env, root: &Path, child: &NewChild) -> Result<(), HomeError> {
-    let (disk, dir) = (&*env.disk, region_dir(root, child.split.birth.child.id));
+    let disk = &*env.disk;
+    let dir = region_dir(root, child.split.birth.child.id);
     let is_due = |home| match home {
         Home::Vacant => true,
         Home::Replica(_) => beachdb_base::planted!(ChildOverwritten),
@@ -261,8 +262,8 @@ pub fn clear_removed(disk: &dyn Disk, dir: &Path) -> Result<(), HomeError> {
 pub(crate) fn probe_links(disk: &dyn Disk, root: &Path, dir: &Path, own: RegionId) -> IoResult<()> {
     let parent = root.join(REGIONS_DIR);
     let parent = if disk.exists(&parent)? { parent } else { root.to_path_buf() };
-    let (from, to) =
-        (dir.join(ENGINE_DIR).join(PROBE_NAME), parent.join(format!("{PROBE_NAME}-{own}")));
+    let from = dir.join(ENGINE_DIR).join(PROBE_NAME);
+    let to = parent.join(format!("{PROBE_NAME}-{own}"));
     let remove = |path: &Path| if disk.exists(path)? { disk.remove(path) } else { Ok(()) };
     remove(&from).and_then(|()| remove(&to))?;
     let linked = disk.open(&from, OpenMode::CreateNew).and_then(|_| disk.hard_link(&from, &to));

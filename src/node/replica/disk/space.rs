@@ -35,10 +35,14 @@
 //! election timeout (pitfall 20). Nodes whose logs are full can be elected, because their reserve
 //! takes terms and votes: otherwise no node would lead and take deletes.
 
-use crate::replica::Replica;
+use super::data_dir::{LiveFiles, may_come_from_loss};
+use crate::replica::Phase;
+use crate::replica::core::Core;
 use crate::replica::disk::data_dir::{DataDir, Looked};
 use crate::replica::jobs::JobOwner;
+use crate::replica::machine::{Files, MachineState};
 use crate::replica::state_machine::StateMachine;
+use crate::{Action, FatalError};
 use beachdb_base::Nanos;
 use beachdb_base::recorder::TraceEvent;
 use beachdb_env::{Completion, Disk, IoResult, JobId, JobOutput, Lane, Reserve};
@@ -52,7 +56,7 @@ const LOG_RETRY_NS: u64 = 100_000_000;
 /// After space has been low for this long, the node gives up all space that it can do without.
 const LOW_FOR_LONG_NS: u64 = 5_000_000_000;
 
-/// See the module.
+/// The free space of the disk, and the state of the data directory.
 #[derive(Debug)]
 pub(crate) struct Space {
     reserve: Reserve,
@@ -83,7 +87,7 @@ pub(crate) struct Space {
     /// Whether there is a data directory: a simulated node may have none.
     has_data_dir: bool,
     /// Looked at by the same job.
-    pub data_dir: DataDir,
+    data_dir: DataDir,
 }
 
 /// What a file system has left.
@@ -214,21 +218,12 @@ impl Space {
         !self.data_dir.is_in_doubt() && (!self.log_full || now >= self.log_retry_at)
     }
 
-    pub const fn has_data_dir(&self) -> bool {
-        self.has_data_dir
-    }
-
     /// The log wrote a group of `bytes`, which completes everything up to `through`.
     pub fn log_has_space(&mut self, through: Option<IoId>, bytes: u64) {
         self.logged_bytes += bytes;
         self.logged_while_low = if self.is_low() { self.logged_while_low + bytes } else { 0 };
         self.log_full = false;
         self.hard_state.take_if(|io| Some(*io) <= through);
-    }
-
-    /// Writes that free space are about to be written: the log may try at once.
-    pub const fn retry_log_now(&mut self) {
-        self.log_retry_at = Nanos::ZERO;
     }
 
     /// Whether the free space was looked at, be it in vain.
@@ -245,18 +240,19 @@ impl Space {
     pub const fn free_bytes(&self) -> Option<u64> {
         self.reserve.free_bytes()
     }
-}
 
-impl<L: LogStore, S: StateMachine> Replica<L, S> {
     /// Why all writes but deletes are refused now, if they are.
-    pub(crate) fn read_only_reason(&self) -> Option<String> {
-        if let Some(lost) = self.space.data_dir.lost() {
+    pub fn read_only_reason(
+        &self,
+        core: &Core<impl LogStore, impl MachineState>,
+    ) -> Option<String> {
+        if let Some(lost) = self.data_dir.lost() {
             return Some(lost.to_owned());
         }
-        let reserve = &self.space.reserve;
+        let reserve = &self.reserve;
         let reason = if let Some(inodes) = reserve.lack_of_inodes() {
             inodes
-        } else if self.space.log_full {
+        } else if self.log_full {
             match reserve.free_bytes().filter(|_| !reserve.is_low()) {
                 // The number may be a second old, and the disk full since.
                 Some(free) => format!(
@@ -268,119 +264,156 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         } else if let Some(low) = reserve.reason() {
             low
         } else {
-            self.machine.read_only_reason()?.to_owned()
+            core.machine.read_only_reason()?.to_owned()
         };
         Some(format!("{reason}; reads and deletes still work"))
     }
 
-    pub(crate) fn log_disk_full(&mut self, now: Nanos) {
-        self.space.log_full = true;
-        self.space.log_retry_at = now.plus(LOG_RETRY_NS);
-        let needs_election = self.space.hard_state.is_some() || self.raft.leader().is_none();
-        if !self.has_caught_up() || needs_election {
+    pub fn log_disk_full(
+        &mut self,
+        core: &mut Core<impl LogStore, impl Files>,
+        now: Nanos,
+        has_caught_up: bool,
+    ) {
+        self.log_full = true;
+        self.log_retry_at = now.plus(LOG_RETRY_NS);
+        let needs_election = self.hard_state.is_some() || core.raft.leader().is_none();
+        if !has_caught_up || needs_election {
             // A vote and a no-op: without them a full node could not even serve reads after a
             // restart, and full nodes could not elect the leader that takes deletes. Nor does raft
             // campaign before the last entries are durable.
-            self.log.use_reserve();
+            core.log.use_reserve();
         }
-        self.note_read_only(now);
+        self.note_read_only(core, now);
     }
 
     /// Raft wants a term or a vote to be durable.
-    pub(crate) fn hard_state_submitted(&mut self, io: IoId) {
-        self.space.hard_state = Some(io);
-        if self.space.log_full {
-            self.log.use_reserve();
-            self.space.retry_log_now();
-        }
+    pub fn hard_state_submitted(&mut self, core: &mut Core<impl LogStore, impl Files>, io: IoId) {
+        self.hard_state = Some(io);
+        self.use_log_reserve(&mut core.log);
     }
 
     /// Called every tick: measures the free space once a second.
-    pub(crate) fn check_space(&mut self, now: Nanos) {
-        self.note_read_only(now);
-        if now >= self.space.check_at() {
-            self.look_at_space();
+    pub fn tick(&mut self, core: &mut Core<impl LogStore, impl Files>, now: Nanos) {
+        self.note_read_only(core, now);
+        if now >= self.check_at() {
+            self.submit_check(core);
         }
     }
 
     /// Submits the job that measures the free space and looks at the data directory.
-    pub(crate) fn look_at_space(&mut self) {
-        self.space.logged_bytes = 0;
-        let (disk, dir) = (self.env.disk.clone(), self.config.dir.clone());
-        let look = self.space.has_data_dir.then(|| {
-            let live = self.live_files();
-            self.space.data_dir.look(&dir, live)
+    pub fn submit_check(&mut self, core: &mut Core<impl LogStore, impl Files>) {
+        self.logged_bytes = 0;
+        let disk = core.env.disk.clone();
+        let dir = core.config.dir.clone();
+        let look = self.has_data_dir.then(|| {
+            let live = LiveFiles::of(core);
+            self.data_dir.look(&dir, live)
         });
         let job = Box::new(move || -> JobOutput {
             let data_dir = look.map(|look| look.run(&*disk));
             Box::new(Check { free: Free::measure(&*disk, &dir), data_dir })
         });
-        self.space.check = Some(self.jobs.submit(JobOwner::Space, Lane::Maintenance, job));
-    }
-
-    /// Whether another node with free space should lead instead of this one.
-    pub(crate) fn lacks_space(&self) -> bool {
-        self.is_read_only() && !self.space.log_full
+        self.check = Some(core.jobs.submit(JobOwner::of::<Self>(), Lane::Maintenance, job));
     }
 
     /// Whether it refuses whatever needs space: reads and deletes go on.
     #[must_use]
-    pub(crate) fn is_read_only(&self) -> bool {
-        self.space.log_full
-            || self.space.reserve.is_low()
-            || self.machine.read_only_reason().is_some()
-            || self.space.data_dir.lost().is_some()
+    pub fn is_read_only(&self, core: &Core<impl LogStore, impl MachineState>) -> bool {
+        self.log_full
+            || self.reserve.is_low()
+            || core.machine.read_only_reason().is_some()
+            || self.data_dir.lost().is_some()
     }
 
     /// Takes the completion of the measurement. Returns `false` for one that a newer check has
     /// replaced: it may describe the directory as it was before a failure.
-    pub(crate) fn space_done(&mut self, now: Nanos, done: Completion) -> bool {
-        if self.space.check.take_if(|id| *id == done.id).is_none() {
+    pub fn job_done(
+        &mut self,
+        core: &mut Core<impl LogStore, impl Files>,
+        now: Nanos,
+        done: Completion,
+    ) -> bool {
+        if self.check.take_if(|id| *id == done.id).is_none() {
             return false;
         }
-        self.space.next_check = now.plus(CHECK_EVERY_NS);
-        self.space.looked = true;
+        self.next_check = now.plus(CHECK_EVERY_NS);
+        self.looked = true;
         let check = *done.output.downcast::<Check>().expect("the space job's output");
         if let Some(looked) = check.data_dir {
-            self.data_dir_looked(looked);
+            self.data_dir.checked(core, looked);
         }
-        if self.space.data_dir.is_in_doubt() {
-            self.note_read_only(now);
+        if self.data_dir.is_in_doubt() {
+            self.note_read_only(core, now);
             return true;
         }
         match check.free {
             Ok(free) => {
-                self.space.measured(now, free);
+                self.measured(now, free);
                 // Or what the log takes ahead of time would make it low again, and again.
-                let room = free.bytes.saturating_sub(self.config.reserve_bytes);
-                let room = (!self.space.reserve.is_low()).then_some(room);
-                let segments = self.log.allow_spares(room);
-                self.space.reserve.add(segments * self.config.segment_bytes);
+                let room = free.bytes.saturating_sub(core.config.reserve_bytes);
+                let room = (!self.reserve.is_low()).then_some(room);
+                let segments = core.log.allow_spares(room);
+                self.reserve.add(segments * core.config.segment_bytes);
             }
             // The writes themselves will tell if there is no space.
             Err(e) => {
                 log::warn!("space: cannot measure free disk space error={:?}", e.to_string());
-                if self.space.free_bytes().is_none() {
-                    self.log.allow_spares(Some(u64::MAX));
+                if self.free_bytes().is_none() {
+                    core.log.allow_spares(Some(u64::MAX));
                 }
             }
         }
-        let is_short = self.is_read_only();
-        self.machine.set_short_of_space(is_short);
-        self.note_read_only(now);
+        let is_short = self.is_read_only(core);
+        core.machine.set_short_of_space(is_short);
+        self.note_read_only(core, now);
         true
     }
 
     /// Records in the trace that taking puts ended or began again.
-    pub(crate) fn note_read_only(&mut self, now: Nanos) {
-        let on = self.is_read_only();
-        if on != self.space.noted_read_only {
-            self.space.noted_read_only = on;
-            self.trace.record(now, TraceEvent::ReadOnly { on });
-            match self.read_only_reason() {
+    pub fn note_read_only(&mut self, core: &mut Core<impl LogStore, impl Files>, now: Nanos) {
+        let on = self.is_read_only(core);
+        if on != self.noted_read_only {
+            self.noted_read_only = on;
+            core.trace.record(now, TraceEvent::ReadOnly { on });
+            match self.read_only_reason(core) {
                 Some(reason) => log::warn!("space: writes are refused reason={reason:?}"),
                 None => log::info!("space: writes are accepted again"),
             }
         }
+    }
+
+    /// If the log is full, lets it use its reserve at once. The caller proposes only deletes, or
+    /// entries that deletes depend on.
+    pub fn use_log_reserve(&mut self, log: &mut impl LogStore) {
+        if self.log_full {
+            log.use_reserve();
+            self.log_retry_at = Nanos::ZERO;
+        }
+    }
+
+    /// Stops the node after a fatal error. If a lost directory may explain the error, a check of
+    /// the directory comes first.
+    pub fn fail(
+        &mut self,
+        core: &mut Core<impl LogStore, impl Files>,
+        now: Nanos,
+        fatal: FatalError,
+        out: &mut Vec<Action>,
+    ) {
+        if self.has_data_dir && may_come_from_loss(&fatal) {
+            self.data_dir.suspect(now, fatal);
+            return self.submit_check(core);
+        }
+        core.phase = Phase::Stopped;
+        out.push(Action::Fatal(fatal));
+    }
+
+    pub const fn data_dir(&self) -> &DataDir {
+        &self.data_dir
+    }
+
+    pub const fn data_dir_mut(&mut self) -> &mut DataDir {
+        &mut self.data_dir
     }
 }

@@ -7,11 +7,14 @@
 //! What cannot be read back is given up, if the state machine holds it durably: raft then finds it
 //! released, and asks for a snapshot, which holds it.
 
-use crate::Action;
-use crate::replica::Replica;
+use crate::replica::core::Core;
 use crate::replica::jobs::JobOwner;
+use crate::replica::machine::Transferable;
+use crate::replica::snapshots::log_retention::LogRetention;
+use crate::replica::snapshots::send::Sender;
 use crate::replica::state_machine::StateMachine;
-use beachdb_base::{LogIndex, Nanos, ReplicaId};
+use crate::replica::step::Step;
+use beachdb_base::{LogIndex, ReplicaId};
 use beachdb_env::{Completion, JobId, Lane};
 use beachdb_raft as raft;
 use beachdb_raft::{Entry, IoId, LogStore, Persist, Role};
@@ -80,30 +83,41 @@ struct Fetch {
 #[derive(Debug, Default)]
 pub(crate) struct Fetches(BTreeMap<JobId, Fetch>);
 
-impl<L: LogStore, S: StateMachine> Replica<L, S> {
+impl Fetches {
     /// Raft wants these entries for a follower.
-    pub(crate) fn fetch(
+    pub fn begin(
         &mut self,
+        core: &mut Core<impl LogStore, impl Transferable>,
+        step: &mut Step<'_>,
+        durable: &Durable,
         (to, session): (ReplicaId, u64),
         (lo, hi): (LogIndex, LogIndex),
         max_bytes: usize,
     ) {
-        let end = hi.min(self.durable.to());
-        if lo < self.log.first_index() || end < lo {
-            let entries = self.log.entries(lo, hi, max_bytes);
-            self.raft_next.push_back(raft::Event::Fetched { to, session, entries });
+        let end = hi.min(durable.to());
+        if lo < core.log.first_index() || end < lo {
+            let entries = core.log.entries(lo, hi, max_bytes);
+            step.tell_raft(raft::Event::Fetched { to, session, entries });
             return;
         }
-        let read = self.log.read_job(lo, end, max_bytes);
-        let job =
-            self.jobs.submit(JobOwner::Fetch, Lane::Replica, Box::new(move || Box::new(read())));
-        self.fetches.0.insert(job, Fetch { to, session, lo });
+        let read = core.log.read_job(lo, end, max_bytes);
+        let job = core.jobs.submit(
+            JobOwner::of::<Self>(),
+            Lane::Replica,
+            Box::new(move || Box::new(read())),
+        );
+        self.0.insert(job, Fetch { to, session, lo });
     }
 
     /// Takes the completion of a fetch.
-    pub(crate) fn fetch_done(&mut self, now: Nanos, done: Completion, out: &mut Vec<Action>) {
-        let Fetch { to, session, lo } =
-            self.fetches.0.remove(&done.id).expect("every fetch is kept");
+    pub fn job_done<L: LogStore>(
+        &mut self,
+        core: &mut Core<L, impl Transferable>,
+        step: &mut Step<'_>,
+        sender: &mut Sender,
+        done: Completion,
+    ) {
+        let Fetch { to, session, lo } = self.0.remove(&done.id).expect("every fetch is kept");
         let read = *done
             .output
             .downcast::<Result<Vec<Entry>, L::Error>>()
@@ -111,32 +125,41 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         let entries = match read {
             Ok(entries) => Some(entries),
             Err(e) => {
-                self.unreadable(lo, to, &e, out);
+                unreadable(core, step, sender, lo, to, &e);
                 None
             }
         };
-        self.step_raft(now, raft::Event::Fetched { to, session, entries }, out);
+        step.tell_raft(raft::Event::Fetched { to, session, entries });
     }
+}
 
-    /// The entries from `lo` on were not read. Where they are not gone by the rules, a snapshot
-    /// must take their place; until there is one that holds `lo`, raft asks again at every
-    /// heartbeat.
-    fn unreadable(&mut self, lo: LogIndex, to: ReplicaId, error: &L::Error, out: &mut Vec<Action>) {
-        if lo < self.log.first_index() || self.raft.role() != Role::Leader {
-            return;
-        }
-        if lo <= self.machine.releasable() {
-            log::warn!(
-                "log: cannot read entries for a follower, sending a snapshot instead from={lo} to={to} error={:?}",
-                error.to_string()
-            );
-            self.release_through(lo, out);
-        } else {
-            log::warn!(
-                "log: cannot read entries for a follower, making a snapshot first from={lo} to={to} error={:?}",
-                error.to_string()
-            );
-            self.sender.wants_flush |= lo <= self.machine.applied().0;
+/// The entries from `lo` on were not read. Where they are not gone by the rules, a snapshot
+/// must take their place; until there is one that holds `lo`, raft asks again at every
+/// heartbeat.
+fn unreadable<L: LogStore>(
+    core: &mut Core<L, impl Transferable>,
+    step: &mut Step<'_>,
+    sender: &mut Sender,
+    lo: LogIndex,
+    to: ReplicaId,
+    error: &L::Error,
+) {
+    if lo < core.log.first_index() || core.raft.role() != Role::Leader {
+        return;
+    }
+    if lo <= core.machine.releasable() {
+        log::warn!(
+            "log: cannot read entries for a follower, sending a snapshot instead from={lo} to={to} error={:?}",
+            error.to_string()
+        );
+        LogRetention::release_through(core, step, lo);
+    } else {
+        log::warn!(
+            "log: cannot read entries for a follower, making a snapshot first from={lo} to={to} error={:?}",
+            error.to_string()
+        );
+        if lo <= core.machine.applied().0 {
+            sender.set_wants_flush(true);
         }
     }
 }

@@ -19,11 +19,8 @@
 //! addresses.
 
 use crate::Action;
-use crate::replica::Replica;
-use crate::replica::state_machine::StateMachine;
-use beachdb_base::batch::BatchRef;
 use beachdb_base::{ReplicaId, Term};
-use beachdb_raft::{Entry, IoId, LogStore, Message, Role};
+use beachdb_raft::{IoId, Message};
 use std::collections::VecDeque;
 
 /// Most messages to one replica that wait for a sync of this one's log; above it the oldest is
@@ -59,14 +56,14 @@ struct Gated {
     message: Message,
 }
 
-/// See the module.
+/// The messages that wait for a sync of the log.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     /// By `after`.
     gated: VecDeque<Gated>,
     /// Everything up to here is durable.
     durable: IoId,
-    pub counters: PeerCounters,
+    counters: PeerCounters,
 }
 
 impl Outbox {
@@ -123,25 +120,14 @@ impl Outbox {
     pub fn waiting(&self) -> usize {
         self.gated.len()
     }
-}
 
-impl<L: LogStore, S: StateMachine> Replica<L, S> {
-    /// Backpressure of a follower: apply is paused for lack of memtable room, or waits at an entry
-    /// because a key cannot be read, and the entries that wait for it, which are all in memory,
-    /// have reached their limit. Appends with entries are then dropped, as if the network had lost
-    /// them, so the leader waits and retries. Heartbeats pass, so the leader is not deposed.
-    ///
-    /// The same happens to appends with puts while the log must leave the last disk space to the
-    /// engine.
-    pub(crate) fn takes_no_entries(&self, entries: &[Entry]) -> bool {
-        let is_behind = (self.apply_is_paused() || self.stuck().is_some())
-            && self.log.stats().memory_bytes > self.config.request_memory.unapplied_bytes;
-        let puts = |entry: &Entry| {
-            BatchRef::parse(&entry.payload)
-                .is_ok_and(|batch| batch.internal().is_none() && !batch.needs_no_space())
-        };
-        self.raft.role() != Role::Leader
-            && (is_behind || self.space.log_must_not_grow() && entries.iter().any(puts))
+    pub const fn counters(&self) -> PeerCounters {
+        self.counters
+    }
+
+    /// For the messages that arrive.
+    pub const fn counters_mut(&mut self) -> &mut PeerCounters {
+        &mut self.counters
     }
 }
 
@@ -170,7 +156,8 @@ mod tests {
 
     #[test]
     fn pitfall_02_a_gated_message_leaves_when_its_sync_is_done_and_not_before() {
-        let (mut outbox, mut out) = (Outbox::default(), Vec::new());
+        let mut outbox = Outbox::default();
+        let mut out = Vec::new();
         outbox.send(message(2, 1), Some(IoId(2)), Term(1), &mut out);
         outbox.send(message(3, 1), Some(IoId(1)), Term(1), &mut out);
         outbox.send(message(4, 1), None, Term(1), &mut out);
@@ -185,7 +172,8 @@ mod tests {
 
     #[test]
     fn pitfall_16_a_gated_message_of_an_older_term_never_leaves() {
-        let (mut outbox, mut out) = (Outbox::default(), Vec::new());
+        let mut outbox = Outbox::default();
+        let mut out = Vec::new();
         outbox.send(message(2, 1), Some(IoId(1)), Term(1), &mut out);
         outbox.send(message(2, 2), Some(IoId(2)), Term(2), &mut out);
         outbox.persisted(IoId(2), Term(2), &mut out);
@@ -195,7 +183,8 @@ mod tests {
 
     #[test]
     fn a_full_queue_drops_its_oldest_message_and_counts_it() {
-        let (mut outbox, mut out) = (Outbox::default(), Vec::new());
+        let mut outbox = Outbox::default();
+        let mut out = Vec::new();
         outbox.send(message(3, 1), Some(IoId(1)), Term(1), &mut out);
         for n in 0..=MAX_GATED_MESSAGES as u64 {
             outbox.send(message(2, n), Some(IoId(2)), Term(1), &mut out);

@@ -289,7 +289,8 @@ impl Leases {
                 .ok_or(LeaseRefusal::TooMany)?,
             id => id,
         };
-        let (owner, links) = (owner.map(Box::from), LinkCount::default());
+        let owner = owner.map(Box::from);
+        let links = LinkCount::default();
         let lease = Lease { ttl_ms, deadline_ms: NOT_STARTED, owner, links };
         rows.push(lease.row(id));
         self.insert(id, lease);

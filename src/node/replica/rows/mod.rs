@@ -36,6 +36,7 @@
 //! a clock, at who leads, or at who waits for an answer.
 
 use crate::replica::apply::txn_facts::{Decision, TxnVerdict};
+use crate::replica::machine::Writer;
 use crate::replica::rows::alarms::{ALARM_ROWS, Alarms};
 use crate::replica::rows::leases::{CLOCK_ROW, Ending, LEASE_ROWS, LeaseRefusal, Leases};
 use crate::replica::rows::region_rows::{OTHER_ROWS, OWN_ROW, RegionRefusal, RegionRows};
@@ -398,7 +399,7 @@ impl Replicated {
     }
 
     /// Drops the history of this replica before a sequence number.
-    pub(crate) fn shorten_history(&mut self, machine: &mut impl StateMachine, to: SequenceNumber) {
+    pub(crate) fn shorten_history(&mut self, machine: &mut impl Writer, to: SequenceNumber) {
         self.shortened_to = self.shortened_to.max(to);
         machine.keep_history(self.local_floor());
     }
@@ -424,7 +425,7 @@ impl Replicated {
     /// together. `judged` counts only if it [takes](Self::takes) the entry.
     pub(crate) fn apply(
         &mut self,
-        machine: &mut impl StateMachine,
+        machine: &mut impl Writer,
         (index, term): (LogIndex, Term),
         batch: BatchRef<'_>,
         judged: &Judged,
@@ -506,7 +507,7 @@ impl Replicated {
         }
     }
 
-    fn set_floor(&mut self, machine: &mut impl StateMachine, floor: SequenceNumber) {
+    fn set_floor(&mut self, machine: &mut impl Writer, floor: SequenceNumber) {
         if self.floor != Some(floor) {
             self.uses(FEATURE_HISTORY);
             self.floor = Some(floor);
@@ -516,7 +517,7 @@ impl Replicated {
     }
 
     /// The first transaction or lease begins the history under its own sequence number.
-    fn need_history(&mut self, machine: &mut impl StateMachine) {
+    fn need_history(&mut self, machine: &mut impl Writer) {
         if self.floor.is_none() {
             self.set_floor(machine, machine.last_seq().next());
         }
@@ -526,7 +527,7 @@ impl Replicated {
     /// for the other rows.
     fn apply_leases(
         &mut self,
-        machine: &mut impl StateMachine,
+        machine: &mut impl Writer,
         (index, term): (LogIndex, Term),
         change: &LeaseChange,
         endings: &[Ending],
@@ -562,7 +563,7 @@ impl Replicated {
     /// Applies a user's batch as it was judged, with the rows that changed.
     fn apply_user(
         &mut self,
-        machine: &mut impl StateMachine,
+        machine: &mut impl Writer,
         (index, term): (LogIndex, Term),
         batch: BatchRef<'_>,
         judged: &Judged,
@@ -597,7 +598,7 @@ impl Replicated {
 
     fn begin_session(
         &mut self,
-        machine: &mut impl StateMachine,
+        machine: &mut impl Writer,
         (index, term): (LogIndex, Term),
         owner: Option<&str>,
     ) -> Outcome {
@@ -633,7 +634,7 @@ impl Replicated {
 
     fn apply_session_write(
         &mut self,
-        machine: &mut impl StateMachine,
+        machine: &mut impl Writer,
         (index, term): (LogIndex, Term),
         batch: BatchRef<'_>,
         write: SessionWrite,
@@ -691,7 +692,7 @@ impl Replicated {
     /// Applies an entry without operations of a user; the sequence number of its last row.
     fn apply_rows(
         &mut self,
-        machine: &mut impl StateMachine,
+        machine: &mut impl Writer,
         (index, term): (LogIndex, Term),
     ) -> SequenceNumber {
         machine.apply(index, term, None, &self.rows);
@@ -706,7 +707,8 @@ impl Replicated {
         rows: &[(Vec<u8>, Bytes)],
     ) -> Result<(), RowError> {
         let rows = if beachdb_base::planted!(SessionsNotInstalled) { &[] } else { rows };
-        let (shortened_to, max_sessions) = (self.shortened_to, self.sessions.max_sessions());
+        let shortened_to = self.shortened_to;
+        let max_sessions = self.sessions.max_sessions();
         // The new sessions can then use the memory of the old ones.
         self.sessions = Sessions::new(max_sessions);
         *self = Self { shortened_to, ..Self::from_rows(max_sessions, rows)? };

@@ -78,7 +78,8 @@ impl RegionRows {
     fn take_own(&mut self, mut fields: Fields<'_>) -> Result<(), BatchError> {
         self.highest = RegionId(fields.number("highest", MAX_REGION)?);
         self.first_uid = ClusterUid(fields.number("first uid", u64::MAX)?);
-        (self.own, self.is_stored) = (fields.region()?, true);
+        self.own = fields.region()?;
+        self.is_stored = true;
         fields.end()
     }
 
@@ -156,7 +157,8 @@ impl RegionRows {
             return Err(RegionRefusal::Outside);
         }
         let lost = KeyRange::new(end, &self.range().end);
-        (self.own.range.end, self.own.epoch) = (end.to_vec(), self.own.epoch + 1);
+        self.own.range.end = end.to_vec();
+        self.own.epoch = self.own.epoch + 1;
         self.store_own(rows);
         Ok(lost)
     }

@@ -2,6 +2,7 @@
 //! step.
 
 use super::{Outcome, Replicated};
+use crate::replica::machine::Writer;
 use crate::replica::rows::region_rows::RegionRefusal;
 use crate::replica::state_machine::StateMachine;
 use crate::types::{FEATURE_RANGE_DELETES, FEATURE_REGIONS};
@@ -44,7 +45,7 @@ impl Replicated {
 
     pub(super) fn apply_keys(
         &mut self,
-        machine: &mut impl StateMachine,
+        machine: &mut impl Writer,
         (index, term): (LogIndex, Term),
         change: &KeysChange,
     ) -> Outcome {
@@ -80,10 +81,11 @@ impl Replicated {
     /// Changes the rows. Returns the number that was issued, and the keys that the region loses.
     fn change_regions(
         &mut self,
-        machine: &impl StateMachine,
+        machine: &impl Writer,
         change: &KeysChange,
     ) -> Result<(Option<RegionId>, Option<KeyRange>), RegionRefusal> {
-        let (regions, rows) = (&mut self.regions, &mut self.rows);
+        let regions = &mut self.regions;
+        let rows = &mut self.rows;
         Ok(match change {
             KeysChange::Reserve(above) => (Some(regions.reserve(*above, rows)?), None),
             KeysChange::Locate(region) => {

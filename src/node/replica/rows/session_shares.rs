@@ -14,13 +14,13 @@
 //!
 //! Normative: `proto-spec/sessions.md`, *Lifetime*.
 
-use crate::replica::state_machine::StateMachine;
-use crate::replica::{Phase, Replica};
-use crate::types::{Action, FEATURE_SESSION_SHARES};
+use crate::replica::core::Core;
+use crate::replica::machine::MachineState;
+use crate::replica::raft::peers::Peers;
+use crate::types::FEATURE_SESSION_SHARES;
 use beachdb_base::Nanos;
 use beachdb_base::batch::WriteBatch;
-use beachdb_raft as raft;
-use beachdb_raft::{LogStore, Role};
+use beachdb_raft::LogStore;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The shortest time between two proposals.
@@ -75,23 +75,22 @@ pub(crate) struct SharesProposal {
     next_try: Nanos,
 }
 
-impl<L: LogStore, S: StateMachine> Replica<L, S> {
-    /// Proposes the entry that begins the shares, if it is due. The caller passes on what Raft
-    /// answers.
-    pub(crate) fn propose_session_shares(&mut self, now: Nanos, out: &mut Vec<Action>) {
-        let leads = self.raft.role() == Role::Leader && self.phase == Phase::Running;
-        if leads
-            && self.replicated.needs_session_shares()
-            && now >= self.shares_proposal.next_try
-            && self.lacks(FEATURE_SESSION_SHARES).is_none()
-        {
-            self.shares_proposal.next_try = now.plus(RETRY_NS);
-            self.use_reserve_for_deletes();
-            let batch = WriteBatch::session_shares().into_bytes().into();
-            self.step_raft(now, raft::Event::Propose(vec![batch]), out);
-            // It is tried again.
-            self.refusal = None;
-        }
+impl SharesProposal {
+    /// The entry that begins the shares, if this node is to propose it now.
+    pub fn due(
+        &mut self,
+        core: &Core<impl LogStore, impl MachineState>,
+        peers: &Peers,
+        now: Nanos,
+    ) -> Option<WriteBatch> {
+        let is_due = core.is_running_leader()
+            && core.replicated.needs_session_shares()
+            && now >= self.next_try
+            && peers.lacks(core, FEATURE_SESSION_SHARES).is_none();
+        is_due.then(|| {
+            self.next_try = now.plus(RETRY_NS);
+            WriteBatch::session_shares()
+        })
     }
 }
 
@@ -112,7 +111,9 @@ mod tests {
     /// Guarantee: S6
     #[test]
     fn largest_share_loses() {
-        let (ann, bob, eve) = (Some("ann"), Some("bob"), Some("eve"));
+        let ann = Some("ann");
+        let bob = Some("bob");
+        let eve = Some("eve");
         assert_eq!(losers(&[(ann, 1), (eve, 7)], eve), ["eve"]);
         assert_eq!(losers(&[(ann, 4), (eve, 3)], eve), ["eve"], "she would have as many");
         assert_eq!(losers(&[(ann, 5), (eve, 3)], eve), ["ann"]);

@@ -478,8 +478,8 @@ fn outcome_row(id: u64, sequence: u64) -> [u8; 17] {
 fn encode_outcome(sequence: u64, outcome: SessionOutcome, acked_below: u64) -> Vec<u8> {
     let mut value = vec![0; OUTCOME_BYTES];
     let failed = outcome.failed;
-    (value[0], value[1]) =
-        (ROW_VERSION, if failed.is_some() { KIND_CONDITION_FAILED } else { KIND_WRITTEN });
+    value[0] = ROW_VERSION;
+    value[1] = if failed.is_some() { KIND_CONDITION_FAILED } else { KIND_WRITTEN };
     BigEndian::write_u16(&mut value[2..4], (sequence - acked_below) as u16);
     BigEndian::write_u64(&mut value[8..16], outcome.index.0);
     let first_or_present = match failed {
@@ -529,8 +529,9 @@ fn decode_outcome(
     let window = u64::from(BigEndian::read_u16(&value[2..4]));
     let condition = BigEndian::read_u32(&value[4..8]);
     let word = |at| BigEndian::read_u64(&value[at..at + 8]);
-    let (index, second, last_seq) =
-        (LogIndex(word(8)), SequenceNumber(word(16)), SequenceNumber(word(24)));
+    let index = LogIndex(word(8));
+    let second = SequenceNumber(word(16));
+    let last_seq = SequenceNumber(word(24));
     let outcome = if value[1] != KIND_CONDITION_FAILED {
         SessionOutcome { index, first_seq: second, last_seq, failed: None }
     } else {
@@ -560,7 +561,8 @@ mod tests {
 
     #[test]
     fn txn_results_are_kept_encoded_and_up_to_a_limit() {
-        let (mut sessions, mut rows) = (Sessions::new(1), Vec::new());
+        let mut sessions = Sessions::new(1);
+        let mut rows = Vec::new();
         sessions.register(LogIndex(1), None, None, &mut rows);
         // The number of transactions, one transaction, and the deletes have a byte each.
         for (sequence, deletes) in [(1, MAX_SUMMARY_BYTES - 2), (2, MAX_SUMMARY_BYTES - 1)] {

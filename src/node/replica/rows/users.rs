@@ -17,13 +17,12 @@
 //! - A connection that logged in before its user got another token, or was deleted and added again,
 //!   has no longer that user ([`Known::since`]).
 
-use crate::config::Logins;
-use crate::replica::Replica;
 use crate::replica::rows::roles::{Permissions, ROLE_ROWS, Roles};
 use crate::replica::rows::sessions::RowError;
 use crate::replica::state_machine::StateMachine;
 use crate::status::{GrantStatus, PermissionStatus, RoleStatus, UserStatus, UsersStatus};
 use crate::types::{FEATURE_ROLES, FEATURE_USERS};
+use beachdb_base::NodeId;
 use beachdb_base::access::{
     ADMIN_ROLE, AccessChange, AccessRefusal, Rights, RoleChange, RoleStep, USER_ROWS, User,
     Verifier,
@@ -31,7 +30,6 @@ use beachdb_base::access::{
 use beachdb_base::limits::{MAX_GRANTS, MAX_USERS};
 use beachdb_base::{InternalOp, LogIndex};
 use beachdb_proto::text;
-use beachdb_raft::LogStore;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
@@ -152,7 +150,8 @@ impl Users {
             }
             AccessChange::Token { token, .. } => {
                 let known = known.as_mut().ok_or(AccessRefusal::NoUser)?;
-                (known.user.token, known.since) = (Some(token), index);
+                known.user.token = Some(token);
+                known.since = index;
             }
         }
         match known {
@@ -269,54 +268,10 @@ impl Users {
         let name = names.iter().find_map(|name| self.certificates.get(name))?;
         self.by_name.get(name)
     }
-}
 
-/// The features that every member needs to apply a change.
-pub(crate) const fn features_of(change: &AccessChange) -> u64 {
-    match change {
-        AccessChange::Role(_) | AccessChange::RequireFor(_) | AccessChange::Alarm { .. } => {
-            FEATURE_USERS | FEATURE_ROLES
-        }
-        _ => FEATURE_USERS,
-    }
-}
-
-fn row(user: &str) -> Vec<u8> {
-    [&[USER_ROWS], user.as_bytes()].concat()
-}
-
-fn escaped(key: &[u8]) -> String {
-    let mut shown = Vec::new();
-    text::escape_into(&mut shown, key);
-    String::from_utf8_lossy(&shown).into_owned()
-}
-
-impl<L: LogStore, S: StateMachine> Replica<L, S> {
-    /// Whether this node has applied every change of users that may have been acknowledged before
-    /// it started, or became leader.
-    pub(crate) fn knows_users(&self) -> bool {
-        self.config.logins == Logins::Off
-            || self.machine.applied().0 >= self.user_changes.known_from
-    }
-
-    /// Whether the leader accepts changes of users from other nodes.
-    pub(crate) fn may_forward_user_changes(&self) -> bool {
-        self.raft
-            .leader()
-            .is_some_and(|leader| self.has_feature(leader, FEATURE_ROLES) == Some(true))
-    }
-
-    pub(crate) fn requires_login(&self) -> bool {
-        match self.config.logins {
-            Logins::Cluster => self.replicated.users().required(),
-            Logins::Required => true,
-            Logins::Off => false,
-        }
-    }
-
-    /// USERS.
-    pub(crate) fn users(&self) -> UsersStatus {
-        let roles = self.replicated.users().roles();
+    /// The reply to USERS.
+    pub fn status(&self, node: NodeId, required_here: bool) -> UsersStatus {
+        let roles = self.roles();
         let grant = |(prefix, &Rights { read, write }): (&Vec<u8>, &Rights)| GrantStatus {
             prefix: escaped(prefix),
             read,
@@ -339,11 +294,31 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         };
         UsersStatus {
             schema: 1,
-            node: self.identity.node_id.0,
-            required: self.replicated.users().required(),
-            required_here: self.requires_login(),
-            users: self.replicated.users().all().map(user).collect(),
+            node: node.0,
+            required: self.required(),
+            required_here,
+            users: self.all().map(user).collect(),
             roles: roles.all().map(role).collect(),
         }
     }
+}
+
+/// The features that every member needs to apply a change.
+pub(crate) const fn features_of(change: &AccessChange) -> u64 {
+    match change {
+        AccessChange::Role(_) | AccessChange::RequireFor(_) | AccessChange::Alarm { .. } => {
+            FEATURE_USERS | FEATURE_ROLES
+        }
+        _ => FEATURE_USERS,
+    }
+}
+
+fn row(user: &str) -> Vec<u8> {
+    [&[USER_ROWS], user.as_bytes()].concat()
+}
+
+fn escaped(key: &[u8]) -> String {
+    let mut shown = Vec::new();
+    text::escape_into(&mut shown, key);
+    String::from_utf8_lossy(&shown).into_owned()
 }

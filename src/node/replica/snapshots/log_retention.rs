@@ -17,26 +17,56 @@
 //! also checked when the followers for which entries were kept have caught up, when another node
 //! becomes leader, and every second while space is low.
 
-use crate::replica::Replica;
+use super::send::Sender;
+use crate::NodeConfig;
+use crate::replica::core::Core;
+use crate::replica::disk::space::Space;
+use crate::replica::machine::Transferable;
 use crate::replica::state_machine::StateMachine;
+use crate::replica::step::Step;
 use crate::{Action, Observed};
 use beachdb_base::{LogIndex, Nanos, ReplicaId};
 use beachdb_raft::{LogStore, ProgressState};
 use std::collections::BTreeMap;
 
-/// Log entries that followers with a new snapshot need: everything above an index, for a while.
+/// Election timeouts for which the log is kept for a follower that has a snapshot and does not go
+/// on: its compaction may hold it up.
+const HOLD_TIMEOUTS: u64 = 60;
+
+/// The log entries that are kept for followers.
 #[derive(Debug, Default)]
-pub(crate) struct LogRetention(BTreeMap<ReplicaId, (LogIndex, Nanos)>);
+pub(crate) struct LogRetention {
+    /// For each follower with a new snapshot: the entries above this index, until this time.
+    holds: BTreeMap<ReplicaId, (LogIndex, Nanos)>,
+    /// Without these followers, the log would be released up to this entry.
+    kept_to: Option<LogIndex>,
+}
 
 impl LogRetention {
-    /// Keeps what is above `index` for `to`, until then.
-    pub fn hold(&mut self, to: ReplicaId, index: LogIndex, until: Nanos) {
-        self.0.insert(to, (index, until));
+    /// Keeps the entries above `index` for `to`, which has received a snapshot.
+    pub fn hold(&mut self, config: &NodeConfig, now: Nanos, to: ReplicaId, index: LogIndex) {
+        self.holds.insert(to, (index, hold_until(config, now)));
+    }
+
+    /// Keeps the log for each follower with a new snapshot while it makes progress, until it has
+    /// caught up.
+    pub fn follow_progress(&mut self, core: &Core<impl LogStore, impl Transferable>, now: Nanos) {
+        if self.holds.is_empty() {
+            return;
+        }
+        for follower in core.raft.status().followers {
+            // The entries of a follower that is being streamed to are kept anyway.
+            if follower.caught_up && follower.state == ProgressState::Replicate {
+                self.end(follower.replica);
+            } else {
+                self.advance(follower.replica, follower.matched, hold_until(&core.config, now));
+            }
+        }
     }
 
     /// `to` has everything up to `index`: if that is news, what is above is kept until then.
     pub fn advance(&mut self, to: ReplicaId, index: LogIndex, until: Nanos) {
-        if let Some(held) = self.0.get_mut(&to)
+        if let Some(held) = self.holds.get_mut(&to)
             && held.0 < index
         {
             *held = (index, until);
@@ -45,42 +75,46 @@ impl LogRetention {
 
     /// `to` has caught up: what was kept for it expires now.
     pub fn end(&mut self, to: ReplicaId) {
-        if let Some((_, until)) = self.0.get_mut(&to) {
+        if let Some((_, until)) = self.holds.get_mut(&to) {
             *until = Nanos::ZERO;
         }
     }
 
     /// Ends those whose time has passed; whether there were any.
     pub fn expire(&mut self, now: Nanos) -> bool {
-        self.0.extract_if(.., |_, (_, until)| *until <= now).count() > 0
+        self.holds.extract_if(.., |_, (_, until)| *until <= now).count() > 0
     }
 
     /// The lowest index that is held.
     pub fn lowest(&self) -> Option<LogIndex> {
-        self.0.values().map(|(index, _)| *index).min()
+        self.holds.values().map(|(index, _)| *index).min()
     }
 
     /// When the next one ends.
     pub fn next_expiry(&self) -> Option<Nanos> {
-        self.0.values().map(|(_, until)| *until).min()
+        self.holds.values().map(|(_, until)| *until).min()
     }
-}
 
-impl<L: LogStore, S: StateMachine> Replica<L, S> {
     /// Gives up the log as far as the rules of the module allow.
-    pub(crate) fn release_log(&mut self, out: &mut Vec<Action>) {
+    pub fn release(
+        &mut self,
+        core: &mut Core<impl LogStore, impl Transferable>,
+        step: &mut Step<'_>,
+        space: &Space,
+        sender: &Sender,
+    ) {
         let flushed = if beachdb_base::planted!(ReleaseAboveFlushed) {
-            self.machine.applied().0
+            core.machine.applied().0
         } else {
-            self.machine.releasable()
+            core.machine.releasable()
         };
-        let needs_space = self.space.is_low() && self.log.stats().segments > 1;
-        if needs_space && self.space.is_low_for_long() {
-            self.log_kept_to = None;
-            return self.release_through(flushed, out);
+        let needs_space = space.is_low() && core.log.stats().segments > 1;
+        if needs_space && space.is_low_for_long() {
+            self.kept_to = None;
+            return Self::release_through(core, step, flushed);
         }
-        let mut to = LogIndex(flushed.0.saturating_sub(self.config.log_tail_entries));
-        let followers = self.raft.status().followers;
+        let mut to = LogIndex(flushed.0.saturating_sub(core.config.log_tail_entries));
+        let followers = core.raft.status().followers;
         let recent = || followers.iter().filter(|follower| follower.recent);
         if needs_space {
             to = to.max(recent().map(|follower| follower.matched).fold(flushed, LogIndex::min));
@@ -88,47 +122,50 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         let streaming = recent().filter(|follower| follower.state == ProgressState::Replicate);
         let held = streaming
             .map(|follower| follower.matched)
-            .chain(self.sender.lowest_source())
-            .chain(self.retention.lowest())
+            .chain(sender.lowest_source())
+            .chain(self.lowest())
             .min();
-        let held = held.filter(|held| *held < to && self.may_hold_log());
-        self.log_kept_to = held.map(|_| to);
-        self.release_through(held.unwrap_or(to), out);
+        let held = held.filter(|held| *held < to && self.may_hold_log(core, space));
+        self.kept_to = held.map(|_| to);
+        Self::release_through(core, step, held.unwrap_or(to));
     }
 
     /// Whether all followers have by now what the log was kept for, or get it from another leader.
-    pub(crate) fn keeps_log_for_nobody(&self) -> bool {
-        let Some(to) = self.log_kept_to else { return false };
-        self.raft.leader().is_some()
+    pub fn keeps_log_for_nobody(&self, core: &Core<impl LogStore, impl Transferable>) -> bool {
+        let Some(to) = self.kept_to else { return false };
+        core.raft.leader().is_some()
             && !beachdb_base::planted!(KeepsLogForNobody)
-            && self.raft.status().followers.iter().all(|follower| follower.matched >= to)
+            && core.raft.status().followers.iter().all(|follower| follower.matched >= to)
     }
 
     /// Whether the log is not too long to be kept for followers.
-    fn may_hold_log(&self) -> bool {
-        let live = self.log.live_bytes();
-        let has_room = || self.space.free_bytes().is_some_and(|free| free >= live);
-        live <= self.config.max_held_log_bytes
-            || (live <= self.machine.snapshot_bytes() && has_room())
+    fn may_hold_log(&self, core: &Core<impl LogStore, impl Transferable>, space: &Space) -> bool {
+        let live = core.log.live_bytes();
+        let has_room = || space.free_bytes().is_some_and(|free| free >= live);
+        live <= core.config.max_held_log_bytes
+            || (live <= core.machine.snapshot_bytes() && has_room())
     }
 
     /// Gives up the entries up to `to`, which the state machine holds durably.
-    pub(crate) fn release_through(&mut self, to: LogIndex, out: &mut Vec<Action>) {
-        let before = self.log.first_index();
+    pub fn release_through(
+        core: &mut Core<impl LogStore, impl Transferable>,
+        step: &mut Step<'_>,
+        to: LogIndex,
+    ) {
+        let before = core.log.first_index();
         if to < before {
             return;
         }
-        self.log.release_to(to);
-        if self.config.observe && self.log.first_index() > before {
-            let index = self.log.first_index().prev();
-            out.push(Action::Observed(Observed::Released { index }));
+        core.log.release_to(to);
+        if core.config.observe && core.log.first_index() > before {
+            let index = core.log.first_index().prev();
+            step.out.push(Action::Observed(Observed::Released { index }));
         }
     }
+}
 
-    /// Log bytes above the last flush.
-    pub(crate) fn log_bytes_above_flush(&self) -> u64 {
-        self.log.live_bytes().saturating_sub(self.apply.log_bytes_at_flush)
-    }
+const fn hold_until(config: &NodeConfig, now: Nanos) -> Nanos {
+    now.plus(HOLD_TIMEOUTS * config.raft.election_timeout_ns)
 }
 
 #[cfg(test)]
@@ -138,10 +175,11 @@ mod tests {
 
     #[test]
     fn holds_end_when_their_time_has_passed() {
-        let (a, b) = (ReplicaId { node: NodeId(1), incarnation: 0 }, ReplicaId::default());
+        let a = ReplicaId { node: NodeId(1), incarnation: 0 };
+        let b = ReplicaId::default();
         let mut retention = LogRetention::default();
-        retention.hold(a, LogIndex(5), Nanos(10));
-        retention.hold(b, LogIndex(3), Nanos(20));
+        retention.holds.insert(a, (LogIndex(5), Nanos(10)));
+        retention.holds.insert(b, (LogIndex(3), Nanos(20)));
         assert_eq!(
             (retention.lowest(), retention.next_expiry()),
             (Some(LogIndex(3)), Some(Nanos(10)))

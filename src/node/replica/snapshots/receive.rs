@@ -19,10 +19,14 @@
 //! - The log is changed only after the machine has durably installed the snapshot. A crash between
 //!   the two is found at open.
 
-use crate::replica::Replica;
+use crate::replica::apply::split::Splitting;
+use crate::replica::core::Core;
+use crate::replica::disk::space::Space;
 use crate::replica::jobs::JobOwner;
+use crate::replica::machine::Transferable;
 use crate::replica::pace::Meter;
 use crate::replica::state_machine::{SinkFault, SnapshotSink, StateMachine};
+use crate::replica::step::Step;
 use crate::status::ReceiveStatus;
 use crate::{Action, FatalError, Observed};
 use beachdb_base::checksum::crc32c;
@@ -88,18 +92,18 @@ struct Installing {
     bytes: u64,
 }
 
-/// See the module.
+/// The snapshot that a follower receives or installs.
 #[derive(Default)]
 pub(crate) struct Receiver {
     incoming: Option<Incoming>,
     installing: Option<Installing>,
     /// Why the last snapshot was refused, until one is taken.
     refusal: Option<String>,
-    pub counters: SnapshotReceiveCounters,
+    counters: SnapshotReceiveCounters,
 }
 
 /// What a reply to a chunk says, before it is addressed.
-enum Word {
+enum ChunkReply {
     Next(u64),
     Refused(String),
 }
@@ -136,125 +140,115 @@ impl Receiver {
             self.counters.abandoned += 1;
         }
     }
-}
-
-impl Incoming {
-    fn is_complete(&self) -> bool {
-        self.written == self.meta.bytes
-    }
-}
-
-impl<L: LogStore, S: StateMachine> Replica<L, S> {
-    /// The machine has durably installed the snapshot: the log and the replicated rows follow it.
-    pub(crate) fn take_installed(
-        &mut self,
-        now: Nanos,
-        (index, term): (LogIndex, Term),
-        membership: &(LogIndex, Membership),
-        rows: &[(Vec<u8>, Bytes)],
-    ) -> Result<(), FatalError> {
-        if self.log.installed((index, term), membership.clone()) {
-            self.durable.reset(index);
-        }
-        self.replicated
-            .installed(membership.clone(), rows)
-            .map_err(|e| FatalError::new("an installed snapshot", e))?;
-        self.apply.installed(index);
-        self.conditions.installed();
-        self.txns.installed();
-        self.begin_history();
-        self.follow_lease_clock(now);
-        self.user_changes.applied(now);
-        Ok(())
-    }
 
     /// Reports the installed snapshot to Raft, and to the leader that sent it.
-    pub(crate) fn installed(
+    pub fn installed(
         &mut self,
-        now: Nanos,
+        core: &mut Core<impl LogStore, impl Transferable>,
+        step: &mut Step<'_>,
         (index, term): (LogIndex, Term),
         membership: (LogIndex, Membership),
-        out: &mut Vec<Action>,
     ) {
-        self.receiver.counters.installed += 1;
-        self.trace.record(now, TraceEvent::SnapshotInstalled { index: index.0 });
-        self.receiver.refusal = None;
-        self.read_faults.forget();
+        self.counters.installed += 1;
+        core.trace.record(step.now, TraceEvent::SnapshotInstalled { index: index.0 });
+        self.refusal = None;
+        core.read_faults.forget();
         log::info!("snapshot: installed entry={index} term={term}");
-        if self.config.observe {
-            out.push(Action::Observed(Observed::Installed { index, term }));
+        if core.config.observe {
+            step.out.push(Action::Observed(Observed::Installed { index, term }));
         }
-        self.release_log(out);
-        let reply = self.receiver.installing.take().map(|Installing { id, session, .. }| {
+
+        let reply = self.installing.take().map(|Installing { id, session, .. }| {
             let outcome = SnapshotOutcome::Installed { index };
             (id.0, SnapshotReply { session, transfer: id.1, outcome })
         });
         let event = raft::Event::SnapshotInstalled { index, term, membership, reply };
-        self.step_raft(now, event, out);
-        self.step_raft(now, raft::Event::Applied(index), out);
+        step.tell_raft(event);
     }
-}
 
-impl<L: LogStore, S: StateMachine> Replica<L, S> {
     /// A piece from the leader.
-    pub(crate) fn snapshot_chunk(&mut self, now: Nanos, from: ReplicaId, chunk: SnapshotChunk) {
-        let (session, transfer) = (chunk.session, chunk.transfer);
-        if let Some(word) = self.take_chunk(now, from, chunk) {
-            self.reply_to_chunk((from, transfer), session, word);
+    pub fn chunk(
+        &mut self,
+        core: &mut Core<impl LogStore, impl Transferable>,
+        step: &mut Step<'_>,
+        space: &Space,
+        split: &Splitting,
+        from: ReplicaId,
+        chunk: SnapshotChunk,
+    ) {
+        let session = chunk.session;
+        let transfer = chunk.transfer;
+        if let Some(reply) = self.take_chunk(core, step, space, split, from, chunk) {
+            self.reply_to_chunk(step, (from, transfer), session, reply);
         }
     }
 
-    fn reply_to_chunk(&mut self, (to, transfer): TransferId, session: u64, word: Word) {
-        let outcome = match word {
-            Word::Next(offset) => SnapshotOutcome::Next { offset },
-            Word::Refused(reason) => {
+    fn reply_to_chunk(
+        &mut self,
+        step: &mut Step<'_>,
+        (to, transfer): TransferId,
+        session: u64,
+        reply: ChunkReply,
+    ) {
+        let outcome = match reply {
+            ChunkReply::Next(offset) => SnapshotOutcome::Next { offset },
+            ChunkReply::Refused(reason) => {
                 log::warn!("snapshot: refused from={to} reason={reason:?}");
-                self.receiver.counters.refused += 1;
-                self.receiver.refusal = Some(reason.clone());
+                self.counters.refused += 1;
+                self.refusal = Some(reason.clone());
                 SnapshotOutcome::Refused { reason }
             }
         };
         let reply = SnapshotReply { session, transfer, outcome };
-        self.raft_next.push_back(raft::Event::ReplyToChunk { to, reply });
+        step.tell_raft(raft::Event::ReplyToChunk { to, reply });
     }
 
     /// Takes a piece in; what to say at once, if anything.
-    fn take_chunk(&mut self, now: Nanos, from: ReplicaId, chunk: SnapshotChunk) -> Option<Word> {
+    fn take_chunk(
+        &mut self,
+        core: &mut Core<impl LogStore, impl Transferable>,
+        step: &mut Step<'_>,
+        space: &Space,
+        split: &Splitting,
+        from: ReplicaId,
+        chunk: SnapshotChunk,
+    ) -> Option<ChunkReply> {
         let id = (from, chunk.transfer);
-        if let Some(installing) = &mut self.receiver.installing {
+        if let Some(installing) = &mut self.installing {
             if installing.id != id {
-                return Some(Word::Refused("another snapshot is being installed".to_owned()));
+                return Some(ChunkReply::Refused("another snapshot is being installed".to_owned()));
             }
             installing.session = chunk.session;
-            return Some(Word::Next(installing.bytes));
+            return Some(ChunkReply::Next(installing.bytes));
         }
-        if self.refuses_snapshots() {
-            self.receiver.abandon();
-            return Some(Word::Refused(SPLITTING.to_owned()));
+        if split.refuses_snapshots() {
+            self.abandon();
+            return Some(ChunkReply::Refused(SPLITTING.to_owned()));
         }
-        let newest = self.receiver.incoming.as_ref().map(|incoming| incoming.id);
+        let newest = self.incoming.as_ref().map(|incoming| incoming.id);
         if newest.is_some_and(|(leader, transfer)| leader == from && chunk.transfer < transfer) {
             // Late: this leader has begun another one since.
-            self.receiver.counters.dropped_chunks += 1;
+            self.counters.dropped_chunks += 1;
             return None;
         }
         let known = newest == Some(id);
-        if !known && let Err(word) = self.begin_receiving(now, id, &chunk) {
-            return Some(word);
+        if !known && let Err(reply) = self.begin_receiving(core, space, step.now, id, &chunk) {
+            return Some(reply);
         }
-        let incoming = self.receiver.incoming.as_mut().expect("it has begun");
-        (incoming.session, incoming.heard_at) = (chunk.session, now);
+        let incoming = self.incoming.as_mut().expect("it has begun");
+        incoming.session = chunk.session;
+        incoming.heard_at = step.now;
         let end = chunk.offset.saturating_add(chunk.data.len() as u64);
         if end > incoming.meta.bytes {
             let bytes = incoming.meta.bytes;
-            self.receiver.abandon();
-            return Some(Word::Refused(format!(
+            self.abandon();
+            return Some(ChunkReply::Refused(format!(
                 "received data up to byte {end}, but the snapshot has {bytes} bytes"
             )));
         }
         if chunk.data.is_empty() && !incoming.is_complete() {
             // A question. While something is being written, the word on it comes anyway.
-            return incoming.writing.is_none().then_some(Word::Next(incoming.written));
+            return incoming.writing.is_none().then_some(ChunkReply::Next(incoming.written));
         }
         let waiting = (incoming.taken - incoming.written) as usize;
         let fits = waiting == 0 || waiting + chunk.data.len() <= SNAPSHOT_QUEUE_BYTES;
@@ -263,37 +257,38 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             if !chunk.data.is_empty() {
                 incoming.queue.push_back(chunk.data);
             }
-            self.write_next();
+            self.write_next(core, step, split);
             return None;
         }
-        self.receiver.counters.dropped_chunks += 1;
-        self.receiver.counters.repeated_bytes +=
-            incoming.taken.min(end) - incoming.taken.min(chunk.offset);
+        self.counters.dropped_chunks += 1;
+        self.counters.repeated_bytes += incoming.taken.min(end) - incoming.taken.min(chunk.offset);
         incoming.hole |= chunk.offset >= incoming.taken;
         // While something is being written, the word on it comes anyway.
-        incoming.writing.is_none().then_some(Word::Next(incoming.written))
+        incoming.writing.is_none().then_some(ChunkReply::Next(incoming.written))
     }
 
     /// A piece of a transfer that is not known here: the first one begins it.
     fn begin_receiving(
         &mut self,
+        core: &mut Core<impl LogStore, impl Transferable>,
+        space: &Space,
         now: Nanos,
         id: TransferId,
         chunk: &SnapshotChunk,
-    ) -> Result<(), Word> {
+    ) -> Result<(), ChunkReply> {
         let Some(meta) = chunk.meta.as_ref().filter(|_| chunk.offset == 0) else {
-            return Err(Word::Next(0));
+            return Err(ChunkReply::Next(0));
         };
-        if !self.space.has_looked() {
+        if !space.has_looked() {
             // This node has just begun: asked again, it knows whether there is room.
-            return Err(Word::Next(0));
+            return Err(ChunkReply::Next(0));
         }
-        self.receiver.abandon();
-        self.judge_snapshot(meta).map_err(Word::Refused)?;
-        let sink = self.machine.begin_install(meta).map_err(Word::Refused)?;
+        self.abandon();
+        self.check(core, space, meta).map_err(ChunkReply::Refused)?;
+        let sink = core.machine.begin_install(meta).map_err(ChunkReply::Refused)?;
         log::info!("snapshot: receiving entry={} bytes={} from={}", meta.index, meta.bytes, id.0);
-        self.receiver.counters.started += 1;
-        self.receiver.incoming = Some(Incoming {
+        self.counters.started += 1;
+        self.incoming = Some(Incoming {
             id,
             session: chunk.session,
             meta: meta.clone(),
@@ -306,12 +301,17 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             heard_at: now,
             came: Meter::new(now),
         });
-        self.receiver.refusal = None;
+        self.refusal = None;
         Ok(())
     }
 
     /// What can be judged before anything is written.
-    fn judge_snapshot(&self, meta: &SnapshotMeta) -> Result<(), String> {
+    fn check(
+        &self,
+        core: &Core<impl LogStore, impl Transferable>,
+        space: &Space,
+        meta: &SnapshotMeta,
+    ) -> Result<(), String> {
         if meta.body.len() > MAX_SNAPSHOT_BODY_BYTES {
             let len = meta.body.len();
             return Err(format!(
@@ -324,19 +324,24 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
                 meta.membership.0
             ));
         }
-        let needed = meta.bytes.saturating_add(self.config.reserve_bytes);
-        match self.space.free_bytes() {
+        let needed = meta.bytes.saturating_add(core.config.reserve_bytes);
+        match space.free_bytes() {
             Some(free) if free < needed => Err(format!(
                 "{free} bytes are free on the disk, but the snapshot needs {} and a reserve of {}",
-                meta.bytes, self.config.reserve_bytes
+                meta.bytes, core.config.reserve_bytes
             )),
             _ => Ok(()),
         }
     }
 
     /// Writes the next piece, or installs when there is none left.
-    fn write_next(&mut self) {
-        let Some(incoming) = &mut self.receiver.incoming else { return };
+    fn write_next(
+        &mut self,
+        core: &mut Core<impl LogStore, impl Transferable>,
+        step: &mut Step<'_>,
+        split: &Splitting,
+    ) {
+        let Some(incoming) = &mut self.incoming else { return };
         if incoming.writing.is_some() {
             return;
         }
@@ -344,81 +349,93 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             let len = data.len() as u64;
             let write = incoming.sink.write(incoming.written, data);
             let job = Box::new(move || -> JobOutput { Box::new(write()) });
-            let job = self.jobs.submit(JobOwner::SnapshotReceiver, Lane::Maintenance, job);
+            let job = core.jobs.submit(JobOwner::of::<Self>(), Lane::Maintenance, job);
             incoming.writing = Some((job, len));
         } else if incoming.is_complete() {
-            self.install_received();
+            self.install_received(core, step, split);
         }
     }
 
     /// Takes the completion of a write.
-    pub(crate) fn snapshot_write_done(
+    pub fn job_done(
         &mut self,
-        now: Nanos,
+        core: &mut Core<impl LogStore, impl Transferable>,
+        step: &mut Step<'_>,
+        split: &Splitting,
         done: Completion,
-        out: &mut Vec<Action>,
     ) {
-        let incoming = self.receiver.incoming.as_mut();
+        let incoming = self.incoming.as_mut();
         let mine = incoming.and_then(|i| {
             let (_, len) = i.writing.take_if(|(job, _)| *job == done.id)?;
             Some((i, len))
         });
         // Of a transfer that was given up: it is taken, and that is all.
         let Some((incoming, len)) = mine else { return };
-        let (id, session) = (incoming.id, incoming.session);
+        let id = incoming.id;
+        let session = incoming.session;
         match *done.output.downcast::<Result<(), SinkFault>>().expect("a write's output") {
             Ok(()) => {
                 incoming.written += len;
-                incoming.came.note(now, len);
-                self.receiver.counters.bytes += len;
+                incoming.came.note(step.now, len);
+                self.counters.bytes += len;
                 let written = incoming.written;
-                let told_twice = std::mem::take(&mut incoming.hole) && incoming.queue.is_empty();
-                self.reply_to_chunk(id, session, Word::Next(written));
-                if told_twice {
-                    self.reply_to_chunk(id, session, Word::Next(written));
+                let replies_twice = std::mem::take(&mut incoming.hole) && incoming.queue.is_empty();
+                self.reply_to_chunk(step, id, session, ChunkReply::Next(written));
+                if replies_twice {
+                    self.reply_to_chunk(step, id, session, ChunkReply::Next(written));
                 }
-                self.write_next();
+                self.write_next(core, step, split);
             }
             Err(SinkFault::Refused(reason)) => {
-                self.receiver.abandon();
-                self.reply_to_chunk(id, session, Word::Refused(reason));
+                self.abandon();
+                self.reply_to_chunk(step, id, session, ChunkReply::Refused(reason));
             }
             Err(SinkFault::Fatal(error)) => {
-                self.receiver.abandon();
+                self.abandon();
                 let fatal = FatalError::new("the engine", error);
-                self.broken.get_or_insert(fatal);
+                step.fail(fatal);
             }
         }
-        self.run_raft(now, out);
     }
 
     /// The stream is complete.
-    fn install_received(&mut self) {
-        let Some(incoming) = self.receiver.incoming.take() else { return };
+    fn install_received(
+        &mut self,
+        core: &mut Core<impl LogStore, impl Transferable>,
+        step: &mut Step<'_>,
+        split: &Splitting,
+    ) {
+        let Some(incoming) = self.incoming.take() else { return };
         let Incoming { id, session, meta, sink, .. } = incoming;
-        if meta.index <= self.machine.applied().0 {
+        if meta.index <= core.machine.applied().0 {
             // The log brought it meanwhile.
-            self.receiver.counters.abandoned += 1;
-            self.tell_installed(&meta, id, session);
+            self.counters.abandoned += 1;
+            self.report_installed(step, &meta, id, session);
             return;
         }
-        if self.refuses_snapshots() {
-            self.receiver.counters.abandoned += 1;
-            return self.reply_to_chunk(id, session, Word::Refused(SPLITTING.to_owned()));
+        if split.refuses_snapshots() {
+            self.counters.abandoned += 1;
+            return self.reply_to_chunk(
+                step,
+                id,
+                session,
+                ChunkReply::Refused(SPLITTING.to_owned()),
+            );
         }
         log::info!("snapshot: complete, installing entry={} from={}", meta.index, id.0);
-        self.receiver.installing = Some(Installing { id, session, bytes: meta.bytes });
-        self.machine.install(sink);
+        self.installing = Some(Installing { id, session, bytes: meta.bytes });
+        core.machine.install(sink);
     }
 
-    /// A split needs the state before its entry.
-    fn refuses_snapshots(&self) -> bool {
-        self.split.is_waiting() && !beachdb_base::planted!(SnapshotDuringSplit)
-    }
-
-    fn tell_installed(&mut self, meta: &SnapshotMeta, (to, transfer): TransferId, session: u64) {
+    fn report_installed(
+        &mut self,
+        step: &mut Step<'_>,
+        meta: &SnapshotMeta,
+        (to, transfer): TransferId,
+        session: u64,
+    ) {
         let outcome = SnapshotOutcome::Installed { index: meta.index };
-        self.raft_next.push_back(raft::Event::SnapshotInstalled {
+        step.tell_raft(raft::Event::SnapshotInstalled {
             index: meta.index,
             term: meta.term,
             membership: meta.membership.clone(),
@@ -427,18 +444,27 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
     }
 
     /// The machine refused the snapshot after all.
-    pub(crate) fn install_failed(&mut self, now: Nanos, reason: String, out: &mut Vec<Action>) {
-        if let Some(Installing { id, session, .. }) = self.receiver.installing.take() {
-            self.reply_to_chunk(id, session, Word::Refused(reason));
-            self.run_raft(now, out);
+    pub fn install_failed(&mut self, step: &mut Step<'_>, reason: String) {
+        if let Some(Installing { id, session, .. }) = self.installing.take() {
+            self.reply_to_chunk(step, id, session, ChunkReply::Refused(reason));
         }
     }
 
     /// Called every tick: a transfer that went silent gives its space back.
-    pub(crate) fn tend_receiver(&mut self, now: Nanos) {
-        let deadline = self.receiver.next_deadline(self.config.raft.election_timeout_ns);
+    pub fn tick(&mut self, core: &Core<impl LogStore, impl Transferable>, now: Nanos) {
+        let deadline = self.next_deadline(core.config.raft.election_timeout_ns);
         if deadline.is_some_and(|at| at <= now) {
-            self.receiver.abandon();
+            self.abandon();
         }
+    }
+
+    pub const fn counters(&self) -> SnapshotReceiveCounters {
+        self.counters
+    }
+}
+
+impl Incoming {
+    fn is_complete(&self) -> bool {
+        self.written == self.meta.bytes
     }
 }

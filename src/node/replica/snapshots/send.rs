@@ -32,11 +32,13 @@
 //! the next piece carries the description again, and the receiver returns the offset at which to
 //! continue, 0 if it does not know the transfer (pitfall 27).
 
-use crate::Action;
-use crate::replica::Replica;
+use super::log_retention::LogRetention;
+use crate::replica::core::Core;
 use crate::replica::jobs::JobOwner;
+use crate::replica::machine::Transferable;
 use crate::replica::pace::{Meter, Pace};
 use crate::replica::state_machine::{SnapshotSource, StateMachine};
+use crate::replica::step::Step;
 use beachdb_base::checksum::crc32c;
 use beachdb_base::limits::SNAPSHOT_WINDOW_CHUNKS;
 use beachdb_base::recorder::TraceEvent;
@@ -55,9 +57,6 @@ const MAX_SNAPSHOT_TRANSFERS: usize = 2;
 
 /// Election timeouts without a word from the receiver after which a transfer is given up.
 const GIVE_UP_TIMEOUTS: u64 = 20;
-/// Election timeouts for which the log is kept for a follower that has a snapshot and does not go
-/// on: its compaction may hold it up.
-const HOLD_TIMEOUTS: u64 = 60;
 /// Most election timeouts for which a follower rests after transfers that failed.
 const MOST_REST_TIMEOUTS: u64 = 8;
 
@@ -144,7 +143,7 @@ struct Rest {
     reason: String,
 }
 
-/// See the module.
+/// The leader's transfers of snapshots, and the followers that wait for one.
 #[derive(Default)]
 pub(crate) struct Sender {
     pace: Pace,
@@ -158,11 +157,11 @@ pub(crate) struct Sender {
     /// Checks of this node's own tables on their way.
     checks: BTreeSet<JobId>,
     /// One of them found damage, and no other node was asked to lead since.
-    pub has_damage: bool,
+    has_damage: bool,
     names: u64,
     /// Somebody needs a snapshot and there is none: a flush would make one.
-    pub wants_flush: bool,
-    pub counters: SnapshotSendCounters,
+    wants_flush: bool,
+    counters: SnapshotSendCounters,
 }
 
 impl Sender {
@@ -256,6 +255,316 @@ impl Sender {
         self.has_damage = false;
         self.wants_flush = false;
     }
+
+    /// Raft wants a snapshot for this follower.
+    pub fn needed(
+        &mut self,
+        core: &mut Core<impl LogStore, impl Transferable>,
+        step: &mut Step<'_>,
+        to: ReplicaId,
+        session: u64,
+    ) {
+        if let Some(transfer) = self.transfers.get_mut(&to) {
+            if transfer.session != session {
+                transfer.session = session;
+                transfer.rewind(transfer.acked);
+                transfer.rewound = None;
+                transfer.heard_at = step.now;
+                transfer.moved_at = step.now;
+                self.pump(core, step, to);
+            }
+            return;
+        }
+        let not_before = self.rests.get(&to).map_or(Nanos::ZERO, |rest| rest.until);
+        self.waiting.insert(to, Waiting { session, not_before });
+        self.start_transfers(core, step);
+    }
+
+    /// Begins transfers, as many as may be at once.
+    pub fn start_transfers(
+        &mut self,
+        core: &mut Core<impl LogStore, impl Transferable>,
+        step: &mut Step<'_>,
+    ) {
+        while self.transfers.len() < MAX_SNAPSHOT_TRANSFERS {
+            let due = self.waiting.iter().find(|(_, w)| w.not_before <= step.now);
+            let Some((&to, &Waiting { session, .. })) = due else { return };
+            // A node that joined knows of no members below the entry that added it. Every follower
+            // would refuse a snapshot from there; the next flush is after that entry. The same
+            // holds for the entry by which a restore or recover made this node a cluster of its
+            // own: with the members before it, the receiver would look for the leader at its old
+            // address.
+            let me = core.id();
+            let is_alone = core.raft.membership().voters().eq([me]);
+            let membership = core
+                .durable_membership()
+                .filter(|(_, m)| !m.is_empty() && (!is_alone || m.replica(me).is_some()))
+                .cloned();
+            let something = core.machine.durable_applied().0 > LogIndex::ZERO;
+            let Some(membership) = membership.filter(|_| something) else {
+                self.wants_flush = true;
+                return;
+            };
+            let Some(source) = core.machine.file_snapshot(membership) else {
+                // There is something, and it cannot be described: a flush would only add to it.
+                let reason = "this node has too many tables for a snapshot: delete much data, or move it to another cluster";
+                let timeout = core.config.raft.election_timeout_ns;
+                let (not_before, _) = self.rest(step.now, to, reason.to_owned(), timeout);
+                self.waiting.insert(to, Waiting { session, not_before });
+                continue;
+            };
+            self.waiting.remove(&to);
+            let id = self.name(core.raft.term());
+            let meta = source.meta();
+            log::info!(
+                "snapshot: sending entry={} bytes={} to={to} transfer={id}",
+                meta.index,
+                meta.bytes
+            );
+            self.counters.started += 1;
+            let window = SNAPSHOT_WINDOW_CHUNKS * core.config.snapshot_chunk_bytes as u64;
+            let transfer = Transfer::new(step.now, (session, id), window, source);
+            self.transfers.insert(to, transfer);
+            self.pump(core, step, to);
+        }
+    }
+
+    /// Goes on with a transfer: asks how it ended when all is sent, else reads what may be read.
+    fn pump(
+        &mut self,
+        core: &mut Core<impl LogStore, impl Transferable>,
+        step: &mut Step<'_>,
+        to: ReplicaId,
+    ) {
+        let Some(transfer) = self.transfers.get_mut(&to) else { return };
+        if transfer.reading.is_none() && transfer.next == transfer.bytes() && transfer.tell_meta {
+            let question = transfer.chunk(Bytes::new(), crc32c(&[]));
+            self.ask_receiver(step, to, question);
+        }
+        self.read_pieces(core, step.now);
+    }
+
+    /// Reads the next pieces, as far as the windows have room and the pace lets them through.
+    fn read_pieces(&mut self, core: &mut Core<impl LogStore, impl Transferable>, now: Nanos) {
+        let piece = self.pace.piece(core.config.snapshot_chunk_bytes as u64);
+        while self.pace.open_at() <= now {
+            let wanting = self.transfers.iter_mut().filter(|(_, t)| t.wants_piece());
+            let Some((&to, transfer)) = wanting.min_by_key(|(_, t)| t.turn) else { return };
+            if transfer.next == transfer.acked {
+                // Nobody owed us a word while it waited for the pace.
+                transfer.heard_at = now;
+                transfer.moved_at = now;
+            }
+            let len = piece.min(transfer.bytes() - transfer.next);
+            let read = transfer.source.read(transfer.next, len as usize);
+            let job = Box::new(move || -> JobOutput { Box::new(read()) });
+            let job = core.jobs.submit(JobOwner::of::<Self>(), Lane::Replica, job);
+            transfer.reading = Some(job);
+            self.turns += 1;
+            transfer.turn = self.turns;
+            self.reads.insert(job, to);
+            self.pace.take(now, len);
+        }
+    }
+
+    /// A piece without bytes: the receiver says how far it is.
+    fn ask_receiver(&mut self, step: &mut Step<'_>, to: ReplicaId, question: SnapshotChunk) {
+        let Some(transfer) = self.transfers.get_mut(&to) else { return };
+        transfer.moved_at = step.now;
+        self.counters.chunks += 1;
+        step.tell_raft(raft::Event::SendChunk { to, chunk: question });
+    }
+
+    /// The connection for pieces broke: what was on its way is lost, or is not.
+    pub fn link_lost(&mut self, step: &mut Step<'_>, to: ReplicaId) {
+        let Some(transfer) = self.transfers.get_mut(&to) else { return };
+        if transfer.reading.is_none() && transfer.is_owed_a_word() {
+            let question = transfer.question();
+            self.ask_receiver(step, to, question);
+        }
+    }
+
+    /// Takes the completion of a piece's read, or of a check.
+    pub fn job_done(
+        &mut self,
+        core: &mut Core<impl LogStore, impl Transferable>,
+        step: &mut Step<'_>,
+        done: Completion,
+    ) {
+        if self.checks.remove(&done.id) {
+            let checked = done.output.downcast::<io::Result<()>>().expect("a check's output");
+            if let Err(e) = *checked {
+                core.read_faults.met(step.now, &e.to_string());
+                self.has_damage = core.raft.role() == Role::Leader;
+            }
+            return;
+        }
+        let to = self.reads.remove(&done.id).expect("every read is kept");
+        let transfer = self.transfers.get_mut(&to);
+        let wanted = transfer.filter(|transfer| transfer.reading == Some(done.id));
+        // Nobody waits for it any more: it is taken, and that is all.
+        let Some(transfer) = wanted else { return };
+        transfer.reading = None;
+        let read = done.output.downcast::<io::Result<(Bytes, u32)>>().expect("a piece's output");
+        match *read {
+            Ok((data, crc)) => {
+                transfer.sent.note(step.now, data.len() as u64);
+                self.counters.bytes += data.len() as u64;
+                let chunk = transfer.chunk(data, crc);
+                transfer.moved_at = step.now;
+                self.counters.chunks += 1;
+                step.tell_raft(raft::Event::SendChunk { to, chunk });
+                self.pump(core, step, to);
+            }
+            Err(e) => {
+                core.read_faults.met(step.now, &e.to_string());
+                self.fail(core, step, to, &format!("cannot be read: {e}"));
+            }
+        }
+    }
+
+    /// The receiver spoke.
+    pub fn acked(
+        &mut self,
+        core: &mut Core<impl LogStore, impl Transferable>,
+        step: &mut Step<'_>,
+        retention: &mut LogRetention,
+        from: ReplicaId,
+        reply: SnapshotReply,
+    ) {
+        let Some(transfer) = self.transfers.get_mut(&from) else { return };
+        if (reply.session, reply.transfer) != (transfer.session, transfer.id) {
+            return;
+        }
+        transfer.heard_at = step.now;
+        match reply.outcome {
+            SnapshotOutcome::Next { offset } => {
+                if transfer.receiver_wants(step.now, offset) {
+                    self.counters.rewinds += 1;
+                }
+                self.pump(core, step, from);
+            }
+            SnapshotOutcome::Installed { .. } => self.over(core, step, retention, from),
+            SnapshotOutcome::Refused { reason } => {
+                self.fail(core, step, from, &format!("was refused: {reason}"));
+            }
+        }
+    }
+
+    /// Raft says that the follower needs no snapshot (any more), or the receiver that it has it.
+    pub fn over(
+        &mut self,
+        core: &mut Core<impl LogStore, impl Transferable>,
+        step: &mut Step<'_>,
+        retention: &mut LogRetention,
+        to: ReplicaId,
+    ) {
+        self.waiting.remove(&to);
+        self.rests.remove(&to);
+        if let Some(transfer) = self.transfers.remove(&to) {
+            let all = transfer.acked == transfer.bytes();
+            self.counters.completed += u64::from(all);
+            if all {
+                let node = to.node.0;
+                let index = transfer.source.meta().index.0;
+                let bytes = transfer.bytes();
+                core.trace.record(step.now, TraceEvent::SnapshotSent { node, index, bytes });
+            }
+            retention.hold(&core.config, step.now, to, transfer.source.meta().index);
+        }
+        self.start_transfers(core, step);
+    }
+
+    fn fail(
+        &mut self,
+        core: &mut Core<impl LogStore, impl Transferable>,
+        step: &mut Step<'_>,
+        to: ReplicaId,
+        how: &str,
+    ) {
+        let Some(transfer) = self.transfers.remove(&to) else { return };
+        let index = transfer.source.meta().index;
+        let reason = format!("the snapshot of entry {index} {how}");
+        let timeout = core.config.raft.election_timeout_ns;
+        let (until, failures) = self.rest(step.now, to, reason, timeout);
+        let retry_ms = until.since(step.now) / 1_000_000;
+        log::warn!("snapshot: not sent entry={index} to={to} reason={how:?} retry_ms={retry_ms}");
+        self.counters.failed += 1;
+        if failures > 1 && failures.is_power_of_two() {
+            self.check_sstables(core, &transfer);
+        }
+        let session = transfer.session;
+        step.tell_raft(raft::Event::SnapshotFailed { to, session });
+        self.start_transfers(core, step);
+    }
+
+    /// Looks whether what a transfer failed at is damaged here: what was on its way, and the next
+    /// piece.
+    fn check_sstables(
+        &mut self,
+        core: &mut Core<impl LogStore, impl Transferable>,
+        transfer: &Transfer,
+    ) {
+        let len = (transfer.next - transfer.acked) as usize + core.config.snapshot_chunk_bytes;
+        let check = transfer.source.check(transfer.acked, len);
+        let job = Box::new(move || -> JobOutput { Box::new(check()) });
+        self.checks.insert(core.jobs.submit(JobOwner::of::<Self>(), Lane::Read, job));
+    }
+
+    /// Called every tick: continues transfers that the pace delayed, asks silent receivers for
+    /// their progress, and gives up transfers without a reply.
+    pub fn tick(&mut self, core: &mut Core<impl LogStore, impl Transferable>, step: &mut Step<'_>) {
+        let timeout = core.config.raft.election_timeout_ns;
+        let due: Vec<ReplicaId> = self
+            .transfers
+            .iter()
+            .filter(|(_, t)| t.is_owed_a_word() && t.moved_at.plus(timeout) <= step.now)
+            .map(|(to, _)| *to)
+            .collect();
+        for to in due {
+            let Some(transfer) = self.transfers.get_mut(&to) else { continue };
+            if transfer.heard_at.plus(GIVE_UP_TIMEOUTS * timeout) <= step.now {
+                self.fail(core, step, to, "got no reply from the receiver");
+                continue;
+            }
+            transfer.moved_at = step.now;
+            if transfer.reading.is_none() {
+                let question = transfer.question();
+                self.ask_receiver(step, to, question);
+            }
+        }
+        if !self.rests.is_empty() {
+            let followers = core.raft.status().followers;
+            let needs = |f: &FollowerStatus| f.state != ProgressState::Replicate;
+            let in_need = |to| followers.iter().any(|f| f.replica == to && needs(f));
+            self.rests.retain(|to, _| in_need(*to));
+        }
+        self.start_transfers(core, step);
+        self.read_pieces(core, step.now);
+    }
+
+    /// Whether a follower waits for a flush, because there is no snapshot for it yet.
+    pub const fn wants_flush(&self) -> bool {
+        self.wants_flush
+    }
+
+    pub const fn set_wants_flush(&mut self, wanted: bool) {
+        self.wants_flush = wanted;
+    }
+
+    /// Whether a check has found damage that another leader's sstables may not have.
+    pub const fn has_damage(&self) -> bool {
+        self.has_damage
+    }
+
+    /// Another node was asked to lead.
+    pub const fn forget_damage(&mut self) {
+        self.has_damage = false;
+    }
+
+    pub const fn counters(&self) -> SnapshotSendCounters {
+        self.counters
+    }
 }
 
 impl Transfer {
@@ -300,7 +609,8 @@ impl Transfer {
 
     /// Back to what the receiver has written.
     fn rewind(&mut self, to: u64) {
-        (self.acked, self.next) = (to, to);
+        self.acked = to;
+        self.next = to;
         self.tell_meta = true;
         self.reading = None;
     }
@@ -310,7 +620,8 @@ impl Transfer {
         if offset > self.acked && offset <= self.bytes() {
             self.acked = offset;
             self.moved_at = now;
-            (self.rewound, self.doubt) = (None, None);
+            self.rewound = None;
+            self.doubt = None;
             if self.next < offset {
                 self.rewind(offset);
             }
@@ -348,280 +659,6 @@ impl Transfer {
             offset: self.acked,
             data: Bytes::new(),
             crc: crc32c(&[]),
-        }
-    }
-}
-
-impl<L: LogStore, S: StateMachine> Replica<L, S> {
-    /// Raft wants a snapshot for this follower.
-    pub(crate) fn snapshot_needed(&mut self, now: Nanos, to: ReplicaId, session: u64) {
-        if let Some(transfer) = self.sender.transfers.get_mut(&to) {
-            if transfer.session != session {
-                transfer.session = session;
-                transfer.rewind(transfer.acked);
-                transfer.rewound = None;
-                (transfer.heard_at, transfer.moved_at) = (now, now);
-                self.pump_snapshot(now, to);
-            }
-            return;
-        }
-        let not_before = self.sender.rests.get(&to).map_or(Nanos::ZERO, |rest| rest.until);
-        self.sender.waiting.insert(to, Waiting { session, not_before });
-        self.start_snapshots(now);
-    }
-
-    /// Begins transfers, as many as may be at once.
-    pub(crate) fn start_snapshots(&mut self, now: Nanos) {
-        while self.sender.transfers.len() < MAX_SNAPSHOT_TRANSFERS {
-            let due = self.sender.waiting.iter().find(|(_, w)| w.not_before <= now);
-            let Some((&to, &Waiting { session, .. })) = due else { return };
-            // A node that joined knows of no members below the entry that added it. Every follower
-            // would refuse a snapshot from there; the next flush is after that entry. The same
-            // holds for the entry by which a restore or recover made this node a cluster of its
-            // own: with the members before it, the receiver would look for the leader at its old
-            // address.
-            let me = self.id();
-            let is_alone = self.raft.membership().voters().eq([me]);
-            let membership = self
-                .durable_membership()
-                .filter(|(_, m)| !m.is_empty() && (!is_alone || m.replica(me).is_some()))
-                .cloned();
-            let something = self.machine.durable_applied().0 > LogIndex::ZERO;
-            let Some(membership) = membership.filter(|_| something) else {
-                self.sender.wants_flush = true;
-                return;
-            };
-            let Some(source) = self.machine.file_snapshot(membership) else {
-                // There is something, and it cannot be described: a flush would only add to it.
-                let reason = "this node has too many tables for a snapshot: delete much data, or move it to another cluster";
-                let timeout = self.config.raft.election_timeout_ns;
-                let (not_before, _) = self.sender.rest(now, to, reason.to_owned(), timeout);
-                self.sender.waiting.insert(to, Waiting { session, not_before });
-                continue;
-            };
-            self.sender.waiting.remove(&to);
-            let id = self.sender.name(self.raft.term());
-            let meta = source.meta();
-            log::info!(
-                "snapshot: sending entry={} bytes={} to={to} transfer={id}",
-                meta.index,
-                meta.bytes
-            );
-            self.sender.counters.started += 1;
-            let window = SNAPSHOT_WINDOW_CHUNKS * self.config.snapshot_chunk_bytes as u64;
-            let transfer = Transfer::new(now, (session, id), window, source);
-            self.sender.transfers.insert(to, transfer);
-            self.pump_snapshot(now, to);
-        }
-    }
-
-    /// Goes on with a transfer: asks how it ended when all is sent, else reads what may be read.
-    fn pump_snapshot(&mut self, now: Nanos, to: ReplicaId) {
-        let Some(transfer) = self.sender.transfers.get_mut(&to) else { return };
-        if transfer.reading.is_none() && transfer.next == transfer.bytes() && transfer.tell_meta {
-            let question = transfer.chunk(Bytes::new(), crc32c(&[]));
-            self.ask_receiver(now, to, question);
-        }
-        self.pump_snapshots(now);
-    }
-
-    /// Reads the next pieces, as far as the windows have room and the pace lets them through.
-    fn pump_snapshots(&mut self, now: Nanos) {
-        let piece = self.sender.pace.piece(self.config.snapshot_chunk_bytes as u64);
-        while self.sender.pace.open_at() <= now {
-            let wanting = self.sender.transfers.iter_mut().filter(|(_, t)| t.wants_piece());
-            let Some((&to, transfer)) = wanting.min_by_key(|(_, t)| t.turn) else { return };
-            if transfer.next == transfer.acked {
-                // Nobody owed us a word while it waited for the pace.
-                (transfer.heard_at, transfer.moved_at) = (now, now);
-            }
-            let len = piece.min(transfer.bytes() - transfer.next);
-            let read = transfer.source.read(transfer.next, len as usize);
-            let job = Box::new(move || -> JobOutput { Box::new(read()) });
-            let job = self.jobs.submit(JobOwner::SnapshotSender, Lane::Replica, job);
-            transfer.reading = Some(job);
-            self.sender.turns += 1;
-            transfer.turn = self.sender.turns;
-            self.sender.reads.insert(job, to);
-            self.sender.pace.take(now, len);
-        }
-    }
-
-    /// A piece without bytes: the receiver says how far it is.
-    fn ask_receiver(&mut self, now: Nanos, to: ReplicaId, question: SnapshotChunk) {
-        let Some(transfer) = self.sender.transfers.get_mut(&to) else { return };
-        transfer.moved_at = now;
-        self.sender.counters.chunks += 1;
-        self.raft_next.push_back(raft::Event::SendChunk { to, chunk: question });
-    }
-
-    /// The connection for pieces broke: what was on its way is lost, or is not.
-    pub(crate) fn snapshot_link_lost(&mut self, now: Nanos, to: ReplicaId, out: &mut Vec<Action>) {
-        let Some(transfer) = self.sender.transfers.get_mut(&to) else { return };
-        if transfer.reading.is_none() && transfer.is_owed_a_word() {
-            let question = transfer.question();
-            self.ask_receiver(now, to, question);
-            self.run_raft(now, out);
-        }
-    }
-
-    /// Takes the completion of a piece's read, or of a check.
-    pub(crate) fn snapshot_read_done(
-        &mut self,
-        now: Nanos,
-        done: Completion,
-        out: &mut Vec<Action>,
-    ) {
-        if self.sender.checks.remove(&done.id) {
-            let checked = done.output.downcast::<io::Result<()>>().expect("a check's output");
-            if let Err(e) = *checked {
-                self.read_faults.met(now, &e.to_string());
-                self.sender.has_damage = self.raft.role() == Role::Leader;
-            }
-            return;
-        }
-        let to = self.sender.reads.remove(&done.id).expect("every read is kept");
-        let transfer = self.sender.transfers.get_mut(&to);
-        let wanted = transfer.filter(|transfer| transfer.reading == Some(done.id));
-        // Nobody waits for it any more: it is taken, and that is all.
-        let Some(transfer) = wanted else { return };
-        transfer.reading = None;
-        let read = done.output.downcast::<io::Result<(Bytes, u32)>>().expect("a piece's output");
-        match *read {
-            Ok((data, crc)) => {
-                transfer.sent.note(now, data.len() as u64);
-                self.sender.counters.bytes += data.len() as u64;
-                let chunk = transfer.chunk(data, crc);
-                transfer.moved_at = now;
-                self.sender.counters.chunks += 1;
-                self.raft_next.push_back(raft::Event::SendChunk { to, chunk });
-                self.pump_snapshot(now, to);
-            }
-            Err(e) => {
-                self.read_faults.met(now, &e.to_string());
-                self.fail_snapshot(now, to, &format!("cannot be read: {e}"));
-            }
-        }
-        self.run_raft(now, out);
-    }
-
-    /// The receiver spoke.
-    pub(crate) fn snapshot_acked(&mut self, now: Nanos, from: ReplicaId, reply: SnapshotReply) {
-        let Some(transfer) = self.sender.transfers.get_mut(&from) else { return };
-        if (reply.session, reply.transfer) != (transfer.session, transfer.id) {
-            return;
-        }
-        transfer.heard_at = now;
-        match reply.outcome {
-            SnapshotOutcome::Next { offset } => {
-                if transfer.receiver_wants(now, offset) {
-                    self.sender.counters.rewinds += 1;
-                }
-                self.pump_snapshot(now, from);
-            }
-            SnapshotOutcome::Installed { .. } => self.snapshot_over(now, from),
-            SnapshotOutcome::Refused { reason } => {
-                self.fail_snapshot(now, from, &format!("was refused: {reason}"));
-            }
-        }
-    }
-
-    /// Raft says that the follower needs no snapshot (any more), or the receiver that it has it.
-    pub(crate) fn snapshot_over(&mut self, now: Nanos, to: ReplicaId) {
-        self.sender.waiting.remove(&to);
-        self.sender.rests.remove(&to);
-        if let Some(transfer) = self.sender.transfers.remove(&to) {
-            let all = transfer.acked == transfer.bytes();
-            self.sender.counters.completed += u64::from(all);
-            if all {
-                let (node, index) = (to.node.0, transfer.source.meta().index.0);
-                let bytes = transfer.bytes();
-                self.trace.record(now, TraceEvent::SnapshotSent { node, index, bytes });
-            }
-            let until = now.plus(HOLD_TIMEOUTS * self.config.raft.election_timeout_ns);
-            self.retention.hold(to, transfer.source.meta().index, until);
-        }
-        self.start_snapshots(now);
-    }
-
-    fn fail_snapshot(&mut self, now: Nanos, to: ReplicaId, how: &str) {
-        let Some(transfer) = self.sender.transfers.remove(&to) else { return };
-        let index = transfer.source.meta().index;
-        let reason = format!("the snapshot of entry {index} {how}");
-        let timeout = self.config.raft.election_timeout_ns;
-        let (until, failures) = self.sender.rest(now, to, reason, timeout);
-        let retry_ms = until.since(now) / 1_000_000;
-        log::warn!("snapshot: not sent entry={index} to={to} reason={how:?} retry_ms={retry_ms}");
-        self.sender.counters.failed += 1;
-        if failures > 1 && failures.is_power_of_two() {
-            self.check_tables(&transfer);
-        }
-        let session = transfer.session;
-        self.raft_next.push_back(raft::Event::SnapshotFailed { to, session });
-        self.start_snapshots(now);
-    }
-
-    /// Looks whether what a transfer failed at is damaged here: what was on its way, and the next
-    /// piece.
-    fn check_tables(&mut self, transfer: &Transfer) {
-        let len = (transfer.next - transfer.acked) as usize + self.config.snapshot_chunk_bytes;
-        let check = transfer.source.check(transfer.acked, len);
-        let job = Box::new(move || -> JobOutput { Box::new(check()) });
-        self.sender.checks.insert(self.jobs.submit(JobOwner::SnapshotSender, Lane::Read, job));
-    }
-
-    /// Called every tick: continues transfers that the pace delayed, asks silent receivers for
-    /// their progress, and gives up transfers without a reply.
-    pub(crate) fn tend_snapshots(&mut self, now: Nanos, out: &mut Vec<Action>) {
-        let timeout = self.config.raft.election_timeout_ns;
-        let due: Vec<ReplicaId> = self
-            .sender
-            .transfers
-            .iter()
-            .filter(|(_, t)| t.is_owed_a_word() && t.moved_at.plus(timeout) <= now)
-            .map(|(to, _)| *to)
-            .collect();
-        for to in due {
-            let Some(transfer) = self.sender.transfers.get_mut(&to) else { continue };
-            if transfer.heard_at.plus(GIVE_UP_TIMEOUTS * timeout) <= now {
-                self.fail_snapshot(now, to, "got no reply from the receiver");
-                continue;
-            }
-            transfer.moved_at = now;
-            if transfer.reading.is_none() {
-                let question = transfer.question();
-                self.ask_receiver(now, to, question);
-            }
-        }
-        if !self.sender.rests.is_empty() {
-            let followers = self.raft.status().followers;
-            let needs = |f: &FollowerStatus| f.state != ProgressState::Replicate;
-            let in_need = |to| followers.iter().any(|f| f.replica == to && needs(f));
-            self.sender.rests.retain(|to, _| in_need(*to));
-        }
-        self.start_snapshots(now);
-        self.pump_snapshots(now);
-        self.tend_holds(now);
-        if self.retention.expire(now) || self.keeps_log_for_nobody() {
-            self.release_log(out);
-        }
-        self.run_raft(now, out);
-    }
-
-    /// The log is kept for a follower with a new snapshot until it has caught up, as long as it
-    /// makes progress.
-    fn tend_holds(&mut self, now: Nanos) {
-        if self.retention.lowest().is_none() {
-            return;
-        }
-        let until = now.plus(HOLD_TIMEOUTS * self.config.raft.election_timeout_ns);
-        for follower in self.raft.status().followers {
-            // What is streamed is kept anyway.
-            if follower.caught_up && follower.state == ProgressState::Replicate {
-                self.retention.end(follower.replica);
-            } else {
-                self.retention.advance(follower.replica, follower.matched, until);
-            }
         }
     }
 }

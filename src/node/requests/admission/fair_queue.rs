@@ -214,7 +214,8 @@ mod tests {
 
     #[test]
     fn returned_item_is_the_next_of_its_connection() {
-        let (mut queue, requester) = (FairQueue::default(), (UserId(1), ReadSize::Small, 1));
+        let mut queue = FairQueue::default();
+        let requester = (UserId(1), ReadSize::Small, 1);
         queue.push(requester, "later");
         queue.put_back(requester, "returned");
         assert_eq!([(); 3].map(|()| queue.pop()), [Some("returned"), Some("later"), None]);

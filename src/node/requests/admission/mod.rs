@@ -52,6 +52,8 @@ use std::sync::Arc;
 
 pub mod access;
 pub mod fair_queue;
+pub mod hello;
+mod overload_trace;
 pub mod regions;
 pub mod service_rate;
 pub mod session_pace;
@@ -59,7 +61,7 @@ pub mod shares;
 mod unanswered;
 mod watch_places;
 
-use crate::requests::writes::throttle::Throttle;
+use overload_trace::OverloadTrace;
 use service_rate::{RETRY_AFTER_MS_MAX, ServiceRate, WINDOW_NS, Wait};
 use session_pace::SessionPace;
 use shares::Shares;
@@ -76,6 +78,9 @@ const STANDING_QUEUE_REQUESTS: usize = 1_024;
 /// The same limit for writes: twice what one connection can have in flight, so that one client that
 /// imports a file on a slow disk does not block others.
 const STANDING_QUEUE_WRITES: usize = 2 * MAX_CONNECTION_IN_FLIGHT;
+
+/// Passed deadlines are noticed this late at most, so that looking for them costs nothing.
+const EXPIRY_SCAN_NS: u64 = 5_000_000;
 
 /// The number of queues; see [`queue_of`].
 const QUEUES: usize = 5;
@@ -276,11 +281,10 @@ impl Arrival {
     }
 }
 
-/// See the module.
+/// The queue of admitted requests: its limits, its load, and its counters.
 #[derive(Debug)]
 pub(crate) struct Admission {
-    /// Slows writes down while flush and compaction lag.
-    pub throttle: Throttle,
+    pub overload: OverloadTrace,
     /// Limits how many sessions a user may begin.
     pub session_pace: SessionPace,
     max_requests: usize,
@@ -299,6 +303,7 @@ pub(crate) struct Admission {
     waits: [Wait; QUEUES],
     /// No unanswered request's deadline is before this.
     earliest_deadline: Nanos,
+    last_expiry_scan: Nanos,
     pub stages: StageStats,
     pub counters: RequestCounters,
     pub outcomes: Outcomes,
@@ -313,7 +318,8 @@ impl Admission {
 
     pub fn new(max_requests: usize, max_bytes: usize) -> Self {
         Self {
-            throttle: Throttle::default(),
+            overload: OverloadTrace::default(),
+            last_expiry_scan: Nanos::ZERO,
             session_pace: SessionPace::default(),
             max_requests,
             max_bytes,
@@ -442,7 +448,8 @@ impl Admission {
             return size;
         }
         let size = estimate();
-        let (from, to) = (ticket.queue(), queue_of(ticket.opcode, Some(size)));
+        let from = ticket.queue();
+        let to = queue_of(ticket.opcode, Some(size));
         ticket.size = Some(size);
         self.waits[from].queued -= 1;
         self.waits[to].queued += 1;
@@ -463,7 +470,8 @@ impl Admission {
 
     /// Whether more than half of the places of watches are taken.
     pub const fn has_many_watches(&self) -> bool {
-        let (total, limit) = (self.watches.total(), self.max_watches());
+        let total = self.watches.total();
+        let limit = self.max_watches();
         total.watches > limit.watches / 2 || total.bytes > limit.bytes / 2
     }
 
@@ -558,7 +566,8 @@ impl Admission {
         response: Response,
         out: &mut Vec<Action>,
     ) {
-        let (origin, opcode) = (arrival.origin, arrival.opcode);
+        let origin = arrival.origin;
+        let opcode = arrival.opcode;
         self.count(opcode, &response);
         out.push(Action::Reply { origin, opcode, response, path: arrival.path(now) });
     }
@@ -586,7 +595,8 @@ impl Admission {
         // Time without a stage of its own was spent waiting in the queue.
         path.until(Stage::Queue, now);
         self.stages.record(Stage::Total, path.total());
-        let (origin, opcode) = (ticket.origin, ticket.opcode);
+        let origin = ticket.origin;
+        let opcode = ticket.opcode;
         out.push(Action::Reply { origin, opcode, response, path });
     }
 
@@ -672,8 +682,14 @@ impl Admission {
         self.earliest_deadline = self.earliest_deadline.min(deadline);
     }
 
-    /// Sets the bound after all unanswered requests were looked at.
-    pub fn set_earliest_deadline(&mut self, earliest: Nanos) {
+    /// When the unanswered requests are next checked for passed deadlines.
+    pub fn next_expiry_scan(&self) -> Nanos {
+        self.earliest_deadline.max(self.last_expiry_scan.plus(EXPIRY_SCAN_NS))
+    }
+
+    /// All unanswered requests were checked, and `earliest` is the first deadline that remains.
+    pub const fn expiry_scanned(&mut self, now: Nanos, earliest: Nanos) {
+        self.last_expiry_scan = now;
         self.earliest_deadline = earliest;
     }
 

@@ -60,7 +60,10 @@ impl Wait {
         // All writes of a log group finish together, so one group in a window does not show a rate.
         let is_rate = stands && self.stood && self.groups > 1 && window_ns < SLEPT_NS;
         self.each_ns = window_ns.checked_div(self.finished).filter(|_| is_rate);
-        (self.stood, self.finished, self.groups, self.grouped) = (stands, 0, 0, 0);
+        self.stood = stands;
+        self.finished = 0;
+        self.groups = 0;
+        self.grouped = 0;
     }
 
     /// The time to serve all queued requests, and the shortest recent response time. `windows` have
@@ -117,7 +120,9 @@ impl ServiceRate {
             self.requests_per_s = average(self.requests_per_s, per_s(self.requests));
             self.bytes_per_s = average(self.bytes_per_s, per_s(self.bytes));
         }
-        (self.window_start, self.requests, self.bytes) = (now, 0, 0);
+        self.window_start = now;
+        self.requests = 0;
+        self.bytes = 0;
         Some(ns)
     }
 

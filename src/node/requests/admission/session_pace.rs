@@ -12,7 +12,6 @@
 //! asked.
 
 use beachdb_base::Nanos;
-use beachdb_base::access::User;
 use beachdb_base::limits::{MAX_NEW_SESSIONS, NEW_SESSION_NS};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -23,13 +22,6 @@ pub(crate) enum Beginner<'a> {
     User(&'a str),
     /// The client of this connection, without a login.
     Connection(u64),
-}
-
-impl<'a> Beginner<'a> {
-    /// `user`: the user of the connection, if there is one.
-    pub fn of(user: Option<&'a User>, conn: u64) -> Self {
-        user.map_or(Self::Connection(conn), |user| Self::User(&user.name))
-    }
 }
 
 /// See the module.
@@ -109,7 +101,8 @@ mod tests {
     #[test]
     fn a_user_begins_many_sessions_at_once_and_then_a_few_a_second() {
         let mut pace = SessionPace::default();
-        let (bob, eve) = (Beginner::User("bob"), Beginner::User("eve"));
+        let bob = Beginner::User("bob");
+        let eve = Beginner::User("eve");
         assert_eq!(begun(&mut pace, START, bob), 1_024);
         assert_eq!(begun(&mut pace, START, eve), 1_024, "others are not kept waiting");
         assert_eq!(begun(&mut pace, START.plus(SECOND), bob), 16);

@@ -95,7 +95,8 @@ mod tests {
         fn behaves_like_a_map(steps in prop::collection::vec((0..8u8, 0..3u64, 0..8u64, 0..2u64), 0..200)) {
             let (mut set, mut model) = (Unanswered::default(), BTreeMap::<(u64, u64), u64>::new());
             for (step, conn, request_id, number) in steps {
-                let (origin, key) = (Origin { conn, request_id }, (conn, request_id));
+                let origin = Origin { conn, request_id };
+                let key = (conn, request_id);
                 let is_there = model.get(&key) == Some(&number);
                 prop_assert_eq!(set.contains(origin, number), is_there);
                 match step {

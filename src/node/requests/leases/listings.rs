@@ -5,22 +5,24 @@
 //! leases. So one such read runs at a time. It pins the state at which it begins, and the others
 //! wait without holding anything.
 
-use super::LeaseQuery;
-use crate::Action;
-use crate::replica::Replica;
+use super::{LeaseQuery, lease_info};
 use crate::replica::apply::txn_facts::{Answers, Step, TxnFacts};
 use crate::replica::jobs::JobOwner;
+use crate::replica::machine::Reader;
 use crate::replica::state_machine::{ReadFault, StateMachine};
-use crate::requests::Requests;
 use crate::requests::admission::Ticket;
+use crate::requests::admission::access;
 use crate::requests::admission::fair_queue::FairQueue;
+use crate::requests::context::Context;
+use crate::requests::feature::Feature;
 use crate::requests::reads::fault_code;
+use beachdb_base::limits::MAX_REQUEST_LEASES;
 use beachdb_base::{LeaseId, Nanos};
 use beachdb_env::{Completion, JobOutput, Lane};
 use beachdb_proto::{Effect, LeaseReply, Response};
 use beachdb_raft::LogStore;
 
-/// See the module.
+/// The long reads of leases. One of them runs at a time.
 #[derive(Debug, Default)]
 pub(crate) struct Listings {
     waiting: FairQueue<(Ticket, LeaseQuery)>,
@@ -38,111 +40,146 @@ struct Listing {
     facts: TxnFacts,
 }
 
-impl Requests {
-    pub(super) fn add_listing<L: LogStore, S: StateMachine>(
+fn submit<L, S>(
+    cx: &mut Context<L, S>,
+    read: impl FnOnce() -> Result<Answers, ReadFault> + Send + 'static,
+) {
+    cx.replica.jobs().submit(
+        JobOwner::of::<Listings>(),
+        Lane::Read,
+        Box::new(move || Box::new(read()) as JobOutput),
+    );
+}
+
+impl Listings {
+    /// Serves a read of leases from what is applied now.
+    pub fn read(
         &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
+        cx: &mut Context<impl LogStore, impl Reader>,
         ticket: Ticket,
         query: LeaseQuery,
-        out: &mut Vec<Action>,
     ) {
-        self.listings.waiting.push(ticket.requester(), (ticket, query));
-        self.begin_listing(replica, now, out);
+        match query {
+            LeaseQuery::One { id, with_keys: false } => {
+                let response = one_lease(cx, &ticket, id).map(Response::Leases);
+                cx.end(&ticket, response.unwrap_or_else(|refused| refused));
+            }
+            _ => self.add(cx, ticket, query),
+        }
+    }
+
+    fn add(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl Reader>,
+        ticket: Ticket,
+        query: LeaseQuery,
+    ) {
+        self.waiting.push(ticket.requester(), (ticket, query));
+        self.begin_listing(cx);
     }
 
     /// Begins the next read. Its first step is a job that reads nothing, so that one turn does not
     /// serve many of them.
-    fn begin_listing<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) {
-        while self.listings.running.is_none()
-            && let Some((ticket, query)) = self.listings.waiting.pop()
+    fn begin_listing(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
+        while self.running.is_none()
+            && let Some((ticket, query)) = self.waiting.pop()
         {
-            if !self.admission.is_open(&ticket) {
-                self.admission.forget(&ticket);
+            if !cx.admission.is_open(&ticket) {
+                cx.admission.forget(&ticket);
                 continue;
             }
             let (reply, keys_of) = match query {
-                LeaseQuery::One { id, .. } => (self.one_lease(replica, now, &ticket, id), Some(id)),
-                LeaseQuery::After(after) => {
-                    (Ok(self.lease_page(replica, now, &ticket, after)), None)
-                }
+                LeaseQuery::One { id, .. } => (one_lease(cx, &ticket, id), Some(id)),
+                LeaseQuery::After(after) => (Ok(lease_page(cx, &ticket, after)), None),
             };
             match reply {
-                Err(refused) => self.admission.end(now, &ticket, refused, out),
+                Err(refused) => cx.end(&ticket, refused),
                 Ok(reply) => {
-                    replica.machine.snapshot();
-                    self.listings.running =
+                    cx.replica.machine_mut().snapshot();
+                    self.running =
                         Some(Listing { ticket, reply, keys_of, facts: TxnFacts::default() });
-                    submit(replica, || Ok(Answers::default()));
+                    submit(cx, || Ok(Answers::default()));
                 }
             }
         }
     }
+}
+
+impl<L: LogStore, S: Reader> Feature<L, S> for Listings {
+    /// Answers the reads whose deadline passed, and returns the earliest deadline of the others.
+    /// They leave when it is their turn.
+    fn expire(&mut self, cx: &mut Context<L, S>) -> Nanos {
+        let Self { waiting, running } = self;
+        let mut earliest = Nanos::MAX;
+        for ticket in
+            waiting.iter().map(|(ticket, _)| ticket).chain(running.iter().map(|list| &list.ticket))
+        {
+            if ticket.deadline > cx.now {
+                earliest = earliest.min(ticket.deadline);
+            } else {
+                cx.reply(ticket, ticket.expired(cx.now, Effect::None));
+            }
+        }
+        earliest
+    }
 
     /// The job of the running read is done.
-    pub(crate) fn listing_read<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        done: Completion,
-        out: &mut Vec<Action>,
-    ) {
-        let mut list = self.listings.running.take().expect("the job belongs to a read");
-        let (ticket, seq) = (&list.ticket, list.reply.seq);
+    fn job_done(&mut self, cx: &mut Context<L, S>, done: Completion) {
+        let mut list = self.running.take().expect("the job belongs to a read");
+        let ticket = &list.ticket;
+        let seq = list.reply.seq;
         let found = done.output.downcast::<Result<Answers, ReadFault>>();
         let response = match *found.expect("the output of a read of keys") {
             Err(fault) => ticket.refusal(fault_code(&fault), fault.to_string()),
             Ok(answers) => {
                 list.facts.add(answers);
-                match list.facts.keys_of(list.keys_of.as_slice(), &replica.state_at(seq, seq)) {
+                match list.facts.keys_of(list.keys_of.as_slice(), &cx.replica.state_at(seq, seq)) {
                     Step::Read(read) => {
-                        self.listings.running = Some(list);
-                        return submit(replica, read);
+                        self.running = Some(list);
+                        return submit(cx, read);
                     }
                     Step::Decided(leases) => {
                         let keys = leases.into_iter().flat_map(|lease| lease.keys);
-                        let keys =
-                            keys.filter(|key| self.may_read(replica, ticket.origin.conn, key));
+                        let keys = keys.filter(|key| access::may_read(cx, ticket.origin.conn, key));
                         Response::Leases(LeaseReply { keys: keys.collect(), ..list.reply })
                     }
                 }
             }
         };
-        replica.machine.release_snapshot(seq);
-        self.admission.end(now, ticket, response, out);
-        self.begin_listing(replica, now, out);
-    }
-
-    /// Answers the reads whose deadline passed, and returns the earliest deadline of the others.
-    /// They leave when it is their turn.
-    pub(crate) fn expire_listings(&mut self, now: Nanos, out: &mut Vec<Action>) -> Nanos {
-        let Listings { waiting, running } = &self.listings;
-        let mut earliest = Nanos::MAX;
-        for ticket in
-            waiting.iter().map(|(ticket, _)| ticket).chain(running.iter().map(|list| &list.ticket))
-        {
-            if ticket.deadline > now {
-                earliest = earliest.min(ticket.deadline);
-            } else {
-                self.admission.reply(now, ticket, ticket.expired(now, Effect::None), out);
-            }
-        }
-        earliest
+        cx.replica.machine_mut().release_snapshot(seq);
+        cx.end(ticket, response);
+        self.begin_listing(cx);
     }
 }
 
-fn submit<L, S>(
-    replica: &mut Replica<L, S>,
-    read: impl FnOnce() -> Result<Answers, ReadFault> + Send + 'static,
-) {
-    replica.jobs.submit(
-        JobOwner::LeaseListings,
-        Lane::Read,
-        Box::new(move || Box::new(read()) as JobOutput),
-    );
+/// A page of the leases that the client may see. It may look at all leases.
+fn lease_page(
+    cx: &Context<impl LogStore, impl Reader>,
+    ticket: &Ticket,
+    after: LeaseId,
+) -> LeaseReply {
+    let user = cx.lease_user(ticket.origin.conn);
+    let mut own =
+        cx.replica.rows().leases().after(after).filter(|(_, lease)| lease.is_open_to(user));
+    let page = own.by_ref().take(MAX_REQUEST_LEASES);
+    let leases = page.map(|(id, lease)| lease_info(cx, id, lease)).collect();
+    LeaseReply {
+        seq: cx.replica.machine().last_seq(),
+        leases,
+        more: own.next().is_some(),
+        keys: Vec::new(),
+    }
+}
+
+/// The reply about one lease, without its keys.
+fn one_lease(
+    cx: &Context<impl LogStore, impl Reader>,
+    ticket: &Ticket,
+    id: LeaseId,
+) -> Result<LeaseReply, Response> {
+    let lease = cx.replica.rows().leases().owned(id, cx.lease_user(ticket.origin.conn));
+    let lease = lease.map_err(|refusal| ticket.refusal(refusal.code(), refusal.to_string()))?;
+    let seq = cx.replica.machine().last_seq();
+    let leases = vec![lease_info(cx, id, lease)];
+    Ok(LeaseReply { seq, leases, ..LeaseReply::default() })
 }

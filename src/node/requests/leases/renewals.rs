@@ -16,11 +16,16 @@
 //! - The reply describes the state at its sequence number: a lease that it reports as alive exists
 //!   there.
 
-use crate::replica::Replica;
+use super::{check_owners, lease_info};
+use crate::FEATURE_LEASES;
+use crate::replica::apply::Applied;
+use crate::replica::machine::MachineState;
 use crate::replica::state_machine::StateMachine;
-use crate::requests::Requests;
 use crate::requests::admission::{Arrival, Ticket};
-use crate::{Action, FEATURE_LEASES};
+use crate::requests::context::Context;
+use crate::requests::feature::Feature;
+use crate::requests::leadership;
+use crate::requests::writes::forwarding;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::hash::key_hash;
 use beachdb_base::lease::{LeaseChange, Renewals};
@@ -58,7 +63,7 @@ struct Round {
     passed_at: Nanos,
 }
 
-/// See the module.
+/// The renewals that wait for a round, and the round in flight.
 #[derive(Debug, Default)]
 pub(crate) struct Rounds {
     next: VecDeque<Renewal>,
@@ -87,7 +92,8 @@ impl Rounds {
             key_hash([seed[0], seed[1], seed[2], self.begun].map(u64::to_be_bytes).as_flattened());
         // Large requests of one client must not keep the small ones of others out of the round.
         self.next.make_contiguous().sort_by_key(|request| request.ids.len());
-        let (mut requests, mut ids) = (Vec::new(), Vec::new());
+        let mut requests = Vec::new();
+        let mut ids = Vec::new();
         while let Some(request) =
             self.next.pop_front_if(|next| ids.len() + next.ids.len() <= ROUND_LEASES)
         {
@@ -104,131 +110,104 @@ impl Rounds {
             passed_at: Nanos::ZERO,
         });
     }
-}
 
-impl Requests {
-    pub(super) fn admit_renewal<L: LogStore, S: StateMachine>(
+    pub fn admit(
         &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
+        cx: &mut Context<impl LogStore, impl MachineState>,
         arrival: &Arrival,
         ids: Vec<LeaseId>,
     ) -> Result<(), Response> {
-        self.check_lease_owners(replica, arrival, &ids)?;
-        if replica.raft.role() == Role::Leader
-            && let Some(reason) = replica.read_only_reason()
+        check_owners(cx, arrival, &ids)?;
+        if cx.replica.raft().role() == Role::Leader
+            && let Some(reason) = cx.replica.read_only_reason()
         {
             // Renewals would use up the space that is reserved for deletes.
-            self.admission.counters.no_space += 1;
+            cx.admission.counters.no_space += 1;
             return Err(Response::Error(ErrorReply {
                 retry_after_ms: crate::replica::disk::space::RETRY_AFTER_MS,
                 ..ErrorReply::new(ErrorCode::NoSpace, Effect::None, reason)
             }));
         }
-        self.check_feature(replica, "leases", FEATURE_LEASES).map_err(|mut refused| {
+        cx.check_feature("leases", FEATURE_LEASES).map_err(|mut refused| {
             if let Response::Error(error) = &mut refused {
                 error.effect = Effect::None;
             }
             refused
         })?;
-        let ticket = self.admission.admit(now, arrival)?;
-        self.rounds.next.push_back(Renewal { ticket, ids });
+        let ticket = cx.admission.admit(cx.now, arrival)?;
+        self.next.push_back(Renewal { ticket, ids });
         Ok(())
     }
 
-    /// When [`Requests::tend_leases`] has something to do without any event.
-    pub(crate) fn leases_due_at<L: LogStore, S: StateMachine>(
-        &self,
-        replica: &Replica<L, S>,
-    ) -> Option<Nanos> {
-        let rounds = self.round_due_at(replica);
-        [replica.lease_entry_due(), rounds].into_iter().flatten().min()
-    }
-
-    fn round_due_at<L: LogStore, S: StateMachine>(&self, replica: &Replica<L, S>) -> Option<Nanos> {
-        let rounds = &self.rounds;
-        if rounds.is_idle() {
+    fn due_at(&self, cx: &Context<impl LogStore, impl MachineState>) -> Option<Nanos> {
+        if self.is_idle() {
             return None;
         }
-        if replica.raft.leader().is_none() {
-            let patience_ns = LEADERLESS_TIMEOUTS * replica.config.raft.election_timeout_ns;
+        if cx.replica.raft().leader().is_none() {
+            let patience_ns = LEADERLESS_TIMEOUTS * cx.replica.config().raft.election_timeout_ns;
             return Some(
-                rounds.leaderless_since.map_or(Nanos::ZERO, |since| since.plus(patience_ns)),
+                self.leaderless_since.map_or(Nanos::ZERO, |since| since.plus(patience_ns)),
             );
         }
-        match &rounds.round {
-            Some(Round { repeat: (at, term), .. }) if *term == replica.raft.term() => Some(*at),
+        match &self.round {
+            Some(Round { repeat: (at, term), .. }) if *term == cx.replica.raft().term() => {
+                Some(*at)
+            }
             // A leader collects until its next entry.
-            None if replica.raft.role() == Role::Leader => replica.next_lease_entry(),
+            None if cx.replica.raft().role() == Role::Leader => cx.replica.next_lease_entry(),
             _ => Some(Nanos::ZERO),
         }
     }
 
-    /// Passes the round to the leader, and on a leader proposes the entry that is due. The caller
-    /// kicks the log.
-    pub(crate) fn tend_leases<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) {
-        if self.rounds.is_idle() || replica.raft.leader().is_some() {
-            self.rounds.leaderless_since = None;
+    /// Passes the round to the leader, if that is due.
+    pub fn end_turn(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+        if self.is_idle() || cx.replica.raft().leader().is_some() {
+            self.leaderless_since = None;
         }
-        if self.round_due_at(replica).is_some_and(|due| due <= now) {
-            self.pass_round(replica, now, out);
+        if self.due_at(cx).is_some_and(|due| due <= cx.now) {
+            self.pass_round(cx);
         }
-        replica.tend_leases(now, out);
-        self.take_events(replica, now);
     }
 
-    fn pass_round<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) {
-        if replica.raft.leader().is_none() {
-            if self.rounds.leaderless_since.replace(now).is_some() {
-                self.refuse_renewals(replica, now, out);
+    fn pass_round(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+        if cx.replica.raft().leader().is_none() {
+            if self.leaderless_since.replace(cx.now).is_some() {
+                self.refuse_renewals(cx);
             }
             return;
         }
-        if self.rounds.round.is_none() {
-            self.rounds.begin([replica.config.seed, replica.id().incarnation, now.0]);
+        if self.round.is_none() {
+            self.begin([cx.replica.config().seed, cx.replica.id().incarnation, cx.now.0]);
         }
-        let round = self.rounds.round.as_mut().expect("it has begun");
-        if round.repeat.1 != replica.raft.term() {
-            round.passed_at = now;
+        let round = self.round.as_mut().expect("it has begun");
+        if round.repeat.1 != cx.replica.raft().term() {
+            round.passed_at = cx.now;
         }
-        round.repeat = (now.plus(replica.config.raft.election_timeout_ns / 2), replica.raft.term());
-        if replica.raft.role() != Role::Leader {
-            return self.send_round(replica, now, out);
+        round.repeat = (
+            cx.now.plus(cx.replica.config().raft.election_timeout_ns / 2),
+            cx.replica.raft().term(),
+        );
+        if cx.replica.raft().role() != Role::Leader {
+            return self.send_round(cx);
         }
-        replica.take_renewals(&round.renewals);
+        cx.replica.take_renewals(&round.renewals);
         if beachdb_base::planted!(RenewalAckedEarly) {
-            replica.applied_rounds.extend(&round.renewals.rounds);
-            self.answer_renewals(replica, now, out);
+            self.answer(cx);
         }
     }
 
-    /// Sends the round to the leader, which passes it to [`Replica::take_renewals`].
-    fn send_round<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) {
-        let round = self.rounds.round.as_ref().expect("it has begun");
-        let patience_ns = LEADERLESS_TIMEOUTS * replica.config.raft.election_timeout_ns;
-        if !self.may_reach_leader(replica, now) || now.since(round.passed_at) >= patience_ns {
-            return self.refuse_renewals(replica, now, out);
+    /// Sends the round to the leader, which passes it to [`Replica::take_renewals`](crate::replica::Replica::take_renewals).
+    fn send_round(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+        let round = self.round.as_ref().expect("it has begun");
+        let patience_ns = LEADERLESS_TIMEOUTS * cx.replica.config().raft.election_timeout_ns;
+        if !leadership::may_reach_leader(cx) || cx.now.since(round.passed_at) >= patience_ns {
+            return self.refuse_renewals(cx);
         }
         // This node may have applied grants, or changes of users, since it admitted the requests.
         let mut ids = Vec::new();
         for Renewal { ticket, ids: wanted } in &round.requests {
-            let user = self.lease_user(replica, ticket.origin.conn);
-            let leases = replica.replicated.leases();
+            let user = cx.lease_user(ticket.origin.conn);
+            let leases = cx.replica.rows().leases();
             let is_open =
                 |id: &&LeaseId| leases.get(**id).is_none_or(|lease| lease.is_open_to(user));
             ids.extend(wanted.iter().filter(|id| **id != LeaseId::ZERO).filter(is_open));
@@ -236,74 +215,70 @@ impl Requests {
         ids.sort_unstable();
         ids.dedup();
         let renewals = Renewals { rounds: round.renewals.rounds.clone(), ids };
-        let wish = WriteBatch::lease(&LeaseChange::Clock { now_ms: 0, renewals });
-        if !self.send_wish(replica, wish, out)
-            && let Some(round) = &mut self.rounds.round
+        let entry = WriteBatch::lease(&LeaseChange::Clock { now_ms: 0, renewals });
+        if !forwarding::request_entry(cx, entry)
+            && let Some(round) = &mut self.round
         {
-            round.repeat.0 = now.plus(replica.config.raft.heartbeat_ns / TRIES_PER_HEARTBEAT);
+            round.repeat.0 =
+                cx.now.plus(cx.replica.config().raft.heartbeat_ns / TRIES_PER_HEARTBEAT);
         }
     }
 
     /// Sends all clients to another node.
-    fn refuse_renewals<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &Replica<L, S>,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) {
-        self.rounds.leaderless_since = None;
-        for Renewal { ticket, .. } in self.rounds.take_all() {
-            self.admission.end(now, &ticket, replica.no_leader(ticket.opcode), out);
+    fn refuse_renewals(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+        self.leaderless_since = None;
+        for Renewal { ticket, .. } in self.take_all() {
+            cx.end(&ticket, cx.no_leader(ticket.opcode));
         }
     }
 
-    /// Answers the round if it was in one of the entries that were just applied.
-    pub(crate) fn answer_renewals<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) {
-        let is_applied =
-            |round: &mut Round| replica.applied_rounds.contains(&round.renewals.rounds[0]);
-        let round = self.rounds.round.take_if(is_applied);
-        replica.applied_rounds.clear();
+    /// Answers the requests of the round from the present state.
+    fn answer(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+        let round = self.round.take();
         for Renewal { ticket, ids } in round.into_iter().flat_map(|round| round.requests) {
-            let user = self.lease_user(replica, ticket.origin.conn);
-            let renewed = |id| match replica.replicated.leases().owned(id, user) {
-                Ok(lease) => replica.lease_info(now, id, lease),
+            let user = cx.lease_user(ticket.origin.conn);
+            let renewed = |id| match cx.replica.rows().leases().owned(id, user) {
+                Ok(lease) => lease_info(cx, id, lease),
                 Err(_) => LeaseInfo { id, ..LeaseInfo::default() },
             };
-            let (seq, leases) =
-                (replica.machine.last_seq(), ids.into_iter().map(renewed).collect());
+            let seq = cx.replica.machine().last_seq();
+            let leases = ids.into_iter().map(renewed).collect();
             let reply = LeaseReply { seq, leases, ..LeaseReply::default() };
-            self.admission.end(now, &ticket, Response::Leases(reply), out);
+            cx.end(&ticket, Response::Leases(reply));
+        }
+    }
+}
+
+impl<L: LogStore, S: MachineState> Feature<L, S> for Rounds {
+    fn next_wakeup(&self, cx: &Context<L, S>) -> Option<Nanos> {
+        self.due_at(cx)
+    }
+
+    fn applied(&mut self, cx: &mut Context<L, S>, entry: &Applied) {
+        if self.round.as_ref().is_some_and(|round| entry.rounds.contains(&round.renewals.rounds[0]))
+        {
+            self.answer(cx);
         }
     }
 
     /// Answers the renewals whose deadline passed, and returns the earliest deadline of the others.
-    pub(crate) fn expire_renewals(&mut self, now: Nanos, out: &mut Vec<Action>) -> Nanos {
+    fn expire(&mut self, cx: &mut Context<L, S>) -> Nanos {
         let mut earliest = Nanos::MAX;
         let mut waits = |Renewal { ticket, .. }: &Renewal| {
-            if ticket.deadline > now {
+            if ticket.deadline > cx.now {
                 earliest = earliest.min(ticket.deadline);
                 return true;
             }
             let message = "the deadline passed before the renewal was committed, so the lease may not be renewed; retry";
-            self.admission.end(
-                now,
-                ticket,
-                ticket.refusal(ErrorCode::DeadlineExceeded, message),
-                out,
-            );
+            cx.end(ticket, ticket.refusal(ErrorCode::DeadlineExceeded, message));
             false
         };
-        self.rounds.next.retain(&mut waits);
-        if let Some(round) = &mut self.rounds.round {
+        self.next.retain(&mut waits);
+        if let Some(round) = &mut self.round {
             round.requests.retain(waits);
         }
         // A round without clients would keep leases alive whose holders have given up.
-        self.rounds.round.take_if(|round| round.requests.is_empty());
+        self.round.take_if(|round| round.requests.is_empty());
         earliest
     }
 }

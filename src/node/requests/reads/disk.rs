@@ -10,13 +10,14 @@
 //! A skipped job costs the loop a little. So the window of submitted jobs shrinks by one with each
 //! of them, and grows by one with each result.
 
-use super::Values;
 use super::scans::Scan;
-use crate::replica::jobs::{JobOwner, OwnedJobs};
+use super::{Reads, Values};
+use crate::replica::Replica;
+use crate::replica::jobs::JobOwner;
 use crate::replica::state_machine::{ReadFault, Slice, Versioned};
 use crate::requests::admission::Ticket;
 use crate::requests::admission::fair_queue::FairQueue;
-use crate::requests::freshness::Seen;
+use crate::requests::freshness::StaleView;
 use beachdb_base::SequenceNumber;
 use beachdb_env::{Completion, JobId, JobOutput, Lane};
 use std::collections::BTreeMap;
@@ -30,8 +31,8 @@ const MIN_SUBMITTED_READS: usize = 8;
 /// A read that waits for its job.
 #[derive(Debug)]
 pub(super) enum Parked {
-    Get { ticket: Ticket, applied: SequenceNumber, stale: Option<Seen> },
-    MultiGet { ticket: Ticket, at: SequenceNumber, stale: Option<Seen>, bytes: usize },
+    Get { ticket: Ticket, applied: SequenceNumber, stale: Option<StaleView> },
+    MultiGet { ticket: Ticket, at: SequenceNumber, stale: Option<StaleView>, bytes: usize },
     Scan(Scan),
 }
 
@@ -58,37 +59,36 @@ pub(super) type ReadJob = Box<dyn FnOnce() -> (JobOutput, usize) + Send>;
 
 /// What comes back from the disk lane.
 enum ReadOutput {
-    Found(JobOutput, usize),
+    Read(JobOutput, usize),
     /// Other jobs had found too much.
     Unread(ReadJob),
 }
 
 /// What a job finds on the disk.
-pub(super) trait Found: Send + 'static {
+pub(super) trait Weighed: Send + 'static {
     /// Bytes of the values in it.
     fn weight(&self) -> usize;
 }
 
-impl Found for Option<Versioned> {
+impl Weighed for Option<Versioned> {
     fn weight(&self) -> usize {
         self.as_ref().map_or(0, |(_, value)| value.len())
     }
 }
 
-impl Found for Values {
+impl Weighed for Values {
     fn weight(&self) -> usize {
-        self.iter().flatten().map(Found::weight).sum()
+        self.iter().flatten().map(Weighed::weight).sum()
     }
 }
 
-impl Found for Slice {
+impl Weighed for Slice {
     fn weight(&self) -> usize {
         self.bytes()
     }
 }
 
-/// See the module.
-#[derive(Default)]
+/// The reads that wait for the disk.
 pub(super) struct DiskReads {
     submitted: BTreeMap<JobId, Parked>,
     /// Those that wait for a place in the window.
@@ -97,22 +97,21 @@ pub(super) struct DiskReads {
     /// Bytes that jobs have found since the start, and those of them that the loop has taken.
     found_bytes: Arc<AtomicU64>,
     taken_bytes: u64,
-    max_untaken_bytes: u64,
+}
+
+impl Default for DiskReads {
+    fn default() -> Self {
+        Self {
+            submitted: BTreeMap::new(),
+            queued: FairQueue::default(),
+            window: MAX_SUBMITTED_READS,
+            found_bytes: Arc::default(),
+            taken_bytes: 0,
+        }
+    }
 }
 
 impl DiskReads {
-    pub const fn set_max_untaken(&mut self, bytes: usize) {
-        self.max_untaken_bytes = bytes as u64;
-    }
-
-    pub fn new(max_untaken_bytes: usize) -> Self {
-        Self {
-            window: MAX_SUBMITTED_READS,
-            max_untaken_bytes: max_untaken_bytes as u64,
-            ..Self::default()
-        }
-    }
-
     pub fn len(&self) -> usize {
         self.submitted.len() + self.queued.len()
     }
@@ -125,9 +124,9 @@ impl DiskReads {
     }
 
     /// The read waits for what `job` finds.
-    pub fn park<T: Found>(
+    pub fn park<L, S, T: Weighed>(
         &mut self,
-        jobs: &mut OwnedJobs,
+        replica: &mut Replica<L, S>,
         parked: Parked,
         job: impl FnOnce() -> Result<T, ReadFault> + Send + 'static,
     ) {
@@ -137,7 +136,7 @@ impl DiskReads {
             (Box::new(found), bytes)
         });
         if self.queued.is_empty() && self.submitted.len() < self.window {
-            self.submit(jobs, parked, job);
+            self.submit(replica, parked, job);
         } else {
             self.queued.push(parked.ticket().requester(), (parked, job));
         }
@@ -148,18 +147,21 @@ impl DiskReads {
         (self.submitted.len() < self.window).then(|| self.queued.pop())?
     }
 
-    pub fn submit(&mut self, jobs: &mut OwnedJobs, parked: Parked, job: ReadJob) {
-        let (found_bytes, limit) =
-            (Arc::clone(&self.found_bytes), self.taken_bytes + self.max_untaken_bytes);
+    pub fn submit<L, S>(&mut self, replica: &mut Replica<L, S>, parked: Parked, job: ReadJob) {
+        let found_bytes = Arc::clone(&self.found_bytes);
+        let limit = self.taken_bytes + replica.config().request_memory.untaken_bytes as u64;
         let job = move || -> JobOutput {
             if found_bytes.load(Ordering::Relaxed) >= limit {
                 return Box::new(ReadOutput::Unread(job));
             }
             let (found, bytes) = job();
             found_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-            Box::new(ReadOutput::Found(found, bytes))
+            Box::new(ReadOutput::Read(found, bytes))
         };
-        self.submitted.insert(jobs.submit(JobOwner::Reads, Lane::Read, Box::new(job)), parked);
+        self.submitted.insert(
+            replica.jobs().submit(JobOwner::of::<Reads>(), Lane::Read, Box::new(job)),
+            parked,
+        );
     }
 
     /// Takes a completion. Returns the read with its result, or `None` if it is queued again.
@@ -167,7 +169,7 @@ impl DiskReads {
         let parked = self.submitted.remove(&done.id).expect("every job belongs to a read");
         let requester = parked.ticket().requester();
         match *done.output.downcast::<ReadOutput>().expect("a read's output") {
-            ReadOutput::Found(found, bytes) => {
+            ReadOutput::Read(found, bytes) => {
                 self.taken_bytes += bytes as u64;
                 self.window = (self.window + 1).min(MAX_SUBMITTED_READS);
                 self.queued.charge(requester, bytes);

@@ -7,7 +7,7 @@
 //!
 //! One round of read index is in flight at a time; what arrives meanwhile is the next round. Then
 //! [`scans`] go on in slices. A read of several keys that waits for the disk keeps the values that
-//! memory had: while such reads hold [`RequestMemory::multi_get_bytes`], no other one begins.
+//! memory had: while such reads hold [`RequestMemory::multi_get_bytes`](beachdb_base::limits::RequestMemory::multi_get_bytes), no other one begins.
 //!
 //! A turn answers about [`READ_TURN_BYTES`]. Reads that have to wait for a later turn, for memory,
 //! or for the [`disk`] are in [`FairQueue`]s, so large reads delay neither another user's reads nor
@@ -17,31 +17,35 @@
 //! answer says how old that is ([`freshness`](crate::requests::freshness)). After a restart it is
 //! refused until that is as much as the node knows to be committed.
 
+use self::disk::{DiskReads, Parked};
 use crate::Action;
-use crate::replica::Replica;
-use crate::replica::state_machine::{DiskRead, Lookup, ReadFault, Slice, StateMachine, Versioned};
-use crate::requests::Requests;
+use crate::NodeConfig;
+use crate::replica::machine::Reader;
+use crate::replica::state_machine::{DiskRead, Lookup, ReadFault, StateMachine, Versioned};
 use crate::requests::admission::fair_queue::FairQueue;
 use crate::requests::admission::{Arrival, BusyReason, Ticket};
-use crate::requests::freshness::Seen;
+use crate::requests::admission::{access, regions};
+use crate::requests::context::Context;
+use crate::requests::feature::Feature;
+use crate::requests::freshness::StaleView;
+use crate::requests::leadership;
 use crate::requests::leases::LeaseQuery;
+use crate::requests::leases::listings::Listings;
 use crate::requests::reads::wire_snapshots::WireSnapshots;
+use crate::requests::txns::Txns;
 use crate::types::error_reply;
 use beachdb_base::breakdown::Breakdown;
-use beachdb_base::limits::{MAX_MULTI_GET_BYTES, READ_TURN_BYTES, RequestMemory, SCAN_TURN_STEPS};
+use beachdb_base::limits::{MAX_MULTI_GET_BYTES, READ_TURN_BYTES, SCAN_TURN_STEPS};
 use beachdb_base::memory::allocated_bytes;
 use beachdb_base::trace::Stage;
 use beachdb_base::txn::Txn;
 use beachdb_base::{LogIndex, Nanos, ReplicaId, SequenceNumber};
 use beachdb_env::Completion;
 use beachdb_proto::{ErrorCode, MultiGetReply, MultiGetRequest, Response, ScanRequest};
-use beachdb_raft as raft;
 use beachdb_raft::{LogStore, ReadId};
-use disk::{DiskReads, Parked};
 use next_leader::NextLeader;
-use scans::{Scan, ScanPlan};
+use scans::{ScanPlan, Scans};
 use size::ReadSize;
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 pub mod disk;
@@ -130,10 +134,15 @@ impl Round {
     }
 }
 
+/// The features that execute some kinds of reads, once a read's turn has come.
+pub(super) struct Others<'a> {
+    pub txns: &'a mut Txns,
+    pub listings: &'a mut Listings,
+}
+
 /// Reads admitted and not yet answered, and the snapshots held for the next pages.
 #[derive(Default)]
 pub(crate) struct Reads {
-    memory: RequestMemory,
     /// Since the last round began.
     turn: Vec<(Ticket, ReadWork)>,
     /// The stale reads of this turn.
@@ -145,42 +154,24 @@ pub(crate) struct Reads {
     round: Option<Round>,
     rounds: u64,
     /// The reads of `turn` had a leader that did not answer.
-    next_leader: Option<NextLeader>,
+    next_leader: NextLeader,
     /// For several keys, and not begun.
-    multi_gets: FairQueue<(Ticket, ReadWork, Option<Seen>)>,
+    multi_gets: FairQueue<(Ticket, ReadWork, Option<StaleView>)>,
     /// Bytes that those of this turn have looked at.
     looked_bytes: usize,
     /// Bytes that those hold that wait for the disk.
     held_bytes: usize,
-    /// Begun, without a slice yet: the first of them runs when fewer than [`RequestMemory::scans`]
-    /// do.
-    fresh: FairQueue<Scan>,
-    /// Running, by turns.
-    scans: VecDeque<Scan>,
+    scans: Scans,
     disk: DiskReads,
-    /// Scans that wait for the disk, which are running too.
-    parked_scans: usize,
-    pub wire: WireSnapshots,
-    /// Transactions wait only because the turn's share of bytes was used.
-    pub txns_wait: bool,
 }
 
 impl Reads {
-    pub fn new(memory: RequestMemory) -> Self {
-        Self { memory, disk: DiskReads::new(memory.untaken_bytes), ..Self::default() }
-    }
-
-    pub const fn set_memory(&mut self, memory: RequestMemory) {
-        self.memory = memory;
-        self.disk.set_max_untaken(memory.untaken_bytes);
-    }
-
     fn add(&mut self, ticket: Ticket, work: ReadWork, is_stale: bool) {
         if is_stale {
             return self.stale.push((ticket, work));
         }
         if self.turn.is_empty() && self.round.is_none() {
-            self.next_leader = None;
+            self.next_leader.clear();
         }
         self.turn.push((ticket, work));
     }
@@ -193,51 +184,382 @@ impl Reads {
         }
     }
 
-    /// Takes out all reads that wait for a leader's word, or for the entry that it named.
-    pub fn take_waiting(&mut self) -> Vec<Ticket> {
-        let asked = self.round.take().map(|round| round.reads).unwrap_or_default();
-        let reads = asked.into_iter().chain(std::mem::take(&mut self.turn));
-        reads.map(|(ticket, _)| ticket).collect()
-    }
-
-    /// `waits`: there is no node to ask for an index now.
-    pub fn has_runnable(&self, waits: bool) -> bool {
-        !self.backlog.is_empty()
-            || self.txns_wait
-            || !self.stale.is_empty()
-            || !self.scans.is_empty()
-            || (!self.fresh.is_empty() && self.may_run_another())
-            || (!self.multi_gets.is_empty() && self.may_hold_more())
-            || (self.round.is_none()
-                && !self.turn.is_empty()
-                && !waits
-                && self.next_leader.is_none())
-    }
-
-    fn may_run_another(&self) -> bool {
-        self.scans.len() + self.parked_scans < self.memory.scans
-    }
-
-    fn may_hold_more(&self) -> bool {
-        self.held_bytes < self.memory.multi_get_bytes
-    }
-
-    /// The scan whose turn it is.
-    fn next_scan(&mut self) -> Option<Scan> {
-        if self.may_run_another() {
-            self.scans.extend(self.fresh.pop());
-        }
-        self.scans.pop_front()
-    }
-
     /// Those that wait for the disk.
     pub fn parked(&self) -> usize {
         self.disk.len()
     }
 
-    /// Scans that have begun and are not parked.
     pub fn scans(&self) -> usize {
-        self.fresh.len() + self.scans.len()
+        self.scans.len()
+    }
+
+    /// The states that are pinned for the next pages of scans.
+    pub const fn wire_snapshots(&self) -> &WireSnapshots {
+        self.scans.wire()
+    }
+
+    fn may_hold_more(&self, config: &NodeConfig) -> bool {
+        self.held_bytes < config.request_memory.multi_get_bytes
+    }
+
+    /// Whether reads wait for a round, and none is in flight.
+    fn needs_round(&self) -> bool {
+        self.round.is_none() && !self.turn.is_empty()
+    }
+
+    /// Whether a turn would find something to do without any event.
+    pub fn has_runnable(&self, cx: &Context<impl LogStore, impl Reader>) -> bool {
+        let config = cx.replica.config();
+        !self.backlog.is_empty()
+            || !self.stale.is_empty()
+            || self.scans.has_runnable(config)
+            || !self.multi_gets.is_empty() && self.may_hold_more(config)
+            || self.needs_round()
+                && !leadership::reads_wait(cx)
+                && self.next_leader.ask_at().is_none()
+    }
+
+    /// Serves the stale reads and the decided round. Returns the next round, if one begins. The
+    /// caller asks Raft for its read index.
+    pub(super) fn begin_turn(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl Reader>,
+        others: &mut Others<'_>,
+    ) -> Option<ReadId> {
+        self.turn_bytes = 0;
+        self.serve_stale(cx, others);
+        self.finish_round(cx, others);
+        if !self.needs_round() || !self.next_leader.may_ask(cx) {
+            return None;
+        }
+        self.rounds += 1;
+        let id = ReadId(self.rounds);
+        self.round = Some(Round {
+            id,
+            leader: cx.replica.raft().leader(),
+            begun_at: cx.now,
+            answered_at: cx.now,
+            answer: Answer::Waiting,
+            reads: std::mem::take(&mut self.turn),
+        });
+        Some(id)
+    }
+
+    /// Serves the new round if Raft has answered at once, and then a turn's share of the reads that
+    /// wait. Gets come before scans, because they are short.
+    pub(super) fn end_turn(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl Reader>,
+        others: &mut Others<'_>,
+    ) {
+        self.finish_round(cx, others);
+        self.serve_backlog(cx, others);
+        self.run_multi_gets(cx, others);
+        self.scans.run(cx, &mut self.disk);
+    }
+
+    /// The data directory is in doubt. After the handover, this node hears no leader any more, so it
+    /// refuses the reads that need one.
+    pub fn answer_in_doubt(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
+        if !cx.replica.space().data_dir().has_left_cluster() || cx.replica.confirms_reads_alone() {
+            return;
+        }
+        let asked = self.round.take().map(|round| round.reads).unwrap_or_default();
+        for (ticket, _) in asked.into_iter().chain(std::mem::take(&mut self.turn)) {
+            cx.end(&ticket, cx.refuse_in_doubt(ticket.opcode));
+        }
+    }
+
+    pub fn admit(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl Reader>,
+        arrival: &Arrival,
+        work: ReadWork,
+        is_stale: bool,
+    ) -> Result<(), Response> {
+        let estimate = || ReadSize::of_work(cx.replica.machine(), &work);
+        let size = cx.admission.has_many_large_reads().then(estimate);
+        let bytes = work.memory_bytes(arrival.bytes);
+        let ticket = cx.admission.admit_decoded(cx.now, arrival, bytes, size)?;
+        self.add(ticket, work, is_stale);
+        Ok(())
+    }
+
+    /// Serves the reads that wait for nothing.
+    fn serve_stale(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl Reader>,
+        others: &mut Others<'_>,
+    ) {
+        let lack = cx.replica.lacks_replay();
+        for (ticket, work) in std::mem::take(&mut self.stale) {
+            match lack {
+                None => self.serve_or_defer(cx, others, (ticket, work, true)),
+                Some(lack) => {
+                    let refused = cx.refuse_stale(ticket.opcode, lack);
+                    cx.end(&ticket, refused);
+                }
+            }
+        }
+    }
+
+    /// Serves a read now, unless the turn has no bytes left or other reads wait.
+    fn serve_or_defer(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl Reader>,
+        others: &mut Others<'_>,
+        mut read: (Ticket, ReadWork, bool),
+    ) {
+        if self.turn_bytes < READ_TURN_BYTES && self.backlog.is_empty() {
+            self.serve(cx, others, read);
+        } else {
+            cx.admission.classify(&mut read.0, || ReadSize::of_work(cx.replica.machine(), &read.1));
+            self.backlog.push(read.0.requester(), read);
+        }
+    }
+
+    /// Serves deferred reads while the turn has bytes left. So a thousand pipelined gets of large
+    /// values take many turns, between which the replies leave, slow readers are closed, and other
+    /// nodes are heard.
+    fn serve_backlog(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl Reader>,
+        others: &mut Others<'_>,
+    ) {
+        while self.turn_bytes < READ_TURN_BYTES
+            && let Some(read) = self.backlog.pop()
+        {
+            if cx.admission.is_open(&read.0) {
+                let requester = read.0.requester();
+                let bytes = self.serve(cx, others, read);
+                self.backlog.charge(requester, bytes);
+            } else {
+                cx.admission.forget(&read.0);
+            }
+        }
+    }
+
+    /// Serves a read, and returns the bytes of the values in its reply. A read of several keys
+    /// waits for its turn.
+    fn serve(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl Reader>,
+        others: &mut Others<'_>,
+        (mut ticket, work, is_stale): (Ticket, ReadWork, bool),
+    ) -> usize {
+        let stale = is_stale.then(|| cx.freshness.view(&cx.replica, cx.now));
+        let first = cx.out.len();
+        let queued = match work {
+            ReadWork::MultiGet { .. } => self.multi_gets.len() + self.disk.len(),
+            ReadWork::Scan(_) => self.scans.queued(),
+            _ => 0,
+        };
+        if queued >= LONG_QUEUE {
+            cx.admission.classify(&mut ticket, || ReadSize::of_work(cx.replica.machine(), &work));
+        }
+        if matches!(work, ReadWork::MultiGet { .. }) {
+            self.multi_gets.push(ticket.requester(), (ticket, work, stale));
+        } else {
+            self.serve_now(cx, others, ticket, work, stale);
+        }
+        let bytes = cx.out[first..].iter().map(value_bytes).sum();
+        self.turn_bytes += bytes;
+        bytes
+    }
+
+    /// Serves reads of several keys: as far as the turn's share of bytes goes, and while those that
+    /// wait for the disk leave room.
+    fn run_multi_gets(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl Reader>,
+        others: &mut Others<'_>,
+    ) {
+        self.looked_bytes = 0;
+        while self.looked_bytes < READ_TURN_BYTES && self.may_hold_more(cx.replica.config()) {
+            let Some((ticket, work, stale)) = self.multi_gets.pop() else { return };
+            if cx.admission.is_open(&ticket) {
+                let requester = ticket.requester();
+                let before = self.looked_bytes;
+                self.serve_now(cx, others, ticket, work, stale);
+                self.multi_gets.charge(requester, self.looked_bytes - before);
+            } else {
+                cx.admission.finish(&ticket);
+            }
+        }
+    }
+
+    /// Serves a read from what is applied now.
+    fn serve_now(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl Reader>,
+        others: &mut Others<'_>,
+        mut ticket: Ticket,
+        work: ReadWork,
+        stale: Option<StaleView>,
+    ) {
+        ticket.path.until(Stage::Queue, cx.now);
+        if ticket.deadline <= cx.now {
+            cx.expired_in_queue(&ticket);
+            return cx.admission.finish(&ticket);
+        }
+        let checked = access::check_read_again(cx, &ticket, &work);
+        if let Err(denied) = checked.and_then(|()| regions::check_read_region(cx, &ticket, &work)) {
+            return cx.end(&ticket, denied);
+        }
+        match work {
+            ReadWork::Get { key, snapshot } => self.get(cx, ticket, &key, snapshot, stale),
+            ReadWork::MultiGet { keys, snapshot } => {
+                self.multi_get(cx, ticket, &keys, snapshot, stale);
+            }
+            ReadWork::Scan(plan) => self.scans.begin(cx, ticket, plan, stale),
+            ReadWork::Txn(txn) => others.txns.read(cx, ticket, txn, stale),
+            ReadWork::Leases(query) => others.listings.read(cx, ticket, query),
+        }
+    }
+
+    /// Serves or defers the reads of a decided round. The next round can then begin.
+    fn finish_round(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl Reader>,
+        others: &mut Others<'_>,
+    ) {
+        let applied = cx.replica.machine().applied().0;
+        let is_enough = beachdb_base::planted!(ReadBeforeApplied) || reads_what_is_applied(cx);
+        let decided = |round: &mut Round| match round.answer {
+            Answer::Waiting => false,
+            Answer::Index(index) => index <= applied || is_enough,
+            Answer::NotLeader => true,
+        };
+        let Some(mut round) = self.round.take_if(decided) else { return };
+        let is_refused = matches!(round.answer, Answer::NotLeader);
+        if is_refused
+            && (leadership::reads_wait(cx) || self.next_leader.asks_again(cx, round.leader))
+        {
+            round.reads.append(&mut self.turn);
+            self.turn = round.reads;
+            return;
+        }
+        if !is_refused {
+            self.next_leader.clear();
+        }
+        let mut reads = std::mem::take(&mut round.reads);
+        for (mut ticket, work) in reads.drain(..) {
+            round.account(cx.now, &mut ticket.path);
+            if ticket.deadline <= cx.now {
+                cx.expired_in_queue(&ticket);
+                cx.admission.finish(&ticket);
+            } else if is_refused {
+                let refused = cx.refuse_unanswered(ticket.opcode, round.leader);
+                cx.end(&ticket, refused);
+            } else {
+                self.serve_or_defer(cx, others, (ticket, work, false));
+            }
+        }
+        if self.turn.capacity() == 0 {
+            self.turn = reads;
+        }
+    }
+
+    /// Submits the reads that wait for the disk. At the end of the turn, so that those which
+    /// returned unread are among them. A get whose client no longer waits is dropped.
+    pub fn submit_queued(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
+        while let Some((parked, job)) = self.disk.next_queued() {
+            match parked {
+                Parked::Get { ticket, .. } if !cx.admission.is_open(&ticket) => {
+                    cx.admission.forget(&ticket)
+                }
+                Parked::MultiGet { ticket, bytes, .. } if !cx.admission.is_open(&ticket) => {
+                    self.held_bytes -= bytes;
+                    cx.admission.forget(&ticket);
+                }
+                // The job of a scan may be the last to hold a memtable, which takes milliseconds to
+                // free: not on the loop.
+                wanted => self.disk.submit(&mut cx.replica, wanted, job),
+            }
+        }
+    }
+
+    fn get(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl Reader>,
+        mut ticket: Ticket,
+        key: &[u8],
+        snapshot: SequenceNumber,
+        stale: Option<StaleView>,
+    ) {
+        let at = match check_snapshot(cx, self.scans.wire(), snapshot, stale) {
+            Ok(at) => at,
+            Err(response) => return cx.end(&ticket, response),
+        };
+        let applied = at.unwrap_or_else(|| cx.replica.machine().last_seq());
+        match cx.replica.machine().get(key, at) {
+            Ok(Lookup::Ready(found)) => {
+                cx.end(&ticket, aged(cx.now, stale, value(found, applied)));
+            }
+            Ok(Lookup::Disk(job)) => {
+                if self.disk.len() >= LONG_QUEUE {
+                    let estimate = || ReadSize::of_key(cx.replica.machine(), key, snapshot);
+                    cx.admission.classify(&mut ticket, estimate);
+                }
+                self.disk.park(&mut cx.replica, Parked::Get { ticket, applied, stale }, job)
+            }
+            Err(fault) => cx.end(&ticket, failed(&ticket, &fault)),
+        }
+    }
+
+    /// All keys at one sequence number: what memory has, and one job for the rest.
+    fn multi_get(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl Reader>,
+        ticket: Ticket,
+        keys: &[Box<[u8]>],
+        snapshot: SequenceNumber,
+        stale: Option<StaleView>,
+    ) {
+        let at = match check_snapshot(cx, self.scans.wire(), snapshot, stale) {
+            Ok(at) => at.unwrap_or_else(|| cx.replica.machine().last_seq()),
+            Err(response) => return cx.end(&ticket, response),
+        };
+        let mut gathered = Gathered::default();
+        let looked = self.look_in_memory(cx, &ticket, keys, at, &mut gathered);
+        let bytes = gathered.bytes + keys.len() * KEY_BYTES;
+        self.looked_bytes += bytes;
+        if let Err(response) = looked {
+            return cx.end(&ticket, response);
+        }
+        if gathered.reads.is_empty() {
+            let answer = Response::Values(MultiGetReply { at, values: gathered.values });
+            return cx.end(&ticket, aged(cx.now, stale, answer));
+        }
+        self.held_bytes += bytes;
+        let parked = Parked::MultiGet { ticket, at, stale, bytes };
+        self.disk.park(&mut cx.replica, parked, move || gathered.finish());
+    }
+
+    /// Gathers what memory has of `keys`, and the reads for the rest. An error is the answer.
+    fn look_in_memory(
+        &self,
+        cx: &Context<impl LogStore, impl Reader>,
+        ticket: &Ticket,
+        keys: &[Box<[u8]>],
+        at: SequenceNumber,
+        gathered: &mut Gathered,
+    ) -> Result<(), Response> {
+        for (place, key) in keys.iter().enumerate() {
+            let found = match cx.replica.machine().get(key, Some(at)) {
+                Ok(Lookup::Ready(found)) => found,
+                Ok(Lookup::Disk(read)) => {
+                    gathered.reads.push((place, read));
+                    None
+                }
+                Err(fault) => return Err(failed(ticket, &fault)),
+            };
+            if !gathered.fits(&found) {
+                return Err(too_large(ticket));
+            }
+            gathered.values.push(found);
+        }
+        Ok(())
     }
 }
 
@@ -288,7 +610,7 @@ impl Gathered {
 }
 
 /// The answer to a read, with the age of what it saw if that was asked for.
-pub(super) fn aged(now: Nanos, stale: Option<Seen>, answer: Response) -> Response {
+pub(super) fn aged(now: Nanos, stale: Option<StaleView>, answer: Response) -> Response {
     match stale {
         Some(seen) => Response::Stale { staleness: seen.staleness(now), answer: Box::new(answer) },
         None => answer,
@@ -321,479 +643,36 @@ pub(super) const fn fault_code(fault: &ReadFault) -> ErrorCode {
     }
 }
 
-impl Requests {
-    pub(super) fn admit_read<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &Replica<L, S>,
-        now: Nanos,
-        arrival: &Arrival,
-        work: ReadWork,
-        is_stale: bool,
-    ) -> Result<(), Response> {
-        let estimate = || ReadSize::of_work(&replica.machine, &work);
-        let size = self.admission.has_many_large_reads().then(estimate);
-        let bytes = work.memory_bytes(arrival.bytes);
-        let ticket = self.admission.admit_decoded(now, arrival, bytes, size)?;
-        self.reads.add(ticket, work, is_stale);
-        Ok(())
+impl<L: LogStore, S: Reader> Feature<L, S> for Reads {
+    fn next_wakeup(&self, cx: &Context<L, S>) -> Option<Nanos> {
+        if self.has_runnable(cx) {
+            return Some(Nanos::ZERO);
+        }
+        let next_try = self.next_leader.ask_at().filter(|_| self.needs_round());
+        next_try.into_iter().chain(self.scans.wire().next_expiry()).min()
     }
 
-    /// Whether a turn would find something to do without any event.
-    pub(crate) fn has_runnable_work<L: LogStore, S: StateMachine>(
-        &self,
-        replica: &Replica<L, S>,
-    ) -> bool {
-        replica.can_apply()
-            || self.watches.has_runnable()
-            || self.reads.has_runnable(self.reads_wait(replica))
-    }
-
-    /// Serves what can be served: the round whose index is applied, the next one, and a turn's
-    /// share of scan slices.
-    pub(crate) fn serve_reads<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) {
-        self.begin_txn_turn(replica, now, out);
-        self.reads.turn_bytes = 0;
-        self.serve_stale(replica, now, out);
-        self.finish_round(replica, now, out);
-        if self.reads.round.is_none()
-            && !self.reads.turn.is_empty()
-            && self.may_ask_leader(replica, now)
-        {
-            self.reads.rounds += 1;
-            let id = ReadId(self.reads.rounds);
-            let reads = std::mem::take(&mut self.reads.turn);
-            self.reads.round = Some(Round {
-                id,
-                leader: replica.raft.leader(),
-                begun_at: now,
-                answered_at: now,
-                answer: Answer::Waiting,
-                reads,
-            });
-            self.step_raft(replica, now, raft::Event::Read(id), out);
-            self.finish_round(replica, now, out);
-        }
-        self.serve_backlog(replica, now, out);
-        self.run_multi_gets(replica, now, out);
-        self.run_scans(replica, now, out);
-    }
-
-    /// Serves the reads that wait for nothing.
-    fn serve_stale<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) {
-        let lack = replica.lacks_replay();
-        for (ticket, work) in std::mem::take(&mut self.reads.stale) {
-            match lack {
-                None => self.serve_or_defer(replica, now, (ticket, work, true), out),
-                Some(lack) => {
-                    let refused = self.refuse_stale(replica, ticket.opcode, lack);
-                    self.admission.end(now, &ticket, refused, out);
-                }
-            }
-        }
-    }
-
-    /// Serves a read now, unless the turn has no bytes left or other reads wait.
-    fn serve_or_defer<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        mut read: (Ticket, ReadWork, bool),
-        out: &mut Vec<Action>,
-    ) {
-        if self.reads.turn_bytes < READ_TURN_BYTES && self.reads.backlog.is_empty() {
-            self.serve(replica, now, read, out);
-        } else {
-            self.admission.classify(&mut read.0, || ReadSize::of_work(&replica.machine, &read.1));
-            self.reads.backlog.push(read.0.requester(), read);
-        }
-    }
-
-    /// Serves deferred reads while the turn has bytes left. So a thousand pipelined gets of large
-    /// values take many turns, between which the replies leave, slow readers are closed, and other
-    /// nodes are heard.
-    fn serve_backlog<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) {
-        while self.reads.turn_bytes < READ_TURN_BYTES
-            && let Some(read) = self.reads.backlog.pop()
-        {
-            if self.admission.is_open(&read.0) {
-                let requester = read.0.requester();
-                let bytes = self.serve(replica, now, read, out);
-                self.reads.backlog.charge(requester, bytes);
-            } else {
-                self.admission.forget(&read.0);
-            }
-        }
-    }
-
-    /// Serves a read, and returns the bytes of the values in its reply. A read of several keys
-    /// waits for its turn.
-    fn serve<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        (mut ticket, work, is_stale): (Ticket, ReadWork, bool),
-        out: &mut Vec<Action>,
-    ) -> usize {
-        let (stale, first) = (is_stale.then(|| self.seen(replica, now)), out.len());
-        let queued = match work {
-            ReadWork::MultiGet { .. } => self.reads.multi_gets.len() + self.reads.disk.len(),
-            ReadWork::Scan(_) => self.reads.fresh.len(),
-            _ => 0,
-        };
-        if queued >= LONG_QUEUE {
-            self.admission.classify(&mut ticket, || ReadSize::of_work(&replica.machine, &work));
-        }
-        if matches!(work, ReadWork::MultiGet { .. }) {
-            self.reads.multi_gets.push(ticket.requester(), (ticket, work, stale));
-        } else {
-            self.serve_now(replica, now, ticket, work, stale, out);
-        }
-        let bytes = out[first..].iter().map(value_bytes).sum();
-        self.reads.turn_bytes += bytes;
-        bytes
-    }
-
-    /// Serves reads of several keys: as far as the turn's share of bytes goes, and while those that
-    /// wait for the disk leave room.
-    fn run_multi_gets<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) {
-        self.reads.looked_bytes = 0;
-        while self.reads.looked_bytes < READ_TURN_BYTES && self.reads.may_hold_more() {
-            let Some((ticket, work, stale)) = self.reads.multi_gets.pop() else { return };
-            if self.admission.is_open(&ticket) {
-                let (requester, before) = (ticket.requester(), self.reads.looked_bytes);
-                self.serve_now(replica, now, ticket, work, stale, out);
-                self.reads.multi_gets.charge(requester, self.reads.looked_bytes - before);
-            } else {
-                self.admission.finish(&ticket);
-            }
-        }
-    }
-
-    /// Serves a read from what is applied now.
-    fn serve_now<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        mut ticket: Ticket,
-        work: ReadWork,
-        stale: Option<Seen>,
-        out: &mut Vec<Action>,
-    ) {
-        ticket.path.until(Stage::Queue, now);
-        if ticket.deadline <= now {
-            self.expired_in_queue(replica, now, &ticket, out);
-            return self.admission.finish(&ticket);
-        }
-        let checked = self.check_read_again(replica, &ticket, &work);
-        if let Err(denied) = checked.and_then(|()| self.check_read_region(replica, &ticket, &work))
-        {
-            return self.admission.end(now, &ticket, denied, out);
-        }
-        match work {
-            ReadWork::Get { key, snapshot } => {
-                self.get(replica, now, ticket, &key, snapshot, stale, out)
-            }
-            ReadWork::MultiGet { keys, snapshot } => {
-                self.multi_get(replica, now, ticket, &keys, snapshot, stale, out);
-            }
-            ReadWork::Scan(plan) => self.begin_scan(replica, now, ticket, plan, stale, out),
-            ReadWork::Txn(txn) => self.read_txn(replica, now, ticket, txn, stale, out),
-            ReadWork::Leases(query) => self.read_leases(replica, now, ticket, query, out),
-        }
-    }
-
-    /// Serves or defers the reads of a decided round. The next round can then begin.
-    fn finish_round<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) {
-        let applied = replica.machine.applied().0;
-        let is_enough =
-            beachdb_base::planted!(ReadBeforeApplied) || replica.reads_what_is_applied();
-        let decided = |round: &mut Round| match round.answer {
-            Answer::Waiting => false,
-            Answer::Index(index) => index <= applied || is_enough,
-            Answer::NotLeader => true,
-        };
-        let Some(mut round) = self.reads.round.take_if(decided) else { return };
-        let is_refused = matches!(round.answer, Answer::NotLeader);
-        if is_refused
-            && (self.reads_wait(replica) || self.waits_for_next_leader(replica, now, &round))
-        {
-            round.reads.append(&mut self.reads.turn);
-            self.reads.turn = round.reads;
-            return;
-        }
-        if !is_refused {
-            self.reads.next_leader = None;
-        }
-        let mut reads = std::mem::take(&mut round.reads);
-        for (mut ticket, work) in reads.drain(..) {
-            round.account(now, &mut ticket.path);
-            if ticket.deadline <= now {
-                self.expired_in_queue(replica, now, &ticket, out);
-                self.admission.finish(&ticket);
-            } else if is_refused {
-                let refused = self.refuse_unanswered(replica, ticket.opcode, round.leader);
-                self.admission.end(now, &ticket, refused, out);
-            } else {
-                self.serve_or_defer(replica, now, (ticket, work, false), out);
-            }
-        }
-        if self.reads.turn.capacity() == 0 {
-            self.reads.turn = reads;
-        }
-    }
-
-    /// Submits the reads that wait for the disk. At the end of the turn, so that those which
-    /// returned unread are among them. A get whose client no longer waits is dropped.
-    pub(crate) fn submit_queued_reads<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-    ) {
-        while let Some((parked, job)) = self.reads.disk.next_queued() {
-            match parked {
-                Parked::Get { ticket, .. } if !self.admission.is_open(&ticket) => {
-                    self.admission.forget(&ticket)
-                }
-                Parked::MultiGet { ticket, bytes, .. } if !self.admission.is_open(&ticket) => {
-                    self.reads.held_bytes -= bytes;
-                    self.admission.forget(&ticket);
-                }
-                // The job of a scan may be the last to hold a memtable, which takes milliseconds to
-                // free: not on the loop.
-                wanted => self.reads.disk.submit(&mut replica.jobs, wanted, job),
-            }
-        }
-    }
-
-    pub(crate) fn get<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        mut ticket: Ticket,
-        key: &[u8],
-        snapshot: SequenceNumber,
-        stale: Option<Seen>,
-        out: &mut Vec<Action>,
-    ) {
-        let at = match self.check_snapshot(replica, snapshot, stale) {
-            Ok(at) => at,
-            Err(response) => return self.admission.end(now, &ticket, response, out),
-        };
-        let applied = at.unwrap_or_else(|| replica.machine.last_seq());
-        match replica.machine.get(key, at) {
-            Ok(Lookup::Ready(found)) => {
-                self.admission.end(now, &ticket, aged(now, stale, value(found, applied)), out);
-            }
-            Ok(Lookup::Disk(job)) => {
-                if self.reads.disk.len() >= LONG_QUEUE {
-                    let estimate = || ReadSize::of_key(&replica.machine, key, snapshot);
-                    self.admission.classify(&mut ticket, estimate);
-                }
-                self.reads.disk.park(&mut replica.jobs, Parked::Get { ticket, applied, stale }, job)
-            }
-            Err(fault) => self.admission.end(now, &ticket, failed(&ticket, &fault), out),
-        }
-    }
-
-    /// All keys at one sequence number: what memory has, and one job for the rest.
-    pub(crate) fn multi_get<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        ticket: Ticket,
-        keys: &[Box<[u8]>],
-        snapshot: SequenceNumber,
-        stale: Option<Seen>,
-        out: &mut Vec<Action>,
-    ) {
-        let at = match self.check_snapshot(replica, snapshot, stale) {
-            Ok(at) => at.unwrap_or_else(|| replica.machine.last_seq()),
-            Err(response) => return self.admission.end(now, &ticket, response, out),
-        };
-        let mut gathered = Gathered::default();
-        let looked = self.look_in_memory(replica, &ticket, keys, at, &mut gathered);
-        let bytes = gathered.bytes + keys.len() * KEY_BYTES;
-        self.reads.looked_bytes += bytes;
-        if let Err(response) = looked {
-            return self.admission.end(now, &ticket, response, out);
-        }
-        if gathered.reads.is_empty() {
-            let answer = Response::Values(MultiGetReply { at, values: gathered.values });
-            return self.admission.end(now, &ticket, aged(now, stale, answer), out);
-        }
-        self.reads.held_bytes += bytes;
-        let parked = Parked::MultiGet { ticket, at, stale, bytes };
-        self.reads.disk.park(&mut replica.jobs, parked, move || gathered.finish());
-    }
-
-    /// Gathers what memory has of `keys`, and the reads for the rest. An error is the answer.
-    fn look_in_memory<L: LogStore, S: StateMachine>(
-        &self,
-        replica: &Replica<L, S>,
-        ticket: &Ticket,
-        keys: &[Box<[u8]>],
-        at: SequenceNumber,
-        gathered: &mut Gathered,
-    ) -> Result<(), Response> {
-        for (place, key) in keys.iter().enumerate() {
-            let found = match replica.machine.get(key, Some(at)) {
-                Ok(Lookup::Ready(found)) => found,
-                Ok(Lookup::Disk(read)) => {
-                    gathered.reads.push((place, read));
-                    None
-                }
-                Err(fault) => return Err(failed(ticket, &fault)),
-            };
-            if !gathered.fits(&found) {
-                return Err(too_large(ticket));
-            }
-            gathered.values.push(found);
-        }
-        Ok(())
-    }
-
-    /// The sequence number to read at, `None` = now; an error when it cannot be read.
-    fn check_snapshot<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        snapshot: SequenceNumber,
-        stale: Option<Seen>,
-    ) -> Result<Option<SequenceNumber>, Response> {
-        use beachdb_proto::Effect as E;
-        if snapshot == SequenceNumber::ZERO {
-            return Ok(None);
-        }
-        // A scan that continues has kept its snapshot, even if the history floor has passed it.
-        let oldest = match self.reads.wire.holds(snapshot) {
-            true => replica.machine.oldest_readable_seq(),
-            false => replica.oldest_readable_seq(),
-        };
-        let newest = replica.machine.last_seq();
-        if snapshot > newest && stale.is_some() {
-            // Another node may have named it: the others were not asked for their progress.
-            let message = format!(
-                "snapshot {snapshot} is not available on this node yet: its newest sequence number is {newest}"
-            );
-            return Err(self.admission.busy(E::None, BusyReason::Turn, 0, message));
-        }
-        if snapshot > newest {
-            let message = format!(
-                "snapshot {snapshot} does not exist yet: the newest sequence number is {newest}"
-            );
-            return Err(error_reply(ErrorCode::BadRequest, E::None, message));
-        }
-        if snapshot < oldest {
-            let fault = ReadFault::SnapshotTooOld { at: snapshot, oldest };
-            return Err(error_reply(ErrorCode::SnapshotTooOld, E::None, fault.to_string()));
-        }
-        Ok(Some(snapshot))
-    }
-
-    /// The answer to a read whose job failed.
-    fn read_failed<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        ticket: &Ticket,
-        fault: &ReadFault,
-    ) -> Response {
-        if let ReadFault::Failed(what) = fault {
-            replica.read_faults.met(now, what);
-        }
-        failed(ticket, fault)
-    }
-
-    /// A read's job is done.
-    pub(crate) fn read_done<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        done: Completion,
-        out: &mut Vec<Action>,
-    ) {
-        let finished_at = done.finished_at;
-        let Some((mut parked, output)) = self.reads.disk.done(done) else { return };
-        let path = &mut parked.ticket_mut().path;
-        self.admission.stages.span(Stage::ReadJob, path.known_to(), finished_at);
-        path.until(Stage::ReadJob, now);
-        match parked {
-            Parked::Get { ticket, applied, stale } => {
-                let result = output.downcast::<Result<Option<Versioned>, ReadFault>>();
-                let response = match *result.expect("a get's output") {
-                    Ok(found) => aged(now, stale, value(found, applied)),
-                    Err(fault) => self.read_failed(replica, now, &ticket, &fault),
-                };
-                self.admission.end(now, &ticket, response, out);
-            }
-            Parked::MultiGet { ticket, at, stale, bytes } => {
-                self.reads.held_bytes -= bytes;
-                let result = output.downcast::<Result<Values, ReadFault>>();
-                let response = match *result.expect("a multi-get's output") {
-                    Ok(Some(values)) => {
-                        aged(now, stale, Response::Values(MultiGetReply { at, values }))
-                    }
-                    Ok(None) => too_large(&ticket),
-                    Err(fault) => self.read_failed(replica, now, &ticket, &fault),
-                };
-                self.admission.end(now, &ticket, response, out);
-            }
-            Parked::Scan(scan) => {
-                self.reads.parked_scans -= 1;
-                match *output.downcast::<Result<Slice, ReadFault>>().expect("a scan's output") {
-                    Ok(slice) => self.add_slice(replica, now, scan, slice, out),
-                    Err(fault) => self.fail_scan(replica, now, scan, &fault, out),
-                }
-            }
-        }
+    fn tick(&mut self, cx: &mut Context<L, S>) {
+        self.scans.release_expired(cx);
     }
 
     /// Answers the reads whose deadline passed and returns the earliest deadline of the others.
     /// Those with a job leave when it is done, running scans at their next slice.
-    pub(crate) fn expire_reads<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) -> Nanos {
+    fn expire(&mut self, cx: &mut Context<L, S>) -> Nanos {
         let mut earliest = Nanos::MAX;
         let mut has_passed = |ticket: &Ticket| {
-            let passed = ticket.deadline <= now;
+            let passed = ticket.deadline <= cx.now;
             if !passed {
                 earliest = earliest.min(ticket.deadline);
             }
             passed
         };
-        let Reads { turn, stale, backlog, round, multi_gets, fresh, scans, disk, .. } =
-            &mut self.reads;
+        let Self { turn, stale, backlog, round, multi_gets, scans, disk, .. } = self;
         let mut gone: Vec<Ticket> = Vec::new();
         if let Some(round) = round {
             let passed = round.reads.extract_if(.., |(ticket, _)| has_passed(ticket));
             for (mut ticket, _) in passed.collect::<Vec<_>>() {
-                round.account(now, &mut ticket.path);
+                round.account(cx.now, &mut ticket.path);
                 gone.push(ticket);
             }
         }
@@ -801,7 +680,7 @@ impl Requests {
             turn.extract_if(.., |(ticket, _)| has_passed(ticket)).map(|(ticket, _)| ticket),
         );
         // They are sent in the next turn, which begins at once.
-        let scans = fresh.iter().chain(&*scans).map(|scan| &scan.ticket);
+        let scans = scans.tickets();
         let multi_gets = multi_gets.iter().map(|(ticket, ..)| ticket);
         let backlog = backlog.iter().map(|(ticket, ..)| ticket);
         let waiting =
@@ -810,15 +689,105 @@ impl Requests {
             waiting.filter(|ticket| has_passed(ticket)).cloned().collect();
         for ticket in disk.tickets().filter(|ticket| has_passed(ticket)) {
             let mut ticket = ticket.clone();
-            ticket.path.until(Stage::ReadJob, now);
+            ticket.path.until(Stage::ReadJob, cx.now);
             expired.push(ticket);
         }
         for ticket in gone.iter().chain(&expired) {
-            self.expired_in_queue(replica, now, ticket, out);
+            cx.expired_in_queue(ticket);
         }
         for ticket in &gone {
-            self.admission.finish(ticket);
+            cx.admission.finish(ticket);
         }
         earliest
     }
+
+    /// A read's job is done.
+    fn job_done(&mut self, cx: &mut Context<L, S>, done: Completion) {
+        let finished_at = done.finished_at;
+        let Some((mut parked, output)) = self.disk.done(done) else { return };
+        let path = &mut parked.ticket_mut().path;
+        cx.admission.stages.span(Stage::ReadJob, path.known_to(), finished_at);
+        path.until(Stage::ReadJob, cx.now);
+        match parked {
+            Parked::Get { ticket, applied, stale } => {
+                let result = output.downcast::<Result<Option<Versioned>, ReadFault>>();
+                let response = match *result.expect("a get's output") {
+                    Ok(found) => aged(cx.now, stale, value(found, applied)),
+                    Err(fault) => read_failed(cx, &ticket, &fault),
+                };
+                cx.end(&ticket, response);
+            }
+            Parked::MultiGet { ticket, at, stale, bytes } => {
+                self.held_bytes -= bytes;
+                let result = output.downcast::<Result<Values, ReadFault>>();
+                let response = match *result.expect("a multi-get's output") {
+                    Ok(Some(values)) => {
+                        aged(cx.now, stale, Response::Values(MultiGetReply { at, values }))
+                    }
+                    Ok(None) => too_large(&ticket),
+                    Err(fault) => read_failed(cx, &ticket, &fault),
+                };
+                cx.end(&ticket, response);
+            }
+            Parked::Scan(scan) => {
+                let slice = *output.downcast().expect("a scan's output");
+                self.scans.slice_read(cx, scan, slice);
+            }
+        }
+    }
+}
+
+/// The sequence number to read at, `None` = now; an error when it cannot be read.
+fn check_snapshot(
+    cx: &mut Context<impl LogStore, impl Reader>,
+    wire: &WireSnapshots,
+    snapshot: SequenceNumber,
+    stale: Option<StaleView>,
+) -> Result<Option<SequenceNumber>, Response> {
+    use beachdb_proto::Effect as E;
+    if snapshot == SequenceNumber::ZERO {
+        return Ok(None);
+    }
+    // A scan that continues has kept its snapshot, even if the history floor has passed it.
+    let oldest = match wire.holds(snapshot) {
+        true => cx.replica.machine().oldest_readable_seq(),
+        false => cx.replica.oldest_readable_seq(),
+    };
+    let newest = cx.replica.machine().last_seq();
+    if snapshot > newest && stale.is_some() {
+        // Another node may have named it: the others were not asked for their progress.
+        let message = format!(
+            "snapshot {snapshot} is not available on this node yet: its newest sequence number is {newest}"
+        );
+        return Err(cx.admission.busy(E::None, BusyReason::Turn, 0, message));
+    }
+    if snapshot > newest {
+        let message = format!(
+            "snapshot {snapshot} does not exist yet: the newest sequence number is {newest}"
+        );
+        return Err(error_reply(ErrorCode::BadRequest, E::None, message));
+    }
+    if snapshot < oldest {
+        let fault = ReadFault::SnapshotTooOld { at: snapshot, oldest };
+        return Err(error_reply(ErrorCode::SnapshotTooOld, E::None, fault.to_string()));
+    }
+    Ok(Some(snapshot))
+}
+
+/// The answer to a read whose job failed.
+fn read_failed(
+    cx: &mut Context<impl LogStore, impl Reader>,
+    ticket: &Ticket,
+    fault: &ReadFault,
+) -> Response {
+    if let ReadFault::Failed(what) = fault {
+        cx.replica.read_faults_mut().met(cx.now, what);
+    }
+    failed(ticket, fault)
+}
+
+/// A lone node whose directory is in doubt applies nothing more. Its state has every acknowledged
+/// write, so reads do not wait for the other committed entries.
+fn reads_what_is_applied(cx: &Context<impl LogStore, impl Reader>) -> bool {
+    cx.replica.space().data_dir().is_in_doubt() && cx.replica.confirms_reads_alone()
 }

@@ -9,13 +9,16 @@
 //! A scan stops at the boundary of the region, and names it as the place to resume. The request for
 //! the next page gets `MOVED`.
 
-use super::{Parked, aged};
-use crate::Action;
-use crate::replica::Replica;
+use super::disk::{DiskReads, Parked};
+use super::wire_snapshots::WireSnapshots;
+use super::{aged, check_snapshot, read_failed};
+use crate::NodeConfig;
+use crate::replica::machine::Reader;
 use crate::replica::state_machine::{Lookup, ReadFault, Slice, SliceRange, StateMachine};
-use crate::requests::Requests;
 use crate::requests::admission::Ticket;
-use crate::requests::freshness::Seen;
+use crate::requests::admission::fair_queue::FairQueue;
+use crate::requests::context::Context;
+use crate::requests::freshness::StaleView;
 use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use beachdb_base::limits::{READ_TURN_BYTES, SCAN_SLICE_STEPS, SCAN_TURN_STEPS};
 use beachdb_base::region::{self, Region, RegionMap};
@@ -24,6 +27,7 @@ use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_engine::ReadExtent;
 use beachdb_proto::{Response, ScanEntry, ScanReply, ScanRequest};
 use beachdb_raft::LogStore;
+use std::collections::VecDeque;
 
 /// Most entries that the scans of one iteration read in the event loop where tables may contain
 /// some, if all of them are cached. This takes about 0.2 ms. Jobs outside the event loop read the
@@ -110,7 +114,8 @@ impl ScanPlan {
 
     /// The range without the reserved keys: the part before them and the part after them.
     fn parts(&self) -> [Option<KeyRange<'_>>; 2] {
-        let (start, end) = (self.start.as_slice(), self.end.as_deref());
+        let start = self.start.as_slice();
+        let end = self.end.as_deref();
         let before = end.map_or(RESERVED_KEY_PREFIX, |end| end.min(RESERVED_KEY_PREFIX));
         let behind = start.max(RESERVED_KEY_END);
         [
@@ -148,7 +153,7 @@ pub(super) struct Scan {
     pin: Pin,
     applied: SequenceNumber,
     /// What it sees, if the client wants to know how old that is.
-    stale: Option<Seen>,
+    stale: Option<StaleView>,
     entries: Vec<ScanEntry>,
 }
 
@@ -181,77 +186,135 @@ impl Scan {
     }
 }
 
-impl Requests {
-    pub(super) fn begin_scan<L: LogStore, S: StateMachine>(
+/// The scans that have begun, and the states that are pinned for their next pages.
+#[derive(Default)]
+pub(super) struct Scans {
+    /// Those without a slice yet. The first of them runs as soon as there is room.
+    fresh: FairQueue<Scan>,
+    /// They take turns.
+    running: VecDeque<Scan>,
+    /// The number of those that wait for the disk. They count as running.
+    parked: usize,
+    wire: WireSnapshots,
+}
+
+impl Scans {
+    /// The number of those that do not wait for the disk.
+    pub fn len(&self) -> usize {
+        self.fresh.len() + self.running.len()
+    }
+
+    /// The number of those that wait for their first slice.
+    pub const fn queued(&self) -> usize {
+        self.fresh.len()
+    }
+
+    pub fn tickets(&self) -> impl Iterator<Item = &Ticket> {
+        self.fresh.iter().chain(&self.running).map(|scan| &scan.ticket)
+    }
+
+    pub const fn wire(&self) -> &WireSnapshots {
+        &self.wire
+    }
+
+    pub fn has_runnable(&self, config: &NodeConfig) -> bool {
+        !self.running.is_empty() || !self.fresh.is_empty() && self.may_run_another(config)
+    }
+
+    fn may_run_another(&self, config: &NodeConfig) -> bool {
+        self.running.len() + self.parked < config.request_memory.scans
+    }
+
+    /// The scan whose turn it is.
+    fn next(&mut self, config: &NodeConfig) -> Option<Scan> {
+        if self.may_run_another(config) {
+            self.running.extend(self.fresh.pop());
+        }
+        self.running.pop_front()
+    }
+
+    /// Releases the states whose scans have not continued in time. If disk space is short, it
+    /// releases all that no scan reads now.
+    pub fn release_expired(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
+        let needs_space = cx.replica.space_mut().take_scan_release();
+        for seq in self.wire.expire(if needs_space { Nanos::MAX } else { cx.now }) {
+            cx.replica.machine_mut().release_snapshot(seq);
+        }
+    }
+
+    /// The job of a scan is done.
+    pub fn slice_read(
         &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
+        cx: &mut Context<impl LogStore, impl Reader>,
+        scan: Scan,
+        slice: Result<Slice, ReadFault>,
+    ) {
+        self.parked -= 1;
+        match slice {
+            Ok(slice) => self.add_slice(cx, scan, slice),
+            Err(fault) => self.fail(cx, scan, &fault),
+        }
+    }
+
+    pub fn begin(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl Reader>,
         ticket: Ticket,
         mut plan: Box<ScanPlan>,
-        stale: Option<Seen>,
-        out: &mut Vec<Action>,
+        stale: Option<StaleView>,
     ) {
-        plan.clip(replica.replicated.regions().range());
-        let pin = match self.check_snapshot(replica, plan.snapshot, stale) {
-            Err(response) => return self.admission.end(now, &ticket, response, out),
+        plan.clip(cx.replica.rows().regions().range());
+        let pin = match check_snapshot(cx, &self.wire, plan.snapshot, stale) {
+            Err(response) => return cx.end(&ticket, response),
             Ok(None) => {
-                plan.snapshot = replica.machine.snapshot();
+                plan.snapshot = cx.replica.machine_mut().snapshot();
                 Pin::Own
             }
-            Ok(Some(seq)) if self.reads.wire.begin_use(seq, now) => Pin::Wire,
+            Ok(Some(seq)) if self.wire.begin_use(seq, cx.now) => Pin::Wire,
             Ok(Some(_)) => Pin::Nobody,
         };
-        let applied = replica.machine.last_seq();
+        let applied = cx.replica.machine().last_seq();
         let entries = Vec::new();
-        self.reads
-            .fresh
-            .push(ticket.requester(), Scan { ticket, plan, pin, applied, stale, entries });
+        self.fresh.push(ticket.requester(), Scan { ticket, plan, pin, applied, stale, entries });
     }
 
     /// This turn's share of slices, round robin.
-    pub(super) fn run_scans<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) {
+    pub fn run(&mut self, cx: &mut Context<impl LogStore, impl Reader>, disk: &mut DiskReads) {
         let mut steps = 0;
         while steps < SCAN_TURN_STEPS {
-            let Some(mut scan) = self.reads.next_scan() else { return };
-            scan.ticket.path.until(Stage::Queue, now);
-            if scan.ticket.deadline <= now || !self.admission.is_open(&scan.ticket) {
-                self.expired_in_queue(replica, now, &scan.ticket, out);
-                self.end_scan(replica, now, scan, false);
+            let Some(mut scan) = self.next(cx.replica.config()) else { return };
+            scan.ticket.path.until(Stage::Queue, cx.now);
+            if scan.ticket.deadline <= cx.now || !cx.admission.is_open(&scan.ticket) {
+                cx.expired_in_queue(&scan.ticket);
+                self.end(cx, scan, false);
                 continue;
             }
-            match replica.machine.scan(&scan.range(SCAN_CACHED_STEPS.saturating_sub(steps))) {
+            match cx.replica.machine().scan(&scan.range(SCAN_CACHED_STEPS.saturating_sub(steps))) {
                 Ok(Lookup::Ready(slice)) => {
                     // Large values count more.
                     let by_bytes = slice.bytes() / (READ_TURN_BYTES / SCAN_TURN_STEPS);
                     steps += 1 + slice.looked.max(by_bytes);
-                    self.add_slice(replica, now, scan, slice, out);
+                    self.add_slice(cx, scan, slice);
                 }
                 Ok(Lookup::Disk(job)) => {
                     // It may have copied a slice of the active memtable.
                     steps += SCAN_SLICE_STEPS / 4;
-                    self.reads.parked_scans += 1;
-                    self.reads.disk.park(&mut replica.jobs, Parked::Scan(scan), job);
+                    self.parked += 1;
+                    disk.park(&mut cx.replica, Parked::Scan(scan), job);
                 }
-                Err(fault) => self.fail_scan(replica, now, scan, &fault, out),
+                Err(fault) => self.fail(cx, scan, &fault),
             }
         }
     }
 
-    pub(super) fn add_slice<L: LogStore, S: StateMachine>(
+    fn add_slice(
         &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
+        cx: &mut Context<impl LogStore, impl Reader>,
         mut scan: Scan,
         slice: Slice,
-        out: &mut Vec<Action>,
     ) {
         let bytes = slice.bytes();
-        self.reads.fresh.charge(scan.ticket.requester(), bytes);
+        self.fresh.charge(scan.ticket.requester(), bytes);
         scan.plan.limit = scan.plan.limit.saturating_sub(slice.entries.len());
         scan.plan.max_bytes = scan.plan.max_bytes.saturating_sub(bytes);
         if scan.entries.is_empty() {
@@ -262,7 +325,7 @@ impl Requests {
         match slice.resume.or_else(|| scan.plan.across_reserved()) {
             Some(next) if scan.plan.limit > 0 && scan.plan.max_bytes > 0 => {
                 scan.plan.go_on(next);
-                self.reads.scans.push_back(scan);
+                self.running.push_back(scan);
             }
             resume => {
                 let more = resume.is_some();
@@ -274,50 +337,42 @@ impl Requests {
                     entries: std::mem::take(&mut scan.entries),
                     resume,
                 };
-                let response = aged(now, scan.stale, Response::Scan(reply));
-                self.admission.reply(now, &scan.ticket, response, out);
-                self.end_scan(replica, now, scan, more);
+                let response = aged(cx.now, scan.stale, Response::Scan(reply));
+                cx.reply(&scan.ticket, response);
+                self.end(cx, scan, more);
             }
         }
     }
 
-    pub(super) fn fail_scan<L: LogStore, S: StateMachine>(
+    fn fail(
         &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
+        cx: &mut Context<impl LogStore, impl Reader>,
         scan: Scan,
         fault: &ReadFault,
-        out: &mut Vec<Action>,
     ) {
-        let response = self.read_failed(replica, now, &scan.ticket, fault);
-        self.admission.reply(now, &scan.ticket, response, out);
-        self.end_scan(replica, now, scan, false);
+        let response = read_failed(cx, &scan.ticket, fault);
+        cx.reply(&scan.ticket, response);
+        self.end(cx, scan, false);
     }
 
     /// The scan leaves; when there is `more`, its snapshot stays for the next page.
-    fn end_scan<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        scan: Scan,
-        more: bool,
-    ) {
+    fn end(&mut self, cx: &mut Context<impl LogStore, impl Reader>, scan: Scan, more: bool) {
         let seq = scan.plan.snapshot;
         let release = match scan.pin {
             Pin::Own if more => {
-                let user = self.user_of(replica, scan.ticket.origin.conn);
-                self.reads.wire.keep(seq, now, user.map_or("", |user| &user.name))
+                let user = cx.user_of(scan.ticket.origin.conn);
+                self.wire.keep(seq, cx.now, user.map_or("", |user| &user.name))
             }
             Pin::Own => Some(seq),
             Pin::Wire => {
-                self.reads.wire.end_use(seq, now);
+                self.wire.end_use(seq, cx.now);
                 None
             }
             Pin::Nobody => None,
         };
         if let Some(seq) = release {
-            replica.machine.release_snapshot(seq);
+            cx.replica.machine_mut().release_snapshot(seq);
         }
-        self.admission.finish(&scan.ticket);
+        cx.admission.finish(&scan.ticket);
     }
 }

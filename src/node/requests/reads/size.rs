@@ -3,6 +3,7 @@
 //! An estimate costs about as much as a small read. It is therefore made only for reads that wait.
 
 use super::ReadWork;
+use crate::replica::machine::Reader;
 use crate::replica::state_machine::StateMachine;
 use beachdb_base::SequenceNumber;
 use beachdb_base::limits::SMALL_READ_BYTES;
@@ -30,15 +31,15 @@ impl ReadSize {
         }
     }
 
-    pub fn of_key(machine: &impl StateMachine, key: &[u8], snapshot: SequenceNumber) -> Self {
+    pub fn of_key(machine: &impl Reader, key: &[u8], snapshot: SequenceNumber) -> Self {
         Estimate::new(machine).add(ReadExtent::Key(key), snapshot).size()
     }
 
-    pub fn of_txn(machine: &impl StateMachine, txn: &Txn) -> Self {
+    pub fn of_txn(machine: &impl Reader, txn: &Txn) -> Self {
         Estimate::new(machine).add_txn(txn).size()
     }
 
-    pub fn of_work(machine: &impl StateMachine, work: &ReadWork) -> Self {
+    pub fn of_work(machine: &impl Reader, work: &ReadWork) -> Self {
         match work {
             ReadWork::Get { key, snapshot } => Self::of_key(machine, key, *snapshot),
             ReadWork::MultiGet { keys, snapshot } => {
@@ -61,7 +62,7 @@ struct Estimate<'a, S> {
     bytes: usize,
 }
 
-impl<'a, S: StateMachine> Estimate<'a, S> {
+impl<'a, S: Reader> Estimate<'a, S> {
     const fn new(machine: &'a S) -> Self {
         Self { machine, bytes: 0 }
     }

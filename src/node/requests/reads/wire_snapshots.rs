@@ -79,7 +79,8 @@ impl WireSnapshots {
     pub fn keep(&mut self, seq: SequenceNumber, now: Nanos, owner: &str) -> Option<SequenceNumber> {
         let until = now.plus(Nanos::from_millis(WIRE_SNAPSHOT_LIFE_MS).0);
         if let Some(held) = self.held.get_mut(&seq) {
-            (held.until, held.last_used) = (until, now);
+            held.until = until;
+            held.last_used = now;
             held.owners.insert(owner.to_owned());
             return Some(seq);
         }
@@ -147,7 +148,8 @@ mod tests {
     #[test]
     fn a_snapshot_that_is_always_in_use_has_an_end() {
         const LIFE: u64 = WIRE_SNAPSHOT_LIFE_MS * 1_000_000;
-        let (seq, mut table) = (SequenceNumber(5), WireSnapshots::default());
+        let seq = SequenceNumber(5);
+        let mut table = WireSnapshots::default();
         assert_eq!(table.keep(seq, Nanos(0), ""), None);
         let mut now = Nanos(0);
         while table.begin_use(seq, now) {

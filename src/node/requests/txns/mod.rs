@@ -19,22 +19,28 @@
 //!   can begin in between, so nothing that the reads need is gone.
 //! - If a read fails after changes were applied, the reply says that they were applied.
 
+use crate::NodeConfig;
 use crate::replica::Replica;
 use crate::replica::apply::txn_facts::{Answers, Decision, Step, TxnFacts};
 use crate::replica::jobs::JobOwner;
+use crate::replica::machine::Reader;
 use crate::replica::rows::Outcome;
 use crate::replica::rows::sessions::{KeptTxn, SessionOutcome};
 use crate::replica::state_machine::{
     DiskRead, Lookup, ReadFault, SliceRange, StateMachine, VersionedSlice,
 };
-use crate::requests::Requests;
 use crate::requests::admission::fair_queue::FairQueue;
+use crate::requests::admission::regions;
 use crate::requests::admission::{Arrival, Ticket};
-use crate::requests::freshness::Seen;
+use crate::requests::context::Context;
+use crate::requests::feature::Feature;
+use crate::requests::freshness::StaleView;
+use crate::requests::leases;
+use crate::requests::reads::Reads;
 use crate::requests::reads::size::ReadSize;
 use crate::requests::reads::{ReadWork, aged, fault_code, value_bytes};
+use crate::requests::writes::Writes;
 use crate::types::error_reply;
-use crate::{Action, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_TXNS, NodeConfig};
 use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
 use beachdb_base::limits::{
     MAX_MULTI_GET_BYTES, MAX_SCAN_BYTES, MAX_SCAN_ENTRIES, MAX_TXN_READS, READ_TURN_BYTES,
@@ -57,11 +63,18 @@ const SLICES_PER_TURN: usize = 4;
 /// Keys of a range that are read without a job, if the tables with them are cached.
 const CACHED_KEYS: usize = 256;
 
+/// A transaction that was applied in this event, or by an earlier entry of its session.
+pub(crate) struct AppliedTxn {
+    pub ticket: Ticket,
+    pub outcome: SessionOutcome,
+    pub kept: Option<KeptTxn>,
+}
+
 /// Transactions that are decided, or only read.
 #[derive(Default)]
 pub(crate) struct Txns {
-    /// Applied in this event: their states are still to be pinned.
-    applied: Vec<(Ticket, SessionOutcome, Option<KeptTxn>)>,
+    /// Replies wait only because the turn's share of bytes was used.
+    has_runnable: bool,
     /// The general queue, and that of small reads.
     queues: [ReplyQueue; 2],
     /// Those that have a job.
@@ -95,7 +108,7 @@ struct TxnReply {
     pins: Vec<SequenceNumber>,
     stage: ReplyStage,
     /// How old the state is, if the client accepts an old one.
-    stale: Option<Seen>,
+    stale: Option<StaleView>,
     /// Whether it uses the queue of small reads.
     is_small: bool,
 }
@@ -121,14 +134,14 @@ struct Reading {
 }
 
 /// What a job found.
-enum Found {
+enum JobResult {
     Answers(Answers),
     Slice(VersionedSlice),
     /// Other work had its turn.
     Nothing,
 }
 
-type ReadJob = DiskRead<Found>;
+type ReadJob = DiskRead<JobResult>;
 
 /// What a reply needs next.
 enum Next {
@@ -138,12 +151,6 @@ enum Next {
 }
 
 impl Txns {
-    /// The transaction of `ticket` was applied, now or by an earlier entry. It is answered in the
-    /// same event, by [`Requests::answer_txns`].
-    pub fn applied(&mut self, ticket: Ticket, outcome: SessionOutcome, txn: Option<KeptTxn>) {
-        self.applied.push((ticket, outcome, txn));
-    }
-
     fn queue_of(&mut self, reply: &TxnReply) -> &mut ReplyQueue {
         &mut self.queues[usize::from(reply.is_small)]
     }
@@ -152,6 +159,111 @@ impl Txns {
     fn next(&mut self, config: &NodeConfig) -> Option<TxnReply> {
         let mut open = self.queues.iter_mut().rev().filter(|queue| queue.may_run(config));
         open.find_map(|queue| queue.resumed.pop_front().or_else(|| queue.waiting.pop()))
+    }
+
+    /// Answers the transactions that were applied in this event, or begins to read for them.
+    pub fn answer(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl Reader>,
+        applied: Vec<AppliedTxn>,
+    ) {
+        for AppliedTxn { ticket, outcome, kept } in applied {
+            if let Err(refused) = regions::check_applied_txn(&cx.replica, &ticket) {
+                cx.end(&ticket, refused);
+                continue;
+            }
+            match TxnReply::begin(cx.replica.machine_mut(), &ticket, outcome, kept) {
+                Ok(reply) => self.begin_reply(cx, reply),
+                Err(answer) => cx.end(&ticket, answer),
+            }
+        }
+    }
+
+    /// Executes a transaction that changes nothing, in the present state.
+    pub fn read(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl Reader>,
+        ticket: Ticket,
+        txn: Arc<Txn>,
+        stale: Option<StaleView>,
+    ) {
+        let seq = cx.replica.machine_mut().snapshot();
+        let stage = ReplyStage::Judge(TxnFacts::default());
+        let after = seq;
+        let before = seq;
+        let pins = vec![seq];
+        let changed = false;
+        let is_small = false;
+        let reply = TxnReply { ticket, txn, changed, after, before, pins, stage, stale, is_small };
+        self.begin_reply(cx, reply);
+    }
+
+    /// Reads for a reply now, or lets it wait in the queue for its size.
+    fn begin_reply(&mut self, cx: &mut Context<impl LogStore, impl Reader>, mut reply: TxnReply) {
+        let general = self.queue_of(&reply);
+        if !general.has_waiting() && general.may_run(cx.replica.config()) {
+            return self.run(cx, reply, Next::Continue);
+        }
+        let estimate = || ReadSize::of_txn(cx.replica.machine(), &reply.txn);
+        reply.is_small = cx.admission.classify(&mut reply.ticket, estimate) == ReadSize::Small;
+        self.queue_of(&reply).waiting.push(reply.ticket.requester(), reply);
+        self.run_waiting(cx);
+    }
+
+    /// Continues with the transactions for which the last turn had no bytes left.
+    pub fn begin_turn(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
+        self.queues.iter_mut().for_each(|queue| queue.turn_bytes = 0);
+        self.run_waiting(cx);
+    }
+
+    fn run_waiting(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
+        while let Some(reply) = self.next(cx.replica.config()) {
+            self.run(cx, reply, Next::Continue);
+        }
+        let places = cx.replica.config().request_memory.scans;
+        self.has_runnable =
+            self.queues.iter().any(|queue| queue.has_waiting() && queue.parked < places);
+    }
+
+    fn run(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl Reader>,
+        mut reply: TxnReply,
+        mut next: Next,
+    ) {
+        for _ in 0..SLICES_PER_TURN {
+            if matches!(next, Next::Continue) && cx.admission.is_open(&reply.ticket) {
+                next = reply.step(&mut cx.replica);
+            }
+        }
+        let read: ReadJob = match next {
+            Next::Read(read) => read,
+            Next::Continue if cx.admission.is_open(&reply.ticket) => {
+                Box::new(|| Ok(JobResult::Nothing))
+            }
+            next => {
+                for seq in std::mem::take(&mut reply.pins) {
+                    cx.replica.machine_mut().release_snapshot(seq);
+                }
+                if let Next::Done(response) = next {
+                    let stale = reply.stale.filter(|_| !matches!(response, Response::Error(_)));
+                    let first = cx.out.len();
+                    cx.reply(&reply.ticket, aged(cx.now, stale, response));
+                    let bytes = cx.out[first..].iter().map(value_bytes).sum();
+                    let queue = self.queue_of(&reply);
+                    queue.turn_bytes += bytes;
+                    queue.waiting.charge(reply.ticket.requester(), bytes);
+                }
+                return cx.admission.finish(&reply.ticket);
+            }
+        };
+        let job = Box::new(move || Box::new(read()) as JobOutput);
+        let job = cx.replica.jobs().submit(JobOwner::of::<Txns>(), Lane::Read, job);
+        let queue = self.queue_of(&reply);
+        queue.parked += 1;
+        // A count reads many slices, and its reply is short.
+        queue.waiting.charge(reply.ticket.requester(), SMALL_READ_BYTES);
+        self.parked.insert(job, reply);
     }
 }
 
@@ -168,7 +280,7 @@ impl ReplyQueue {
 impl TxnReply {
     /// Pins what the reads need. An error is the answer, also if there is nothing to read.
     fn begin(
-        machine: &mut impl StateMachine,
+        machine: &mut impl Reader,
         ticket: &Ticket,
         outcome: SessionOutcome,
         kept: Option<KeptTxn>,
@@ -216,7 +328,7 @@ impl TxnReply {
     }
 
     /// Goes on by one slice.
-    fn step<L: LogStore, S: StateMachine>(&mut self, replica: &mut Replica<L, S>) -> Next {
+    fn step<L: LogStore, S: Reader>(&mut self, replica: &mut Replica<L, S>) -> Next {
         // A watch from the floor may need the state before its first change. A stale read cannot
         // rely on the latest floor anyway.
         let oldest = match self.stale {
@@ -229,7 +341,8 @@ impl TxnReply {
                     Step::Decided(Ok(Decision { plan, .. })) => {
                         let ops = self.txn.executed_ops(&plan.summary).expect("its own summary");
                         let snapshot = ops.oldest_snapshot();
-                        self.pins.extend(snapshot.filter(|seq| replica.machine.snapshot_at(*seq)));
+                        self.pins
+                            .extend(snapshot.filter(|seq| replica.machine_mut().snapshot_at(*seq)));
                         self.stage = ReplyStage::Read(Reading::new(Arc::new(plan.summary)));
                         return Next::Continue;
                     }
@@ -237,7 +350,7 @@ impl TxnReply {
                         return Next::Done(Outcome::TxnRefused(refusal).response());
                     }
                     Step::Read(read) => {
-                        return Next::Read(Box::new(move || read().map(Found::Answers)));
+                        return Next::Read(Box::new(move || read().map(JobResult::Answers)));
                     }
                 }
             }
@@ -256,10 +369,10 @@ impl TxnReply {
             SequenceNumber::ZERO => self.before,
             snapshot => snapshot,
         };
-        let slice = match reading.read_slice(&replica.machine, at) {
+        let slice = match reading.read_slice(replica.machine(), at) {
             Ok(Lookup::Ready(slice)) => slice,
             Ok(Lookup::Disk(read)) => {
-                return Next::Read(Box::new(move || read().map(Found::Slice)));
+                return Next::Read(Box::new(move || read().map(JobResult::Slice)));
             }
             Err(fault) => return Next::Done(read_failed(self.changed, &fault)),
         };
@@ -295,15 +408,15 @@ impl Reading {
 
     fn end_read(&mut self) {
         let Some(read) = self.read.take() else { return };
-        let (entries, further) =
-            (std::mem::take(&mut self.entries), std::mem::take(&mut self.further));
+        let entries = std::mem::take(&mut self.entries);
+        let further = std::mem::take(&mut self.further);
         let count = read.count.then_some(entries.len() as u64 + further);
         self.results.push(OpResult::Read { entries, more: further > 0, count });
     }
 
     /// The next slice of the part that is read. One entry more than wanted shows whether there are
     /// more.
-    fn read_slice<S: StateMachine>(
+    fn read_slice<S: Reader>(
         &self,
         machine: &S,
         at: SequenceNumber,
@@ -399,207 +512,40 @@ fn other_write() -> Response {
     error_reply(ErrorCode::BadRequest, proto::Effect::NotApplied, message)
 }
 
-impl Requests {
-    pub(crate) fn admit_txn<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        arrival: &Arrival,
-        batch: &BatchRef<'_>,
-        is_stale: bool,
-    ) -> Result<(), Response> {
-        let refused = |error: BatchError| {
-            let not_applied = proto::Effect::NotApplied;
-            error_reply(ErrorCode::of_batch(&error), not_applied, error.to_string())
-        };
-        let txn = batch.txn().ok_or_else(|| refused(BatchError::Empty))?;
-        txn.check_user(replica.config.max_txn_ops).map_err(refused)?;
-        let reads = txn.reads();
-        if reads > MAX_TXN_READS {
-            return Err(refused(BatchError::TooManyTxnReads { found: reads }));
-        }
-        if !txn.has_changes() {
-            return self.admit_read(replica, now, arrival, ReadWork::Txn(Arc::new(txn)), is_stale);
-        }
-        if is_stale {
-            let message = "a transaction with changes cannot have the flag STALE";
-            return Err(error_reply(ErrorCode::BadRequest, proto::Effect::NotApplied, message));
-        }
-        let too_early = beachdb_base::planted!(BranchAtPropose);
-        let without_reads = (reads > 0 || too_early).then(|| {
-            let mut rest = txn.clone().without_reads();
-            if too_early {
-                rest = replica.choose_too_early(rest);
-            }
-            let rest = WriteBatch::txn(&rest);
-            let mut rest = rest.expect("a part of a valid transaction");
-            if batch.client_id() != 0 {
-                rest.set_client(batch.client_id(), batch.client_sequence(), batch.acked_below());
-            }
-            rest
-        });
-        let entry = without_reads.as_ref().map_or(*batch, |rest| {
-            BatchRef::parse(rest.as_bytes()).expect("a WriteBatch is a valid batch")
-        });
-        self.check_writable(replica, now, arrival, &entry)?;
-        self.check_session(replica, now, arrival.origin.conn, &entry)?;
-        self.check_feature(replica, "transactions", FEATURE_TXNS)?;
-        // The first transaction begins the history.
-        self.check_feature(replica, "transactions", FEATURE_HISTORY)?;
-        if txn.uses_leases() {
-            self.check_feature(replica, "leases", FEATURE_LEASES)?;
-            self.check_lease_owners(replica, arrival, &txn.leases())?;
-        }
-        let txn = txn.without_values();
-        let bytes = arrival.bytes + txn.memory_bytes();
-        let mut ticket = self.admission.admit_decoded(now, arrival, bytes, None)?;
-        ticket.txn = Some(Arc::new(txn));
-        self.writes.add(ticket, entry);
-        Ok(())
+impl<L: LogStore, S: Reader> Feature<L, S> for Txns {
+    fn next_wakeup(&self, _cx: &Context<L, S>) -> Option<Nanos> {
+        self.has_runnable.then_some(Nanos::ZERO)
     }
 
-    /// Answers the transactions that were applied in this event, or begins to read for them.
-    pub(crate) fn answer_txns<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) {
-        if self.txns.applied.is_empty() {
-            return;
-        }
-        for (ticket, outcome, kept) in std::mem::take(&mut self.txns.applied) {
-            if let Err(refused) = replica.check_applied_txn(&ticket) {
-                self.admission.end(now, &ticket, refused, out);
-                continue;
-            }
-            match TxnReply::begin(&mut replica.machine, &ticket, outcome, kept) {
-                Ok(reply) => self.begin_reply(replica, now, reply, out),
-                Err(answer) => self.admission.end(now, &ticket, answer, out),
+    /// Answers the transactions whose deadline passed, and returns the earliest deadline of the
+    /// others. They leave when their job is done.
+    fn expire(&mut self, cx: &mut Context<L, S>) -> Nanos {
+        let mut earliest = Nanos::MAX;
+        let queued = self.queues.iter();
+        let queued = queued.flat_map(|queue| queue.resumed.iter().chain(queue.waiting.iter()));
+        for reply in self.parked.values().chain(queued) {
+            let ticket = &reply.ticket;
+            if ticket.deadline > cx.now {
+                earliest = earliest.min(ticket.deadline);
+            } else if cx.admission.is_open(ticket) {
+                let effect =
+                    if reply.changed { proto::Effect::Applied } else { proto::Effect::NotApplied };
+                cx.reply(ticket, ticket.expired(cx.now, effect));
             }
         }
-    }
-
-    /// Executes a transaction that changes nothing, in the present state.
-    pub(crate) fn read_txn<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        ticket: Ticket,
-        txn: Arc<Txn>,
-        stale: Option<Seen>,
-        out: &mut Vec<Action>,
-    ) {
-        let seq = replica.machine.snapshot();
-        let stage = ReplyStage::Judge(TxnFacts::default());
-        let (after, before, pins) = (seq, seq, vec![seq]);
-        let (changed, is_small) = (false, false);
-        let reply = TxnReply { ticket, txn, changed, after, before, pins, stage, stale, is_small };
-        self.begin_reply(replica, now, reply, out);
-    }
-
-    /// Reads for a reply now, or lets it wait in the queue for its size.
-    fn begin_reply<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        mut reply: TxnReply,
-        out: &mut Vec<Action>,
-    ) {
-        let general = self.txns.queue_of(&reply);
-        if !general.has_waiting() && general.may_run(&replica.config) {
-            return self.run_txn(replica, now, reply, Next::Continue, out);
-        }
-        let estimate = || ReadSize::of_txn(&replica.machine, &reply.txn);
-        reply.is_small = self.admission.classify(&mut reply.ticket, estimate) == ReadSize::Small;
-        self.txns.queue_of(&reply).waiting.push(reply.ticket.requester(), reply);
-        self.run_txns(replica, now, out);
-    }
-
-    /// Continues with the transactions for which the last turn had no bytes left.
-    pub(super) fn begin_txn_turn<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) {
-        self.txns.queues.iter_mut().for_each(|queue| queue.turn_bytes = 0);
-        self.run_txns(replica, now, out);
-    }
-
-    fn run_txns<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) {
-        while let Some(reply) = self.txns.next(&replica.config) {
-            self.run_txn(replica, now, reply, Next::Continue, out);
-        }
-        let places = replica.config.request_memory.scans;
-        self.reads.txns_wait =
-            self.txns.queues.iter().any(|queue| queue.has_waiting() && queue.parked < places);
-    }
-
-    fn run_txn<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        mut reply: TxnReply,
-        mut next: Next,
-        out: &mut Vec<Action>,
-    ) {
-        for _ in 0..SLICES_PER_TURN {
-            if matches!(next, Next::Continue) && self.admission.is_open(&reply.ticket) {
-                next = reply.step(replica);
-            }
-        }
-        let read: ReadJob = match next {
-            Next::Read(read) => read,
-            Next::Continue if self.admission.is_open(&reply.ticket) => {
-                Box::new(|| Ok(Found::Nothing))
-            }
-            next => {
-                for seq in std::mem::take(&mut reply.pins) {
-                    replica.machine.release_snapshot(seq);
-                }
-                if let Next::Done(response) = next {
-                    let stale = reply.stale.filter(|_| !matches!(response, Response::Error(_)));
-                    let first = out.len();
-                    self.admission.reply(now, &reply.ticket, aged(now, stale, response), out);
-                    let bytes = out[first..].iter().map(value_bytes).sum();
-                    let queue = self.txns.queue_of(&reply);
-                    queue.turn_bytes += bytes;
-                    queue.waiting.charge(reply.ticket.requester(), bytes);
-                }
-                return self.admission.finish(&reply.ticket);
-            }
-        };
-        let job = Box::new(move || Box::new(read()) as JobOutput);
-        let job = replica.jobs.submit(JobOwner::TxnReplies, Lane::Read, job);
-        let queue = self.txns.queue_of(&reply);
-        queue.parked += 1;
-        // A count reads many slices, and its reply is short.
-        queue.waiting.charge(reply.ticket.requester(), SMALL_READ_BYTES);
-        self.txns.parked.insert(job, reply);
+        earliest
     }
 
     /// The job of a reply is done.
-    pub(crate) fn txn_reply_read<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        done: Completion,
-        out: &mut Vec<Action>,
-    ) {
-        let mut reply = self.txns.parked.remove(&done.id).expect("every job belongs to a reply");
-        self.txns.queue_of(&reply).parked -= 1;
-        reply.ticket.path.until(Stage::ReadJob, now);
-        let found = done.output.downcast::<Result<Found, ReadFault>>();
+    fn job_done(&mut self, cx: &mut Context<L, S>, done: Completion) {
+        let mut reply = self.parked.remove(&done.id).expect("every job belongs to a reply");
+        self.queue_of(&reply).parked -= 1;
+        reply.ticket.path.until(Stage::ReadJob, cx.now);
+        let found = done.output.downcast::<Result<JobResult, ReadFault>>();
         let next = match *found.expect("the output of a reply's job") {
-            Ok(Found::Nothing) => Next::Continue,
-            Ok(Found::Slice(slice)) => reply.add(slice),
-            Ok(Found::Answers(answers)) => {
+            Ok(JobResult::Nothing) => Next::Continue,
+            Ok(JobResult::Slice(slice)) => reply.add(slice),
+            Ok(JobResult::Answers(answers)) => {
                 if let ReplyStage::Judge(facts) = &mut reply.stage {
                     facts.add(answers);
                 }
@@ -607,37 +553,67 @@ impl Requests {
             }
             Err(fault) => {
                 if let ReadFault::Failed(what) = &fault {
-                    replica.read_faults.met(now, what);
+                    cx.replica.read_faults_mut().met(cx.now, what);
                 }
                 Next::Done(read_failed(reply.changed, &fault))
             }
         };
         if matches!(next, Next::Continue) {
-            self.txns.queue_of(&reply).resumed.push_front(reply);
+            self.queue_of(&reply).resumed.push_front(reply);
         } else {
-            self.run_txn(replica, now, reply, next, out);
+            self.run(cx, reply, next);
         }
-        self.run_txns(replica, now, out);
+        self.run_waiting(cx);
     }
+}
 
-    /// Answers the transactions whose deadline passed, and returns the earliest deadline of the
-    /// others. They leave when their job is done.
-    pub(crate) fn expire_txns(&mut self, now: Nanos, out: &mut Vec<Action>) -> Nanos {
-        let mut earliest = Nanos::MAX;
-        let queued = self.txns.queues.iter();
-        let queued = queued.flat_map(|queue| queue.resumed.iter().chain(queue.waiting.iter()));
-        for reply in self.txns.parked.values().chain(queued) {
-            let ticket = &reply.ticket;
-            if ticket.deadline > now {
-                earliest = earliest.min(ticket.deadline);
-            } else if self.admission.is_open(ticket) {
-                let effect =
-                    if reply.changed { proto::Effect::Applied } else { proto::Effect::NotApplied };
-                self.admission.reply(now, ticket, ticket.expired(now, effect), out);
-            }
-        }
-        earliest
+/// Admits a transaction as a read if it has no changes, and otherwise as a write.
+pub(super) fn admit(
+    cx: &mut Context<impl LogStore, impl Reader>,
+    reads: &mut Reads,
+    writes: &mut Writes,
+    arrival: &Arrival,
+    batch: &BatchRef<'_>,
+    is_stale: bool,
+) -> Result<(), Response> {
+    let refused = |error: BatchError| {
+        let not_applied = proto::Effect::NotApplied;
+        error_reply(ErrorCode::of_batch(&error), not_applied, error.to_string())
+    };
+    let txn = batch.txn().ok_or_else(|| refused(BatchError::Empty))?;
+    txn.check_user(cx.replica.config().max_txn_ops).map_err(refused)?;
+    let read_ops = txn.reads();
+    if read_ops > MAX_TXN_READS {
+        return Err(refused(BatchError::TooManyTxnReads { found: read_ops }));
     }
+    if !txn.has_changes() {
+        return reads.admit(cx, arrival, ReadWork::Txn(Arc::new(txn)), is_stale);
+    }
+    if is_stale {
+        let message = "a transaction with changes cannot have the flag STALE";
+        return Err(error_reply(ErrorCode::BadRequest, proto::Effect::NotApplied, message));
+    }
+    let without_reads = (read_ops > 0).then(|| {
+        let rest = WriteBatch::txn(&txn.clone().without_reads());
+        let mut rest = rest.expect("a part of a valid transaction");
+        if batch.client_id() != 0 {
+            rest.set_client(batch.client_id(), batch.client_sequence(), batch.acked_below());
+        }
+        rest
+    });
+    let entry = without_reads.as_ref().map_or(*batch, |rest| {
+        BatchRef::parse(rest.as_bytes()).expect("a WriteBatch is a valid batch")
+    });
+    writes.check(cx, arrival, &entry, Some(&txn))?;
+    if txn.uses_leases() {
+        leases::check_owners(cx, arrival, &txn.leases())?;
+    }
+    let txn = txn.without_values();
+    let bytes = arrival.bytes + txn.memory_bytes();
+    let mut ticket = cx.admission.admit_decoded(cx.now, arrival, bytes, None)?;
+    ticket.txn = Some(Arc::new(txn));
+    writes.add(ticket, entry);
+    Ok(())
 }
 
 #[cfg(test)]

@@ -15,10 +15,8 @@
 //! | `waiting`, `ranges` | the watches that wait for a change, by key and range |
 //! | `pacing` | the watches whose reply is delayed, so that it carries more changes |
 //! | `searches` | the watches that wait for a search, and which search is next |
-//! | `search` | runs the searches |
-//! | `found` | what the last searches have found |
-//! | `leaving` | deadlines, closed connections, and the end of the node |
-//! | `rights` | users that change while a watch waits |
+//! | `search` | runs one search |
+//! | `results` | what the last searches have found |
 //!
 //! A watch has no queue: the reply says up to where it is complete, and the client asks again from
 //! there, this node or another one. So a slow client costs nothing, and a reply without changes
@@ -35,12 +33,17 @@
 
 use crate::Action;
 use crate::FEATURE_HISTORY;
+use crate::replica::Phase;
+use crate::replica::machine::Reader;
 use crate::replica::state_machine::{Lookup, ReadFault, StateMachine};
-use crate::replica::{Phase, Replica};
-use crate::requests::Requests;
 use crate::requests::admission::fair_queue::FairQueue;
 use crate::requests::admission::{Arrival, Ticket};
+use crate::requests::admission::{access, regions};
+use crate::requests::context::Context;
+use crate::requests::feature::Feature;
+use crate::requests::leadership;
 use crate::requests::reads::fault_code;
+use crate::requests::writes::forwarding;
 use crate::types::error_reply;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::breakdown::Breakdown;
@@ -48,24 +51,29 @@ use beachdb_base::change::{Change, Changes, ChangesOf};
 use beachdb_base::limits::{
     MAX_DEADLINE_MS, MAX_SCAN_BYTES, READ_TURN_BYTES, SCAN_SLICE_STEPS, SCAN_TURN_STEPS,
 };
+use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, SequenceNumber};
+use beachdb_env::Completion;
 use beachdb_proto::{self as proto, ErrorCode, Response};
 use beachdb_raft::{LogStore, Role};
-use found::Found;
 use pacing::Pacing;
 use ranges::KeyRange;
+use results::SearchResults;
+use search::Begun;
 use searches::Searches;
+use searches::Size;
 use std::collections::BTreeSet;
 use waiting::Waiting;
 
-mod found;
-mod leaving;
 mod pacing;
 mod ranges;
-mod rights;
+mod results;
 mod search;
 mod searches;
 mod waiting;
+
+/// Waiting watches that are judged again in one turn after users have changed.
+const JUDGED_PER_TURN: usize = 1_024;
 
 /// A client that wants to know of changes.
 #[derive(Debug)]
@@ -115,7 +123,7 @@ pub(crate) struct Watches {
     ready: FairQueue<Watch>,
     /// They need changes that only the tables have.
     searches: Searches,
-    found: Found,
+    results: SearchResults,
     waiting: Waiting,
     pacing: Pacing,
     /// Those that do not wait yet, and shall not wait for a change.
@@ -154,72 +162,45 @@ impl Watches {
         }
     }
 
-    /// When the first one stops waiting.
-    pub fn next_end(&self) -> Option<Nanos> {
-        self.waiting.next_end().into_iter().chain(self.pacing.next_due()).min()
-    }
-}
-
-impl Requests {
-    /// Only the leader can begin the history, but other nodes can ask it to.
-    fn may_begin_history<L: LogStore, S: StateMachine>(
-        &self,
-        replica: &Replica<L, S>,
-        now: Nanos,
-    ) -> bool {
-        replica.raft.role() == Role::Leader || self.may_reach_leader(replica, now)
-    }
-
-    fn ask_for_history<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) {
-        let is_due = replica.raft.role() != Role::Leader && self.watches.ask_at <= now;
-        if is_due && self.send_wish(replica, WriteBatch::floor(SequenceNumber::ZERO), out) {
-            self.watches.ask_at = now.plus(replica.config.raft.heartbeat_ns);
+    fn ask_for_history(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
+        let is_due = cx.replica.raft().role() != Role::Leader && self.ask_at <= cx.now;
+        if is_due && forwarding::request_entry(cx, WriteBatch::floor(SequenceNumber::ZERO)) {
+            self.ask_at = cx.now.plus(cx.replica.config().raft.heartbeat_ns);
         }
     }
 
     /// Watches wait for the history to begin. On a follower, each heartbeat leads here.
-    fn tend_early<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) {
-        let has_begun = replica.replicated.floor().is_some();
-        if has_begun || replica.is_stopping() || !self.may_begin_history(replica, now) {
-            self.watches.ready.extend(self.watches.early.drain(..));
+    fn poll_early(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
+        let has_begun = cx.replica.rows().floor().is_some();
+        if has_begun || cx.replica.is_stopping() || !may_begin_history(cx) {
+            self.ready.extend(self.early.drain(..));
         } else {
-            self.ask_for_history(replica, now, out);
+            self.ask_for_history(cx);
         }
     }
 
-    pub(crate) fn admit_watch<L: LogStore, S: StateMachine>(
+    pub fn admit(
         &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
+        cx: &mut Context<impl LogStore, impl Reader>,
         arrival: &Arrival,
         (from, wait_ms, max_bytes): (SequenceNumber, u32, u32),
         (start, end): (&[u8], &[u8]),
     ) -> Result<(), Response> {
-        if let Some(lack) = replica.lacks_replay() {
-            return Err(self.refuse_stale(replica, arrival.opcode, lack));
+        if let Some(lack) = cx.replica.lacks_replay() {
+            return Err(cx.refuse_stale(arrival.opcode, lack));
         }
-        if replica.replicated.floor().is_none() {
-            if !self.may_begin_history(replica, now) {
-                return Err(replica.no_leader(arrival.opcode));
+        if cx.replica.rows().floor().is_none() {
+            if !may_begin_history(cx) {
+                return Err(cx.no_leader(arrival.opcode));
             }
-            self.check_feature(replica, "watches", FEATURE_HISTORY)?;
-            replica.await_history();
+            cx.check_feature("watches", FEATURE_HISTORY)?;
+            cx.replica.await_history();
         }
         let wait_ns = u64::from(wait_ms).min(MAX_DEADLINE_MS) * 1_000_000;
         // The client waits for a change first, and then for the answer.
         let arrival = Arrival { deadline: arrival.deadline.plus(wait_ns), ..*arrival };
         let is_poll = wait_ms == 0 && from != SequenceNumber::ZERO;
-        let ticket = self.admission.admit_watch(now, &arrival, is_poll)?;
+        let ticket = cx.admission.admit_watch(cx.now, &arrival, is_poll)?;
         let max_bytes = match max_bytes as usize {
             0 => MAX_SCAN_BYTES,
             bytes => bytes.min(MAX_SCAN_BYTES),
@@ -230,7 +211,7 @@ impl Requests {
         let until = received_at.plus(wait_ns);
         // "From now on" means from its arrival on, even if there is no history yet.
         let has_begun = from == SequenceNumber::ZERO;
-        let next = if has_begun { replica.machine.last_seq().next() } else { from };
+        let next = if has_begun { cx.replica.machine().last_seq().next() } else { from };
         let watch = Watch {
             ticket,
             range,
@@ -241,199 +222,213 @@ impl Requests {
             received_at,
             until,
         };
-        self.watches.ready.extend([watch]);
+        self.ready.extend([watch]);
         Ok(())
     }
 
     /// Answers what can be answered, as far as the turn's share goes.
-    pub(crate) fn serve_watches<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) {
-        let watches = &mut self.watches;
-        if beachdb_base::planted!(ProgressOvertakesChange) {
-            let ended = watches.waiting.take_ended(now).into_iter();
-            let last = replica.machine.last_seq().next();
-            watches.ready.extend(ended.map(|watch| watch.continued(now, last)));
-        }
-        watches.ready.extend(watches.waiting.take_changed(now, &replica.recent_changes));
-        let is_stopping = replica.is_stopping();
+    pub fn serve(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
+        self.ready.extend(self.waiting.take_changed(cx.now, cx.replica.apply().recent_changes()));
+        let is_stopping = cx.replica.is_stopping();
         if is_stopping {
-            watches.ready.extend(watches.waiting.take_rest(now));
-            watches.ready.extend(watches.searches.take_rest());
-            watches.ready.extend(watches.pacing.take_rest());
+            self.ready.extend(self.waiting.take_rest(cx.now));
+            self.ready.extend(self.searches.take_rest());
+            self.ready.extend(self.pacing.take_rest());
         } else {
-            watches.waiting.is_crowded = self.admission.has_many_watches();
-            watches.ready.extend(watches.waiting.take_ended(now));
-            watches.ready.extend(std::iter::from_fn(|| watches.pacing.take_due(now)));
+            self.waiting.is_crowded = cx.admission.has_many_watches();
+            self.ready.extend(self.waiting.take_ended(cx.now));
+            self.ready.extend(std::iter::from_fn(|| self.pacing.take_due(cx.now)));
         }
-        watches.found.forget_old(now);
-        if !watches.early.is_empty() {
-            self.tend_early(replica, now, out);
+        self.results.forget_old(cx.now);
+        if !self.early.is_empty() {
+            self.poll_early(cx);
         }
-        self.judge_waiting(replica, now, out);
-        let (mut steps, mut turn_bytes) = (SCAN_TURN_STEPS, 0);
+        self.judge_waiting(cx);
+        let mut steps = SCAN_TURN_STEPS;
+        let mut turn_bytes = 0;
         while steps > 0 && turn_bytes < READ_TURN_BYTES {
-            let Some(watch) = self.watches.ready.pop() else { break };
-            let (requester, first) = (watch.ticket.requester(), out.len());
-            self.look_for_changes(replica, now, watch, &mut steps, out);
-            let bytes = out[first..].iter().map(change_bytes).sum();
-            self.watches.ready.charge(requester, bytes);
+            let Some(watch) = self.ready.pop() else { break };
+            let requester = watch.ticket.requester();
+            let first = cx.out.len();
+            self.look_for_changes(cx, watch, &mut steps);
+            let bytes = cx.out[first..].iter().map(change_bytes).sum();
+            self.ready.charge(requester, bytes);
             turn_bytes += bytes;
         }
-        if self.watches.ready.is_empty() {
-            let Watches { impatient, searches, early, .. } = &mut self.watches;
+        if self.ready.is_empty() {
+            let Self { impatient, searches, early, .. } = self;
             impatient.retain(|origin| {
                 searches.has(origin) || early.iter().any(|watch| watch.ticket.origin == *origin)
             });
         }
-        self.start_searches(replica, now, out);
+        self.start_searches(cx);
     }
 
     /// Answers a watch, or finds out what it waits for.
-    fn look_for_changes<L: LogStore, S: StateMachine>(
+    fn look_for_changes(
         &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
+        cx: &mut Context<impl LogStore, impl Reader>,
         mut watch: Watch,
         steps: &mut usize,
-        out: &mut Vec<Action>,
     ) {
         *steps = steps.saturating_sub(1);
-        if self.watches.impatient.remove(&watch.ticket.origin) {
+        if self.impatient.remove(&watch.ticket.origin) {
             watch.until = watch.received_at;
         }
         let ticket = &watch.ticket;
-        if !self.admission.is_open(ticket) {
-            return self.admission.finish(ticket);
+        if !cx.admission.is_open(ticket) {
+            return cx.admission.finish(ticket);
         }
-        if ticket.deadline <= now {
-            self.expired_in_queue(replica, now, ticket, out);
-            return self.admission.finish(ticket);
+        if ticket.deadline <= cx.now {
+            cx.expired_in_queue(ticket);
+            return cx.admission.finish(ticket);
         }
-        if let Err(denied) = self.check_watch_again(replica, &watch) {
-            return self.admission.end(now, ticket, denied, out);
+        if let Err(denied) = check_again(cx, &watch) {
+            return cx.end(ticket, denied);
         }
-        let is_stopping = replica.is_stopping();
-        if replica.replicated.floor().is_none() {
-            let refused = match replica.phase {
-                Phase::Running if !is_stopping && self.may_begin_history(replica, now) => {
-                    self.ask_for_history(replica, now, out);
-                    self.admission.expects_deadline(ticket.deadline);
-                    return self.watches.early.push(watch);
+        let is_stopping = cx.replica.is_stopping();
+        if cx.replica.rows().floor().is_none() {
+            let refused = match cx.replica.phase() {
+                Phase::Running if !is_stopping && may_begin_history(cx) => {
+                    self.ask_for_history(cx);
+                    cx.admission.expects_deadline(ticket.deadline);
+                    return self.early.push(watch);
                 }
-                Phase::Running => replica.no_leader(ticket.opcode),
-                _ => replica.refuse_stopping(ticket.opcode),
+                Phase::Running => cx.no_leader(ticket.opcode),
+                _ => cx.refuse_stopping(ticket.opcode),
             };
-            return self.admission.end(now, ticket, refused, out);
+            return cx.end(ticket, refused);
         }
-        let (first, last) = (replica.first_change(), replica.machine.last_seq());
-        let is_recent = watch.next >= replica.recent_changes.from();
+        let first = cx.replica.first_change();
+        let last = cx.replica.machine().last_seq();
+        let is_recent = watch.next >= cx.replica.apply().recent_changes().from();
         if !is_recent {
-            replica.recent_changes.grow();
+            cx.replica.apply_mut().recent_changes_mut().grow();
         }
         if watch.next < first && !(watch.has_begun && is_recent) {
             let refused = too_old(ticket, watch.next, first);
-            return self.admission.end(now, ticket, refused, out);
+            return cx.end(ticket, refused);
         }
         watch.has_begun = true;
         if watch.next > last {
-            let has_waited = watch.until > watch.received_at && watch.until <= now;
-            if has_waited && !is_stopping && replica.raft.leader().is_none() {
+            let has_waited = watch.until > watch.received_at && watch.until <= cx.now;
+            if has_waited && !is_stopping && cx.replica.raft().leader().is_none() {
                 // It may have been removed or cut off. Another node may know of changes.
-                let refused = replica.no_leader(ticket.opcode);
-                return self.admission.end(now, ticket, refused, out);
+                let refused = cx.no_leader(ticket.opcode);
+                return cx.end(ticket, refused);
             }
-            if is_stopping || watch.until <= now {
+            if is_stopping || watch.until <= cx.now {
                 // A later number may still get changes.
                 let none = Changes { changes: Vec::new(), through: watch.next.prev().min(last) };
-                return self.end_watch(replica, now, &watch, none, out);
+                return end_watch(cx, &watch, none);
             }
-            return self.watches.waiting.add(watch);
+            return self.waiting.add(watch);
         }
         if is_recent {
-            let found = replica.recent_changes.read(&watch.question(last), steps);
+            let found = cx.replica.apply().recent_changes().read(&watch.question(last), steps);
             // A delay would add nothing to a reply that is full.
             let has_room = found.through >= last
                 && found.changes.iter().map(Change::size).sum::<usize>() < watch.max_bytes;
             if let Some(newest) = found.changes.last().filter(|_| has_room && !is_stopping) {
-                let Some(admitted) = self.watches.pacing.admit(now, watch, newest.seq) else {
+                let Some(admitted) = self.pacing.admit(cx.now, watch, newest.seq) else {
                     return;
                 };
                 watch = admitted;
             }
-            return self.changes_found(replica, now, watch, found, out);
+            return self.changes_found(cx, watch, found);
         }
-        if let Some(found) = self.watches.found.read(&watch.range, watch.next, watch.max_bytes) {
-            return self.changes_found(replica, now, watch, found, out);
+        if let Some(found) = self.results.read(&watch.range, watch.next, watch.max_bytes) {
+            return self.changes_found(cx, watch, found);
         }
         if is_stopping {
             // Another node can read them.
-            let refused = replica.refuse_stopping(ticket.opcode);
-            return self.admission.end(now, ticket, refused, out);
+            let refused = cx.refuse_stopping(ticket.opcode);
+            return cx.end(ticket, refused);
         }
-        match replica.machine.changes(&watch.question(last)) {
+        match cx.replica.machine().changes(&watch.question(last)) {
             Ok(Lookup::Ready(found)) => {
                 *steps = steps.saturating_sub(SCAN_SLICE_STEPS / 4);
-                self.changes_found(replica, now, watch, found, out);
+                self.changes_found(cx, watch, found);
             }
             Ok(Lookup::Disk(_)) => {
                 // While it waited for a change, no timer watched its deadline.
-                self.admission.expects_deadline(ticket.deadline);
-                self.watches.searches.add(watch);
+                cx.admission.expects_deadline(ticket.deadline);
+                self.searches.add(watch);
             }
-            Err(fault) => self.watch_failed(replica, now, &watch, &fault, out),
+            Err(fault) => watch_failed(cx, &watch, &fault),
         }
     }
 
     /// Answers a watch with what was found. If that is nothing, it continues after it.
-    fn changes_found<L: LogStore, S: StateMachine>(
+    fn changes_found(
         &mut self,
-        replica: &Replica<L, S>,
-        now: Nanos,
+        cx: &mut Context<impl LogStore, impl Reader>,
         mut watch: Watch,
         found: Changes,
-        out: &mut Vec<Action>,
     ) {
         if !found.changes.is_empty() {
-            return self.end_watch(replica, now, &watch, found, out);
+            return end_watch(cx, &watch, found);
         }
         watch.next = watch.next.max(found.through.next());
-        self.watches.ready.extend([watch]);
+        self.ready.extend([watch]);
     }
 
-    fn end_watch<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &Replica<L, S>,
-        now: Nanos,
-        watch: &Watch,
-        changes: Changes,
-        out: &mut Vec<Action>,
-    ) {
-        let response = Response::Changes { floor: replica.first_change(), changes };
-        self.admission.end(now, &watch.ticket, response, out);
+    /// Answers the waiting watches of clients that may no longer read their range.
+    fn judge_waiting(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
+        let changed_at = cx.replica.apply().user_changes().applied_at();
+        if self.judged_at == changed_at && self.judged_to.is_none() {
+            return;
+        }
+        let after = self.judged_to.filter(|_| self.judged_at == changed_at);
+        self.judged_at = changed_at;
+
+        let is_refused = |watch: &Watch| check_again(cx, watch).is_err();
+        let (refused, judged_to) = self.waiting.take_refused(after, JUDGED_PER_TURN, is_refused);
+        self.judged_to = judged_to;
+        for watch in refused {
+            if let Err(denied) = check_again(cx, &watch) {
+                cx.end(&watch.ticket, denied);
+            }
+        }
     }
 
-    fn watch_failed<L: LogStore, S: StateMachine>(
+    /// Keeps what a search has found. Its watches are looked at next, because newer results may
+    /// replace this one.
+    fn search_ended(
         &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        watch: &Watch,
-        fault: &ReadFault,
-        out: &mut Vec<Action>,
+        cx: &mut Context<impl LogStore, impl Reader>,
+        range: &KeyRange,
+        found: Result<Changes, ReadFault>,
     ) {
-        let refused = match fault {
-            ReadFault::SnapshotTooOld { oldest, .. } => {
-                too_old(&watch.ticket, watch.next, replica.first_change().max(*oldest))
+        let (from, mut watches): (SequenceNumber, _) = self.searches.end(range);
+        watches.iter_mut().for_each(|watch| watch.ticket.path.until(Stage::ReadJob, cx.now));
+        match found {
+            Ok(found) => self.results.add(cx.now, range.clone(), from, found),
+            // Some of them may begin after the start of the history.
+            Err(ReadFault::SnapshotTooOld { .. }) => {}
+            Err(fault) => {
+                for watch in watches {
+                    watch_failed(cx, &watch, &fault);
+                }
+                return;
             }
-            ReadFault::Failed(what) => {
-                replica.read_faults.met(now, what);
-                watch.ticket.refusal(fault_code(fault), fault.to_string())
+        }
+        for watch in watches.into_iter().rev() {
+            self.ready.put_back(watch.ticket.requester(), watch);
+        }
+    }
+
+    /// Starts the next search of each size, unless one runs.
+    fn start_searches(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
+        for size in [Size::Small, Size::Large] {
+            while let Some((range, from)) = self.searches.next(size) {
+                match search::begin(cx, &range, from, size) {
+                    Begun::Job(job) => self.searches.begun(range, size, job),
+                    Begun::Ended(found) => self.search_ended(cx, &range, found),
+                    Begun::TooLarge => self.searches.is_large(&range),
+                }
             }
-        };
-        self.admission.end(now, &watch.ticket, refused, out);
+        }
     }
 }
 
@@ -453,4 +448,88 @@ fn change_bytes(action: &Action) -> usize {
         }
         _ => 0,
     }
+}
+
+impl<L: LogStore, S: Reader> Feature<L, S> for Watches {
+    fn next_wakeup(&self, _cx: &Context<L, S>) -> Option<Nanos> {
+        if self.has_runnable() {
+            return Some(Nanos::ZERO);
+        }
+        self.waiting.next_end().into_iter().chain(self.pacing.next_due()).min()
+    }
+
+    fn tick(&mut self, cx: &mut Context<L, S>) {
+        self.serve(cx);
+    }
+
+    /// Answers the watches whose deadline passed, and returns the earliest deadline of the others.
+    /// Those that wait for a change stop waiting before their deadline, and a turn looks at those
+    /// that are ready.
+    fn expire(&mut self, cx: &mut Context<L, S>) -> Nanos {
+        let mut late = self.searches.take_late(cx.now);
+        late.iter_mut().for_each(|watch| watch.ticket.path.until(Stage::ReadJob, cx.now));
+        late.extend(self.early.extract_if(.., |watch| watch.ticket.deadline <= cx.now));
+        let early = self.early.iter().map(|watch| watch.ticket.deadline);
+        let earliest = early.chain(self.searches.next_deadline()).min().unwrap_or(Nanos::MAX);
+        for watch in late {
+            cx.expired_in_queue(&watch.ticket);
+            cx.admission.finish(&watch.ticket);
+        }
+        earliest
+    }
+
+    fn job_done(&mut self, cx: &mut Context<L, S>, done: Completion) {
+        let range = self.searches.done(done.id);
+        match *done.output.downcast::<search::Output>().expect("the output of a search") {
+            None => self.searches.is_large(&range),
+            Some(mut found) => {
+                if beachdb_base::planted!(ChangesLostAfterJob)
+                    && let Ok(found) = &mut found
+                    && found.changes.is_empty()
+                {
+                    found.through = cx.replica.machine().last_seq();
+                }
+                self.search_ended(cx, &range, found);
+            }
+        }
+        self.serve(cx);
+    }
+
+    fn connection_closed(&mut self, cx: &mut Context<L, S>, conn: u64) {
+        let mut closed = self.waiting.take_closed(conn);
+        closed.extend(self.searches.take_closed(conn));
+        closed.extend(self.early.extract_if(.., |watch| watch.ticket.origin.conn == conn));
+        // Those that are ready or delayed are dropped in later turns.
+        closed.iter().for_each(|watch| cx.admission.forget(&watch.ticket));
+    }
+}
+
+/// Only the leader can begin the history, but other nodes can ask it to.
+fn may_begin_history(cx: &Context<impl LogStore, impl Reader>) -> bool {
+    cx.replica.raft().role() == Role::Leader || leadership::may_reach_leader(cx)
+}
+
+fn check_again(cx: &Context<impl LogStore, impl Reader>, watch: &Watch) -> Result<(), Response> {
+    let KeyRange { start, end } = &watch.range;
+    let end = end.as_deref().unwrap_or_default();
+    access::check_range_again(cx, &watch.ticket, start, end)?;
+    regions::check_watch_region(cx, &watch.ticket, (start, end))
+}
+
+fn end_watch(cx: &mut Context<impl LogStore, impl Reader>, watch: &Watch, changes: Changes) {
+    let response = Response::Changes { floor: cx.replica.first_change(), changes };
+    cx.end(&watch.ticket, response);
+}
+
+fn watch_failed(cx: &mut Context<impl LogStore, impl Reader>, watch: &Watch, fault: &ReadFault) {
+    let refused = match fault {
+        ReadFault::SnapshotTooOld { oldest, .. } => {
+            too_old(&watch.ticket, watch.next, cx.replica.first_change().max(*oldest))
+        }
+        ReadFault::Failed(what) => {
+            cx.replica.read_faults_mut().met(cx.now, what);
+            watch.ticket.refusal(fault_code(fault), fault.to_string())
+        }
+    };
+    cx.end(&watch.ticket, refused);
 }

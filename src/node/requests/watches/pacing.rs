@@ -59,7 +59,8 @@ impl Pacing {
         let fingerprint = newest.0 ^ start ^ end.rotate_right(8);
         let (counted, replies) = self.replies.entry(fingerprint % COUNTED_CHANGES).or_default();
         let earlier = if *counted == fingerprint { *replies } else { 0 };
-        (*counted, *replies) = (fingerprint, earlier.saturating_add(1));
+        *counted = fingerprint;
+        *replies = earlier.saturating_add(1);
         earlier < FREE_REPLIES
     }
 

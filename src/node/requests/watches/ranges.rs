@@ -183,7 +183,8 @@ mod tests {
     /// Single keys, ranges, and ranges without an end.
     fn range() -> impl Strategy<Value = KeyRange> {
         (key(), key(), 0..4_u8).prop_map(|(a, b, kind)| {
-            let (start, end) = (a.clone().min(b.clone()), a.max(b));
+            let start = a.clone().min(b.clone());
+            let end = a.max(b);
             let end = match kind {
                 0 => None,
                 1 => Some([&start[..], b"\0"].concat()),
@@ -213,7 +214,9 @@ mod tests {
                 all().filter(|(_, (range, goes))| !goes && is_wanted(range)).map(|(o, _)| o).collect()
             };
             for (a, b) in keys {
-                let (mut with_key, mut with_range, mut to_the_end) = (vec![], vec![], vec![]);
+                let mut with_key = vec![];
+                let mut with_range = vec![];
+                let mut to_the_end = vec![];
                 index.with_key(&a, |owner| with_key.push(owner));
                 index.with_range(&a, &b, |owner| with_range.push(owner));
                 index.with_range(&a, b"", |owner| to_the_end.push(owner));

@@ -84,7 +84,8 @@ impl Waiting {
 
     /// Takes out those for which there are new changes. Each continues at the first of its changes.
     pub fn take_changed(&mut self, now: Nanos, recent: &ChangeBuffer) -> Vec<Watch> {
-        let (from, last) = (self.seen.next(), recent.through());
+        let from = self.seen.next();
+        let last = recent.through();
         self.is_behind = false;
         if self.watches.is_empty() || last < from {
             self.seen = last;
@@ -97,7 +98,10 @@ impl Waiting {
             let all = self.watches.keys().copied().collect();
             return self.take_all(now, all, from);
         }
-        let (mut changed, mut owners, mut steps, mut at) = (Vec::new(), Vec::new(), 0, from);
+        let mut changed = Vec::new();
+        let mut owners = Vec::new();
+        let mut steps = 0;
+        let mut at = from;
         self.seen = last;
         recent.each_from(from, |seq, key, end| {
             if self.ranges.is_empty() {
@@ -109,13 +113,18 @@ impl Waiting {
                 self.is_behind = true;
                 return ControlFlow::Break(());
             }
-            (steps, at) = (steps + 1, seq);
+            steps = steps + 1;
+            at = seq;
             match end {
                 None => self.ranges.with_key(key, |owner| owners.push(owner)),
                 Some(end) => self.ranges.with_range(key, end, |owner| owners.push(owner)),
             }
             let found = owners.drain(..).filter_map(|owner| self.take(owner));
-            changed.extend(found.map(|watch| watch.continued(now, seq)));
+            changed.extend(found.map(|watch| {
+                let overtakes =
+                    beachdb_base::planted!(ProgressOvertakesChange) && watch.until <= now;
+                watch.continued(now, if overtakes { last.next() } else { seq })
+            }));
             ControlFlow::Continue(())
         });
         changed.extend(self.take_begun(now));
@@ -161,7 +170,8 @@ impl Waiting {
 
     /// Takes out all.
     pub fn take_rest(&mut self, now: Nanos) -> Vec<Watch> {
-        let (all, next) = (self.watches.keys().copied().collect(), self.seen.next());
+        let all = self.watches.keys().copied().collect();
+        let next = self.seen.next();
         self.take_all(now, all, next)
     }
 
@@ -182,9 +192,12 @@ impl Waiting {
     ) -> (Vec<Watch>, Option<Origin>) {
         let first = after.map_or(std::ops::Bound::Unbounded, std::ops::Bound::Excluded);
         let looked = self.watches.range((first, std::ops::Bound::Unbounded)).take(most);
-        let (mut refused, mut last, mut count) = (Vec::new(), None, 0);
+        let mut refused = Vec::new();
+        let mut last = None;
+        let mut count = 0;
         for (owner, watch) in looked {
-            (last, count) = (Some(*owner), count + 1);
+            last = Some(*owner);
+            count = count + 1;
             if is_refused(watch) {
                 refused.push(*owner);
             }

@@ -12,141 +12,299 @@
 //! others move to [`forwarding`](crate::requests::writes::forwarding), which proposes them again through
 //! the next leader.
 
-use crate::replica::raft::quorum_path::QuorumPath;
+use crate::replica::Phase;
+use crate::replica::apply::Applied;
+use crate::replica::machine::MachineState;
 use crate::replica::rows::Outcome;
-use crate::replica::rows::sessions::KeptTxn;
 use crate::replica::state_machine::StateMachine;
-use crate::replica::{Phase, Replica};
-use crate::requests::Requests;
-use crate::requests::admission::fair_queue::UserId;
-use crate::requests::admission::{Admission, Arrival, BusyReason, Ticket};
-use crate::requests::txns::Txns;
-use crate::requests::writes::forwarding::Pending;
-use crate::requests::writes::throttle::STALL_RETRY_MS_MIN;
+use crate::replica::step::{Placement, RaftAnswer, RoleChange};
+use crate::requests::admission::{Arrival, BusyReason, Ticket};
+use crate::requests::admission::{QueueStatus, access};
+use crate::requests::context::Context;
+use crate::requests::feature::Feature;
+use crate::requests::leadership;
+use crate::requests::txns::AppliedTxn;
+use beachdb_base::ReplicaId;
+use beachdb_base::txn::Txn;
+use beachdb_raft::message::Proposal;
+use checks::Backlog;
+use forwarding::Forwarding;
+use proposals::{Decision, LocalWrites, Proposals};
+use throttle::Throttle;
+use turn::Turn;
+
 use crate::types::error_reply;
-use crate::{Action, FEATURE_RANGE_DELETES, NodeConfig};
 use beachdb_base::batch::BatchRef;
-use beachdb_base::limits::MAX_RANGE_DELETES;
 use beachdb_base::trace::Stage;
 use beachdb_base::{LogIndex, Nanos, Term};
 use beachdb_engine::WriteRoom;
 use beachdb_proto as proto;
-use beachdb_proto::{ErrorCode, ErrorReply, Opcode, Response};
-use beachdb_raft as raft;
-use beachdb_raft::{Entry, LogStore, ProposeError, Role};
-use bytes::{Bytes, BytesMut};
+use beachdb_proto::{ErrorCode, Opcode, Response};
+use beachdb_raft::{Entry, LogStore, ProposeError};
+use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Range;
 
+mod checks;
+pub mod commands;
 pub mod forwarding;
 pub mod proposals;
 pub mod throttle;
-pub mod trim;
+mod turn;
 
-/// Passed deadlines are noticed this late at most, so that looking for them costs nothing.
-const EXPIRY_SCAN_NS: u64 = 5_000_000;
+/// A write that may have to be proposed (again).
+pub(crate) struct Pending {
+    pub ticket: Ticket,
+    pub batch: Bytes,
+}
 
-/// Writes admitted and not yet applied.
-#[derive(Debug, Default)]
+/// The writes that are admitted and not applied yet.
+#[derive(Default)]
 pub(crate) struct Writes {
-    /// The writes of this turn, with the position of their batch among the bytes of all since the
-    /// start. The throttle may hold tens of thousands, of which a few are proposed in each turn of
-    /// the loop: the later ones are neither moved nor counted again.
-    pub turn: VecDeque<(Ticket, Range<usize>)>,
-    /// The batches of this turn, one after the other: one allocation for the whole group, which the
-    /// log's entries then share.
-    turn_bytes: BytesMut,
-    /// The place of the first of `turn_bytes`.
-    turn_start: usize,
-    /// Just given to raft, which has not answered yet.
+    turn: Turn,
+    throttle: Throttle,
+    /// The writes that Raft is about to get, in order. It is empty between events.
     offered: Vec<Ticket>,
-    /// In the log, by index, of the term in which this node leads; not yet applied.
+    /// The writes in the log of `term`, in which this node leads, by ascending index.
     proposed: VecDeque<(LogIndex, Ticket)>,
-    /// The term of `proposed`.
     term: Term,
-    /// Proposed in older terms; not yet decided.
+    /// The undecided writes of terms in which this node no longer leads.
     orphans: BTreeMap<(LogIndex, Term), Ticket>,
-}
-
-/// What became of an entry, for who waits for it.
-#[derive(Clone)]
-pub(crate) struct Answer {
-    pub at: (LogIndex, Term),
-    pub outcome: Outcome,
-    pub txn: Option<KeptTxn>,
-}
-
-impl Answer {
-    /// Answers the write whose entry this is. The caller then calls [`Requests::answer_txns`].
-    pub fn send(
-        &self,
-        now: Nanos,
-        ticket: Ticket,
-        (admission, txns): (&mut Admission, &mut Txns),
-        out: &mut Vec<Action>,
-    ) {
-        match self.outcome {
-            Outcome::Written(outcome) | Outcome::Duplicate(outcome)
-                if ticket.txn.is_some() && outcome.failed.is_none() =>
-            {
-                txns.applied(ticket, outcome, self.txn.clone());
-            }
-            other => admission.end(now, &ticket, other.response(), out),
-        }
-    }
+    forwarding: Forwarding,
+    proposals: Proposals,
+    /// The transactions of the slice that is being answered. It is empty between events.
+    applied_txns: Vec<AppliedTxn>,
 }
 
 impl Writes {
-    /// Adds an admitted write to this turn's group. The batch is copied, once.
-    pub fn add(&mut self, ticket: Ticket, batch: BatchRef<'_>) {
-        let start = self.turn_start + self.turn_bytes.len();
-        self.turn_bytes.extend_from_slice(batch.as_bytes());
-        self.turn.push_back((ticket, start..start + batch.as_bytes().len()));
+    /// Admits a write of this node's client, or refuses it.
+    pub fn admit(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl MachineState>,
+        arrival: &Arrival,
+        batch: BatchRef<'_>,
+    ) -> Result<(), Response> {
+        self.check(cx, arrival, &batch, None)?;
+        let ticket = cx.admission.admit_write(cx.now, arrival, batch.range_deletes())?;
+        checks::count(cx, arrival.origin.conn, &batch);
+        self.add(ticket, batch);
+        Ok(())
     }
 
-    /// Adds a request to what raft is about to be given, in the order of the entries.
+    /// The checks of [`Writes::admit`], for a caller that has more of them. `txn` is the decoded
+    /// transaction, if the batch has one.
+    pub fn check(
+        &self,
+        cx: &mut Context<impl LogStore, impl MachineState>,
+        arrival: &Arrival,
+        batch: &BatchRef<'_>,
+        txn: Option<&Txn>,
+    ) -> Result<(), Response> {
+        let conn = arrival.origin.conn;
+        let mut arrival = *arrival;
+        // This comes first, so that a client learns of the leader before any other refusal.
+        if !cx.replica.leads() {
+            arrival.opcode = forwarding::forwarded_as(cx, arrival.opcode, batch.as_bytes());
+            // A stalled follower would answer BUSY, and clients would stay, although the leader has
+            // room.
+            let forwards = || {
+                cx.replica.machine().room() == WriteRoom::Ok
+                    && self.forwarding.forwards(cx, conn, arrival.opcode)
+            };
+            if !leadership::waits_for_leader(cx, arrival.opcode) && !forwards() {
+                return Err(cx.no_leader(arrival.opcode));
+            }
+        }
+        let backlog = Backlog {
+            throttle: &self.throttle,
+            turn_bytes: self.turn.bytes(),
+            proposal_bytes: 0,
+            forwarded: self.proposals.load(),
+        };
+        checks::check(cx, &backlog, &arrival, batch, txn)?;
+        access::check_session(cx, conn, batch, cx.replica.log().last().0.next())
+    }
+
+    /// Adds a checked write to this turn.
+    pub fn add(&mut self, ticket: Ticket, batch: BatchRef<'_>) {
+        self.turn.add(ticket, batch);
+    }
+
+    /// Whether writes wait until the node knows the leader, the users' rights, or the outcomes of
+    /// earlier writes.
+    pub fn are_held(&self, cx: &Context<impl LogStore, impl MachineState>) -> bool {
+        let replica = &cx.replica;
+        let is_sure =
+            || replica.knows_users() && replica.is_member() && !self.awaits_user_change(cx);
+        // A write of an earlier term may have to be proposed again, before the later ones of its
+        // connection.
+        cx.leadership.is_moving()
+            || replica.leads() && (!is_sure() || self.forwarding.has_undecided())
+    }
+
+    /// Whether another node may have acknowledged a change of users that this leader has not
+    /// applied.
+    pub fn awaits_user_change(&self, cx: &Context<impl LogStore, impl MachineState>) -> bool {
+        self.proposals.awaits_user_change(&cx.replica)
+    }
+
+    /// Ends a turn. Returns the group that the caller proposes to Raft, and then reports with
+    /// [`Writes::placed`].
+    pub fn end_turn(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl MachineState>,
+    ) -> Option<Vec<Bytes>> {
+        self.throttle.release(cx);
+        if !cx.replica.leads() || !self.forwarding.is_idle() {
+            self.forward(cx);
+        }
+        if !self.turn.has_writes() {
+            return None;
+        }
+        if self.are_held(cx) {
+            if !cx.leadership.is_moving() && cx.replica.space().log_is_full() {
+                // The entries in the log must be applied first. The log's next attempt is soon
+                // enough.
+                cx.replica.log_mut().use_reserve();
+            }
+            self.expire_turn(cx);
+            return None;
+        }
+        if cx.replica.phase() != Phase::Running {
+            for ticket in self.turn.take_tickets() {
+                cx.end(&ticket, cx.refuse_stopping(ticket.opcode));
+            }
+            return None;
+        }
+        let count = self.throttle.let_in(cx, self.turn.sizes());
+        self.offer_first(cx, count)
+    }
+
+    /// Like [`Writes::end_turn`], but without the throttle, because the node is about to stop.
+    pub fn end_last_turn(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl MachineState>,
+    ) -> Option<Vec<Bytes>> {
+        self.throttle.release(cx);
+        self.forward(cx);
+        if self.are_held(cx) { None } else { self.offer_first(cx, self.turn.len()) }
+    }
+
+    fn forward(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+        let are_held = self.are_held(cx);
+        self.forwarding.end_turn(cx, &mut self.turn, are_held);
+    }
+
+    /// Answers the writes whose deadline has passed while the throttle held them.
+    pub fn expire_throttled(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+        if self.turn.has_writes() && cx.admission.earliest_deadline() <= cx.now {
+            self.expire_turn(cx);
+            if !self.turn.has_writes() {
+                self.throttle.release(cx);
+            }
+        }
+    }
+
+    fn expire_turn(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+        for ticket in self.turn.take_late(cx.now) {
+            cx.expired_in_queue(&ticket);
+            cx.admission.finish(&ticket);
+        }
+    }
+
+    /// The group of the first `count` writes, without those that must be refused by now.
+    fn offer_first(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl MachineState>,
+        count: usize,
+    ) -> Option<Vec<Bytes>> {
+        debug_assert!(self.offered.is_empty());
+        if count == 0 {
+            return None;
+        }
+        let mut payloads = Vec::with_capacity(count);
+        let (writes, shared_bytes) = self.turn.take_first(count);
+        for Pending { mut ticket, batch } in writes {
+            let place = LogIndex(cx.replica.log().last().0.0 + 1 + payloads.len() as u64);
+            if ticket.deadline <= cx.now {
+                cx.expired_in_queue(&ticket);
+                cx.admission.finish(&ticket);
+            } else if let Err(refused) = check_space_again(cx, &batch)
+                .and_then(|()| access::check_write_again(cx, &ticket, &batch, place))
+            {
+                cx.end(&ticket, refused);
+            } else {
+                cx.admission.stages.span(Stage::Queue, ticket.admitted_at, cx.now);
+                ticket.path.until(Stage::Queue, cx.now);
+                payloads.push(batch);
+                self.offered.push(ticket);
+            }
+        }
+        unshare_if_sparse(&mut payloads, shared_bytes);
+        cx.replica.tally_mut().proposals += payloads.len() as u64;
+        (!payloads.is_empty()).then_some(payloads)
+    }
+
+    /// The caller proposes one entry for this request, and then calls [`Writes::placed`].
     pub fn offer(&mut self, ticket: Ticket) {
         self.offered.push(ticket);
     }
 
-    /// Takes out all writes of this turn.
-    pub fn take_turn(&mut self) -> Vec<Ticket> {
-        self.turn_bytes.clear();
-        self.turn.drain(..).map(|(ticket, _)| ticket).collect()
-    }
-
-    /// Takes out all writes of this turn, with their batches.
-    pub fn take_pending(&mut self) -> impl Iterator<Item = Pending> {
-        let start = self.turn_start;
-        let bytes = self.split_turn_bytes(self.turn.len());
-        self.turn.drain(..).map(move |(ticket, place)| Pending {
-            ticket,
-            batch: bytes.slice(place.start - start..place.end - start),
-        })
-    }
-
-    /// Puts writes before those of this turn.
-    pub fn put_first(&mut self, earlier: impl IntoIterator<Item = Pending>) {
-        let later: Vec<Pending> = self.take_pending().collect();
-        for Pending { ticket, batch } in earlier.into_iter().chain(later) {
-            self.add(ticket, BatchRef::of_valid(&batch));
+    /// Raft's answer to the offered writes.
+    pub fn placed(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl MachineState>,
+        answer: RaftAnswer,
+    ) {
+        let refusal = match answer {
+            Ok(Some(Placement { first, term })) => {
+                if term != self.term {
+                    self.orphan_proposed();
+                    self.term = term;
+                }
+                self.proposed.extend((first.0..).map(LogIndex).zip(self.offered.drain(..)));
+                return;
+            }
+            // The log is closing.
+            Ok(None) => ProposeError::NotLeader { leader: None },
+            Err(refusal) => refusal,
+        };
+        for ticket in self.offered.drain(..) {
+            let refused = propose_refused(cx, ticket.opcode, &refusal);
+            cx.end(&ticket, refused);
         }
     }
 
-    /// Takes out the proposed writes that are `wanted`, with their batches from `entries`, which
-    /// are consecutive.
-    pub fn take_proposed(
+    /// The role, the term, or the leader changed.
+    pub fn role_changed(
         &mut self,
-        entries: &[Entry],
-        wanted: impl Fn(&Ticket) -> bool,
-    ) -> Vec<(LogIndex, Pending)> {
+        cx: &Context<impl LogStore, impl MachineState>,
+        change: RoleChange,
+    ) {
+        if let Some((term, entries)) = change.deposed {
+            let placed = self.take_proposed(&entries);
+            self.forwarding.take_over(term, placed);
+        }
+        self.forwarding.leader_changed(cx.now);
+        self.throttle.forget_followers();
+        if change.leads {
+            self.proposals.leads(cx.replica.raft().term());
+        } else {
+            self.orphan_proposed();
+        }
+    }
+
+    /// Takes out the proposed writes that can be forwarded, with their batches from `entries`, which
+    /// are consecutive.
+    fn take_proposed(&mut self, entries: &[Entry]) -> Vec<(LogIndex, Pending)> {
         let batch_at = |index: LogIndex| {
             let place = index.0.checked_sub(entries.first()?.index.0)?;
             entries.get(place as usize).map(|entry| entry.payload.clone())
         };
         let mut taken = Vec::new();
         for (index, ticket) in std::mem::take(&mut self.proposed) {
-            match batch_at(index).filter(|_| wanted(&ticket)) {
+            match batch_at(index)
+                .filter(|_| self.forwarding.takes(ticket.origin.conn, ticket.opcode))
+            {
                 Some(batch) => taken.push((index, Pending { ticket, batch })),
                 None => self.proposed.push_back((index, ticket)),
             }
@@ -154,462 +312,257 @@ impl Writes {
         taken
     }
 
-    /// Takes out the writes of this turn whose deadline has passed.
-    pub fn take_late(&mut self, now: Nanos) -> Vec<Ticket> {
-        let mut turn = Vec::from(std::mem::take(&mut self.turn));
-        let late = turn.extract_if(.., |(ticket, _)| ticket.deadline <= now);
-        let late = late.map(|(ticket, _)| ticket).collect();
-        self.turn = turn.into();
-        if self.turn.is_empty() {
-            self.turn_bytes.clear();
-        }
-        late
-    }
-
-    /// Whether writes of this turn, or held ones, wait to be proposed.
-    pub fn has_turn(&self) -> bool {
-        !self.turn.is_empty()
-    }
-
-    /// Their bytes, about: those that expired count until the last one is gone.
-    pub fn waiting_bytes(&self) -> usize {
-        self.turn_bytes.len()
-    }
-
-    /// The bytes of each, in order.
-    pub fn turn_sizes(&self) -> impl Iterator<Item = usize> {
-        self.turn.iter().map(|(_, range)| range.len())
-    }
-
-    /// Takes the bytes of the first `count` writes of this turn out.
-    fn split_turn_bytes(&mut self, count: usize) -> Bytes {
-        if count == self.turn.len() {
-            let bytes = self.turn_bytes.split().freeze();
-            self.turn_start += bytes.len();
-            // The next turn is about as large: its memory does not grow write by write.
-            self.turn_bytes.reserve(bytes.len());
-            return bytes;
-        }
-        let end = self.turn[count].1.start;
-        let bytes = self.turn_bytes.split_to(end - self.turn_start).freeze();
-        self.turn_start = end;
-        // The log shares this memory now, so a write that does not fit behind the others copies
-        // them all: not one after the other.
-        let (left, room) = (self.turn_bytes.len(), self.turn_bytes.capacity());
-        if room - left < left / 2 {
-            self.turn_bytes.reserve(left);
-        }
-        bytes
-    }
-
-    /// Raft accepted the offered writes; the first is at `first`.
-    pub fn proposed(&mut self, first: LogIndex, term: Term) {
-        self.orphan(term);
-        let mut index = first;
-        for ticket in self.offered.drain(..) {
-            self.proposed.push_back((index, ticket));
-            index = index.next();
-        }
-    }
-
-    /// This node does not lead in the term of what it proposed (any more).
-    pub fn orphan(&mut self, term: Term) {
-        if term != self.term {
-            self.leadership_lost();
-            self.term = term;
-        }
-    }
-
-    /// This node does not lead any more, perhaps in the same term.
-    pub fn leadership_lost(&mut self) {
+    fn orphan_proposed(&mut self) {
         let waiting = self.proposed.drain(..);
         self.orphans.extend(waiting.map(|(index, ticket)| ((index, self.term), ticket)));
     }
 
-    /// An entry was applied; whoever waits for something at its index is answered: `leader` is
-    /// where clients reach who leads, if another node does.
-    pub fn applied(
-        &mut self,
-        now: Nanos,
-        answer: Answer,
-        (leader, quorum): (&str, &mut QuorumPath),
-        (admission, txns): (&mut Admission, &mut Txns),
-        out: &mut Vec<Action>,
-    ) {
-        let (index, term) = answer.at;
-        if let Some((_, mut ticket)) = self.proposed.pop_front_if(|(at, _)| *at == index) {
-            quorum.attribute(index, &mut ticket.path, &mut admission.stages);
-            ticket.path.until(Stage::Apply, now);
-            if term == self.term {
-                answer.send(now, ticket, (admission, txns), out);
-            } else {
-                admission.end(now, &ticket, superseded(&ticket, leader), out);
-            }
-        }
-        while let Some(orphan) = self.orphans.first_entry().filter(|o| o.key().0 <= index) {
-            let ((_, proposed_in), mut ticket) = orphan.remove_entry();
-            ticket.path.until(Stage::Commit, now);
-            let ours = proposed_in == term || beachdb_base::planted!(OrphanTakesAnyEntry);
-            if ours {
-                answer.send(now, ticket, (admission, txns), out);
-            } else {
-                admission.end(now, &ticket, superseded(&ticket, leader), out);
-            }
-        }
+    /// These committed entries are about to be applied.
+    pub fn will_apply(&mut self, entries: &[Entry]) {
+        self.forwarding.will_apply(entries);
     }
 
-    /// A snapshot of everything up to `index` took the place of the entries: what became of ours
-    /// cannot be known.
+    /// The transactions that were applied. Their replies may need reads.
+    pub fn take_applied_txns(&mut self) -> Vec<AppliedTxn> {
+        std::mem::take(&mut self.applied_txns)
+    }
+
+    /// A snapshot has replaced the entries up to `at`, so the outcomes of their writes are unknown.
     pub fn installed(
         &mut self,
-        now: Nanos,
-        index: LogIndex,
-        leader: &str,
-        admission: &mut Admission,
-        out: &mut Vec<Action>,
+        cx: &mut Context<impl LogStore, impl MachineState>,
+        at: (LogIndex, Term),
     ) {
-        let mut gone: Vec<Ticket> = Vec::new();
-        while let Some((_, ticket)) = self.proposed.pop_front_if(|(at, _)| *at <= index) {
-            gone.push(ticket);
-        }
-        gone.extend(self.orphans.extract_if(.., |(at, _), _| *at <= index).map(|(_, t)| t));
-        for mut ticket in gone {
-            ticket.path.until(Stage::Commit, now);
-            let message = "leadership was lost, and a snapshot replaced the log entry of the write, which may or may not have been applied";
-            let unknown = proto::Effect::lost(ticket.opcode);
-            let response = not_leader(unknown, leader, message);
-            admission.end(now, &ticket, response, out);
-        }
-    }
-
-    /// Takes out all writes whose effect is not decided, and will not be here.
-    pub fn take_undecided(&mut self) -> Vec<Ticket> {
-        let proposed = self.proposed.drain(..).map(|(_, ticket)| ticket);
-        proposed.chain(std::mem::take(&mut self.orphans).into_values()).collect()
-    }
-
-    /// The writes whose effect is not decided, each with its place in the log; none when this node
-    /// does not lead any more.
-    pub fn undecided(&self) -> impl Iterator<Item = (Option<LogIndex>, &Ticket)> {
-        let proposed = self.proposed.iter().map(|(index, ticket)| (Some(*index), ticket));
-        proposed.chain(self.orphans.values().map(|ticket| (None, ticket)))
-    }
-
-    /// Orphans whose deadline has passed leave: their entries may never come.
-    pub fn drop_expired_orphans(&mut self, now: Nanos, admission: &mut Admission) {
-        for (_, ticket) in self.orphans.extract_if(.., |_, ticket| ticket.deadline <= now) {
-            admission.finish(&ticket);
-        }
-    }
-}
-
-/// Another entry is applied where this write was proposed: it never will be.
-fn superseded(ticket: &Ticket, leader: &str) -> Response {
-    let message = "leadership was lost before the write was committed, and another log entry replaced it; the write was not applied";
-    not_leader(proto::Effect::refused(ticket.opcode), leader, message)
-}
-
-pub(super) fn not_leader(
-    effect: proto::Effect,
-    leader: &str,
-    message: impl Into<String>,
-) -> Response {
-    Response::Error(ErrorReply {
-        leader: leader.to_owned(),
-        ..ErrorReply::new(ErrorCode::NotLeader, effect, message)
-    })
-}
-
-impl Requests {
-    /// What raft's refusal means to the one who asked.
-    pub(crate) fn propose_refused<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        opcode: Opcode,
-        refusal: &ProposeError,
-    ) -> Response {
-        let effect = proto::Effect::refused(opcode);
-        match refusal {
-            ProposeError::NotLeader { .. } => replica.no_leader(opcode),
-            ProposeError::UnknownMember
-            | ProposeError::AlreadyMember(_)
-            | ProposeError::Impossible(_) => {
-                error_reply(ErrorCode::BadRequest, effect, refusal.to_string())
-            }
-            ProposeError::Transferring { .. }
-            | ProposeError::TooManyUncommitted { .. }
-            | ProposeError::ChangeInFlight { .. }
-            | ProposeError::NoCommitInTerm
-            | ProposeError::NotCaughtUp { .. }
-            | ProposeError::NoMajorityLeft { .. } => self.admission.busy(
-                effect,
-                BusyReason::Turn,
-                crate::replica::raft::peers::NO_LEADER_RETRY_MS,
-                refusal.to_string(),
-            ),
-        }
-    }
-
-    /// Whether a write may be admitted at all.
-    pub(crate) fn check_writable<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        arrival: &Arrival,
-        batch: &BatchRef<'_>,
-    ) -> Result<(), Response> {
-        let opcode = arrival.opcode;
-        if replica.raft.role() != Role::Leader
-            && !self.waits_for_leader(replica, opcode)
-            // A stalled follower would answer BUSY, after which clients stay, although the leader
-            // has room.
-            && (replica.machine.room() != WriteRoom::Ok || !self.forwards(replica, now, arrival))
+        let proposed =
+            std::iter::from_fn(|| self.proposed.pop_front_if(|(index, _)| *index <= at.0));
+        let orphans = self.orphans.extract_if(.., |(index, _), _| *index <= at.0);
+        for mut ticket in
+            proposed.map(|(_, ticket)| ticket).chain(orphans.map(|(_, ticket)| ticket))
         {
-            return Err(replica.no_leader(opcode));
+            ticket.path.until(Stage::Commit, cx.now);
+            let message = "leadership was lost, and a snapshot replaced the log entry of the write, \
+                which may or may not have been applied";
+            cx.end(&ticket, cx.not_leader(proto::Effect::lost(ticket.opcode), message));
         }
-        self.check_uncommitted(replica, arrival.user, batch, 0)?;
-        self.check_space_for(replica, batch)?;
-        self.check_pace(replica, now, arrival, batch.as_bytes().len())
+        self.forwarding.installed(cx, at);
     }
 
-    /// Range deletes need software that knows them on every member, and the live ones are bounded:
-    /// apply cannot refuse.
-    pub(crate) fn check_range_deletes<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        batch: &BatchRef<'_>,
-    ) -> Result<(), Response> {
-        if !batch.has_range_deletes() {
-            return Ok(());
+    /// The data directory is in doubt, so nothing is proposed any more. After the handover, nothing
+    /// is applied either.
+    pub fn answer_in_doubt(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+        for ticket in self.forwarding.take_waiting().into_iter().chain(self.turn.take_tickets()) {
+            cx.end(&ticket, cx.refuse_in_doubt(ticket.opcode));
         }
-        self.check_feature(replica, "range deletes", FEATURE_RANGE_DELETES)?;
-        let live = replica.machine.range_deletes()
-            + self.admission.range_deletes()
-            + self.proposals.range_deletes();
-        let added = batch.range_deletes();
-        if live + added <= MAX_RANGE_DELETES {
-            return Ok(());
-        }
-        let message = format!(
-            "pending range deletes count as {live}, this write would add {added}, and the limit is \
-             {MAX_RANGE_DELETES}; long keys count more than once"
-        );
-        Err(self.admission.busy(
-            proto::Effect::NotApplied,
-            BusyReason::Stall,
-            STALL_RETRY_MS_MIN,
-            message,
-        ))
-    }
-
-    /// What waits for its commit is bounded (raft would refuse the whole turn). `ahead`: bytes that
-    /// are proposed together with the batch, and are not in this turn.
-    pub(super) fn check_uncommitted<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        user: UserId,
-        batch: &BatchRef<'_>,
-        ahead: usize,
-    ) -> Result<(), Response> {
-        let waiting = replica.raft.uncommitted_bytes() + self.writes.turn_bytes.len() + ahead;
-        let NodeConfig { raft, request_memory, .. } = &replica.config;
-        let max = raft.max_uncommitted_bytes.min(request_memory.uncommitted_bytes);
-        let max = self.admission.part_of(max, user);
-        if waiting == 0 || waiting + batch.as_bytes().len() <= max {
-            return Ok(());
-        }
-        let message = format!("{waiting} bytes wait to be committed, and the limit is {max}");
-        Err(self.admission.busy(proto::Effect::NotApplied, BusyReason::Commit, 0, message))
-    }
-
-    pub(super) fn check_space_for<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        batch: &BatchRef<'_>,
-    ) -> Result<(), Response> {
-        let reason = replica.read_only_reason().filter(|_| !batch.needs_no_space());
-        let reason = reason.or_else(|| replica.replicated.alarms().reason(batch));
-        let Some(message) = reason else { return Ok(()) };
-        self.admission.counters.no_space += 1;
-        Err(Response::Error(ErrorReply {
-            retry_after_ms: crate::replica::disk::space::RETRY_AFTER_MS,
-            ..ErrorReply::new(ErrorCode::NoSpace, proto::Effect::NotApplied, message)
-        }))
-    }
-
-    /// Proposes the writes of this turn as one group, without those whose deadline passed. While
-    /// leadership moves they wait (`drain`) or it is not known who may write (`access`), and as
-    /// long as `throttle` holds them. The caller kicks the log.
-    pub(crate) fn propose_turn<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) {
-        self.release_held(replica, now);
-        if replica.raft.role() != Role::Leader || !self.forwarding.is_idle() {
-            self.forward_turn(replica, now, out);
-        }
-        if self.writes.turn.is_empty() {
+        if !cx.replica.space().data_dir().has_left_cluster() {
             return;
         }
-        if self.holds_writes(replica) {
-            if !self.moving.is_on() && replica.space.log_is_full() {
-                // What is in the log must be applied first. Its next try is soon enough.
-                replica.log.use_reserve();
-            }
-            return self.expire_turn(replica, now, out);
-        }
-        if replica.phase != Phase::Running {
-            return self.refuse_turn(replica, now, out);
-        }
-        let open = self.let_in(replica, now);
-        self.propose_first(replica, now, open, out);
-        if self.writes.has_turn() && self.admission.earliest_deadline() <= now {
-            self.expire_turn(replica, now, out);
-            if !self.writes.has_turn() {
-                self.release_held(replica, now);
-            }
+        let proposed = self.proposed.drain(..).map(|(_, ticket)| ticket);
+        let orphans = std::mem::take(&mut self.orphans).into_values();
+        for ticket in proposed.chain(orphans).chain(self.forwarding.take_undecided()) {
+            let message = format!(
+                "this node has lost its data directory, and the write may or may not have been \
+                 applied: {}",
+                cx.replica.space().data_dir().doubt()
+            );
+            let unknown = proto::Effect::lost(ticket.opcode);
+            cx.end(&ticket, error_reply(ErrorCode::Internal, unknown, message));
         }
     }
 
-    /// Proposes the first `count` writes of this turn.
-    fn propose_first<L: LogStore, S: StateMachine>(
+    /// Decides another node's proposal. The caller proposes its payloads, and then calls
+    /// [`Writes::reply_to_proposal`].
+    pub fn decide_proposal(
         &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        count: usize,
-        out: &mut Vec<Action>,
-    ) {
-        if count == 0 {
-            return;
-        }
-        let start = self.writes.turn_start;
-        let bytes = self.writes.split_turn_bytes(count);
-        let mut turn = std::mem::take(&mut self.writes.turn);
-        let mut payloads: Vec<Bytes> = Vec::with_capacity(count);
-        for (mut ticket, place) in turn.drain(..count) {
-            let batch = bytes.slice(place.start - start..place.end - start);
-            if ticket.deadline <= now {
-                self.expired_in_queue(replica, now, &ticket, out);
-                self.admission.finish(&ticket);
-            } else if let Err(refused) = self
-                .check_space_again(replica, &batch)
-                .and_then(|()| self.check_write_again(replica, now, &ticket, &batch))
-            {
-                self.admission.end(now, &ticket, refused, out);
-            } else {
-                self.admission.stages.span(Stage::Queue, ticket.admitted_at, now);
-                ticket.path.until(Stage::Queue, now);
-                payloads.push(batch);
-                self.writes.offered.push(ticket);
-            }
-        }
-        self.writes.turn = turn;
-        if payloads.is_empty() {
-            return;
-        }
-        // They stay in memory, and what was refused or came too late is not to stay with them.
-        if payloads.iter().map(Bytes::len).sum::<usize>() < bytes.len() / 2 {
-            payloads.iter_mut().for_each(|payload| *payload = Bytes::copy_from_slice(payload));
-        }
-        replica.use_reserve_for_deletes();
-        replica.tally.proposals += payloads.len() as u64;
-        self.step_raft(replica, now, raft::Event::Propose(payloads), out);
-        self.refuse_offered(replica, now, out);
-    }
-
-    /// The log index of the next write, if no other entry comes before it.
-    pub(crate) fn next_place<L: LogStore, S: StateMachine>(
-        &self,
-        replica: &Replica<L, S>,
-    ) -> LogIndex {
-        LogIndex(replica.log.last().0.0 + self.writes.offered.len() as u64 + 1)
-    }
-
-    /// Answers what was offered to raft and not taken.
-    pub(crate) fn refuse_offered<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) {
-        let refusal = replica.refusal.take().unwrap_or(ProposeError::NotLeader { leader: None });
-        if self.writes.offered.is_empty() {
-            return;
-        }
-        for ticket in std::mem::take(&mut self.writes.offered) {
-            let refused = self.propose_refused(replica, ticket.opcode, &refusal);
-            self.admission.end(now, &ticket, refused, out);
-        }
-    }
-
-    /// The log may have found the disk full after this turn's writes were admitted, or an alarm may
-    /// have been raised.
-    fn check_space_again<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        batch: &[u8],
-    ) -> Result<(), Response> {
-        if !replica.space.log_is_full() && !replica.replicated.alarms().is_raised() {
-            return Ok(());
-        }
-        self.check_space_for(
-            replica,
-            &BatchRef::parse(batch).expect("it was validated at admission"),
-        )
-    }
-
-    /// Answers a request that expired before anything was done for it.
-    pub(crate) fn expired_in_queue<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        ticket: &Ticket,
-        out: &mut Vec<Action>,
-    ) {
-        if self.admission.is_open(ticket) {
-            self.admission.counters.expired_in_queue += 1;
-            replica.rate_limited.expired.note(now.since(ticket.deadline));
-            replica.rate_limited.tell(now, &mut replica.trace);
-            let effect = proto::Effect::refused(ticket.opcode);
-            self.admission.reply(now, ticket, ticket.expired(now, effect), out);
-        }
-    }
-
-    /// Whether writes wait until the node knows the leader, the users' rights, or the outcomes of
-    /// earlier writes.
-    pub(crate) fn holds_writes<L: LogStore, S: StateMachine>(
-        &self,
-        replica: &Replica<L, S>,
-    ) -> bool {
-        let leads = replica.raft.role() == Role::Leader;
-        let is_sure = || {
-            replica.knows_users()
-                && replica.is_member()
-                && !self.proposals.awaits_user_change(replica)
+        cx: &mut Context<impl LogStore, impl MachineState>,
+        sender: (ReplicaId, Term),
+        proposal: &Proposal,
+    ) -> Option<Decision> {
+        let local = LocalWrites {
+            are_held: self.are_held(cx),
+            turn_bytes: self.turn.bytes(),
+            throttle: &mut self.throttle,
         };
-        // A write of an earlier term may have to be proposed again, before the later ones of its
-        // connection.
-        self.moving.is_on() || leads && (!is_sure() || self.forwarding.has_undecided())
+        self.proposals.decide(cx, local, sender, proposal)
     }
 
-    /// Proposes all writes that wait, also those that are held: the node is about to stop.
-    pub(crate) fn propose_all<L: LogStore, S: StateMachine>(
+    pub fn reply_to_proposal(
         &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        out: &mut Vec<Action>,
+        cx: &mut Context<impl LogStore, impl MachineState>,
+        decision: Decision,
+        placement: Option<Placement>,
     ) {
-        self.release_held(replica, now);
-        self.forward_turn(replica, now, out);
-        if !self.holds_writes(replica) {
-            self.propose_first(replica, now, self.writes.turn.len(), out);
+        self.proposals.reply(cx, decision, placement);
+    }
+
+    pub const fn forwarding_mut(&mut self) -> &mut Forwarding {
+        &mut self.forwarding
+    }
+
+    pub const fn throttle(&self) -> &Throttle {
+        &self.throttle
+    }
+
+    pub const fn throttle_mut(&mut self) -> &mut Throttle {
+        &mut self.throttle
+    }
+
+    /// The state of the queue, with the time for which a write that arrives at `now` would be held.
+    pub fn queue_status(
+        &self,
+        cx: &Context<impl LogStore, impl MachineState>,
+        now: Nanos,
+    ) -> QueueStatus {
+        let queue = cx.admission.queue();
+        let held_ms = checks::whole_ms(self.throttle.held_ns(&cx.replica, now, self.turn.bytes()));
+        QueueStatus { retry_after_ms: queue.retry_after_ms.max(held_ms), ..queue }
+    }
+}
+
+impl<L: LogStore, S: MachineState> Feature<L, S> for Writes {
+    fn next_wakeup(&self, cx: &Context<L, S>) -> Option<Nanos> {
+        if !self.turn.has_writes() && self.forwarding.is_idle() {
+            return None;
+        }
+        let are_held = self.are_held(cx);
+        let turn = (self.turn.has_writes() && !are_held).then(|| self.throttle.due_at());
+        turn.into_iter().chain(self.forwarding.due_at(cx, are_held)).min()
+    }
+
+    fn expire(&mut self, cx: &mut Context<L, S>) -> Nanos {
+        // The end of the turn answers those that are not proposed yet.
+        let mut earliest = self.turn.earliest_deadline();
+        let proposed = self.proposed.iter().map(|(index, ticket)| (Some(*index), ticket));
+        for (index, ticket) in proposed.chain(self.orphans.values().map(|ticket| (None, ticket))) {
+            if !cx.admission.is_open(ticket) {
+                continue;
+            }
+            if ticket.deadline > cx.now {
+                earliest = earliest.min(ticket.deadline);
+                continue;
+            }
+            let waits_for = match index {
+                Some(index) if index <= cx.replica.raft().commit() => Stage::Apply,
+                Some(index) if index <= cx.replica.io().durable().to() => Stage::Replicate,
+                Some(_) => Stage::Sync,
+                None => Stage::Commit,
+            };
+            let mut ticket = ticket.clone();
+            ticket.path.until(waits_for, cx.now);
+            expired_after_propose(cx, &ticket);
+        }
+        // The entry of an orphan may never be decided, so it leaves the queue now.
+        for (_, ticket) in self.orphans.extract_if(.., |_, ticket| ticket.deadline <= cx.now) {
+            cx.admission.finish(&ticket);
+        }
+        earliest.min(self.forwarding.expire(cx))
+    }
+
+    /// Answers the writes that were proposed at the entry's index.
+    fn applied(&mut self, cx: &mut Context<L, S>, entry: &Applied) {
+        self.proposals.applied(entry);
+        if self.forwarding.has_undecided() {
+            self.forwarding.applied(cx, entry, &mut self.applied_txns);
+        }
+        if let Some((_, mut ticket)) = self.proposed.pop_front_if(|(at, _)| *at == entry.index) {
+            cx.replica.io_mut().attribute(entry.index, &mut ticket.path, &mut cx.admission.stages);
+            ticket.path.until(Stage::Apply, cx.now);
+            if entry.term == self.term {
+                answer_write(cx, entry, ticket, &mut self.applied_txns);
+            } else {
+                superseded(cx, &ticket);
+            }
+        }
+        while let Some(orphan) = self.orphans.first_entry().filter(|o| o.key().0 <= entry.index) {
+            let ((_, term), mut ticket) = orphan.remove_entry();
+            ticket.path.until(Stage::Commit, cx.now);
+            if term == entry.term || beachdb_base::planted!(OrphanTakesAnyEntry) {
+                answer_write(cx, entry, ticket, &mut self.applied_txns);
+            } else {
+                superseded(cx, &ticket);
+            }
         }
     }
 
-    /// When unanswered requests should be looked at for passed deadlines.
-    pub(crate) fn next_expiry_scan(&self) -> Nanos {
-        self.admission.earliest_deadline().max(self.last_expiry_scan.plus(EXPIRY_SCAN_NS))
+    fn connection_closed(&mut self, _cx: &mut Context<L, S>, conn: u64) {
+        self.forwarding.redirect(conn, false);
+    }
+}
+
+/// Answers the write whose entry this is. A transaction is added to `txns` instead.
+fn answer_write(
+    cx: &mut Context<impl LogStore, impl MachineState>,
+    entry: &Applied,
+    ticket: Ticket,
+    txns: &mut Vec<AppliedTxn>,
+) {
+    match entry.outcome {
+        Outcome::Written(outcome) | Outcome::Duplicate(outcome)
+            if ticket.txn.is_some() && outcome.failed.is_none() =>
+        {
+            txns.push(AppliedTxn { ticket, outcome, kept: entry.txn.clone() });
+        }
+        other => cx.end(&ticket, other.response()),
+    }
+}
+
+/// Answers a write at whose index another entry was applied.
+fn superseded(cx: &mut Context<impl LogStore, impl MachineState>, ticket: &Ticket) {
+    let message = "leadership was lost before the write was committed, and another log entry \
+        replaced it; the write was not applied";
+    cx.end(ticket, cx.not_leader(proto::Effect::refused(ticket.opcode), message));
+}
+
+/// Answers a write whose deadline has passed while it may be in a log.
+fn expired_after_propose(cx: &mut Context<impl LogStore, impl MachineState>, ticket: &Ticket) {
+    cx.admission.counters.expired_after_propose += 1;
+    let is_sure = beachdb_base::planted!(ExpiredSaysNotApplied);
+    let effect = if is_sure { proto::Effect::NotApplied } else { proto::Effect::Unknown };
+    cx.reply(ticket, ticket.expired(cx.now, effect));
+}
+
+/// The log may have become full since the write was admitted, or a client may have raised an alarm.
+fn check_space_again(
+    cx: &mut Context<impl LogStore, impl MachineState>,
+    batch: &[u8],
+) -> Result<(), Response> {
+    if !cx.replica.space().log_is_full() && !cx.replica.rows().alarms().is_raised() {
+        return Ok(());
+    }
+    checks::check_space(cx, &BatchRef::parse(batch).expect("it was validated at admission"))
+}
+
+/// The log keeps the payloads in memory. If they are less than half of the `shared_bytes` of their
+/// allocation, they are copied, so that the refused writes can be freed.
+fn unshare_if_sparse(payloads: &mut [Bytes], shared_bytes: usize) {
+    if payloads.iter().map(Bytes::len).sum::<usize>() < shared_bytes / 2 {
+        payloads.iter_mut().for_each(|payload| *payload = Bytes::copy_from_slice(payload));
+    }
+}
+
+/// What raft's refusal means to the one who asked.
+pub(crate) fn propose_refused(
+    cx: &mut Context<impl LogStore, impl MachineState>,
+    opcode: Opcode,
+    refusal: &ProposeError,
+) -> Response {
+    let effect = proto::Effect::refused(opcode);
+    match refusal {
+        ProposeError::NotLeader { .. } => cx.no_leader(opcode),
+        ProposeError::UnknownMember
+        | ProposeError::AlreadyMember(_)
+        | ProposeError::Impossible(_) => {
+            error_reply(ErrorCode::BadRequest, effect, refusal.to_string())
+        }
+        ProposeError::Transferring { .. }
+        | ProposeError::TooManyUncommitted { .. }
+        | ProposeError::ChangeInFlight { .. }
+        | ProposeError::NoCommitInTerm
+        | ProposeError::NotCaughtUp { .. }
+        | ProposeError::NoMajorityLeft { .. } => cx.admission.busy(
+            effect,
+            BusyReason::Turn,
+            crate::replica::raft::peers::NO_LEADER_RETRY_MS,
+            refusal.to_string(),
+        ),
     }
 }

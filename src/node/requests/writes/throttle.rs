@@ -21,7 +21,7 @@
 //! below the rate of a pressure of 1, the limit of uncommitted bytes refuses them.
 //!
 //! # Invariants
-//! - Nothing sleeps: [`Node::next_wakeup`] names the time. Writes leave in the order in which they
+//! - Nothing sleeps: [`Node::next_wakeup`](crate::Node::next_wakeup) names the time. Writes leave in the order in which they
 //!   came, and one whose deadline passes meanwhile is answered: nothing was done for it.
 //! - Reads, heartbeats, replication, and changes of members do not pass here. Changes of users do,
 //!   in their order; for how long they may wait only their deadline says.
@@ -30,10 +30,11 @@
 //!   until the writes that wait here have had their turn.
 
 use crate::replica::Replica;
+use crate::replica::machine::MachineState;
 use crate::replica::pace::Pace;
 use crate::replica::state_machine::StateMachine;
-use crate::requests::Requests;
-use crate::requests::admission::{Arrival, BusyReason, QueueStatus};
+use crate::requests::admission::{Arrival, BusyReason};
+use crate::requests::context::Context;
 use beachdb_base::{Nanos, ReplicaId, Term};
 use beachdb_engine::{MAX_WRITE_STALL_NS, Pressure, StallReason, WriteRoom};
 use beachdb_proto as proto;
@@ -47,14 +48,14 @@ const GROUP_NS: u64 = 1_000_000;
 /// Least advice to a client when nothing is let in: what it waits for is a flush or a compaction.
 pub(crate) const STALL_RETRY_MS_MIN: u32 = 50;
 
-/// See the module.
+/// The pace of writes, and the followers' pressure.
 #[derive(Debug, Default)]
 pub(crate) struct Throttle {
     pace: Pace,
     /// Since when writes of the turn are held, and for what.
     held: Option<(Nanos, StallReason)>,
-    /// What followers said, and when.
-    said: BTreeMap<ReplicaId, (Nanos, u8)>,
+    /// The last pressure of each follower, and when it was reported.
+    reports: BTreeMap<ReplicaId, (Nanos, u8)>,
     /// Of the fastest quorum without the leader.
     followers: Pressure,
 }
@@ -62,32 +63,30 @@ pub(crate) struct Throttle {
 impl Throttle {
     /// A term begins or ends in which this node leads.
     pub fn forget_followers(&mut self) {
-        self.said.clear();
+        self.reports.clear();
         self.followers = Pressure::default();
     }
-}
 
-impl Requests {
-    /// Refuses a write of `bytes` that would wait too long, and says for how long.
-    pub(crate) fn check_pace<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
+    /// Refuses a write of `bytes` that would wait too long, and says for how long. `ahead`: the bytes of the writes that wait before it.
+    pub fn check(
+        &self,
+        cx: &mut Context<impl LogStore, impl MachineState>,
         arrival: &Arrival,
         bytes: usize,
+        ahead: usize,
     ) -> Result<(), Response> {
-        let wait_ns = self.held_ns(replica, now);
+        let wait_ns = self.held_ns(&cx.replica, cx.now, ahead);
         // All others are refused, so an operator waits for little more than the limit, and the few
         // bytes do no harm in a stall.
         let is_operator = arrival.opcode == Opcode::Admin;
-        let is_stalled = replica.machine.room() == WriteRoom::Stalled && !is_operator;
+        let is_stalled = cx.replica.machine().room() == WriteRoom::Stalled && !is_operator;
         let may_wait = wait_ns <= MAX_WRITE_STALL_NS || is_operator;
-        let is_in_time = may_wait && now.plus(wait_ns) < arrival.deadline;
+        let is_in_time = may_wait && cx.now.plus(wait_ns) < arrival.deadline;
         if !is_stalled && (wait_ns == 0 || is_in_time) {
             return Ok(());
         }
         // By then it could go, too.
-        let ms = (wait_ns + self.write_pressure(replica).ns_for(bytes as u64)).div_ceil(1_000_000);
+        let ms = (wait_ns + self.pressure(&cx.replica).ns_for(bytes as u64)).div_ceil(1_000_000);
         let ms = u32::try_from(ms).unwrap_or(u32::MAX);
         let (reason, least, message) = if is_stalled {
             (
@@ -96,137 +95,98 @@ impl Requests {
                 "writes wait for a flush or a compaction".to_owned(),
             )
         } else {
-            let ahead = self.writes.waiting_bytes();
             let message =
                 format!("{ahead} bytes of writes are waiting, because flush and compaction lag");
             (BusyReason::Pace, 1, message)
         };
-        Err(self.admission.busy(proto::Effect::NotApplied, reason, ms.max(least), message))
+        Err(cx.admission.busy(proto::Effect::NotApplied, reason, ms.max(least), message))
     }
 
     /// A follower answered an APPEND of `term`.
-    pub(crate) fn follower_said<L: LogStore, S: StateMachine>(
+    pub fn follower_reported(
         &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
+        cx: &mut Context<impl LogStore, impl MachineState>,
         from: ReplicaId,
         term: Term,
         pressure: u8,
     ) {
-        if replica.raft.role() != Role::Leader || term != replica.raft.term() {
+        if cx.replica.raft().role() != Role::Leader || term != cx.replica.raft().term() {
             return;
         }
-        let said = &mut self.admission.throttle.said;
-        said.insert(from, (now, pressure));
-        let (members, timeout_ns) =
-            (replica.raft.membership(), replica.config.raft.election_timeout_ns);
-        said.retain(|of, (at, _)| members.is_voter(*of) && now.since(*at) < timeout_ns);
-        let mut pressures: Vec<u8> = said.values().map(|(_, pressure)| *pressure).collect();
+        let reports = &mut self.reports;
+        reports.insert(from, (cx.now, pressure));
+        let members = cx.replica.raft().membership();
+        let timeout_ns = cx.replica.config().raft.election_timeout_ns;
+        reports.retain(|of, (at, _)| members.is_voter(*of) && cx.now.since(*at) < timeout_ns);
+        let mut pressures: Vec<u8> = reports.values().map(|(_, pressure)| *pressure).collect();
         pressures.sort_unstable();
         // So many make a majority with the leader.
         pressures.truncate(members.voter_count() / 2);
-        self.admission.throttle.followers = Pressure::of_followers(pressures.pop().unwrap_or(0));
+        self.followers = Pressure::of_followers(pressures.pop().unwrap_or(0));
     }
 
     /// How much writers are slowed down.
-    pub(crate) fn write_pressure<L: LogStore, S: StateMachine>(
-        &self,
-        replica: &Replica<L, S>,
-    ) -> Pressure {
-        let own = replica.machine.pressure();
+    pub fn pressure(&self, replica: &Replica<impl LogStore, impl MachineState>) -> Pressure {
+        let own = replica.machine().pressure();
         // A node that is alone is a majority, and receives no replies that could change the last
         // value.
-        if replica.raft.membership().voter_count() > 1 {
-            own.max(self.admission.throttle.followers)
-        } else {
-            own
-        }
+        if replica.raft().membership().voter_count() > 1 { own.max(self.followers) } else { own }
     }
 
-    /// How long a write that comes now would be held.
-    pub(crate) fn held_ns<L: LogStore, S: StateMachine>(
+    /// How long a write would be held that arrives now, after `ahead` bytes of others.
+    pub fn held_ns(
         &self,
-        replica: &Replica<L, S>,
+        replica: &Replica<impl LogStore, impl MachineState>,
         now: Nanos,
+        ahead: usize,
     ) -> u64 {
-        let pressure = self.write_pressure(replica);
+        let pressure = self.pressure(replica);
         if pressure.bytes_per_s().is_none() {
             return 0;
         }
-        let ahead = pressure.ns_for(self.writes.waiting_bytes() as u64);
-        self.admission.throttle.pace.open_at().since(now).saturating_add(ahead)
-    }
-
-    /// What waits, and what BUSY would advise.
-    pub(crate) fn queue_status<L: LogStore, S: StateMachine>(
-        &self,
-        replica: &Replica<L, S>,
-        now: Nanos,
-    ) -> QueueStatus {
-        let queue = self.admission.queue();
-        let held_ms = self.held_ns(replica, now).div_ceil(1_000_000);
-        let held_ms = u32::try_from(held_ms).unwrap_or(u32::MAX);
-        QueueStatus { retry_after_ms: queue.retry_after_ms.max(held_ms), ..queue }
+        let ahead = pressure.ns_for(ahead as u64);
+        self.pace.open_at().since(now).saturating_add(ahead)
     }
 
     /// How many writes of the turn may go now, from the first on.
-    pub(crate) fn let_in<L: LogStore, S: StateMachine>(
+    pub fn let_in(
         &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
+        cx: &mut Context<impl LogStore, impl MachineState>,
+        sizes: impl Iterator<Item = usize>,
     ) -> usize {
-        let pressure = self.write_pressure(replica);
-        let rate = pressure.bytes_per_s().filter(|_| replica.raft.role() == Role::Leader);
-        let pace = &mut self.admission.throttle.pace;
-        pace.set(now, rate);
+        let pressure = self.pressure(&cx.replica);
+        let rate = pressure.bytes_per_s().filter(|_| cx.replica.raft().role() == Role::Leader);
+        let pace = &mut self.pace;
+        pace.set(cx.now, rate);
         let mut open = 0;
-        for bytes in self.writes.turn_sizes() {
-            if pace.open_at() > now {
-                self.admission.throttle.held = Some((now, pressure.reason()));
+        for bytes in sizes {
+            if pace.open_at() > cx.now {
+                self.held = Some((cx.now, pressure.reason()));
                 break;
             }
-            pace.take(now, bytes as u64);
+            pace.take(cx.now, bytes as u64);
             open += 1;
         }
         open
     }
 
     /// Charges a write that another node has proposed to the pace.
-    pub(crate) fn charge_pace<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &Replica<L, S>,
-        now: Nanos,
-        bytes: usize,
-    ) {
-        let rate = self.write_pressure(replica).bytes_per_s();
-        self.admission.throttle.pace.set(now, rate);
-        self.admission.throttle.pace.take(now, bytes as u64);
+    pub fn charge(&mut self, cx: &Context<impl LogStore, impl MachineState>, bytes: usize) {
+        let rate = self.pressure(&cx.replica).bytes_per_s();
+        self.pace.set(cx.now, rate);
+        self.pace.take(cx.now, bytes as u64);
     }
 
     /// No write is held any more, by the throttle.
-    pub(crate) fn release_held<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-    ) {
-        if let Some((since, reason)) = self.admission.throttle.held.take() {
-            replica.machine.note_stall(reason, now.since(since));
-            replica.rate_limited.held.note(now.since(since));
+    pub fn release(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+        if let Some((since, reason)) = self.held.take() {
+            cx.replica.machine().note_stall(reason, cx.now.since(since));
+            cx.admission.overload.held(cx.now.since(since));
         }
     }
 
-    /// When the turn wants to be proposed; `None`: there is none, or it waits until it is known who
-    /// leads, or who may write.
-    pub(crate) fn turn_due_at<L: LogStore, S: StateMachine>(
-        &self,
-        replica: &Replica<L, S>,
-    ) -> Option<Nanos> {
-        let wanted = self.writes.has_turn() && !self.holds_writes(replica);
-        let held = self
-            .admission
-            .throttle
-            .held
-            .map(|_| self.admission.throttle.pace.open_at().plus(GROUP_NS));
-        wanted.then(|| held.unwrap_or(Nanos::ZERO))
+    /// When the writes of the turn may be proposed.
+    pub fn due_at(&self) -> Nanos {
+        self.held.map_or(Nanos::ZERO, |_| self.pace.open_at().plus(GROUP_NS))
     }
 }

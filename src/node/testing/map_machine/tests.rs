@@ -16,7 +16,8 @@ fn changes<M: Kind>(
     max_bytes: usize,
 ) -> Result<Vec<Change>, ReadFault> {
     let last = place.machine.last_seq();
-    let (mut all, mut from) = (Vec::new(), SequenceNumber(from));
+    let mut all = Vec::new();
+    let mut from = SequenceNumber(from);
     while from <= last {
         let of = ChangesOf {
             start: b"b",
@@ -96,7 +97,8 @@ fn history<M: Kind>() -> Vec<String> {
 
 #[test]
 fn history_is_that_of_the_engine() {
-    let (engine, map) = (history::<EngineMachine>(), history::<MapMachine>());
+    let engine = history::<EngineMachine>();
+    let map = history::<MapMachine>();
     assert_eq!(engine.len(), map.len());
     for (engine, map) in engine.iter().zip(&map) {
         assert_eq!(engine, map);

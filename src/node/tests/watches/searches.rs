@@ -17,7 +17,7 @@ fn with_old_changes() -> (World, u64) {
     assert!(is_written(Some(world.answer(put))));
     let now = world.driver.node.last_seq();
     // As after an installed snapshot.
-    world.driver.node.replica.recent_changes.reset(now);
+    world.driver.node.cx.replica.apply_mut().recent_changes_mut().reset(now);
     (world, last)
 }
 
@@ -27,7 +27,7 @@ fn jobs(last: u64, max_bytes: u32) -> Request<'static> {
 }
 
 fn places(world: &World) -> usize {
-    world.driver.node.requests.admission.watches().0
+    world.driver.node.cx.admission.watches().0
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn watches_that_leave_free_their_places_and_hold_up_no_search() {
     world.driver.settle();
     assert_eq!(changes(world.reply(searched)).0, [""; 0]);
     assert_eq!(changes(world.reply(next)).0.len(), 1);
-    assert_eq!(world.driver.node.requests.admission.watches(), (0, 0));
+    assert_eq!(world.driver.node.cx.admission.watches(), (0, 0));
 }
 
 /// The client repeats its question until the search, which takes longer than the client waits, has
@@ -69,11 +69,15 @@ fn search_outlives_its_question_and_answers_the_next_ones() {
         world.driver.run_lane(Lane::Read);
         world.driver.turn();
     }
-    let (mut next, mut heard, mut replies) = (last, 0, 0);
+    let mut next = last;
+    let mut heard = 0;
+    let mut replies = 0;
     while heard < 2_000 {
         let question = world.send(jobs(next, 20_000), 1_000);
         let (found, through) = changes(Some(world.answer(question)));
-        (next, heard, replies) = (through, heard + found.len(), replies + 1);
+        next = through;
+        heard = heard + found.len();
+        replies = replies + 1;
         assert_eq!(world.sim.jobs.queued(Lane::Read), 0, "one search has found all of them");
     }
     assert!(heard == 2_000 && replies > 2, "{heard} {replies}");
@@ -93,7 +97,8 @@ fn small_searches_do_not_wait_for_a_large_one() {
     assert!(world.driver.run_lane(Lane::Read), "the look at its size");
     world.driver.settle();
     assert_eq!(world.sim.jobs.queued(Lane::Read), 1);
-    let (key, other) = (Key::of("tide"), Key::of("surf"));
+    let key = Key::of("tide");
+    let other = Key::of("surf");
     let small = [key.from(last + 1, 0), other.from(last + 1, 0)].map(|w| world.send(w, 60_000));
     world.driver.settle();
     assert_eq!(world.sim.jobs.queued(Lane::Read), 2, "one large search and one small one");

@@ -12,6 +12,7 @@
 //!   against a client. The search for them is [not repeated](super::stale_links).
 
 use super::{Answer, Asked, Before, CACHED_KEYS, Missing, Step, TxnFacts, read_all};
+use crate::replica::machine::Reader;
 use crate::replica::rows::leases::{Ending, LinkCount};
 use crate::replica::state_machine::{Lookup, SliceRange, StateMachine, VersionedSlice};
 use beachdb_base::LeaseId;
@@ -51,11 +52,7 @@ impl Listed {
 
 impl TxnFacts {
     /// The links and keys of these leases.
-    pub fn keys_of<S: StateMachine>(
-        &self,
-        ids: &[LeaseId],
-        before: &Before<'_, S>,
-    ) -> Step<Vec<Ending>> {
+    pub fn keys_of<S: Reader>(&self, ids: &[LeaseId], before: &Before<'_, S>) -> Step<Vec<Ending>> {
         let mut state = self.ask(before);
         // All leases are asked, so that one job reads everything that is missing.
         let endings: Vec<_> = ids.iter().map(|id| state.ending(*id)).collect();
@@ -69,7 +66,7 @@ impl TxnFacts {
     }
 }
 
-impl<S: StateMachine> Asked<'_, S> {
+impl<S: Reader> Asked<'_, S> {
     /// The links that `plan` adds and removes.
     pub(super) fn link_changes(
         &mut self,

@@ -18,6 +18,7 @@
 //!   [`MAX_BATCH_BYTES`] bytes of keys and compared values. With more it is refused, on every node,
 //!   because apply waits until all of them are read. Nothing is read after the limit is exceeded.
 
+use crate::replica::machine::Reader;
 use crate::replica::rows::leases::{Ending, Leases};
 use crate::replica::state_machine::{Lookup, ReadFault, SliceRange, StateMachine, VersionedSlice};
 use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
@@ -136,8 +137,9 @@ pub(crate) enum Step<T> {
 
 impl TxnFacts {
     /// Judges `txn`.
-    pub fn plan<S: StateMachine>(&mut self, txn: &Txn, before: &Before<'_, S>) -> Step<TxnVerdict> {
-        let (mut state, uses_leases) = (self.ask(before), txn.uses_leases());
+    pub fn plan<S: Reader>(&mut self, txn: &Txn, before: &Before<'_, S>) -> Step<TxnVerdict> {
+        let mut state = self.ask(before);
+        let uses_leases = txn.uses_leases();
         let verdict = Plan::new(txn, &mut state).and_then(|plan| match plan {
             Ok(plan) => {
                 Ok(state.link_changes(&plan)?.map(|links| Decision { plan, links, uses_leases }))
@@ -201,7 +203,8 @@ impl TxnFacts {
 /// Fails only if one of the first `needed` reads fails. The others may be of a branch that is not
 /// chosen. If the transaction turns out to need them, they are read again.
 fn read_all(reads: Vec<ReadAnswer>, needed: usize) -> Result<Answers, ReadFault> {
-    let (mut answers, mut size) = (Vec::new(), RangeSize::default());
+    let mut answers = Vec::new();
+    let mut size = RangeSize::default();
     for (i, read) in reads.into_iter().enumerate() {
         let answer = match read() {
             Ok(answer) => answer,
@@ -242,7 +245,7 @@ struct Asked<'a, S> {
     searched: Option<Ending>,
 }
 
-impl<S: StateMachine> Asked<'_, S> {
+impl<S: Reader> Asked<'_, S> {
     /// Asks for the version of each key that an operation of any branch names.
     fn ask_versions(&mut self, txn: &Txn) {
         for op in txn.then_ops.iter().chain(&txn.else_ops) {
@@ -332,7 +335,7 @@ impl<S: StateMachine> Asked<'_, S> {
     }
 }
 
-impl<S: StateMachine> State for Asked<'_, S> {
+impl<S: Reader> State for Asked<'_, S> {
     type Missing = Missing;
 
     fn holds(&mut self, compare: &Compare) -> Result<bool, Missing> {
@@ -490,7 +493,8 @@ mod tests {
     fn verdict(txn: &Txn, machine: &EngineMachine) -> Result<TxnVerdict, ReadFault> {
         let mut facts = TxnFacts::default();
         loop {
-            let (leases, at) = (&Leases::default(), machine.last_seq());
+            let leases = &Leases::default();
+            let at = machine.last_seq();
             match facts.plan(txn, &Before { machine, leases, at, oldest: at }) {
                 Step::Decided(verdict) => return Ok(verdict),
                 Step::Read(read) => facts.add(read()?),

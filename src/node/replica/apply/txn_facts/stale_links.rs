@@ -62,7 +62,8 @@ impl StaleLinks {
     pub fn searched(&mut self, Ending { id, keys, stale }: Ending) {
         let bytes = keys.iter().chain(&stale).map(|key| key_bytes(key)).sum();
         let set = |keys: Vec<Bytes>| keys.into_iter().map(|key| Box::from(&key[..])).collect();
-        let (attached, stale) = (set(keys), set(stale));
+        let attached = set(keys);
+        let stale = set(stale);
         self.searched.push_back(SearchedLease { id, attached, stale, bytes });
         self.evict();
     }

@@ -33,16 +33,15 @@
 //! Take the directory back: raft and engine have missed too much. A start does that, after the
 //! directory is in its place again.
 
+use crate::FatalError;
 use crate::identity;
+use crate::replica::Phase;
+use crate::replica::core::Core;
+use crate::replica::machine::Files;
 use crate::replica::state_machine::StateMachine;
-use crate::replica::{Phase, Replica};
-use crate::types::error_reply;
-use crate::{Action, FatalError};
 use beachdb_base::Nanos;
 use beachdb_engine::manifest::{parse_table_file_name, table_file_name};
 use beachdb_env::{DirFate, Disk, HeldDir, IoError, IoResult};
-use beachdb_proto as proto;
-use beachdb_proto::{ErrorCode, ErrorReply, Opcode, Request, Response};
 use beachdb_raft::{LogStore, Role};
 use beachdb_wal::LogKind;
 use std::collections::BTreeSet;
@@ -62,19 +61,19 @@ const START_AGAIN: &str = "if nothing else was removed, no data is lost: start t
 const PUT_IDENTITY_BACK: &str = "if nothing else was removed, no data is lost. Restore the file from a backup of this directory, and \
     start the node again. Without a backup, use beachd rejoin for a member of a cluster, or beachd recover for the only copy";
 
-/// See the module.
+/// The directories that the node has opened, and whether they are still in place.
 #[derive(Debug, Default)]
 pub(crate) struct DataDir {
     /// The data directory, `engine`, and `raft`. If they could not be opened at startup, a later
     /// check opens them.
     held: Option<HeldDirs>,
-    pub state: State,
+    state: State,
     /// Why the last look failed, if it did.
     look_error: Option<String>,
 }
 
 #[derive(Debug, Default)]
-pub(crate) enum State {
+enum State {
     /// As far as is known.
     #[default]
     InPlace,
@@ -108,10 +107,10 @@ pub(crate) struct Look {
 /// What it found.
 pub(crate) struct Looked {
     held: Option<HeldDirs>,
-    found: IoResult<Found>,
+    found: IoResult<Finding>,
 }
 
-enum Found {
+enum Finding {
     InPlace,
     Lost(String),
     /// These have no name. Some may have been removed by the node itself since the job was
@@ -125,7 +124,7 @@ impl Look {
         let held = match self.held.clone().map_or_else(|| hold(disk, &self.dir), Ok) {
             Ok(held) => held,
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
-                let found = Ok(Found::Lost(explain(&e.path, &DirFate::Removed)));
+                let found = Ok(Finding::Lost(explain(&e.path, &DirFate::Removed)));
                 return Looked { held: None, found };
             }
             Err(e) => return Looked { held: None, found: Err(e) },
@@ -134,37 +133,37 @@ impl Look {
         Looked { held: Some(held), found }
     }
 
-    fn look(self, disk: &dyn Disk, held: &HeldDirs) -> IoResult<Found> {
+    fn look(self, disk: &dyn Disk, held: &HeldDirs) -> IoResult<Finding> {
         // The directories come last. Otherwise, an unmount between the two checks would be reported
         // as a removal of files.
         let files = self.check_files(disk);
         for (path, dir) in held.iter() {
             let fate = dir.fate()?;
             if fate != DirFate::InPlace {
-                return Ok(Found::Lost(explain(path, &fate)));
+                return Ok(Finding::Lost(explain(path, &fate)));
             }
         }
         files
     }
 
-    fn check_files(mut self, disk: &dyn Disk) -> IoResult<Found> {
+    fn check_files(mut self, disk: &dyn Disk) -> IoResult<Finding> {
         let [engine, raft] = identity::PARTS.map(|part| self.dir.join(part));
         let there = numbers(disk, &engine, parse_table_file_name)?;
         self.live.tables.retain(|number| !there.contains(number));
         let there = numbers(disk, &raft, |name| LogKind::RaftLog.parse_file_name(name))?;
         self.live.segments.retain(|id| !there.contains(id));
         if !self.live.is_empty() {
-            return Ok(Found::Missing(self.live));
+            return Ok(Finding::Missing(self.live));
         }
         for (name, todo) in
             [(identity::NAME, PUT_IDENTITY_BACK), (identity::LOCK_NAME, START_AGAIN)]
         {
             let path = self.dir.join(name);
             if !disk.exists(&path)? {
-                return Ok(Found::Lost(what_to_do(&path, &DirFate::Removed, todo)));
+                return Ok(Finding::Lost(what_to_do(&path, &DirFate::Removed, todo)));
             }
         }
-        Ok(Found::InPlace)
+        Ok(Finding::InPlace)
     }
 }
 
@@ -232,10 +231,14 @@ impl LiveFiles {
             "{files} removed while the node ran ({count}: {named}{more}); data that was only in them is lost when the process ends"
         )
     }
+
+    pub fn of(core: &Core<impl LogStore, impl Files>) -> Self {
+        Self { segments: core.log.segments(), tables: core.machine.tables() }
+    }
 }
 
 /// Whether a directory that is gone gives such an error.
-fn may_come_from_loss(fatal: &FatalError) -> bool {
+pub(super) fn may_come_from_loss(fatal: &FatalError) -> bool {
     use io::ErrorKind::{NotADirectory, NotFound, ReadOnlyFilesystem, StaleNetworkFileHandle};
     let first: &(dyn Error + 'static) = &*fatal.source;
     let mut causes = std::iter::successors(Some(first), |&error| error.source());
@@ -282,48 +285,32 @@ impl DataDir {
     pub const fn hands_over(&self) -> bool {
         matches!(self.state, State::Lost { hands_over: true, .. })
     }
-}
-
-impl<L: LogStore, S: StateMachine> Replica<L, S> {
-    /// The directory was examined and is in place: an error that it might have explained stands for
-    /// itself.
-    pub(crate) fn directory_examined(&mut self, now: Nanos) {
-        if let State::Suspect { until, .. } = &mut self.space.data_dir.state {
-            *until = now;
-        }
-    }
-}
-
-impl<L: LogStore, S: StateMachine> Replica<L, S> {
-    pub(crate) fn live_files(&self) -> LiveFiles {
-        LiveFiles { segments: self.log.segments(), tables: self.machine.tables() }
-    }
 
     /// Takes what a look has found.
-    pub(crate) fn data_dir_looked(&mut self, looked: Looked) {
-        let now_live = self.live_files();
-        let data_dir = &mut self.space.data_dir;
-        data_dir.held = looked.held.or_else(|| data_dir.held.take());
+    pub fn checked(&mut self, core: &Core<impl LogStore, impl Files>, looked: Looked) {
+        let now_live = LiveFiles::of(core);
+
+        self.held = looked.held.or_else(|| self.held.take());
         let error = looked.found.as_ref().err().map(ToString::to_string);
-        if data_dir.look_ended(error.clone()) {
+        if self.look_ended(error.clone()) {
             match error {
                 Some(error) => log::warn!("directory: cannot be examined error={error:?}"),
                 None => log::info!("directory: can be examined again"),
             }
         }
         let reason = match looked.found {
-            Ok(Found::InPlace) => return,
-            Ok(Found::Lost(reason)) => reason,
-            Ok(Found::Missing(files)) => {
+            Ok(Finding::InPlace) => return,
+            Ok(Finding::Lost(reason)) => reason,
+            Ok(Finding::Missing(files)) => {
                 let missing = files.still_in(&now_live);
                 if missing.is_empty() {
                     return;
                 }
-                missing.explain(&self.config.dir)
+                missing.explain(&core.config.dir)
             }
             Err(_) => return,
         };
-        match &self.space.data_dir.state {
+        match &self.state {
             State::Lost { .. } => return,
             State::Suspect { fatal, .. } => {
                 log::error!(
@@ -336,100 +323,64 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         log::error!(
             "directory: lost, this node refuses writes and does not vote until it is restarted reason={reason:?}"
         );
-        let hands_over = self.raft.role() == Role::Leader && !self.is_alone();
-        self.space.data_dir.state = State::Lost { reason, hands_over };
+        let hands_over = core.raft.role() == Role::Leader && !core.is_alone();
+        self.state = State::Lost { reason, hands_over };
     }
 
-    /// Whether no other node votes.
-    fn is_alone(&self) -> bool {
-        self.raft.membership().voters().all(|voter| voter == self.id())
+    /// The loss of the directory may explain this error. The node stops unless a check confirms that.
+    pub fn suspect(&mut self, now: Nanos, fatal: FatalError) {
+        self.state = State::Suspect { fatal, until: now.plus(SUSPECT_NS) };
     }
 
-    /// The node cannot go on: stops it, unless the loss of its directory may be the cause.
-    pub(crate) fn fail(&mut self, now: Nanos, fatal: FatalError, out: &mut Vec<Action>) {
-        if self.space.has_data_dir() && may_come_from_loss(&fatal) {
-            self.space.data_dir.state = State::Suspect { fatal, until: now.plus(SUSPECT_NS) };
-            return self.look_at_space();
-        }
-        self.phase = Phase::Stopped;
-        out.push(Action::Fatal(fatal));
-    }
-
-    /// Drops every message by which others may count on this node: only what a leader says may
-    /// leave.
-    pub(crate) fn keep_promises_back(&self, first: usize, out: &mut Vec<Action>) {
-        let leads = self.space.data_dir.hands_over() && self.raft.role() == Role::Leader;
-        let may_leave = |effect: &Action| match effect {
-            Action::Send(message) => leads && message.body.is_from_leader(),
-            _ => true,
-        };
-        let kept: Vec<Action> = out.drain(first..).filter(may_leave).collect();
-        out.extend(kept);
-    }
-
-    /// Ends the node after a signal, or when the directory does not explain its error.
-    pub(crate) fn end_in_doubt(&mut self, now: Nanos, out: &mut Vec<Action>) {
-        let is_over = match &self.space.data_dir.state {
-            State::InPlace => return,
-            State::Suspect { until, .. } => *until <= now,
-            State::Lost { hands_over, .. } => self.phase != Phase::Running && !hands_over,
-        };
-        if !is_over {
-            return;
-        }
-        let fatal = match std::mem::take(&mut self.space.data_dir.state) {
-            State::Suspect { fatal, .. } => fatal,
-            State::Lost { reason, .. } => {
-                FatalError::new(crate::types::DATA_DIR, io::Error::other(reason))
-            }
-            State::InPlace => return,
-        };
-        self.phase = Phase::Stopped;
-        out.push(Action::Fatal(fatal));
-    }
-
-    /// Whether a request needs nothing but what is in memory and in open files.
-    pub(crate) fn serves_in_doubt(&self, request: &Request<'_>) -> bool {
-        match request {
-            Request::Write { .. }
-            | Request::Register
-            | Request::Admin(_)
-            | Request::Lease(_)
-            | Request::Watch { .. } => false,
-            Request::Get { .. } | Request::MultiGet(_) | Request::Scan(_) => {
-                self.confirms_reads_alone()
-            }
-            _ => true,
+    /// A check has ended. If the directory is still only suspect, it does not explain the error.
+    pub fn end_suspicion(&mut self, now: Nanos) {
+        if let State::Suspect { until, .. } = &mut self.state {
+            *until = now;
         }
     }
 
-    /// Whether a read needs no word of another node, and the state has every acknowledged write.
-    pub(crate) fn confirms_reads_alone(&self) -> bool {
-        self.is_alone() && self.raft.role() == Role::Leader && self.has_caught_up()
+    /// When the node stops with the error that made the directory suspect.
+    pub const fn suspect_until(&self) -> Option<Nanos> {
+        match self.state {
+            State::Suspect { until, .. } => Some(until),
+            State::InPlace | State::Lost { .. } => None,
+        }
     }
 
-    /// Whether reads see what is applied, even if more is committed.
-    pub(crate) fn reads_what_is_applied(&self) -> bool {
-        self.space.data_dir.is_in_doubt() && self.confirms_reads_alone()
+    /// Whether the directory is lost, and the node no longer takes part in its cluster.
+    pub const fn has_left_cluster(&self) -> bool {
+        matches!(self.state, State::Lost { hands_over: false, .. })
     }
 
-    pub(crate) fn refuse_in_doubt(&self, opcode: Opcode) -> Response {
-        let effect = proto::Effect::refused(opcode);
-        let why = match &self.space.data_dir.state {
+    /// No other voter is left to hand leadership over to.
+    pub fn end_handover(&mut self) {
+        if let State::Lost { hands_over, .. } = &mut self.state {
+            *hands_over = false;
+            log::warn!("directory: this node no longer takes part in its cluster");
+        }
+    }
+
+    /// Why the directory is in doubt; empty if it is not.
+    pub fn doubt(&self) -> String {
+        match &self.state {
             State::Lost { reason, .. } => reason.clone(),
             State::Suspect { fatal, .. } => fatal.to_string(),
             State::InPlace => String::new(),
-        };
-        let message = format!("this node has lost its data directory: {why}");
-        if !opcode.is_write() {
-            return error_reply(ErrorCode::ReadError, effect, message);
         }
-        if self.is_alone() {
-            return error_reply(ErrorCode::Internal, effect, message);
-        }
-        match self.no_leader(opcode) {
-            Response::Error(error) => Response::Error(ErrorReply { message, ..error }),
-            other => other,
+    }
+
+    /// The error with which the node ends now: after a signal, or if the directory does not explain
+    /// an earlier error.
+    pub fn take_fatal(&mut self, now: Nanos, phase: Phase) -> Option<FatalError> {
+        match std::mem::take(&mut self.state) {
+            State::Suspect { fatal, until } if until <= now => Some(fatal),
+            State::Lost { reason, hands_over: false } if phase != Phase::Running => {
+                Some(FatalError::new(crate::types::DATA_DIR, io::Error::other(reason)))
+            }
+            state => {
+                self.state = state;
+                None
+            }
         }
     }
 }

@@ -85,7 +85,8 @@ mod tests {
         for _ in 0..200 {
             let mut permissions = Permissions::default();
             for _ in 0..8 {
-                let (start, bits) = (random.below(10), random.below(4));
+                let start = random.below(10);
+                let bits = random.below(4);
                 let end = Some(start + 1 + random.below(3))
                     .filter(|end| *end <= 10)
                     .map_or(Vec::new(), key);

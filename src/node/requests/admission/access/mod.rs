@@ -14,7 +14,7 @@
 //!   node has applied it, even on open connections, and for requests that still wait to be read or
 //!   proposed.
 //! - A request is never judged by an outdated state after a restart or an election: the node first
-//!   applies the changes of users that are in its log ([`ConnectionAuth::known_from`]). Otherwise a
+//!   applies the changes of users that are in its log ([`Replica::knows_users`](crate::replica::Replica::knows_users)). Otherwise a
 //!   node that restarts would refuse every request until its log is replayed.
 //! - A wrong name and a wrong token are refused with the same message after the same work, and the
 //!   connection is closed. Only a node that has caught up can know that they are wrong. Another one
@@ -24,21 +24,20 @@
 //! then checks that this node has applied every change of users
 //! ([`proposals`](crate::requests::writes::proposals)).
 
-use crate::replica::Replica;
-use crate::replica::rows::users::{Known, Users, features_of};
+use crate::replica::machine::MachineState;
+use crate::replica::rows::users::{Known, Users};
 use crate::replica::state_machine::StateMachine;
-use crate::requests::Requests;
 use crate::requests::admission::fair_queue::UserId;
-use crate::requests::admission::session_pace::Beginner;
-use crate::requests::admission::{Arrival, BusyReason, Ticket};
+use crate::requests::admission::{BusyReason, Ticket};
+use crate::requests::context::Context;
+use crate::requests::leases;
 use crate::requests::reads::ReadWork;
 use crate::types::error_reply;
-use crate::{FEATURE_ROLES, FEATURE_USERS};
 use account::Account;
-use beachdb_base::access::{AccessChange, AccessRefusal, Rights, Secret, User};
+use beachdb_base::LogIndex;
+use beachdb_base::access::{AccessChange, Rights, Secret, User};
 use beachdb_base::batch::{BatchRef, Op, WriteBatch, prefix_end};
 use beachdb_base::txn::{Compare, Txn, TxnOp};
-use beachdb_base::{LogIndex, Nanos};
 use beachdb_proto as proto;
 use beachdb_proto::{
     AuthRequest, ErrorCode, Opcode, Request, Response, ScanRange, TraceRequest, text,
@@ -57,11 +56,11 @@ const KEY_SHOWN_BYTES: usize = 64;
 struct Credentials {
     /// The names in the certificate.
     certificate: Vec<String>,
-    said: Said,
+    login: Login,
 }
 
 #[derive(Clone, Debug, Default)]
-enum Said {
+enum Login {
     /// Nothing.
     #[default]
     Nothing,
@@ -93,20 +92,20 @@ impl ConnectionAuth {
     /// `is_sure`: who fails now would fail again.
     fn log_in(&mut self, conn: u64, users: &Users, auth: &AuthRequest<'_>, is_sure: bool) -> bool {
         let credentials = self.by_connection.entry(conn).or_default();
-        if matches!(credentials.said, Said::Wrong) {
+        if matches!(credentials.login, Login::Wrong) {
             return false;
         }
         let known = users.log_in(auth.user, auth.token.0);
-        credentials.said = match known {
-            Some(known) => Said::User(known.user.name.clone(), known.since),
-            None if is_sure => Said::Wrong,
-            None => Said::Undecided,
+        credentials.login = match known {
+            Some(known) => Login::User(known.user.name.clone(), known.since),
+            None if is_sure => Login::Wrong,
+            None => Login::Undecided,
         };
         known.is_some()
     }
 
-    fn said(&self, conn: u64) -> &Said {
-        self.by_connection.get(&conn).map_or(&Said::Nothing, |client| &client.said)
+    fn login(&self, conn: u64) -> &Login {
+        self.by_connection.get(&conn).map_or(&Login::Nothing, |client| &client.login)
     }
 
     /// The user of a connection, with the current permissions.
@@ -116,11 +115,19 @@ impl ConnectionAuth {
 
     fn known<'u>(&self, conn: u64, users: &'u Users) -> Option<&'u Known> {
         let credentials = self.by_connection.get(&conn)?;
-        match &credentials.said {
-            Said::Nothing | Said::Undecided => users.of_certificate(&credentials.certificate),
-            Said::User(name, since) => users.get(name).filter(|known| known.since == *since),
-            Said::Wrong => None,
+        match &credentials.login {
+            Login::Nothing | Login::Undecided => users.of_certificate(&credentials.certificate),
+            Login::User(name, since) => users.get(name).filter(|known| known.since == *since),
+            Login::Wrong => None,
         }
+    }
+
+    pub fn user<'u>(&self, conn: u64, users: &'u Users) -> Option<&'u User> {
+        self.known(conn, users).map(|known| &known.user)
+    }
+
+    pub fn user_id(&self, conn: u64, users: &Users) -> UserId {
+        self.known(conn, users).map_or_else(UserId::default, |known| UserId(known.since.0))
     }
 }
 
@@ -128,7 +135,7 @@ impl ConnectionAuth {
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Denied<'a> {
     /// Nobody has logged in.
-    Stranger,
+    Unauthenticated,
     /// Only an admin may do this.
     NotAdmin,
     /// The user may not write anything, and this is for writers.
@@ -184,7 +191,7 @@ fn judge<'a>(user: Option<Account<'_>>, request: &Request<'a>) -> Result<(), Den
 
 /// The user, unless it is an admin, who may do everything.
 fn bounded<'a>(user: Option<Account<'_>>) -> Result<Option<Account<'_>>, Denied<'a>> {
-    user.ok_or(Denied::Stranger).map(|user| Some(user).filter(|account| !account.user.admin))
+    user.ok_or(Denied::Unauthenticated).map(|user| Some(user).filter(|account| !account.user.admin))
 }
 
 fn may_register<'a>(user: Account<'_>) -> Result<(), Denied<'a>> {
@@ -271,7 +278,7 @@ fn may_range<'a>(
 impl Denied<'_> {
     fn into_owned(self) -> Denied<'static> {
         match self {
-            Self::Stranger => Denied::Stranger,
+            Self::Unauthenticated => Denied::Unauthenticated,
             Self::NotAdmin => Denied::NotAdmin,
             Self::NoWriter => Denied::NoWriter,
             Self::Keys { right, first, is_range } => {
@@ -283,7 +290,7 @@ impl Denied<'_> {
     fn response(&self, user: Option<Account<'_>>, opcode: Opcode) -> Response {
         let name = user.map_or("", Account::name);
         let (code, message) = match self {
-            Self::Stranger => (
+            Self::Unauthenticated => (
                 ErrorCode::Unauthenticated,
                 "this cluster requires authentication: use beachctl --user NAME --token-file FILE, AUTH user token in netcat, or a \
                  client certificate of a user"
@@ -312,372 +319,226 @@ impl Denied<'_> {
     }
 }
 
-impl Requests {
-    /// Refuses a request that the client of this connection may not send. The node does so by
-    /// itself; a driver asks about requests that it answers without the node.
-    ///
-    /// # Errors
-    /// The answer.
-    pub(crate) fn check_access<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        conn: u64,
-        request: &Request<'_>,
-    ) -> Result<(), Response> {
-        let user = self.auth.who(conn, replica.replicated.users());
-        // A client counts the requests after a refused login as refused, even if authentication is
-        // off.
-        match self.auth.said(conn) {
-            Said::Wrong if !replica.requires_login() && judge(None, request).is_err() => {
-                let effect = proto::Effect::refused(request.opcode());
-                let message = "the login of this connection was refused";
-                return Err(error_reply(ErrorCode::Unauthenticated, effect, message));
-            }
-            Said::Undecided if request.opcode().is_write() => {
-                let message =
-                    "this node could not check the login of this connection; log in again";
-                return Err(self.admission.busy(
-                    proto::Effect::NotApplied,
-                    BusyReason::Turn,
-                    0,
-                    message,
-                ));
-            }
-            _ => {}
+/// Refuses a request that the client of this connection may not send. The node does so by
+/// itself; a driver asks about requests that it answers without the node.
+///
+/// # Errors
+/// The answer.
+pub(crate) fn check(
+    cx: &mut Context<impl LogStore, impl MachineState>,
+    conn: u64,
+    request: &Request<'_>,
+) -> Result<(), Response> {
+    let user = cx.access.who(conn, cx.replica.rows().users());
+    // A client counts the requests after a refused login as refused, even if authentication is
+    // off.
+    match cx.access.login(conn) {
+        Login::Wrong if !cx.replica.requires_login() && judge(None, request).is_err() => {
+            let effect = proto::Effect::refused(request.opcode());
+            let message = "the login of this connection was refused";
+            return Err(error_reply(ErrorCode::Unauthenticated, effect, message));
         }
-        let denied = match replica.requires_login() {
-            true => judge(user, request).err(),
-            false => None,
-        };
-        let opcode = request.opcode();
-        match denied {
-            None if replica.knows_users() || can_wait(request) => Ok(()),
-            Some(denied) if replica.knows_users() => Err(denied.response(user, opcode)),
-            _ => Err(self.users_unknown(opcode)),
+        Login::Undecided if request.opcode().is_write() => {
+            let message = "this node could not check the login of this connection; log in again";
+            return Err(cx.admission.busy(proto::Effect::NotApplied, BusyReason::Turn, 0, message));
         }
+        _ => {}
     }
-
-    /// Whether the client of this connection must log in before any other request.
-    #[must_use]
-    pub(crate) fn is_stranger<L: LogStore, S: StateMachine>(
-        &self,
-        replica: &Replica<L, S>,
-        conn: u64,
-    ) -> bool {
-        let is_known = || self.auth.who(conn, replica.replicated.users()).is_some();
-        replica.requires_login() && replica.knows_users() && !is_known()
+    let denied = match cx.replica.requires_login() {
+        true => judge(user, request).err(),
+        false => None,
+    };
+    let opcode = request.opcode();
+    match denied {
+        None if cx.replica.knows_users() || can_wait(request) => Ok(()),
+        Some(denied) if cx.replica.knows_users() => Err(denied.response(user, opcode)),
+        _ => Err(users_unknown(cx, opcode)),
     }
+}
 
-    fn users_unknown(&mut self, opcode: Opcode) -> Response {
-        let message = "this node does not know all users and their permissions yet, because it has not caught up with the cluster; retry";
-        self.admission.busy(proto::Effect::refused(opcode), BusyReason::Turn, 0, message)
-    }
+/// Whether the client of this connection must log in before any other request.
+#[must_use]
+pub(crate) fn is_unauthenticated(
+    cx: &Context<impl LogStore, impl MachineState>,
+    conn: u64,
+) -> bool {
+    let is_known = || cx.access.who(conn, cx.replica.rows().users()).is_some();
+    cx.replica.requires_login() && cx.replica.knows_users() && !is_known()
+}
 
-    /// Judges a read again whose turn has come, if users changed since it was let in.
-    pub(crate) fn check_read_again<L: LogStore, S: StateMachine>(
-        &self,
-        replica: &Replica<L, S>,
-        ticket: &Ticket,
-        work: &ReadWork,
-    ) -> Result<(), Response> {
-        self.check_again(replica, ticket, |user| match work {
-            ReadWork::Get { key, .. } => may(user, READ, key),
-            ReadWork::MultiGet { keys, .. } => keys.iter().try_for_each(|key| may(user, READ, key)),
-            ReadWork::Txn(txn) => may_txn(user, txn),
-            ReadWork::Leases(_) => may_register(user),
-            ReadWork::Scan(plan) => {
-                let (start, end) = plan.range();
-                may_range(user, READ, start, end.unwrap_or_default())
-            }
-        })
-    }
+pub(crate) fn users_unknown(
+    cx: &mut Context<impl LogStore, impl MachineState>,
+    opcode: Opcode,
+) -> Response {
+    let message = "this node does not know all users and their permissions yet, because it has \
+            not caught up with the cluster; retry";
+    cx.admission.busy(proto::Effect::refused(opcode), BusyReason::Turn, 0, message)
+}
 
-    /// Judges a watch of a range again, likewise.
-    pub(crate) fn check_range_again<L: LogStore, S: StateMachine>(
-        &self,
-        replica: &Replica<L, S>,
-        ticket: &Ticket,
-        start: &[u8],
-        end: &[u8],
-    ) -> Result<(), Response> {
-        self.check_again(replica, ticket, |user| may_range(user, READ, start, end))
-    }
-
-    /// Judges a write again that is about to be proposed, likewise.
-    pub(crate) fn check_write_again<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        ticket: &Ticket,
-        batch: &[u8],
-    ) -> Result<(), Response> {
-        if let Some(txn) = ticket.txn.as_ref().filter(|_| replica.requires_login()) {
-            // This node may have applied their grants in the meantime.
-            self.check_lease_owners(replica, &ticket.arrival(), &txn.leases())?;
+/// Judges a read again whose turn has come, if users changed since it was let in.
+pub(crate) fn check_read_again(
+    cx: &Context<impl LogStore, impl MachineState>,
+    ticket: &Ticket,
+    work: &ReadWork,
+) -> Result<(), Response> {
+    check_again(cx, ticket, |user| match work {
+        ReadWork::Get { key, .. } => may(user, READ, key),
+        ReadWork::MultiGet { keys, .. } => keys.iter().try_for_each(|key| may(user, READ, key)),
+        ReadWork::Txn(txn) => may_txn(user, txn),
+        ReadWork::Leases(_) => may_register(user),
+        ReadWork::Scan(plan) => {
+            let (start, end) = plan.range();
+            may_range(user, READ, start, end.unwrap_or_default())
         }
-        if ticket.admitted_at > replica.user_changes.applied_at {
+    })
+}
+
+/// Judges a watch of a range again, likewise.
+pub(crate) fn check_range_again(
+    cx: &Context<impl LogStore, impl MachineState>,
+    ticket: &Ticket,
+    start: &[u8],
+    end: &[u8],
+) -> Result<(), Response> {
+    check_again(cx, ticket, |user| may_range(user, READ, start, end))
+}
+
+/// Judges a write again that is about to be proposed, likewise. `place`: as for [`check_session`].
+pub(crate) fn check_write_again(
+    cx: &mut Context<impl LogStore, impl MachineState>,
+    ticket: &Ticket,
+    batch: &[u8],
+    place: LogIndex,
+) -> Result<(), Response> {
+    if let Some(txn) = ticket.txn.as_ref().filter(|_| cx.replica.requires_login()) {
+        // This node may have applied their grants in the meantime.
+        leases::check_owners(cx, &ticket.arrival(), &txn.leases())?;
+    }
+    if ticket.admitted_at > cx.replica.apply().user_changes().applied_at() {
+        return Ok(());
+    }
+    let batch = BatchRef::parse(batch).expect("it was validated at admission");
+    check_again(cx, ticket, |user| match ticket.opcode {
+        Opcode::Admin => Err(Denied::NotAdmin),
+        Opcode::Register | Opcode::LeaseGrant | Opcode::LeaseRevoke => may_register(user),
+        // The batch has no reads.
+        _ if ticket.txn.is_some() => {
+            ticket.txn.as_ref().map_or(Ok(()), |txn| may_txn(user, txn).map_err(Denied::into_owned))
+        }
+        _ => may_write(user, &batch),
+    })?;
+    if ticket.opcode == Opcode::Register
+        && new_session(cx, ticket.origin.conn).as_bytes() != batch.as_bytes()
+    {
+        // The user was not known when the request arrived, so the session would have no owner.
+        return Err(users_unknown(cx, ticket.opcode));
+    }
+    check_session(cx, ticket.origin.conn, &batch, place)
+}
+
+/// Whether the client of a connection may read a key.
+pub(crate) fn may_read(
+    cx: &Context<impl LogStore, impl MachineState>,
+    conn: u64,
+    key: &[u8],
+) -> bool {
+    let user = bounded(cx.access.who(conn, cx.replica.rows().users()));
+    !cx.replica.requires_login()
+        || user.is_ok_and(|user| user.is_none_or(|user| may(user, READ, key).is_ok()))
+}
+
+fn check_again<'a>(
+    cx: &Context<impl LogStore, impl MachineState>,
+    ticket: &Ticket,
+    judge: impl FnOnce(Account<'_>) -> Result<(), Denied<'a>>,
+) -> Result<(), Response> {
+    if ticket.admitted_at > cx.replica.apply().user_changes().applied_at()
+        || !cx.replica.requires_login()
+    {
+        return Ok(());
+    }
+    let user = cx.access.who(ticket.origin.conn, cx.replica.rows().users());
+    let verdict = bounded(user).and_then(|user| user.map_or(Ok(()), judge));
+    verdict.map_err(|denied| denied.response(user, ticket.opcode))
+}
+
+/// A session belongs to the user that began it: the write of another user would be taken for a
+/// retry of the owner's write, or the reverse. Sessions that were begun without a login are
+/// open to every user. `place`: the index that the entry will have, if no other comes first.
+pub(crate) fn check_session(
+    cx: &mut Context<impl LogStore, impl MachineState>,
+    conn: u64,
+    batch: &BatchRef<'_>,
+    place: LogIndex,
+) -> Result<(), Response> {
+    let id = batch.client_id();
+    if id == 0 || !cx.replica.requires_login() {
+        return Ok(());
+    }
+    let not_applied = proto::Effect::NotApplied;
+    let begins_at = cx.replica.rows().session_begins_at(id);
+    if begins_at > cx.replica.machine().applied().0 {
+        if begins_at >= place {
+            // No entry up to this one can have begun it, so applying refuses it for good, here
+            // as on a cluster without users. Until it is proposed its place may be another one.
+            cx.replica.apply_mut().user_changes_mut().applied(cx.now);
             return Ok(());
         }
-        let batch = BatchRef::parse(batch).expect("it was validated at admission");
-        self.check_again(replica, ticket, |user| match ticket.opcode {
-            Opcode::Admin => Err(Denied::NotAdmin),
-            Opcode::Register | Opcode::LeaseGrant | Opcode::LeaseRevoke => may_register(user),
-            // The batch has no reads.
-            _ if ticket.txn.is_some() => ticket
-                .txn
-                .as_ref()
-                .map_or(Ok(()), |txn| may_txn(user, txn).map_err(Denied::into_owned)),
-            _ => may_write(user, &batch),
-        })?;
-        if ticket.opcode == Opcode::Register
-            && self.new_session(replica, ticket.origin.conn).as_bytes() != batch.as_bytes()
-        {
-            // The user was not known when the request arrived, so the session would have no owner.
-            return Err(self.users_unknown(ticket.opcode));
+        let message = format!("the owner of session {id} is not known on this node yet; retry");
+        return Err(cx.admission.busy(not_applied, BusyReason::Turn, 0, message));
+    }
+    let user = cx.access.who(conn, cx.replica.rows().users()).map(Account::name);
+    match cx.replica.rows().session_owner(id) {
+        Some(owner) if Some(owner) != user => {
+            let message = format!("session {id} belongs to another user");
+            Err(error_reply(ErrorCode::PermissionDenied, not_applied, message))
         }
-        self.check_session(replica, now, ticket.origin.conn, &batch)
+        _ => Ok(()),
     }
+}
 
-    /// The user of a connection, if there is a login.
-    pub(crate) fn user_of<'a, L, S>(
-        &self,
-        replica: &'a Replica<L, S>,
-        conn: u64,
-    ) -> Option<&'a User> {
-        self.auth.who(conn, replica.replicated.users()).map(|account| account.user)
-    }
-
-    /// The user whose share of the node this connection uses.
-    pub(crate) fn user_id<L, S>(&self, replica: &Replica<L, S>, conn: u64) -> UserId {
-        self.auth
-            .known(conn, replica.replicated.users())
-            .map_or_else(UserId::default, |known| UserId(known.since.0))
-    }
-
-    /// The name of the user of a connection, if it may use only its own leases. `None`: it may use
-    /// all of them. A client that has lost its login gets a name that owns nothing.
-    pub(crate) fn lease_user<'a, L: LogStore, S: StateMachine>(
-        &self,
-        replica: &'a Replica<L, S>,
-        conn: u64,
-    ) -> Option<&'a str> {
-        match bounded(self.auth.who(conn, replica.replicated.users())) {
-            _ if !replica.requires_login() => None,
-            Ok(user) => user.map(Account::name),
-            Err(_) => Some(""),
+/// The entry by which the client of this connection begins a session, in the name of its user,
+/// if there is one.
+pub(crate) fn new_session(cx: &Context<impl LogStore, impl MachineState>, conn: u64) -> WriteBatch {
+    match cx.access.who(conn, cx.replica.rows().users()) {
+        None => WriteBatch::register(),
+        Some(user) => {
+            let session = AccessChange::Session(user.name().to_owned());
+            WriteBatch::access(Secret(&session.encode()))
         }
     }
+}
 
-    /// Whether the client of a connection may read a key.
-    pub(crate) fn may_read<L: LogStore, S: StateMachine>(
-        &self,
-        replica: &Replica<L, S>,
-        conn: u64,
-        key: &[u8],
-    ) -> bool {
-        let user = bounded(self.auth.who(conn, replica.replicated.users()));
-        !replica.requires_login()
-            || user.is_ok_and(|user| user.is_none_or(|user| may(user, READ, key).is_ok()))
+/// AUTH. It also works while authentication is off, so that open connections can stay when it
+/// is turned on.
+pub(crate) fn log_in(
+    cx: &mut Context<impl LogStore, impl MachineState>,
+    conn: u64,
+    auth: &AuthRequest<'_>,
+) -> Response {
+    // A node that is new, or was down, may lack some users, as may one that has not applied the
+    // end of its log.
+    let last_change = cx.replica.last_user_change();
+    let has_applied = cx.replica.knows_users() && cx.replica.machine().applied().0 >= last_change;
+    let has_applied = has_applied || beachdb_base::planted!(WrongBeforeApplied);
+    let is_sure = has_applied && cx.replica.is_ready() && !cx.freshness.lags(&cx.replica, cx.now);
+    if cx.access.log_in(conn, cx.replica.rows().users(), auth, is_sure) {
+        return Response::LoggedIn;
     }
+    if !is_sure {
+        return users_unknown(cx, Opcode::Auth);
+    }
+    let message =
+        format!("no user has this name and this token{}", cx.replica.peers().newness(cx.now));
+    error_reply(ErrorCode::AuthFailed, proto::Effect::None, message)
+}
 
-    /// Judges an operator again whose wish waited for another node, likewise.
-    pub(crate) fn check_admin_again<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &Replica<L, S>,
-        ticket: &Ticket,
-    ) -> Result<(), Response> {
-        self.check_forwarded_users(replica)?;
-        self.check_again(replica, ticket, |_| Err(Denied::NotAdmin))
-    }
-
-    /// Refuses a command of an admin while another node may have acknowledged a change of users
-    /// that this leader has not applied.
-    pub(crate) fn check_forwarded_users<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &Replica<L, S>,
-    ) -> Result<(), Response> {
-        match self.proposals.awaits_user_change(replica) {
-            true => Err(self.users_unknown(Opcode::Admin)),
-            false => Ok(()),
-        }
-    }
-
-    fn check_again<'a, L: LogStore, S: StateMachine>(
-        &self,
-        replica: &Replica<L, S>,
-        ticket: &Ticket,
-        judge: impl FnOnce(Account<'_>) -> Result<(), Denied<'a>>,
-    ) -> Result<(), Response> {
-        if ticket.admitted_at > replica.user_changes.applied_at || !replica.requires_login() {
-            return Ok(());
-        }
-        let user = self.auth.who(ticket.origin.conn, replica.replicated.users());
-        let verdict = bounded(user).and_then(|user| user.map_or(Ok(()), judge));
-        verdict.map_err(|denied| denied.response(user, ticket.opcode))
-    }
-
-    /// A session belongs to the user that began it: the write of another user would be taken for a
-    /// retry of the owner's write, or the reverse. Sessions that were begun without a login are
-    /// open to every user.
-    pub(crate) fn check_session<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        conn: u64,
-        batch: &BatchRef<'_>,
-    ) -> Result<(), Response> {
-        let id = batch.client_id();
-        if id == 0 || !replica.requires_login() {
-            return Ok(());
-        }
-        let not_applied = proto::Effect::NotApplied;
-        let begins_at = replica.replicated.session_begins_at(id);
-        if begins_at > replica.machine.applied().0 {
-            if begins_at >= self.next_place(replica) {
-                // No entry up to this one can have begun it, so applying refuses it for good, here
-                // as on a cluster without users. Until it is proposed its place may be another one.
-                replica.user_changes.applied(now);
-                return Ok(());
-            }
-            let message = format!("the owner of session {id} is not known on this node yet; retry");
-            return Err(self.admission.busy(not_applied, BusyReason::Turn, 0, message));
-        }
-        let user = self.auth.who(conn, replica.replicated.users()).map(Account::name);
-        match replica.replicated.session_owner(id) {
-            Some(owner) if Some(owner) != user => {
-                let message = format!("session {id} belongs to another user");
-                Err(error_reply(ErrorCode::PermissionDenied, not_applied, message))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// The entry by which the client of this connection begins a session, in the name of its user,
-    /// if there is one.
-    pub(crate) fn new_session<L: LogStore, S: StateMachine>(
-        &self,
-        replica: &Replica<L, S>,
-        conn: u64,
-    ) -> WriteBatch {
-        match self.auth.who(conn, replica.replicated.users()) {
-            None => WriteBatch::register(),
-            Some(user) => {
-                let session = AccessChange::Session(user.name().to_owned());
-                WriteBatch::access(Secret(&session.encode()))
-            }
-        }
-    }
-
-    /// Refuses a new session to a user that has begun very many recently.
-    pub(crate) fn check_session_pace<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        conn: u64,
-    ) -> Result<(), Response> {
-        let user = self.user_of(replica, conn);
-        let may_begin = self.admission.session_pace.check(now, Beginner::of(user, conn));
-        may_begin.map_err(|wait_ns| {
-            let ms = u32::try_from(wait_ns.div_ceil(1_000_000)).unwrap_or(u32::MAX);
-            let message =
-                "too many sessions were registered recently; use one session for many writes";
-            self.admission.busy(proto::Effect::NotApplied, BusyReason::Turn, ms, message)
-        })
-    }
-
-    /// Somebody begins one.
-    pub(crate) fn pace_session<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        conn: u64,
-    ) {
-        let user = self.user_of(replica, conn);
-        self.admission.session_pace.begin(now, Beginner::of(user, conn));
-    }
-
-    /// AUTH. It also works while authentication is off, so that open connections can stay when it
-    /// is turned on.
-    pub(crate) fn log_in<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        conn: u64,
-        auth: &AuthRequest<'_>,
-    ) -> Response {
-        // A node that is new, or was down, may lack some users, as may one that has not applied the
-        // end of its log.
-        let last_change = replica.user_changes.last.min(replica.log.last().0);
-        let has_applied = replica.knows_users() && replica.machine.applied().0 >= last_change;
-        let has_applied = has_applied || beachdb_base::planted!(WrongBeforeApplied);
-        let is_sure = has_applied && replica.is_ready() && !self.lags(replica, now);
-        if self.auth.log_in(conn, replica.replicated.users(), auth, is_sure) {
-            return Response::LoggedIn;
-        }
-        if !is_sure {
-            return self.users_unknown(Opcode::Auth);
-        }
-        let message = format!("no user has this name and this token{}", replica.newness(now));
-        error_reply(ErrorCode::AuthFailed, proto::Effect::None, message)
-    }
-
-    /// An admin wants to change who may do what: a write like any other. Whether it can be is found
-    /// out when it is applied.
-    pub(crate) fn change_users<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        arrival: &Arrival,
-        change: Secret<'_>,
-    ) -> Result<(), Response> {
-        let refused = |message: String| {
-            Err(error_reply(ErrorCode::BadRequest, proto::Effect::NotApplied, message))
-        };
-        let decoded = match AccessChange::decode(change.0) {
-            Ok(decoded) => decoded,
-            Err(e) => return refused(format!("invalid change of users: {e}")),
-        };
-        if let AccessChange::Session(_) = decoded {
-            return refused("use REGISTER to register a session".into());
-        }
-        // Without a login as an admin, this would lock out the sender, and perhaps every user.
-        let admin = self.user_of(replica, arrival.origin.conn).cloned();
-        if decoded == AccessChange::Require(true) && !admin.as_ref().is_some_and(|user| user.admin)
-        {
-            return refused("authentication was not enabled. Log in as an admin first, so that you cannot lock yourself out".into());
-        }
-        // The apply step checks this only if the cluster requires logins. `--auth on` also requires
-        // them.
-        let users = replica.replicated.users();
-        if replica.requires_login() && !users.required() && users.removes_last_admin(&decoded) {
-            return refused(AccessRefusal::LastAdmin.to_string());
-        }
-        let batch = WriteBatch::access(change);
-        let batch = BatchRef::parse(batch.as_bytes()).expect("a WriteBatch is a valid batch");
-        // etcd's clients send such a change to any node, so a follower forwards it like a write.
-        let opcode =
-            if replica.may_forward_user_changes() { Opcode::Write } else { arrival.opcode };
-        self.check_writable(replica, now, &Arrival { opcode, ..*arrival }, &batch)?;
-        self.check_access_features(replica, &decoded)?;
-        let ticket = self.admission.admit(now, arrival)?;
-        self.writes.add(ticket, batch);
-        let by = admin.map_or_else(|| "\"no login\"".to_owned(), |user| user.name);
-        log::info!("users: change requested by={by} change={:?}", decoded.to_string());
-        Ok(())
-    }
-
-    /// Refuses a change that a member could not apply.
-    pub(crate) fn check_access_features<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        change: &AccessChange,
-    ) -> Result<(), Response> {
-        self.check_feature(replica, "users", FEATURE_USERS)?;
-        match features_of(change) & FEATURE_ROLES {
-            0 => Ok(()),
-            feature => self.check_feature(replica, "roles and alarms", feature),
-        }
-    }
+/// Judges an admin's command again that has waited, if users changed in the meantime.
+pub(crate) fn check_admin_again(
+    cx: &Context<impl LogStore, impl MachineState>,
+    ticket: &Ticket,
+) -> Result<(), Response> {
+    check_again(cx, ticket, |_| Err(Denied::NotAdmin))
 }
 
 #[cfg(test)]

@@ -39,7 +39,8 @@ fn is_allowed(user: &User, request: &Request<'_>) -> bool {
 /// Guarantee: U1
 #[test]
 fn keys_are_read_and_written_only_under_the_prefixes_that_were_granted() {
-    let (snapshot, bob) = (SequenceNumber::ZERO, bob());
+    let snapshot = SequenceNumber::ZERO;
+    let bob = bob();
     for (key, read, writes) in
         [(R, true, false), (W, false, true), (RW, true, true), (ELSE, false, false)]
     {
@@ -111,28 +112,28 @@ fn a_stranger_may_say_who_he_is_a_user_may_ask_how_it_goes_and_the_rest_is_for_a
     let hello =
         HelloRequest { min_version: 1, max_version: 1, name: "", cluster: "", redirect: false };
     let auth = AuthRequest { user: "bob", token: Secret(b"t") };
-    let (open, login, writer, admin) = (
-        [Request::Hello(hello), Request::Ping, Request::Auth(auth)],
-        [
-            Request::Status,
-            Request::Stats,
-            Request::Members,
-            Request::Trace(TraceRequest::Request(1)),
-        ],
-        [Request::Register],
-        [
-            Request::Users,
-            Request::Trace(TraceRequest::Slow),
-            Request::Trace(TraceRequest::Clients),
-            Request::Trace(TraceRequest::Events),
-            Request::Monitor(MonitorRequest::ALL),
-            Request::Admin(AdminRequest::Transfer(None)),
-            Request::Admin(AdminRequest::Checkpoint { dir: "d" }),
-            Request::Admin(AdminRequest::Compact { start: RW, end: b"" }),
-            Request::Admin(AdminRequest::Access(Secret(b"c"))),
-        ],
-    );
-    let (root, bob, reader) = (user(true, &[]), bob(), user(false, &[(b"", READ)]));
+    let open = [Request::Hello(hello), Request::Ping, Request::Auth(auth)];
+    let login = [
+        Request::Status,
+        Request::Stats,
+        Request::Members,
+        Request::Trace(TraceRequest::Request(1)),
+    ];
+    let writer = [Request::Register];
+    let admin = [
+        Request::Users,
+        Request::Trace(TraceRequest::Slow),
+        Request::Trace(TraceRequest::Clients),
+        Request::Trace(TraceRequest::Events),
+        Request::Monitor(MonitorRequest::ALL),
+        Request::Admin(AdminRequest::Transfer(None)),
+        Request::Admin(AdminRequest::Checkpoint { dir: "d" }),
+        Request::Admin(AdminRequest::Compact { start: RW, end: b"" }),
+        Request::Admin(AdminRequest::Access(Secret(b"c"))),
+    ];
+    let root = user(true, &[]);
+    let bob = bob();
+    let reader = user(false, &[(b"", READ)]);
     for request in open {
         assert_eq!(judge(None, &request), Ok(()), "{request:?}");
     }
@@ -142,7 +143,7 @@ fn a_stranger_may_say_who_he_is_a_user_may_ask_how_it_goes_and_the_rest_is_for_a
         (&admin, [true, false, false]),
     ] {
         for request in requests {
-            assert_eq!(judge(None, request), Err(Denied::Stranger), "{request:?}");
+            assert_eq!(judge(None, request), Err(Denied::Unauthenticated), "{request:?}");
             assert_eq!(
                 [&root, &bob, &reader].map(|user| is_allowed(user, request)),
                 may,
@@ -155,7 +156,8 @@ fn a_stranger_may_say_who_he_is_a_user_may_ask_how_it_goes_and_the_rest_is_for_a
 /// Guarantee: U1, A6
 #[test]
 fn txn_needs_the_permissions_of_every_branch() {
-    let (bob, all) = (bob(), |key: &[u8]| [key, b"0"].concat());
+    let bob = bob();
+    let all = |key: &[u8]| [key, b"0"].concat();
     let is_allowed = |txn: Txn| {
         let batch = WriteBatch::txn(&txn).unwrap();
         let request = Request::Txn(BatchRef::parse(batch.as_bytes()).unwrap());

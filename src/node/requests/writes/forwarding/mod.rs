@@ -9,6 +9,9 @@
 //!                                     applied first
 //! ```
 //!
+//! The batches of a proposal are sent once. If no reply arrives, the node sends the number alone.
+//! The leader repeats its reply, or promises that it will never append this proposal.
+//!
 //! Invariants:
 //! - A write returns to `waiting` only if it is certain that its last proposal will never be
 //!   applied. So it is applied at most once.
@@ -17,37 +20,42 @@
 //!   decided. So the writes of a connection are applied in order.
 //! - Every write keeps its place in the queue of [`admission`](crate::requests::admission), which
 //!   bounds the memory.
-//! - A write in `waiting` is refused as not applied after [`PATIENCE_TIMEOUTS`] without progress,
+//! - A write in `waiting` is refused as not applied after [a while](leadership::patience_ns) without progress,
 //!   so that its client can use another node. The other writes wait until their deadlines.
 
-use crate::Action;
+use super::turn::Turn;
+use super::{Pending, answer_write, expired_after_propose};
+use crate::replica::Phase;
+use crate::replica::apply::Applied;
+use crate::replica::machine::MachineState;
 use crate::replica::state_machine::StateMachine;
-use crate::replica::{Phase, Replica};
-use crate::requests::Requests;
-use crate::requests::admission::{Admission, Arrival, Ticket};
-use crate::requests::drain::PATIENCE_TIMEOUTS;
-use crate::requests::txns::Txns;
-use crate::requests::writes::{Answer, not_leader};
+use crate::requests::admission::access;
+use crate::requests::admission::{Admission, Ticket};
+use crate::requests::context::Context;
+use crate::requests::leadership::{self, Path};
+use crate::requests::txns::AppliedTxn;
+use crate::{FEATURE_ROLES, NodeConfig};
+use beachdb_base::batch::WriteBatch;
 use beachdb_base::batch::{BATCH_HEADER_BYTES, kind};
 use beachdb_base::trace::Stage;
 use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
 use beachdb_proto as proto;
 use beachdb_proto::Opcode;
+use beachdb_proto::peer::MAX_PROPOSED_BATCHES;
+use beachdb_proto::{ErrorCode, ErrorReply, Response};
+use beachdb_raft::Message;
+use beachdb_raft::message::{Body, Proposal, ProposalReply, Refusal};
 use beachdb_raft::{Entry, LogStore, Role};
 use bytes::Bytes;
 use sent::Sent;
 use std::collections::{BTreeSet, VecDeque};
 
-mod exchange;
 mod sent;
 
-/// A write that may have to be proposed (again).
-pub(crate) struct Pending {
-    pub ticket: Ticket,
-    pub batch: Bytes,
-}
+/// Heartbeats without a reply after which the leader is asked for it.
+const ASK_AFTER_HEARTBEATS: u64 = 2;
 
-/// See the module.
+/// The writes that this node sends to the leader.
 #[derive(Default)]
 pub(crate) struct Forwarding {
     /// The connections whose clients have asked for `NOT_LEADER` instead.
@@ -68,17 +76,6 @@ pub(crate) struct Forwarding {
     waits_since: Nanos,
 }
 
-/// Whether a node that does not lead can forward writes.
-#[derive(Clone, Copy)]
-enum Path {
-    /// To this leader.
-    Open(ReplicaId),
-    /// Not now, but writes may wait until this time.
-    Blocked(Nanos),
-    /// Clients must use another node.
-    Closed,
-}
-
 impl Forwarding {
     /// The client of a connection wants `NOT_LEADER` from a node that does not lead, or no longer
     /// does.
@@ -90,7 +87,7 @@ impl Forwarding {
         }
     }
 
-    fn takes(&self, conn: u64, opcode: Opcode) -> bool {
+    pub fn takes(&self, conn: u64, opcode: Opcode) -> bool {
         opcode != Opcode::Admin && !self.redirected.contains(&conn)
     }
 
@@ -121,26 +118,24 @@ impl Forwarding {
         }
     }
 
-    /// An entry was applied. `leader` is where clients reach the leader.
+    /// An entry was applied. A transaction that it decides is added to `txns`.
     pub fn applied(
         &mut self,
-        now: Nanos,
-        answer: &Answer,
-        leader: &str,
-        (admission, txns): (&mut Admission, &mut Txns),
-        out: &mut Vec<Action>,
+        cx: &mut Context<impl LogStore, impl MachineState>,
+        answer: &Applied,
+        txns: &mut Vec<AppliedTxn>,
     ) {
-        let (index, term) = answer.at;
+        let Applied { index, term, .. } = *answer;
         let is_at_first = self.placed.front().is_some_and(|(at, _)| *at == index);
         let takes_any = beachdb_base::planted!(OrphanTakesAnyEntry) && !self.placed.is_empty();
         if term != self.term && !takes_any {
             // A log that has a later entry of the term also has the first one.
             if term > self.term || is_at_first {
-                self.term_is_over(now, leader, admission, out);
+                self.term_is_over(cx);
             }
         } else if let Some((_, mut write)) = self.placed.pop_front_if(|_| is_at_first) {
-            write.ticket.path.until(Stage::Commit, now);
-            answer.send(now, write.ticket, (admission, txns), out);
+            write.ticket.path.until(Stage::Commit, cx.now);
+            answer_write(cx, answer, write.ticket, txns);
         } else if let Some(sent) = &mut self.sent {
             sent.applied(answer);
         }
@@ -149,33 +144,24 @@ impl Forwarding {
     /// A snapshot took the place of the entries up to `index`, which is of `term`.
     pub fn installed(
         &mut self,
-        now: Nanos,
+        cx: &mut Context<impl LogStore, impl MachineState>,
         (index, term): (LogIndex, Term),
-        leader: &str,
-        admission: &mut Admission,
-        out: &mut Vec<Action>,
     ) {
         while let Some((_, write)) = self.placed.pop_front_if(|(at, _)| *at <= index) {
             let why = "this node received a snapshot in place of the log entry of the write";
-            unknown(now, write.ticket, (why, leader), admission, out);
+            unknown(cx, write.ticket, why);
         }
         if let Some(sent) = &mut self.sent {
             sent.skipped_to(index);
         }
         if term > self.term && self.has_undecided() {
-            self.term_is_over(now, leader, admission, out);
+            self.term_is_over(cx);
         }
     }
 
     /// No more entries of `self.term` will be applied: the undecided writes wait for the next
     /// leader, if it is certain that they were not applied.
-    fn term_is_over(
-        &mut self,
-        now: Nanos,
-        leader: &str,
-        admission: &mut Admission,
-        out: &mut Vec<Action>,
-    ) {
+    fn term_is_over(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
         let mut again: Vec<Pending> = self.placed.drain(..).map(|(_, write)| write).collect();
         if let Some(sent) = self.sent.take() {
             // The entries of `sent` follow those of `placed`.
@@ -184,17 +170,17 @@ impl Forwarding {
             for (may_be_applied, Pending { ticket, .. }) in doubts.into_iter().zip(&mut writes) {
                 if may_be_applied {
                     let why = "the leader changed, and its reply to this node was lost";
-                    unknown(now, ticket, (why, leader), admission, out);
+                    unknown(cx, ticket, why);
                 } else {
                     let message = "the leader changed, and the write was not applied; it is not proposed again, because a later one may have been applied";
-                    let refused = not_leader(proto::Effect::NotApplied, leader, message);
-                    admission.end(now, &ticket, refused, out);
+                    let refused = cx.not_leader(proto::Effect::NotApplied, message);
+                    cx.end(&ticket, refused);
                 }
             }
             again.extend(writes);
         }
-        self.waits_since = now;
-        self.wait_again(again, admission);
+        self.waits_since = cx.now;
+        self.wait_again(again, &mut cx.admission);
     }
 
     /// These writes are in no log, and were admitted before all that wait.
@@ -218,48 +204,11 @@ impl Forwarding {
         let sent = self.sent.take().into_iter().flat_map(|sent| sent.writes);
         self.placed.drain(..).map(|(_, write)| write).chain(sent).map(|w| w.ticket).collect()
     }
-}
-
-/// Answers a write whose outcome this node cannot learn.
-fn unknown(
-    now: Nanos,
-    mut ticket: Ticket,
-    (why, leader): (&str, &str),
-    admission: &mut Admission,
-    out: &mut Vec<Action>,
-) {
-    ticket.path.until(Stage::Commit, now);
-    let message = format!("{why}, so the write may or may not have been applied");
-    admission.end(now, &ticket, not_leader(proto::Effect::Unknown, leader, message), out);
-}
-
-impl Requests {
-    fn path<L: LogStore, S: StateMachine>(&self, replica: &Replica<L, S>) -> Path {
-        // The answer comes from this node's own apply.
-        let cannot_apply = replica.is_read_only() || replica.serves_badly();
-        if cannot_apply || replica.is_stopping() || !replica.is_member() {
-            return Path::Closed;
-        }
-        let Some(leader) = replica.raft.leader() else {
-            let until = self.moving.lost_at().map(|at| at.plus(patience_ns(replica)));
-            return until.map_or(Path::Closed, Path::Blocked);
-        };
-        // With an entry of the leader's term, this node has applied all earlier changes of users,
-        // and decided all earlier writes.
-        let is_in_term = replica.machine.applied().1 == replica.raft.term()
-            || beachdb_base::planted!(ProposesAgainEarly);
-        let is_current = is_in_term && replica.has_caught_up() && replica.knows_users();
-        match replica.knows_proposals(leader) {
-            Some(false) => Path::Closed,
-            Some(true) if is_current => Path::Open(leader),
-            _ => Path::Blocked(Nanos::MAX),
-        }
-    }
 
     /// When the waiting writes are refused, if nothing changes.
-    fn refuses_at<L: LogStore, S: StateMachine>(&self, replica: &Replica<L, S>) -> Nanos {
-        let stalled_at = self.forwarding.waits_since.plus(patience_ns(replica));
-        match self.path(replica) {
+    fn refuses_at(&self, cx: &Context<impl LogStore, impl MachineState>) -> Nanos {
+        let stalled_at = self.waits_since.plus(leadership::patience_ns(cx.replica.config()));
+        match leadership::path(cx) {
             Path::Open(_) => stalled_at,
             Path::Blocked(until) => until.min(stalled_at),
             Path::Closed => Nanos::ZERO,
@@ -267,207 +216,323 @@ impl Requests {
     }
 
     /// Whether this node, which does not lead, admits a write in order to forward it.
-    pub(crate) fn forwards<L: LogStore, S: StateMachine>(
+    pub fn forwards(
         &self,
-        replica: &Replica<L, S>,
-        now: Nanos,
-        arrival: &Arrival,
+        cx: &Context<impl LogStore, impl MachineState>,
+        conn: u64,
+        opcode: Opcode,
     ) -> bool {
-        self.forwarding.takes(arrival.origin.conn, arrival.opcode)
-            && self.may_reach_leader(replica, now)
-    }
-
-    /// Whether it is worth waiting until this node, which does not lead, can propose something.
-    pub(crate) fn may_reach_leader<L: LogStore, S: StateMachine>(
-        &self,
-        replica: &Replica<L, S>,
-        now: Nanos,
-    ) -> bool {
-        match self.path(replica) {
-            Path::Open(_) => true,
-            Path::Blocked(until) => now < until,
-            Path::Closed => false,
-        }
-    }
-
-    /// This node no longer leads in `term`. Its log had these entries after the last applied one.
-    pub(crate) fn deposed(&mut self, term: Term, entries: &[Entry]) {
-        let takes = |ticket: &Ticket| self.forwarding.takes(ticket.origin.conn, ticket.opcode);
-        let placed = self.writes.take_proposed(entries, takes);
-        // A leader proposes no write while those of an earlier term are undecided.
-        if !placed.is_empty() {
-            self.forwarding.term = term;
-            self.forwarding.placed.extend(placed);
-        }
+        self.takes(conn, opcode) && leadership::may_reach_leader(cx)
     }
 
     /// The end of a turn. A node that does not lead takes the turn's writes, and sends what it can.
     /// A leader puts the waiting writes before the turn's.
-    pub(super) fn forward_turn<L: LogStore, S: StateMachine>(
+    pub(super) fn end_turn(
         &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        out: &mut Vec<Action>,
+        cx: &mut Context<impl LogStore, impl MachineState>,
+        turn: &mut Turn,
+        holds_writes: bool,
     ) {
-        if replica.phase == Phase::Closing {
+        if cx.replica.phase() == Phase::Closing {
             return;
         }
         let is_early = beachdb_base::planted!(ProposesAgainEarly);
-        if is_early && self.forwarding.has_undecided() && self.forwarding.term < replica.raft.term()
-        {
-            self.forwarding.term_is_over(now, "", &mut self.admission, out);
+        if is_early && self.has_undecided() && self.term < cx.replica.raft().term() {
+            self.term_is_over(cx);
         }
-        self.ask_for_reply(replica, now, out);
-        if replica.raft.role() == Role::Leader {
-            if !self.forwarding.waiting.is_empty() && !self.holds_writes(replica) {
-                self.writes.put_first(self.forwarding.waiting.drain(..));
+        self.ask_for_reply(cx);
+        if cx.replica.raft().role() == Role::Leader {
+            if !self.waiting.is_empty() && !holds_writes {
+                turn.put_first(self.waiting.drain(..));
             }
             return;
         }
-        if self.moving.is_on() {
+        if cx.leadership.is_moving() {
             return;
         }
-        if self.writes.has_turn() && replica.phase == Phase::Running {
-            self.take_turn(replica, now, out);
+        if turn.has_writes() && cx.replica.phase() == Phase::Running {
+            self.take_turn(cx, turn);
         }
-        if self.forwarding.waiting.is_empty() {
+        if self.waiting.is_empty() {
             return;
         }
-        if self.refuses_at(replica) <= now {
-            self.refuse_waiting(replica, now, out);
-        } else if let Some((leader, at)) = self.next_proposal(replica)
-            && at <= now
+        if self.refuses_at(cx) <= cx.now {
+            self.refuse_waiting(cx);
+        } else if let Some((leader, at)) = self.next_proposal(cx)
+            && at <= cx.now
         {
-            self.send_proposal(replica, now, leader, out);
+            self.send_proposal(cx, leader);
         }
     }
 
-    fn take_turn<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &Replica<L, S>,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) {
-        if self.forwarding.waiting.is_empty() && self.forwarding.sent.is_none() {
-            self.forwarding.waits_since = now.max(self.forwarding.waits_since);
+    fn take_turn(&mut self, cx: &mut Context<impl LogStore, impl MachineState>, turn: &mut Turn) {
+        if self.waiting.is_empty() && self.sent.is_none() {
+            self.waits_since = cx.now.max(self.waits_since);
         }
-        for write in self.writes.take_pending() {
+        for write in turn.take_pending() {
             let Ticket { origin, opcode, .. } = write.ticket;
-            let is_like_write = match write.batch.get(BATCH_HEADER_BYTES) {
-                Some(&kind::FLOOR) => true,
-                Some(&kind::ACCESS) => replica.may_forward_user_changes(),
-                _ => false,
-            };
-            if self
-                .forwarding
-                .takes(origin.conn, if is_like_write { Opcode::Write } else { opcode })
-            {
-                self.forwarding.waiting.push_back(write);
+            if self.takes(origin.conn, forwarded_as(cx, opcode, &write.batch)) {
+                self.waiting.push_back(write);
             } else {
-                self.admission.end(now, &write.ticket, replica.no_leader(opcode), out);
+                cx.end(&write.ticket, cx.no_leader(opcode));
             }
         }
     }
 
     /// To which leader the next proposal goes, and when; `None`: it waits for an event.
-    fn next_proposal<L: LogStore, S: StateMachine>(
+    fn next_proposal(
         &self,
-        replica: &Replica<L, S>,
+        cx: &Context<impl LogStore, impl MachineState>,
     ) -> Option<(ReplicaId, Nanos)> {
-        let Path::Open(leader) = self.path(replica) else { return None };
-        let (at, index) = self.forwarding.paused_until;
-        let is_free = self.forwarding.sent.is_none() && index <= replica.machine.applied().0;
+        let Path::Open(leader) = leadership::path(cx) else { return None };
+        let (at, index) = self.paused_until;
+        let is_free = self.sent.is_none() && index <= cx.replica.machine().applied().0;
         is_free.then_some((leader, at))
     }
 
-    fn refuse_waiting<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &Replica<L, S>,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) {
+    fn refuse_waiting(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
         let is_silent = |leader: &ReplicaId| {
-            self.forwarding.sent.is_some() || replica.knows_proposals(*leader).is_none()
+            self.sent.is_some() || cx.replica.peers().knows_proposals(*leader).is_none()
         };
-        let silent = replica.raft.leader().filter(is_silent);
-        for ticket in self.forwarding.take_waiting() {
-            let refused = match replica.phase {
-                Phase::Running => self.refuse_unanswered(replica, ticket.opcode, silent),
-                _ => replica.refuse_stopping(ticket.opcode),
+        let silent = cx.replica.raft().leader().filter(is_silent);
+        for ticket in self.take_waiting() {
+            let refused = match cx.replica.phase() {
+                Phase::Running => cx.refuse_unanswered(ticket.opcode, silent),
+                _ => cx.refuse_stopping(ticket.opcode),
             };
-            self.admission.end(now, &ticket, refused, out);
+            cx.end(&ticket, refused);
         }
     }
 
-    /// When [`Requests::forward_turn`] has something to do, without another event.
-    pub(crate) fn forwarding_due_at<L: LogStore, S: StateMachine>(
+    /// When [`Forwarding::end_turn`] has something to do, without another event.
+    pub fn due_at(
         &self,
-        replica: &Replica<L, S>,
+        cx: &Context<impl LogStore, impl MachineState>,
+        holds_writes: bool,
     ) -> Option<Nanos> {
-        if self.forwarding.is_idle() || replica.phase == Phase::Closing {
+        if self.is_idle() || cx.replica.phase() == Phase::Closing {
             return None;
         }
-        let ask_at = self.forwarding.sent.as_ref().map(|sent| sent.ask_at);
-        let waiting_at = if self.forwarding.waiting.is_empty() || self.holds_writes(replica) {
+        let ask_at = self.sent.as_ref().map(|sent| sent.ask_at);
+        let waiting_at = if self.waiting.is_empty() || holds_writes {
             None
-        } else if replica.raft.role() == Role::Leader {
+        } else if cx.replica.raft().role() == Role::Leader {
             Some(Nanos::ZERO)
         } else {
-            let send_at = self.next_proposal(replica).map_or(Nanos::MAX, |(_, at)| at);
-            Some(send_at.min(self.refuses_at(replica)))
+            let send_at = self.next_proposal(cx).map_or(Nanos::MAX, |(_, at)| at);
+            Some(send_at.min(self.refuses_at(cx)))
         };
         ask_at.into_iter().chain(waiting_at).min()
     }
 
     /// Answers the writes whose deadline has passed, and returns the earliest deadline of the
     /// others.
-    pub(crate) fn expire_forwarded<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        out: &mut Vec<Action>,
-    ) -> Nanos {
+    pub fn expire(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) -> Nanos {
+        let now = cx.now;
         let is_late = |write: &Pending| write.ticket.deadline <= now;
-        for write in std::mem::take(&mut self.forwarding.waiting) {
+        for write in std::mem::take(&mut self.waiting) {
             if is_late(&write) {
-                self.expired_in_queue(replica, now, &write.ticket, out);
-                self.admission.finish(&write.ticket);
+                cx.expired_in_queue(&write.ticket);
+                cx.admission.finish(&write.ticket);
             } else {
-                self.forwarding.waiting.push_back(write);
+                self.waiting.push_back(write);
             }
         }
-        let (Forwarding { waiting, sent, placed, .. }, admission) =
-            (&mut self.forwarding, &mut self.admission);
+        let Self { waiting, sent, placed, .. } = self;
         let mut earliest = waiting.iter().map(|write| write.ticket.deadline).min();
         let unanswered = sent.iter_mut().flat_map(|sent| &mut sent.writes);
         for Pending { ticket, .. } in placed.iter_mut().map(|(_, write)| write).chain(unanswered) {
-            if ticket.deadline > now {
+            if ticket.deadline > cx.now {
                 earliest = Some(earliest.map_or(ticket.deadline, |at| at.min(ticket.deadline)));
-            } else if admission.is_open(ticket) {
-                admission.counters.expired_after_propose += 1;
-                let effect = if beachdb_base::planted!(ExpiredSaysNotApplied) {
-                    proto::Effect::NotApplied
-                } else {
-                    proto::Effect::Unknown
-                };
-                ticket.path.until(Stage::Commit, now);
-                admission.reply(now, ticket, ticket.expired(now, effect), out);
+            } else if cx.admission.is_open(ticket) {
+                ticket.path.until(Stage::Commit, cx.now);
+                expired_after_propose(cx, ticket);
             }
         }
         placed.retain(|(_, write)| {
             if is_late(write) {
-                admission.finish(&write.ticket);
+                cx.admission.finish(&write.ticket);
             }
             !is_late(write)
         });
         // The reply names writes by their positions, so they leave together.
         if let Some(sent) = sent.take_if(|sent| sent.writes.iter().all(is_late)) {
-            sent.writes.iter().for_each(|write| admission.finish(&write.ticket));
+            sent.writes.iter().for_each(|write| cx.admission.finish(&write.ticket));
         }
         earliest.unwrap_or(Nanos::MAX)
     }
+
+    /// Sends the first waiting writes to the leader of the present term.
+    pub fn send_proposal(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl MachineState>,
+        leader: ReplicaId,
+    ) {
+        let mut writes = Vec::new();
+        let mut bytes = 0;
+        while writes.len() < MAX_PROPOSED_BATCHES
+            && bytes < cx.replica.config().raft.max_append_bytes.max(1)
+            && let Some(mut write) = self.waiting.pop_front()
+        {
+            let ticket = &mut write.ticket;
+            if ticket.deadline <= cx.now {
+                cx.expired_in_queue(ticket);
+                cx.admission.finish(ticket);
+            } else if let Err(refused) = access::check_write_again(
+                cx,
+                ticket,
+                &write.batch,
+                cx.replica.log().last().0.next(),
+            ) {
+                cx.end(ticket, refused);
+            } else {
+                ticket.path.until(Stage::Queue, cx.now);
+                bytes += write.batch.len();
+                writes.push(write);
+            }
+        }
+        if writes.is_empty() {
+            return;
+        }
+
+        self.term = cx.replica.raft().term();
+        self.last = match self.last {
+            // The seed is new at every start.
+            (_, 0) => (cx.replica.config().seed ^ cx.now.0.rotate_left(32), 1),
+            (run, number) => (run, number + 1),
+        };
+        let last = cx.replica.log().last();
+        let applied = cx.replica.machine().applied();
+        let after = if last.1 == self.term { last.0 } else { applied.0 };
+        let batches = writes.iter().map(|write| write.batch.clone()).collect();
+        self.sent = Some(Sent::new(leader, writes, after, ask_at(cx.replica.config(), cx.now)));
+        send(cx, (leader, self.term), self.last, batches);
+    }
+
+    /// Asks the leader for the reply to the last proposal, if it is overdue.
+    pub fn ask_for_reply(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+        let Some(sent) = self.sent.as_mut().filter(|sent| sent.ask_at <= cx.now) else { return };
+        sent.ask_at = ask_at(cx.replica.config(), cx.now);
+        if cx.replica.peers().knows_proposals(sent.leader) == Some(true) {
+            send(cx, (sent.leader, self.term), self.last, Vec::new());
+        }
+    }
+
+    /// The leader of `term` has replied to a proposal. It may no longer lead. Returns the transactions that this node has already applied.
+    pub fn proposal_answered(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl MachineState>,
+        (from, term): (ReplicaId, Term),
+        reply: ProposalReply,
+    ) -> Vec<AppliedTxn> {
+        let is_awaited = term == self.term && (reply.run, reply.number) == self.last;
+        let Some(mut sent) = self.sent.take_if(|sent| is_awaited && sent.leader == from) else {
+            return Vec::new();
+        };
+        let mut writes = std::mem::take(&mut sent.writes);
+        let later = writes.split_off(writes.len().min(reply.decided as usize));
+        let resumes_at = cx.now.plus(Nanos::from_millis(reply.pause_ms.into()).0);
+        if term == cx.replica.raft().term() {
+            self.paused_until = (resumes_at, reply.wait_for);
+        }
+        if !writes.is_empty() {
+            self.waits_since = resumes_at;
+        }
+        let mut txns = Vec::new();
+        let mut refusals = reply.refusals.into_iter().peekable();
+        let mut next = reply.first;
+        for (position, mut write) in (0..).zip(writes) {
+            if let Some(refusal) = refusals.next_if(|refusal| refusal.batch == position) {
+                cx.end(&write.ticket, refused(refusal, cx.replica.leader_address()));
+                continue;
+            }
+            let index = next;
+            next = next.next();
+            if index > cx.replica.machine().applied().0 {
+                self.placed.push_back((index, write));
+            } else if let Some(answer) = sent.take_outcome(index) {
+                write.ticket.path.until(Stage::Commit, cx.now);
+                answer_write(cx, &answer, write.ticket, &mut txns);
+            } else {
+                let why = "the leader's reply arrived after this node had passed the log entry of the write";
+                unknown(cx, write.ticket, why);
+            }
+        }
+        self.wait_again(later, &mut cx.admission);
+        txns
+    }
+
+    /// This node has led in `term`, and these writes are in its log.
+    pub fn take_over(&mut self, term: Term, placed: Vec<(LogIndex, Pending)>) {
+        // A leader proposes no write while those of an earlier term are undecided.
+        if !placed.is_empty() {
+            self.term = term;
+            self.placed.extend(placed);
+        }
+    }
 }
 
-const fn patience_ns<L, S>(replica: &Replica<L, S>) -> u64 {
-    PATIENCE_TIMEOUTS * replica.config.raft.election_timeout_ns
+/// The opcode by which a write is forwarded or not. Most commands of an admin are not, but etcd's
+/// clients send these two to any node.
+pub(super) fn forwarded_as(
+    cx: &Context<impl LogStore, impl MachineState>,
+    opcode: Opcode,
+    batch: &[u8],
+) -> Opcode {
+    let leader_has = |feature| {
+        let leader = cx.replica.raft().leader();
+        leader.is_some_and(|leader| cx.replica.peers().has_feature(leader, feature) == Some(true))
+    };
+    match batch.get(BATCH_HEADER_BYTES) {
+        Some(&kind::FLOOR) => Opcode::Write,
+        Some(&kind::ACCESS) if opcode == Opcode::Admin && leader_has(FEATURE_ROLES) => {
+            Opcode::Write
+        }
+        _ => opcode,
+    }
+}
+
+/// Asks the leader for an entry that only a leader makes. There is no reply, so the caller repeats
+/// the request until such an entry is applied. Returns whether it was sent.
+pub(crate) fn request_entry(
+    cx: &mut Context<impl LogStore, impl MachineState>,
+    entry: WriteBatch,
+) -> bool {
+    let Path::Open(leader) = leadership::path(cx) else { return false };
+    send(cx, (leader, cx.replica.raft().term()), (0, 0), vec![entry.into_bytes().into()]);
+    true
+}
+
+fn send(
+    cx: &mut Context<impl LogStore, impl MachineState>,
+    (to, term): (ReplicaId, Term),
+    (run, number): (u64, u64),
+    batches: Vec<Bytes>,
+) {
+    let applied = cx.replica.machine().applied().0;
+    let requires_login = cx.replica.requires_login();
+    let body = Body::Propose(Proposal { run, number, applied, requires_login, batches });
+    let message = Message { from: cx.replica.id(), to, term, body };
+    cx.replica.io_mut().send_now(message, &mut cx.out);
+}
+
+const fn ask_at(config: &NodeConfig, now: Nanos) -> Nanos {
+    now.plus(ASK_AFTER_HEARTBEATS * config.raft.heartbeat_ns)
+}
+
+/// Answers a write whose outcome this node cannot learn.
+fn unknown(cx: &mut Context<impl LogStore, impl MachineState>, mut ticket: Ticket, why: &str) {
+    ticket.path.until(Stage::Commit, cx.now);
+    let message = format!("{why}, so the write may or may not have been applied");
+    cx.end(&ticket, cx.not_leader(proto::Effect::Unknown, message));
+}
+
+/// Converts the leader's refusal into a reply to the client.
+fn refused(refusal: Refusal, leader: &str) -> Response {
+    let code = ErrorCode::from_u32(refusal.status).unwrap_or(ErrorCode::Internal);
+    Response::Error(ErrorReply {
+        retry_after_ms: refusal.retry_after_ms,
+        leader: if code == ErrorCode::NotLeader { leader.to_owned() } else { String::new() },
+        ..ErrorReply::new(code, proto::Effect::NotApplied, refusal.message)
+    })
 }

@@ -5,8 +5,8 @@
 //! equal a batch of the proposal. A late reply then selects the right ones. Without any reply, a
 //! batch that equals no entry of the term was certainly not applied.
 
-use super::Pending;
-use crate::requests::writes::Answer;
+use crate::replica::apply::Applied;
+use crate::requests::writes::Pending;
 use beachdb_base::{LogIndex, Nanos, ReplicaId};
 use beachdb_proto::peer::MAX_PROPOSED_BATCHES;
 use beachdb_raft::Entry;
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 /// Most outcomes that are kept. Other clients may write the same bytes again and again.
 const MAX_OUTCOMES: usize = 2 * MAX_PROPOSED_BATCHES;
 
-/// See the module.
+/// The one proposal for which this node awaits a reply.
 pub(super) struct Sent {
     pub leader: ReplicaId,
     pub writes: Vec<Pending>,
@@ -27,14 +27,15 @@ pub(super) struct Sent {
     /// Whether an entry equals each batch. Filled when the first entry is compared, which is rare.
     equalled: BTreeMap<Bytes, bool>,
     /// The equal entries, with their outcomes once they are applied.
-    outcomes: BTreeMap<LogIndex, Option<Answer>>,
+    outcomes: BTreeMap<LogIndex, Option<Applied>>,
     /// A snapshot has replaced entries that were not compared.
     has_gap: bool,
 }
 
 impl Sent {
     pub fn new(leader: ReplicaId, writes: Vec<Pending>, after: LogIndex, ask_at: Nanos) -> Self {
-        let (equalled, outcomes) = (BTreeMap::new(), BTreeMap::new());
+        let equalled = BTreeMap::new();
+        let outcomes = BTreeMap::new();
         Self { leader, writes, ask_at, after, equalled, outcomes, has_gap: false }
     }
 
@@ -56,9 +57,9 @@ impl Sent {
     }
 
     /// An entry of the proposal's term was applied.
-    pub fn applied(&mut self, answer: &Answer) {
-        if let Some(outcome) = self.outcomes.get_mut(&answer.at.0) {
-            *outcome = Some(answer.clone());
+    pub fn applied(&mut self, answer: &Applied) {
+        if let Some(outcome) = self.outcomes.get_mut(&answer.index) {
+            *outcome = Some(Applied { payload: None, ..answer.clone() });
         }
     }
 
@@ -68,7 +69,7 @@ impl Sent {
     }
 
     /// The outcome of an applied entry, if it was kept.
-    pub fn take_outcome(&mut self, index: LogIndex) -> Option<Answer> {
+    pub fn take_outcome(&mut self, index: LogIndex) -> Option<Applied> {
         self.outcomes.remove(&index).flatten()
     }
 

@@ -13,33 +13,35 @@
 //! - The origin has checked the rights of the writers. Its check counts only if it had applied
 //!   every change of users in this log, and the entries that began the session and the leases of
 //!   the write.
-//! - A batch passes the checks of a write that arrives here: space, uncommitted bytes, pace, range
-//!   deletes, and features. The appended batches that this node has not applied have the limits of
+//! - A batch passes the same [`checks`] as a write that arrives here. The appended batches that this node has not applied have the limits of
 //!   its queue.
 //!
-//! A proposal with the number 0 is a *wish* for an entry that only a leader makes: renewals of
+//! A proposal with the number 0 is a request for an entry that only a leader makes: renewals of
 //! leases, or the first history floor. It has no reply, and its origin repeats it until it has
 //! applied such an entry.
 
+use super::checks::{self, Backlog, whole_ms};
+use super::throttle::Throttle;
+use super::unshare_if_sparse;
 use crate::replica::Replica;
+use crate::replica::apply::Applied;
+use crate::replica::machine::MachineState;
+use crate::replica::rows::Outcome;
 use crate::replica::state_machine::StateMachine;
-use crate::requests::Requests;
+use crate::replica::step::Placement;
 use crate::requests::admission::fair_queue::UserId;
-use crate::requests::admission::session_pace::Beginner;
 use crate::requests::admission::{Arrival, BusyReason};
+use crate::requests::context::Context;
 use crate::types::error_reply;
-use crate::{
-    Action, FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_SESSIONS, FEATURE_TXNS,
-    Origin,
-};
+use crate::{FEATURE_HISTORY, FEATURE_LEASES, Origin};
 use beachdb_base::access::{AccessChange, changes_users};
 use beachdb_base::batch::{BatchError, BatchRef, Op};
 use beachdb_base::lease::LeaseChange;
+use beachdb_base::txn::Txn;
 use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
 use beachdb_proto as proto;
 use beachdb_proto::peer::MAX_REFUSALS;
 use beachdb_proto::{ErrorCode, Opcode, Response};
-use beachdb_raft as raft;
 use beachdb_raft::message::{Body, Proposal, ProposalReply, Refusal};
 use beachdb_raft::{LogStore, Message, Role};
 use bytes::Bytes;
@@ -57,9 +59,9 @@ const REPLY_KEPT_TIMEOUTS: u64 = 10;
 /// An origin tries this often in each heartbeat's time while the leader holds writes.
 const TRIES_PER_HEARTBEAT: u64 = 4;
 
-/// See the module.
+/// The proposals that other nodes have sent in this leader's term.
 #[derive(Debug, Default)]
-pub(crate) struct Proposals {
+pub(super) struct Proposals {
     /// The last term in which this node has led since it started.
     term: Option<Term>,
     /// The last proposal of each origin and run in that term.
@@ -68,7 +70,7 @@ pub(crate) struct Proposals {
     unapplied: VecDeque<(LogIndex, Load)>,
     /// Their sum, and those of the proposal that is being decided.
     load: Load,
-    pub grants: RecentGrants,
+    grants: RecentGrants,
     /// The last index of the last proposal in `term` that changes users.
     last_user_change: LogIndex,
 }
@@ -80,12 +82,13 @@ struct Decided {
     reply: Option<ProposalReply>,
 }
 
+/// The sums over some batches.
 #[derive(Clone, Copy, Debug, Default)]
-struct Load {
+pub(super) struct Load {
     batches: usize,
     bytes: usize,
-    range_deletes: usize,
-    grants: usize,
+    pub range_deletes: usize,
+    pub grants: usize,
 }
 
 impl Load {
@@ -104,6 +107,33 @@ impl Load {
     }
 }
 
+/// What the leader does with a proposal.
+pub(crate) struct Decision {
+    to: ReplicaId,
+    term: Term,
+    reply: ProposalReply,
+    /// Whether the reply is kept for a repetition of the proposal.
+    is_new: bool,
+    /// The batches to append, and their sums.
+    payloads: Vec<Bytes>,
+    load: Load,
+    changes_users: bool,
+}
+
+impl Decision {
+    /// The batches that the caller proposes to Raft, if there are any.
+    pub fn take_payloads(&mut self) -> Option<Vec<Bytes>> {
+        Some(std::mem::take(&mut self.payloads)).filter(|payloads| !payloads.is_empty())
+    }
+}
+
+/// The state of the leader's own writes.
+pub(super) struct LocalWrites<'a> {
+    pub throttle: &'a mut Throttle,
+    pub turn_bytes: usize,
+    pub are_held: bool,
+}
+
 impl Proposals {
     /// This node leads in `term` from now on.
     pub fn leads(&mut self, term: Term) {
@@ -112,34 +142,31 @@ impl Proposals {
         }
     }
 
-    /// The entries up to `index` are applied.
-    pub fn applied(&mut self, index: LogIndex) {
-        while let Some((_, load)) = self.unapplied.pop_front_if(|(last, _)| *last <= index) {
+    /// An entry was applied.
+    pub fn applied(&mut self, entry: &Applied) {
+        while let Some((_, load)) = self.unapplied.pop_front_if(|(last, _)| *last <= entry.index) {
             self.load.remove(load);
         }
+        if let Outcome::Granted { id, .. } = entry.outcome {
+            self.grants.add(entry.index, id);
+        }
+    }
+
+    /// The batches that are appended and not applied.
+    pub const fn load(&self) -> Load {
+        self.load
     }
 
     /// Whether this node leads, and has not applied a forwarded change of users yet. Its origin may
     /// already have replied to the client.
-    pub fn awaits_user_change<L: LogStore, S: StateMachine>(
-        &self,
-        replica: &Replica<L, S>,
-    ) -> bool {
-        replica.raft.role() == Role::Leader && replica.machine.applied().0 < self.last_user_change
-    }
-
-    /// The grants of leases among the appended batches that are not applied.
-    pub const fn unapplied_grants(&self) -> usize {
-        self.load.grants
-    }
-
-    /// Range deletes of the appended batches that are not applied.
-    pub const fn range_deletes(&self) -> usize {
-        self.load.range_deletes
+    pub fn awaits_user_change(&self, replica: &Replica<impl LogStore, impl MachineState>) -> bool {
+        replica.raft().role() == Role::Leader
+            && replica.machine().applied().0 < self.last_user_change
     }
 
     fn remember(&mut self, now: Nanos, from: ReplicaId, reply: ProposalReply, kept_ns: u64) {
-        let (run, number) = (reply.run, reply.number);
+        let run = reply.run;
+        let number = reply.number;
         let decided = Decided { number, at: now, reply: Some(reply) };
         if self.runs.insert((from, run), decided).is_none() {
             let of_node = self.runs.iter_mut().filter(|((origin, _), _)| origin.node == from.node);
@@ -148,178 +175,177 @@ impl Proposals {
             }
         }
     }
-}
 
-impl Requests {
-    /// Another node proposes writes to the leader of `term`.
-    pub(crate) fn proposal_arrived<L: LogStore, S: StateMachine>(
+    /// Decides a proposal for the leader of `term`. `None`: it gets no reply.
+    pub fn decide(
         &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
+        cx: &mut Context<impl LogStore, impl MachineState>,
+        local: LocalWrites<'_>,
         (from, term): (ReplicaId, Term),
         proposal: &Proposal,
-        out: &mut Vec<Action>,
-    ) {
-        let takes_any = beachdb_base::planted!(ProposalOfOldTerm) && self.proposals.term.is_some();
+    ) -> Option<Decision> {
+        let takes_any = beachdb_base::planted!(ProposalOfOldTerm) && self.term.is_some();
         // After a restart this node does not know what it has appended in the term.
-        if self.proposals.term != Some(term) && !takes_any {
-            return;
+        if self.term != Some(term) && !takes_any {
+            return None;
         }
         if proposal.number == 0 {
-            return self.take_wishes(replica, from, proposal);
+            self.take_entry_requests(cx, from, proposal);
+            return None;
         }
-        let first = out.len();
-        let is_full = self.proposals.runs.len() >= MAX_RUNS;
-        let reply = match self.proposals.runs.get(&(from, proposal.run)) {
-            Some(last) if last.number > proposal.number => None,
-            Some(last) if last.number == proposal.number => last.reply.clone(),
-            None if replica.raft.membership().replica(from).is_none() => None,
-            None if is_full => Some(refuse_all(
-                proposal,
-                "the leader has seen too many restarts of nodes in its term",
-            )),
-            _ => {
-                let reply = self.decide(replica, now, from, proposal, out);
-                let kept_ns = REPLY_KEPT_TIMEOUTS * replica.config.raft.election_timeout_ns;
-                self.proposals.remember(now, from, reply.clone(), kept_ns);
-                Some(reply)
-            }
+        let mut decision = Decision {
+            to: from,
+            term,
+            reply: undecided(proposal.run, proposal.number),
+            is_new: false,
+            payloads: Vec::new(),
+            load: Load::default(),
+            changes_users: false,
         };
-        let Some(reply) = reply else { return };
-        let message =
-            Message { from: replica.id(), to: from, term, body: Body::ProposeReply(reply) };
-        replica.outbox.send(message, None, term, out);
-        out[first..].rotate_right(1);
+        match self.runs.get(&(from, proposal.run)) {
+            Some(last) if last.number > proposal.number => return None,
+            Some(last) if last.number == proposal.number => decision.reply = last.reply.clone()?,
+            None if cx.replica.raft().membership().replica(from).is_none() => return None,
+            None if self.runs.len() >= MAX_RUNS => {
+                let why = "the leader has seen too many restarts of nodes in its term";
+                decision.reply = refuse_all(proposal, why);
+            }
+            _ => self.decide_new(cx, local, proposal, &mut decision),
+        }
+        Some(decision)
+    }
+
+    /// Sends the reply. `placement`: where Raft has appended the batches of the decision.
+    pub fn reply(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl MachineState>,
+        decision: Decision,
+        placement: Option<Placement>,
+    ) {
+        let Decision { to, term, mut reply, load, .. } = decision;
+        if let Some(Placement { first, .. }) = placement {
+            let last = LogIndex(first.0 + load.batches as u64 - 1);
+            reply.first = first;
+            cx.replica.tally_mut().proposals += load.batches as u64;
+            self.unapplied.push_back((last, load));
+            if decision.changes_users {
+                self.last_user_change = last;
+            }
+        } else if load.batches > 0 {
+            self.load.remove(load);
+            reply = ProposalReply { pause_ms: pause_ms(cx), ..undecided(reply.run, reply.number) };
+        }
+        if decision.is_new {
+            let kept_ns = REPLY_KEPT_TIMEOUTS * cx.replica.config().raft.election_timeout_ns;
+            self.remember(cx.now, to, reply.clone(), kept_ns);
+        }
+        let message = Message { from: cx.replica.id(), to, term, body: Body::ProposeReply(reply) };
+        cx.replica.io_mut().send_now(message, &mut cx.out);
     }
 
     /// Passes the batches of a proposal without a number to the modules that make such entries.
-    fn take_wishes<L: LogStore, S: StateMachine>(
+    fn take_entry_requests(
         &self,
-        replica: &mut Replica<L, S>,
+        cx: &mut Context<impl LogStore, impl MachineState>,
         from: ReplicaId,
         proposal: &Proposal,
     ) {
-        let is_judged = proposal.applied >= users_changed(replica)
-            && (proposal.requires_login || !replica.requires_login());
-        let is_member = replica.raft.membership().replica(from).is_some();
-        if replica.raft.role() != Role::Leader || !is_member || !is_judged {
+        let is_judged = proposal.applied >= cx.replica.last_user_change()
+            && (proposal.requires_login || !cx.replica.requires_login());
+        let is_member = cx.replica.raft().membership().replica(from).is_some();
+        if cx.replica.raft().role() != Role::Leader || !is_member || !is_judged {
             return;
         }
         for batch in proposal.batches.iter().filter_map(|payload| BatchRef::parse(payload).ok()) {
             if let Some(Op::Floor(_)) = batch.internal() {
-                if replica.lacks(FEATURE_HISTORY).is_none() {
-                    replica.await_history();
+                if cx.replica.lacks(FEATURE_HISTORY).is_none() {
+                    cx.replica.await_history();
                 }
             } else if let Some(LeaseChange::Clock { renewals, .. }) = batch.lease() {
-                let is_unknown = replica.requires_login()
-                    && self
-                        .proposals
-                        .grants
-                        .after(proposal.applied, renewals.ids.clone())
-                        .is_some();
-                if !is_unknown && replica.lacks(FEATURE_LEASES).is_none() {
-                    replica.take_renewals(&renewals);
+                let is_unknown = cx.replica.requires_login()
+                    && self.grants.after(proposal.applied, renewals.ids.clone()).is_some();
+                if !is_unknown && cx.replica.lacks(FEATURE_LEASES).is_none() {
+                    cx.replica.take_renewals(&renewals);
                 }
             }
         }
     }
 
     /// An entry that the origin had not applied, and that decides who may write `batch` at `place`.
-    fn unknown_owner<L: LogStore, S: StateMachine>(
+    fn unknown_owner(
         &self,
-        replica: &Replica<L, S>,
+        cx: &Context<impl LogStore, impl MachineState>,
         applied: LogIndex,
         batch: &BatchRef<'_>,
         place: LogIndex,
     ) -> Option<LogIndex> {
-        if !replica.requires_login() {
+        if !cx.replica.requires_login() {
             return None;
         }
         // Apply refuses a session that no earlier entry has begun.
-        let session = replica.replicated.session_begins_at(batch.client_id());
+        let session = cx.replica.rows().session_begins_at(batch.client_id());
         if applied < session && session < place {
-            return Some(session.min(replica.log.last().0));
+            return Some(session.min(cx.replica.log().last().0));
         }
-        self.proposals.grants.after(applied, batch.txn()?.leases())
+        self.grants.after(applied, batch.txn()?.leases())
     }
 
-    /// Appends or refuses the first batches of a new proposal.
-    fn decide<L: LogStore, S: StateMachine>(
+    fn decide_new(
         &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        from: ReplicaId,
+        cx: &mut Context<impl LogStore, impl MachineState>,
+        mut local: LocalWrites<'_>,
         proposal: &Proposal,
-        out: &mut Vec<Action>,
-    ) -> ProposalReply {
-        let mut reply = undecided(proposal);
-        let pause_ms = whole_ms(replica.config.raft.heartbeat_ns / TRIES_PER_HEARTBEAT);
-        let leads = replica.raft.role() == Role::Leader && !replica.is_stopping();
-        let is_member = replica.raft.membership().replica(from).is_some();
-        if !leads || !is_member || self.holds_writes(replica) {
-            return ProposalReply { pause_ms, ..reply };
-        }
+        decision: &mut Decision,
+    ) {
+        decision.is_new = true;
+        let replica = &cx.replica;
+        let is_member = replica.raft().membership().replica(decision.to).is_some();
         // An origin that lacks entries of this log may get a snapshot, which would hide the
         // outcomes from it.
-        let needed = users_changed(replica).max(replica.log.first_index().prev());
-        if proposal.applied < needed {
-            return ProposalReply { wait_for: needed, ..reply };
+        let needed = replica.last_user_change().max(replica.log().first_index().prev());
+        if !replica.leads() || replica.is_stopping() || !is_member || local.are_held {
+            decision.reply.pause_ms = pause_ms(cx);
+        } else if proposal.applied < needed {
+            decision.reply.wait_for = needed;
+        } else if replica.requires_login() && !proposal.requires_login {
+            let why = "the leader requires authentication, and this node does not";
+            decision.reply = refuse_all(proposal, why);
+        } else {
+            self.admit_batches(cx, &mut local, proposal, decision);
+            let held_ns = local.throttle.held_ns(&cx.replica, cx.now, local.turn_bytes);
+            decision.reply.pause_ms = whole_ms(held_ns);
         }
-        if replica.requires_login() && !proposal.requires_login {
-            return refuse_all(
-                proposal,
-                "the leader requires authentication, and this node does not",
-            );
-        }
-        let (payloads, load) = self.admit_batches(replica, now, from, proposal, &mut reply);
-        reply.pause_ms = whole_ms(self.held_ns(replica, now));
-        if payloads.is_empty() {
-            return reply;
-        }
-        reply.first = replica.log.last().0.next();
-        replica.use_reserve_for_deletes();
-        let has_user_change = payloads.iter().any(|payload| changes_users(payload));
-        self.step_raft(replica, now, raft::Event::Propose(payloads), out);
-        let last = replica.log.last().0;
-        if replica.refusal.take().is_some() || last < reply.first {
-            self.proposals.load.remove(load);
-            return ProposalReply { pause_ms, ..undecided(proposal) };
-        }
-        replica.tally.proposals += load.batches as u64;
-        self.proposals.unapplied.push_back((last, load));
-        if has_user_change {
-            self.proposals.last_user_change = last;
-        }
-        reply
     }
 
-    /// Returns the batches that are to be appended, and notes the others in `reply`.
-    fn admit_batches<L: LogStore, S: StateMachine>(
+    /// Accepts or refuses the first batches of a proposal. The origin proposes the rest again.
+    fn admit_batches(
         &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        from: ReplicaId,
+        cx: &mut Context<impl LogStore, impl MachineState>,
+        local: &mut LocalWrites<'_>,
         proposal: &Proposal,
-        reply: &mut ProposalReply,
-    ) -> (Vec<Bytes>, Load) {
-        let (mut payloads, mut load) = (Vec::new(), Load::default());
+        decision: &mut Decision,
+    ) {
+        let Decision { to, reply, payloads, load, .. } = decision;
+        // All clients of the origin count as one connection, with a number that no driver reaches.
+        let conn = !to.node.0;
         for payload in &proposal.batches {
             let parsed = BatchRef::parse(payload).map_err(|error| invalid(&error));
-            let place = LogIndex(self.next_place(replica).0 + load.batches as u64);
+            let place = LogIndex(cx.replica.log().last().0.0 + 1 + load.batches as u64);
             if let Ok(batch) = &parsed
-                && let Some(index) = self.unknown_owner(replica, proposal.applied, batch, place)
+                && let Some(index) = self.unknown_owner(cx, proposal.applied, batch, place)
             {
                 reply.wait_for = index;
                 break;
             }
-            let checked = parsed.and_then(|batch| {
-                self.check_proposed(replica, now, from, &batch, load.bytes).map(|()| batch)
-            });
-            match checked {
+            match parsed
+                .and_then(|batch| self.check(cx, local, conn, &batch, load.bytes).map(|()| batch))
+            {
                 Ok(batch) => {
-                    self.charge_pace(replica, now, payload.len());
-                    self.proposals.load.add(&batch);
+                    checks::count(cx, conn, &batch);
+                    local.throttle.charge(cx, payload.len());
+                    self.load.add(&batch);
                     load.add(&batch);
+                    decision.changes_users |= changes_users(payload);
                     payloads.push(payload.clone());
                 }
                 Err(refused) => reply.refusals.push(refusal(reply.decided, refused)),
@@ -329,131 +355,52 @@ impl Requests {
                 break;
             }
         }
-        // They stay in memory, and the rest of the message is not to stay with them.
-        if load.bytes < proposal.batches.iter().map(Bytes::len).sum::<usize>() / 2 {
-            payloads.iter_mut().for_each(|payload| *payload = Bytes::copy_from_slice(payload));
-        }
-        (payloads, load)
+        unshare_if_sparse(payloads, proposal.batches.iter().map(Bytes::len).sum());
     }
 
-    /// The admission policy for one batch. `ahead`: the bytes that are appended with it.
-    fn check_proposed<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        from: ReplicaId,
+    /// Checks one batch. A local write has passed the first two checks when it was queued and
+    /// decoded.
+    fn check(
+        &self,
+        cx: &mut Context<impl LogStore, impl MachineState>,
+        local: &LocalWrites<'_>,
+        conn: u64,
         batch: &BatchRef<'_>,
-        ahead: usize,
+        proposal_bytes: usize,
     ) -> Result<(), Response> {
         let bytes = batch.as_bytes().len();
-        let (load, config) = (self.proposals.load, &replica.config);
-        let is_large = load.batches > 0 && load.bytes + bytes > config.request_memory.queued_bytes;
-        if load.batches >= config.max_queued_requests || is_large {
-            let Load { batches, bytes, .. } = load;
+        let config = cx.replica.config();
+        let Load { batches, bytes: queued, .. } = self.load;
+        let is_large = batches > 0 && queued + bytes > config.request_memory.queued_bytes;
+        if batches >= config.max_queued_requests || is_large {
             let message = format!(
-                "{batches} writes of other nodes with {bytes} bytes wait for the leader to apply them"
+                "{batches} writes of other nodes with {queued} bytes wait for the leader to apply them"
             );
-            return Err(self.admission.busy(
+            return Err(cx.admission.busy(
                 proto::Effect::NotApplied,
                 BusyReason::Queue,
                 0,
                 message,
             ));
         }
-        // Only the origin knows the user.
-        let user = UserId::default();
-        self.check_uncommitted(replica, user, batch, ahead)?;
-        self.check_space_for(replica, batch)?;
-        // All clients of the origin count as one connection, with a number that no driver reaches.
-        let origin = Origin { conn: !from.node.0, request_id: 0 };
+        let txn = validate(batch, config.max_txn_ops).map_err(|error| invalid(&error))?;
         let arrival = Arrival {
-            origin,
-            user,
+            origin: Origin { conn, request_id: 0 },
+            // Only the origin knows the user.
+            user: UserId::default(),
             opcode: Opcode::Write,
             deadline: Nanos::MAX,
-            received_at: now,
+            received_at: cx.now,
             bytes,
         };
-        self.check_pace(replica, now, &arrival, bytes)?;
-        self.check_kind(replica, now, origin.conn, batch)
+        let backlog = Backlog {
+            throttle: local.throttle,
+            turn_bytes: local.turn_bytes,
+            proposal_bytes,
+            forwarded: self.load,
+        };
+        checks::check(cx, &backlog, &arrival, batch, txn.as_ref())
     }
-
-    /// Refuses a batch that no client's request leads to, or that a member could not apply.
-    fn check_kind<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        conn: u64,
-        batch: &BatchRef<'_>,
-    ) -> Result<(), Response> {
-        match batch.internal() {
-            Some(Op::Register) => {
-                return self.check_register(replica, now, Beginner::Connection(conn));
-            }
-            Some(Op::Access(change)) => match AccessChange::decode(change.0) {
-                Ok(AccessChange::Session(user)) => {
-                    return self.check_register(replica, now, Beginner::User(&user));
-                }
-                Ok(change) => return self.check_access_features(replica, &change),
-                Err(_) => {}
-            },
-            Some(Op::Lease(_)) if !matches!(batch.lease(), Some(LeaseChange::Clock { .. })) => {
-                if let Some(LeaseChange::Grant { owner, .. }) = batch.lease() {
-                    self.check_lease_share(replica, owner.as_deref())?;
-                }
-                return self.check_feature(replica, "leases", FEATURE_LEASES);
-            }
-            Some(Op::Floor(_)) => return self.check_feature(replica, "histories", FEATURE_HISTORY),
-            _ => {}
-        }
-        if let Some(txn) = batch.txn() {
-            txn.check_user(replica.config.max_txn_ops).map_err(|error| invalid(&error))?;
-            self.check_feature(replica, "transactions", FEATURE_TXNS)?;
-            // The first transaction begins the history.
-            self.check_feature(replica, "transactions", FEATURE_HISTORY)?;
-            if txn.uses_leases() {
-                self.check_feature(replica, "leases", FEATURE_LEASES)?;
-            }
-            return Ok(());
-        }
-        batch.check_user().map_err(|error| invalid(&error))?;
-        if batch.has_conditions() {
-            self.check_feature(replica, "conditions", FEATURE_CONDITIONS)?;
-        }
-        self.check_range_deletes(replica, batch)
-    }
-
-    /// The limit on new sessions holds for the whole cluster.
-    fn check_register<L: LogStore, S: StateMachine>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        now: Nanos,
-        who: Beginner<'_>,
-    ) -> Result<(), Response> {
-        self.check_feature(replica, "sessions", FEATURE_SESSIONS)?;
-        if let Err(wait_ns) = self.admission.session_pace.check(now, who) {
-            let message =
-                "too many sessions were registered recently; use one session for many writes";
-            let not_applied = proto::Effect::NotApplied;
-            return Err(self.admission.busy(
-                not_applied,
-                BusyReason::Turn,
-                whole_ms(wait_ns),
-                message,
-            ));
-        }
-        self.admission.session_pace.begin(now, who);
-        Ok(())
-    }
-}
-
-/// No entry of the log after this one changes users.
-fn users_changed<L: LogStore, S>(replica: &Replica<L, S>) -> LogIndex {
-    replica.user_changes.last.min(replica.log.last().0)
-}
-
-fn whole_ms(ns: u64) -> u32 {
-    u32::try_from(ns.div_ceil(1_000_000)).unwrap_or(u32::MAX)
 }
 
 fn invalid(error: &BatchError) -> Response {
@@ -462,13 +409,14 @@ fn invalid(error: &BatchError) -> Response {
 
 fn refusal(batch: u32, refused: Response) -> Refusal {
     let Response::Error(error) = refused else { unreachable!("a check refuses with an error") };
-    let (status, retry_after_ms) = (error.code.status(), error.retry_after_ms);
+    let status = error.code.status();
+    let retry_after_ms = error.retry_after_ms;
     Refusal { batch, status, retry_after_ms, message: error.message }
 }
 
 /// The reply that leaves all batches to the origin.
-fn undecided(proposal: &Proposal) -> ProposalReply {
-    ProposalReply { run: proposal.run, number: proposal.number, ..ProposalReply::default() }
+fn undecided(run: u64, number: u64) -> ProposalReply {
+    ProposalReply { run, number, ..ProposalReply::default() }
 }
 
 /// The reply that sends the clients of the origin to the leader.
@@ -477,5 +425,23 @@ fn refuse_all(proposal: &Proposal, why: &str) -> ProposalReply {
     let refused = error_reply(ErrorCode::NotLeader, proto::Effect::NotApplied, message);
     let decided = proposal.batches.len().min(MAX_REFUSALS) as u32;
     let refusals = (0..decided).map(|batch| refusal(batch, refused.clone())).collect();
-    ProposalReply { decided, refusals, ..undecided(proposal) }
+    ProposalReply { decided, refusals, ..undecided(proposal.run, proposal.number) }
+}
+
+/// Refuses a batch that no client's request leads to. Returns its transaction, if it has one.
+fn validate(batch: &BatchRef<'_>, max_txn_ops: usize) -> Result<Option<Txn>, BatchError> {
+    match batch.internal() {
+        Some(Op::Register | Op::Floor(_)) => Ok(None),
+        Some(Op::Access(change)) if AccessChange::decode(change.0).is_ok() => Ok(None),
+        Some(Op::Lease(_)) if !matches!(batch.lease(), Some(LeaseChange::Clock { .. })) => Ok(None),
+        _ => match batch.txn() {
+            Some(txn) => txn.check_user(max_txn_ops).map(|()| Some(txn)),
+            None => batch.check_user().map(|()| None),
+        },
+    }
+}
+
+/// How long an origin waits while the leader takes no writes.
+fn pause_ms(cx: &Context<impl LogStore, impl MachineState>) -> u32 {
+    whole_ms(cx.replica.config().raft.heartbeat_ns / TRIES_PER_HEARTBEAT)
 }

@@ -1,4 +1,4 @@
-//! [`Found`]: what the last searches of the tables have found. A client with a short deadline repeats its question, and gets the answer from
+//! [`SearchResults`]: what the last searches of the tables have found. A client with a short deadline repeats its question, and gets the answer from
 //! here. So does a client whose changes need several replies.
 //!
 //! Invariants:
@@ -28,15 +28,15 @@ struct SearchResult {
     found_at: Nanos,
 }
 
-/// See the module.
+/// The results of the last searches.
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct SearchResults {
     /// Oldest first.
     results: VecDeque<SearchResult>,
     bytes: usize,
 }
 
-impl Found {
+impl SearchResults {
     pub fn add(&mut self, now: Nanos, range: KeyRange, from: SequenceNumber, changes: Changes) {
         let bytes = changes.changes.iter().map(Change::size).sum();
         self.bytes += bytes;
@@ -71,7 +71,8 @@ impl Found {
         };
         let Changes { changes, through } = &self.results.iter().rev().find(has_it)?.changes;
         let first = changes.partition_point(|change| change.seq < from);
-        let (mut bytes, mut end) = (0, first);
+        let mut bytes = 0;
+        let mut end = first;
         // The changes of one sequence number stay together.
         for same in changes[first..].chunk_by(|a, b| a.seq == b.seq) {
             bytes += same.iter().map(Change::size).sum::<usize>();
@@ -105,14 +106,14 @@ mod tests {
         Changes { changes: seqs.iter().map(delete).collect(), through: SequenceNumber(through) }
     }
 
-    fn read(found: &Found, start: &str, from: u64, max: usize) -> Option<(Vec<u64>, u64)> {
+    fn read(found: &SearchResults, start: &str, from: u64, max: usize) -> Option<(Vec<u64>, u64)> {
         let Changes { changes, through } = found.read(&range(start), SequenceNumber(from), max)?;
         Some((changes.iter().map(|change| change.seq.0).collect(), through.0))
     }
 
     #[test]
     fn found_changes_answer_questions_of_the_same_range_until_they_end() {
-        let mut found = Found::default();
+        let mut found = SearchResults::default();
         found.add(Nanos(0), range("a"), SequenceNumber(5), changes(&[6, 8, 8, 9], 1, 20));
         assert_eq!(read(&found, "a", 5, 1), Some((vec![6], 7)));
         assert_eq!(read(&found, "a", 8, 1), Some((vec![8, 8], 8)), "a number is never split");
@@ -129,7 +130,7 @@ mod tests {
 
     #[test]
     fn found_changes_are_bounded() {
-        let mut found = Found::default();
+        let mut found = SearchResults::default();
         for n in 0..100 {
             found.add(Nanos(0), range(&n.to_string()), SequenceNumber(1), changes(&[1], 1, 1));
         }

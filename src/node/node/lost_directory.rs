@@ -1,0 +1,108 @@
+//! A node whose data directory is lost, or may be. It takes no writes, makes no promises to other
+//! nodes, and serves the reads that it can. See [`data_dir`](crate::replica::disk::data_dir).
+
+use super::Node;
+use crate::replica::Phase;
+use crate::replica::state_machine::StateMachine;
+use crate::requests::admission::Arrival;
+use crate::{Action, Event};
+use beachdb_base::Nanos;
+use beachdb_proto::{Opcode, Request};
+use beachdb_raft::{self as raft, LogStore};
+
+/// The timers that still count.
+pub(super) fn wakeups(node: &Node<impl LogStore, impl StateMachine>) -> [Option<Nanos>; 4] {
+    let cx = &node.cx;
+    let data_dir = cx.replica.space().data_dir();
+    [
+        data_dir.suspect_until(),
+        data_dir.hands_over().then(|| cx.replica.raft().next_deadline()),
+        cx.leadership.until().filter(|_| data_dir.hands_over()),
+        node.requests.next_wakeup_in_doubt(cx),
+    ]
+}
+
+/// Handles one event in place of the node's usual steps.
+pub(super) fn step(node: &mut Node<impl LogStore, impl StateMachine>, event: Event<'_>) {
+    let first = node.cx.out.len();
+    route(node, event);
+    let Node { cx, requests, .. } = node;
+    requests.drain_in_doubt(cx);
+
+    // Other nodes must not count on this one. Only the messages of a leader that hands over leave.
+    let leads = cx.replica.space().data_dir().hands_over() && cx.replica.leads();
+    let is_promise = |action: &mut Action| matches!(action, Action::Send(message) if !(leads && message.body.is_from_leader()));
+    cx.out.extract_if(first.., is_promise).for_each(drop);
+
+    let phase = cx.replica.phase();
+    if let Some(fatal) = cx.replica.space_mut().data_dir_mut().take_fatal(cx.now, phase) {
+        cx.replica.set_phase(Phase::Stopped);
+        cx.out.push(Action::Fatal(fatal));
+    }
+}
+
+fn route(node: &mut Node<impl LogStore, impl StateMachine>, event: Event<'_>) {
+    let Node { cx, requests, .. } = node;
+    let hands_over = cx.replica.space().data_dir().hands_over();
+    match event {
+        Event::Request { origin, request, deadline, received_at, bytes } => {
+            let user = cx.user_id(origin.conn);
+            let opcode = request.opcode();
+            let arrival = Arrival { origin, user, opcode, deadline, received_at, bytes };
+            if needs_directory(&request, cx.replica.confirms_reads_alone()) {
+                cx.reply_unadmitted(&arrival, cx.refuse_in_doubt(opcode));
+            } else {
+                node.request(&arrival, request);
+            }
+        }
+        Event::Admin { origin, deadline, .. } => {
+            let arrival = Arrival::of_command(cx.now, origin, deadline);
+            cx.reply_unadmitted(&arrival, cx.refuse_in_doubt(Opcode::Admin));
+        }
+        Event::Certificate { conn, names } => cx.access.certificate(conn, names),
+        Event::ConnectionClosed { conn } => node.connection_closed(conn),
+        Event::EndWait(origin) => requests.watches_mut().end_wait(cx.now, origin),
+        // The other jobs rely on the directory, so their completions are dropped.
+        Event::JobDone(done) => {
+            if let Some(owner) = cx.replica.jobs().done(done.id) {
+                node.serving_job_done(owner, done);
+            }
+        }
+        Event::Peer { message, cluster, after } if hands_over => node.peer(message, cluster, after),
+        Event::Tick => {
+            if hands_over {
+                requests.tell_raft(cx, raft::Event::Tick);
+            }
+            node.expire();
+            node.requests.tick(&mut node.cx);
+        }
+        Event::EndOfTurn => {
+            // The end of a sync is no longer reported.
+            cx.replica.tally_mut().syncing(cx.now, None);
+            cx.admission.turn(cx.now);
+            requests.serve(cx);
+            requests.reads_mut().submit_queued(cx);
+        }
+        Event::Drain => cx.replica.set_phase(Phase::Draining),
+        Event::Peer { .. }
+        | Event::PeerUp(_)
+        | Event::Begin { .. }
+        | Event::PeerUnreachable(_)
+        | Event::PartArrived(_)
+        | Event::BulkLinkLost(_)
+        | Event::Introduced { .. } => {}
+    }
+}
+
+/// Whether a request needs more than memory and open files.
+const fn needs_directory(request: &Request<'_>, confirms_reads_alone: bool) -> bool {
+    match request {
+        Request::Write { .. }
+        | Request::Register
+        | Request::Admin(_)
+        | Request::Lease(_)
+        | Request::Watch { .. } => true,
+        Request::Get { .. } | Request::MultiGet(_) | Request::Scan(_) => !confirms_reads_alone,
+        _ => false,
+    }
+}

@@ -1,0 +1,206 @@
+//! Collects the documents that describe a node: STATUS, STATS, MEMBERS, and its figures.
+
+use super::Node;
+use crate::replica::Replica;
+use crate::replica::machine::MachineState;
+use crate::replica::state_machine::StateMachine;
+use crate::requests::admission::hello;
+use crate::status::EVENTS_SHOWN;
+use crate::{
+    Figures, MemberStatus, MembersStatus, MemoryStatus, ProgressStatus, ReadStats, SnapshotStatus,
+    StageDetail, Stats, Status,
+};
+use beachdb_base::trace::{Stage, StageStats};
+use beachdb_base::{Member, Nanos};
+use beachdb_engine::EngineStats;
+use beachdb_raft::{LogStore, RaftStatus};
+use std::collections::BTreeMap;
+
+pub(super) fn status(node: &Node<impl LogStore, impl StateMachine>, now: Nanos) -> Status {
+    let (queue, log, raft) = (
+        node.requests.writes().queue_status(&node.cx, now),
+        node.cx.replica.log().stats(),
+        node.cx.replica.raft().status(),
+    );
+    let memory = MemoryStatus {
+        queue_bytes: queue.bytes,
+        log_bytes: log.memory_bytes + log.pending_bytes,
+        memtable_bytes: node.cx.replica.machine().memory_bytes(),
+    };
+    Status {
+        schema: 1,
+        version: beachdb_base::VERSION,
+        node: node.cx.replica.identity().node_id.0,
+        cluster: node.cx.replica.identity().cluster_id.clone(),
+        cluster_uid: hello::cluster_uid(&node.cx.replica),
+        region: node.cx.replica.regions().number().map(|id| id.0),
+        formed_ms: node.cx.replica.peers().formed_ms(now),
+        incarnation: format!("{:016x}", node.cx.replica.identity().incarnation),
+        role: node.cx.replica.raft().role().name(),
+        term: node.cx.replica.raft().term().0,
+        leader: node.cx.replica.raft().leader().map(|id| id.node.0),
+        ready: node.cx.replica.is_ready(),
+        not_ready_reason: node.cluster.formation().not_ready_reason(&node.cx),
+        members: member_status(&node.cx.replica, &raft),
+        transfer_target: raft.transfer.map(|to| to.node.0),
+        snapshots: snapshots(&node.cx.replica, now),
+        peers: node.cx.replica.io().counters(),
+        links: node.cluster.formation().links().to_vec(),
+        commit: node.cx.replica.raft().commit().0,
+        applied: node.cx.replica.machine().applied().0.0,
+        age_ms: node.cx.freshness.age_ms(now),
+        flushed: node.cx.replica.machine().durable_applied().0.0,
+        last_seq: node.cx.replica.machine().last_seq().0,
+        oldest_readable_seq: node.cx.replica.oldest_readable_seq().0,
+        history_floor: node.cx.replica.rows().floor().map(|floor| floor.0),
+        history_ms: node.cx.replica.apply().history().length_ms(now),
+        read_only: node.cx.replica.read_only_reason(),
+        alarms: node.cx.replica.rows().alarms().members(),
+        disk_free_bytes: node.cx.replica.space().free_bytes(),
+        disk_total_bytes: node.cx.replica.space().total_bytes(),
+        data_dir_lost: node.cx.replica.space().data_dir().lost().map(str::to_owned),
+        uptime_ms: now.since(node.opened_at.unwrap_or(now)) / 1_000_000,
+        wall_ms: node.wall_ms,
+        boot_id: node.cx.replica.config().boot_id.clone(),
+        certificates_not_after_s: node.certificates.clone(),
+        settings: node.settings.clone(),
+        queue,
+        log,
+        memory,
+        replay: node.cx.replica.replay_status(),
+        checkpoint: node.cluster.maintenance().checkpoint_status(),
+        verify: node.cluster.maintenance().verify_status(),
+        read_fault: node.cx.replica.read_faults().last().map(str::to_owned),
+        recovery: node.recovery.clone(),
+        stages: Stage::ALL
+            .into_iter()
+            .map(|stage| (stage.name(), node.cx.admission.stages.summary(stage)))
+            .collect(),
+    }
+}
+
+pub(super) fn stats(node: &Node<impl LogStore, impl StateMachine>, now: Nanos) -> Stats {
+    let mut engine = node.cx.replica.machine().stats();
+    // Also for the followers, of which the engine knows nothing.
+    engine["write_pressure"] =
+        node.requests.writes().throttle().pressure(&node.cx.replica).value().into();
+    Stats {
+        schema: 1,
+        engine,
+        requests: node.cx.admission.counters,
+        outcomes: node.cx.admission.outcomes.clone(),
+        queue: node.requests.writes().queue_status(&node.cx, now),
+        reads: ReadStats {
+            on_disk: node.requests.reads().parked() as u64,
+            scans: node.requests.reads().scans() as u64,
+            wire_snapshots: node.requests.reads().wire_snapshots().len() as u64,
+            oldest_wire_snapshot: node.requests.reads().wire_snapshots().oldest().map(|seq| seq.0),
+            watches: node.requests.watches().waiting() as u64,
+            delayed_watch_replies: node.requests.watches().delays(),
+        },
+        sessions: node.cx.replica.rows().session_stats(),
+        leases: node.cx.replica.rows().leases().stats(),
+        conditions: node.cx.replica.apply().conditions().stats(),
+        log: node.cx.replica.log().stats(),
+        tally: *node.cx.replica.tally(),
+        recent: node.cx.replica.tally().recent(now),
+        stages: stage_details(&node.cx.admission.stages),
+        events: node.cx.replica.trace().last(EVENTS_SHOWN),
+    }
+}
+
+pub(super) fn figures(node: &Node<impl LogStore, impl StateMachine>, now: Nanos) -> Figures<'_> {
+    let write_pressure = node.requests.writes().throttle().pressure(&node.cx.replica).value();
+    let engine = node.cx.replica.machine().engine_stats();
+    Figures {
+        ready: node.cx.replica.is_ready(),
+        read_only: node.cx.replica.read_only_reason().is_some() || node.has_alarm(),
+        read_fault: node.cx.replica.read_faults().last().is_some(),
+        data_dir_lost: node.cx.replica.space().data_dir().lost().is_some(),
+        disk_free_bytes: node.cx.replica.space().free_bytes(),
+        certificates: &node.certificates,
+        raft: node.cx.replica.raft().status(),
+        voters: node.cx.replica.raft().membership().voters().count(),
+        tally: *node.cx.replica.tally(),
+        applied: node.cx.replica.machine().applied().0,
+        last_seq: node.cx.replica.machine().last_seq(),
+        queue: node.requests.writes().queue_status(&node.cx, now),
+        requests: node.cx.admission.counters,
+        outcomes: &node.cx.admission.outcomes,
+        log: node.cx.replica.log().stats(),
+        snapshots: snapshots(&node.cx.replica, now),
+        wire_snapshots: node.requests.reads().wire_snapshots().len(),
+        leases: node.cx.replica.rows().leases().stats().live,
+        stages: &node.cx.admission.stages,
+        engine: engine.map(|engine| EngineStats { write_pressure, ..engine }),
+    }
+}
+
+/// Who belongs to the cluster.
+
+pub(super) fn members(replica: &Replica<impl LogStore, impl MachineState>) -> MembersStatus {
+    let raft = replica.raft().status();
+    MembersStatus {
+        schema: 1,
+        cluster: replica.identity().cluster_id.clone(),
+        cluster_uid: hello::cluster_uid(replica),
+        node: replica.identity().node_id.0,
+        leader: replica.raft().leader().map(|id| id.node.0),
+        term: replica.raft().term().0,
+        index: raft.membership_index.0,
+        committed: raft.membership_index <= raft.commit,
+        transfer_target: raft.transfer.map(|to| to.node.0),
+        members: member_status(replica, &raft),
+    }
+}
+
+fn member_status(
+    replica: &Replica<impl LogStore, impl MachineState>,
+    raft: &RaftStatus,
+) -> Vec<MemberStatus> {
+    let progress = |id| {
+        let follower = raft.followers.iter().find(|f| f.replica == id)?;
+        Some(ProgressStatus {
+            state: follower.state.name(),
+            matched: follower.matched.0,
+            next: follower.next.0,
+            in_flight: follower.in_flight as u64,
+            caught_up: follower.caught_up,
+            recent: follower.recent,
+        })
+    };
+    let status = |member: &Member| MemberStatus {
+        node: member.replica.node.0,
+        incarnation: format!("{:016x}", member.replica.incarnation),
+        role: member.role,
+        peer_address: member.peer_address.clone(),
+        // One that moved has said so itself.
+        client_address: replica
+            .client_address(member.replica.node)
+            .unwrap_or(&member.client_address)
+            .to_owned(),
+        progress: progress(member.replica),
+    };
+    replica.raft().membership().members().map(status).collect()
+}
+
+fn snapshots<L, S>(replica: &Replica<L, S>, now: Nanos) -> SnapshotStatus {
+    let sender = replica.sender();
+    let receiver = replica.receiver();
+    SnapshotStatus {
+        sending: sender.status(now),
+        waiting: sender.waiting(now),
+        rate_limit: sender.bytes_per_s(),
+        receiving: receiver.progress(now),
+        installing: receiver.is_installing(),
+        refused_reason: receiver.refusal().map(str::to_owned),
+        sent: sender.counters(),
+        received: receiver.counters(),
+    }
+}
+
+fn stage_details(stages: &StageStats) -> BTreeMap<&'static str, StageDetail> {
+    let detail =
+        |stage| StageDetail { summary: stages.summary(stage), buckets: stages.buckets(stage) };
+    Stage::ALL.into_iter().map(|stage| (stage.name(), detail(stage))).collect()
+}

@@ -1,0 +1,62 @@
+//! [`Core`]: the state that all parts of the replica work on.
+
+use crate::replica::Phase;
+use crate::replica::apply::txn_facts::Before;
+use crate::replica::disk::read_faults::ReadFaults;
+use crate::replica::jobs::OwnedJobs;
+use crate::replica::machine::MachineState;
+use crate::replica::rows::Replicated;
+use crate::{Identity, NodeConfig, Tally};
+use beachdb_base::recorder::TraceRing;
+use beachdb_base::{ClusterUid, LogIndex, Membership, ReplicaId, SequenceNumber};
+use beachdb_env::Env;
+use beachdb_raft::{Raft, Role};
+
+/// The context of the replica's parts. A part keeps its own state private, and receives the core
+/// as a parameter. Its bound on `S` names the calls of the state machine that it needs.
+pub(crate) struct Core<L, S> {
+    pub config: NodeConfig,
+    pub identity: Identity,
+    /// None while the node is blank. After that, it never changes.
+    pub cluster_uid: ClusterUid,
+    pub env: Env,
+    pub jobs: OwnedJobs,
+    /// It only advances.
+    pub phase: Phase,
+    /// Only [`Replica`](super::Replica) steps it.
+    pub raft: Raft,
+    pub log: L,
+    /// It has applied a committed prefix of the log.
+    pub machine: S,
+    /// Equal to the machine's rows under the reserved prefix.
+    pub replicated: Replicated,
+    pub read_faults: ReadFaults,
+    pub trace: TraceRing,
+    pub tally: Tally,
+}
+
+impl<L, S: MachineState> Core<L, S> {
+    pub const fn id(&self) -> ReplicaId {
+        self.identity.replica()
+    }
+
+    /// Whether this node leads, and is not about to stop.
+    pub fn is_running_leader(&self) -> bool {
+        self.raft.role() == Role::Leader && self.phase == Phase::Running
+    }
+
+    /// Whether no other node votes.
+    pub fn is_alone(&self) -> bool {
+        self.raft.membership().voters().all(|voter| voter == self.id())
+    }
+
+    /// The membership at the last flush, and the entry that set it. A snapshot carries both.
+    pub fn durable_membership(&self) -> Option<&(LogIndex, Membership)> {
+        self.replicated.members_at(self.machine.durable_applied().0)
+    }
+
+    /// The state at `at`. A transaction may read older states from `oldest` on.
+    pub const fn state_at(&self, at: SequenceNumber, oldest: SequenceNumber) -> Before<'_, S> {
+        Before { machine: &self.machine, leases: self.replicated.leases(), at, oldest }
+    }
+}

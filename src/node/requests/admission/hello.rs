@@ -1,0 +1,95 @@
+//! HELLO: whether a client speaks this node's protocol, and expects its cluster.
+
+use crate::replica::Replica;
+use crate::replica::machine::MachineState;
+use crate::types::error_reply;
+use crate::{Bootstrap, Identity};
+use beachdb_base::{ClusterUid, Nanos, RegionId};
+use beachdb_proto as proto;
+use beachdb_proto::{ErrorCode, HelloReply, HelloRequest, Response};
+use beachdb_raft::LogStore;
+
+pub(crate) fn reply(
+    replica: &Replica<impl LogStore, impl MachineState>,
+    now: Nanos,
+    hello: &HelloRequest<'_>,
+) -> Response {
+    let refused = |code, message| error_reply(code, proto::Effect::None, message);
+    if hello.choose_version().is_none() {
+        let min = hello.min_version;
+        let max = hello.max_version;
+        let ours = proto::PROTOCOL_VERSION;
+        let message = format!(
+            "the client supports protocol versions {min} to {max}, but this server uses version {ours}"
+        );
+        return refused(ErrorCode::BadVersion, message);
+    }
+    if let Err(refusal) = check_cluster(replica, now, hello.cluster) {
+        return refusal;
+    }
+    let Identity { node_id, cluster_id, .. } = &replica.identity();
+    let reply = HelloReply::with_limits(*node_id, cluster_id, replica.config().idle_timeout_ms);
+    let own = replica.rows().regions().own();
+    let joins_region = replica.config().root.is_some()
+        || replica.config().bootstrap == Bootstrap::Join && RegionId::in_name(cluster_id).is_some();
+    Response::Hello(match replica.regions().knows_own() {
+        true if own.epoch > 0 || replica.regions().is_beside_others() => reply.in_region(own.id),
+        false if joins_region || replica.rows().regions().id().is_some() => {
+            reply.in_region(RegionId::ZERO)
+        }
+        _ => reply,
+    })
+}
+
+/// Refuses a client that expects another cluster. It names one by `NAME`, `UID`, or `NAME/UID`.
+fn check_cluster(
+    replica: &Replica<impl LogStore, impl MachineState>,
+    now: Nanos,
+    expected: &str,
+) -> Result<(), Response> {
+    let name = &replica.identity().cluster_id;
+    let uid = cluster_uid(replica);
+    let after_name = expected.strip_prefix(name).and_then(|rest| rest.strip_prefix('/'));
+    let expected_uid =
+        Some(after_name.unwrap_or(expected)).filter(|text| ClusterUid::is_spelled(text));
+    if expected.is_empty()
+        || expected == name
+        || expects_first_region(replica, expected)
+        || uid.as_deref().is_some_and(|uid| expected_uid == Some(uid))
+    {
+        return Ok(());
+    }
+    // Nor can a new replica of a further region know the name of region 1.
+    let is_new_region = replica.config().root.is_some() && !replica.regions().knows_own();
+    if is_new_region || expected_uid.is_some() && uid.is_none() && replica.is_blank() {
+        // After `BUSY`, the client tries its next endpoint.
+        let message = "turn: this node does not belong to a cluster yet; ask another node";
+        return Err(error_reply(ErrorCode::Busy, proto::Effect::None, message));
+    }
+    let uid =
+        uid.filter(|_| expected_uid.is_some()).map_or_else(String::new, |uid| format!("/{uid}"));
+    let expected = expected.escape_debug();
+    let newness = replica.peers().newness(now);
+    let message =
+        format!("this is cluster {name}{uid}, but the client expects {expected}{newness}");
+    Err(error_reply(ErrorCode::WrongCluster, proto::Effect::None, message))
+}
+
+/// Whether a client names region 1, which stands for the whole cluster, at the port of another
+/// region.
+fn expects_first_region(
+    replica: &Replica<impl LogStore, impl MachineState>,
+    expected: &str,
+) -> bool {
+    let regions = replica.rows().regions();
+    let name = regions.own().id.first_name(&replica.identity().cluster_id);
+    let uid = regions.first_uid();
+    let has_uid = || [uid.to_string(), format!("{name}/{uid}")].contains(&expected.to_owned());
+    expected == name || !uid.is_none() && has_uid()
+}
+
+pub(crate) fn cluster_uid(replica: &Replica<impl LogStore, impl MachineState>) -> Option<String> {
+    Some(replica.cluster_uid())
+        .filter(|cluster| !cluster.is_none())
+        .map(|cluster| cluster.to_string())
+}

@@ -1,0 +1,241 @@
+//! [`Context`]: what every feature of the node works with, and the refusals that they share.
+
+use crate::replica::Replica;
+use crate::replica::apply::ReplayLack;
+use crate::replica::machine::MachineState;
+use crate::replica::raft::peers::{Lack, NO_LEADER_RETRY_MS};
+use crate::requests::admission::access::ConnectionAuth;
+use crate::requests::admission::fair_queue::UserId;
+use crate::requests::admission::regions::Routers;
+use crate::requests::admission::{Admission, Arrival, BusyReason, Ticket};
+use crate::requests::freshness::Freshness;
+use crate::requests::leadership::Leadership;
+use crate::types::error_reply;
+use crate::{Action, FatalError};
+use beachdb_base::access::User;
+use beachdb_base::{Nanos, ReplicaId};
+use beachdb_proto as proto;
+use beachdb_proto::{ErrorCode, ErrorReply, Opcode, Response};
+use beachdb_raft::LogStore;
+
+/// When a client should retry a request that needs a feature, while a member's features are unknown.
+const UNKNOWN_RETRY_MS: u32 = 500;
+
+/// The time, the replica, admission, and the output. It holds no feature, so a feature that receives
+/// it cannot reach another one.
+pub(crate) struct Context<L, S> {
+    /// The time of the present event. Between events, it is that of the last one.
+    pub now: Nanos,
+    pub replica: Replica<L, S>,
+    pub admission: Admission,
+    pub access: ConnectionAuth,
+    pub routers: Routers,
+    pub leadership: Leadership,
+    pub freshness: Freshness,
+    /// During an event, the driver's list of actions. It is empty between events.
+    pub out: Vec<Action>,
+    /// The first error that stops the node at the end of this event.
+    fatal: Option<FatalError>,
+}
+
+impl<L: LogStore, S: MachineState> Context<L, S> {
+    pub fn new(replica: Replica<L, S>) -> Self {
+        let config = replica.config();
+        Self {
+            now: Nanos::ZERO,
+            admission: Admission::new(
+                config.max_queued_requests,
+                config.request_memory.queued_bytes,
+            ),
+            replica,
+            access: ConnectionAuth::default(),
+            routers: Routers::default(),
+            leadership: Leadership::default(),
+            freshness: Freshness::default(),
+            out: Vec::new(),
+            fatal: None,
+        }
+    }
+
+    /// Stops the node at the end of this event.
+    pub fn fail(&mut self, fatal: FatalError) {
+        self.fatal.get_or_insert(fatal);
+    }
+
+    pub const fn take_fatal(&mut self) -> Option<FatalError> {
+        self.fatal.take()
+    }
+
+    /// Answers a request, which then leaves the queue.
+    pub fn end(&mut self, ticket: &Ticket, response: Response) {
+        self.admission.end(self.now, ticket, response, &mut self.out);
+    }
+
+    /// Answers a request that keeps its place in the queue, because work for it continues.
+    pub fn reply(&mut self, ticket: &Ticket, response: Response) {
+        self.admission.reply(self.now, ticket, response, &mut self.out);
+    }
+
+    /// Answers a request that has no ticket.
+    pub fn reply_unadmitted(&mut self, arrival: &Arrival, response: Response) {
+        self.admission.reply_unadmitted(self.now, arrival, response, &mut self.out);
+    }
+
+    /// The user of a connection, if there is a login.
+    pub fn user_of(&self, conn: u64) -> Option<&User> {
+        self.access.user(conn, self.replica.rows().users())
+    }
+
+    /// The user whose share of the node this connection uses.
+    pub fn user_id(&self, conn: u64) -> UserId {
+        self.access.user_id(conn, self.replica.rows().users())
+    }
+
+    /// The name of the connection's user, if it may use only its own leases. `None`: it may use all
+    /// of them. A client that has lost its login gets a name that owns nothing.
+    pub fn lease_user(&self, conn: u64) -> Option<&str> {
+        match self.user_of(conn) {
+            _ if !self.replica.requires_login() => None,
+            Some(user) => (!user.admin).then_some(&user.name),
+            None => Some(""),
+        }
+    }
+
+    /// `NOT_LEADER`, with the leader's address if it is known.
+    pub fn not_leader(&self, effect: proto::Effect, message: impl Into<String>) -> Response {
+        Response::Error(ErrorReply {
+            leader: self.replica.leader_address().to_owned(),
+            ..ErrorReply::new(ErrorCode::NotLeader, effect, message)
+        })
+    }
+
+    /// The answer to a request that needs the leader.
+    pub fn no_leader(&self, opcode: Opcode) -> Response {
+        let leader = self.replica.raft().leader().filter(|leader| *leader != self.replica.id());
+        let address = self.replica.leader_address();
+        let message = match leader {
+            None => "no leader is elected yet".to_owned(),
+            Some(ReplicaId { node, .. }) => {
+                let at = if address.is_empty() { "" } else { " at " };
+                format!("the leader is node {node}{at}{address}")
+            }
+        };
+        Response::Error(ErrorReply {
+            retry_after_ms: NO_LEADER_RETRY_MS,
+            leader: address.to_owned(),
+            ..ErrorReply::new(ErrorCode::NotLeader, proto::Effect::refused(opcode), message)
+        })
+    }
+
+    /// The reply of a node that is about to stop: for a write the address of the leader, if another
+    /// node leads and has one.
+    pub fn refuse_stopping(&self, opcode: Opcode) -> Response {
+        if opcode.is_write()
+            && let Response::Error(error) = self.no_leader(opcode)
+            && !error.leader.is_empty()
+        {
+            return Response::Error(error);
+        }
+        let message = "the server is shutting down";
+        error_reply(ErrorCode::ShuttingDown, proto::Effect::refused(opcode), message)
+    }
+
+    /// The answer to a request that needs the data directory, while that is in doubt.
+    pub fn refuse_in_doubt(&self, opcode: Opcode) -> Response {
+        let effect = proto::Effect::refused(opcode);
+        let why = self.replica.space().data_dir().doubt();
+        let message = format!("this node has lost its data directory: {why}");
+        if !opcode.is_write() {
+            return error_reply(ErrorCode::ReadError, effect, message);
+        }
+        if self.replica.is_alone() {
+            return error_reply(ErrorCode::Internal, effect, message);
+        }
+        match self.no_leader(opcode) {
+            Response::Error(error) => Response::Error(ErrorReply { message, ..error }),
+            other => other,
+        }
+    }
+
+    /// Refuses what a member may not know.
+    pub fn check_feature(&mut self, what: &str, feature: u64) -> Result<(), Response> {
+        let not_applied = proto::Effect::NotApplied;
+        match self.replica.lacks(feature) {
+            None => Ok(()),
+            Some(Lack::Feature(old)) => {
+                let message =
+                    format!("node {old} runs a version that does not support {what}: upgrade it");
+                Err(error_reply(ErrorCode::BadRequest, not_applied, message))
+            }
+            // The leader may have heard that member.
+            Some(Lack::Unknown(_))
+                if self
+                    .replica
+                    .raft()
+                    .leader()
+                    .is_some_and(|leader| leader != self.replica.id()) =>
+            {
+                Err(self.no_leader(proto::Opcode::Write))
+            }
+            Some(Lack::Unknown(member)) => {
+                let message = format!(
+                    "{what} are not available yet: every member must support them, but node {member} has not been reached since this \
+                     node started. Start it, or run beachctl member remove {}",
+                    member.node
+                );
+                Err(self.admission.busy(not_applied, BusyReason::Turn, UNKNOWN_RETRY_MS, message))
+            }
+        }
+    }
+
+    /// Answers a request that expired before anything was done for it.
+    pub fn expired_in_queue(&mut self, ticket: &Ticket) {
+        if self.admission.is_open(ticket) {
+            self.admission.counters.expired_in_queue += 1;
+            self.admission.overload.expired(self.now, ticket.deadline, self.replica.trace_mut());
+            let effect = proto::Effect::refused(ticket.opcode);
+            self.reply(ticket, ticket.expired(self.now, effect));
+        }
+    }
+
+    /// The answer to a request for which `asked` had no answer.
+    pub fn refuse_unanswered(&self, opcode: Opcode, asked: Option<ReplicaId>) -> Response {
+        match asked.filter(|asked| {
+            self.replica.raft().leader() == Some(*asked) && *asked != self.replica.id()
+        }) {
+            None => self.no_leader(opcode),
+            Some(asked) => {
+                let message = format!(
+                    "node {} is the leader, but does not answer this node; ask another node",
+                    asked.node
+                );
+                Response::Error(ErrorReply {
+                    retry_after_ms: NO_LEADER_RETRY_MS,
+                    ..ErrorReply::new(ErrorCode::NotLeader, proto::Effect::refused(opcode), message)
+                })
+            }
+        }
+    }
+
+    /// The answer to a stale read while the replay lacks entries.
+    pub fn refuse_stale(&mut self, opcode: Opcode, lack: ReplayLack) -> Response {
+        let effect = proto::Effect::refused(opcode);
+        match lack {
+            ReplayLack::Entries(to) => {
+                let applied = self.replica.machine().applied().0;
+                let message = format!(
+                    "this node has restarted and replayed its log up to entry {applied}; it serves stale reads when it has reached entry {to}"
+                );
+                self.admission.busy(effect, BusyReason::Turn, 0, message)
+            }
+            ReplayLack::Leader => {
+                let message = "this node has not heard from a leader since it started, so it does not know which log entries are \
+                    committed. A stale read could miss all writes. Start a majority of the nodes, or use another node";
+                Response::Error(ErrorReply {
+                    retry_after_ms: NO_LEADER_RETRY_MS,
+                    ..ErrorReply::new(ErrorCode::NotLeader, effect, message)
+                })
+            }
+        }
+    }
+}

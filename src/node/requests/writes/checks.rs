@@ -1,0 +1,197 @@
+//! The admission check of a write. The writes of this node's clients and those that other nodes
+//! forward pass the same one, [`check`].
+
+use super::proposals::Load;
+use super::throttle::{STALL_RETRY_MS_MIN, Throttle};
+use crate::replica::machine::MachineState;
+use crate::replica::rows::users::features_of;
+use crate::requests::admission::fair_queue::UserId;
+use crate::requests::admission::session_pace::Beginner;
+use crate::requests::admission::{Arrival, BusyReason};
+use crate::requests::context::Context;
+use crate::types::error_reply;
+use crate::{
+    FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_RANGE_DELETES, FEATURE_REGIONS,
+    FEATURE_ROLES, FEATURE_SESSIONS, FEATURE_TXNS, FEATURE_USERS, NodeConfig,
+};
+use beachdb_base::access::AccessChange;
+use beachdb_base::batch::{BatchRef, Op};
+use beachdb_base::lease::LeaseChange;
+use beachdb_base::limits::{MAX_LEASES, MAX_RANGE_DELETES, reserve_for_others};
+use beachdb_base::txn::Txn;
+use beachdb_proto::{Effect, ErrorCode, ErrorReply, Response};
+use beachdb_raft::LogStore;
+
+/// The writes that come before a new one, and are not applied yet.
+pub(super) struct Backlog<'a> {
+    pub throttle: &'a Throttle,
+    /// The bytes of the local writes that wait to be proposed.
+    pub turn_bytes: usize,
+    /// The bytes of the earlier batches in the same forwarded proposal.
+    pub proposal_bytes: usize,
+    /// All forwarded batches. Admission counts the local ones.
+    pub forwarded: Load,
+}
+
+/// Refuses a write for which there is no room, or that a member could not apply. `txn` is the
+/// decoded transaction, if the batch has one. After accepting the write, call [`count`].
+pub(super) fn check(
+    cx: &mut Context<impl LogStore, impl MachineState>,
+    backlog: &Backlog<'_>,
+    arrival: &Arrival,
+    batch: &BatchRef<'_>,
+    txn: Option<&Txn>,
+) -> Result<(), Response> {
+    check_uncommitted(cx, arrival.user, batch, backlog.turn_bytes + backlog.proposal_bytes)?;
+    check_space(cx, batch)?;
+    backlog.throttle.check(cx, arrival, batch.as_bytes().len(), backlog.turn_bytes)?;
+    if let Some(txn) = txn {
+        cx.check_feature("transactions", FEATURE_TXNS)?;
+        // The first transaction begins the history.
+        cx.check_feature("transactions", FEATURE_HISTORY)?;
+        return if txn.uses_leases() { cx.check_feature("leases", FEATURE_LEASES) } else { Ok(()) };
+    }
+    match batch.internal() {
+        None => {
+            if batch.has_conditions() {
+                cx.check_feature("conditions", FEATURE_CONDITIONS)?;
+            }
+            check_range_deletes(cx, backlog.forwarded, batch)
+        }
+        Some(Op::Register) => check_new_session(cx, Beginner::Connection(arrival.origin.conn)),
+        Some(Op::Access(change)) => match AccessChange::decode(change.0).expect("it was validated")
+        {
+            AccessChange::Session(user) => check_new_session(cx, Beginner::User(&user)),
+            change => {
+                cx.check_feature("users", FEATURE_USERS)?;
+                match features_of(&change) & FEATURE_ROLES {
+                    0 => Ok(()),
+                    roles => cx.check_feature("roles and alarms", roles),
+                }
+            }
+        },
+        Some(Op::Lease(_)) => {
+            if let Some(LeaseChange::Grant { owner, .. }) = batch.lease() {
+                check_lease_share(cx, backlog.forwarded, owner.as_deref())?;
+            }
+            cx.check_feature("leases", FEATURE_LEASES)
+        }
+        Some(Op::Floor(_)) => cx.check_feature("histories", FEATURE_HISTORY),
+        Some(Op::Keys(_)) => cx.check_feature("regions", FEATURE_REGIONS),
+        // Raft makes the other entries.
+        Some(_) => Ok(()),
+    }
+}
+
+/// Counts an accepted write towards the limit on new sessions.
+pub(super) fn count(
+    cx: &mut Context<impl LogStore, impl MachineState>,
+    conn: u64,
+    batch: &BatchRef<'_>,
+) {
+    match batch.internal() {
+        Some(Op::Register) => cx.admission.session_pace.begin(cx.now, Beginner::Connection(conn)),
+        Some(Op::Access(change)) => {
+            if let Ok(AccessChange::Session(user)) = AccessChange::decode(change.0) {
+                cx.admission.session_pace.begin(cx.now, Beginner::User(&user));
+            }
+        }
+        _ => {}
+    }
+}
+
+fn check_new_session(
+    cx: &mut Context<impl LogStore, impl MachineState>,
+    who: Beginner<'_>,
+) -> Result<(), Response> {
+    cx.check_feature("sessions", FEATURE_SESSIONS)?;
+    cx.admission.session_pace.check(cx.now, who).map_err(|wait_ns| {
+        let message = "too many sessions were registered recently; use one session for many writes";
+        cx.admission.busy(Effect::NotApplied, BusyReason::Turn, whole_ms(wait_ns), message)
+    })
+}
+
+pub(super) fn whole_ms(ns: u64) -> u32 {
+    u32::try_from(ns.div_ceil(1_000_000)).unwrap_or(u32::MAX)
+}
+
+/// What waits for its commit is bounded (raft would refuse the whole turn). `ahead`: the bytes
+/// that are proposed before the batch.
+fn check_uncommitted(
+    cx: &mut Context<impl LogStore, impl MachineState>,
+    user: UserId,
+    batch: &BatchRef<'_>,
+    ahead: usize,
+) -> Result<(), Response> {
+    let waiting = cx.replica.raft().uncommitted_bytes() + ahead;
+    let NodeConfig { raft, request_memory, .. } = cx.replica.config();
+    let max = raft.max_uncommitted_bytes.min(request_memory.uncommitted_bytes);
+    let max = cx.admission.part_of(max, user);
+    if waiting == 0 || waiting + batch.as_bytes().len() <= max {
+        return Ok(());
+    }
+    let message = format!("{waiting} bytes wait to be committed, and the limit is {max}");
+    Err(cx.admission.busy(Effect::NotApplied, BusyReason::Commit, 0, message))
+}
+
+pub(super) fn check_space(
+    cx: &mut Context<impl LogStore, impl MachineState>,
+    batch: &BatchRef<'_>,
+) -> Result<(), Response> {
+    let reason = cx.replica.read_only_reason().filter(|_| !batch.needs_no_space());
+    let reason = reason.or_else(|| cx.replica.rows().alarms().reason(batch));
+    let Some(message) = reason else { return Ok(()) };
+    cx.admission.counters.no_space += 1;
+    Err(Response::Error(ErrorReply {
+        retry_after_ms: crate::replica::disk::space::RETRY_AFTER_MS,
+        ..ErrorReply::new(ErrorCode::NoSpace, Effect::NotApplied, message)
+    }))
+}
+
+/// Range deletes need software that knows them on every member, and the live ones are bounded:
+/// apply cannot refuse.
+fn check_range_deletes(
+    cx: &mut Context<impl LogStore, impl MachineState>,
+    forwarded: Load,
+    batch: &BatchRef<'_>,
+) -> Result<(), Response> {
+    if !batch.has_range_deletes() {
+        return Ok(());
+    }
+    cx.check_feature("range deletes", FEATURE_RANGE_DELETES)?;
+    let live = cx.replica.machine().range_deletes()
+        + cx.admission.range_deletes()
+        + forwarded.range_deletes;
+    let added = batch.range_deletes();
+    if live + added <= MAX_RANGE_DELETES {
+        return Ok(());
+    }
+    let message = format!(
+        "pending range deletes count as {live}, this write would add {added}, and the limit is \
+             {MAX_RANGE_DELETES}; long keys count more than once"
+    );
+    Err(cx.admission.busy(Effect::NotApplied, BusyReason::Stall, STALL_RETRY_MS_MIN, message))
+}
+
+/// Refuses a grant that would leave too few leases to other users. The apply step checks only
+/// the total, so nodes of all versions agree on its result.
+fn check_lease_share(
+    cx: &Context<impl LogStore, impl MachineState>,
+    forwarded: Load,
+    owner: Option<&str>,
+) -> Result<(), Response> {
+    let Some(owner) = owner else { return Ok(()) };
+    let leases = cx.replica.rows().leases();
+    let own = leases.owned_by(owner);
+    let total = leases.stats().live as usize;
+    // Each grant that is not applied yet may belong to this user.
+    let pending = cx.admission.grants() + forwarded.grants;
+    if total + pending + reserve_for_others(own + pending, MAX_LEASES) < MAX_LEASES {
+        return Ok(());
+    }
+    let message = format!(
+        "{owner} has {own} of the cluster's {total} leases, and the rest of the limit of \
+             {MAX_LEASES} is reserved for other users; revoke some, or let keys share a lease"
+    );
+    Err(error_reply(ErrorCode::LeaseLimit, Effect::NotApplied, message))
+}

@@ -1,0 +1,120 @@
+//! [`Turn`]: the writes that are admitted and not proposed yet.
+
+use super::Pending;
+use crate::requests::admission::Ticket;
+use beachdb_base::Nanos;
+use beachdb_base::batch::BatchRef;
+use bytes::{Bytes, BytesMut};
+use std::collections::VecDeque;
+use std::ops::Range;
+
+/// The writes of this turn, and the held ones of earlier turns, in the order of admission.
+///
+/// The throttle may hold tens of thousands, and release a few in each turn. So a write keeps its
+/// position among all bytes since the start, and the later ones are neither moved nor counted again.
+#[derive(Debug, Default)]
+pub(super) struct Turn {
+    /// Each range lies within `bytes`, and they ascend.
+    writes: VecDeque<(Ticket, Range<usize>)>,
+    /// The batches in one allocation, which the log's entries then share.
+    bytes: BytesMut,
+    /// The position of the first of `bytes`.
+    start: usize,
+}
+
+impl Turn {
+    /// Adds an admitted write to this turn's group. The batch is copied, once.
+    pub fn add(&mut self, ticket: Ticket, batch: BatchRef<'_>) {
+        let start = self.start + self.bytes.len();
+        self.bytes.extend_from_slice(batch.as_bytes());
+        self.writes.push_back((ticket, start..start + batch.as_bytes().len()));
+    }
+
+    /// Takes out all writes of this turn.
+    pub fn take_tickets(&mut self) -> Vec<Ticket> {
+        self.bytes.clear();
+        self.writes.drain(..).map(|(ticket, _)| ticket).collect()
+    }
+
+    /// Takes out all writes, with their batches.
+    pub fn take_pending(&mut self) -> impl Iterator<Item = Pending> {
+        self.take_first(self.len()).0
+    }
+
+    /// Puts writes before those of this turn.
+    pub fn put_first(&mut self, earlier: impl IntoIterator<Item = Pending>) {
+        let later: Vec<Pending> = self.take_pending().collect();
+        for Pending { ticket, batch } in earlier.into_iter().chain(later) {
+            self.add(ticket, BatchRef::of_valid(&batch));
+        }
+    }
+
+    /// Takes out the writes of this turn whose deadline has passed.
+    pub fn take_late(&mut self, now: Nanos) -> Vec<Ticket> {
+        let mut turn = Vec::from(std::mem::take(&mut self.writes));
+        let late = turn.extract_if(.., |(ticket, _)| ticket.deadline <= now);
+        let late = late.map(|(ticket, _)| ticket).collect();
+        self.writes = turn.into();
+        if self.writes.is_empty() {
+            self.bytes.clear();
+        }
+        late
+    }
+
+    /// Whether writes of this turn, or held ones, wait to be proposed.
+    pub fn has_writes(&self) -> bool {
+        !self.writes.is_empty()
+    }
+
+    /// Their bytes, about: those that expired count until the last one is gone.
+    pub fn bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// The bytes of each, in order.
+    pub fn sizes(&self) -> impl Iterator<Item = usize> {
+        self.writes.iter().map(|(_, range)| range.len())
+    }
+
+    /// Takes the bytes of the first `count` writes of this turn out.
+    fn split_bytes(&mut self, count: usize) -> Bytes {
+        if count == self.writes.len() {
+            let bytes = self.bytes.split().freeze();
+            self.start += bytes.len();
+            // The next turn is about as large: its memory does not grow write by write.
+            self.bytes.reserve(bytes.len());
+            return bytes;
+        }
+        let end = self.writes[count].1.start;
+        let bytes = self.bytes.split_to(end - self.start).freeze();
+        self.start = end;
+        // The log shares this memory now, so a write that does not fit behind the others copies
+        // them all: not one after the other.
+        let left = self.bytes.len();
+        let room = self.bytes.capacity();
+        if room - left < left / 2 {
+            self.bytes.reserve(left);
+        }
+        bytes
+    }
+
+    pub fn len(&self) -> usize {
+        self.writes.len()
+    }
+
+    pub fn earliest_deadline(&self) -> Nanos {
+        self.writes.iter().map(|(ticket, _)| ticket.deadline).fold(Nanos::MAX, Nanos::min)
+    }
+
+    /// Takes out the first `count` writes. Also returns the size of the memory that they share.
+    pub fn take_first(&mut self, count: usize) -> (impl Iterator<Item = Pending>, usize) {
+        let start = self.start;
+        let bytes = self.split_bytes(count);
+        let shared = bytes.len();
+        let writes = self.writes.drain(..count).map(move |(ticket, place)| Pending {
+            ticket,
+            batch: bytes.slice(place.start - start..place.end - start),
+        });
+        (writes, shared)
+    }
+}
