@@ -103,7 +103,7 @@ impl Conditions {
             Outcome::Written(SessionOutcome { first_seq, failed: None, .. }) => Some(first_seq),
             _ => None,
         };
-        let first_seq = first_seq.filter(|_| !beachdb_base::planted!(ConditionAtPropose));
+
         self.keys.applied(index, batch, first_seq);
     }
 
@@ -172,7 +172,8 @@ impl Conditions {
         core: &Core<impl LogStore, impl Prefetcher>,
         batch: &BatchRef<'_>,
     ) -> Option<Option<FailedCondition>> {
-        let verdict = self.verdict(core, batch).ok()?;
+        let verdict =
+            self.verdict(core, batch).ok()?.filter(|_| !beachdb_base::planted!(ConditionAtPropose));
         self.stats.judged += 1;
         self.stats.failed += u64::from(verdict.is_some());
         Some(verdict)
