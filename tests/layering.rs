@@ -12,6 +12,8 @@
 //!   renews leases;
 //! - a lint is silenced only where [`LINT_EXCEPTIONS`] lists it;
 //! - inside of `node`, an owner uses only those below it ([`NODE_OWNERS`]);
+//! - `Requests`, `Replica`, and `Cluster` have methods only in their own files ([`ONE_FILE`]);
+//! - no comment is wider than 100 columns, also outside `src/`;
 //! - log lines have the shape that [`log_line`] describes, and their words are constant: what
 //!   differs is in the fields.
 //!
@@ -64,6 +66,17 @@ const TERMINAL_CRATES: [&str; 2] = ["src/ctl", "src/terminal"];
 
 /// The owners inside of `node`, the lowest first: each uses only those before it.
 const NODE_OWNERS: [&str; 5] = ["replica", "requests", "cluster", "node", "directory"];
+
+/// Types that hold many features, each with the only file that may implement it. A method in another
+/// file would reach the state of all those features.
+const ONE_FILE: [(&str, &str); 3] = [
+    ("Requests", "src/node/requests/mod.rs"),
+    ("Replica", "src/node/replica/mod.rs"),
+    ("Cluster", "src/node/cluster/mod.rs"),
+];
+
+/// As `max_width` in `rustfmt.toml`, which does not apply to comments.
+const COMMENT_COLUMNS: usize = 100;
 
 /// Imports that would hide one of the above from this test: `use std::time;` and then
 /// `time::Instant`.
@@ -210,6 +223,7 @@ impl<'a> Source<'a> {
             self.check_silenced_lint(at, in_test);
             self.check_path_method(at, in_test);
             self.check_log_line(at, in_test);
+            self.check_impl(at, in_test);
             if self.starts_a_path(at) {
                 self.walk_path(at, Vec::new(), in_test);
             }
@@ -367,6 +381,40 @@ impl<'a> Source<'a> {
         self.module.len() >= room.len() && self.module.iter().zip(room).all(|(own, r)| own == r)
     }
 
+    /// `impl Requests`, or `impl Trait for Requests`, outside the type's own file.
+    fn check_impl(&mut self, at: usize, in_test: bool) {
+        // In a signature, `impl` follows a colon, a comma, an arrow, or a bracket.
+        let begins_item = at == 0
+            || matches!(
+                self.token(at - 1),
+                Some(Token::Close(_) | Token::Open(Delimiter::Brace) | Token::Mark(';'))
+            );
+        if in_test || self.word(at) != Some("impl") || !begins_item || !self.is_in("node") {
+            return;
+        }
+        // The type is the last name outside angle brackets, before the body or its `where`.
+        let mut depth = 0;
+        let mut name = None;
+        for (token, _) in &self.tokens[at + 1..] {
+            match token {
+                Token::Mark('<') => depth += 1,
+                Token::Mark('>') => depth -= 1,
+                Token::Open(Delimiter::Brace) => break,
+                Token::Word(word) if word == "where" => break,
+                Token::Word(word) if depth == 0 => name = Some(word.as_str()),
+                _ => {}
+            }
+        }
+        if let Some((name, home)) =
+            ONE_FILE.iter().find(|(of, home)| name == Some(of) && *home != self.file)
+        {
+            self.violation(
+                at,
+                format!("`{name}` has methods only in {home}; give these to a feature"),
+            );
+        }
+    }
+
     /// `.exists()` and its kin, without arguments: those of `std::path::Path`.
     fn check_path_method(&mut self, at: usize, in_test: bool) {
         let Some(name) = self.word(at) else { return };
@@ -455,7 +503,9 @@ fn rust_files(root: &Path, dir: &Path, out: &mut Vec<PathBuf>) {
         .collect();
     entries.sort();
     for path in entries {
-        if root.join(&path).is_dir() {
+        if path.ends_with("target") {
+            // Crates outside the workspace are built in place.
+        } else if root.join(&path).is_dir() {
             rust_files(root, &path, out);
         } else if path.extension().is_some_and(|e| e == "rs") && !path.ends_with("build.rs") {
             out.push(path);
@@ -542,6 +592,41 @@ fn planted_uses_of_higher_owners_are_caught() {
     assert_caught("src/node/requests/mod.rs", "fn f(_: crate::cluster::Cluster) {}", "above it");
     assert_fine("src/node/requests/mod.rs", "use crate::replica::Replica;");
     assert_fine("src/server/requests.rs", "use crate::cluster::Cluster;");
+}
+
+#[test]
+fn methods_outside_the_own_file_are_caught() {
+    let file = "src/node/requests/watches/mod.rs";
+    assert_caught(file, "impl Requests { fn f(&self) {} }", "only in src/node/requests/mod.rs");
+    assert_caught(file, "impl<L: LogStore, S> crate::replica::Replica<L, S> {}", "`Replica` has");
+    assert_caught(file, "impl<L> Serve<L> for super::Requests where L: Log {}", "`Requests` has");
+    assert_fine(file, "impl From<Requests> for Watches {} fn f(_: impl Requests) {}");
+    assert_fine("src/node/requests/mod.rs", "impl Requests {}");
+}
+
+/// The numbers of the lines that are comments, and too wide.
+fn wide_comments(text: &str) -> impl Iterator<Item = usize> {
+    let is_wide =
+        |line: &str| line.trim_start().starts_with("//") && line.chars().count() > COMMENT_COLUMNS;
+    (1..).zip(text.lines()).filter(move |(_, line)| is_wide(line)).map(|(number, _)| number)
+}
+
+#[test]
+fn comments_fit_the_columns() {
+    let fits = format!("  /// {}", "─".repeat(COMMENT_COLUMNS - 6));
+    assert_eq!(wide_comments(&format!("{fits}\n{fits}x")).collect::<Vec<_>>(), [2]);
+
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut files = Vec::new();
+    for dir in ["src", "tools", "tests", "loadgen", "examples"] {
+        rust_files(root, Path::new(dir), &mut files);
+    }
+    let mut wide = Vec::new();
+    for file in files {
+        let text = std::fs::read_to_string(root.join(&file)).expect("readable");
+        wide.extend(wide_comments(&text).map(|line| format!("{}:{line}", file.display())));
+    }
+    assert!(wide.is_empty(), "wider than {COMMENT_COLUMNS} columns:\n{}", wide.join("\n"));
 }
 
 #[test]
