@@ -8,14 +8,18 @@
 #   ```sh        commands, which run in one shell, in order, in the repository; a failed command fails the script
 #   ```text      expected output of the sh block before it, compared line by line; `…` in a line matches any text,
 #                and a line with only `…` matches any number of lines
-# The ports and the data directory are those of the tutorial (127.0.0.1:7400-7402, ./beachd-data). The script does not run if
-# the directory exists, or if a server uses the port.
+# The ports and the data directory are those of the tutorial (127.0.0.1:7400-7432, ./beachd-data). The script does not run if
+# the directory exists, or if a server uses port 7400.
 set -eu
-cd "$(dirname "$0")/.."
-case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/${0##*/}"; exit 0 ;; esac
+# shellcheck source=lib/script.sh
+. "$(dirname "$0")/lib/script.sh"
+help_if_asked "$@"
+cd "$ROOT"
 
 work=$(mktemp -d)
+export DIR=$work/cluster # for the tutorial's cluster.sh, which must not find or stop a cluster of the user
 clean_up() {
+  [ ! -e "$DIR/nodes" ] || bash scripts/cluster.sh down || true
   for pid in $(cat "$work/pids" 2>/dev/null); do kill -9 "$pid" 2>/dev/null || true; done
   rm -rf "$work"
   [ "${owns_data:-no}" = yes ] && rm -rf beachd-data
@@ -41,14 +45,14 @@ if (exec 3<>/dev/tcp/127.0.0.1/7400) 2>/dev/null; then echo "quickstart.sh: anot
 owns_data=yes
 
 # On a busy machine commands follow faster than a reader would type them. So the clients get longer timeouts, and each block waits until a running
-# daemon has finished its flushes and compactions. The last block stops the daemon and examines its tables.
+# daemon has finished its flushes and compactions. The last block stops the daemon and examines its sstables.
 cat > "$work/patience" <<'EOF'
 beachctl() { command beachctl --timeout 30s "$@"; }
 nc() { command nc "${@/#-q1/-q5}"; }
 rest() {
   local stats
   while curl -sf 127.0.0.1:7402/readyz > /dev/null; do
-    stats=$(beachctl --json stats)
+    stats=$(beachctl --endpoints 127.0.0.1:7400 --json stats)
     case $stats in
       *'"frozen_memtables":'[1-9]* | *'"flush_state":"'[!i]* | *'"compaction_state":"'[!i]*) sleep 0.1 ;;
       *) break ;;
