@@ -22,15 +22,15 @@
 # State, logs, and data are in $DIR (target/cluster). `up` uses the variables NODES (3), BASE_PORT (7400), and BEACHD_FLAGS. The script stops only
 # processes that it started.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+. "$(dirname "$0")/lib/launch.sh"
+cd "$ROOT"
 DIR=${DIR:-target/cluster}
 BIN=${BIN:-target/release}
 # beachd warns about unknown variables that look like its settings.
 export -n BEACHD_BIN BEACHD_FLAGS
 NETWORK=10.77.0
+trap - EXIT # the nodes outlive this script, so their process ids are in files
 
-say() { echo "cluster.sh: $*" >&2; }
-usage() { sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/${0##*/}" >&2; exit 2; }
 up_already() { [ -e "$DIR/nodes" ]; }
 need_cluster() { up_already || { say "there is no cluster in $DIR: run \`bash scripts/cluster.sh up\` first"; exit 1; }; }
 nodes() { seq 1 "$(cat "$DIR/nodes")"; }
@@ -44,28 +44,24 @@ client_address() { if netns; then echo "$NETWORK.$1:7400"; else echo "127.0.0.1:
 peer_address() { if netns; then echo "$NETWORK.$1:7401"; else echo "127.0.0.1:$(($(cat "$DIR/base") + 10 * $1 + 1))"; fi; }
 http_address() { if netns; then echo "$NETWORK.$1:7402"; else echo "127.0.0.1:$(($(cat "$DIR/base") + 10 * $1 + 2))"; fi; }
 list() { local n out=; for n in $(nodes); do out+="${out:+,}$($1 "$n")"; done; echo "$out"; }
-members() { local n out=; for n in $(nodes); do out+="${out:+,}$n=$(peer_address "$n")"; done; echo "$out"; }
 inside() { # NODE CMD…: runs the command in the node's namespace; node 0 is the namespace of clients
   local node=$1; shift
   if netns; then ip netns exec "$(namespace "$node")" "$@"; else "$@"; fi
 }
-become() { # the same, but replaces this shell, so that the program has its pid
-  local node=$1; shift
-  if netns; then exec ip netns exec "$(namespace "$node")" "$@"; else exec "$@"; fi
+become_node() { # N: replaces this shell, so that the node has its pid
+  local n=$1 flags inside=()
+  read -r -a flags <<< "$(cat "$DIR/flags")"
+  if netns; then inside=(ip netns exec "$(namespace "$n")") flags+=(--insecure); fi # the network is private
+  member_flags beachd "$n" "$(client_address "$n")" $(list peer_address | tr , ' ')
+  exec "${inside[@]}" "$BIN/beachd" --data-dir "$DIR/n$n/data" --cluster-id cluster-sh "${MEMBER_FLAGS[@]}" --http "$(http_address "$n")" \
+    "${flags[@]}" >> "$DIR/n$n/out"
 }
 start_node() {
-  local n=$1
-  alive "$n" && { say "node $n is running (pid $(pid_of "$n"))"; return 0; }
-  read -r -a flags <<< "$(cat "$DIR/flags")"
-  if netns; then flags+=(--insecure); fi # the network is private
-  become "$n" "$BIN/beachd" --data-dir "$DIR/n$n/data" --node-id "$n" --cluster-id cluster-sh --initial-cluster "$(members)" \
-    --listen "$(client_address "$n")" --peer-listen "$(peer_address "$n")" --http "$(http_address "$n")" \
-    ${flags[@]+"${flags[@]}"} >> "$DIR/n$n/out" 2>> "$DIR/n$n/log" < /dev/null &
-  local pid=$!
-  echo "$pid" > "$DIR/n$n/pid"
-  disown "$pid"
-  # `alive` is false until the shell has executed the program, which may take a while on a busy machine.
-  until alive "$n" || ! kill -0 "$pid" 2> /dev/null; do sleep 0.05; done
+  alive "$1" && { say "node $1 is running (pid $(pid_of "$1"))"; return 0; }
+  : > "$DIR/n$1/out"
+  launch "$DIR/n$1/log" become_node "$1"
+  echo $! > "$DIR/n$1/pid"
+  wait_for "node $1" alive "$1" # false until the shell has executed the program
 }
 signal() { alive "$2" || { say "node $2 is not running"; return 1; }; kill "-$1" "$(pid_of "$2")"; }
 wait_gone() {
@@ -74,12 +70,8 @@ wait_gone() {
   say "node $1 (pid $(pid_of "$1")) has not stopped within 30 s"; return 1
 }
 need_curl() { command -v curl > /dev/null || { say "curl is missing: it is needed to check whether the nodes are ready"; exit 1; }; }
-ready() { inside 0 curl -sf --max-time 2 "http://$(http_address "$1")/readyz" > /dev/null 2>&1; }
-wait_ready() {
-  local _
-  for _ in $(seq 600); do ready "$1" && return 0; alive "$1" || break; sleep 0.1; done
-  say "node $1 did not become ready; the end of $DIR/n$1/log:"; tail -5 "$DIR/n$1/log" >&2; return 1
-}
+# Another cluster may answer on these ports. A node that has printed its `ready` line has bound them itself.
+ready() { [ -s "$DIR/n$1/out" ] && alive "$1" && inside 0 curl -sf --max-time 2 "http://$(http_address "$1")/readyz"; }
 switch() { # sends one command to the switch and prints the reply
   netns || { say "$1 needs network namespaces: run \`down\`, then \`NETNS=1 bash scripts/cluster.sh up\` as root"; exit 2; }
   python3 - "$DIR/switch.sock" "$*" <<'PY'
@@ -103,21 +95,16 @@ case "${1:-}" in
       [ "$(id -u)" = 0 ] || { say "NETNS=1 requires root"; exit 1; }
       echo netns > "$DIR/mode"; echo "$count" > "$DIR/nodes"
       spaces=(); for n in $(seq 1 "$count") 0; do ip netns add "$(namespace "$n")"; spaces+=("$(namespace "$n")"); done
-      python3 scripts/lib/netswitch.py "$DIR" "$NETWORK" "${spaces[@]}" > "$DIR/switch.out" 2>&1 < /dev/null &
-      echo $! > "$DIR/switch.pid"; disown $!
-      for _ in $(seq 100); do [ -S "$DIR/switch.sock" ] && break; sleep 0.1; done
-      [ -S "$DIR/switch.sock" ] || { say "the switch did not start:"; cat "$DIR/switch.out" >&2; exit 1; }
+      launch "$DIR/switch.out" python3 scripts/lib/netswitch.py "$DIR" "$NETWORK" "${spaces[@]}"
+      echo $! > "$DIR/switch.pid"
+      wait_for "the switch" test -S "$DIR/switch.sock"
     else
       echo loopback > "$DIR/mode"; echo "$count" > "$DIR/nodes"
     fi
     for n in $(nodes); do start_node "$n"; done
-    sleep 0.2
-    for n in $(nodes); do
-      alive "$n" || { say "node $n did not start; the end of $DIR/n$n/log:"; tail -3 "$DIR/n$n/log" >&2; exit 1; }
-    done
-    for n in $(nodes); do wait_ready "$n"; done
+    for n in $(nodes); do wait_for "node $n" ready "$n"; done
     echo "up: endpoints $(list client_address)" ;;
-  start) need_cluster; need_node "${2:-}"; need_curl; DIR=$(realpath "$DIR"); start_node "$2"; sleep 0.2; wait_ready "$2" ;;
+  start) need_cluster; need_node "${2:-}"; need_curl; DIR=$(realpath "$DIR"); start_node "$2"; wait_for "node $2" ready "$2" ;;
   stop) need_cluster; need_node "${2:-}"; DIR=$(realpath "$DIR"); signal TERM "$2"; wait_gone "$2" ;;
   kill) need_cluster; need_node "${2:-}"; DIR=$(realpath "$DIR"); signal KILL "$2"; wait_gone "$2" ;;
   pause) need_cluster; need_node "${2:-}"; DIR=$(realpath "$DIR"); signal STOP "$2" ;;

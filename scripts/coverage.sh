@@ -8,14 +8,15 @@
 # Lines of test code do not count. A process that is killed with SIGKILL writes no coverage data, so the real coverage is higher. This needs rustup,
 # to install llvm-tools. All files, including builds, are in target/coverage.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+. "$(dirname "$0")/lib/script.sh"
+cd "$ROOT"
 OUT=target/coverage
 tests=(--lib --bins --test black_box --test decoders --test proto_spec --test snapshot_spec --test sstable_vectors)
 case "${1:-}" in
   "") ;;
   --lib) tests=(--lib) ;;
   --missed) shift ;;
-  *) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/${0##*/}"; exit 2 ;;
+  *) print_help; exit 2 ;;
 esac
 mkdir -p $OUT
 if [ $# = 0 ] || [ "$1" = --lib ]; then

@@ -7,8 +7,9 @@
 # It starts and stops its own cluster in target/demo, with cluster.sh. The exit code is 1 if loaded data is missing at the end, if a reply under load
 # was wrong, or if the report does not contain the change of leader.
 set -euo pipefail
-cd "$(dirname "$0")/.."
-case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/${0##*/}"; exit 0 ;; esac
+. "$(dirname "$0")/lib/script.sh"
+cd "$ROOT"
+help_if_asked "$@"
 export DIR=target/demo BASE_PORT=${BASE_PORT:-7500} BIN=${BIN:-target/release}
 SECONDS_OF_LOAD=${SECONDS_OF_LOAD:-10} CLIENTS=${CLIENTS:-16}
 UNICODE=/usr/share/unicode/UnicodeData.txt

@@ -11,7 +11,8 @@
 # This needs cargo-fuzz, which is installed if it is missing, but no nightly toolchain. The last line is `N passed, N failed`. An input that fails is
 # saved in tests/fuzz/artifacts/TARGET/, and the command to run it again is printed. Exit code 3: fuzzing is not possible on this machine.
 set -u
-cd "$(dirname "$0")/.." || exit 1
+. "$(dirname "$0")/lib/script.sh"
+cd "$ROOT" || exit 1
 SECONDS_EACH=10 RUNS=-1 SEED=1 MAX_LEN=0 JOBS=1 targets=() how=() search=() # RUNS=-1: no limit; MAX_LEN=0: chosen from the corpus
 while [ $# -gt 0 ]; do
   case $1 in
@@ -20,7 +21,7 @@ while [ $# -gt 0 ]; do
     --max-len) MAX_LEN=${2:?--max-len needs a number}; shift 2 ;;
     --seed) SEED=${2:?--seed needs a number}; shift 2 ;;
     --quick) how=(--sanitizer none --no-trace-compares --codegen-units 16) search=(-entropic=0 -reduce_inputs=0) JOBS=$(nproc); shift ;;
-    -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/${0##*/}"; exit 0 ;;
+    -h | --help) print_help; exit 0 ;;
     -*) echo "fuzz.sh: unknown option $1; see --help" >&2; exit 2 ;;
     *) targets+=("$1"); shift ;;
   esac

@@ -4,8 +4,9 @@
 #   bash scripts/install-pages.sh [PREFIX]            install below PREFIX; default ~/.local, as root /usr/local
 #   BIN=target/debug bash scripts/install-pages.sh    use the programs of another build
 set -euo pipefail
-cd "$(dirname "$0")/.."
-case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/${0##*/}"; exit 0 ;; esac
+. "$(dirname "$0")/lib/script.sh"
+cd "$ROOT"
+help_if_asked "$@"
 prefix=${1:-$([ "$(id -u)" = 0 ] && echo /usr/local || echo "$HOME/.local")}
 bin=${BIN:-target/release}
 [ -x "$bin/beachctl" ] || { echo "install-pages.sh: $bin/beachctl is missing; run cargo build --release --workspace first" >&2; exit 1; }

@@ -6,8 +6,9 @@
 # Miri is hundreds of times slower than a normal run. This needs rustup, to install a nightly toolchain with Miri. Exit code 3: that failed. The last
 # line is `N passed, N failed`.
 set -uo pipefail
-cd "$(dirname "$0")/.." || exit 1
-case "${1:-}" in -*) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/${0##*/}" >&2; exit 2 ;; esac
+. "$(dirname "$0")/lib/script.sh"
+cd "$ROOT" || exit 1
+case "${1:-}" in -*) usage ;; esac
 FILTERS=(base:: wal::format:: wal::segment::tests::the_highest_watermark wal::tests::file_names wal::tests::foreign
   sstable::tests::a_valid_block_at sstable::tests::bloom_payloads sstable::tests::foreign sstable::tests::lz4_lengths)
 # These tests call C code (ring).

@@ -9,8 +9,8 @@
 # scripts/mutants.toml excludes mutants that no test can catch, with the reason for each. All files are in target/mutants. The script installs
 # cargo-mutants if it is missing. Exit code 3: mutation tests are not possible on this machine.
 set -uo pipefail
-cd "$(dirname "$0")/.." || exit 1
-usage() { sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/${0##*/}" >&2; exit 2; }
+. "$(dirname "$0")/lib/script.sh"
+cd "$ROOT" || exit 1
 SEED=1 SAMPLE=200 groups=()
 while [ $# -gt 0 ]; do
   case "$1:${2:-}" in
@@ -36,7 +36,7 @@ for i in "${!groups[@]}"; do
   group=${groups[i]} dir=target/mutants/tree
   # A copy of the sources, where they are changed; what was built for it stays.
   mkdir -p $dir && find $dir -mindepth 1 -maxdepth 1 ! -name target -exec rm -rf {} + &&
-    git ls-files -z --cached --others --exclude-standard | xargs -0 cp --parents -t $dir || exit 1
+    git ls-files -z --cached --others --exclude-standard | xargs -0 cp --no-dereference --parents -t $dir || exit 1
   draw=(--dir "$dir" --package "beachdb-$group" --config "$PWD/scripts/mutants.toml" --file "src/${FILES[$group]}" --exclude 'src/**/*tests*')
   there=$(cargo mutants --list "${draw[@]}" | wc -l)
   [ "$there" -gt 0 ] || { echo "mutants.sh: there are no mutants in $group"; exit 1; }

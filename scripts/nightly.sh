@@ -30,26 +30,25 @@
 # the exit code is 1 if a step failed.
 set -u
 export PATH="$PATH:$HOME/.cargo/bin:/usr/local/sbin:/usr/sbin:/sbin" # cron sets a shorter PATH
-cd "$(dirname "$0")/.." || exit 1
+. "$(dirname "$0")/lib/script.sh"
+cd "$ROOT" || exit 1
 
 ALL=(kill power swarm soak fuzz socket mutants faults planted wire miri extras coverage browser)
 declare -A SHARE=([kill]=10 [power]=10 [swarm]=30 [soak]=20 [fuzz]=15 [socket]=5 [mutants]=10) # percent of the time
 CRASH_CYCLES=${CRASH_CYCLES:-50} # cycles of the engine, and the same number of the daemon, on the same files
 HOURS=1 SEED=$((RANDOM + 1)) DRY=no PARTS=()
-usage() { sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/${0##*/}"; }
-wrong() { usage >&2; exit 2; }
 while [ $# -gt 0 ]; do
   case $1 in
-    --hours) [[ ${2:-} =~ ^[0-9]{1,3}(\.[0-9]+)?$ ]] || wrong; HOURS=$2; shift 2 ;;
-    --seed) [[ ${2:-} =~ ^[1-9][0-9]{0,5}$ ]] || wrong; SEED=$2; shift 2 ;;
+    --hours) [[ ${2:-} =~ ^[0-9]{1,3}(\.[0-9]+)?$ ]] || usage; HOURS=$2; shift 2 ;;
+    --seed) [[ ${2:-} =~ ^[1-9][0-9]{0,5}$ ]] || usage; SEED=$2; shift 2 ;;
     --dry-run) DRY=yes; shift ;;
-    -h | --help) usage; exit 0 ;;
-    *) [[ " ${ALL[*]} " = *" $1 "* ]] || wrong; PARTS+=("$1"); shift ;;
+    -h | --help) print_help; exit 0 ;;
+    *) [[ " ${ALL[*]} " = *" $1 "* ]] || usage; PARTS+=("$1"); shift ;;
   esac
 done
 [ ${#PARTS[@]} -gt 0 ] || PARTS=("${ALL[@]}")
 TOTAL=$(awk "BEGIN { print int($HOURS * 3600) }")
-[ "$TOTAL" -gt 0 ] || wrong
+[ "$TOTAL" -gt 0 ] || usage
 ROUNDS=$(((TOTAL + 3599) / 3600))
 shares=0
 for part in "${PARTS[@]}"; do shares=$((shares + ${SHARE[$part]:-0})); done
@@ -135,17 +134,12 @@ part_browser() {
     "${sudo[@]}" apt-get update -qq && "${sudo[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends chromium ||
       { echo "chromium is missing and could not be installed"; return 3; }
   fi
-  local out=$1 dir server address tries verdict=0
-  dir=$(mktemp -d)
+  local out=$1 server address verdict=0
+  make_work_dir "${TMPDIR:-/tmp}"
   # A small memtable, so that the reports contain flushes and compactions.
-  target/release/beachd --data-dir "$dir/data" --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --http off --memtable-size 2MiB > "$dir/ready" 2> "$out/beachd.log" &
-  server=$!
-  for tries in $(seq 200); do
-    address=$(sed -nE 's/^beachd ready.* listen=([^ ]+).*/\1/p' "$dir/ready")
-    [ -z "$address" ] || break
-    sleep 0.05
-  done
-  echo "beachd at ${address:-(no address after $tries checks)}"
+  start_beachd "$out/beachd.log" "$WORK_DIR/data" target/release/beachd --http off --memtable-size 2MiB
+  server=$! address=$(address_in "$out/beachd.log" listen)
+  echo "beachd at $address"
   check_page() { # NAME ARGUMENTS…
     local name=$1; shift
     # On a busy machine a run may be INVALID, but its page must still be correct.
@@ -158,8 +152,7 @@ part_browser() {
   check_page open --workload b --rate 500 --arrivals poisson --clients 64 --duration 3s
   check_page sweep --workload b --sweep --keys 20000 --clients 64 --duration 1s --warmup 200ms
   check_page short --workload get --clients 1 --duration 500ms
-  kill "$server" && wait "$server" || verdict=1
-  rm -rf "$dir"
+  kill "$server" && reap "$server" || verdict=1
   return $verdict
 }
 
@@ -215,7 +208,7 @@ step() { # HOUR PART
   printf '%s: ' "$dir"
   rm -rf "$dir" && mkdir -p "$dir" || exit 1
   # In the background, so that this shell can handle signals.
-  timeout --kill-after=60 $((2 * seconds + 7200)) bash -uc '"part_$@"' step "$2" "$dir" "$seconds" "$1" > "$dir/log" 2>&1 &
+  timeout --kill-after=60 $((2 * seconds + 7200)) bash -uc '. scripts/lib/launch.sh; "part_$@"' "$SCRIPT" "$2" "$dir" "$seconds" "$1" > "$dir/log" 2>&1 &
   running=$!
   wait $running
   case $? in

@@ -13,8 +13,9 @@
 # found. Exit code 3 (--crash): all bugs were found, except those whose crash is not possible on this machine. Programs with planted bugs are built in
 # target/planted. beachd is never built with them, and the script checks that no program in target/release has them.
 set -euo pipefail
-cd "$(dirname "$0")/.."
-case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/${0##*/}"; exit 0 ;; esac
+. "$(dirname "$0")/lib/script.sh"
+cd "$ROOT"
+help_if_asked "$@"
 marker='this program carries planted bugs'
 RUSTFLAGS='--cfg beach_planted' cargo build --release --target-dir target/planted -p beach-tools --bin beach-sim --bin beach-crash
 grep -aq "$marker" target/planted/release/beach-sim || { echo "planted.sh: the new build has no planted bugs" >&2; exit 1; }

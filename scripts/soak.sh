@@ -17,9 +17,9 @@
 # The output is also in $OUT/soak.log (target/soak). Exit code 1: a round failed. The log then ends with the error, the command to repeat the round,
 # and the directory with its plan, history, logs, and data. Set BEACHD_BIN=target/release/beachd to test another build of beachd.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+. "$(dirname "$0")/lib/script.sh"
+cd "$ROOT"
 
-usage() { sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/${0##*/}" >&2; exit 2; }
 SEED=$((RANDOM << 15 | RANDOM)) MINUTES=5 ROUNDS= OPERATIONS=10000
 OUT=${OUT:-target/soak}
 while [ $# -gt 0 ]; do

@@ -7,8 +7,9 @@
 # Three rounds have 1, 5, and 0.3 virtual minutes of faults, and a fourth one splits and moves regions. The output is also in $OUT/swarm.log
 # (target/swarm), and files about failures are in $OUT/artifacts. Exit code 1: a round failed.
 set -euo pipefail
-cd "$(dirname "$0")/.."
-case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/${0##*/}"; exit 0 ;; esac
+. "$(dirname "$0")/lib/script.sh"
+cd "$ROOT"
+help_if_asked "$@"
 
 SECONDS_TOTAL=${SECONDS_TOTAL:-3600}
 START_SEED=${START_SEED:-$(( (RANDOM << 15 | RANDOM) * 1000 ))}

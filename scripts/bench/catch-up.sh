@@ -13,8 +13,9 @@
 # Each round has a new cluster, because the disk of a voter must not be reset. RATE=50MiB sets --snapshot-rate on the leader. CLIENTS=0 measures the
 # rate without writes. The results are in $OUT/rows.tsv (target/catch-up), and a table is printed. The script stops only processes that it started.
 set -euo pipefail
-cd "$(dirname "$0")/../.."
-case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/bench/${0##*/}"; exit 0 ;; esac
+. "$(dirname "$0")/../lib/script.sh"
+cd "$ROOT"
+help_if_asked "$@"
 MB=${MB:-1024}
 ROUNDS=${ROUNDS:-3}
 CLIENTS=${CLIENTS:-64}

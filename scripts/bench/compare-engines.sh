@@ -3,8 +3,8 @@
 #
 #   bash scripts/bench/compare-engines.sh          5 rounds with 1 million keys: about 15 minutes on two cores
 #   LARGE=yes ROUNDS=3 bash scripts/bench/compare-engines.sh
-#                                            10 million keys (1.1 GB) with a cache of 64 MiB: about 8 minutes per round.
-#                                            Without redb, unless ENGINES=beachdb,rocksdb,fjall,redb is set
+#                                                  10 million keys (1.1 GB) with a cache of 64 MiB: about 8 minutes per round.
+#                                                  Without redb, unless ENGINES=beachdb,rocksdb,fjall,redb is set
 #   ENGINES=beachdb,fjall ROUNDS=1 ONLY=fill,reads bash scripts/bench/compare-engines.sh
 #
 # The first run builds `loadgen/engines` with RocksDB's bundled sources, which takes half an hour on two cores. It needs a C++
@@ -18,9 +18,9 @@
 # Results are in $OUT (target/compare-engines): table.md, with the command and the machine, and rows.json. A large run is also
 # compared with the results for 1 million keys, if $OUT has them.
 set -euo pipefail
-cd "$(dirname "$0")/../.."
-case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/bench/${0##*/}"; exit 0 ;; esac
-root=$PWD
+. "$(dirname "$0")/../lib/script.sh"
+cd "$ROOT"
+help_if_asked "$@"
 
 ROUNDS=${ROUNDS:-5}
 LARGE=${LARGE:-no}
@@ -38,7 +38,7 @@ if [ "${BUILD:-yes}" != no ]; then
     "${sudo[@]}" apt-get update -qq && "${sudo[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}"
   fi
   # Run cargo in this directory, because its .cargo/config.toml has the flags for C++.
-  (cd loadgen/engines && cargo build --locked --release --target-dir "$(realpath -m --relative-to=. "$root/$TARGET")")
+  (cd loadgen/engines && cargo build --locked --release --target-dir "$(realpath -m --relative-to=. "$ROOT/$TARGET")")
 fi
 
 name=rows arguments=()

@@ -26,9 +26,9 @@
 # generator may have limited, because it used a whole core. The table also compares each result with the limits of the machine, which are measured
 # just before each case. The script stops only processes that it started.
 set -euo pipefail
-cd "$(dirname "$0")/../.."
+. "$(dirname "$0")/../lib/launch.sh"
+cd "$ROOT"
 
-usage() { sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/bench/${0##*/}" >&2; exit 2; }
 mode=${1:-}
 case $mode in
   workloads)
@@ -60,97 +60,37 @@ if [ "${BUILD:-yes}" != no ]; then
   case $SIDES in *etcd*|*grpc*) cargo build --release --manifest-path loadgen/peers/Cargo.toml --target-dir target ;; esac
 fi
 bin=target/release
-mkdir -p "$OUT"
+make_work_dir "$OUT"
 for side in $SIDES; do
   case ${side%-*} in
     etcd) etcd --version | sed -n 's/^etcd Version: //p' > "$OUT/etcd.version" ;;
     valkey|redis) "${side%-*}-server" --version | sed 's/.* v=\([^ ]*\).*/\1/' > "$OUT/${side%-*}.version" ;;
   esac
 done
-work=$(mktemp -d "$(realpath "$OUT")/work.XXXXXX")
-pids=()
-stop_servers() {
-  local pid
-  for pid in ${pids[@]+"${pids[@]}"}; do kill "$pid" 2>/dev/null || true; done
-  for pid in ${pids[@]+"${pids[@]}"}; do wait "$pid" 2>/dev/null || true; done
-  pids=()
-}
-trap 'stop_servers; rm -rf "$work"' EXIT
 
-# All ports are held open at the same time, so that they are different. They are below the range for outgoing connections, which could otherwise take
-# them before the servers do.
-free_ports() { # COUNT
-  python3 -c 'import random, socket, sys
-held = []
-while len(held) < int(sys.argv[1]):
-    try: held.append(socket.create_server(("127.0.0.1", random.randrange(20000, 32000))))
-    except OSError: pass
-print(*(s.getsockname()[1] for s in held))' "$1"
-}
-http_get() ( # PORT PATH: prints the whole response
-  exec 3<>"/dev/tcp/127.0.0.1/$1" && printf 'GET %s HTTP/1.0\r\n\r\n' "$2" >&3 && cat <&3
-)
-is_ready() { # SERVER PORT
-  case $1 in
-    beachd|grpc) http_get "$2" /readyz | head -1 | grep -q ' 200 ' ;;
-    etcd) http_get "$2" /health | grep -q '"health":"true"' ;;
-    *) (exec 3<>"/dev/tcp/127.0.0.1/$2") ;;
-  esac
-}
-start_servers() { # SIDE DIR: sets pids and endpoints
-  local server=${1%-*} nodes=${1#*-} dir=$2 ports asked=() cluster= i
+start_servers() { # SIDE DIR: sets ENDPOINTS
+  local server=${1%-*} nodes=${1#*-} dir=$2
   mkdir -p "$dir"
-  read -ra ports <<< "$(free_ports $((3 * nodes)))" # client, peer, and HTTP port of each node
-  endpoints=
-  for ((i = 0; i < nodes; i++)); do
-    endpoints+=${endpoints:+,}127.0.0.1:${ports[3 * i]}
-    if [ "$server" = etcd ]; then cluster+=${cluster:+,}n$i=http://127.0.0.1:${ports[3 * i + 1]}
-    else cluster+=${cluster:+,}$((i + 1))=127.0.0.1:${ports[3 * i + 1]}; fi
-  done
   case $server in
-    inline|helper)
-      $bin/beach-bench ideal --sync "$server" --followers $((nodes - 1)) --dir "$dir" --listen "127.0.0.1:${ports[0]}" > "$dir/log" 2>&1 & pids+=($!)
-      endpoints=127.0.0.1:${ports[0]} asked=("${ports[0]}") ;;
+    inline|helper) start_listener "$dir/log" $bin/beach-bench ideal --sync "$server" --followers $((nodes - 1)) --dir "$dir" --listen '127.0.0.1:{port}' ;;
     valkey|redis)
-      "$server-server" --port "${ports[0]}" --bind 127.0.0.1 --dir "$dir" --appendonly yes --appendfsync always --save '' --maxclients 10000 > "$dir/log" 2>&1 & pids+=($!)
-      asked=("${ports[0]}") ;;
-    beachd|grpc)
-      for ((i = 0; i < nodes; i++)); do
-        local together=(); [ "$nodes" = 1 ] || together=(--initial-cluster "$cluster")
-        $bin/beachd --data-dir "$dir/$i" --node-id $((i + 1)) --cluster-id compare "${together[@]}" --listen "127.0.0.1:${ports[3 * i]}" \
-          --peer-listen "127.0.0.1:${ports[3 * i + 1]}" --http "127.0.0.1:${ports[3 * i + 2]}" > "$dir/$i.log" 2>&1 & pids+=($!)
-        asked+=("${ports[3 * i + 2]}")
-      done ;;
-    etcd)
-      for ((i = 0; i < nodes; i++)); do
-        local client=http://127.0.0.1:${ports[3 * i]} peer=http://127.0.0.1:${ports[3 * i + 1]}
-        etcd --name "n$i" --data-dir "$dir/$i" --initial-cluster "$cluster" --initial-cluster-token "$dir" --listen-client-urls "$client" \
-          --advertise-client-urls "$client" --listen-peer-urls "$peer" --initial-advertise-peer-urls "$peer" > "$dir/$i.log" 2>&1 & pids+=($!)
-        asked+=("${ports[3 * i]}")
-      done ;;
+      start_listener "$dir/log" "$server-server" --port '{port}' --bind 127.0.0.1 --dir "$dir" --appendonly yes --appendfsync always --save '' --maxclients 10000 ;;
+    beachd|grpc) start_cluster beachd "$nodes" "$dir" "$dir" $bin/beachd --cluster-id compare ;;
+    etcd) start_cluster etcd "$nodes" "$dir" "$dir" etcd --initial-cluster-token "$dir" ;;
     *) echo "compare.sh: unknown side $1; use beachd, grpc, etcd, valkey, redis, inline, or helper with a number of nodes, such as beachd-3"; exit 2 ;;
   esac
-  local port pid tries
-  for port in "${asked[@]}"; do
-    for tries in $(seq 1200); do
-      if is_ready "$server" "$port" 2>/dev/null; then continue 2; fi
-      for pid in "${pids[@]}"; do kill -0 "$pid" 2>/dev/null || break 2; done
-      sleep 0.05
-    done
-    echo "compare.sh: $1 did not start (port $port was not ready after $tries checks); the ends of its logs:"; tail -n 15 "$dir"/*log; exit 1
-  done
 }
 load() { # SERVER JSON WORKLOAD CLIENTSxPIPELINE ARGUMENTS…
   local server=$1 json=$2 workload=$3 clients=${4%x*} pipeline=${4#*x} target=beachd tries; shift 4
   case $server in valkey|redis) target=redis ;; etcd|grpc) target=etcd ;; esac
   for tries in 1 2 3; do
-    $bin/beach-loadgen --target "$target" --endpoints "$endpoints" --workload "$workload" --clients "$clients" --pipeline "$pipeline" --keys "$KEYS" \
-      "${sizes[@]}" --quiet --json "$json" "$@" > "$work/text" 2>&1 && return
-    grep -qE 'INVALID: (fell behind the schedule|the load generator (itself used|stood still))' "$work/text" && return
+    $bin/beach-loadgen --target "$target" --endpoints "$ENDPOINTS" --workload "$workload" --clients "$clients" --pipeline "$pipeline" --keys "$KEYS" \
+      "${sizes[@]}" --quiet --json "$json" "$@" > "$WORK_DIR/text" 2>&1 && return
+    grep -qE 'INVALID: (fell behind the schedule|the load generator (itself used|stood still))' "$WORK_DIR/text" && return
     # A disk may stall for longer than a short run.
-    grep -qE 'INVALID: (no operation|nothing) succeeded' "$work/text" || break
+    grep -qE 'INVALID: (no operation|nothing) succeeded' "$WORK_DIR/text" || break
   done
-  echo "compare.sh: beach-loadgen failed on $server ($tries attempts); its output, and the ends of the logs:"; cat "$work/text"; tail -n 15 "$work"/*/*log; exit 1
+  echo "compare.sh: beach-loadgen failed on $server ($tries attempts); its output, and the ends of the logs:"; cat "$WORK_DIR/text"; tail -n 15 "$WORK_DIR"/*/*log; exit 1
 }
 # Fills beachd's memtable so far that a flush happens during the measurement. Otherwise the result would not include the cost of flushes: at 4,000
 # puts per second, a memtable of 64 MiB lasts two minutes.
@@ -158,18 +98,18 @@ top_up_memtable() { # CLIENTSxPIPELINE
   local room now puts tries
   case $1 in 1x1) room=2 ;; 64x1) room=20 ;; 256x1) room=24 ;; *) return ;; esac
   for tries in 1 2 3 4 5 6; do
-    now=$($bin/beachctl --endpoints "$endpoints" --timeout 30s --json stats | grep -oE '"memtable_bytes":[0-9]+' | head -1 | cut -d: -f2)
+    now=$($bin/beachctl --endpoints "$ENDPOINTS" --timeout 30s --json stats | grep -oE '"memtable_bytes":[0-9]+' | head -1 | cut -d: -f2)
     puts=$(((((64 - room) << 20) - now) / 150))
     if [ $puts -lt -5000 ]; then puts=$((((64 << 20) - now) / 140 + 10000)); fi # too full: cause a flush, then fill it
     if [ $puts -lt 3000 ]; then return; fi
-    load beachd "$work/top-up.json" put 64x16 --no-probe --seed $((1000 + tries)) --rate 100000 --warmup 0s --duration $((puts / 100 + 1))ms
+    load beachd "$WORK_DIR/top-up.json" put 64x16 --no-probe --seed $((1000 + tries)) --rate 100000 --warmup 0s --duration $((puts / 100 + 1))ms
   done
 }
 can() { # SERVER WORKLOAD
   case $1-$2 in inline-put|helper-put) ;; inline-*|helper-*|redis-scan|redis-ycsb-e|valkey-scan|valkey-ycsb-e) return 1 ;; esac
 }
 measure_side() { # ROUND SIDE
-  local round=$1 side=$2 server=${2%-*} dir=$work/$1-$2 probe=(--probe "$work") case workload shape json written=
+  local round=$1 side=$2 server=${2%-*} dir=$WORK_DIR/$1-$2 probe=(--probe "$WORK_DIR") case workload shape json written=
   case $server in inline|helper) probe=(--no-probe) ;; esac
   start_servers "$side" "$dir"
   for case in $CASES; do
@@ -179,13 +119,13 @@ measure_side() { # ROUND SIDE
     local records=${workload%%-*}; [ "$records" = ycsb ] || records=plain
     if [ "$records" != "$written" ] && [ "$server" != inline ] && [ "$server" != helper ]; then
       written=$records
-      load "$server" "$work/preload.json" "$workload" 64x4 --no-probe --preload --duration 100ms --warmup 0s
+      load "$server" "$WORK_DIR/preload.json" "$workload" 64x4 --no-probe --preload --duration 100ms --warmup 0s
     fi
     case $mode-$side-$workload in puts-beachd-1-put) top_up_memtable "$shape" ;; esac
     load "$server" "$json" "$workload" "$shape" "${probe[@]}" --seed "$round" --duration "${SECONDS_EACH}s" --warmup 1s
-    printf '%-3s %-9s %-13s %s\n' "$round" "$side" "$case" "$(grep -m1 throughput "$work/text")"
+    printf '%-3s %-9s %-13s %s\n' "$round" "$side" "$case" "$(grep -m1 throughput "$WORK_DIR/text")"
   done
-  stop_servers
+  stop_all
   rm -rf "$dir"
 }
 

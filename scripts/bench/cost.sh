@@ -2,7 +2,7 @@
 # cost.sh: measures the cost of a feature: the throughput of a server with it, divided by that of a server without it.
 #
 #   bash scripts/bench/cost.sh            monitoring: all requests in the slow log (--slow-log 0ms), a latency bound (--p99-bound 1s), and one read of
-#                                   /metrics per round. Exit code 1 if the ratio is below 0.97
+#                                         /metrics per round. Exit code 1 if the ratio is below 0.97
 #   bash scripts/bench/cost.sh tls        TLS for clients, with a new certificate (needs openssl)
 #   bash scripts/bench/cost.sh history    a history, which one transaction starts. With BASE=FILE the other server is that beachd, such as a release
 #   bash scripts/bench/cost.sh io-uring   batches of socket calls; they matter with CLIENTS=64 PIPELINE=1
@@ -14,53 +14,44 @@
 # them, such as one built at 1dc0324~1. Other variables: BIN (target/release), CLIENTS (16), PIPELINE (32), OUT (target/cost). The script stops only
 # processes that it started.
 set -euo pipefail
-cd "$(dirname "$0")/../.."
-case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/bench/${0##*/}"; exit 0 ;; esac
+. "$(dirname "$0")/../lib/launch.sh"
+cd "$ROOT"
+help_if_asked "$@"
 what=${1:-observed}
 BIN=${BIN:-target/release} BASE=${BASE:-} ROUNDS=${ROUNDS:-21} SECONDS_EACH=${SECONDS_EACH:-2} CLIENTS=${CLIENTS:-16} PIPELINE=${PIPELINE:-32}
 OUT=${OUT:-target/cost}
-mkdir -p "$OUT"
-work=$(mktemp -d "$(realpath "$OUT")/work.XXXXXX")
+make_work_dir "$OUT"
 declare -A pid=()
-stop() { for name in "${!pid[@]}"; do kill "${pid[$name]}" 2>/dev/null || true; wait "${pid[$name]}" 2>/dev/null || true; done; }
-trap 'stop; rm -rf "$work"' EXIT
 
 start() { # NAME BEACHD ARGS…: starts a new server
-  local name=$1 beachd=$2; shift 2
-  "$beachd" --data-dir "$work/$name" --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 "$@" > "$work/$name.out" 2> "$OUT/$name.log" < /dev/null &
-  pid[$name]=$!
-  for _ in $(seq 100); do
-    grep -q '^beachd ready' "$work/$name.out" && return
-    sleep 0.1
-  done
-  cat "$OUT/$name.log" >&2
-  exit 1
+  start_beachd "$OUT/$1.log" "$WORK_DIR/$1" "${@:2}"
+  pid[$1]=$!
 }
 cpu() { cat /proc/"${pid[$1]}"/task/*/schedstat | awk '{ ns += $1 } END { printf "%.0f", ns }'; } # NAME: processor time of its threads, in ns
 scrape() { # reads /metrics during a round, without curl: starting it would cost more than the request
   local http status
-  http=$(sed -n 's/.* http=\([^ ]*\).*/\1/p' "$work/on.out")
+  http=$(address_in "$OUT/on.log" http)
   sleep 0.7
   exec 3<> "/dev/tcp/${http%:*}/${http##*:}"
   printf 'GET /metrics HTTP/1.0\r\n\r\n' >&3
   read -r status <&3
   [[ $status = *" 200 "* ]] || echo "cost.sh: /metrics: $status" >&2
-  cat <&3 > "$work/metrics"
+  cat <&3 > "$WORK_DIR/metrics"
 }
 load() { # NAME WORKLOAD ARGS…: prints operations per second, and the server's processor time per operation in ns
   local listen before tls=()
-  [ "$what/$1" != tls/on ] || tls=(--tls-ca "$work/certs/ca.pem")
-  listen=$(sed -n 's/.* listen=\([^ ]*\).*/\1/p' "$work/$1.out")
-  rm -f "$work/report.json"
+  [ "$what/$1" != tls/on ] || tls=(--tls-ca "$WORK_DIR/certs/ca.pem")
+  listen=$(address_in "$OUT/$1.log" listen)
+  rm -f "$WORK_DIR/report.json"
   if [ "$what/$1" = observed/on ]; then scrape & fi
   before=$(cpu "$1")
   "$BIN/beach-loadgen" --endpoints "$listen" "${tls[@]}" --workload "$2" --keys 100000 --value-size 100 --clients "$CLIENTS" --pipeline "$PIPELINE" --quiet --no-probe \
-    --warmup 0ms --duration "${SECONDS_EACH}s" --json "$work/report.json" "${@:3}" > "$OUT/loadgen.log" 2>&1 \
+    --warmup 0ms --duration "${SECONDS_EACH}s" --json "$WORK_DIR/report.json" "${@:3}" > "$OUT/loadgen.log" 2>&1 \
     || grep 'INVALID: the load generator itself used' "$OUT/loadgen.log" >&2 || { cat "$OUT/loadgen.log" >&2; exit 1; }
   python3 -c '
 import json, sys
 per_s = json.load(open(sys.argv[1]))["throughput_ops_s"]
-print(per_s, (int(sys.argv[3]) - int(sys.argv[2])) / (per_s * float(sys.argv[4])))' "$work/report.json" "$before" "$(cpu "$1")" "$SECONDS_EACH"
+print(per_s, (int(sys.argv[3]) - int(sys.argv[2])) / (per_s * float(sys.argv[4])))' "$WORK_DIR/report.json" "$before" "$(cpu "$1")" "$SECONDS_EACH"
 }
 
 start off "${BASE:-$BIN/beachd}" --http off $([ -n "$BASE" ] || [ "$what" = history ] || echo --slow-log off --p99-bound off) \
@@ -72,18 +63,18 @@ case $what in
     start on "$BIN/beachd" --slow-log 0ms --p99-bound 1s --http 127.0.0.1:0
     ;;
   tls)
-    bash scripts/certs.sh "$work/certs" > /dev/null
-    start on "$BIN/beachd" --http off --slow-log off --p99-bound off --tls-cert "$work/certs/server.pem" --tls-key "$work/certs/server.key"
+    bash scripts/certs.sh "$WORK_DIR/certs" > /dev/null
+    start on "$BIN/beachd" --http off --slow-log off --p99-bound off --tls-cert "$WORK_DIR/certs/server.pem" --tls-key "$WORK_DIR/certs/server.key"
     ;;
   history)
     start on "$BIN/beachd" --http off
-    echo 'put history on' | "$BIN/beachctl" --endpoints "$(sed -n 's/.* listen=\([^ ]*\).*/\1/p' "$work/on.out")" txn - > /dev/null
+    echo 'put history on' | "$BIN/beachctl" --endpoints "$(address_in "$OUT/on.log" listen)" txn - > /dev/null
     ;;
   io-uring | nothing) start on "$BIN/beachd" --http off --slow-log off --p99-bound off ;;
   *) echo "cost.sh: unknown feature $what; see --help" >&2; exit 2 ;;
 esac
 # Reads come first, while both servers have the same data in the same tables.
-for name in on off; do load "$name" get --preload > "$work/preload"; done
+for name in on off; do load "$name" get --preload > "$WORK_DIR/preload"; done
 for workload in get put; do
   for round in $(seq "$ROUNDS"); do
     if [ $((round % 2)) = 0 ]; then order="on off"; else order="off on"; fi

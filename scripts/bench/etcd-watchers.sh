@@ -8,13 +8,11 @@
 # golang-go, golang-etcd-server-dev, and etcd-server, and it exits with 3 without them. Variables: BEACHD (target/release/beachd), ROUNDS (5),
 # OUT (target/watchers).
 set -euo pipefail
-cd "$(dirname "$0")/../.."
-case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/bench/${0##*/}"; exit 0 ;; esac
-missing() { echo "etcd-watchers.sh: $* is missing; see --help" >&2; exit 3; }
-for program in go etcd "${BEACHD:=target/release/beachd}"; do
-  command -v "$program" > /dev/null || missing "$program"
-done
-[ -d /usr/share/gocode/src/go.etcd.io/etcd ] || missing golang-etcd-server-dev
+. "$(dirname "$0")/../lib/script.sh"
+cd "$ROOT"
+help_if_asked "$@"
+need go etcd "${BEACHD:=target/release/beachd}"
+[ -d /usr/share/gocode/src/go.etcd.io/etcd ] || cannot_run "golang-etcd-server-dev is missing"
 mkdir -p "${OUT:=target/watchers}"
 GOPATH=/usr/share/gocode GO111MODULE=off go build -o "$OUT/watchers" loadgen/watchers/main.go
 etcd --version | sed -n 1p

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # overload.sh: measures how beachd behaves under overload.
 #
-#   bash scripts/bench/overload.sh            goodput at 1, 2, 4, and 10 times the capacity. Exit code 1 if the goodput at 4 times the capacity is below
-#                                       80 % of the peak, or if less than 90 % of this load reached the server
-#   bash scripts/bench/overload.sh idle       memory of 10,000 idle connections, and the latency of active connections with and without them
+#   bash scripts/bench/overload.sh          goodput at 1, 2, 4, and 10 times the capacity. Exit code 1 if the goodput at 4 times the capacity
+#                                           is below 80 % of the peak, or if less than 90 % of this load reached the server
+#   bash scripts/bench/overload.sh idle     memory of 10,000 idle connections, and the latency of active connections with and without them
 #
 # The capacity is the throughput of a closed loop, with one request in flight on each connection. The columns after "offered" are computed from the
 # server's own counts (STATS): requests that arrived (admitted or refused), the share that was answered with BUSY, successful requests (goodput),
@@ -21,40 +21,28 @@
 # Variables: BIN (target/release), SECONDS_EACH (10), CLIENTS (4000), PIPELINE (1), RATES ("1 2 4 10"), LOAD ("--workload scan --scan-length 1000"),
 # OUT (target/overload). The script stops only processes that it started.
 set -euo pipefail
-cd "$(dirname "$0")/../.."
-case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/bench/${0##*/}"; exit 0 ;; esac
+. "$(dirname "$0")/../lib/launch.sh"
+cd "$ROOT"
+help_if_asked "$@"
 BIN=${BIN:-target/release} SECONDS_EACH=${SECONDS_EACH:-10} CLIENTS=${CLIENTS:-4000} PIPELINE=${PIPELINE:-1} RATES=${RATES:-"1 2 4 10"}
 LOAD=${LOAD:---workload scan --scan-length 1000} OUT=${OUT:-target/overload}
-mkdir -p "$OUT"
-work=$(mktemp -d "$(realpath "$OUT")/work.XXXXXX")
-pid= generator=
-stop() { for one in $generator $pid; do kill "$one" 2>/dev/null || true; wait "$one" 2>/dev/null || true; done; }
-trap 'stop; rm -rf "$work"' EXIT
+make_work_dir "$OUT"
 ulimit -n "$(ulimit -Hn)"
 
-start() { # COMMAND…: starts a new server with this command as a prefix; sets listen
-  : > "$work/out"
-  "$@" "$BIN/beachd" --data-dir "$work/data" --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --http off --max-connections 20000 \
-    > "$work/out" 2> "$OUT/beachd.log" < /dev/null &
-  pid=$!
-  for _ in $(seq 100); do
-    grep -q '^beachd ready' "$work/out" && break
-    kill -0 "$pid" 2>/dev/null || { cat "$OUT/beachd.log" >&2; exit 1; }
-    sleep 0.1
-  done
-  listen=$(sed -n 's/.* listen=\([^ ]*\).*/\1/p' "$work/out")
+start() { # COMMAND…: starts a new server with this command as a prefix; sets pid and listen
+  start_beachd "$OUT/beachd.log" "$WORK_DIR/data" "$@" "$BIN/beachd" --http off --max-connections 20000
+  pid=$! listen=$(address_in "$OUT/beachd.log" listen)
 }
 begin_load() { # FILE ARGS…: starts a run with the report FILE; sets report and generator
   report=$1; shift
-  rm -f "$report" # a report of an earlier run must not be used for this one
+  rm -f "$report" "$OUT/loadgen.log" # a report of an earlier run must not be used for this one
   # shellcheck disable=SC2086 # LOAD is several words
-  taskset -c "$others" "$BIN/beach-loadgen" --endpoints "$listen" $LOAD --keys 100000 --value-size 100 --clients "$CLIENTS" --quiet --no-probe --json "$report" "$@" \
-    > "$OUT/loadgen.log" 2>&1 &
+  launch "$OUT/loadgen.log" taskset -c "$others" "$BIN/beach-loadgen" --endpoints "$listen" $LOAD --keys 100000 --value-size 100 \
+    --clients "$CLIENTS" --quiet --no-probe --json "$report" "$@"
   generator=$! # taskset becomes the load generator
 }
 end_load() { # waits for the end of the run; here the report may be invalid because the server did not sustain the rate
-  wait "$generator" || true
-  generator=
+  reap "$generator" || true
   [ -s "$report" ] || { cat "$OUT/loadgen.log" >&2; exit 1; }
 }
 stats() { # FILE: writes the time and the server's counts

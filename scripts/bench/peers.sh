@@ -6,14 +6,15 @@
 # It installs nothing, and downloads nothing that is already in OUT. It needs Debian after `apt-get update`, and micromamba.
 # Variables: RELEASE (testing), OUT (target/peers).
 set -euo pipefail
-cd "$(dirname "$0")/../.."
-case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/bench/${0##*/}"; exit 0 ;; esac
+. "$(dirname "$0")/../lib/script.sh"
+cd "$ROOT"
+help_if_asked "$@"
 mkdir -p "${OUT:=target/peers}/bin"
 OUT=$(realpath "$OUT")
-missing() { echo "peers.sh: $* could not be downloaded; see --help" >&2; exit 3; }
 
 etcd=$OUT/${RELEASE:=testing}/usr/bin/etcd valkey=$OUT/valkey/bin/valkey-server
-[ -x "$etcd" ] || bash scripts/lib/debian-unpack.sh "$RELEASE" etcd-server "$OUT/$RELEASE" >&2 || missing "etcd of Debian $RELEASE"
-[ -x "$valkey" ] || micromamba create -q -y -p "$OUT/valkey" -c conda-forge valkey-server >&2 || missing Valkey
+[ -x "$etcd" ] || bash scripts/lib/debian-unpack.sh "$RELEASE" etcd-server "$OUT/$RELEASE" >&2 ||
+  cannot_run "etcd of Debian $RELEASE could not be downloaded"
+[ -x "$valkey" ] || micromamba create -q -y -p "$OUT/valkey" -c conda-forge valkey-server >&2 || cannot_run "Valkey could not be downloaded"
 ln -sf "$etcd" "$valkey" "$OUT/bin/"
 echo "$OUT/bin"

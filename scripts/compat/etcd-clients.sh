@@ -5,18 +5,16 @@
 #   bash scripts/compat/etcd-clients.sh aetcd      only this one, which uses gRPC
 #   bash scripts/compat/etcd-clients.sh etcd3gw    only this one, which uses JSON
 #
-# It needs the Debian packages python3-venv, etcd-client, curl, and iproute2, and it exits with 3 without them. It installs the clients and their
+# It needs the Debian packages python3-venv, etcd-client, and iproute2, and it exits with 3 without them. It installs the clients and their
 # tests from PyPI into OUT. Each suite runs in a network namespace of its own, with beachd on etcd's port. Variables: BEACHD
 # (target/release/beachd), OUT (target/etcd-clients).
 set -euo pipefail
-cd "$(dirname "$0")/../.."
-case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/compat/${0##*/}"; exit 0 ;; esac
+. "$(dirname "$0")/../lib/launch.sh"
+cd "$ROOT"
+help_if_asked "$@"
 AETCD=1.0.0 ETCD3GW=2.8.0
-missing() { echo "etcd-clients.sh: $*; see --help" >&2; exit 3; }
-for program in python3 etcdctl curl ip unshare "${BEACHD:=target/release/beachd}"; do
-  command -v "$program" > /dev/null || missing "$program is missing"
-done
-unshare --map-root-user --net true || missing "this user may not create a network namespace"
+need python3 etcdctl "${BEACHD:=target/release/beachd}"
+need_namespaces
 mkdir -p "${OUT:=target/etcd-clients}"
 BEACHD=$(realpath "$(command -v "$BEACHD")") OUT=$(realpath "$OUT")
 export BEACHD OUT
@@ -28,14 +26,13 @@ install_suites() { # only the source packages have the tests
     "$OUT/venv/bin/pip" download -q --no-deps --no-build-isolation --no-binary aetcd,etcd3gw --dest "$OUT" "aetcd==$AETCD" "etcd3gw==$ETCD3GW" &&
     tar -C "$OUT" -xf "$OUT/aetcd-$AETCD.tar.gz" && tar -C "$OUT" -xf "$OUT/etcd3gw-$ETCD3GW.tar.gz"
 }
-[ -d "$OUT/aetcd-$AETCD" ] && [ -d "$OUT/etcd3gw-$ETCD3GW" ] || install_suites || missing "the clients could not be installed"
+[ -d "$OUT/aetcd-$AETCD" ] && [ -d "$OUT/etcd3gw-$ETCD3GW" ] || install_suites || cannot_run "the clients could not be installed"
 
 # shellcheck disable=SC2317 # the shell in the namespace calls it
-test_beachd() { # NAME PYTEST_ARGUMENT…: the end of its process namespace ends beachd
-  ip link set lo up
-  rm -rf "$OUT/$1.data"
-  "$BEACHD" --data-dir "$OUT/$1.data" --listen 127.0.0.1:2379 --http off > "$OUT/$1.beachd.log" 2>&1 &
-  curl -sf --noproxy '*' --retry 30 --retry-delay 1 --retry-all-errors http://127.0.0.1:2379/health > /dev/null
+test_beachd() { # NAME PYTEST_ARGUMENT…
+  rm -rf "$OUT/$1".{data,beachd.log}
+  launch "$OUT/$1.beachd.log" "$BEACHD" --data-dir "$OUT/$1.data" --listen 127.0.0.1:2379 --http off
+  wait_for beachd answers_ok 127.0.0.1:2379 /health
   TEST_ETCD_HTTP_URL=http://127.0.0.1:2379 TOOZ_TEST_ETCD_PORT=2379 no_proxy=127.0.0.1,localhost \
     timeout 600 "$OUT/venv/bin/python" -m pytest -v -rfEs "${@:2}"
 }
@@ -48,10 +45,10 @@ for name; do
   case $name in
     aetcd) source=aetcd-$AETCD passes=61 arguments=(--no-cov tests/integration) ;;
     etcd3gw) source=etcd3gw-$ETCD3GW passes=23 arguments=(etcd3gw/tests/test_etcd3gw.py) ;;
-    *) echo "etcd-clients.sh: there is no suite $name; see --help" >&2; exit 2 ;;
+    *) say "there is no suite $name; see --help"; exit 2 ;;
   esac
-  if (cd "$OUT/$source" && unshare --map-root-user --net --pid --kill-child bash -ec 'test_beachd "$@"' - "$name" "${arguments[@]}") \
-    > "$OUT/$name.log" 2>&1 && grep -q " $passes passed" "$OUT/$name.log"; then
+  if (cd "$OUT/$source" && isolated test_beachd "$name" "${arguments[@]}") > "$OUT/$name.log" 2>&1 &&
+    grep -q " $passes passed" "$OUT/$name.log"; then
     echo "$name: ok:$(tail -1 "$OUT/$name.log" | tr -d =)"
   else
     grep -E '^(FAILED|ERROR) ' "$OUT/$name.log" || true

@@ -6,8 +6,9 @@
 # It downloads etcd-client of Debian 12 and of Debian 13 from this system's Debian mirror, and unpacks them in OUT. It installs nothing. It
 # needs Debian with the package etcd-server, and it exits with 3 without it. Variables: BEACHD (target/release/beachd), OUT (target/etcd-versions).
 set -euo pipefail
-cd "$(dirname "$0")/../.."
-case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/compat/${0##*/}"; exit 0 ;; esac
+. "$(dirname "$0")/../lib/script.sh"
+cd "$ROOT"
+help_if_asked "$@"
 mkdir -p "${OUT:=target/etcd-versions}"
 OUT=$(realpath "$OUT")
 
@@ -15,7 +16,7 @@ programs=
 for release in bookworm trixie; do
   program=$OUT/$release/usr/bin/etcdctl
   [ -x "$program" ] || bash scripts/lib/debian-unpack.sh $release etcd-client "$OUT/$release" ||
-    { echo "etcd-versions.sh: etcd-client of Debian $release could not be downloaded" >&2; exit 3; }
+    cannot_run "etcd-client of Debian $release could not be downloaded"
   programs+=${programs:+:}$program
 done
 ETCDCTL=$programs exec python3 scripts/compat/etcd-compare.py

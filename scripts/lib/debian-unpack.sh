@@ -3,7 +3,8 @@
 #
 #   bash scripts/lib/debian-unpack.sh RELEASE PACKAGE DIRECTORY
 set -euo pipefail
-if [ $# != 3 ]; then sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "$0" >&2; exit 2; fi
+. "$(dirname "$0")/script.sh"
+[ $# = 3 ] || usage
 mkdir -p "$3/lists/partial"
 cd "$3"
 # shellcheck disable=SC2016 # apt-get expands it

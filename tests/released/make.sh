@@ -5,12 +5,13 @@
 #
 # It takes root, for a network of its own: the nodes listen on the default ports, and know each other by names that exist nowhere else.
 set -euo pipefail
-if [ $# != 2 ]; then sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "$0" >&2; exit 2; fi
+# shellcheck source=scripts/lib/launch.sh
+. "$(dirname "$0")/../../scripts/lib/launch.sh"
+[ $# = 2 ] || usage
 BIN=$(realpath "$1") NAME=$2 HERE=$(realpath "$(dirname "$0")")
 if [ -z "${WORK:-}" ]; then
-  WORK=$(mktemp -d); export WORK
-  trap 'rm -rf "$WORK"' EXIT
-  unshare --kill-child --pid --fork --mount-proc --net --mount bash "$0" "$BIN" "$NAME"
+  make_work_dir "${TMPDIR:-/tmp}"
+  WORK=$WORK_DIR unshare --kill-child --pid --fork --mount-proc --net --mount bash "$0" "$BIN" "$NAME"
   exit
 fi
 
@@ -21,19 +22,19 @@ cd "$WORK"
 mkdir kept
 declare -a pids
 
-start() { # DIR PORT SETTING…: waits until the node answers
+start() { # DIR PORT SETTING…
   local dir=$1 port=$2; shift 2
-  "$BIN/beachd" --data-dir "$dir" --listen "127.0.0.1:$port" --peer-listen "127.0.0.1:$((port + 1))" --http "127.0.0.1:$((port + 2))" \
-    --memtable-size "${memtable:-1MiB}" --segment-size 32MiB "$@" > "${dir##*/}.out" 2>> "${dir##*/}.log" &
+  launch "${dir##*/}.log" "$BIN/beachd" --data-dir "$dir" --listen "127.0.0.1:$port" --peer-listen "127.0.0.1:$((port + 1))" \
+    --http "127.0.0.1:$((port + 2))" --memtable-size "${memtable:-1MiB}" --segment-size 32MiB "$@"
   pids[port]=$!
 }
 ready() { # PORT…
   local port
-  for port; do until curl -sf "127.0.0.1:$((port + 2))/readyz" > /dev/null; do sleep 0.1; done; done
+  for port; do wait_for "the node on port $port" answers_ok "127.0.0.1:$((port + 2))" /readyz; done
 }
-crash() { # PORT…: the end of the log is in no table
+crash() { # PORT…: the end of the log is in no sstable
   local port
-  for port; do kill -9 "${pids[port]}"; wait "${pids[port]}" 2> /dev/null || true; done
+  for port; do stop KILL "${pids[port]}"; done
 }
 ctl() { "$BIN/beachctl" --endpoints "${at:?}" --timeout 30s "$@" >> said; }
 rows() { # PREFIX FIRST LAST WORD: lines of KEY<TAB>VALUE, 4 KB each
@@ -129,7 +130,7 @@ memtable=4MiB start kept/split 7400 --cluster-id shore; ready 7400
 ctl put anchor 'before the split'; ctl put mast 'before the split'
 ctl region split y
 start other 8500 --node-id 2 --cluster-id shore.2 --join
-until curl -s 127.0.0.1:8502/readyz > /dev/null; do sleep 0.1; done
+wait_for "the other node" is_listening 127.0.0.1:8502
 ctl region move 2 --from 1 --to 2 --peer 127.0.0.1:8501
 ctl region split m
 ctl put buoy 'after the split'; ctl put net 'after the split'

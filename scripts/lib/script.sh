@@ -1,0 +1,18 @@
+# shellcheck shell=bash
+# What all bash scripts share: their help, and their checks of the machine. A script sources this file before it changes its directory.
+
+SCRIPT=$(realpath "$0")
+# shellcheck disable=SC2034 # the scripts use it
+ROOT=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../..")
+
+# The help of a script is the comment between its first line and its `set`.
+print_help() { sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "$SCRIPT"; }
+help_if_asked() { case ${1:-} in -h | --help) print_help; exit 0 ;; esac; }
+usage() { print_help >&2; exit 2; }
+
+say() { echo "${SCRIPT##*/}: $*" >&2; }
+cannot_run() { say "$*; see --help"; exit 3; }
+need() { # PROGRAM…
+  local program
+  for program; do command -v "$program" > /dev/null || cannot_run "$program is missing"; done
+}
