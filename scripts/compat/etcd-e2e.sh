@@ -8,19 +8,18 @@
 # It needs the Debian packages golang-go, golang-etcd-server-dev, etcd-client, curl, and iproute2, and it exits with 3 without them. The tests
 # use fixed ports, so each runs in a network namespace of its own. Variables: BEACHD (target/release/beachd), JOBS (4), OUT (target/e2e).
 set -euo pipefail
-cd "$(dirname "$0")/../.."
-case "${1:-}" in -h | --help) sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "scripts/compat/${0##*/}"; exit 0 ;; esac
+. "$(dirname "$0")/../lib/launch.sh"
+cd "$ROOT"
+help_if_asked "$@"
 SOURCE=/usr/share/gocode/src/go.etcd.io/etcd
-for program in go etcdctl curl ip unshare; do
-  command -v $program > /dev/null || { echo "etcd-e2e.sh: $program is missing; see --help" >&2; exit 3; }
-done
-[ -d $SOURCE/tests/e2e ] || { echo "etcd-e2e.sh: the package golang-etcd-server-dev is missing" >&2; exit 3; }
-unshare --map-root-user --net true || { echo "etcd-e2e.sh: this user may not create a network namespace" >&2; exit 3; }
+need go etcdctl curl
+[ -d $SOURCE/tests/e2e ] || cannot_run "the package golang-etcd-server-dev is missing"
+need_namespaces
 BEACHD=$(realpath "${BEACHD:-target/release/beachd}")
-[ -x "$BEACHD" ] || { echo "etcd-e2e.sh: $BEACHD is missing: run cargo build --release" >&2; exit 2; }
-mkdir -p "${OUT:=target/e2e}"/{bin,tests/run}
+[ -x "$BEACHD" ] || { say "$BEACHD is missing: run cargo build --release"; exit 2; }
+mkdir -p "${OUT:=target/e2e}"/{bin,tests/run,tmp}
 OUT=$(realpath "$OUT")
-export BEACHD OUT
+export BEACHD OUT ROOT SCRIPT
 
 [ -x "$OUT/e2e.test" ] || GOPATH=/usr/share/gocode GO111MODULE=off go test -c -vet=off -o "$OUT/e2e.test" go.etcd.io/etcd/tests/e2e
 ln -sfn $SOURCE/integration "$OUT/integration" # the certificates
@@ -35,29 +34,25 @@ else
     awk -v every="${2:-1}" '(NR - 1) % every == 0'
 fi > "$OUT/selected"
 
-run_one() { # NAME: the end of its process namespace ends every process that the test has left
-  # A test has failed once without a known cause, so each gets a second attempt. The log of each failed attempt is printed.
-  local temporary attempts=2 attempt note=
-  # These two interrupt etcdctl 200 ms after its start. If it is still in its first calls, its key blocks the others until its lease ends.
-  case $1 in TestCtlV3Lock | TestCtlV3Elect) attempts=5 ;; esac
-  # On a busy machine, this one sometimes times out. The cause is not known.
-  [ "$1" != TestCtlV3MakeMirrorNoDestPrefix ] || attempts=3
+run_test() { # NAME
+  # The tests give a command a few seconds, and a busy disk may stall for longer. So the data is in memory.
+  mount -t tmpfs tmp "$OUT/tmp"
   cd "$OUT/tests/run"
-  for attempt in $(seq $attempts); do
-    temporary=$(mktemp -d "$OUT/tmp.XXXXXX")
-    TMPDIR=$temporary unshare --map-root-user --net --pid --kill-child \
-      sh -c "ip link set lo up && ../../e2e.test -bin-dir ../../bin -test.v -test.timeout 90s -test.run '^$1\$'" > "$OUT/logs/$1" 2>&1 &&
-      grep -q "^--- PASS: $1 " "$OUT/logs/$1" && note="ok $1"
-    rm -rf "$temporary"
-    [ -z "$note" ] || break
-    tail -n 20 "$OUT/logs/$1" | sed 's/^/    /' >&2
-  done
-  [ "$attempt" = 1 ] || [ -z "$note" ] || note+=" (attempt $attempt)"
-  echo "${note:-FAILED $1}"
+  # -test.short omits only the test program's check for its own leaked goroutines. Some tests do not wait until etcdctl has exited, so they fail
+  # this check at random.
+  TMPDIR=$OUT/tmp ../../e2e.test -bin-dir ../../bin -test.short -test.v -test.timeout 90s -test.run "^$1\$"
 }
-export -f run_one
+report_test() { # NAME
+  if isolated run_test "$1" > "$OUT/logs/$1" 2>&1 && grep -q "^--- PASS: $1 " "$OUT/logs/$1"; then
+    echo "ok $1"
+  else
+    tail -n 20 "$OUT/logs/$1" | sed 's/^/    /' >&2
+    echo "FAILED $1"
+  fi
+}
+export -f isolated run_test report_test
 # shellcheck disable=SC2016 # the inner shell expands it
-xargs -P "${JOBS:-4}" -n 1 bash -c 'run_one "$0"' < "$OUT/selected" | tee "$OUT/results"
+xargs -P "${JOBS:-4}" -n 1 bash -c 'report_test "$0"' < "$OUT/selected" | tee "$OUT/results"
 passed=$(grep -c '^ok' "$OUT/results" || true) failed=$(grep -c '^FAILED' "$OUT/results" || true)
 [ "$failed" = 0 ] || echo "The output of each test is in $OUT/logs."
 echo "e2e: $passed passed, $failed failed"
