@@ -20,14 +20,13 @@ import shlex
 import shutil
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parent / "lib"))
-from incident_cluster import BIN, NODES, RUN, SMALL_DISK_NODE, Cluster, address, check, data_dir, issue_certificate, login, wait_for  # noqa: E402
+from lib.incident_cluster import BIN, LAUNCHER, NODES, RUN, SMALL_DISK_NODE, Cluster, address, check, data_dir, issue_certificate, login, wait_for
+from lib.launch import isolate
+from lib.script import need
 
 # The time from an incident to the first call of doctor. An election fits into it.
 REACTION_S = 3
@@ -111,9 +110,9 @@ def slow_leader(cluster: Cluster) -> None:
 
 def stopped(cluster: Cluster) -> None:
     node = cluster.follower()
-    cluster.nodes[node].send_signal(signal.SIGSTOP)
+    LAUNCHER.processes[f"node{node}"].send_signal(signal.SIGSTOP)
     expect(diagnose(cluster, f"node {node} does not respond", never="port is closed"), r"accepts connections.*kill -CONT")
-    cluster.nodes[node].send_signal(signal.SIGCONT)
+    LAUNCHER.processes[f"node{node}"].send_signal(signal.SIGCONT)
 
 
 def wiped(cluster: Cluster) -> None:
@@ -152,7 +151,7 @@ def all_directories_wrong(cluster: Cluster) -> None:
                 said = subprocess.run([BIN / "beachctl", *words], env=stranger, capture_output=True, text=True).stderr
                 check(wanted in said, f"beachctl {' '.join(words)} does not say `{wanted}`: {said}")
             warning = rf"WARN.*cluster: formed .* uid=[0-9a-f]{{16}} dir=.*unmounted-{forms}-1"
-            check(re.search(warning, (RUN / "node1.log").read_text()) is not None, "the log has no warning about the new cluster")
+            check(re.search(warning, LAUNCHER.log("node1").read_text()) is not None, "the log has no warning about the new cluster")
     for node in NODES:
         cluster.stop(node)
         cluster.start(node)
@@ -207,13 +206,13 @@ def flood(cluster: Cluster) -> None:
         return sum(user["connections"] for node in nodes for user in node["clients"]["users"] if user["user"] == "team")
 
     def writes_have_ended() -> bool:
-        seconds = [line.split() for line in (RUN / "flood.log").read_text().splitlines() if " op/s " in line]
+        seconds = [line.split() for line in LAUNCHER.log("flood").read_text().splitlines() if " op/s " in line]
         return [words[2] for words in seconds[-2:]] == ["0", "0"]
 
     load = ["--workload=put", "--clients=48", "--keys=8", "--value-size=4194304", "--key-prefix=team/", "--duration=60s", "--no-probe", "--overwrite"]
-    with open(RUN / "flood.log", "wb") as log:
-        endpoints = f"--endpoints={cluster.environment['BEACHCTL_ENDPOINTS']}"
-        writer = subprocess.Popen([BIN / "beach-loadgen", endpoints, *load], env=cluster.environment | login("team"), stdout=log, stderr=log)
+    endpoints = f"--endpoints={cluster.environment['BEACHCTL_ENDPOINTS']}"
+    LAUNCHER.log("flood").unlink(missing_ok=True)
+    LAUNCHER.start("flood", BIN / "beach-loadgen", endpoints, *load, env=cluster.environment | login("team"))
     remedy = diagnose(cluster, "user team causes most of the load", "now|soon|note", never="or replace it")
     check(connections() >= 24, "beachctl clients does not list the connections of the flood")
     (RUN / "new.token").write_text(cluster.must("--timeout=20s", *command(remedy, "user token team")))
@@ -222,8 +221,7 @@ def flood(cluster: Cluster) -> None:
     wait_for("the end of the flood", writes_have_ended, limit_s=20)
     # A lagging node may have accepted the old token after the kill. Such a connection loses its rights, but stays open.
     wait_for("the end of its connections", lambda: connections() == 0 or cluster.ctl(*kill).returncode == 0 and connections() == 0, limit_s=20)
-    writer.kill()
-    writer.wait()
+    LAUNCHER.stop("flood")
     (RUN / "new.token").replace(RUN / "team.token")
     wait_for("a report that blames no disk", lambda: all(finding["rule"] != "slow_disk" for finding in findings(cluster)), limit_s=20)
     check("team@127.0.0." in cluster.must("slowlog"), "slowlog does not name the user")
@@ -234,17 +232,6 @@ INCIDENTS: list[Callable[[Cluster], None]] = [
 ]
 
 
-def enter_namespaces() -> None:
-    """Runs this script again in namespaces of its own. Their end kills all nodes, and removes the small disk."""
-    unshare = ["unshare", "--map-root-user", "--net", "--mount", "--pid", "--kill-child"]
-    programs = ["openssl", "cc", "ip", "unshare", *(f"{BIN}/{name}" for name in ["beachd", "beachctl", "beach-loadgen"])]
-    missing = [program for program in programs if not shutil.which(program)]
-    if missing or subprocess.run([*unshare, "true"]).returncode:
-        print(f"incidents.py: {missing[0] if missing else 'the right to create namespaces'} is missing; see --help", file=sys.stderr)
-        sys.exit(3)
-    os.execvp("unshare", [*unshare, sys.executable, "-B", *sys.argv])
-
-
 def main() -> None:
     by_name = {incident.__name__: incident for incident in INCIDENTS}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -253,9 +240,8 @@ def main() -> None:
     arguments = parser.parse_args()
     if unknown := set(arguments.names) - set(by_name):
         parser.error(f"there is no incident {unknown.pop()}")
-    if os.getpid() != 1:
-        enter_namespaces()
-    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    need("openssl", "cc", BIN / "beachd", BIN / "beachctl", BIN / "beach-loadgen")
+    isolate()
     shutil.rmtree(RUN, ignore_errors=True)
     RUN.mkdir(parents=True)
     names = arguments.names or random.Random(arguments.seed).sample(list(by_name), len(by_name))

@@ -9,15 +9,17 @@ node under callgrind. The count includes all threads, but not the kernel. The ex
 3 without valgrind. After an intended change, update STORED. `callgrind_annotate target/instructions/get.out` shows where the instructions are.
 """
 
-import re
 import shutil
+import signal
 import socket
 import struct
-import subprocess
 import sys
 import tempfile
 import zlib
 from pathlib import Path
+
+from lib.launch import Launcher
+from lib.script import TARGET, help_if_asked, need
 
 # For CI's build, which has no link-time optimization.
 STORED = {"put": 10_150, "get": 6_000}
@@ -29,7 +31,6 @@ VALUE = bytes(range(100))
 GET, WRITE = 3, 6
 NO_CRC = 1
 HEADER = struct.Struct(">IBBHQII")
-TARGET = Path(__file__).resolve().parent.parent / "target"
 OUT = TARGET / "instructions"
 
 
@@ -61,30 +62,19 @@ def count(beachd: str, name: str, requests: list[tuple[int, bytes]]) -> int:
     """The instructions of a whole run with these requests."""
     profile = OUT / f"{name}.out"
     # In memory if possible: on a slow disk, the node would run its timers more often.
-    with tempfile.TemporaryDirectory(dir="/dev/shm" if shutil.disk_usage("/dev/shm").free > 1 << 30 else OUT) as work:
+    with tempfile.TemporaryDirectory(dir="/dev/shm" if shutil.disk_usage("/dev/shm").free > 1 << 30 else OUT) as work, Launcher(Path(work)) as launcher:
         valgrind = ["valgrind", "--quiet", "--tool=callgrind", f"--callgrind-out-file={profile}"]
-        settings = ["--listen=127.0.0.1:0", "--peer-listen=127.0.0.1:0", "--http=off", "--slow-log=off", "--p99-bound=off", "--log=error"]
-        with subprocess.Popen([*valgrind, beachd, f"--data-dir={work}/data", *settings], stdout=subprocess.PIPE, text=True) as process:
-            try:
-                assert process.stdout is not None
-                ready = re.search(r" listen=([^ ]*):(\d+)", process.stdout.readline())
-                if not ready:
-                    sys.exit(f"instructions.py: {beachd} did not start")
-                with socket.create_connection((ready[1], int(ready[2]))) as server:
-                    for at in range(0, len(requests), BURST):
-                        ask(server, requests[at:at + BURST])
-            finally:
-                process.terminate()
+        address = launcher.start_beachd("beachd", *valgrind, beachd, "--slow-log=off", "--p99-bound=off", "--log=error")
+        with socket.create_connection(address) as server:
+            for at in range(0, len(requests), BURST):
+                ask(server, requests[at:at + BURST])
+        launcher.stop("beachd", signal.SIGTERM)  # callgrind writes the profile at the exit
     return next(int(line.split()[1]) for line in profile.read_text().splitlines() if line.startswith(("totals:", "summary:")))
 
 
 def main() -> int:
-    if {"-h", "--help"} & set(sys.argv):
-        print(__doc__)
-        return 0
-    if not shutil.which("valgrind"):
-        print("instructions.py: valgrind is missing (apt-get install valgrind)", file=sys.stderr)
-        return 3
+    help_if_asked(__doc__)
+    need("valgrind")
     beachd = sys.argv[1] if len(sys.argv) > 1 else str(TARGET / "release/beachd")
     OUT.mkdir(parents=True, exist_ok=True)
     # Each run repeats the one before it and adds requests, so their difference is the cost of these requests.

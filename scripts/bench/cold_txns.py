@@ -10,16 +10,17 @@ during it. The result is the median of the ratios, and the exit code is 1 if it 
 
 import os
 import random
-import re
 import socket
 import statistics
 import struct
-import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
+
+from lib.launch import Launcher
+from lib.script import TARGET, help_if_asked
 
 KEYS = 640_000
 VALUE_BYTES = 256
@@ -124,29 +125,16 @@ def measure(server: socket.socket, data: Path) -> float:
 
 
 def main() -> int:
-    if {"-h", "--help"} & set(sys.argv):
-        print(__doc__)
-        return 0
-    target = Path(__file__).resolve().parents[2] / "target"
-    beachd = sys.argv[1] if len(sys.argv) > 1 else str(target / "release/beachd")
+    help_if_asked(__doc__)
+    beachd = sys.argv[1] if len(sys.argv) > 1 else str(TARGET / "release/beachd")
     random.seed(1)
-    target.mkdir(exist_ok=True)
+    TARGET.mkdir(exist_ok=True)
     # Not in /tmp, which may be in memory.
-    with tempfile.TemporaryDirectory(dir=target) as work:
-        data = Path(work, "data")
-        ports = ["--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0", "--http", "off"]
-        command = [beachd, "--data-dir", str(data), *ports, "--cache", "16MiB", "--memtable-size", "8MiB"]
-        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as process:
-            try:
-                assert process.stdout is not None
-                ready = re.search(r" listen=([^ ]*):(\d+)", process.stdout.readline())
-                if not ready:
-                    sys.exit(f"{beachd} did not start")
-                with socket.create_connection((ready[1], int(ready[2])), timeout=90) as server:
-                    server.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                    return int(measure(server, data) < 0.5)
-            finally:
-                process.terminate()
+    with tempfile.TemporaryDirectory(dir=TARGET) as work, Launcher(Path(work)) as launcher:
+        address = launcher.start_beachd("beachd", beachd, "--cache=16MiB", "--memtable-size=8MiB")
+        with socket.create_connection(address, timeout=90) as server:
+            server.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            return int(measure(server, Path(work)) < 0.5)
 
 
 if __name__ == "__main__":

@@ -12,7 +12,6 @@ import contextlib
 import json
 import os
 import re
-import socket
 import statistics
 import subprocess
 import sys
@@ -22,10 +21,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
-from scenario import Scenario  # noqa: E402
+from lib.launch import Launcher, free_ports, member_flags
+from lib.script import TARGET, help_if_asked
 
-TARGET = Path(__file__).resolve().parents[2] / "target"
 BIN = Path(os.environ.get("BIN", TARGET / "release"))
 ROUNDS = int(os.environ.get("ROUNDS", "5"))
 PORT_STEP = 100
@@ -33,49 +31,41 @@ KEYS = 1_000_000
 Report = dict[str, Any]
 
 
-def free_ports(host: str) -> tuple[int, int]:
-    """A client port and a peer port, chosen so that the ports of later regions do not collide."""
-    with contextlib.ExitStack() as stack:
-        first, *others = (stack.enter_context(socket.create_server((host, 0))).getsockname()[1] for _ in range(8))
-    return first, next(port for port in others if (port - first) % PORT_STEP)
-
-
 class Node:
     """Each node has a loopback address of its own, so the ports above its own are free, too."""
 
-    def __init__(self, work: Path, number: int) -> None:
-        self.number, self.data = number, work / f"n{number}"
+    def __init__(self, launcher: Launcher, number: int) -> None:
+        self.launcher, self.number, self.name = launcher, number, f"n{number}"
         self.host = f"127.77.{os.getpid() % 256}.{number}"
-        self.port, self.peer_port = free_ports(self.host)
+        self.port, *others = free_ports(8, self.host)
+        # The ports of later regions must not collide.
+        self.peer = f"{self.host}:{next(port for port in others if (port - self.port) % PORT_STEP)}"
 
-    def start(self, flags: list[str]) -> None:
-        ports = ["--listen", self.address(1), "--peer-listen", f"{self.host}:{self.peer_port}", "--http", "off"]
-        command = [str(BIN / "beachd"), "--data-dir", str(self.data), "--node-id", str(self.number), *ports, *flags]
-        with self.data.with_suffix(".log").open("a") as log:
-            self.process = subprocess.Popen(command, stdout=log, stderr=log)
+    @property
+    def pid(self) -> int:
+        return self.launcher.processes[self.name].pid
 
-    def kill(self) -> None:
-        self.process.kill()
-        self.process.wait()
+    def start(self, nodes: list["Node"], *flags: str, forms: bool = True) -> None:
+        member = member_flags("beachd", self.number, self.address(1), [node.peer for node in nodes], forms)
+        self.launcher.start(self.name, BIN / "beachd", f"--data-dir={self.launcher.logs / self.name}", "--http=off", *member, *flags)
 
     def address(self, region: int) -> str:
         return f"{self.host}:{self.port + PORT_STEP * (region - 1)}"
 
     def figure(self, file: str, name: str) -> int:
         """A number from a file in /proc."""
-        text = Path(f"/proc/{self.process.pid}/{file}").read_text()
+        text = Path(f"/proc/{self.pid}/{file}").read_text()
         return int(re.findall(rf"^{name}:\s+(\d+)", text, re.MULTILINE)[0])
 
     def used(self) -> dict[str, int]:
         """The processor time of the first event loop and of all threads in ns, and the bytes written to the disk."""
-        times = {int(task.name): int((task / "schedstat").read_text().split()[0]) for task in Path(f"/proc/{self.process.pid}/task").iterdir()}
-        return {"loop_ns": times[self.process.pid], "all_ns": sum(times.values()), "disk_bytes": self.figure("io", "write_bytes")}
+        times = {int(task.name): int((task / "schedstat").read_text().split()[0]) for task in Path(f"/proc/{self.pid}/task").iterdir()}
+        return {"loop_ns": times[self.pid], "all_ns": sum(times.values()), "disk_bytes": self.figure("io", "write_bytes")}
 
 
 class Cluster:
-    def __init__(self, work: Path, nodes: list[Node]) -> None:
-        self.nodes = nodes
-        self.scenario = Scenario(work, (subprocess.CalledProcessError,))
+    def __init__(self, launcher: Launcher, nodes: list[Node]) -> None:
+        self.launcher, self.nodes = launcher, nodes
 
     def endpoints(self, region: int) -> str:
         return ",".join(node.address(region) for node in self.nodes)
@@ -86,7 +76,7 @@ class Cluster:
 
     def split(self, key: str, *flags: str) -> Report:
         """A follower may lag for a moment."""
-        return self.scenario.wait_for(f"the split at {key}", lambda: self.ctl("region", "split", key, *flags))[0]
+        return self.launcher.wait_for(f"the split at {key}", lambda: self.ctl("region", "split", key, *flags))[0]
 
     def load(self, region: int, prefix: str, flags: str) -> "subprocess.Popen[str]":
         fixed = ["--endpoints", self.endpoints(region), "--key-prefix", prefix, "--quiet", "--no-probe", "--json", "-"]
@@ -94,21 +84,19 @@ class Cluster:
 
     def report(self, load: "subprocess.Popen[str]") -> Report:
         output = load.communicate()[0]
-        self.scenario.check(bool(output), f"beach-loadgen has no report: {load.args!r}")
+        self.launcher.check(bool(output), f"beach-loadgen has no report: {load.args!r}")
         return dict(json.loads(output))
 
 
 @contextlib.contextmanager
 def cluster(size: int, *flags: str) -> Iterator[Cluster]:
     # Not in /tmp, which may be in memory.
-    with tempfile.TemporaryDirectory(dir=TARGET) as work, contextlib.ExitStack() as running:
-        nodes = [Node(Path(work), number) for number in range(1, size + 1)]
-        members = ",".join(f"{node.number}={node.host}:{node.peer_port}" for node in nodes)
+    with tempfile.TemporaryDirectory(dir=TARGET) as work, Launcher(Path(work), (subprocess.CalledProcessError,)) as launcher:
+        nodes = [Node(launcher, number) for number in range(1, size + 1)]
         for node in nodes:
-            node.start(["--initial-cluster", members, *flags])
-            running.callback(node.kill)
-        started = Cluster(Path(work), nodes)
-        started.scenario.wait_for("a leader", lambda: started.ctl("put", "first", "1"))
+            node.start(nodes, *flags)
+        started = Cluster(launcher, nodes)
+        launcher.wait_for("a leader", lambda: started.ctl("put", "first", "1"))
         yield started
 
 
@@ -120,14 +108,14 @@ def split() -> bool:
         loads = [three.load(1, prefix, flags) for prefix in ("a:", "z:")]
         time.sleep(3)
         sizes = three.split(f"key:{KEYS // 2:012}")
-        three.scenario.check(all(load.poll() is None for load in loads), "the load ended before the split")
+        three.launcher.check(all(load.poll() is None for load in loads), "the load ended before the split")
         reports = [three.report(load) for load in loads]
         node, began = three.nodes[0], time.monotonic()
-        node.kill()
-        node.start([])
+        three.launcher.stop(node.name)
+        node.start(three.nodes, forms=False)
         for region, key in enumerate(("first", f"key:{KEYS - 1:012}"), 1):
             probe = [str(BIN / "beachctl"), "--endpoints", node.address(region), "get", "--stale", key]
-            three.scenario.wait_for("the restart", lambda: subprocess.run(probe, check=True, capture_output=True))
+            three.launcher.wait_for("the restart", lambda: subprocess.run(probe, check=True, capture_output=True))
         restart_s = time.monotonic() - began
     parent_s, child_s = (report["ops"]["put"]["max_us"] / 1e6 for report in reports)
     checked, violations, unknown = (sum(report["check"][name] for report in reports) for name in ("operations", "violations", "unknown_writes"))
@@ -187,11 +175,9 @@ def speed() -> bool:
 
 
 def main() -> int:
-    part = {"split": split, "memory": memory, "speed": speed}.get(" ".join(sys.argv[1:]))
-    if part is None:
-        print(__doc__)
-        return 0 if {"-h", "--help"} & set(sys.argv) else 2
-    return int(not part())
+    parts, name = {"split": split, "memory": memory, "speed": speed}, " ".join(sys.argv[1:])
+    help_if_asked(__doc__, is_usage_error=name not in parts)
+    return int(not parts[name]())
 
 
 if __name__ == "__main__":

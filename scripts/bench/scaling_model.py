@@ -12,6 +12,8 @@ import math
 import sys
 from pathlib import Path
 
+from lib.script import help_if_asked
+
 # The assumed hardware.
 MACHINES, CORES = 3, 8
 DISK_BYTES_PER_S = 2e9
@@ -83,9 +85,7 @@ def print_capacity() -> None:
 
 
 def main() -> int:
-    if {"-h", "--help"} & set(sys.argv):
-        print(__doc__)
-        return 0
+    help_if_asked(__doc__)
     path = Path(sys.argv[1]) if len(sys.argv) > 1 else Path(__file__).with_name("region-costs.json")
     print_throughput(json.loads(path.read_text()))
     print()

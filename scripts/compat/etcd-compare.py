@@ -21,8 +21,6 @@ import os
 import random
 import re
 import shlex
-import shutil
-import socket
 import subprocess
 import sys
 import tempfile
@@ -32,7 +30,10 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-BEACHD = os.environ.get("BEACHD", str(Path(__file__).resolve().parents[2] / "target/release/beachd"))
+from lib.launch import Launcher, free_ports, member_flags
+from lib.script import TARGET, help_if_asked, need
+
+BEACHD = os.environ.get("BEACHD", str(TARGET / "release/beachd"))
 ETCD = os.environ.get("ETCD", "etcd")
 ETCDCTLS = os.environ.get("ETCDCTL", "etcdctl").split(":")
 # The programs take variables with these prefixes for their settings.
@@ -127,12 +128,6 @@ def auth_commands() -> Iterator[str]:
     yield from ["get a --user app:shell", "auth disable --user root:sand", "role delete root", "user get root", "user delete app", "get a"]
 
 
-def free_address() -> str:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return f"127.0.0.1:{probe.getsockname()[1]}"
-
-
 def becomes_true(condition: Callable[[], bool]) -> bool:
     deadline = time.monotonic() + 180
     while time.monotonic() < deadline:
@@ -141,15 +136,6 @@ def becomes_true(condition: Callable[[], bool]) -> bool:
                 return True
         time.sleep(0.5)
     return False
-
-
-@contextlib.contextmanager
-def running(*command: str) -> Iterator[None]:
-    with subprocess.Popen(command, env=ENVIRONMENT, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
-        try:
-            yield
-        finally:
-            process.kill()
 
 
 class Watch:
@@ -192,20 +178,16 @@ class Server:
     """An empty etcd or beachd, which runs until `stack` closes."""
 
     def __init__(self, stack: contextlib.ExitStack, name: str) -> None:
-        self.stack, self.name, self.address = stack, name, free_address()
+        self.stack, self.name = stack, name
+        self.address, peer = (f"127.0.0.1:{port}" for port in free_ports(2))
         self.revisions = {1: 1}  # from etcd's revision to the one of this server
         self.leases: list[int] = []
         self.watches: list[Watch] = []
-        data, peer = stack.enter_context(tempfile.TemporaryDirectory()), free_address()
-        if name == "etcd":
-            command = [ETCD, f"--initial-cluster=default=http://{peer}"]
-            command += [f"--{flag}-client-urls=http://{self.address}" for flag in ["listen", "advertise"]]
-            command += [f"--{flag}-peer-urls=http://{peer}" for flag in ["listen", "initial-advertise"]]
-        else:
-            command = [BEACHD, "--listen", self.address, "--peer-listen", peer, "--http", "off"]
-        stack.enter_context(running(*command, "--data-dir", data))
-        if not becomes_true(lambda: self.contents() == {}):
-            sys.exit(f"etcd-compare.py: {name} did not start")
+        work = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        self.launcher = stack.enter_context(Launcher(work, (OSError,)))
+        command = [ETCD] if name == "etcd" else [BEACHD, "--http=off"]
+        self.launcher.start(name, *command, f"--data-dir={work}/data", *member_flags(name, 1, self.address, [peer]), env=ENVIRONMENT)
+        self.launcher.wait_until_ready(name, lambda: self.contents() == {})
 
     def post(self, call: str, **fields: str) -> Any:
         body = json.dumps({name: base64.b64encode(text.encode()).decode() for name, text in fields.items()})
@@ -304,12 +286,13 @@ def mirror(etcdctl: str) -> bool:
         for number in range(MIRROR_KEYS):
             servers[0].post("put", key=f"key/{number:04}", value="first")
         for source, target in itertools.pairwise(servers):
-            with running(etcdctl, "--endpoints", source.address, "make-mirror", target.address):
-                # The writes begin after make-mirror has chosen its revision, so that its watch must deliver them.
-                has_begun = becomes_true(lambda: bool(target.contents()))
-                write(source, MIRROR_WRITES, dice)
-                expected = source.contents()
-                is_equal = has_begun and becomes_true(lambda: target.contents() == expected)
+            source.launcher.start("mirror", etcdctl, "--endpoints", source.address, "make-mirror", target.address, env=ENVIRONMENT)
+            # The writes begin after make-mirror has chosen its revision, so that its watch must deliver them.
+            has_begun = becomes_true(lambda: bool(target.contents()))
+            write(source, MIRROR_WRITES, dice)
+            expected = source.contents()
+            is_equal = has_begun and becomes_true(lambda: target.contents() == expected)
+            source.launcher.stop("mirror")
             verdict = "equal" if is_equal else f"DIFFERENT: {len(expected.items() - target.contents().items())} of them are missing or old"
             print(f"make-mirror from {source.name} to {target.name} during {MIRROR_WRITES} writes: {len(expected)} keys, {verdict}", flush=True)
             all_equal &= is_equal
@@ -317,13 +300,8 @@ def mirror(etcdctl: str) -> bool:
 
 
 def main() -> int:
-    if sys.argv[1:]:
-        print(__doc__)
-        return 0 if sys.argv[1] in ("-h", "--help") else 2
-    for program in [BEACHD, ETCD, *ETCDCTLS]:
-        if not shutil.which(program):
-            print(f"etcd-compare.py: {program} is missing; see --help", file=sys.stderr)
-            return 3
+    help_if_asked(__doc__, is_usage_error=bool(sys.argv[1:]))
+    need(BEACHD, ETCD, *ETCDCTLS)
     results = []
     for etcdctl in ETCDCTLS:
         print(subprocess.check_output([etcdctl, "version"], env=ENVIRONMENT, text=True).splitlines()[0], flush=True)

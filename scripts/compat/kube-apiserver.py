@@ -38,13 +38,12 @@ import urllib.request
 from pathlib import Path
 from typing import Any, NamedTuple
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
-from scenario import Scenario  # noqa: E402
+from lib.launch import Launcher, isolate, member_flags
+from lib.script import TARGET, help_if_asked, need
 
-ROOT = Path(__file__).resolve().parents[2]
 SERVER = "etcd" if "--etcd" in sys.argv else "beachd"
-PROGRAM = os.environ.get(SERVER.upper(), "etcd" if SERVER == "etcd" else str(ROOT / "target/release/beachd"))
-RUN = Path(os.environ.get("OUT", ROOT / "target/kube-apiserver")).resolve() / "run"
+PROGRAM = os.environ.get(SERVER.upper(), "etcd" if SERVER == "etcd" else str(TARGET / "release/beachd"))
+RUN = Path(os.environ.get("OUT", TARGET / "kube-apiserver")).resolve() / "run"
 NODES = [1, 2, 3]
 API, CERTIFICATE, TOKEN = "https://127.0.0.1:6443", RUN / "certs/apiserver.crt", secrets.token_hex()
 COMPACTION_S, EVENT_TTL_S = 10, 5  # by default 5 minutes and 1 hour
@@ -53,8 +52,8 @@ STORAGE_PROBLEM = re.compile(r'^([EWF]\d{4} |\{"level":"(warn|error)).*(etcd|sto
 # These lines also appear with etcd. The script asks for compacted revisions, and kube-apiserver itself cancels some calls. One of its API groups is
 # named storage. After a restart, the lease of its own address may have ended.
 EXPECTED_PROBLEM = re.compile(r"KV/Range.*has been compacted|context canceled|Skipping API|no API server IP addresses were listed")
-SCENARIO = Scenario(RUN, NETWORK_ERRORS)
-check, wait_for = SCENARIO.check, SCENARIO.wait_for
+LAUNCHER = Launcher(RUN, NETWORK_ERRORS)
+check, wait_for = LAUNCHER.check, LAUNCHER.wait_for
 
 
 def send(method: str, path: str, body: Any = None) -> Any:
@@ -97,28 +96,13 @@ class Cluster:
     """The three nodes and kube-apiserver. Their processes end with the namespace."""
 
     def __init__(self) -> None:
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
-        self.log = RUN  # of kube-apiserver, once it runs
+        self.apiserver = ""  # the name of its process, once it runs
         (RUN / "tokens.csv").write_text(f"{TOKEN},admin,admin,system:masters\n")
         subprocess.run(["openssl", "genrsa", "-out", str(RUN / "accounts.key"), "2048"], check=True, capture_output=True)
 
-    def start(self, name: str, log: Path, *command: str) -> None:
-        with open(log, "ab") as output:
-            self.processes[name] = subprocess.Popen(command, stdout=output, stderr=output)
-
-    def kill(self, name: str) -> None:
-        self.processes[name].kill()
-        self.processes[name].wait()
-
     def start_node(self, node: int) -> None:
-        scheme, client, peer = "http://" if SERVER == "etcd" else "", f"127.0.0.{node}:2379", f"127.0.0.{node}:2380"
-        flags = [f"--data-dir={RUN}/node{node}", "--initial-cluster=" + ",".join(f"{n}={scheme}127.0.0.{n}:2380" for n in NODES)]
-        if SERVER == "etcd":
-            flags += [f"--name={node}", f"--listen-client-urls=http://{client}", f"--advertise-client-urls=http://{client}"]
-            flags += [f"--listen-peer-urls=http://{peer}", f"--initial-advertise-peer-urls=http://{peer}"]
-        else:
-            flags += [f"--node-id={node}", f"--listen={client}", f"--peer-listen={peer}", "--http=off"]
-        self.start(f"node{node}", RUN / f"node{node}.log", PROGRAM, *flags)
+        flags = member_flags(SERVER, node, f"127.0.0.{node}:2379", [f"127.0.0.{n}:2380" for n in NODES])
+        LAUNCHER.start(f"node{node}", PROGRAM, f"--data-dir={RUN}/node{node}", *flags, *(["--http=off"] if SERVER == "beachd" else []))
 
     def leader(self) -> int:
         """Waits until all nodes are healthy."""
@@ -147,18 +131,14 @@ class Cluster:
             "service-account-key-file": RUN / "accounts.key",
             "service-account-signing-key-file": RUN / "accounts.key",
         }
-        began, self.log = time.monotonic(), RUN / f"apiserver-{mode}.log"
-        self.start("apiserver", self.log, "kube-apiserver", *(f"--{name}={value}" for name, value in settings.items()))
-
-        def is_ready() -> bool:
-            check(self.processes["apiserver"].poll() is None, "kube-apiserver has exited")
-            return status_of("GET", "/readyz") == 200
-
-        wait_for("kube-apiserver", is_ready, 300)
+        began, self.apiserver = time.monotonic(), f"apiserver-{mode}"
+        LAUNCHER.start(self.apiserver, "kube-apiserver", *(f"--{name}={value}" for name, value in settings.items()))
+        LAUNCHER.wait_until_ready(self.apiserver, lambda: status_of("GET", "/readyz") == 200, 300)
         print(f"{mode}: kube-apiserver is ready after {time.monotonic() - began:.1f} s", flush=True)
 
     def storage_problems(self) -> list[str]:
-        return [line for line in self.log.read_text().splitlines() if STORAGE_PROBLEM.search(line) and not EXPECTED_PROBLEM.search(line)]
+        lines = LAUNCHER.log(self.apiserver).read_text().splitlines()
+        return [line for line in lines if STORAGE_PROBLEM.search(line) and not EXPECTED_PROBLEM.search(line)]
 
 
 def check_conflicts(path: str) -> None:
@@ -302,7 +282,7 @@ class Load:
 def kill_leader(cluster: Cluster, load: Load, mode: str) -> None:
     load.wait_for_writes()
     leader, writes, failures = cluster.leader(), len(load.times), len(load.unknown)
-    cluster.kill(f"node{leader}")
+    LAUNCHER.stop(f"node{leader}")
     load.wait_for_writes()
     cluster.start_node(leader)
     cluster.leader()
@@ -313,7 +293,6 @@ def kill_leader(cluster: Cluster, load: Load, mode: str) -> None:
 
 
 def scenario() -> None:
-    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     print(subprocess.check_output(["kube-apiserver", "--version"], text=True).strip(), flush=True)
     cluster, load = Cluster(), None
     for node in NODES:
@@ -322,7 +301,7 @@ def scenario() -> None:
     # A new watch cache has no past. The watch can therefore resume after the restart only in this order.
     for mode in ["cached", "uncached"]:
         if load:
-            cluster.kill("apiserver")
+            LAUNCHER.stop(cluster.apiserver)
         cluster.start_apiserver(mode)
         load, path = load or Load(new_namespace("load")), new_namespace(mode)
         check_conflicts(path)
@@ -338,24 +317,15 @@ def scenario() -> None:
     load.finish()
 
 
-def main() -> int:
-    if sys.argv[1:2] == ["--in-namespace"]:
-        scenario()
-        return 0
-    if sys.argv[1:] not in ([], ["--etcd"]):
-        print(__doc__)
-        return 0 if sys.argv[1] in ("-h", "--help") else 2
-    unshare = ["unshare", "--map-root-user", "--net", "--pid", "--mount-proc", "--kill-child"]
-    missing = [program for program in [PROGRAM, "kube-apiserver", "kubectl", "openssl", "ip", "unshare"] if not shutil.which(program)]
-    if missing or subprocess.run([*unshare, "true"]).returncode != 0:
-        print(f"kube-apiserver.py: {f'{missing[0]} is missing' if missing else 'this user may not create a network namespace'}; see --help", file=sys.stderr)
-        return 3
+def main() -> None:
+    help_if_asked(__doc__, is_usage_error=sys.argv[1:] not in ([], ["--etcd"]))
+    need(PROGRAM, "kube-apiserver", "kubectl", "openssl")
+    # The programs must not find the user's proxy or kubeconfig.
+    isolate("--mount-proc", env={"PATH": os.environ["PATH"], "HOME": str(RUN), "OUT": str(RUN.parent), SERVER.upper(): PROGRAM})
     shutil.rmtree(RUN, ignore_errors=True)
     RUN.mkdir(parents=True)
-    # The programs must not find the user's proxy or kubeconfig.
-    environment = {"PATH": os.environ["PATH"], "HOME": str(RUN), "OUT": str(RUN.parent), SERVER.upper(): PROGRAM}
-    return subprocess.run([*unshare, sys.executable, __file__, "--in-namespace", *sys.argv[1:]], env=environment).returncode
+    scenario()
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

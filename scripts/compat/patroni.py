@@ -31,14 +31,13 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
-from scenario import Scenario  # noqa: E402
+from lib.launch import Launcher, member_flags
+from lib.script import ROOT, TARGET, cannot_run, help_if_asked, need
 
-ROOT = Path(__file__).resolve().parents[2]
-BEACHD = os.environ.get("BEACHD", str(ROOT / "target/release/beachd"))
-BEACHCTL = os.environ.get("BEACHCTL", str(ROOT / "target/release/beachctl"))
+BEACHD = os.environ.get("BEACHD", str(TARGET / "release/beachd"))
+BEACHCTL = os.environ.get("BEACHCTL", str(TARGET / "release/beachctl"))
 PG_BIN = os.environ.get("PG_BIN") or str(max(Path("/usr/lib/postgresql").glob("*/bin"), default="/usr/bin"))
-OUT = Path(os.environ.get("OUT", ROOT / "target/patroni")).resolve()
+OUT = Path(os.environ.get("OUT", TARGET / "patroni")).resolve()
 RUN, VENV_BIN = OUT / "run", OUT / "venv/bin"
 NETWORK, HOSTS, CLIENT = "10.78.0", [1, 2, 3], 4
 BEACHD_ENDPOINTS, ETCD_ENDPOINT = [f"{NETWORK}.{host}:7400" for host in HOSTS], f"{NETWORK}.{CLIENT}:2379"
@@ -46,8 +45,8 @@ BEACHD_ENDPOINTS, ETCD_ENDPOINT = [f"{NETWORK}.{host}:7400" for host in HOSTS], 
 TTL_S, LOOP_WAIT_S, RETRY_TIMEOUT_S = 30, 2, 5
 TAKEOVER_S = TTL_S + LOOP_WAIT_S + RETRY_TIMEOUT_S
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-SCENARIO = Scenario(RUN, (OSError,))
-check, wait_for = SCENARIO.check, SCENARIO.wait_for
+LAUNCHER = Launcher(RUN, (OSError,))
+check, wait_for = LAUNCHER.check, LAUNCHER.wait_for
 
 
 def get(host: int, port: int, path: str) -> Any:
@@ -93,21 +92,16 @@ class Cluster:
 
     def __init__(self, namespaces: list[str]) -> None:
         self.namespaces = namespaces
-        self.processes: dict[tuple[str, int], subprocess.Popen[bytes]] = {}
 
     def start(self, name: str, host: int, *command: str) -> None:
-        with open(RUN / f"{name}{host}.log", "ab") as log:
-            inside = ["ip", "netns", "exec", self.namespaces[host - 1], *command]
-            self.processes[name, host] = subprocess.Popen(inside, env={"PATH": os.environ["PATH"]}, stdout=log, stderr=log)
+        LAUNCHER.start(f"{name}{host}", "ip", "netns", "exec", self.namespaces[host - 1], *command, env={"PATH": os.environ["PATH"]})
 
     def start_beachd(self, host: int) -> None:
-        flags = [f"--{flag}={NETWORK}.{host}:{port}" for flag, port in [("listen", 7400), ("peer-listen", 7401), ("http", 7402)]]
-        members = ",".join(f"{n}={NETWORK}.{n}:7401" for n in HOSTS)
-        self.start("beachd", host, BEACHD, f"--data-dir={RUN}/beachd{host}", f"--node-id={host}", f"--initial-cluster={members}", "--insecure", *flags)
+        flags = member_flags("beachd", host, BEACHD_ENDPOINTS[host - 1], [f"{NETWORK}.{n}:7401" for n in HOSTS])
+        self.start("beachd", host, BEACHD, f"--data-dir={RUN}/beachd{host}", f"--http={NETWORK}.{host}:7402", "--insecure", *flags)
 
     def start_etcd(self) -> None:
-        flags = [f"--{flag}-client-urls=http://{ETCD_ENDPOINT}" for flag in ["listen", "advertise"]]
-        self.start("etcd", CLIENT, "etcd", f"--data-dir={RUN}/etcd", *flags)
+        self.start("etcd", CLIENT, "etcd", f"--data-dir={RUN}/etcd", *member_flags("etcd", 1, ETCD_ENDPOINT, ["127.0.0.1:2380"]))
 
     def start_patroni(self, host: int, endpoints: list[str] = BEACHD_ENDPOINTS) -> None:
         settings = RUN / f"patroni{host}.yml"
@@ -115,15 +109,11 @@ class Cluster:
         # PostgreSQL refuses to run as root.
         self.start("patroni", host, "unshare", "--map-user=65534", "--map-group=65534", str(VENV_BIN / "patroni"), str(settings))
 
-    def kill(self, name: str, host: int) -> None:
-        self.processes[name, host].kill()
-        self.processes[name, host].wait()
-
     def kill_database(self, host: int) -> None:
         """Kills Patroni and all processes of PostgreSQL."""
-        self.kill("patroni", host)
+        LAUNCHER.stop(f"patroni{host}")
         for pid in map(int, subprocess.check_output(["ip", "netns", "pids", self.namespaces[host - 1]]).split()):
-            if pid != self.processes["beachd", host].pid:
+            if pid != LAUNCHER.processes[f"beachd{host}"].pid:
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGKILL)
 
@@ -143,7 +133,7 @@ def beachd_leader() -> int:
 
 
 def connect(host: int) -> Any:
-    import psycopg  # only the virtual environment has it
+    import psycopg  # type: ignore[import]  # only the virtual environment has it
 
     return psycopg.connect(host=f"{NETWORK}.{host}", user="postgres", autocommit=True, connect_timeout=5)
 
@@ -219,13 +209,13 @@ def move_from_etcd(cluster: Cluster) -> None:
     prefix, target = "/service/beach/", BEACHD_ENDPOINTS[0]
     patronictl("pause")
     for host in HOSTS:
-        cluster.processes["patroni", host].terminate()
+        LAUNCHER.processes[f"patroni{host}"].terminate()
     for host in HOSTS:
-        cluster.processes["patroni", host].wait(60)
+        LAUNCHER.processes[f"patroni{host}"].wait(60)
     cluster.start("mirror", CLIENT, "etcdctl", "--endpoints", ETCD_ENDPOINT, "make-mirror", "--prefix", prefix, target)
     wait_for("the copy", lambda: etcdctl(ETCD_ENDPOINT, "get", "--prefix", prefix) == etcdctl(target, "get", "--prefix", prefix))
-    cluster.kill("mirror", CLIENT)
-    cluster.kill("etcd", CLIENT)
+    LAUNCHER.stop(f"mirror{CLIENT}")
+    LAUNCHER.stop(f"etcd{CLIENT}")
     # The copies of these keys have no leases.
     etcdctl(target, "del", f"{prefix}leader")
     etcdctl(target, "del", "--prefix", f"{prefix}members/")
@@ -263,10 +253,10 @@ def scenario(cluster: Cluster, from_etcd: bool) -> None:
     wait_until_complete()
 
     leader = beachd_leader()
-    cluster.kill("beachd", leader)
+    LAUNCHER.stop(f"beachd{leader}")
     time.sleep(TTL_S + 2 * LOOP_WAIT_S)  # a lease that is not renewed would end
     client.wait_for_rows(second)
-    check("demot" not in (RUN / f"patroni{second}.log").read_text().lower(), "the primary stepped down while beachd had a majority")
+    check("demot" not in LAUNCHER.log(f"patroni{second}").read_text().lower(), "the primary stepped down while beachd had a majority")
     print(f"killed the leader of beachd on host {leader}: host {second} is still the primary", flush=True)
     cluster.start_beachd(leader)
     wait_for("the restarted beachd", lambda: bool(get(leader, 7400, "/health")))
@@ -298,19 +288,14 @@ def main() -> int:
     if sys.argv[1:2] == ["--in-namespaces"]:
         scenario(Cluster(sys.argv[2].split(",")), from_etcd)
         return 0
-    if sys.argv[1:] not in ([], ["--from-etcd"]):
-        print(__doc__)
-        return 0 if sys.argv[1] in ("-h", "--help") else 2
-    programs = [BEACHD, BEACHCTL, f"{PG_BIN}/postgres", "ip", "unshare", *(["etcd", "etcdctl"] if from_etcd else [])]
-    missing = [program for program in programs if not shutil.which(program)]
-    if missing or os.geteuid() != 0:
-        print(f"patroni.py: {f'{missing[0]} is missing' if missing else 'network namespaces require root'}; see --help", file=sys.stderr)
-        return 3
+    help_if_asked(__doc__, is_usage_error=sys.argv[1:] not in ([], ["--from-etcd"]))
+    need(BEACHD, BEACHCTL, f"{PG_BIN}/postgres", "ip", "unshare", *(["etcd", "etcdctl"] if from_etcd else []))
+    if os.geteuid() != 0:
+        cannot_run("network namespaces require root")
     if not (VENV_BIN / "patroni").exists():
         for step in [sys.executable, "-m", "venv", str(VENV_BIN.parent)], [str(VENV_BIN / "pip"), "install", "-q", "patroni[etcd3,psycopg3]==4.1.5"]:
             if subprocess.run(step).returncode != 0:
-                print("patroni.py: Patroni is missing and could not be installed; see --help", file=sys.stderr)
-                return 3
+                cannot_run("Patroni is missing and could not be installed")
     shutil.rmtree(RUN, ignore_errors=True)
     RUN.mkdir()
     namespaces = [f"beach-patroni-{os.getpid()}-{host}" for host in [*HOSTS, CLIENT]]

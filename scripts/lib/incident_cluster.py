@@ -10,16 +10,16 @@ import time
 from pathlib import Path
 from typing import Any
 
-from scenario import Scenario
+from .launch import Launcher, member_flags
+from .script import ROOT, TARGET
 
-ROOT = Path(__file__).resolve().parents[2]
-BIN = Path(os.environ.get("BIN", ROOT / "target/release")).resolve()
-OUT = Path(os.environ.get("OUT", ROOT / "target/incidents")).resolve()
+BIN = Path(os.environ.get("BIN", TARGET / "release")).resolve()
+OUT = Path(os.environ.get("OUT", TARGET / "incidents")).resolve()
 RUN = OUT / "run"
 NODES = [1, 2, 3]
 SMALL_DISK_NODE = 3
-SCENARIO = Scenario(RUN, ())
-check, wait_for = SCENARIO.check, SCENARIO.wait_for
+LAUNCHER = Launcher(RUN)
+check, wait_for = LAUNCHER.check, LAUNCHER.wait_for
 
 # Each sync takes 400 ms longer while the file $SLOW_DISK exists.
 SLOW_SYNCS = """
@@ -58,7 +58,6 @@ class Cluster:
     """The nodes, the operator's beachctl, and an application that writes all the time. The processes end with the namespaces."""
 
     def __init__(self) -> None:
-        self.nodes: dict[int, subprocess.Popen[bytes]] = {}
         self.acknowledged: set[str] = set()
         certs = RUN / "certs"
         self.environment = {
@@ -90,19 +89,16 @@ class Cluster:
     def start(self, node: int, directory: Path | None = None, forms: bool = False) -> None:
         certs = RUN / "certs"
         settings = {
-            "node-id": node, "data-dir": directory or data_dir(node), "listen": address(node), "peer-listen": address(node, 7401), "http": "off",
+            "data-dir": directory or data_dir(node), "http": "off", "segment-size": "8MiB",
             "tls-cert": certs / "server.pem", "tls-key": certs / "server.key", "tls-client-ca": certs / "ca.pem",
-            "peer-tls-cert": certs / "node.pem", "peer-tls-key": certs / "node.key", "peer-tls-ca": certs / "ca.pem", "segment-size": "8MiB",
+            "peer-tls-cert": certs / "node.pem", "peer-tls-key": certs / "node.key", "peer-tls-ca": certs / "ca.pem",
         }
-        members = "--initial-cluster=" + ",".join(f"{n}={address(n, 7401)}" for n in NODES) if forms else "--join"
-        command = [str(BIN / "beachd"), members, *(f"--{name}={value}" for name, value in settings.items())]
+        flags = member_flags("beachd", node, address(node), [address(n, 7401) for n in NODES], forms) + ([] if forms else ["--join"])
         variables = {"LD_PRELOAD": str(RUN / "slow.so"), "SLOW_DISK": str(RUN / f"slow{node}")}
-        with open(RUN / f"node{node}.log", "ab") as log:
-            self.nodes[node] = subprocess.Popen(command, env=variables, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        LAUNCHER.start(f"node{node}", BIN / "beachd", *flags, *(f"--{name}={value}" for name, value in settings.items()), env=variables)
 
     def stop(self, node: int, how: signal.Signals = signal.SIGKILL) -> None:
-        self.nodes[node].send_signal(how)
-        self.nodes[node].wait()
+        LAUNCHER.stop(f"node{node}", how)
 
     def ctl(self, *words: str, variables: dict[str, str] | None = None) -> subprocess.CompletedProcess[str]:
         environment = self.environment | (variables or {})
