@@ -12,7 +12,7 @@
 //! |---|---|
 //! | `exchange` | one connection: requests in, answers out |
 //! | `request` | a request's bytes, and what is refused |
-//! | `page`, `date` | the pages, and the bytes of an answer |
+//! | `page` | the pages, and the bytes of an answer |
 //!
 //! # Invariants
 //! - Answers come in the order of the requests. A connection gets one answer a turn, so a client
@@ -26,7 +26,6 @@
 //!
 //! The port changes nothing, and it is no data API. Keep it on loopback or a private network.
 
-mod date;
 mod exchange;
 mod page;
 mod request;

@@ -1,15 +1,17 @@
 //! The pages, and the bytes of an answer.
 
 use super::Pages;
-use super::date::http_date;
 use super::request::{self, Persists, Refusal, Request};
 use crate::metrics::CONTENT_TYPE;
+use std::time::{Duration, UNIX_EPOCH};
 
 const INDEX: &str = "beachd\n\n/healthz\n/readyz\n/status\n/metrics\n";
 const TEXT: &str = "text/plain; charset=utf-8";
 const METHODS: &str = "GET, HEAD, OPTIONS";
 /// Methods of RFC 9110 and RFC 5789 that no page here has.
 const OTHER_METHODS: [&str; 6] = ["POST", "PUT", "DELETE", "CONNECT", "TRACE", "PATCH"];
+/// The beginning of the year 10000, in seconds since 1970. An HTTP date has a four-digit year.
+const END_OF_DATES_S: u64 = 253_402_300_800;
 
 /// The answer to one request.
 #[derive(Debug)]
@@ -27,7 +29,8 @@ pub struct Answer {
 /// Otherwise it is closed, although HTTP/1.1 would keep it open: scripts and small probes read a
 /// page up to the end of the stream.
 pub fn answer(input: &[u8], pages: &dyn Pages) -> Option<Answer> {
-    let date = pages.wall_s().map(http_date);
+    let wall_s = pages.wall_s().filter(|seconds| *seconds < END_OF_DATES_S);
+    let date = wall_s.map(|s| httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(s)));
     match request::parse(input)? {
         Ok(Request { method, target, len, persists }) => {
             let has_next = !input[len..].trim_ascii_start().is_empty();
