@@ -40,6 +40,7 @@ mod etcd;
 mod event_loop;
 pub mod health;
 mod http;
+mod http_framing;
 mod in_flight;
 mod last_look;
 mod link;

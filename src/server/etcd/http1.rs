@@ -5,16 +5,16 @@
 //! every chunk alone.
 
 use super::{Host, Transport};
+use crate::http_framing::{Body, Head, Syntax, field_space, write_chunk, write_head};
 use crate::output::Output;
 use beachdb_base::Nanos;
 use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
-use beachdb_etcd::{self as etcd, CallId, Calls, Codec, Head, Refusal};
+use beachdb_etcd::{self as etcd, CallId, Calls, Codec, Refusal};
 use bytes::{Buf, BytesMut};
 
 /// Most bytes of the head of a request, of a chunk's head, and of later requests that wait for a
 /// response.
 const MAX_HEAD_BYTES: usize = 16 << 10;
-const MAX_HEADERS: usize = 64;
 
 const BAD_REQUEST: Refusal =
     Refusal { status: (400, "Bad Request"), body: "This is not a valid request of HTTP/1.1.\n" };
@@ -30,16 +30,7 @@ const NEEDS_HTTP2: Refusal =
 enum Reading {
     #[default]
     Head,
-    /// So many bytes of the body, or of a chunk.
-    Data {
-        left: u64,
-        is_chunk: bool,
-    },
-    /// The line end after a chunk.
-    ChunkEnd,
-    ChunkHead,
-    /// The lines after the last chunk.
-    Trailers,
+    Body(Body),
     /// Nothing: the request is complete.
     Done,
 }
@@ -74,98 +65,56 @@ pub(super) struct Http1 {
     waits_for_room: bool,
 }
 
-impl Head for Parsed<'_, '_> {
+impl etcd::Head for Head<'_, '_> {
     fn method(&self) -> &str {
-        self.0.method.unwrap_or_default()
+        self.method()
     }
 
     fn path(&self) -> &str {
-        self.0.path.and_then(|target| target.split('?').next()).unwrap_or_default()
+        self.target().split('?').next().unwrap_or_default()
     }
 
     fn query(&self) -> &str {
-        self.0.path.and_then(|target| target.split_once('?')).map_or("", |(_, query)| query)
+        self.target().split_once('?').map_or("", |(_, query)| query)
     }
 
     fn header(&self, name: &str) -> Option<&str> {
-        let header = self.0.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name))?;
-        // A value that is no text must not pass for a missing header.
-        Some(std::str::from_utf8(header.value).unwrap_or("?").trim())
+        // A value that is not UTF-8 must not look like a missing header.
+        self.values(name).next().map(|value| std::str::from_utf8(value).unwrap_or("?").trim())
     }
 }
 
-struct Parsed<'h, 'b>(httparse::Request<'h, 'b>);
-
-impl Parsed<'_, '_> {
-    fn says(&self, name: &str, value: &str) -> bool {
-        self.header(name).is_some_and(|found| found.eq_ignore_ascii_case(value))
-    }
-
-    /// How the body is framed. A head that says so twice is refused, because a proxy may have read
-    /// it in the other way.
-    fn body(&self) -> Option<Reading> {
-        let frames = |name: &str| {
-            ["content-length", "transfer-encoding"]
-                .iter()
-                .any(|known| name.eq_ignore_ascii_case(known))
-        };
-        match (
-            self.0.headers.iter().filter(|header| frames(header.name)).count(),
-            self.header("content-length"),
-        ) {
-            (0, _) => Some(Reading::Data { left: 0, is_chunk: false }),
-            (1, Some(length)) => {
-                length.parse().ok().map(|left| Reading::Data { left, is_chunk: false })
-            }
-            (1, None) => self.says("transfer-encoding", "chunked").then_some(Reading::ChunkHead),
-            _ => None,
-        }
-    }
+/// Whether the first header with this name has this value.
+fn has_header(head: &impl etcd::Head, name: &str, value: &str) -> bool {
+    head.header(name).is_some_and(|found| found.eq_ignore_ascii_case(value))
 }
 
 impl Http1 {
-    /// Takes the next part of a request. `Ok(false)`: it has not arrived yet.
+    /// Takes the next part of a request. Returns `Ok(false)` if it has not arrived yet.
     fn step(&mut self, now: Nanos, calls: &mut Calls, host: &dyn Host) -> Result<bool, Refusal> {
-        let line = |input: &[u8]| input.windows(2).position(|end| end == b"\r\n");
-        let (used, next) = match self.reading {
-            Reading::Done if self.writing == Writing::Done && !self.is_last => (0, Reading::Head),
+        match &mut self.reading {
+            Reading::Done if self.writing == Writing::Done && !self.is_last => {
+                self.reading = Reading::Head;
+            }
             Reading::Done => return Ok(false),
             Reading::Head => return self.take_head(now, calls, host),
-            Reading::Data { left: 0, is_chunk: true } => (0, Reading::ChunkEnd),
-            Reading::Data { left: 0, is_chunk: false } => (0, Reading::Done),
-            Reading::Data { .. } if self.input.is_empty() => return Ok(false),
-            Reading::Data { left, is_chunk } => {
-                let len = self.input.len().min(usize::try_from(left).unwrap_or(usize::MAX));
-                calls.receive(self.call, &self.input[..len], false);
-                (len, Reading::Data { left: left - len as u64, is_chunk })
-            }
-            Reading::ChunkEnd if self.input.len() < 2 => return Ok(false),
-            Reading::ChunkEnd if self.input.starts_with(b"\r\n") => (2, Reading::ChunkHead),
-            Reading::ChunkEnd => return Err(BAD_REQUEST),
-            Reading::ChunkHead => {
-                match httparse::parse_chunk_size(&self.input).map_err(|_| BAD_REQUEST)? {
-                    httparse::Status::Partial => return self.wait_for_line(),
-                    httparse::Status::Complete((used, 0)) => (used, Reading::Trailers),
-                    httparse::Status::Complete((used, left)) => {
-                        (used, Reading::Data { left, is_chunk: true })
-                    }
+            Reading::Body(body) => {
+                let Some(part) = body.next(&self.input).map_err(|_| BAD_REQUEST)? else {
+                    return self.wait_for_input();
+                };
+                if !part.data.is_empty() || body.is_complete() {
+                    calls.receive(self.call, part.data, body.is_complete());
+                }
+                self.input.advance(part.used);
+                if body.is_complete() {
+                    self.reading = Reading::Done;
                 }
             }
-            Reading::Trailers => match line(&self.input) {
-                None => return self.wait_for_line(),
-                Some(0) => (2, Reading::Done),
-                Some(len) => (len + 2, Reading::Trailers),
-            },
-        };
-        self.input.advance(used);
-        self.reading = next;
-        if next == Reading::Done {
-            calls.receive(self.call, &[], true);
         }
         Ok(true)
     }
 
-    fn wait_for_line(&self) -> Result<bool, Refusal> {
+    fn wait_for_input(&self) -> Result<bool, Refusal> {
         if self.input.len() < MAX_HEAD_BYTES { Ok(false) } else { Err(LARGE_HEAD) }
     }
 
@@ -175,54 +124,46 @@ impl Http1 {
         calls: &mut Calls,
         host: &dyn Host,
     ) -> Result<bool, Refusal> {
-        let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
-        let mut head = Parsed(httparse::Request::new(&mut headers));
-        let httparse::Status::Complete(used) =
-            head.0.parse(&self.input).map_err(|_| BAD_REQUEST)?
-        else {
-            return self.wait_for_line();
+        let mut fields = field_space();
+        let mut head = Head::new(&mut fields);
+        let Some(used) = head.parse(&self.input).map_err(|_| BAD_REQUEST)? else {
+            return self.wait_for_input();
         };
-        let body = head.body().ok_or(BAD_REQUEST)?;
+        let body = head.body(Syntax::Lenient).map_err(|_| BAD_REQUEST)?;
         let opening = etcd::route(&head, |name| host.accepts_name(name))?;
         if opening.codec == Codec::Grpc {
             return Err(NEEDS_HTTP2);
         }
-        self.is_old = head.0.version == Some(0);
-        self.is_last |= self.is_old || head.says("connection", "close");
-        if head.says("expect", "100-continue") && !self.is_old {
-            self.own.extend_from_slice(b"HTTP/1.1 100 Continue\r\n\r\n");
+        self.is_old = !head.is_1_1();
+        self.is_last |= self.is_old || has_header(&head, "connection", "close");
+        if has_header(&head, "expect", "100-continue") && !self.is_old {
+            write_head(&mut self.own, (100, "Continue"), &[]);
         }
         self.input.advance(used);
-        (self.call, self.reading, self.writing) = (calls.open(now, opening), body, Writing::Head);
+        self.call = calls.open(now, opening);
+        self.reading = Reading::Body(body);
+        self.writing = Writing::Head;
         Ok(true)
     }
 
-    fn head(&self, (status, text): (u16, &str), content_type: &str, framing: &str) -> String {
-        let close = if self.is_last { "Connection: close\r\n" } else { "" };
-        format!("HTTP/1.1 {status} {text}\r\nContent-Type: {content_type}\r\n{framing}{close}\r\n")
+    /// Appends the head of a response. `framing` is the field that delimits its body.
+    fn head(&self, status: (u16, &str), kind: &str, framing: (&str, &str), out: &mut Vec<u8>) {
+        let close = if self.is_last { "close" } else { "" };
+        write_head(out, status, &[("Content-Type", kind), framing, ("Connection", close)]);
     }
 
     fn whole(&self, status: (u16, &str), content_type: &str, body: &[u8], out: &mut Vec<u8>) {
-        out.extend(
-            self.head(status, content_type, &format!("Content-Length: {}\r\n", body.len())).bytes(),
-        );
+        self.head(status, content_type, ("Content-Length", &body.len().to_string()), out);
         out.extend_from_slice(body);
     }
 
-    /// Appends one chunk of a stream. An empty one ends it.
+    /// Appends one chunk of a stream. An empty chunk ends the stream.
     fn chunk(&mut self, bytes: &[u8], out: &mut Vec<u8>) {
         if std::mem::replace(&mut self.writing, Writing::Stream) == Writing::Head {
-            let framing = if self.is_old { "" } else { "Transfer-Encoding: chunked\r\n" };
-            out.extend(self.head((200, "OK"), "application/json", framing).bytes());
+            let coding = if self.is_old { "" } else { "chunked" };
+            self.head((200, "OK"), "application/json", ("Transfer-Encoding", coding), out);
         }
-        let (before, after) = if self.is_old {
-            (String::new(), "")
-        } else {
-            (format!("{:x}\r\n", bytes.len()), "\r\n")
-        };
-        for part in [before.as_bytes(), bytes, after.as_bytes()] {
-            out.extend_from_slice(part);
-        }
+        if self.is_old { out.extend_from_slice(bytes) } else { write_chunk(out, bytes) }
     }
 }
 

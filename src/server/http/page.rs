@@ -2,7 +2,9 @@
 
 use super::Pages;
 use super::request::{self, Persists, Refusal, Request};
+use crate::http_framing::write_head;
 use crate::metrics::CONTENT_TYPE;
+use http::StatusCode;
 use std::time::{Duration, UNIX_EPOCH};
 
 const INDEX: &str = "beachd\n\n/healthz\n/readyz\n/status\n/metrics\n";
@@ -36,7 +38,7 @@ pub fn answer(input: &[u8], pages: &dyn Pages) -> Option<Answer> {
             let has_next = !input[len..].trim_ascii_start().is_empty();
             let closes = match persists {
                 Persists::No => true,
-                Persists::Unsaid => !has_next,
+                Persists::Default => !has_next,
                 Persists::Asked => false,
             };
             let page = route(method, target, pages);
@@ -63,32 +65,19 @@ impl Page {
     }
 
     pub fn encode(&self, date: Option<&str>, closes: bool, head_only: bool) -> Vec<u8> {
-        let reason = match self.status {
-            200 => "OK",
-            400 => "Bad Request",
-            404 => "Not Found",
-            405 => "Method Not Allowed",
-            414 => "URI Too Long",
-            421 => "Misdirected Request",
-            431 => "Request Header Fields Too Large",
-            501 => "Not Implemented",
-            505 => "HTTP Version Not Supported",
-            _ => "Service Unavailable",
-        };
-        let date = date.map(|date| format!("Date: {date}\r\n")).unwrap_or_default();
-        // OPTIONS is answered without content.
-        let is_list = self.status == 200 && self.body.is_empty();
-        let allow = if self.status == 405 || is_list { METHODS } else { "" };
-        let allow = if allow.is_empty() { "".into() } else { format!("Allow: {allow}\r\n") };
-        let head = format!(
-            "HTTP/1.1 {} {reason}\r\n{date}Content-Type: {}\r\nContent-Length: {}\r\n{allow}\
-             Cache-Control: no-store\r\nConnection: {}\r\n\r\n",
-            self.status,
-            self.content_type,
-            self.body.len(),
-            if closes { "close" } else { "keep-alive" },
-        );
-        let mut bytes = head.into_bytes();
+        let reason = StatusCode::from_u16(self.status).ok().and_then(|s| s.canonical_reason());
+        // Only the reply to OPTIONS has no content.
+        let is_options = self.status == 200 && self.body.is_empty();
+        let fields = [
+            ("Date", date.unwrap_or_default()),
+            ("Content-Type", self.content_type),
+            ("Content-Length", &self.body.len().to_string()),
+            ("Allow", if self.status == 405 || is_options { METHODS } else { "" }),
+            ("Cache-Control", "no-store"),
+            ("Connection", if closes { "close" } else { "keep-alive" }),
+        ];
+        let mut bytes = Vec::new();
+        write_head(&mut bytes, (self.status, reason.unwrap_or_default()), &fields);
         if !head_only {
             bytes.extend_from_slice(self.body.as_bytes());
         }
