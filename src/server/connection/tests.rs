@@ -1,10 +1,14 @@
+use super::binary::FIRST_WINDOW;
+use super::input::SPARE_BYTES;
+use super::text::INLINE_ID;
 use super::*;
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::{
-    CONNECTION_OUTPUT_SOFT_BYTES, MAX_FRAME_BYTES, MIN_REQUEST_MEMORY_BYTES,
+    CONNECTION_OUTPUT_SOFT_BYTES, MAX_CONNECTION_IN_FLIGHT, MAX_FRAME_BYTES,
+    MIN_REQUEST_MEMORY_BYTES,
 };
-use beachdb_proto::frame::FLAG_NO_CRC;
+use beachdb_proto::frame::{Decoded, FLAG_NO_CRC};
 use bytes::Bytes;
 
 const NOW: Nanos = Nanos(1_000_000_000);
@@ -68,6 +72,11 @@ fn text(connection: &mut Connection) -> String {
     String::from_utf8(bytes).unwrap()
 }
 
+fn binary(connection: &Connection) -> &Binary {
+    let Protocol::Binary(binary) = &connection.protocol else { panic!("{connection:?}") };
+    binary
+}
+
 fn pong(connection: &mut Connection, id: u64) {
     connection.reply(NOW, Opcode::Ping, id, &Response::Pong);
 }
@@ -84,7 +93,7 @@ fn requests_come_out_the_same_however_the_bytes_are_cut() {
         let ids: Vec<u64> = asked.0.iter().map(|(id, _)| *id).collect();
         assert_eq!(ids, [1, 2, 3, 4], "cut {cut}");
         assert_eq!(asked.0[1].1, "write 1 ops");
-        assert_eq!((c.held_bytes(), c.pending.capacity()), (0, 0), "idle connections hold nothing");
+        assert_eq!((c.held_bytes(), c.input.capacity()), (0, 0), "idle connections hold nothing");
     }
 }
 
@@ -94,11 +103,11 @@ fn memory_grows_with_the_bytes_that_came_and_not_with_the_length_that_was_announ
     let mut head = get(1, b"k")[..24].to_vec();
     head[..4].copy_from_slice(&(MAX_FRAME_BYTES as u32).to_be_bytes());
     c.receive(NOW, &head, &mut asked);
-    assert!(c.wants_bytes() && c.pending.capacity() < 1_000);
+    assert!(c.wants_bytes() && c.input.capacity() < 1_000);
     for _ in 0..100 {
         c.receive(NOW, &[0; 1_000], &mut asked);
     }
-    assert!(c.pending.capacity() <= 2 * c.held_bytes() + 2_000, "{}", c.pending.capacity());
+    assert!(c.input.capacity() <= 2 * c.held_bytes() + 2_000, "{}", c.input.capacity());
 }
 
 /// A partial request does not keep the memory of a large request that arrived before it.
@@ -110,7 +119,7 @@ fn the_beginning_of_a_request_does_not_keep_the_memory_of_a_large_one_before_it(
     c.receive(NOW, begun, &mut asked);
     c.receive(NOW, rest, &mut asked);
     assert_eq!(asked.0.len(), 1);
-    assert!(c.held_bytes() > 0 && c.pending.capacity() <= SPARE_BYTES, "{}", c.pending.capacity());
+    assert!(c.held_bytes() > 0 && c.input.capacity() <= SPARE_BYTES, "{}", c.input.capacity());
 }
 
 #[test]
@@ -237,7 +246,7 @@ fn watches_take_no_place_of_other_requests() {
     while c.can_resume() {
         c.resume(NOW, &mut asked);
     }
-    assert_eq!(c.in_flight.len(), 2 * MAX_CONNECTION_IN_FLIGHT, "they are bounded, too");
+    assert_eq!(c.requests_in_flight(), 2 * MAX_CONNECTION_IN_FLIGHT, "they are bounded, too");
 }
 
 fn trusted(asked: &mut Asked) -> Connection {
@@ -299,13 +308,13 @@ fn a_connection_that_is_refused_is_read_more_slowly_until_it_is_served_again() {
     for id in 1..=2 {
         c.reply(NOW, Opcode::Get, id, &busy);
     }
-    assert_eq!(c.window, MAX_CONNECTION_IN_FLIGHT / 4);
+    assert_eq!(binary(&c).window(), MAX_CONNECTION_IN_FLIGHT / 4);
     pong(&mut c, 3);
-    assert_eq!(c.window, MAX_CONNECTION_IN_FLIGHT / 4 + 1);
+    assert_eq!(binary(&c).window(), MAX_CONNECTION_IN_FLIGHT / 4 + 1);
     for id in 4..=9 {
         c.reply(NOW, Opcode::Get, id, &busy);
     }
-    assert_eq!(c.window, FIRST_WINDOW, "and never stopped");
+    assert_eq!(binary(&c).window(), FIRST_WINDOW, "and never stopped");
 }
 
 /// Refuses everything at once, and counts it.
@@ -351,7 +360,7 @@ fn large_replies_narrow_the_window_and_small_ones_widen_it_again() {
         let value = Bytes::from(vec![1; size]);
         c.reply(NOW, Opcode::Get, id, &Response::Value { seq, applied: seq, value });
         c.output_mut().write_to(&mut std::io::sink()).unwrap();
-        c.most_in_flight()
+        binary(c).most_in_flight()
     };
     let many: Vec<u8> = (0..500).flat_map(|id| get(id, b"k")).collect();
     c.receive(NOW, &many, &mut asked);
@@ -362,7 +371,7 @@ fn large_replies_narrow_the_window_and_small_ones_widen_it_again() {
         c.resume(NOW, &mut asked);
     }
     assert_eq!(narrowest, 1);
-    assert!(c.most_in_flight() > 400, "{}", c.most_in_flight());
+    assert!(binary(&c).most_in_flight() > 400, "{}", binary(&c).most_in_flight());
 }
 
 #[test]
@@ -384,7 +393,7 @@ fn text_commands_are_taken_one_at_a_time_and_answered_in_order() {
     assert_eq!(asked.0.len(), 1);
     let mut transcript = String::new();
     while !c.finished() {
-        if !c.in_flight.is_empty() {
+        if c.requests_in_flight() > 0 {
             pong(&mut c, INLINE_ID);
         }
         transcript += &text(&mut c);
@@ -653,7 +662,7 @@ fn what_is_held_costs_the_more_the_larger_and_the_older_it_is() {
     let mut with = |at: Nanos, request: usize, reply: usize| {
         let mut c = Connection::new(NOW, true);
         c.receive(at, &put(1, &[7; 9_000])[..request], &mut asked);
-        c.say(at, |out| out.resize(reply, 7));
+        c.common.write(at, |out| out.resize(reply, 7));
         c
     };
     let (old, new) = (with(NOW, 1_000, 2_000), with(late, 8_000, 16_000));
