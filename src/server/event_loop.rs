@@ -54,15 +54,15 @@ mod shedding;
 
 use clients::{Question, Questions};
 use draining::{LINGER, Stopping};
-pub use neighbors::RegionLink;
+pub use neighbors::RegionHandle;
 pub use ports::{Addresses, Ports};
 use recording::Told;
 use shedding::Crowding;
 
+use super::client::{Client, ClientKey};
 use super::connection::{Incoming, LoginStep, Patience, Sink, Timeouts};
 use super::counters::{CloseReason, Counters, Held, process_metrics};
 use super::http::{HttpPort, Pages};
-use super::link::{Link, LinkKey};
 use super::login_delays::LoginDelays;
 use super::metrics::Scrape;
 use super::peers::{Happened, PeerMetrics, Peers};
@@ -154,19 +154,19 @@ pub struct EventLoop<S> {
     settings: LoopConfig,
     /// Reads the config file again at SIGHUP.
     reloader: Option<Reloader>,
-    link: Option<RegionLink>,
+    region: Option<RegionHandle>,
     listener: Option<TcpListener>,
     listen: SocketAddr,
     http: Option<HttpPort>,
     peers: Peers,
     happened: Vec<Happened>,
     signals: Signals,
-    links: SlotMap<LinkKey, Link>,
+    clients: SlotMap<ClientKey, Client>,
     refused: usize,
     /// To be served in the next turn without a new event.
-    ready: Vec<LinkKey>,
+    ready: Vec<ClientKey>,
     /// Have unsent output.
-    dirty: Vec<LinkKey>,
+    dirty: Vec<ClientKey>,
     scratch: Vec<u8>,
     batch: SocketBatch,
     effects: Vec<Action>,
@@ -224,8 +224,8 @@ struct Front<'a, S> {
     now: Nanos,
     /// When the connection's turn began.
     at: Nanos,
-    link: u64,
-    client: SocketAddr,
+    conn: u64,
+    address: SocketAddr,
     /// The client has logged in, or has shown a certificate.
     has_new_user: bool,
     is_tls: bool,
@@ -243,7 +243,7 @@ impl<S: Service> Sink for Front<'_, S> {
         if incoming.request == Request::Status {
             self.service.set_links(self.peers.status(self.now), wall_ms());
         }
-        let origin = Origin { conn: self.link, request_id: incoming.request_id };
+        let origin = Origin { conn: self.conn, request_id: incoming.request_id };
         if matches!(
             incoming.request,
             Request::Trace(_) | Request::Monitor(_) | Request::Admin(AdminRequest::Disconnect(_))
@@ -270,11 +270,11 @@ impl<S: Service> Sink for Front<'_, S> {
     }
 
     fn is_stranger(&self) -> bool {
-        self.service.is_stranger(self.link)
+        self.service.is_stranger(self.conn)
     }
 
     fn view(&self) -> NodeView {
-        NodeView { is_tls: self.is_tls, ..self.service.view(self.link) }
+        NodeView { is_tls: self.is_tls, ..self.service.view(self.conn) }
     }
 
     fn verifier(&self, user: &str) -> Verifier {
@@ -289,7 +289,7 @@ impl<S: Service> Sink for Front<'_, S> {
     fn end_wait(&mut self, request_id: u64) {
         self.service.step(
             self.at,
-            Event::EndWait(Origin { conn: self.link, request_id }),
+            Event::EndWait(Origin { conn: self.conn, request_id }),
             self.effects,
         );
     }
@@ -297,7 +297,7 @@ impl<S: Service> Sink for Front<'_, S> {
     fn refusal(&self, request_id: u64) -> Option<ErrorCode> {
         match self.effects.last()? {
             Action::Reply { origin, response: Response::Error(error), .. } => {
-                (*origin == Origin { conn: self.link, request_id }).then_some(error.code)
+                (*origin == Origin { conn: self.conn, request_id }).then_some(error.code)
             }
             _ => None,
         }
@@ -308,7 +308,7 @@ impl<S: Service> Front<'_, S> {
     /// Passes a request to the node.
     fn pass_on(&mut self, incoming: &Incoming<'_>) {
         let Incoming { request_id, request, received_at, deadline, bytes } = *incoming;
-        let origin = Origin { conn: self.link, request_id };
+        let origin = Origin { conn: self.conn, request_id };
         let event = Event::Request { origin, request, deadline, received_at, bytes };
         self.service.step(self.at, event, self.effects);
     }
@@ -316,7 +316,7 @@ impl<S: Service> Front<'_, S> {
     /// The client has shown a certificate with these names.
     fn introduce(&mut self, names: Vec<String>) {
         if !names.is_empty() {
-            let event = Event::Certificate { conn: self.link, names };
+            let event = Event::Certificate { conn: self.conn, names };
             self.service.step(self.at, event, self.effects);
             self.has_new_user = true;
         }
@@ -327,14 +327,14 @@ impl<S: Service> Front<'_, S> {
         let request = &incoming.request;
         let mut path = Breakdown::begun(incoming.received_at, incoming.bytes);
         path.until(Stage::Parse, self.at);
-        let response = match (self.service.check_access(self.link, request), request) {
+        let response = match (self.service.check_access(self.conn, request), request) {
             (Err(denied), _) => denied,
             (_, Request::Trace(TraceRequest::Events)) => self.events(),
             (_, Request::Trace(TraceRequest::Slow)) => self.slow_log(),
             (_, Request::Trace(TraceRequest::Request(id))) => {
-                Response::Trace(self.records.request(self.at, self.link, *id).into())
+                Response::Trace(self.records.request(self.at, self.conn, *id).into())
             }
-            (_, Request::Monitor(wanted)) => self.records.monitor(self.now, self.link, wanted),
+            (_, Request::Monitor(wanted)) => self.records.monitor(self.now, self.conn, wanted),
             _ => {
                 return self
                     .questions
@@ -389,7 +389,7 @@ pub struct Driven<S> {
     /// The flight recorder.
     pub recorder: Recorder,
     /// The other regions of the process.
-    pub link: Option<RegionLink>,
+    pub region: Option<RegionHandle>,
 }
 
 /// Since 1970.
@@ -422,12 +422,12 @@ impl<S: Service> EventLoop<S> {
             batch: if settings.io_uring { SocketBatch::open() } else { SocketBatch::default() },
             settings,
             reloader: driven.reloader,
-            link: driven.link,
+            region: driven.region,
             listen: listener.local_addr()?,
             listener: Some(listener),
             http,
             signals,
-            links: SlotMap::with_key(),
+            clients: SlotMap::with_key(),
             refused: 0,
             ready: Vec::new(),
             dirty: Vec::new(),
@@ -557,7 +557,7 @@ impl<S: Service> EventLoop<S> {
     /// lone client waits. Only while few requests wait (many keep the loop busy anyway), and no
     /// longer than [`AWAKE`] for one group.
     fn stays_awake(&mut self, now: Nanos) -> bool {
-        let is_crowded = self.link.as_ref().is_some_and(|link| link.is_crowded);
+        let is_crowded = self.region.as_ref().is_some_and(|region| region.is_crowded);
         let Some(group) = self.service.few_wait_for_log().filter(|_| !is_crowded) else {
             return false;
         };
@@ -604,17 +604,17 @@ impl<S: Service> EventLoop<S> {
     }
 
     fn note_readiness(&mut self, now: Nanos, event: &mio::event::Event) {
-        let key = LinkKey::of(event.token().0 as u64);
-        let Some(link) = self.links.get_mut(key) else { return };
-        let unsent = !link.connection.output().is_empty() || link.socket.is_unsent();
-        if event.is_writable() && unsent && !link.dirty {
-            link.dirty = true;
+        let key = ClientKey::of(event.token().0 as u64);
+        let Some(client) = self.clients.get_mut(key) else { return };
+        let unsent = !client.connection.output().is_empty() || client.socket.is_unsent();
+        if event.is_writable() && unsent && !client.dirty {
+            client.dirty = true;
             self.dirty.push(key);
         }
-        if link.short_reads.note(event) {
-            link.readable = true;
-            if link.queued.is_none() {
-                link.queued = Some(now);
+        if client.short_reads.note(event) {
+            client.readable = true;
+            if client.queued.is_none() {
+                client.queued = Some(now);
                 self.ready.push(key);
             }
         }
@@ -656,7 +656,7 @@ impl<S: Service> EventLoop<S> {
             counters: &self.counters,
             peers: self.peers.metrics(now, &self.service),
             held: Held {
-                connections: self.links.len(),
+                connections: self.clients.len(),
                 input_bytes: self.held_bytes,
                 output_bytes: self.unsent_bytes,
             },
@@ -686,45 +686,45 @@ impl<S: Service> EventLoop<S> {
         self.completions = completions;
     }
 
-    fn mark_dirty(&mut self, key: LinkKey) {
-        let link = &mut self.links[key];
-        if !link.dirty {
-            link.dirty = true;
+    fn mark_dirty(&mut self, key: ClientKey) {
+        let client = &mut self.clients[key];
+        if !client.dirty {
+            client.dirty = true;
             self.dirty.push(key);
         }
     }
 
     /// Queues a connection that can go on without a new event, or closes one that is done.
-    fn requeue(&mut self, now: Nanos, key: LinkKey) {
-        let Some(link) = self.links.get_mut(key) else { return };
-        if link.lingering.is_some() {
+    fn requeue(&mut self, now: Nanos, key: ClientKey) {
+        let Some(client) = self.clients.get_mut(key) else { return };
+        if client.lingering.is_some() {
             return;
         }
-        let connection = &link.connection;
+        let connection = &client.connection;
         if connection.finished() {
             // What TLS holds leaves first; the next writable edge brings us back.
-            if !link.socket.is_unsent() {
+            if !client.socket.is_unsent() {
                 self.finish(now, key);
             }
             return;
         }
-        let more = connection.can_resume() || link.wants_read();
-        if more && link.queued.is_none() {
-            link.queued = Some(now);
+        let more = connection.can_resume() || client.wants_read();
+        if more && client.queued.is_none() {
+            client.queued = Some(now);
             self.ready.push(key);
         }
     }
 
-    fn close(&mut self, now: Nanos, key: LinkKey, reason: CloseReason) {
-        let Some(mut link) = self.links.remove(key) else { return };
-        self.held_bytes -= link.connection.held_bytes();
-        self.unsent_bytes -= link.connection.output().held_bytes();
-        if let Err(e) = self.poll.registry().deregister(&mut link.socket) {
+    fn close(&mut self, now: Nanos, key: ClientKey, reason: CloseReason) {
+        let Some(mut client) = self.clients.remove(key) else { return };
+        self.held_bytes -= client.connection.held_bytes();
+        self.unsent_bytes -= client.connection.output().held_bytes();
+        if let Err(e) = self.poll.registry().deregister(&mut client.socket) {
             log_failed("deregistering", key, &e);
         }
         self.counters.closed[reason as usize] += 1;
         self.records.closed(key.number());
-        if link.refused {
+        if client.refused {
             self.refused -= 1;
         } else {
             let event = Event::ConnectionClosed { conn: key.number() };
@@ -774,13 +774,13 @@ impl<S: Service> EventLoop<S> {
         response: &Response,
         mut path: Breakdown,
     ) {
-        let key = LinkKey::of(origin.conn);
+        let key = ClientKey::of(origin.conn);
         let has_room = self.finds_room_for(now, key, response);
-        let Some(link) = self.links.get(key) else {
+        let Some(client) = self.clients.get(key) else {
             self.counters.late_replies += 1;
             return;
         };
-        let refusal = link.connection.refusal(response, has_room);
+        let refusal = client.connection.refusal(response, has_room);
         if refusal.is_some() {
             self.service.read_refused(opcode);
         }
@@ -788,10 +788,11 @@ impl<S: Service> EventLoop<S> {
         if let Response::Error(error) = response {
             self.note_error(now, key, opcode, error.code);
         }
-        let link = &mut self.links[key];
-        let (held, unsent) = (link.connection.held_bytes(), link.connection.output().held_bytes());
-        let explain = link.connection.reply(now, opcode, origin.request_id, response);
-        let total = link.connection.output().held_bytes();
+        let client = &mut self.clients[key];
+        let (held, unsent) =
+            (client.connection.held_bytes(), client.connection.output().held_bytes());
+        let explain = client.connection.reply(now, opcode, origin.request_id, response);
+        let total = client.connection.output().held_bytes();
         path.until(Stage::Respond, self.responding_at);
         self.recorder.answered(opcode, path.total());
         let reply_bytes = total - unsent;
@@ -800,21 +801,21 @@ impl<S: Service> EventLoop<S> {
             explain,
             ..RequestRecord::new(origin.request_id, opcode, response, path)
         };
-        self.records.answered(origin.conn, &link.caller, &record);
+        self.records.answered(origin.conn, &client.caller, &record);
         // The reply to a call of etcd's API is encoded in a later turn, if at all.
-        if reply_bytes == 0 || !link.connection.output_mut().follow(&record) {
-            self.records.finished(origin.conn, &link.caller, &record);
+        if reply_bytes == 0 || !client.connection.output_mut().follow(&record) {
+            self.records.finished(origin.conn, &client.caller, &record);
         }
         self.unsent_bytes += total - unsent;
         // A reply that ends the connection drops the input after it.
-        self.held_bytes = self.held_bytes + link.connection.held_bytes() - held;
+        self.held_bytes = self.held_bytes + client.connection.held_bytes() - held;
         self.counters.replies += 1;
         // A single reply is sent whatever its size.
-        if unsent > 0 && link.connection.output().len() > CONNECTION_OUTPUT_HARD_BYTES {
+        if unsent > 0 && client.connection.output().len() > CONNECTION_OUTPUT_HARD_BYTES {
             return self.close_slow_reader(now, key);
         }
-        if !link.dirty {
-            link.dirty = true;
+        if !client.dirty {
+            client.dirty = true;
             self.dirty.push(key);
         }
     }
@@ -836,47 +837,48 @@ impl<S: Service> EventLoop<S> {
             self.serve_http(now, HTTP);
         }
         let http_left = self.http.as_mut().is_some_and(|http| http.sweep(now));
-        let keys: Vec<LinkKey> = self.links.keys().collect();
+        let keys: Vec<ClientKey> = self.clients.keys().collect();
         for key in keys {
             self.sweep_one(now, key);
         }
-        if !self.links.is_empty() || http_left {
+        if !self.clients.is_empty() || http_left {
             self.plan_sweep(now);
         }
     }
 
-    fn sweep_one(&mut self, now: Nanos, key: LinkKey) {
+    fn sweep_one(&mut self, now: Nanos, key: ClientKey) {
         // The user of a certificate may have been added after the handshake.
         self.identify(key);
-        let link = &mut self.links[key];
-        link.usage.sample(now);
-        if let Some(since) = link.lingering {
+        let client = &mut self.clients[key];
+        client.usage.sample(now);
+        if let Some(since) = client.lingering {
             if now.since(since) >= LINGER {
                 self.close(now, key, CloseReason::Finished);
             }
             return;
         }
-        if link.socket.is_late(now) {
+        if client.socket.is_late(now) {
             self.counters.timeouts += 1;
             return self.close(now, key, CloseReason::Failed);
         }
         let timeouts = self.settings.timeouts;
         // Replies that TLS has taken are not in the connection's output any more.
-        if link.socket.is_unsent() && link.connection.is_deaf(now, timeouts) {
+        if client.socket.is_unsent() && client.connection.is_deaf(now, timeouts) {
             return self.close(now, key, CloseReason::SlowReader);
         }
-        if link.readable {
-            link.connection.left_waiting(now);
+        if client.readable {
+            client.connection.left_waiting(now);
         }
-        let (held, unsent) = (link.connection.held_bytes(), link.connection.output().held_bytes());
-        match link.connection.check_time(now, timeouts) {
-            Patience::Fine if link.connection.can_resume() => self.requeue(now, key),
+        let (held, unsent) =
+            (client.connection.held_bytes(), client.connection.output().held_bytes());
+        match client.connection.check_time(now, timeouts) {
+            Patience::Fine if client.connection.can_resume() => self.requeue(now, key),
             Patience::Fine => {}
             Patience::Deaf => self.close(now, key, CloseReason::SlowReader),
             Patience::Told => {
                 self.counters.timeouts += 1;
-                self.held_bytes -= held - link.connection.held_bytes();
-                self.unsent_bytes += link.connection.output().held_bytes() - unsent;
+                self.held_bytes -= held - client.connection.held_bytes();
+                self.unsent_bytes += client.connection.output().held_bytes() - unsent;
                 self.mark_dirty(key);
             }
         }
@@ -894,7 +896,7 @@ impl<S: Service> EventLoop<S> {
             return Ok(());
         }
         self.announced = true;
-        if self.link.as_ref().is_some_and(|link| !link.prints_ready) {
+        if self.region.as_ref().is_some_and(|region| !region.prints_ready) {
             log::info!("regions: ready role={} listen={}", self.service.role(), self.listen);
             return Ok(());
         }
@@ -930,7 +932,7 @@ impl<S: Service> EventLoop<S> {
 
 /// Clients connect and disconnect all the time, so an error of a connection is logged for debugging
 /// only.
-fn log_failed(doing: &str, key: LinkKey, error: &io::Error) {
+fn log_failed(doing: &str, key: ClientKey, error: &io::Error) {
     let (connection, error) = (key.number(), error.to_string());
     log::debug!(
         "clients: a connection failed connection={connection} doing={doing} error={error:?}"

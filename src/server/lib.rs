@@ -33,6 +33,7 @@
 mod accept;
 mod budget;
 mod caller;
+mod client;
 pub mod config;
 pub mod connection;
 mod counters;
@@ -43,7 +44,6 @@ mod http;
 mod http_framing;
 mod in_flight;
 mod last_look;
-mod link;
 mod logging;
 mod login_delays;
 pub mod metrics;

@@ -61,7 +61,7 @@ mod status;
 
 pub use status::PeerMetrics;
 
-use super::link::{EVENTS, ShortReads};
+use super::client::{EVENTS, ShortReads};
 use super::peer_link::{Broken, Class, Heard, NotTaken, PeerLink};
 use super::tls_config::PeerTls;
 use super::transport::Transport;

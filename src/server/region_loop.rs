@@ -3,7 +3,7 @@
 use crate::budget::Budget;
 use crate::config::{Config, Formation, settings};
 use crate::connection::Timeouts;
-use crate::event_loop::{self, Addresses, Driven, EventLoop, LoopConfig, Ports, RegionLink};
+use crate::event_loop::{self, Addresses, Driven, EventLoop, LoopConfig, Ports, RegionHandle};
 use crate::last_look::LastLook;
 use crate::peers::{Me, Peers};
 use crate::recorder::{self, Dumper, Recorder};
@@ -170,8 +170,8 @@ impl Unopened {
         let prints_ready =
             place.further.is_none() || process.lacks_ready_line.swap(false, Ordering::SeqCst);
         regions.subscribe(&waker);
-        let link = Some(RegionLink::new(Arc::clone(regions), place.further, prints_ready));
-        let driven = Driven { service: node, peers, reloader: Some(reloader), recorder, link };
+        let region = Some(RegionHandle::new(Arc::clone(regions), place.further, prints_ready));
+        let driven = Driven { service: node, peers, reloader: Some(reloader), recorder, region };
         let (sockets, Env { clock, disk, jobs }) = ((ports.listener, ports.http), env);
         let mut event_loop = EventLoop::new(poll, sockets, signals, clock, jobs, driven, settings)?;
         #[cfg(target_os = "linux")]

@@ -13,9 +13,9 @@
 use super::{ACCEPT_PAUSE, ACCEPTS_PER_TURN, EventLoop, MAX_REFUSED};
 use crate::accept;
 use crate::caller::{Caller, Usage};
+use crate::client::{Client, ClientKey, EVENTS, ReadSizes, ShortReads};
 use crate::connection::Connection;
 use crate::counters::CloseReason;
-use crate::link::{EVENTS, Link, LinkKey, ReadSizes, ShortReads};
 use crate::service::Service;
 use crate::transport::Transport;
 use beachdb_base::Nanos;
@@ -40,7 +40,7 @@ struct Silent {
     is_stranger: bool,
     since: Nanos,
     is_greeting: bool,
-    key: LinkKey,
+    key: ClientKey,
 }
 
 impl<S: Service> EventLoop<S> {
@@ -72,7 +72,7 @@ impl<S: Service> EventLoop<S> {
                     if !self.accept_failing {
                         log::warn!(
                             "clients: cannot accept connections connections={} retry_ms=100 error={:?}",
-                            self.links.len(),
+                            self.clients.len(),
                             e.to_string()
                         );
                     }
@@ -98,7 +98,7 @@ impl<S: Service> EventLoop<S> {
                 "clients: closed a new connection, too many TLS handshakes are incomplete client={peer} limit={MAX_TLS_HANDSHAKES}"
             );
         }
-        let known = self.links.len() - self.refused;
+        let known = self.clients.len() - self.refused;
         let is_long = |one: &Silent| !one.is_greeting || now.since(one.since) >= LONG_HANDSHAKE;
         // If no connection could be closed, they are not searched again for a while.
         let looks = now >= self.nobody_silent_until;
@@ -131,9 +131,9 @@ impl<S: Service> EventLoop<S> {
         let is_local = peer.ip().to_canonical().is_loopback();
         let connection = Connection::new(now, is_local).within(&self.settings.memory);
         let mut failed = None;
-        let key = self.links.insert_with_key(|key: LinkKey| {
+        let key = self.clients.insert_with_key(|key: ClientKey| {
             failed = registry.register(&mut socket, key.token(), EVENTS).err();
-            Link {
+            Client {
                 socket,
                 caller: Caller { address: peer, user: None },
                 usage: Usage::new(now),
@@ -151,7 +151,7 @@ impl<S: Service> EventLoop<S> {
         if let Some(e) = failed {
             let error = e.to_string();
             log::warn!("clients: cannot register a connection client={peer} error={error:?}");
-            self.links.remove(key);
+            self.clients.remove(key);
             return;
         }
         if refused {
@@ -173,17 +173,17 @@ impl<S: Service> EventLoop<S> {
         let silent = silent.get_or_insert_with(|| self.silent(now));
         let Some(at) = silent.iter().rposition(may_go) else { return false };
         let Silent { is_greeting, key, .. } = silent.remove(at);
-        let client = self.links[key].caller.address;
+        let address = self.clients[key].caller.address;
         if is_greeting {
             self.counters.refused += 1;
             log::warn!(
-                "clients: closed a connection with an incomplete TLS handshake to make room for a new one client={client}"
+                "clients: closed a connection with an incomplete TLS handshake to make room for a new one client={address}"
             );
             self.close(now, key, CloseReason::Failed);
         } else {
             self.counters.timeouts += 1;
             log::info!(
-                "clients: closed an idle connection to make room for a new one client={client}"
+                "clients: closed an idle connection to make room for a new one client={address}"
             );
             self.send_away(now, key);
         }
@@ -193,13 +193,13 @@ impl<S: Service> EventLoop<S> {
     /// Closes the newest connection of a user who has more than its share. False: there is no such
     /// user.
     fn take_from_heavy_user(&mut self, now: Nanos) -> bool {
-        let mut by_user = BTreeMap::<&str, (usize, Nanos, LinkKey)>::new();
-        for (key, link) in self.links.iter().filter(|(_, link)| !link.refused) {
-            let Some(user) = &link.caller.user else { continue };
+        let mut by_user = BTreeMap::<&str, (usize, Nanos, ClientKey)>::new();
+        for (key, client) in self.clients.iter().filter(|(_, client)| !client.refused) {
+            let Some(user) = &client.caller.user else { continue };
             let (count, newest_at, newest) = by_user.entry(user).or_default();
             *count += 1;
-            if link.socket.opened_at() >= *newest_at {
-                (*newest_at, *newest) = (link.socket.opened_at(), key);
+            if client.socket.opened_at() >= *newest_at {
+                (*newest_at, *newest) = (client.socket.opened_at(), key);
             }
         }
         let limit = self.settings.max_connections;
@@ -210,7 +210,7 @@ impl<S: Service> EventLoop<S> {
         };
         log::warn!(
             "clients: closed a connection of a user who has almost all of them client={} user={user}",
-            self.links[key].caller.address
+            self.clients[key].caller.address
         );
         self.counters.refused += 1;
         self.close(now, key, CloseReason::Killed);
@@ -219,10 +219,11 @@ impl<S: Service> EventLoop<S> {
 
     /// All that may make room, in the reverse order.
     fn silent(&self, now: Nanos) -> Vec<Silent> {
-        let silent = self.links.iter().filter_map(|(key, link)| {
-            let (silent_since, is_greeting) = (link.silent_since()?, link.socket.is_handshaking());
+        let silent = self.clients.iter().filter_map(|(key, client)| {
+            let (silent_since, is_greeting) =
+                (client.silent_since()?, client.socket.is_handshaking());
             let is_stranger = self.service.is_stranger(key.number());
-            let since = if is_stranger { link.socket.opened_at() } else { silent_since };
+            let since = if is_stranger { client.socket.opened_at() } else { silent_since };
             let may_go = is_greeting || now.since(since) >= IDLE;
             may_go.then_some(Silent { is_stranger, since, is_greeting, key })
         });
@@ -233,17 +234,17 @@ impl<S: Service> EventLoop<S> {
 
     /// Tells a client that it was silent for too long, as at its timeout; its place is free at
     /// once.
-    fn send_away(&mut self, now: Nanos, key: LinkKey) {
+    fn send_away(&mut self, now: Nanos, key: ClientKey) {
         if self.refused >= MAX_REFUSED {
             return self.close(now, key, CloseReason::Finished);
         }
         let message = "the connection was idle, and another client needed its place";
         let error = ErrorReply::new(ErrorCode::IdleTimeout, WriteEffect::NotApplied, message);
-        let link = &mut self.links[key];
-        self.held_bytes -= link.connection.held_bytes();
-        link.connection.refuse(now, &error);
-        self.unsent_bytes += link.connection.output().held_bytes();
-        link.refused = true;
+        let client = &mut self.clients[key];
+        self.held_bytes -= client.connection.held_bytes();
+        client.connection.refuse(now, &error);
+        self.unsent_bytes += client.connection.output().held_bytes();
+        client.refused = true;
         self.refused += 1;
         self.mark_dirty(key);
         let closed = Event::ConnectionClosed { conn: key.number() };
@@ -253,16 +254,16 @@ impl<S: Service> EventLoop<S> {
     /// Replies to a connection above the limit that there is no room. The client has sent nothing
     /// yet, so its protocol is unknown: a frame whose message is plain text serves both kinds of
     /// clients.
-    fn turn_away(&mut self, now: Nanos, key: LinkKey) {
+    fn turn_away(&mut self, now: Nanos, key: ClientKey) {
         let most = self.settings.max_connections;
         let message =
             format!("the server has reached its limit of {most} connections; retry later\n");
         let mut error =
             ErrorReply::new(ErrorCode::TooManyConnections, WriteEffect::NotApplied, message);
         error.retry_after_ms = 1_000;
-        let link = &mut self.links[key];
-        link.connection.refuse(now, &error);
-        self.unsent_bytes += link.connection.output().held_bytes();
+        let client = &mut self.clients[key];
+        client.connection.refuse(now, &error);
+        self.unsent_bytes += client.connection.output().held_bytes();
         self.mark_dirty(key);
     }
 }

@@ -3,8 +3,8 @@
 
 use super::{EventLoop, Front};
 use crate::caller::UserName;
+use crate::client::{Client, ClientKey};
 use crate::counters::CloseReason;
-use crate::link::{Link, LinkKey};
 use crate::refused_clients::Cause;
 use crate::service::Service;
 use beachdb_base::breakdown::Breakdown;
@@ -57,12 +57,12 @@ struct Load {
 }
 
 impl Load {
-    fn of(link: &Link, now: Nanos) -> Self {
-        let rate = link.usage.rate(now);
+    fn of(client: &Client, now: Nanos) -> Self {
+        let rate = client.usage.rate(now);
         Self {
             connections: 1,
-            in_flight: link.connection.requests_in_flight() as u64,
-            memory_bytes: link.connection.memory_bytes() as u64,
+            in_flight: client.connection.requests_in_flight() as u64,
+            memory_bytes: client.connection.memory_bytes() as u64,
             requests_per_s: rate.requests,
             received_bytes_per_s: rate.received_bytes,
             sent_bytes_per_s: rate.sent_bytes,
@@ -99,20 +99,20 @@ impl<S: Service> Front<'_, S> {
         };
         log::info!(
             "clients: TLS handshake failed client={} reason={:?}",
-            self.client,
+            self.address,
             error.to_string()
         );
         if let Some(fault) = error.fault {
             let name = error.name.as_deref();
-            self.refused_clients.note(self.now, self.client, name, Cause::Certificate(fault));
+            self.refused_clients.note(self.now, self.address, name, Cause::Certificate(fault));
         }
     }
 }
 
 impl<S: Service> EventLoop<S> {
     /// Asks the node for the user of a connection. A login that has ended keeps its name.
-    pub(super) fn identify(&mut self, key: LinkKey) {
-        let known = &mut self.links[key].caller.user;
+    pub(super) fn identify(&mut self, key: ClientKey) {
+        let known = &mut self.clients[key].caller.user;
         if let Some(user) =
             self.service.user_of(key.number()).filter(|user| known.as_deref() != Some(user))
         {
@@ -121,8 +121,14 @@ impl<S: Service> EventLoop<S> {
     }
 
     /// A request of an open connection is answered with this error.
-    pub(super) fn note_error(&mut self, now: Nanos, key: LinkKey, opcode: Opcode, code: ErrorCode) {
-        let Link { caller, connection, .. } = &self.links[key];
+    pub(super) fn note_error(
+        &mut self,
+        now: Nanos,
+        key: ClientKey,
+        opcode: Opcode,
+        code: ErrorCode,
+    ) {
+        let Client { caller, connection, .. } = &self.clients[key];
         let cause = match code {
             ErrorCode::AuthFailed => {
                 return log::warn!("clients: login failed client={}", caller.address);
@@ -150,7 +156,7 @@ impl<S: Service> EventLoop<S> {
                     Response::Trace(list.get_or_insert_with(|| self.list_clients(now)).clone()),
                 ),
                 Question::DisconnectUser(name) => {
-                    let is_meant = |link: &Link| link.caller.user.as_deref() == Some(&name);
+                    let is_meant = |client: &Client| client.caller.user.as_deref() == Some(&name);
                     (Opcode::Admin, self.disconnect(now, origin, is_meant))
                 }
                 Question::DisconnectAddress(text) => {
@@ -162,27 +168,28 @@ impl<S: Service> EventLoop<S> {
     }
 
     fn list_clients(&self, now: Nanos) -> Bytes {
-        let links = self.links.iter().filter(|(_, link)| !link.refused);
-        let mut links: Vec<_> = links.map(|(key, link)| (Load::of(link, now), key, link)).collect();
+        let clients = self.clients.iter().filter(|(_, client)| !client.refused);
+        let mut clients: Vec<_> =
+            clients.map(|(key, client)| (Load::of(client, now), key, client)).collect();
         let mut by_user = BTreeMap::<&UserName, Load>::new();
-        for (load, _, link) in &links {
-            by_user.entry(&link.caller.user).or_default().add(*load);
+        for (load, _, client) in &clients {
+            by_user.entry(&client.caller.user).or_default().add(*load);
         }
         let mut users: Vec<_> = by_user.into_iter().collect();
         users.sort_by_key(|(_, load)| load.rank());
-        links.sort_by_key(|(load, ..)| load.rank());
-        let connection = |(load, key, link): &(Load, LinkKey, &Link)| {
-            let mut json = load.json(&link.caller.user);
+        clients.sort_by_key(|(load, ..)| load.rank());
+        let connection = |(load, key, client): &(Load, ClientKey, &Client)| {
+            let mut json = load.json(&client.caller.user);
             json["connection"] = key.number().into();
-            json["client"] = link.caller.address.to_string().into();
-            json["age_ms"] = (now.since(link.socket.opened_at()) / 1_000_000).into();
+            json["client"] = client.caller.address.to_string().into();
+            json["age_ms"] = (now.since(client.socket.opened_at()) / 1_000_000).into();
             json
         };
         let document = json!({
             "schema": 1,
             "node": self.settings.node_id,
             "users": users.iter().map(|(user, load)| load.json(user)).collect::<Vec<_>>(),
-            "connections": links.iter().take(MAX_LISTED).map(connection).collect::<Vec<_>>(),
+            "connections": clients.iter().take(MAX_LISTED).map(connection).collect::<Vec<_>>(),
             "refused": self.refused_clients.json(now),
         });
         document.to_string().into()
@@ -203,7 +210,7 @@ impl<S: Service> EventLoop<S> {
                 ));
             }
         };
-        self.disconnect(now, asker, |Link { caller, .. }| {
+        self.disconnect(now, asker, |Client { caller, .. }| {
             caller.address.ip().to_canonical() == ip.to_canonical()
                 && port.is_none_or(|port| port == caller.address.port())
         })
@@ -215,13 +222,12 @@ impl<S: Service> EventLoop<S> {
         &mut self,
         now: Nanos,
         asker: Origin,
-        is_meant: impl Fn(&Link) -> bool,
+        is_meant: impl Fn(&Client) -> bool,
     ) -> Response {
-        let meant = self
-            .links
-            .iter()
-            .filter(|(key, link)| key.number() != asker.conn && !link.refused && is_meant(link));
-        let keys: Vec<LinkKey> = meant.map(|(key, _)| key).collect();
+        let meant = self.clients.iter().filter(|(key, client)| {
+            key.number() != asker.conn && !client.refused && is_meant(client)
+        });
+        let keys: Vec<ClientKey> = meant.map(|(key, _)| key).collect();
         let by = self.service.user_of(asker.conn).unwrap_or("\"no login\"");
         log::info!("clients: disconnected on request connections={} by={by}", keys.len());
         keys.iter().for_each(|key| self.close(now, *key, CloseReason::Killed));
@@ -231,10 +237,10 @@ impl<S: Service> EventLoop<S> {
 
     /// Orders connections so that each user has one of them served before any user has a second
     /// one.
-    pub(super) fn alternate_users(&self, keys: &mut [LinkKey]) {
+    pub(super) fn alternate_users(&self, keys: &mut [ClientKey]) {
         let mut counts = BTreeMap::<Option<&str>, usize>::new();
         keys.sort_by_cached_key(|key| {
-            let user = self.links.get(*key).and_then(|link| link.caller.user.as_deref());
+            let user = self.clients.get(*key).and_then(|client| client.caller.user.as_deref());
             *counts.entry(user).and_modify(|count| *count += 1).or_default()
         });
     }

@@ -27,8 +27,8 @@
 
 use super::{EventLoop, log_failed};
 use crate::ServerError;
+use crate::client::ClientKey;
 use crate::counters::CloseReason;
-use crate::link::LinkKey;
 use crate::service::Service;
 use beachdb_base::Nanos;
 use beachdb_node::Event;
@@ -106,7 +106,7 @@ impl<S: Service> EventLoop<S> {
         if !stop.is_empty() && !self.stopping.is_asked() {
             log::info!(
                 "drain: received a signal, finishing queued requests connections={}",
-                self.links.len()
+                self.clients.len()
             );
             self.begin_drain(now);
         }
@@ -130,36 +130,36 @@ impl<S: Service> EventLoop<S> {
 
     /// Everything is said: closes our end, and the whole connection when the client has closed its
     /// end.
-    pub(super) fn finish(&mut self, now: Nanos, key: LinkKey) {
-        let link = &mut self.links[key];
-        match link.socket.shutdown() {
+    pub(super) fn finish(&mut self, now: Nanos, key: ClientKey) {
+        let client = &mut self.clients[key];
+        match client.socket.shutdown() {
             // The next writable edge brings us back.
             Ok(false) => return,
-            Ok(true) if !link.connection.input_ended() => {}
+            Ok(true) if !client.connection.input_ended() => {}
             Ok(true) => return self.close(now, key, CloseReason::Finished),
             Err(e) => {
                 log_failed("closing", key, &e);
                 return self.close(now, key, CloseReason::Finished);
             }
         }
-        link.lingering = Some(now);
-        if link.readable && link.queued.is_none() {
-            link.queued = Some(now);
+        client.lingering = Some(now);
+        if client.readable && client.queued.is_none() {
+            client.queued = Some(now);
             self.ready.push(key);
         }
         self.sweep_at = Some(self.sweep_at.map_or(now.plus(LINGER), |at| at.min(now.plus(LINGER))));
     }
 
     /// Reads and drops what a client still sends after we have closed our end.
-    pub(super) fn drop_input(&mut self, now: Nanos, key: LinkKey) {
-        let link = &mut self.links[key];
-        match link.read(&mut self.scratch) {
+    pub(super) fn drop_input(&mut self, now: Nanos, key: ClientKey) {
+        let client = &mut self.clients[key];
+        match client.read(&mut self.scratch) {
             Ok(Some(0)) | Err(_) => return self.close(now, key, CloseReason::Finished),
             Ok(Some(_)) => self.stopping.heard = now,
             Ok(None) => {}
         }
-        if link.readable && link.queued.is_none() {
-            link.queued = Some(now);
+        if client.readable && client.queued.is_none() {
+            client.queued = Some(now);
             self.ready.push(key);
         }
     }
@@ -167,18 +167,18 @@ impl<S: Service> EventLoop<S> {
     /// The node has answered every request: says goodbye on each connection.
     pub(super) fn drained(&mut self, now: Nanos) {
         self.stopping.drained.get_or_insert(now);
-        let keys: Vec<LinkKey> = self.links.keys().collect();
+        let keys: Vec<ClientKey> = self.clients.keys().collect();
         for key in keys {
-            let link = &mut self.links[key];
-            if link.lingering.is_some() {
+            let client = &mut self.clients[key];
+            if client.lingering.is_some() {
                 continue;
             }
             let (held, unsent) =
-                (link.connection.held_bytes(), link.connection.output().held_bytes());
-            link.connection.say_goodbye(now);
+                (client.connection.held_bytes(), client.connection.output().held_bytes());
+            client.connection.say_goodbye(now);
             self.held_bytes -= held;
-            self.unsent_bytes += link.connection.output().held_bytes() - unsent;
-            if link.connection.output().is_empty() {
+            self.unsent_bytes += client.connection.output().held_bytes() - unsent;
+            if client.connection.output().is_empty() {
                 self.requeue(now, key);
             } else {
                 self.mark_dirty(key);
@@ -204,8 +204,9 @@ impl<S: Service> EventLoop<S> {
         self.stopping.turn_ends(self.clock.now());
         if let Some(since) = self.stopping.drained {
             let quiet = now.since(since.max(self.stopping.heard)) >= QUIET;
-            let unsent = self.unsent_bytes > 0 || self.links.values().any(|l| l.socket.is_unsent());
-            let done = !unsent && (self.links.is_empty() || quiet);
+            let unsent =
+                self.unsent_bytes > 0 || self.clients.values().any(|l| l.socket.is_unsent());
+            let done = !unsent && (self.clients.is_empty() || quiet);
             return Ok(done || now.since(since) >= LINGER);
         }
         match self.stopping.asked {

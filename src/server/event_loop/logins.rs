@@ -2,8 +2,8 @@
 
 use super::serving::Input;
 use super::{EventLoop, Front};
+use crate::client::ClientKey;
 use crate::connection::{Incoming, LoginStep, Sink};
-use crate::link::LinkKey;
 use crate::login_delays::DELAY_NS;
 use crate::refused_clients::Cause;
 use crate::service::Service;
@@ -19,7 +19,7 @@ impl<S: Service> Front<'_, S> {
         if std::mem::take(&mut self.is_vouched) {
             return self.check_login(incoming, auth);
         }
-        let from = (self.link, self.client.ip());
+        let from = (self.conn, self.address.ip());
         self.login_step = self.login_delays.arrive(self.at, from, incoming, auth);
         match self.login_step {
             LoginStep::Check => self.check_login(incoming, auth),
@@ -32,7 +32,7 @@ impl<S: Service> Front<'_, S> {
                     ..ErrorReply::new(ErrorCode::Busy, Effect::None, message)
                 };
                 self.effects.push(Action::Reply {
-                    origin: Origin { conn: self.link, request_id: incoming.request_id },
+                    origin: Origin { conn: self.conn, request_id: incoming.request_id },
                     opcode: Opcode::Auth,
                     response: Response::Error(error),
                     path: Breakdown::begun(incoming.received_at, incoming.bytes),
@@ -48,12 +48,12 @@ impl<S: Service> Front<'_, S> {
         let refusal = self.refusal(incoming.request_id);
         // A node that lags answers a wrong token with BUSY, which also tells that it is wrong.
         if refusal.is_some() {
-            self.login_delays.failed(self.at, self.client.ip());
+            self.login_delays.failed(self.at, self.address.ip());
         }
         if refusal == Some(ErrorCode::AuthFailed) {
             let is_known = self.service.verifier(auth.user) != Verifier::NOBODY;
             let cause = if is_known { Cause::WrongToken } else { Cause::UnknownUser };
-            self.refused_clients.note(self.now, self.client, Some(auth.user), cause);
+            self.refused_clients.note(self.now, self.address, Some(auth.user), cause);
         }
     }
 }
@@ -61,7 +61,7 @@ impl<S: Service> Front<'_, S> {
 impl<S: Service> EventLoop<S> {
     pub(super) fn check_due_logins(&mut self, now: Nanos) {
         while let Some(login) = self.login_delays.take_due(now) {
-            self.serve(now, self.clock.now(), LinkKey::of(login.conn), Input::Login(login));
+            self.serve(now, self.clock.now(), ClientKey::of(login.conn), Input::Login(login));
         }
     }
 }

@@ -11,7 +11,7 @@ use beachdb_node::{Neighbors, RegionVersion};
 use std::sync::Arc;
 
 /// One loop's side of [`Regions`].
-pub struct RegionLink {
+pub struct RegionHandle {
     regions: Arc<Regions>,
     /// `None`: the loop of the main thread.
     further: Option<RegionId>,
@@ -28,7 +28,7 @@ pub struct RegionLink {
     pub(super) is_removed: bool,
 }
 
-impl RegionLink {
+impl RegionHandle {
     pub(crate) fn new(
         regions: Arc<Regions>,
         further: Option<RegionId>,
@@ -50,46 +50,48 @@ impl RegionLink {
 impl<S: Service> EventLoop<S> {
     /// Whether the node's replica was removed from its region.
     pub fn is_removed(&self) -> bool {
-        self.link.as_ref().is_some_and(|link| link.is_removed)
+        self.region.as_ref().is_some_and(|region| region.is_removed)
     }
 
     /// Publishes what is new about this region, and takes what is new about the others.
     pub(super) fn exchange_regions(&mut self, now: Nanos) -> Result<(), ServerError> {
-        let (Some(link), Some(reloader)) = (&mut self.link, &self.reloader) else { return Ok(()) };
+        let (Some(region), Some(reloader)) = (&mut self.region, &self.reloader) else {
+            return Ok(());
+        };
         let version = self.service.region_version();
-        if std::mem::replace(&mut link.published, version) != version
+        if std::mem::replace(&mut region.published, version) != version
             && let Some(record) = self.service.region()
         {
-            link.regions.publish(link.further, record);
+            region.regions.publish(region.further, record);
         }
-        let version = link.regions.version();
-        if link.taken.replace(version) == Some(version) {
+        let version = region.regions.version();
+        if region.taken.replace(version) == Some(version) {
             return Ok(());
         }
-        if link.further.is_none()
-            && let Some(failure) = link.regions.take_failure()
+        if region.further.is_none()
+            && let Some(failure) = region.regions.take_failure()
         {
             return Err(failure);
         }
-        let count = link.regions.count();
+        let count = region.regions.count();
         let no_room = Budget::new(reloader.config(), count).no_room();
-        self.service.set_neighbors(Neighbors { no_room, ..link.regions.neighbors() });
-        if std::mem::replace(&mut link.count, count) != count {
-            link.is_crowded = count > os::cores();
+        self.service.set_neighbors(Neighbors { no_room, ..region.regions.neighbors() });
+        if std::mem::replace(&mut region.count, count) != count {
+            region.is_crowded = count > os::cores();
             self.take_settings(now);
         }
         Ok(())
     }
 
-    pub(super) fn start_region(&self, region: RegionId) -> Result<(), ServerError> {
-        let (Some(link), Some(reloader)) = (&self.link, &self.reloader) else { return Ok(()) };
-        Ok(link.regions.start(&[region], reloader)?)
+    pub(super) fn start_region(&self, id: RegionId) -> Result<(), ServerError> {
+        let (Some(region), Some(reloader)) = (&self.region, &self.reloader) else { return Ok(()) };
+        Ok(region.regions.start(&[id], reloader)?)
     }
 
     /// The loop ends as after SIGTERM, but the process continues.
     pub(super) fn removed(&mut self, now: Nanos) {
-        if let Some(link) = &mut self.link {
-            link.is_removed = true;
+        if let Some(region) = &mut self.region {
+            region.is_removed = true;
         }
         self.begin_drain(now);
     }

@@ -48,7 +48,7 @@ impl<S: Service> EventLoop<S> {
     pub(super) fn take_settings(&mut self, now: Nanos) {
         let Some(reloader) = &self.reloader else { return };
         let (config, regions) =
-            (reloader.config(), self.link.as_ref().map_or(1, |link| link.count));
+            (reloader.config(), self.region.as_ref().map_or(1, |region| region.count));
         let budget = Budget::new(config, regions);
         self.settings.memory = budget.request_memory();
         let descriptors = process::raise_descriptor_limit();

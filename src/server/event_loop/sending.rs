@@ -1,8 +1,8 @@
 //! Sends the output of the connections at the end of a turn.
 
 use super::{EventLoop, log_failed};
+use crate::client::{Client, ClientKey};
 use crate::counters::CloseReason;
-use crate::link::{Link, LinkKey};
 use crate::service::Service;
 use crate::socket_batch::{MAX_SOCKETS, Operation, Results};
 use beachdb_base::Nanos;
@@ -32,44 +32,44 @@ impl<S: Service> EventLoop<S> {
     }
 
     /// Sends for the first of these connections in one batch, if at least two can.
-    fn send_together(&mut self, keys: &[LinkKey]) -> Results {
+    fn send_together(&mut self, keys: &[ClientKey]) -> Results {
         if keys.len() < 2 || !self.batch.is_on() {
             return Results::new();
         }
         let outputs = keys
             .iter()
             .take(MAX_SOCKETS)
-            .map_while(|key| self.links.get(*key).and_then(Link::for_small_write));
+            .map_while(|key| self.clients.get(*key).and_then(Client::for_small_write));
         let mut sends = Vec::with_capacity(keys.len().min(MAX_SOCKETS));
         sends.extend(outputs.map(|(socket, bytes)| Operation::Send(socket, bytes)));
         if sends.len() < 2 { Results::new() } else { self.batch.run(&mut sends) }
     }
 
     /// Sends the rest of a connection's output, after the bytes that a batch has sent.
-    fn send(&mut self, now: Nanos, key: LinkKey, batched: io::Result<usize>) {
-        let Some(link) = self.links.get_mut(key) else { return };
-        link.dirty = false;
-        let output = link.connection.output_mut();
+    fn send(&mut self, now: Nanos, key: ClientKey, batched: io::Result<usize>) {
+        let Some(client) = self.clients.get_mut(key) else { return };
+        client.dirty = false;
+        let output = client.connection.output_mut();
         let (unsent, held) = (output.len(), output.held_bytes());
         let result = match batched {
             // A socket reports its error only once.
             Err(e) if !matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => Err(e),
             batched => {
                 output.advance(batched.unwrap_or(0));
-                output.write_to(&mut link.socket).and_then(|_| link.socket.push())
+                output.write_to(&mut client.socket).and_then(|_| client.socket.push())
             }
         };
         let sent = unsent - output.len();
         self.unsent_bytes -= held - output.held_bytes();
-        link.usage.total.sent_bytes += sent as u64;
+        client.usage.total.sent_bytes += sent as u64;
         self.counters.bytes_out += sent as u64;
-        if link.socket.take_progress() || sent > 0 {
-            link.connection.taken(now);
+        if client.socket.take_progress() || sent > 0 {
+            client.connection.taken(now);
         }
         if sent > 0 {
-            link.connection.output_mut().each_replied(self.clock.now(), |record| {
+            client.connection.output_mut().each_replied(self.clock.now(), |record| {
                 self.service.measured(Stage::Flush, record.path.of(Stage::Flush));
-                self.records.finished(key.number(), &link.caller, record);
+                self.records.finished(key.number(), &client.caller, record);
             });
         }
         match result {

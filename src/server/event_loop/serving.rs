@@ -1,9 +1,9 @@
 //! Reads from the connections that are ready, and passes their requests to the node.
 
 use super::{EventLoop, Front, READ_BUDGET_BYTES, TURN_BUDGET, log_failed};
+use crate::client::{Client, ClientKey, SMALL_READ_BYTES};
 use crate::connection::LoginStep;
 use crate::counters::CloseReason;
-use crate::link::{Link, LinkKey, SMALL_READ_BYTES};
 use crate::login_delays::DelayedLogin;
 use crate::service::Service;
 use crate::socket_batch::{MAX_SOCKETS, Operation, Results};
@@ -58,13 +58,19 @@ impl<S: Service> EventLoop<S> {
         waiting.drain(..served);
         self.is_behind = !waiting.is_empty() || self.clock.now().since(began) >= TURN_BUDGET;
         while self.clock.now().since(began) < TURN_BUDGET {
-            let open = |key: &LinkKey| self.links.get(*key).filter(|link| link.lingering.is_none());
-            if !self.ready.iter().filter_map(open).any(|link| link.connection.wants_another_round())
+            let open = |key: &ClientKey| {
+                self.clients.get(*key).filter(|client| client.lingering.is_none())
+            };
+            if !self
+                .ready
+                .iter()
+                .filter_map(open)
+                .any(|client| client.connection.wants_another_round())
             {
                 break;
             }
             let has_more =
-                |key: &LinkKey| open(key).is_some_and(|link| link.connection.can_resume());
+                |key: &ClientKey| open(key).is_some_and(|client| client.connection.can_resume());
             let (round, rest): (Vec<_>, Vec<_>) =
                 std::mem::take(&mut self.ready).into_iter().partition(has_more);
             self.ready = rest;
@@ -78,14 +84,14 @@ impl<S: Service> EventLoop<S> {
 
     /// Reads for the first of these connections in one batch, if at least two can. All of them must
     /// be served next, so a loop that is behind reads one by one, and keeps its budget.
-    fn read_together(&mut self, keys: &[LinkKey]) -> Results {
+    fn read_together(&mut self, keys: &[ClientKey]) -> Results {
         if keys.len() < 2 || !self.batch.is_on() || self.is_behind {
             return Results::new();
         }
         let sockets = keys
             .iter()
             .take(MAX_SOCKETS)
-            .map_while(|key| self.links.get(*key).and_then(Link::for_small_read));
+            .map_while(|key| self.clients.get(*key).and_then(Client::for_small_read));
         let buffers = self.scratch.chunks_exact_mut(SMALL_READ_BYTES);
         let mut reads = Vec::with_capacity(keys.len().min(MAX_SOCKETS));
         reads.extend(
@@ -95,18 +101,19 @@ impl<S: Service> EventLoop<S> {
     }
 
     /// A connection's turn, which begins `at`: what was left over, and then its input.
-    pub(super) fn serve(&mut self, now: Nanos, at: Nanos, key: LinkKey, input: Input) {
-        let Some(link) = self.links.get_mut(key) else { return };
+    pub(super) fn serve(&mut self, now: Nanos, at: Nanos, key: ClientKey, input: Input) {
+        let Some(client) = self.clients.get_mut(key) else { return };
         // The input that is read now arrived while the connection waited for its turn.
         let arrived = match input {
             // The connection keeps its place in `ready`, if it has one.
             Input::Login(_) => now,
-            _ => link.queued.take().unwrap_or(now),
+            _ => client.queued.take().unwrap_or(now),
         };
-        if link.lingering.is_some() {
+        if client.lingering.is_some() {
             return self.drop_input(now, key);
         }
-        let (held, unsent) = (link.connection.held_bytes(), link.connection.output().held_bytes());
+        let (held, unsent) =
+            (client.connection.held_bytes(), client.connection.output().held_bytes());
         let (mut failed, requests) = (false, self.counters.requests);
         let mut front = Front {
             service: &mut self.service,
@@ -121,33 +128,35 @@ impl<S: Service> EventLoop<S> {
             peers: &self.peers,
             now,
             at,
-            link: key.number(),
-            client: link.caller.address,
+            conn: key.number(),
+            address: client.caller.address,
             has_new_user: false,
             is_vouched: false,
             login_step: LoginStep::Check,
             is_tls: self.settings.tls.is_on_for_clients(),
             has_time: !matches!(input, Input::Batch { has_time: false, .. }),
         };
-        let was_http2 = link.connection.http2_silence(now).is_some();
-        let written = link.connection.output().len();
-        if link.connection.can_resume() {
-            link.connection.resume(now, &mut front);
+        let was_http2 = client.connection.http2_silence(now).is_some();
+        let written = client.connection.output().len();
+        if client.connection.can_resume() {
+            client.connection.resume(now, &mut front);
         }
         // A gRPC client has all its calls on this connection. If it gets their responses first, it
         // works on them while the loop reads the next calls. Every other turn reads in any case.
         let has_responses =
-            link.connection.speaks_etcd() && link.connection.output().len() > written;
-        link.skipped_read = has_responses && !link.skipped_read;
+            client.connection.speaks_etcd() && client.connection.output().len() > written;
+        client.skipped_read = has_responses && !client.skipped_read;
         let (start, read) = match input {
-            Input::Socket if link.wants_read() && !link.skipped_read => {
+            Input::Socket if client.wants_read() && !client.skipped_read => {
                 // If the server already holds many bytes, every connection continues in small
                 // steps.
                 let is_much = self.held_bytes > self.settings.memory.input_bytes / 2;
                 let budget = if is_much { SMALL_READ_BYTES } else { READ_BUDGET_BYTES };
-                (0, link.read(&mut self.scratch[..budget]))
+                (0, client.read(&mut self.scratch[..budget]))
             }
-            Input::Batch { start, result, .. } => (start, link.note_read(result, SMALL_READ_BYTES)),
+            Input::Batch { start, result, .. } => {
+                (start, client.note_read(result, SMALL_READ_BYTES))
+            }
             Input::Login(login) => {
                 front.check_login(&login.incoming(), login.auth());
                 (0, Ok(None))
@@ -155,20 +164,20 @@ impl<S: Service> EventLoop<S> {
             Input::Socket | Input::Nothing => (0, Ok(None)),
         };
         match read {
-            Ok(Some(0)) => link.connection.end_input(now, &mut front),
+            Ok(Some(0)) => client.connection.end_input(now, &mut front),
             Ok(Some(n)) => {
                 let bytes = &self.scratch[start..start + n];
                 front.counters.bytes_in += n as u64;
-                link.usage.total.received_bytes += n as u64;
+                client.usage.total.received_bytes += n as u64;
                 // The node never hears of one that is refused, nor of its end.
-                if !link.refused {
-                    front.introduce(link.socket.take_names());
+                if !client.refused {
+                    front.introduce(client.socket.take_names());
                 }
                 self.input_rate.served(n);
-                if link.socket.is_plain_on_tls() {
-                    link.connection.ask_for_tls(now, bytes);
+                if client.socket.is_plain_on_tls() {
+                    client.connection.ask_for_tls(now, bytes);
                 } else {
-                    link.connection.receive(arrived, bytes, &mut front);
+                    client.connection.receive(arrived, bytes, &mut front);
                 }
             }
             Ok(None) => {}
@@ -179,14 +188,15 @@ impl<S: Service> EventLoop<S> {
             }
         }
         let has_new_user = front.has_new_user;
-        self.http2_bound += usize::from(!was_http2 && link.connection.http2_silence(now).is_some());
-        link.usage.total.requests += self.counters.requests - requests;
-        self.held_bytes = self.held_bytes + link.connection.held_bytes() - held;
-        self.unsent_bytes += link.connection.output().held_bytes() - unsent;
+        self.http2_bound +=
+            usize::from(!was_http2 && client.connection.http2_silence(now).is_some());
+        client.usage.total.requests += self.counters.requests - requests;
+        self.held_bytes = self.held_bytes + client.connection.held_bytes() - held;
+        self.unsent_bytes += client.connection.output().held_bytes() - unsent;
         if failed {
             return self.close(now, key, CloseReason::Failed);
         }
-        if !link.connection.output().is_empty() {
+        if !client.connection.output().is_empty() {
             self.mark_dirty(key);
         }
         if has_new_user {

@@ -18,9 +18,9 @@
 
 use super::EventLoop;
 use crate::caller::UserName;
+use crate::client::{Client, ClientKey};
 use crate::connection::{Connection, found_bytes};
 use crate::counters::CloseReason;
-use crate::link::{Link, LinkKey};
 use crate::service::Service;
 use beachdb_base::Nanos;
 use beachdb_base::limits::MAX_FRAME_BYTES;
@@ -59,7 +59,7 @@ impl<S: Service> EventLoop<S> {
                 return;
             }
             let retry_after_ms = self.input_rate.retry_after_ms(0, self.held_bytes);
-            let connection = &mut self.links[key].connection;
+            let connection = &mut self.clients[key].connection;
             let (held, unsent) = (connection.held_bytes(), connection.output().held_bytes());
             if connection.skip_partial_frame(now, retry_after_ms) || connection.refuse_partial(now)
             {
@@ -78,17 +78,17 @@ impl<S: Service> EventLoop<S> {
             return;
         }
         let counts = self.sum_by_user(|connection| connection.http2_silence(now).is_some().into());
-        let rank = |(key, link): (LinkKey, &Link)| {
-            let weight = if link.caller.user.is_none() { STRANGER_WEIGHT } else { 1 };
-            Some((counts[&link.caller.user] * weight, link.connection.http2_silence(now)?, key))
+        let rank = |(key, client): (ClientKey, &Client)| {
+            let weight = if client.caller.user.is_none() { STRANGER_WEIGHT } else { 1 };
+            Some((counts[&client.caller.user] * weight, client.connection.http2_silence(now)?, key))
         };
-        let mut ranked: Vec<_> = self.links.iter().filter_map(rank).collect();
+        let mut ranked: Vec<_> = self.clients.iter().filter_map(rank).collect();
         ranked.sort_unstable();
         self.http2_bound = ranked.len().min(most);
         let message = "the server has no memory for more HTTP/2 connections";
         let error = ErrorReply::new(ErrorCode::TooManyConnections, Effect::NotApplied, message);
         for (.., key) in ranked.into_iter().skip(most) {
-            let Link { connection, caller, .. } = &mut self.links[key];
+            let Client { connection, caller, .. } = &mut self.clients[key];
             log::warn!(
                 "clients: closed an HTTP/2 connection, raise request-memory to allow more client={} limit={most}",
                 caller.address
@@ -108,7 +108,12 @@ impl<S: Service> EventLoop<S> {
     }
 
     /// Whether there is room for a reply to this connection, if need be after others were closed.
-    pub(super) fn finds_room_for(&mut self, now: Nanos, key: LinkKey, response: &Response) -> bool {
+    pub(super) fn finds_room_for(
+        &mut self,
+        now: Nanos,
+        key: ClientKey,
+        response: &Response,
+    ) -> bool {
         let most = self.settings.memory.output_bytes - MAX_FRAME_BYTES;
         if self.unsent_bytes <= most || found_bytes(response) < LARGE {
             return true;
@@ -117,23 +122,24 @@ impl<S: Service> EventLoop<S> {
         if self.crowding.as_ref().is_none_or(|crowding| crowding.at != now) {
             self.close_dearest(now, most, MUCH_FOR_LONG);
             let by_user = self.sum_by_user(|connection| connection.output().held_bytes() as u64);
-            let unsent = self.links.values().map(|link| link.connection.output().held_bytes());
+            let unsent =
+                self.clients.values().map(|client| client.connection.output().held_bytes());
             let crowding =
                 Crowding { at: now, by_user, heaviest_connection: unsent.max().unwrap_or(0) };
             self.crowding = (self.unsent_bytes > most).then_some(crowding);
         }
-        let (Some(Crowding { by_user, heaviest_connection, .. }), Some(link)) =
-            (&mut self.crowding, self.links.get(key))
+        let (Some(Crowding { by_user, heaviest_connection, .. }), Some(client)) =
+            (&mut self.crowding, self.clients.get(key))
         else {
             return true;
         };
         let heaviest = by_user.values().copied().max().unwrap_or_default();
-        let own = by_user.entry(link.caller.user.clone()).or_default();
+        let own = by_user.entry(client.caller.user.clone()).or_default();
         let bytes = found_bytes(response);
         let with_reply = *own + bytes as u64;
         if 2 * with_reply >= heaviest {
             let is_light =
-                2 * (link.connection.output().held_bytes() + bytes) < *heaviest_connection;
+                2 * (client.connection.output().held_bytes() + bytes) < *heaviest_connection;
             return is_light && self.unsent_bytes + bytes <= self.settings.memory.output_bytes;
         }
         // A light user takes the room that is kept for the largest reply. Connections are closed
@@ -145,9 +151,9 @@ impl<S: Service> EventLoop<S> {
 
     fn sum_by_user(&self, cost: impl Fn(&Connection) -> u64) -> BTreeMap<UserName, u64> {
         let mut sums = BTreeMap::<UserName, u64>::new();
-        for link in self.links.values() {
-            let sum = sums.entry(link.caller.user.clone()).or_default();
-            *sum = sum.saturating_add(cost(&link.connection));
+        for client in self.clients.values() {
+            let sum = sums.entry(client.caller.user.clone()).or_default();
+            *sum = sum.saturating_add(cost(&client.connection));
         }
         sums
     }
@@ -159,7 +165,7 @@ impl<S: Service> EventLoop<S> {
             return;
         }
         for key in self.dearest(|connection| connection.output_cost(now)) {
-            if self.unsent_bytes > most && self.links[key].connection.output_cost(now) >= least {
+            if self.unsent_bytes > most && self.clients[key].connection.output_cost(now) >= least {
                 self.close_slow_reader(now, key);
             }
         }
@@ -167,20 +173,20 @@ impl<S: Service> EventLoop<S> {
 
     /// The connections that cost anything: first those of the user with the highest total, and of
     /// each user the dearest first.
-    fn dearest(&self, cost: impl Fn(&Connection) -> u64) -> Vec<LinkKey> {
+    fn dearest(&self, cost: impl Fn(&Connection) -> u64) -> Vec<ClientKey> {
         let by_user = self.sum_by_user(&cost);
         let costs = self
-            .links
+            .clients
             .iter()
-            .map(|(key, link)| (by_user[&link.caller.user], cost(&link.connection), key));
-        let mut costs: Vec<(u64, u64, LinkKey)> = costs.filter(|(_, own, _)| *own > 0).collect();
+            .map(|(key, client)| (by_user[&client.caller.user], cost(&client.connection), key));
+        let mut costs: Vec<(u64, u64, ClientKey)> = costs.filter(|(_, own, _)| *own > 0).collect();
         costs.sort_unstable();
         costs.into_iter().rev().map(|(.., key)| key).collect()
     }
 
     /// Closes a connection whose client does not take its replies.
-    pub(super) fn close_slow_reader(&mut self, now: Nanos, key: LinkKey) {
-        let Link { connection, caller, .. } = &self.links[key];
+    pub(super) fn close_slow_reader(&mut self, now: Nanos, key: ClientKey) {
+        let Client { connection, caller, .. } = &self.clients[key];
         log::info!(
             "clients: closed a slow reader connection={} unsent_bytes={} client={} user={}",
             key.number(),

@@ -205,7 +205,8 @@ fn assemble(
         clock: Arc::clone(&clock),
     };
     let recorder = Recorder::new(dumper, u64::MAX);
-    let driven = Driven { service: Small::default(), peers, reloader: None, recorder, link: None };
+    let driven =
+        Driven { service: Small::default(), peers, reloader: None, recorder, region: None };
     EventLoop::new(poll, sockets, signals, clock, jobs, driven, settings).unwrap()
 }
 
@@ -687,7 +688,7 @@ fn clients_have_their_time_however_long_the_turn_has_lasted() {
     let (mut it, listen, _) = by_hand(&clock);
     let _clients = [(); 3].map(|()| Client::connect(listen).unwrap());
     let now = clock.now();
-    while it.links.len() < 3 {
+    while it.clients.len() < 3 {
         it.accept_ready = true;
         it.accept(now);
     }
@@ -705,20 +706,20 @@ fn a_request_is_not_slow_while_its_rest_waits_for_its_turn() {
     Request::Ping.encode(&mut bytes, 1, 0).unwrap();
     client.write_all(&bytes[..12]).unwrap();
     let now = clock.now();
-    while it.links.is_empty() {
+    while it.clients.is_empty() {
         it.accept_ready = true;
         it.accept(now);
     }
-    let key = it.links.keys().next().unwrap();
+    let key = it.clients.keys().next().unwrap();
     while it.held_bytes == 0 {
-        it.links[key].readable = true;
+        it.clients[key].readable = true;
         it.serve(now, now, key, serving::Input::Socket);
     }
     let mut is_given_up = |waits: bool| {
         clock.advance(PATIENT.frame + 1);
-        it.links[key].readable = waits;
+        it.clients[key].readable = waits;
         it.sweep_one(clock.now(), key);
-        !it.links[key].connection.output().is_empty()
+        !it.clients[key].connection.output().is_empty()
     };
     assert!(!is_given_up(true));
     assert!(is_given_up(false), "its client is slow");
@@ -743,8 +744,8 @@ fn who_reads_is_not_closed_because_many_ask_for_large_values_at_once() {
         while it.service.kept.len() < asking {
             it.accept_ready = true;
             it.accept(now);
-            for key in it.links.keys().collect::<Vec<_>>() {
-                it.links[key].readable = true;
+            for key in it.clients.keys().collect::<Vec<_>>() {
+                it.clients[key].readable = true;
                 it.serve(now, now, key, serving::Input::Socket);
             }
         }
@@ -752,7 +753,7 @@ fn who_reads_is_not_closed_because_many_ask_for_large_values_at_once() {
             it.reply(now, (origin, Opcode::Get), &value, Breakdown::begun(now, 0));
         }
         it.shed_output(now);
-        assert_eq!((it.links.len(), it.unsent_bytes / MAX_VALUE_BYTES), (stay, 5));
+        assert_eq!((it.clients.len(), it.unsent_bytes / MAX_VALUE_BYTES), (stay, 5));
         clock.advance(1_000_000_000);
     }
 }

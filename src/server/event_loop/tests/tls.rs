@@ -88,7 +88,7 @@ impl Turning {
         let mut guest = self.guest();
         self.until("a handshake", &mut guest, |it, guest| {
             !guest.tls.is_handshaking()
-                && it.it.links.values().all(|link| !link.socket.is_handshaking())
+                && it.it.clients.values().all(|client| !client.socket.is_handshaking())
         });
         guest
     }
@@ -143,15 +143,15 @@ fn a_client_that_says_goodbye_first_gets_its_answers_and_a_goodbye() {
 fn a_silent_client_stays_and_one_that_does_not_take_what_tls_holds_for_it_goes() {
     let mut turning = Turning::new(Timeouts { idle: 60_000_000_000, frame: 200_000_000 });
     let mut silent = turning.greeted();
-    let known: Vec<LinkKey> = turning.it.links.keys().collect();
+    let known: Vec<ClientKey> = turning.it.clients.keys().collect();
     let _deaf = turning.greeted();
-    let key = turning.it.links.keys().find(|key| !known.contains(key)).unwrap();
-    let socket = &mut turning.it.links[key].socket;
+    let key = turning.it.clients.keys().find(|key| !known.contains(key)).unwrap();
+    let socket = &mut turning.it.clients[key].socket;
     while !socket.is_unsent() {
         // As replies are written: TLS has taken them, and the connection's output is empty.
         assert!(socket.write(&[7; 16 << 10]).unwrap() > 0);
     }
-    turning.until("the deaf one goes", &mut silent, |it, _| !it.it.links.contains_key(key));
+    turning.until("the deaf one goes", &mut silent, |it, _| !it.it.clients.contains_key(key));
     assert_eq!(turning.it.counters.closed[CloseReason::SlowReader as usize], 1);
     silent.ping(7);
     turning.until("an answer", &mut silent, |_, silent| !silent.got.is_empty());
@@ -166,7 +166,7 @@ fn unfinished_handshakes_are_bounded_and_a_finished_one_gives_its_place_back() {
     let mut refused = turning.guest();
     turning.until("a refusal", &mut refused, |_, refused| refused.end.is_some());
     assert!(matches!(refused.end, Some(Err(_))), "{:?}", refused.end);
-    assert_eq!((turning.it.counters.refused, turning.it.links.len()), (1, 0));
+    assert_eq!((turning.it.counters.refused, turning.it.clients.len()), (1, 0));
     others.pop();
     // Both through the one place that is left.
     let guests = [turning.greeted(), turning.greeted()];
@@ -179,7 +179,7 @@ fn unfinished_handshakes_are_bounded_and_a_finished_one_gives_its_place_back() {
         assert!(begin.elapsed() < Duration::from_secs(10), "its place is lost");
         turning.turn();
     }
-    assert_eq!((turning.it.counters.refused, turning.it.links.len()), (1, guests.len()));
+    assert_eq!((turning.it.counters.refused, turning.it.clients.len()), (1, guests.len()));
 }
 
 /// Guarantee: T3
@@ -192,7 +192,7 @@ fn the_oldest_unfinished_handshake_makes_room_for_the_next_one() {
     turning.turn();
     assert!(turning.it.settings.tls.is_full());
     let guest = turning.greeted();
-    assert_eq!((turning.it.counters.refused, turning.it.links.len()), (1, 1));
+    assert_eq!((turning.it.counters.refused, turning.it.clients.len()), (1, 1));
     drop((others, silent, guest));
 }
 

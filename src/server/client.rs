@@ -30,10 +30,10 @@ impl ReadSizes {
 
 slotmap::new_key_type! {
     /// Names a connection: slot and generation.
-    pub struct LinkKey;
+    pub struct ClientKey;
 }
 
-impl LinkKey {
+impl ClientKey {
     /// The node's connection number; above 2^32, where no other token is.
     pub fn number(self) -> u64 {
         self.data().as_ffi()
@@ -107,7 +107,7 @@ impl ShortReads {
 }
 
 /// A connection with its socket.
-pub struct Link {
+pub struct Client {
     /// Non-blocking.
     pub socket: Transport,
     /// The client.
@@ -134,7 +134,7 @@ pub struct Link {
     pub lingering: Option<Nanos>,
 }
 
-impl Link {
+impl Client {
     /// One read. `None`: nothing there now.
     pub fn read(&mut self, scratch: &mut [u8]) -> io::Result<Option<usize>> {
         let read = self.socket.read(scratch);
@@ -183,27 +183,27 @@ mod tests {
 
     /// slotmap promises only that `from_ffi` returns the key of an `as_ffi`.
     #[test]
-    fn link_number_is_above_other_tokens_and_never_used_again() {
-        let mut links: SlotMap<LinkKey, u32> = SlotMap::with_key();
+    fn client_number_is_above_other_tokens_and_never_used_again() {
+        let mut clients: SlotMap<ClientKey, u32> = SlotMap::with_key();
         let mut seen = BTreeSet::new();
-        let kept: Vec<LinkKey> = (0..100).map(|n| links.insert(n)).collect();
+        let kept: Vec<ClientKey> = (0..100).map(|n| clients.insert(n)).collect();
         for round in 0..10_000 {
-            let key = links.insert(round);
+            let key = clients.insert(round);
             let number = key.number();
             assert!(number >= 1 << 32, "{number:#x} may be the token of a listener or a peer");
             assert!(seen.insert(number), "{number:#x} had an earlier connection");
-            assert_eq!((LinkKey::of(number), key.token().0 as u64), (key, number));
-            assert_eq!(links.get(LinkKey::of(number)), Some(&round));
-            links.remove(key);
-            assert_eq!(links.get(LinkKey::of(number)), None, "a late answer finds nobody");
+            assert_eq!((ClientKey::of(number), key.token().0 as u64), (key, number));
+            assert_eq!(clients.get(ClientKey::of(number)), Some(&round));
+            clients.remove(key);
+            assert_eq!(clients.get(ClientKey::of(number)), None, "a late answer finds nobody");
         }
         for (n, key) in kept.iter().enumerate() {
             assert!(key.number() >= 1 << 32 && seen.insert(key.number()));
-            assert_eq!(links.get(LinkKey::of(key.number())), Some(&(n as u32)));
+            assert_eq!(clients.get(ClientKey::of(key.number())), Some(&(n as u32)));
         }
         // Tokens that are no connection's.
         for token in [0, 1, 2, 3, 16, (1 << 32) - 1] {
-            assert_eq!(links.get(LinkKey::of(token)), None, "{token}");
+            assert_eq!(clients.get(ClientKey::of(token)), None, "{token}");
         }
     }
 
