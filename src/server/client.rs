@@ -8,6 +8,7 @@ use mio::event::Event;
 use mio::{Interest, Token};
 use slotmap::{Key, KeyData};
 use std::io::{self, Read};
+use std::net::SocketAddr;
 use std::os::fd::BorrowedFd;
 
 /// What one read takes in a batch, or while the server holds many bytes of half-received requests.
@@ -132,9 +133,33 @@ pub struct Client {
     pub refused: bool,
     /// Our end is closed since then; input is read and dropped.
     pub lingering: Option<Nanos>,
+    /// The connection's input memory, as counted in the loop's total.
+    pub counted_input: usize,
+    /// The connection's output memory, as counted in the loop's total.
+    pub counted_output: usize,
 }
 
 impl Client {
+    /// A new client. Its socket counts as readable, because bytes may have arrived already.
+    pub fn new(now: Nanos, socket: Transport, address: SocketAddr, connection: Connection) -> Self {
+        Self {
+            socket,
+            caller: Caller { address, user: None },
+            usage: Usage::new(now),
+            connection,
+            readable: true,
+            short_reads: ShortReads::default(),
+            read_sizes: ReadSizes::default(),
+            queued: None,
+            dirty: false,
+            skipped_read: false,
+            refused: false,
+            lingering: None,
+            counted_input: 0,
+            counted_output: 0,
+        }
+    }
+
     /// One read. `None`: nothing there now.
     pub fn read(&mut self, scratch: &mut [u8]) -> io::Result<Option<usize>> {
         let read = self.socket.read(scratch);

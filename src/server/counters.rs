@@ -60,7 +60,7 @@ pub struct Counters {
 
 /// What the loop holds now.
 #[derive(Clone, Copy, Debug)]
-pub struct Held {
+pub struct Gauges {
     /// Client connections.
     pub connections: usize,
     /// Bytes of half-received requests.
@@ -71,11 +71,11 @@ pub struct Held {
 
 impl Counters {
     /// Adds them and the loop's present state.
-    pub fn metrics(&self, out: &mut Scrape, held: Held) {
+    pub fn metrics(&self, out: &mut Scrape, gauges: Gauges) {
         let figures = [
-            (Metric::Connections, held.connections as u64),
-            (Metric::InputHeld, held.input_bytes as u64),
-            (Metric::OutputUnsent, held.output_bytes as u64),
+            (Metric::Connections, gauges.connections as u64),
+            (Metric::InputHeld, gauges.input_bytes as u64),
+            (Metric::OutputUnsent, gauges.output_bytes as u64),
             (Metric::Turns, self.turns),
             (Metric::Accepted, self.accepted),
             (Metric::Refused, self.refused),

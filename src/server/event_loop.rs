@@ -1,48 +1,41 @@
-//! The loop: one thread, every socket, one turn after the other.
+//! The event loop of a region. One thread serves every socket, in *turns*.
 //!
 //! ```text
-//!  poll ─▶ peers: accept, dial, read ─▶ node     one turn
-//!            │          finished jobs ─▶ node
-//!            │          readable connections, one read each ─▶ parse ─▶ node
-//!            │          due timers ─▶ node
-//!            └────────▶ end of turn ─▶ node: everything proposed is ONE log group, submitted now
-//!                       effects ─▶ messages into the peers' output, replies into the connections'
-//!                       one vectored write for each that has some, peers first
+//!  poll ─▶ peer messages ─▶ finished jobs ─▶ client requests ─▶ timers ─▶ end of turn ─▶ send
 //! ```
 //!
-//! Invariants:
-//! - *Fair*: a connection gets one read of at most `READ_BUDGET_BYTES` a turn, and has its requests
-//!   admitted in rounds, so many ([`REQUESTS_PER_ROUND`](beachdb_base::limits::REQUESTS_PER_ROUND))
-//!   before the others have theirs. The connection's remaining requests wait in `ready`, and a turn
-//!   does not block in `poll` while `ready` has connections. A turn serves clients for
-//!   [`TURN_BUDGET`] at most. The rest of a batch then only keeps its bytes. If the budget is too
-//!   short for all ready connections, users take turns. mio is edge-triggered: `readable` remembers
-//!   the edge until a read would block.
-//! - *Batched*: small reads and writes of plain connections share their system calls
-//!   ([`SocketBatch`]).
-//! - *Submit, then write*: the log group of a turn is on its way to the disk before the replies of
-//!   the turn are encoded and sent (the other order cost 15 %).
-//! - *Peers first*: what comes from other nodes is taken before the clients have their turn, and
-//!   leaves before the replies, so that heartbeats and acknowledgements never wait behind thousands
-//!   of clients.
-//! - *Received, then timed*: the node receives messages of other nodes, and serves the reads of a
-//!   turn, with a time that is taken after the bytes were read. Leases rely on this: the process
-//!   may be paused between a look at the clock and a read. Sent messages carry an earlier time.
-//! - *Bounded*: connections, bytes held of half-received requests, unsent bytes of each connection
-//!   and of all; see [`beachdb_base::limits`]. Running out of file descriptors pauses accepting for
-//!   [`ACCEPT_PAUSE`]; it never spins.
-//! - It sleeps when there is nothing to do, but for [`AWAKE`] at most while a log group that only a
-//!   few requests wait for is in flight: a lone client would pay for the sleep and the wake-up with
-//!   every write.
-//! - A connection is known to the node by a key with a generation in it, so that a late answer
-//!   never reaches the connection that has taken the slot since.
+//! [`EventLoop::turn`] explains the order of these steps.
 //!
-//! What it does not do: decide anything about requests. It never touches a file, and never waits
-//! for one.
+//! Invariants:
+//! - *Fair*: in each turn, a connection gets one read of at most `READ_BUDGET_BYTES`. Its requests
+//!   are admitted in rounds of [`REQUESTS_PER_ROUND`](beachdb_base::limits::REQUESTS_PER_ROUND),
+//!   alternating with the other connections. `poll` does not block while requests are left.
+//! - *Short turns*: a turn serves clients for at most [`TURN_BUDGET`]. The remaining connections of
+//!   a batch then only keep their bytes. If the budget is too short for all ready connections, users
+//!   take turns.
+//! - *Batched*: small reads and writes of connections without TLS share their system calls
+//!   ([`SocketBatch`]).
+//! - *Submit, then write*: the log group of a turn is submitted before the replies of the turn are
+//!   encoded and sent, so the disk and the loop work in parallel.
+//! - *Peers first*: peer messages are read before client requests, and sent before replies.
+//!   Heartbeats and acknowledgements therefore never wait for thousands of clients.
+//! - *Read, then timed*: the node gets peer messages, and serves reads, with a time that was taken
+//!   after the bytes were read. Read leases rely on this, because the process may be paused between
+//!   a clock reading and a socket read. Sent messages carry an earlier time.
+//! - *Bounded*: [`beachdb_base::limits`] limits the connections, their incomplete requests, and
+//!   their unsent bytes. If file descriptors run out, the listener pauses.
+//! - An idle loop sleeps. It polls for at most [`AWAKE`] while a few requests wait for a log group,
+//!   because a single client would otherwise pay for a wakeup with every write.
+//! - The key of a connection contains a generation, so a late reply never reaches a later
+//!   connection in the same slot.
+//!
+//! The loop decides nothing about requests. It never accesses a file, and never waits for one.
 
 mod accepting;
+mod client_table;
 mod clients;
 mod draining;
+mod listener;
 mod logins;
 mod neighbors;
 mod ports;
@@ -52,16 +45,18 @@ mod sending;
 mod serving;
 mod shedding;
 
+use client_table::Clients;
 use clients::{Question, Questions};
 use draining::{LINGER, Stopping};
+use listener::Listener;
 pub use neighbors::RegionHandle;
 pub use ports::{Addresses, Ports};
-use recording::Told;
+use recording::TraceCache;
 use shedding::Crowding;
 
-use super::client::{Client, ClientKey};
+use super::client::ClientKey;
 use super::connection::{Incoming, LoginStep, Patience, Sink, Timeouts};
-use super::counters::{CloseReason, Counters, Held, process_metrics};
+use super::counters::{CloseReason, Counters, Gauges, process_metrics};
 use super::http::{HttpPort, Pages};
 use super::login_delays::LoginDelays;
 use super::metrics::Scrape;
@@ -86,7 +81,6 @@ use beachdb_proto::{AdminRequest, ErrorCode, Opcode, Request, Response, TraceReq
 use mio::net::TcpListener;
 use mio::{Events, Interest, Poll, Token};
 use signal_hook_mio::v1_0::Signals;
-use slotmap::SlotMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -105,18 +99,12 @@ const EVENTS_PER_POLL: usize = 1_024;
 /// How long a turn serves connections before it proposes the writes, carries out the effects, and
 /// sends the replies.
 const TURN_BUDGET: u64 = 10_000_000;
-/// Connections accepted in one turn.
-const ACCEPTS_PER_TURN: usize = 256;
-/// How long accepting rests after it failed for want of descriptors or memory.
-const ACCEPT_PAUSE: u64 = 100_000_000;
 /// The loop stood still when it comes back this much later than it wanted to: the process was
 /// stopped, or the machine.
 const STOOD_STILL: u64 = 500_000_000;
 /// How long the loop waits awake for a log group that only a few requests wait for; longer than a
 /// fast disk's sync.
 const AWAKE: u64 = 300_000;
-/// Connections above the limit that may stay open until they have received the error.
-const MAX_REFUSED: usize = 64;
 /// While the node is not ready, the log says this often what it waits for.
 const EXPLAIN: u64 = 10_000_000_000;
 
@@ -155,18 +143,13 @@ pub struct EventLoop<S> {
     /// Reads the config file again at SIGHUP.
     reloader: Option<Reloader>,
     region: Option<RegionHandle>,
-    listener: Option<TcpListener>,
+    listener: Listener,
     listen: SocketAddr,
     http: Option<HttpPort>,
     peers: Peers,
     happened: Vec<Happened>,
     signals: Signals,
-    clients: SlotMap<ClientKey, Client>,
-    refused: usize,
-    /// To be served in the next turn without a new event.
-    ready: Vec<ClientKey>,
-    /// Have unsent output.
-    dirty: Vec<ClientKey>,
+    clients: Clients,
     scratch: Vec<u8>,
     batch: SocketBatch,
     effects: Vec<Action>,
@@ -176,15 +159,12 @@ pub struct EventLoop<S> {
     counters: Counters,
     records: RequestRecords,
     recorder: Recorder,
-    told: Told,
+    trace_cache: TraceCache,
     refused_clients: RefusedClients,
     login_delays: LoginDelays,
     questions: Questions,
     /// When the process began, in nanoseconds since 1970.
     started: u64,
-    held_bytes: usize,
-    /// The memory of all unsent replies.
-    unsent_bytes: usize,
     /// At least the number of HTTP/2 connections. They are counted only if this is too high.
     http2_bound: usize,
     /// The last turn in which there was no room for a large reply.
@@ -193,13 +173,8 @@ pub struct EventLoop<S> {
     is_behind: bool,
     /// How fast clients send the rest of half-received requests.
     input_rate: ServiceRate,
-    accept_ready: bool,
-    /// Accepting rests until then.
-    accept_at: Option<Nanos>,
     /// No connection may make room for a new one before this time.
     nobody_silent_until: Nanos,
-    /// The last attempt to accept failed, and the log says so.
-    accept_failing: bool,
     sweep_at: Option<Nanos>,
     /// The log group that the loop waits for awake, and until when.
     awake: Option<(u64, Nanos)>,
@@ -216,7 +191,7 @@ struct Front<'a, S> {
     counters: &'a mut Counters,
     records: &'a mut RequestRecords,
     recorder: &'a Recorder,
-    told: &'a mut Told,
+    trace_cache: &'a mut TraceCache,
     refused_clients: &'a mut RefusedClients,
     login_delays: &'a mut LoginDelays,
     questions: &'a mut Questions,
@@ -270,7 +245,7 @@ impl<S: Service> Sink for Front<'_, S> {
     }
 
     fn is_stranger(&self) -> bool {
-        self.service.is_stranger(self.conn)
+        self.service.needs_login(self.conn)
     }
 
     fn view(&self) -> NodeView {
@@ -349,7 +324,7 @@ struct View<'a, S> {
     service: &'a S,
     counters: &'a Counters,
     peers: PeerMetrics,
-    held: Held,
+    gauges: Gauges,
     started: u64,
     draining: bool,
     now: Nanos,
@@ -367,7 +342,7 @@ impl<S: Service> Pages for View<'_, S> {
     }
     fn metrics(&self) -> String {
         let mut out = Scrape::default();
-        self.counters.metrics(&mut out, self.held);
+        self.counters.metrics(&mut out, self.gauges);
         self.peers.write(&mut out);
         self.service.metrics(self.now, &mut out);
         process_metrics(&mut out, self.started);
@@ -424,13 +399,10 @@ impl<S: Service> EventLoop<S> {
             reloader: driven.reloader,
             region: driven.region,
             listen: listener.local_addr()?,
-            listener: Some(listener),
+            listener: Listener::new(listener),
             http,
             signals,
-            clients: SlotMap::with_key(),
-            refused: 0,
-            ready: Vec::new(),
-            dirty: Vec::new(),
+            clients: Clients::default(),
             scratch: vec![0; READ_BUDGET_BYTES],
             effects: Vec::new(),
             responding_at: Nanos::ZERO,
@@ -438,21 +410,16 @@ impl<S: Service> EventLoop<S> {
             counters: Counters::default(),
             records,
             recorder: driven.recorder,
-            told: Told::default(),
+            trace_cache: TraceCache::default(),
             refused_clients: RefusedClients::default(),
             login_delays: LoginDelays::default(),
             questions: Vec::new(),
             started,
-            held_bytes: 0,
-            unsent_bytes: 0,
             http2_bound: 0,
             crowding: None,
             is_behind: false,
             input_rate: ServiceRate::default(),
-            accept_ready: true,
-            accept_at: None,
             nobody_silent_until: Nanos::ZERO,
-            accept_failing: false,
             sweep_at: None,
             awake: None,
             announced: false,
@@ -461,93 +428,112 @@ impl<S: Service> EventLoop<S> {
         })
     }
 
-    /// Runs turns until the server is stopped. `Ok` after a clean drain.
+    /// Runs turns until the server is stopped. Returns `Ok` after a clean drain.
     pub fn run(&mut self) -> Result<(), ServerError> {
         let mut events = Events::with_capacity(EVENTS_PER_POLL);
         let mut turned_at = self.clock.now();
-        let mut is_counted = true;
+        let mut slept_at = turned_at;
         loop {
-            let slept_at = self.clock.now();
-            // Once: a signal interrupts the sleep after a turn, which is no part of it.
-            if !std::mem::replace(&mut is_counted, true) {
-                let ns = slept_at.since(turned_at);
-                self.counters.turn_time.record(ns);
-                self.record_turn(slept_at, ns);
-            }
+            // Sleep until a socket, a job, a signal, or a timer needs a turn.
             let timeout = self.timeout(slept_at);
             let mut polled = self.poll.poll(&mut events, timeout);
             while polled.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::Interrupted) {
-                // A signal ended the sleep, or the process was paused: what has arrived meanwhile
-                // is handled before the timers.
+                // A signal ended the sleep, or the process was paused. Input that has arrived in
+                // the meantime must be handled before the timers.
                 polled = self.poll.poll(&mut events, Some(Duration::ZERO));
             }
             polled?;
+
+            // A late wakeup or a long turn means that the process was paused. The node and the
+            // peers must know this before they see any input, because the input may be old.
             let now = self.clock.now();
-            let wanted = timeout.map_or(Nanos::MAX, |wait| slept_at.plus(nanos(wait)));
-            if now.since(wanted).max(slept_at.since(turned_at)) >= STOOD_STILL {
+            let due = timeout.map_or(Nanos::MAX, |wait| slept_at.plus(nanos(wait)));
+            if now.since(due).max(slept_at.since(turned_at)) >= STOOD_STILL {
                 self.service.stood_still(now);
                 self.peers.stood_still(now);
             }
-            if events.is_empty() && now >= wanted && timeout.is_some_and(|wait| !wait.is_zero()) {
-                self.counters.wake_lag.record(now.since(wanted));
+            if events.is_empty() && now >= due && timeout.is_some_and(|wait| !wait.is_zero()) {
+                self.counters.wake_lag.record(now.since(due));
             }
-            (turned_at, is_counted) = (now, false);
+
             if self.turn(now, &events)? {
                 return Ok(());
             }
+            turned_at = now;
+            slept_at = self.clock.now();
+            self.record_turn(slept_at, slept_at.since(turned_at));
         }
     }
 
-    /// One turn; true when the work is over.
+    /// Runs one turn. Returns true if the loop has finished.
     fn turn(&mut self, now: Nanos, events: &Events) -> Result<bool, ServerError> {
         self.counters.turns += 1;
+        // 1. Take the changes of the other regions, so that this turn uses the current budget.
         self.exchange_regions(now)?;
+
+        // 2. Serve HTTP and signals, and queue the sockets that are ready. Connections that are
+        //    left over from the last turn stay ahead of those with new input.
         if self.has_more_http() {
             self.serve_http(now, HTTP);
         }
-        // Connections that are left over from the last turn come first. A connection that has new
-        // input queues after them.
         for event in events {
             self.take_event(now, event)?;
         }
+
+        // 3. Give the node its peer messages and finished jobs. They commit earlier writes and keep
+        //    the leader in office, so they must not wait for clients.
         self.serve_peers(now)?;
         self.finish_jobs(now);
+
+        // 4. Serve the clients. A new connection is read in the turn that accepts it. Requests
+        //    about all connections come last, because `serve` holds only one connection.
         self.accept(now);
         self.check_due_logins(now);
         self.serve_ready(now);
         self.answer_questions(now);
+
+        // 5. The reads may have exceeded a memory limit.
         self.shed_input(now);
         self.shed_http2(now);
+
+        // 6. Run the node's timers, and end its turn, which submits all admitted writes as one log
+        //    group. Both steps read the clock again. The requests of this turn must not look newer
+        //    than a change of users that is applied now. The read lease and the age of stale reads
+        //    must include any pause since the turn began.
         if self.service.next_wakeup().is_some_and(|at| at <= now) {
-            // The time after the reads: the requests of this turn were checked before a change of
-            // users that is applied now, and must not seem to be later.
             self.service.step(self.clock.now(), Event::Tick, &mut self.effects);
         }
-        // Likewise: neither a lease nor what says how old it is may leave out a pause between the
-        // beginning of the turn and the reads.
         self.service.step(self.clock.now(), Event::EndOfTurn, &mut self.effects);
         self.stop_accepting();
-        self.told = Told::default();
+        self.trace_cache = TraceCache::default();
+
+        // 7. Send messages and replies while the disk writes the log group.
         self.respond(now)?;
-        self.input_rate.turn(now, self.held_bytes > 0);
+
+        // 8. Do the work that no request waits for. Timeouts are checked after this turn's reads
+        //    and writes, so that a late loop does not blame its clients.
+        self.input_rate.turn(now, self.clients.input_bytes() > 0);
         self.sweep(now);
         self.feed_recorder(now);
         self.exchange_regions(now)?;
         self.announce(now)?;
-        self.is_over(now)
+        self.stopping.turn_ends(self.clock.now());
+        self.stopping.is_over(now, self.settings.drain_timeout, &self.clients)
     }
 
-    /// Encodes and sends the replies of the turn.
+    /// Encodes and sends the messages and replies of the turn.
     fn respond(&mut self, now: Nanos) -> Result<(), ServerError> {
-        if self.effects.is_empty() && self.dirty.is_empty() {
+        if self.effects.is_empty() && self.clients.dirty.is_empty() {
             self.peers.flush(now);
             return Ok(());
         }
         let begin = self.clock.now();
         self.responding_at = begin;
+        // Everything is encoded first, so that each connection needs only one write.
         self.carry_out(now)?;
         self.peers.flush(now);
         self.send_all(now);
+        // Only the bytes that the sockets did not take count against the output limit.
         self.shed_output(now);
         self.service.measured(Stage::Respond, self.clock.now().since(begin));
         Ok(())
@@ -572,8 +558,9 @@ impl<S: Service> EventLoop<S> {
 
     /// How long `poll` may block: `None` without a limit.
     fn timeout(&mut self, now: Nanos) -> Option<Duration> {
-        let more = !self.ready.is_empty() || !self.effects.is_empty() || self.has_more_http();
-        if more || (self.accept_ready && self.accept_at.is_none()) || self.stays_awake(now) {
+        let more =
+            !self.clients.ready.is_empty() || !self.effects.is_empty() || self.has_more_http();
+        if more || self.listener.has_work() || self.stays_awake(now) {
             return Some(Duration::ZERO);
         }
         let due = [
@@ -581,9 +568,9 @@ impl<S: Service> EventLoop<S> {
             self.peers.next_wakeup(),
             self.login_delays.next_due(),
             self.sweep_at,
-            self.accept_at,
+            self.listener.next_wakeup(),
             self.explain_at,
-            self.stop_deadline(now),
+            self.stopping.next_wakeup(now, self.settings.drain_timeout),
         ];
         due.into_iter().flatten().min().map(|at| Duration::from_nanos(at.since(now)))
     }
@@ -592,32 +579,15 @@ impl<S: Service> EventLoop<S> {
         let token = event.token().0;
         match token {
             WAKE => {}
-            LISTEN => self.accept_ready = true,
+            LISTEN => self.listener.on_event(),
             SIGNAL => self.take_signals(now)?,
             _ if self.http.as_ref().is_some_and(|http| http.owns(token)) => {
                 self.serve_http(now, token);
             }
             _ if Peers::owns(token) => self.peers.on_event(now, event),
-            _ => self.note_readiness(now, event),
+            _ => self.clients.on_event(now, event),
         }
         Ok(())
-    }
-
-    fn note_readiness(&mut self, now: Nanos, event: &mio::event::Event) {
-        let key = ClientKey::of(event.token().0 as u64);
-        let Some(client) = self.clients.get_mut(key) else { return };
-        let unsent = !client.connection.output().is_empty() || client.socket.is_unsent();
-        if event.is_writable() && unsent && !client.dirty {
-            client.dirty = true;
-            self.dirty.push(key);
-        }
-        if client.short_reads.note(event) {
-            client.readable = true;
-            if client.queued.is_none() {
-                client.queued = Some(now);
-                self.ready.push(key);
-            }
-        }
     }
 
     /// What comes from other nodes, before the clients have their turn.
@@ -655,10 +625,10 @@ impl<S: Service> EventLoop<S> {
             service: &self.service,
             counters: &self.counters,
             peers: self.peers.metrics(now, &self.service),
-            held: Held {
+            gauges: Gauges {
                 connections: self.clients.len(),
-                input_bytes: self.held_bytes,
-                output_bytes: self.unsent_bytes,
+                input_bytes: self.clients.input_bytes(),
+                output_bytes: self.clients.output_bytes(),
             },
             started: self.started,
             draining: self.stopping.is_asked(),
@@ -686,17 +656,9 @@ impl<S: Service> EventLoop<S> {
         self.completions = completions;
     }
 
-    fn mark_dirty(&mut self, key: ClientKey) {
-        let client = &mut self.clients[key];
-        if !client.dirty {
-            client.dirty = true;
-            self.dirty.push(key);
-        }
-    }
-
     /// Queues a connection that can go on without a new event, or closes one that is done.
     fn requeue(&mut self, now: Nanos, key: ClientKey) {
-        let Some(client) = self.clients.get_mut(key) else { return };
+        let Some(client) = self.clients.get(key) else { return };
         if client.lingering.is_some() {
             return;
         }
@@ -708,32 +670,23 @@ impl<S: Service> EventLoop<S> {
             }
             return;
         }
-        let more = connection.can_resume() || client.wants_read();
-        if more && client.queued.is_none() {
-            client.queued = Some(now);
-            self.ready.push(key);
+        if connection.can_resume() || client.wants_read() {
+            self.clients.mark_ready(now, key);
         }
     }
 
     fn close(&mut self, now: Nanos, key: ClientKey, reason: CloseReason) {
         let Some(mut client) = self.clients.remove(key) else { return };
-        self.held_bytes -= client.connection.held_bytes();
-        self.unsent_bytes -= client.connection.output().held_bytes();
         if let Err(e) = self.poll.registry().deregister(&mut client.socket) {
             log_failed("deregistering", key, &e);
         }
         self.counters.closed[reason as usize] += 1;
         self.records.closed(key.number());
-        if client.refused {
-            self.refused -= 1;
-        } else {
+        if !client.refused {
             let event = Event::ConnectionClosed { conn: key.number() };
             self.service.step(now, event, &mut self.effects);
         }
-        // A descriptor is free again: no need to wait for the end of the pause.
-        if self.accept_at.is_some() {
-            self.accept_at = Some(now);
-        }
+        self.listener.end_pause(now);
     }
 
     /// Carries out the node's effects; those of closing connections included.
@@ -789,13 +742,11 @@ impl<S: Service> EventLoop<S> {
             self.note_error(now, key, opcode, error.code);
         }
         let client = &mut self.clients[key];
-        let (held, unsent) =
-            (client.connection.held_bytes(), client.connection.output().held_bytes());
+        let unsent = client.connection.output().held_bytes();
         let explain = client.connection.reply(now, opcode, origin.request_id, response);
-        let total = client.connection.output().held_bytes();
         path.until(Stage::Respond, self.responding_at);
         self.recorder.answered(opcode, path.total());
-        let reply_bytes = total - unsent;
+        let reply_bytes = client.connection.output().held_bytes() - unsent;
         let record = RequestRecord {
             reply_bytes,
             explain,
@@ -806,17 +757,12 @@ impl<S: Service> EventLoop<S> {
         if reply_bytes == 0 || !client.connection.output_mut().follow(&record) {
             self.records.finished(origin.conn, &client.caller, &record);
         }
-        self.unsent_bytes += total - unsent;
-        // A reply that ends the connection drops the input after it.
-        self.held_bytes = self.held_bytes + client.connection.held_bytes() - held;
         self.counters.replies += 1;
         // A single reply is sent whatever its size.
-        if unsent > 0 && client.connection.output().len() > CONNECTION_OUTPUT_HARD_BYTES {
-            return self.close_slow_reader(now, key);
-        }
-        if !client.dirty {
-            client.dirty = true;
-            self.dirty.push(key);
+        let is_slow = unsent > 0 && client.connection.output().len() > CONNECTION_OUTPUT_HARD_BYTES;
+        self.clients.note_output(key);
+        if is_slow {
+            self.close_slow_reader(now, key);
         }
     }
 
@@ -837,8 +783,7 @@ impl<S: Service> EventLoop<S> {
             self.serve_http(now, HTTP);
         }
         let http_left = self.http.as_mut().is_some_and(|http| http.sweep(now));
-        let keys: Vec<ClientKey> = self.clients.keys().collect();
-        for key in keys {
+        for key in self.clients.keys() {
             self.sweep_one(now, key);
         }
         if !self.clients.is_empty() || http_left {
@@ -869,17 +814,13 @@ impl<S: Service> EventLoop<S> {
         if client.readable {
             client.connection.left_waiting(now);
         }
-        let (held, unsent) =
-            (client.connection.held_bytes(), client.connection.output().held_bytes());
         match client.connection.check_time(now, timeouts) {
             Patience::Fine if client.connection.can_resume() => self.requeue(now, key),
             Patience::Fine => {}
             Patience::Deaf => self.close(now, key, CloseReason::SlowReader),
             Patience::Told => {
                 self.counters.timeouts += 1;
-                self.held_bytes -= held - client.connection.held_bytes();
-                self.unsent_bytes += client.connection.output().held_bytes() - unsent;
-                self.mark_dirty(key);
+                self.clients.note_output(key);
             }
         }
     }

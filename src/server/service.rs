@@ -23,7 +23,7 @@ pub trait Service: Standing {
     /// about those that the loop answers.
     fn check_access(&mut self, conn: u64, request: &Request<'_>) -> Result<(), Response>;
     /// Whether the client of this connection must log in before it may ask for anything.
-    fn is_stranger(&self, conn: u64) -> bool;
+    fn needs_login(&self, conn: u64) -> bool;
     /// When it next wants an [`Event::Tick`].
     fn next_wakeup(&self) -> Option<Nanos>;
     /// The loop's part of what requests wait for took this long.
@@ -145,7 +145,7 @@ impl<L: LogStore, S: StateMachine> Service for Node<L, S> {
         self.check_access(conn, request)
     }
 
-    fn is_stranger(&self, conn: u64) -> bool {
+    fn needs_login(&self, conn: u64) -> bool {
         self.is_stranger(conn)
     }
 

@@ -10,23 +10,25 @@
 //! So neither silent clients nor one user can lock out others. An active client keeps its
 //! connection if its user has at most 7/8 of the connections.
 
-use super::{ACCEPT_PAUSE, ACCEPTS_PER_TURN, EventLoop, MAX_REFUSED};
-use crate::accept;
-use crate::caller::{Caller, Usage};
-use crate::client::{Client, ClientKey, EVENTS, ReadSizes, ShortReads};
+use super::EventLoop;
+use super::listener::Failure;
+use crate::client::{Client, ClientKey, EVENTS};
 use crate::connection::Connection;
 use crate::counters::CloseReason;
 use crate::service::Service;
 use crate::transport::Transport;
 use beachdb_base::Nanos;
-use beachdb_base::limits::{MAX_TLS_HANDSHAKES, reserve_for_others};
+use beachdb_base::limits::MAX_TLS_HANDSHAKES;
 use beachdb_node::Event;
-use beachdb_proto::{Effect as WriteEffect, ErrorCode, ErrorReply};
+use beachdb_proto::{Effect, ErrorCode, ErrorReply};
 use mio::net::TcpStream;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+/// The most connections that one turn accepts.
+const ACCEPTS_PER_TURN: usize = 256;
+/// Connections above the limit that may stay open until they have received the error.
+const MAX_REFUSED: usize = 64;
 /// After such a silence a connection may have to make room.
 const IDLE: u64 = 10_000_000_000;
 /// The same in the middle of a handshake, which takes a few round trips.
@@ -37,48 +39,29 @@ const LOOK_AGAIN: u64 = 100_000_000;
 
 /// A connection that may make room.
 struct Silent {
-    is_stranger: bool,
+    needs_login: bool,
     since: Nanos,
-    is_greeting: bool,
+    is_handshaking: bool,
     key: ClientKey,
 }
 
 impl<S: Service> EventLoop<S> {
     pub(super) fn accept(&mut self, now: Nanos) {
-        if self.accept_at.is_some_and(|at| at <= now) {
-            self.accept_at = None;
-            self.accept_ready = true;
-        }
-        if !self.accept_ready || self.accept_at.is_some() {
-            return;
-        }
-        // Looked for once a turn, and only when it is full.
+        // The silent connections are listed at most once a turn, and only at a limit.
         let mut silent = None;
         for _ in 0..ACCEPTS_PER_TURN {
-            let Some(listener) = &self.listener else {
-                self.accept_ready = false;
-                return;
-            };
-            match accept::next(|| listener.accept()) {
-                Ok(Some((socket, peer))) => {
-                    self.accept_failing = false;
-                    self.open(now, socket, peer, &mut silent);
-                }
-                Ok(None) => {
-                    self.accept_ready = false;
-                    return;
-                }
-                Err(e) => {
-                    if !self.accept_failing {
+            match self.listener.accept(now) {
+                Ok(Some((socket, peer))) => self.open(now, socket, peer, &mut silent),
+                Ok(None) => return,
+                Err(Failure { error, is_first }) => {
+                    if is_first {
                         log::warn!(
                             "clients: cannot accept connections connections={} retry_ms=100 error={:?}",
                             self.clients.len(),
-                            e.to_string()
+                            error.to_string()
                         );
                     }
-                    self.accept_failing = true;
                     self.counters.accept_failures += 1;
-                    self.accept_at = Some(now.plus(ACCEPT_PAUSE));
                     return;
                 }
             }
@@ -92,14 +75,14 @@ impl<S: Service> EventLoop<S> {
         peer: SocketAddr,
         silent: &mut Option<Vec<Silent>>,
     ) {
-        if self.settings.tls.is_full() && !self.make_room(now, silent, |one| one.is_greeting) {
+        if self.settings.tls.is_full() && !self.make_room(now, silent, |one| one.is_handshaking) {
             self.counters.refused += 1;
             return log::warn!(
                 "clients: closed a new connection, too many TLS handshakes are incomplete client={peer} limit={MAX_TLS_HANDSHAKES}"
             );
         }
-        let known = self.clients.len() - self.refused;
-        let is_long = |one: &Silent| !one.is_greeting || now.since(one.since) >= LONG_HANDSHAKE;
+        let known = self.clients.len() - self.clients.refused();
+        let is_long = |one: &Silent| !one.is_handshaking || now.since(one.since) >= LONG_HANDSHAKE;
         // If no connection could be closed, they are not searched again for a while.
         let looks = now >= self.nobody_silent_until;
         let refused = known >= self.settings.max_connections
@@ -109,7 +92,7 @@ impl<S: Service> EventLoop<S> {
         }
         if refused {
             self.counters.refused += 1;
-            if self.refused >= MAX_REFUSED {
+            if self.clients.refused() >= MAX_REFUSED {
                 return;
             }
         } else {
@@ -126,39 +109,22 @@ impl<S: Service> EventLoop<S> {
                 );
             }
         };
-        let mut socket = Transport::greeted(now, socket, tls);
-        let registry = self.poll.registry();
+        let socket = Transport::greeted(now, socket, tls);
         let is_local = peer.ip().to_canonical().is_loopback();
         let connection = Connection::new(now, is_local).within(&self.settings.memory);
-        let mut failed = None;
-        let key = self.clients.insert_with_key(|key: ClientKey| {
-            failed = registry.register(&mut socket, key.token(), EVENTS).err();
-            Client {
-                socket,
-                caller: Caller { address: peer, user: None },
-                usage: Usage::new(now),
-                connection,
-                readable: true,
-                short_reads: ShortReads::default(),
-                read_sizes: ReadSizes::default(),
-                queued: Some(now),
-                dirty: false,
-                skipped_read: false,
-                refused,
-                lingering: None,
-            }
-        });
-        if let Some(e) = failed {
+        let key = self.clients.insert(Client::new(now, socket, peer, connection));
+        if let Err(e) =
+            self.poll.registry().register(&mut self.clients[key].socket, key.token(), EVENTS)
+        {
             let error = e.to_string();
             log::warn!("clients: cannot register a connection client={peer} error={error:?}");
             self.clients.remove(key);
             return;
         }
         if refused {
-            self.refused += 1;
-            self.turn_away(now, key);
+            self.refuse_new(now, key);
         }
-        self.ready.push(key);
+        self.clients.mark_ready(now, key);
         self.plan_sweep(now);
     }
 
@@ -172,9 +138,9 @@ impl<S: Service> EventLoop<S> {
     ) -> bool {
         let silent = silent.get_or_insert_with(|| self.silent(now));
         let Some(at) = silent.iter().rposition(may_go) else { return false };
-        let Silent { is_greeting, key, .. } = silent.remove(at);
+        let Silent { is_handshaking, key, .. } = silent.remove(at);
         let address = self.clients[key].caller.address;
-        if is_greeting {
+        if is_handshaking {
             self.counters.refused += 1;
             log::warn!(
                 "clients: closed a connection with an incomplete TLS handshake to make room for a new one client={address}"
@@ -185,7 +151,7 @@ impl<S: Service> EventLoop<S> {
             log::info!(
                 "clients: closed an idle connection to make room for a new one client={address}"
             );
-            self.send_away(now, key);
+            self.evict_idle(now, key);
         }
         true
     }
@@ -193,19 +159,7 @@ impl<S: Service> EventLoop<S> {
     /// Closes the newest connection of a user who has more than its share. False: there is no such
     /// user.
     fn take_from_heavy_user(&mut self, now: Nanos) -> bool {
-        let mut by_user = BTreeMap::<&str, (usize, Nanos, ClientKey)>::new();
-        for (key, client) in self.clients.iter().filter(|(_, client)| !client.refused) {
-            let Some(user) = &client.caller.user else { continue };
-            let (count, newest_at, newest) = by_user.entry(user).or_default();
-            *count += 1;
-            if client.socket.opened_at() >= *newest_at {
-                (*newest_at, *newest) = (client.socket.opened_at(), key);
-            }
-        }
-        let limit = self.settings.max_connections;
-        let is_heavy = |count: usize| count + reserve_for_others(count, limit) > limit;
-        let Some((user, (.., key))) = by_user.into_iter().find(|(_, (count, ..))| is_heavy(*count))
-        else {
+        let Some((user, key)) = self.clients.heavy_user(self.settings.max_connections) else {
             return false;
         };
         log::warn!(
@@ -220,33 +174,27 @@ impl<S: Service> EventLoop<S> {
     /// All that may make room, in the reverse order.
     fn silent(&self, now: Nanos) -> Vec<Silent> {
         let silent = self.clients.iter().filter_map(|(key, client)| {
-            let (silent_since, is_greeting) =
+            let (silent_since, is_handshaking) =
                 (client.silent_since()?, client.socket.is_handshaking());
-            let is_stranger = self.service.is_stranger(key.number());
-            let since = if is_stranger { client.socket.opened_at() } else { silent_since };
-            let may_go = is_greeting || now.since(since) >= IDLE;
-            may_go.then_some(Silent { is_stranger, since, is_greeting, key })
+            let needs_login = self.service.needs_login(key.number());
+            let since = if needs_login { client.socket.opened_at() } else { silent_since };
+            let may_go = is_handshaking || now.since(since) >= IDLE;
+            may_go.then_some(Silent { needs_login, since, is_handshaking, key })
         });
         let mut silent: Vec<Silent> = silent.collect();
-        silent.sort_unstable_by_key(|one| (one.is_stranger, Reverse(one.since)));
+        silent.sort_unstable_by_key(|one| (one.needs_login, Reverse(one.since)));
         silent
     }
 
     /// Tells a client that it was silent for too long, as at its timeout; its place is free at
     /// once.
-    fn send_away(&mut self, now: Nanos, key: ClientKey) {
-        if self.refused >= MAX_REFUSED {
+    fn evict_idle(&mut self, now: Nanos, key: ClientKey) {
+        if self.clients.refused() >= MAX_REFUSED {
             return self.close(now, key, CloseReason::Finished);
         }
         let message = "the connection was idle, and another client needed its place";
-        let error = ErrorReply::new(ErrorCode::IdleTimeout, WriteEffect::NotApplied, message);
-        let client = &mut self.clients[key];
-        self.held_bytes -= client.connection.held_bytes();
-        client.connection.refuse(now, &error);
-        self.unsent_bytes += client.connection.output().held_bytes();
-        client.refused = true;
-        self.refused += 1;
-        self.mark_dirty(key);
+        let error = ErrorReply::new(ErrorCode::IdleTimeout, Effect::NotApplied, message);
+        self.clients.refuse(now, key, &error);
         let closed = Event::ConnectionClosed { conn: key.number() };
         self.service.step(now, closed, &mut self.effects);
     }
@@ -254,16 +202,12 @@ impl<S: Service> EventLoop<S> {
     /// Replies to a connection above the limit that there is no room. The client has sent nothing
     /// yet, so its protocol is unknown: a frame whose message is plain text serves both kinds of
     /// clients.
-    fn turn_away(&mut self, now: Nanos, key: ClientKey) {
+    fn refuse_new(&mut self, now: Nanos, key: ClientKey) {
         let most = self.settings.max_connections;
         let message =
             format!("the server has reached its limit of {most} connections; retry later\n");
-        let mut error =
-            ErrorReply::new(ErrorCode::TooManyConnections, WriteEffect::NotApplied, message);
+        let mut error = ErrorReply::new(ErrorCode::TooManyConnections, Effect::NotApplied, message);
         error.retry_after_ms = 1_000;
-        let client = &mut self.clients[key];
-        client.connection.refuse(now, &error);
-        self.unsent_bytes += client.connection.output().held_bytes();
-        self.mark_dirty(key);
+        self.clients.refuse(now, key, &error);
     }
 }

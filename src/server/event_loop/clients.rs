@@ -234,16 +234,6 @@ impl<S: Service> EventLoop<S> {
         let count = SequenceNumber(keys.len() as u64);
         Response::Written { index: LogIndex::ZERO, first_seq: count, last_seq: count }
     }
-
-    /// Orders connections so that each user has one of them served before any user has a second
-    /// one.
-    pub(super) fn alternate_users(&self, keys: &mut [ClientKey]) {
-        let mut counts = BTreeMap::<Option<&str>, usize>::new();
-        keys.sort_by_cached_key(|key| {
-            let user = self.clients.get(*key).and_then(|client| client.caller.user.as_deref());
-            *counts.entry(user).and_modify(|count| *count += 1).or_default()
-        });
-    }
 }
 
 /// The questions of a turn, each with its request's time so far.

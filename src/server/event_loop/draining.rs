@@ -1,30 +1,28 @@
-//! How connections end, one by one and all at once when the server stops.
+//! Ends connections, one at a time or all together when the server stops.
 //!
-//! ```text
-//!  SIGTERM            leadership is elsewhere      the node has answered everybody
-//!  ───────▶ draining ────────────────────────▶ … ──────────────────────────────────▶ goodbye ─────▶ run() ends
-//!           new clients are taken               they are refused                      │
-//!           until then: followers name          by the system                         ▼ each connection
-//!           this node as the leader                    goodbye frame ─▶ replies flushed ─▶ shutdown(Write)
-//!                                                         ─▶ read and drop ─▶ the client closes, or silence
-//! ```
+//! A shutdown has these steps:
+//! 1. A signal starts the *drain*. The node finishes its requests, and a leader transfers
+//!    leadership. The loop still accepts clients, because followers redirect them to this node.
+//! 2. After the transfer, the listener closes, and the kernel refuses new clients.
+//! 3. The node reports that it has answered every request. Each connection then gets the
+//!    [goodbye](crate::connection::Connection::say_goodbye).
+//! 4. Each connection sends its last bytes, and closes its sending side. It then *lingers*: its
+//!    input is read and dropped.
+//! 5. The loop ends after all clients have closed their connections, or have stopped sending.
 //!
 //! # Invariants
-//! - A client learns of every request whether it was taken: it is answered, or the *goodbye*
-//!   (`SHUTTING_DOWN` about no request in particular,
-//!   [`Connection::say_goodbye`](crate::connection::Connection::say_goodbye)) says that it was not.
-//!   That is true because the node answers every request before it is drained, and reads none
-//!   afterwards.
-//! - A socket is not closed with unread bytes in it while its client may still be sending: the
-//!   reset that this makes could destroy replies that are on their way. Our end is closed first,
-//!   then the client's bytes are read and dropped until it closes its end.
-//! - A second signal ends the drain at once. One within [`SAME_REQUEST`] of the first is the same
-//!   request: `timeout` sends SIGTERM to its child and then to its process group.
-//! - All of it is bounded: the drain by `drain-timeout`, what follows by [`LINGER`]; a client that
-//!   neither sends nor closes holds up the end for [`QUIET`] only, and a helper thread not at all.
+//! - A client learns the fate of every request: it gets a reply, or the goodbye shows that the
+//!   request was not processed. The node answers every request before step 3, and none after it.
+//! - A socket is not closed while its client may still be sending. Unread bytes would cause a reset,
+//!   which could destroy replies in transit.
+//! - A second signal ends the drain at once. A signal within [`SAME_REQUEST`] of the first one does
+//!   not count, because `timeout` sends SIGTERM to its child and then to its process group.
+//! - `drain-timeout` limits steps 1 to 3, and [`LINGER`] limits the others. A client that neither
+//!   sends nor closes delays the end by [`QUIET`] at most. Helper threads do not delay it.
 //!
-//! What it does not do: decide what is answered; that is `node::drain`.
+//! The node decides what each request is answered during the drain.
 
+use super::client_table::Clients;
 use super::{EventLoop, log_failed};
 use crate::ServerError;
 use crate::client::ClientKey;
@@ -52,7 +50,7 @@ pub(super) struct Stopping {
     /// is seen only after it.
     signaled: Option<Nanos>,
     /// That turn has ended.
-    counts: bool,
+    signal_turn_ended: bool,
     /// Since the first signal.
     asked: Option<Nanos>,
     /// Since the node said that it is drained.
@@ -78,10 +76,36 @@ impl Stopping {
     }
 
     /// A turn ends, maybe the one that took the first signal.
-    const fn turn_ends(&mut self, now: Nanos) {
-        if self.signaled.is_some() && !self.counts {
-            (self.signaled, self.counts) = (Some(now), true);
+    pub const fn turn_ends(&mut self, now: Nanos) {
+        if self.signaled.is_some() && !self.signal_turn_ended {
+            self.signaled = Some(now);
+            self.signal_turn_ended = true;
         }
+    }
+
+    /// When to check again whether the shutdown is over. It is `None` before a drain.
+    pub fn next_wakeup(&self, now: Nanos, drain_timeout: u64) -> Option<Nanos> {
+        let Some(since) = self.drained else { return Some(self.asked?.plus(drain_timeout)) };
+        [since.max(self.heard).plus(QUIET), since.plus(LINGER)].into_iter().find(|at| *at > now)
+    }
+
+    /// Whether the loop may end. Returns an error if the drain has taken too long.
+    pub fn is_over(
+        &self,
+        now: Nanos,
+        drain_timeout: u64,
+        clients: &Clients,
+    ) -> Result<bool, ServerError> {
+        if let Some(since) = self.drained {
+            let is_quiet = now.since(since.max(self.heard)) >= QUIET;
+            let is_sent = clients.output_bytes() == 0
+                && !clients.values().any(|client| client.socket.is_unsent());
+            return Ok(is_sent && (clients.is_empty() || is_quiet) || now.since(since) >= LINGER);
+        }
+        if self.asked.is_some_and(|since| now.since(since) >= drain_timeout) {
+            return Err(ServerError::DrainTimeout(Duration::from_nanos(drain_timeout)));
+        }
+        Ok(false)
     }
 }
 
@@ -120,11 +144,8 @@ impl<S: Service> EventLoop<S> {
 
     /// New clients are refused as soon as another node leads, or if no other node can.
     pub(super) fn stop_accepting(&mut self) {
-        if self.listener.is_some() && self.stopping.is_asked() && !self.service.is_handing_over() {
-            // Dropping the socket refuses new connections.
-            self.listener = None;
-            self.accept_ready = false;
-            self.accept_at = None;
+        if self.stopping.is_asked() && !self.service.is_handing_over() {
+            self.listener.close();
         }
     }
 
@@ -143,9 +164,8 @@ impl<S: Service> EventLoop<S> {
             }
         }
         client.lingering = Some(now);
-        if client.readable && client.queued.is_none() {
-            client.queued = Some(now);
-            self.ready.push(key);
+        if client.readable {
+            self.clients.mark_ready(now, key);
         }
         self.sweep_at = Some(self.sweep_at.map_or(now.plus(LINGER), |at| at.min(now.plus(LINGER))));
     }
@@ -158,62 +178,26 @@ impl<S: Service> EventLoop<S> {
             Ok(Some(_)) => self.stopping.heard = now,
             Ok(None) => {}
         }
-        if client.readable && client.queued.is_none() {
-            client.queued = Some(now);
-            self.ready.push(key);
+        if client.readable {
+            self.clients.mark_ready(now, key);
         }
     }
 
     /// The node has answered every request: says goodbye on each connection.
     pub(super) fn drained(&mut self, now: Nanos) {
         self.stopping.drained.get_or_insert(now);
-        let keys: Vec<ClientKey> = self.clients.keys().collect();
-        for key in keys {
+        for key in self.clients.keys() {
             let client = &mut self.clients[key];
             if client.lingering.is_some() {
                 continue;
             }
-            let (held, unsent) =
-                (client.connection.held_bytes(), client.connection.output().held_bytes());
             client.connection.say_goodbye(now);
-            self.held_bytes -= held;
-            self.unsent_bytes += client.connection.output().held_bytes() - unsent;
-            if client.connection.output().is_empty() {
+            self.clients.recount(key);
+            if self.clients[key].connection.output().is_empty() {
                 self.requeue(now, key);
             } else {
-                self.mark_dirty(key);
+                self.clients.mark_dirty(key);
             }
-        }
-    }
-
-    /// When to check again whether the drain is over; `None` before a signal.
-    pub(super) fn stop_deadline(&self, now: Nanos) -> Option<Nanos> {
-        match (self.stopping.asked, self.stopping.drained) {
-            (_, Some(since)) => {
-                let quiet = since.max(self.stopping.heard).plus(QUIET);
-                [quiet, since.plus(LINGER)].into_iter().find(|at| *at > now)
-            }
-            (Some(since), None) => Some(since.plus(self.settings.drain_timeout)),
-            (None, None) => None,
-        }
-    }
-
-    /// Whether the loop may end: clients have read their replies, as far as they do, or the drain
-    /// took too long.
-    pub(super) fn is_over(&mut self, now: Nanos) -> Result<bool, ServerError> {
-        self.stopping.turn_ends(self.clock.now());
-        if let Some(since) = self.stopping.drained {
-            let quiet = now.since(since.max(self.stopping.heard)) >= QUIET;
-            let unsent =
-                self.unsent_bytes > 0 || self.clients.values().any(|l| l.socket.is_unsent());
-            let done = !unsent && (self.clients.is_empty() || quiet);
-            return Ok(done || now.since(since) >= LINGER);
-        }
-        match self.stopping.asked {
-            Some(since) if now.since(since) >= self.settings.drain_timeout => {
-                Err(ServerError::DrainTimeout(Duration::from_nanos(self.settings.drain_timeout)))
-            }
-            _ => Ok(false),
         }
     }
 }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 impl<S: Service> EventLoop<S> {
     /// A turn that ended now took so long.
     pub(super) fn record_turn(&mut self, now: Nanos, ns: u64) {
+        self.counters.turn_time.record(ns);
         if let Some(event) = self.recorder.turned(now, ns) {
             self.service.record(now, event);
         }
@@ -39,7 +40,7 @@ impl<S: Service> EventLoop<S> {
 
 /// Long answers of the loop, made once a turn: clients may ask a thousand times in one.
 #[derive(Default)]
-pub(super) struct Told {
+pub(super) struct TraceCache {
     events: Option<Bytes>,
     slow: Option<Bytes>,
 }
@@ -47,13 +48,18 @@ pub(super) struct Told {
 impl<S: Service> Front<'_, S> {
     /// The answer to TRACE of the flight recorder's events.
     pub(super) fn events(&mut self) -> Response {
-        Response::Trace(self.told.events.get_or_insert_with(|| self.recorder.dump().into()).clone())
+        Response::Trace(
+            self.trace_cache.events.get_or_insert_with(|| self.recorder.dump().into()).clone(),
+        )
     }
 
     /// The answer to TRACE of the slow log.
     pub(super) fn slow_log(&mut self) -> Response {
         Response::Trace(
-            self.told.slow.get_or_insert_with(|| self.records.slow_log(self.at).into()).clone(),
+            self.trace_cache
+                .slow
+                .get_or_insert_with(|| self.records.slow_log(self.at).into())
+                .clone(),
         )
     }
 }

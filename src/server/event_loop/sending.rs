@@ -12,7 +12,7 @@ use std::io::{self, ErrorKind};
 impl<S: Service> EventLoop<S> {
     /// Sends what there is, once for each connection.
     pub(super) fn send_all(&mut self, now: Nanos) {
-        let mut dirty = std::mem::take(&mut self.dirty);
+        let mut dirty = std::mem::take(&mut self.clients.dirty);
         let mut done = 0;
         while done < dirty.len() {
             let results = self.send_together(&dirty[done..]);
@@ -25,9 +25,9 @@ impl<S: Service> EventLoop<S> {
                 done += 1;
             }
         }
-        if self.dirty.is_empty() {
+        if self.clients.dirty.is_empty() {
             dirty.clear();
-            self.dirty = dirty;
+            self.clients.dirty = dirty;
         }
     }
 
@@ -50,7 +50,7 @@ impl<S: Service> EventLoop<S> {
         let Some(client) = self.clients.get_mut(key) else { return };
         client.dirty = false;
         let output = client.connection.output_mut();
-        let (unsent, held) = (output.len(), output.held_bytes());
+        let unsent = output.len();
         let result = match batched {
             // A socket reports its error only once.
             Err(e) if !matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => Err(e),
@@ -60,7 +60,6 @@ impl<S: Service> EventLoop<S> {
             }
         };
         let sent = unsent - output.len();
-        self.unsent_bytes -= held - output.held_bytes();
         client.usage.total.sent_bytes += sent as u64;
         self.counters.bytes_out += sent as u64;
         if client.socket.take_progress() || sent > 0 {
@@ -72,6 +71,7 @@ impl<S: Service> EventLoop<S> {
                 self.records.finished(key.number(), &client.caller, record);
             });
         }
+        self.clients.recount(key);
         match result {
             // When it would block, the socket's next writable edge makes it dirty again.
             Ok(()) => self.requeue(now, key),

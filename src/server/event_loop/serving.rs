@@ -32,10 +32,11 @@ impl<S: Service> EventLoop<S> {
     pub(super) fn serve_ready(&mut self, now: Nanos) {
         // Whatever the turn has spent on other nodes and on finished jobs is not the clients' time.
         let began = self.clock.now();
-        let mut waiting = std::mem::take(&mut self.ready);
+        let mut waiting = std::mem::take(&mut self.clients.ready);
         if self.is_behind {
-            self.alternate_users(&mut waiting);
+            self.clients.alternate_users(&mut waiting);
         }
+        // First, each waiting connection gets one read and one round.
         let mut served = 0;
         while served < waiting.len() {
             let at = self.clock.now();
@@ -57,11 +58,13 @@ impl<S: Service> EventLoop<S> {
         }
         waiting.drain(..served);
         self.is_behind = !waiting.is_empty() || self.clock.now().since(began) >= TURN_BUDGET;
+        // Then the connections with more requests get further rounds, while time is left.
         while self.clock.now().since(began) < TURN_BUDGET {
             let open = |key: &ClientKey| {
                 self.clients.get(*key).filter(|client| client.lingering.is_none())
             };
             if !self
+                .clients
                 .ready
                 .iter()
                 .filter_map(open)
@@ -72,14 +75,15 @@ impl<S: Service> EventLoop<S> {
             let has_more =
                 |key: &ClientKey| open(key).is_some_and(|client| client.connection.can_resume());
             let (round, rest): (Vec<_>, Vec<_>) =
-                std::mem::take(&mut self.ready).into_iter().partition(has_more);
-            self.ready = rest;
+                self.clients.ready.iter().copied().partition(has_more);
+            self.clients.ready = rest;
             for key in round {
                 self.serve(now, self.clock.now(), key, Input::Nothing);
             }
         }
-        waiting.append(&mut self.ready);
-        self.ready = waiting;
+        // The connections that were not served stay at the front of the queue.
+        waiting.append(&mut self.clients.ready);
+        self.clients.ready = waiting;
     }
 
     /// Reads for the first of these connections in one batch, if at least two can. All of them must
@@ -102,6 +106,7 @@ impl<S: Service> EventLoop<S> {
 
     /// A connection's turn, which begins `at`: what was left over, and then its input.
     pub(super) fn serve(&mut self, now: Nanos, at: Nanos, key: ClientKey, input: Input) {
+        let input_bytes = self.clients.input_bytes();
         let Some(client) = self.clients.get_mut(key) else { return };
         // The input that is read now arrived while the connection waited for its turn.
         let arrived = match input {
@@ -112,8 +117,6 @@ impl<S: Service> EventLoop<S> {
         if client.lingering.is_some() {
             return self.drop_input(now, key);
         }
-        let (held, unsent) =
-            (client.connection.held_bytes(), client.connection.output().held_bytes());
         let (mut failed, requests) = (false, self.counters.requests);
         let mut front = Front {
             service: &mut self.service,
@@ -121,7 +124,7 @@ impl<S: Service> EventLoop<S> {
             counters: &mut self.counters,
             records: &mut self.records,
             recorder: &self.recorder,
-            told: &mut self.told,
+            trace_cache: &mut self.trace_cache,
             refused_clients: &mut self.refused_clients,
             login_delays: &mut self.login_delays,
             questions: &mut self.questions,
@@ -150,7 +153,7 @@ impl<S: Service> EventLoop<S> {
             Input::Socket if client.wants_read() && !client.skipped_read => {
                 // If the server already holds many bytes, every connection continues in small
                 // steps.
-                let is_much = self.held_bytes > self.settings.memory.input_bytes / 2;
+                let is_much = input_bytes > self.settings.memory.input_bytes / 2;
                 let budget = if is_much { SMALL_READ_BYTES } else { READ_BUDGET_BYTES };
                 (0, client.read(&mut self.scratch[..budget]))
             }
@@ -191,13 +194,13 @@ impl<S: Service> EventLoop<S> {
         self.http2_bound +=
             usize::from(!was_http2 && client.connection.http2_silence(now).is_some());
         client.usage.total.requests += self.counters.requests - requests;
-        self.held_bytes = self.held_bytes + client.connection.held_bytes() - held;
-        self.unsent_bytes += client.connection.output().held_bytes() - unsent;
+        let has_output = !client.connection.output().is_empty();
+        self.clients.recount(key);
         if failed {
             return self.close(now, key, CloseReason::Failed);
         }
-        if !client.connection.output().is_empty() {
-            self.mark_dirty(key);
+        if has_output {
+            self.clients.mark_dirty(key);
         }
         if has_new_user {
             self.identify(key);

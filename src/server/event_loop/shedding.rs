@@ -19,7 +19,7 @@
 use super::EventLoop;
 use crate::caller::UserName;
 use crate::client::{Client, ClientKey};
-use crate::connection::{Connection, found_bytes};
+use crate::connection::found_bytes;
 use crate::counters::CloseReason;
 use crate::service::Service;
 use beachdb_base::Nanos;
@@ -36,7 +36,7 @@ const LARGE: usize = 64 << 10;
 const OUTPUT_PER_HTTP2: usize = 20 << 10;
 /// A connection without a login counts as this many. It cannot count as more than all others,
 /// because every new connection begins without a login.
-const STRANGER_WEIGHT: u64 = 8;
+const NO_LOGIN_WEIGHT: u64 = 8;
 
 /// A turn in which large replies have no room, although the slowest readers were closed.
 pub(super) struct Crowding {
@@ -51,22 +51,19 @@ impl<S: Service> EventLoop<S> {
     /// Skips half-received frames until there is room for others.
     pub(super) fn shed_input(&mut self, now: Nanos) {
         let most = self.settings.memory.input_bytes;
-        if self.held_bytes <= most {
+        if self.clients.input_bytes() <= most {
             return;
         }
-        for key in self.dearest(|connection| connection.input_cost(now)) {
-            if self.held_bytes <= most {
+        for key in self.clients.costliest(|connection| connection.input_cost(now)) {
+            if self.clients.input_bytes() <= most {
                 return;
             }
-            let retry_after_ms = self.input_rate.retry_after_ms(0, self.held_bytes);
+            let retry_after_ms = self.input_rate.retry_after_ms(0, self.clients.input_bytes());
             let connection = &mut self.clients[key].connection;
-            let (held, unsent) = (connection.held_bytes(), connection.output().held_bytes());
             if connection.skip_partial_frame(now, retry_after_ms) || connection.refuse_partial(now)
             {
-                self.held_bytes -= held;
-                self.unsent_bytes += connection.output().held_bytes() - unsent;
                 self.counters.skipped_frames += 1;
-                self.mark_dirty(key);
+                self.clients.note_output(key);
             }
         }
     }
@@ -77,9 +74,10 @@ impl<S: Service> EventLoop<S> {
         if self.http2_bound <= most {
             return;
         }
-        let counts = self.sum_by_user(|connection| connection.http2_silence(now).is_some().into());
+        let counts =
+            self.clients.sum_by_user(|connection| connection.http2_silence(now).is_some().into());
         let rank = |(key, client): (ClientKey, &Client)| {
-            let weight = if client.caller.user.is_none() { STRANGER_WEIGHT } else { 1 };
+            let weight = if client.caller.user.is_none() { NO_LOGIN_WEIGHT } else { 1 };
             Some((counts[&client.caller.user] * weight, client.connection.http2_silence(now)?, key))
         };
         let mut ranked: Vec<_> = self.clients.iter().filter_map(rank).collect();
@@ -93,18 +91,15 @@ impl<S: Service> EventLoop<S> {
                 "clients: closed an HTTP/2 connection, raise request-memory to allow more client={} limit={most}",
                 caller.address
             );
-            let (held, unsent) = (connection.held_bytes(), connection.output().held_bytes());
             connection.refuse(now, &error);
-            self.held_bytes -= held;
-            self.unsent_bytes += connection.output().held_bytes() - unsent;
             self.counters.refused += 1;
-            self.mark_dirty(key);
+            self.clients.note_output(key);
         }
     }
 
     /// Closes connections until there is room for the replies to others.
     pub(super) fn shed_output(&mut self, now: Nanos) {
-        self.close_dearest(now, self.settings.memory.output_bytes, 0);
+        self.close_costliest(now, self.settings.memory.output_bytes, 0);
     }
 
     /// Whether there is room for a reply to this connection, if need be after others were closed.
@@ -115,18 +110,19 @@ impl<S: Service> EventLoop<S> {
         response: &Response,
     ) -> bool {
         let most = self.settings.memory.output_bytes - MAX_FRAME_BYTES;
-        if self.unsent_bytes <= most || found_bytes(response) < LARGE {
+        if self.clients.output_bytes() <= most || found_bytes(response) < LARGE {
             return true;
         }
         // If no connection could be closed, they are not searched again in the same turn.
         if self.crowding.as_ref().is_none_or(|crowding| crowding.at != now) {
-            self.close_dearest(now, most, MUCH_FOR_LONG);
-            let by_user = self.sum_by_user(|connection| connection.output().held_bytes() as u64);
+            self.close_costliest(now, most, MUCH_FOR_LONG);
+            let by_user =
+                self.clients.sum_by_user(|connection| connection.output().held_bytes() as u64);
             let unsent =
                 self.clients.values().map(|client| client.connection.output().held_bytes());
             let crowding =
                 Crowding { at: now, by_user, heaviest_connection: unsent.max().unwrap_or(0) };
-            self.crowding = (self.unsent_bytes > most).then_some(crowding);
+            self.crowding = (self.clients.output_bytes() > most).then_some(crowding);
         }
         let (Some(Crowding { by_user, heaviest_connection, .. }), Some(client)) =
             (&mut self.crowding, self.clients.get(key))
@@ -140,7 +136,8 @@ impl<S: Service> EventLoop<S> {
         if 2 * with_reply >= heaviest {
             let is_light =
                 2 * (client.connection.output().held_bytes() + bytes) < *heaviest_connection;
-            return is_light && self.unsent_bytes + bytes <= self.settings.memory.output_bytes;
+            return is_light
+                && self.clients.output_bytes() + bytes <= self.settings.memory.output_bytes;
         }
         // A light user takes the room that is kept for the largest reply. Connections are closed
         // only if that is used up, too.
@@ -149,39 +146,19 @@ impl<S: Service> EventLoop<S> {
         true
     }
 
-    fn sum_by_user(&self, cost: impl Fn(&Connection) -> u64) -> BTreeMap<UserName, u64> {
-        let mut sums = BTreeMap::<UserName, u64>::new();
-        for client in self.clients.values() {
-            let sum = sums.entry(client.caller.user.clone()).or_default();
-            *sum = sum.saturating_add(cost(&client.connection));
-        }
-        sums
-    }
-
     /// Closes connections until no more than `most` bytes are unsent, but none that costs less than
     /// `least`.
-    fn close_dearest(&mut self, now: Nanos, most: usize, least: u64) {
-        if self.unsent_bytes <= most {
+    fn close_costliest(&mut self, now: Nanos, most: usize, least: u64) {
+        if self.clients.output_bytes() <= most {
             return;
         }
-        for key in self.dearest(|connection| connection.output_cost(now)) {
-            if self.unsent_bytes > most && self.clients[key].connection.output_cost(now) >= least {
+        for key in self.clients.costliest(|connection| connection.output_cost(now)) {
+            if self.clients.output_bytes() > most
+                && self.clients[key].connection.output_cost(now) >= least
+            {
                 self.close_slow_reader(now, key);
             }
         }
-    }
-
-    /// The connections that cost anything: first those of the user with the highest total, and of
-    /// each user the dearest first.
-    fn dearest(&self, cost: impl Fn(&Connection) -> u64) -> Vec<ClientKey> {
-        let by_user = self.sum_by_user(&cost);
-        let costs = self
-            .clients
-            .iter()
-            .map(|(key, client)| (by_user[&client.caller.user], cost(&client.connection), key));
-        let mut costs: Vec<(u64, u64, ClientKey)> = costs.filter(|(_, own, _)| *own > 0).collect();
-        costs.sort_unstable();
-        costs.into_iter().rev().map(|(.., key)| key).collect()
     }
 
     /// Closes a connection whose client does not take its replies.

@@ -101,7 +101,7 @@ impl Service for Small {
     fn check_access(&mut self, _: u64, _: &Request<'_>) -> Result<(), Response> {
         Ok(())
     }
-    fn is_stranger(&self, _: u64) -> bool {
+    fn needs_login(&self, _: u64) -> bool {
         false
     }
     fn next_wakeup(&self) -> Option<Nanos> {
@@ -246,7 +246,10 @@ impl Running {
             tell.send(unsafe { libc::gettid() }).unwrap();
             let mut it = assemble(poll, ports, signals, clock, settings);
             let result = it.run();
-            assert!(result.is_err() || (it.unsent_bytes == 0 && it.held_bytes == 0));
+            assert!(
+                result.is_err()
+                    || (it.clients.output_bytes() == 0 && it.clients.input_bytes() == 0)
+            );
             (result, it.counters, it.service)
         });
         Self { listen, tid: told.recv().unwrap(), thread }
@@ -689,12 +692,12 @@ fn clients_have_their_time_however_long_the_turn_has_lasted() {
     let _clients = [(); 3].map(|()| Client::connect(listen).unwrap());
     let now = clock.now();
     while it.clients.len() < 3 {
-        it.accept_ready = true;
+        it.listener.on_event();
         it.accept(now);
     }
     clock.advance(2 * TURN_BUDGET);
     it.serve_ready(now);
-    assert!(it.ready.is_empty(), "{} wait for the next turn", it.ready.len());
+    assert!(it.clients.ready.is_empty(), "{} wait for the next turn", it.clients.ready.len());
 }
 
 /// A request is not slow while its remaining bytes wait in the socket for the loop.
@@ -707,11 +710,11 @@ fn a_request_is_not_slow_while_its_rest_waits_for_its_turn() {
     client.write_all(&bytes[..12]).unwrap();
     let now = clock.now();
     while it.clients.is_empty() {
-        it.accept_ready = true;
+        it.listener.on_event();
         it.accept(now);
     }
-    let key = it.clients.keys().next().unwrap();
-    while it.held_bytes == 0 {
+    let key = it.clients.keys()[0];
+    while it.clients.input_bytes() == 0 {
         it.clients[key].readable = true;
         it.serve(now, now, key, serving::Input::Socket);
     }
@@ -742,9 +745,9 @@ fn who_reads_is_not_closed_because_many_ask_for_large_values_at_once() {
         clients.iter_mut().for_each(|client| send(client, GET, id));
         let now = clock.now();
         while it.service.kept.len() < asking {
-            it.accept_ready = true;
+            it.listener.on_event();
             it.accept(now);
-            for key in it.clients.keys().collect::<Vec<_>>() {
+            for key in it.clients.keys() {
                 it.clients[key].readable = true;
                 it.serve(now, now, key, serving::Input::Socket);
             }
@@ -753,7 +756,7 @@ fn who_reads_is_not_closed_because_many_ask_for_large_values_at_once() {
             it.reply(now, (origin, Opcode::Get), &value, Breakdown::begun(now, 0));
         }
         it.shed_output(now);
-        assert_eq!((it.clients.len(), it.unsent_bytes / MAX_VALUE_BYTES), (stay, 5));
+        assert_eq!((it.clients.len(), it.clients.output_bytes() / MAX_VALUE_BYTES), (stay, 5));
         clock.advance(1_000_000_000);
     }
 }

@@ -143,15 +143,15 @@ fn a_client_that_says_goodbye_first_gets_its_answers_and_a_goodbye() {
 fn a_silent_client_stays_and_one_that_does_not_take_what_tls_holds_for_it_goes() {
     let mut turning = Turning::new(Timeouts { idle: 60_000_000_000, frame: 200_000_000 });
     let mut silent = turning.greeted();
-    let known: Vec<ClientKey> = turning.it.clients.keys().collect();
+    let known: Vec<ClientKey> = turning.it.clients.keys();
     let _deaf = turning.greeted();
-    let key = turning.it.clients.keys().find(|key| !known.contains(key)).unwrap();
+    let key = turning.it.clients.keys().into_iter().find(|key| !known.contains(key)).unwrap();
     let socket = &mut turning.it.clients[key].socket;
     while !socket.is_unsent() {
         // As replies are written: TLS has taken them, and the connection's output is empty.
         assert!(socket.write(&[7; 16 << 10]).unwrap() > 0);
     }
-    turning.until("the deaf one goes", &mut silent, |it, _| !it.it.clients.contains_key(key));
+    turning.until("the deaf one goes", &mut silent, |it, _| it.it.clients.get(key).is_none());
     assert_eq!(turning.it.counters.closed[CloseReason::SlowReader as usize], 1);
     silent.ping(7);
     turning.until("an answer", &mut silent, |_, silent| !silent.got.is_empty());

@@ -1,0 +1,210 @@
+//! [`Clients`]: the client connections of a loop, their queues, and the memory that they hold.
+
+use crate::caller::UserName;
+use crate::client::{Client, ClientKey};
+use crate::connection::Connection;
+use beachdb_base::Nanos;
+use beachdb_base::limits::reserve_for_others;
+use beachdb_proto::ErrorReply;
+use slotmap::SlotMap;
+use std::collections::BTreeMap;
+use std::ops::{Index, IndexMut};
+
+/// All client connections of one event loop.
+///
+/// Code that changes a connection through `&mut Client` must call [`Clients::recount`] afterwards.
+/// The queues may hold the keys of connections that were closed in the meantime.
+#[derive(Default)]
+pub(super) struct Clients {
+    slots: SlotMap<ClientKey, Client>,
+    /// The connections to serve without a new event. Each open one has [`Client::queued`] set.
+    pub ready: Vec<ClientKey>,
+    /// The connections to send to at the end of the turn. Each open one has [`Client::dirty`] set.
+    pub dirty: Vec<ClientKey>,
+    /// The number of connections that have [`Client::refused`] set.
+    refused: usize,
+    /// The sum of [`Client::counted_input`].
+    input_bytes: usize,
+    /// The sum of [`Client::counted_output`].
+    output_bytes: usize,
+}
+
+impl Index<ClientKey> for Clients {
+    type Output = Client;
+
+    fn index(&self, key: ClientKey) -> &Client {
+        &self.slots[key]
+    }
+}
+
+impl IndexMut<ClientKey> for Clients {
+    fn index_mut(&mut self, key: ClientKey) -> &mut Client {
+        &mut self.slots[key]
+    }
+}
+
+impl Clients {
+    pub fn get(&self, key: ClientKey) -> Option<&Client> {
+        self.slots.get(key)
+    }
+
+    pub fn get_mut(&mut self, key: ClientKey) -> Option<&mut Client> {
+        self.slots.get_mut(key)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (ClientKey, &Client)> {
+        self.slots.iter()
+    }
+
+    pub fn values(&self) -> impl Iterator<Item = &Client> {
+        self.slots.values()
+    }
+
+    /// A copy of all keys, so that the caller can close connections while it iterates.
+    pub fn keys(&self) -> Vec<ClientKey> {
+        self.slots.keys().collect()
+    }
+
+    /// The number of connections, including refused ones.
+    pub fn len(&self) -> usize {
+        self.slots.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.slots.is_empty()
+    }
+
+    /// The number of connections that stay open only to receive their refusal.
+    pub const fn refused(&self) -> usize {
+        self.refused
+    }
+
+    /// The memory of all unparsed input.
+    pub const fn input_bytes(&self) -> usize {
+        self.input_bytes
+    }
+
+    /// The memory of all unsent replies.
+    pub const fn output_bytes(&self) -> usize {
+        self.output_bytes
+    }
+
+    pub fn insert(&mut self, client: Client) -> ClientKey {
+        debug_assert!(!client.refused && client.connection.memory_bytes() == 0);
+        self.slots.insert(client)
+    }
+
+    pub fn remove(&mut self, key: ClientKey) -> Option<Client> {
+        let client = self.slots.remove(key)?;
+        debug_assert_eq!(client.counted_input, client.connection.held_bytes());
+        debug_assert_eq!(client.counted_output, client.connection.output().held_bytes());
+        self.input_bytes -= client.counted_input;
+        self.output_bytes -= client.counted_output;
+        self.refused -= usize::from(client.refused);
+        Some(client)
+    }
+
+    /// Updates the memory totals after a connection has changed.
+    pub fn recount(&mut self, key: ClientKey) {
+        let Client { connection, counted_input, counted_output, .. } = &mut self.slots[key];
+        let input = connection.held_bytes();
+        let output = connection.output().held_bytes();
+        self.input_bytes = self.input_bytes + input - std::mem::replace(counted_input, input);
+        self.output_bytes = self.output_bytes + output - std::mem::replace(counted_output, output);
+    }
+
+    /// Queues a connection for sending at the end of the turn.
+    pub fn mark_dirty(&mut self, key: ClientKey) {
+        if !std::mem::replace(&mut self.slots[key].dirty, true) {
+            self.dirty.push(key);
+        }
+    }
+
+    /// Recounts a connection that has new output, and queues it for sending.
+    pub fn note_output(&mut self, key: ClientKey) {
+        self.recount(key);
+        self.mark_dirty(key);
+    }
+
+    /// Queues a connection for serving, unless it is queued already.
+    pub fn mark_ready(&mut self, now: Nanos, key: ClientKey) {
+        let queued = &mut self.slots[key].queued;
+        if queued.is_none() {
+            *queued = Some(now);
+            self.ready.push(key);
+        }
+    }
+
+    /// Queues a connection for the work that a socket event makes possible.
+    pub fn on_event(&mut self, now: Nanos, event: &mio::event::Event) {
+        let key = ClientKey::of(event.token().0 as u64);
+        let Some(client) = self.slots.get_mut(key) else { return };
+        let is_unsent = !client.connection.output().is_empty() || client.socket.is_unsent();
+        let is_readable = client.short_reads.note(event);
+        client.readable |= is_readable;
+        if event.is_writable() && is_unsent {
+            self.mark_dirty(key);
+        }
+        if is_readable {
+            self.mark_ready(now, key);
+        }
+    }
+
+    /// Ends a connection with an error. It no longer counts against the connection limit.
+    pub fn refuse(&mut self, now: Nanos, key: ClientKey, error: &ErrorReply) {
+        let client = &mut self.slots[key];
+        client.connection.refuse(now, error);
+        self.refused += usize::from(!std::mem::replace(&mut client.refused, true));
+        self.note_output(key);
+    }
+
+    /// Orders connections so that each user has one of them served before any user has a second
+    /// one.
+    pub fn alternate_users(&self, keys: &mut [ClientKey]) {
+        let mut counts = BTreeMap::<Option<&str>, usize>::new();
+        keys.sort_by_cached_key(|key| {
+            let user = self.get(*key).and_then(|client| client.caller.user.as_deref());
+            *counts.entry(user).and_modify(|count| *count += 1).or_default()
+        });
+    }
+
+    /// Finds a user with more than their share of `limit` connections. Returns the user's name and
+    /// newest connection.
+    pub fn heavy_user(&self, limit: usize) -> Option<(&str, ClientKey)> {
+        let mut by_user = BTreeMap::<&str, (usize, Nanos, ClientKey)>::new();
+        for (key, client) in self.iter().filter(|(_, client)| !client.refused) {
+            let Some(user) = &client.caller.user else { continue };
+            let (count, newest_at, newest) = by_user.entry(user).or_default();
+            *count += 1;
+            if client.socket.opened_at() >= *newest_at {
+                *newest_at = client.socket.opened_at();
+                *newest = key;
+            }
+        }
+        let is_heavy = |count: usize| count + reserve_for_others(count, limit) > limit;
+        by_user
+            .into_iter()
+            .find_map(|(user, (count, _, key))| is_heavy(count).then_some((user, key)))
+    }
+
+    pub fn sum_by_user(&self, cost: impl Fn(&Connection) -> u64) -> BTreeMap<UserName, u64> {
+        let mut sums = BTreeMap::<UserName, u64>::new();
+        for client in self.values() {
+            let sum = sums.entry(client.caller.user.clone()).or_default();
+            *sum = sum.saturating_add(cost(&client.connection));
+        }
+        sums
+    }
+
+    /// The connections whose cost is not 0. They are ordered by their user's total cost and then by
+    /// their own cost, the highest first.
+    pub fn costliest(&self, cost: impl Fn(&Connection) -> u64) -> Vec<ClientKey> {
+        let by_user = self.sum_by_user(&cost);
+        let costs = self
+            .iter()
+            .map(|(key, client)| (by_user[&client.caller.user], cost(&client.connection), key));
+        let mut costs: Vec<_> = costs.filter(|(_, own, _)| *own > 0).collect();
+        costs.sort_unstable();
+        costs.into_iter().rev().map(|(.., key)| key).collect()
+    }
+}
