@@ -1,5 +1,5 @@
-//! `beachd`: the daemon, and its commands beside running. Arguments, configuration, and exit codes;
-//! everything else is in [`beachdb_server`].
+//! `beachd`: the daemon and its other commands. This file handles the arguments, the configuration,
+//! and the exit codes. Everything else is in [`beachdb_server`].
 //!
 //! Exit codes: 0 stopped as asked, 1 failed, 2 wrong usage.
 
@@ -14,7 +14,7 @@ use std::time::Duration;
 compile_error!("beachd is never built with planted bugs: build -p beach-tools --bin beach-sim");
 
 /// The longest time that the end of the process waits until its error is written.
-const LAST_WORD: Duration = Duration::from_secs(1);
+const STDERR_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[global_allocator]
 static ALLOCATOR: CachingAllocator = CachingAllocator;
@@ -53,8 +53,9 @@ fn run() -> i32 {
 /// The commands that run no daemon.
 fn run_command(command: &Command, given: &Given) -> i32 {
     server::end_by_signals();
-    let (mut random, mut input, mut out) =
-        (OsRandom::new(), io::stdin().lock(), io::stdout().lock());
+    let mut random = OsRandom::new();
+    let mut input = io::stdin().lock();
+    let mut out = io::stdout().lock();
     let disk = OsDisk::new();
     match command {
         Command::Rejoin(args) => {
@@ -90,14 +91,16 @@ fn shown(result: Result<Vec<String>, ShowError>) -> i32 {
 /// Reports settings that are accepted and look like mistakes.
 fn warn(warnings: &[String]) {
     if !warnings.is_empty() {
-        tell(warnings.iter().map(|warning| format!("beachd: warning: {warning}\n")).collect());
+        print_error(
+            warnings.iter().map(|warning| format!("beachd: warning: {warning}\n")).collect(),
+        );
     }
 }
 
-/// Tells everything that is wrong with the settings.
+/// Reports all problems of the settings, and returns the exit code.
 fn wrong(problems: &config::Problems) -> i32 {
     let lines: Vec<String> = problems.0.iter().map(|p| format!("beachd: {p}\n")).collect();
-    tell(lines.concat());
+    print_error(lines.concat());
     2
 }
 
@@ -106,13 +109,13 @@ fn code<E: std::fmt::Display>(result: Result<(), E>) -> i32 {
     match result {
         Ok(()) => 0,
         Err(e) => {
-            tell(format!("beachd: {e}\n"));
+            print_error(format!("beachd: {e}\n"));
             1
         }
     }
 }
 
 /// `eprintln!` panics if stderr is closed, and blocks permanently if its reader has stopped.
-fn tell(words: String) {
-    drop(os::within(LAST_WORD, move || io::stderr().write_all(words.as_bytes())));
+fn print_error(text: String) {
+    drop(os::within(STDERR_TIMEOUT, move || io::stderr().write_all(text.as_bytes())));
 }

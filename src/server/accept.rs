@@ -1,17 +1,16 @@
-//! The next connection of a listener, on every port.
+//! Accepts the next connection of a listener. All ports use this module.
 //!
-//! accept(2) also reports errors that a connection had before it was accepted. They end that
-//! connection alone: the next one is taken at once. Other errors, most often a lack of descriptors
-//! or memory, end the attempt, and the caller pauses.
+//! accept(2) also reports errors that a connection had before it was accepted. Such an error ends
+//! only that connection, and the next one is accepted at once. Other errors, most often a lack of
+//! descriptors or memory, end the attempt, and the caller pauses.
 
 use std::io::{self, ErrorKind};
 
-/// Failed connections that are passed over in one call. An error that never ends must not keep the
-/// loop.
+/// The most failed connections that one call skips. A permanent error must not block the loop.
 const MAX_FAILED: usize = 64;
 
-/// What accept(2) reports about one connection: its network is gone, it was reset, or a firewall
-/// forbids it.
+/// The errors of accept(2) that concern one connection: its network is gone, it was reset, or a
+/// firewall forbids it.
 const OF_ONE_CONNECTION: &[i32] = &[
     libc::ECONNABORTED,
     libc::ECONNRESET,
@@ -29,7 +28,7 @@ const OF_ONE_CONNECTION: &[i32] = &[
     libc::ENONET,
 ];
 
-/// The next connection that `accept` gives; `None`: there is none now.
+/// Returns the next connection from `accept`, or `None` if no connection is waiting.
 pub fn next<T>(mut accept: impl FnMut() -> io::Result<T>) -> io::Result<Option<T>> {
     let mut failed = 0;
     loop {

@@ -1,7 +1,7 @@
-//! [`Budget`]: the memory and the log space of the process, and the equal share that each region gets.
+//! [`Budget`]: the memory and log space of the process, and each region's equal share of them.
 //!
-//! The shares of memory change whenever a region starts or ends. A log keeps the segment size of
-//! its start.
+//! The shares of memory change whenever a region starts or ends. A log keeps the segment size that
+//! it started with.
 
 use crate::config::{Config, settings};
 use beachdb_base::limits::{
@@ -11,7 +11,7 @@ use beachdb_base::limits::{
 use beachdb_base::units::show_bytes;
 use beachdb_node::Tuning;
 
-/// See the module.
+/// One region's share of the configured memory and log space.
 #[derive(Clone, Copy)]
 pub(crate) struct Budget<'a> {
     config: &'a Config,
@@ -58,8 +58,8 @@ impl<'a> Budget<'a> {
         }
     }
 
-    /// The free space that a restart of all regions may need: for each one a memtable, and a
-    /// segment or the largest group and its table.
+    /// The free space that a restart of all regions may need. Each region needs room for a
+    /// memtable, and for either a segment or the largest group and its sstable.
     fn reserve_bytes(self) -> u64 {
         self.regions
             * (self.segment_bytes().max(2 * MAX_GROUP_BYTES as u64) + self.memtable_bytes())
@@ -79,7 +79,8 @@ impl<'a> Budget<'a> {
         ];
         let (key, least) =
             needs.into_iter().find(|(key, least)| self.config.get(key) < regions * least)?;
-        let (name, needed) = (key.setting.name, show_bytes(regions * least));
+        let name = key.setting.name;
+        let needed = show_bytes(regions * least);
         Some(format!(
             "{regions} regions need --{name} {needed} or more; raise it, and restart the node"
         ))

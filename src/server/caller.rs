@@ -15,7 +15,7 @@ pub type UserName = Option<Rc<str>>;
 pub struct Caller {
     /// Its address.
     pub address: SocketAddr,
-    /// The user as whom it has last been logged in.
+    /// The user of its last login.
     pub user: UserName,
 }
 
@@ -40,7 +40,7 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// Of a connection that is opened now.
+    /// The usage of a new connection.
     pub fn new(now: Nanos) -> Self {
         Self { total: Traffic::default(), marks: [(now, Traffic::default()); 2] }
     }

@@ -1,4 +1,4 @@
-//! A connection with its socket, and the key by which the loop, mio, and the node name it.
+//! [`Client`]: a client connection with its socket, and the key that identifies it.
 
 use super::caller::{Caller, Usage};
 use super::connection::Connection;
@@ -11,7 +11,7 @@ use std::io::{self, Read};
 use std::net::SocketAddr;
 use std::os::fd::BorrowedFd;
 
-/// What one read takes in a batch, or while the server holds many bytes of half-received requests.
+/// The size of a read in a batch, or while the server holds much incomplete input.
 pub const SMALL_READ_BYTES: usize = 4 << 10;
 
 /// Whether each of a connection's last two reads was large. One is not enough, because the rest of
@@ -43,9 +43,9 @@ impl ClientKey {
     pub fn token(self) -> Token {
         Token(self.number() as usize)
     }
-    /// The key with this number; of a number that no key has, one that names no connection.
+    /// The key with this number. If no key has the number, the result names no connection.
     pub fn of(number: u64) -> Self {
-        // slotmap makes a valid key of any number, and of two numbers the same one.
+        // slotmap turns any number into a valid key, and two numbers can give the same key.
         let key = Self::from(KeyData::from_ffi(number));
         if key.number() == number { key } else { Self::null() }
     }
@@ -60,9 +60,8 @@ pub const EVENTS: Interest = Interest::READABLE.add(Interest::WRITABLE);
 
 /// Whether a short read has emptied a socket, so that the next byte brings the next edge.
 ///
-/// There are two exceptions, after which the socket is read until it would block: the end of the
-/// stream brings no edge of its own, and a read stops in front of an urgent byte, whatever comes
-/// after that.
+/// In two cases, the socket must be read until it would block. The end of the stream brings no edge
+/// of its own, and a read stops before an urgent byte even if more bytes follow.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ShortReads {
     /// The other side has closed its end.
@@ -72,17 +71,17 @@ pub struct ShortReads {
 }
 
 impl ShortReads {
-    /// Takes note of an edge; whether the socket is to be read.
+    /// Records an edge, and returns whether the socket should be read.
     pub fn note(&mut self, event: &Event) -> bool {
         let closed = event.is_read_closed() || event.is_error();
         self.closed |= closed;
-        // Where that is not reported, any read may have stopped in front of one.
+        // On systems that do not report urgent bytes, any read may have stopped before one.
         self.urgent |= event.is_priority() || cfg!(not(target_os = "linux"));
         event.is_readable() || closed
     }
 
-    /// One read. `readable` says afterwards whether there may be more without another edge. `None`:
-    /// nothing there now.
+    /// Reads once, and sets `readable` to whether more may follow without another edge. Returns
+    /// `None` if no bytes are available now.
     pub fn read(
         &mut self,
         from: &mut Transport,
@@ -115,23 +114,24 @@ pub struct Client {
     pub caller: Caller,
     /// Its traffic.
     pub usage: Usage,
-    /// What is said on it.
+    /// The protocol state.
     pub connection: Connection,
     /// The socket may have bytes: an edge was seen and no read has blocked since.
     pub readable: bool,
     /// Whether a short read has emptied it.
     pub short_reads: ShortReads,
-    /// Whether it reads alone.
+    /// Decides whether its next read may be part of a batch.
     pub read_sizes: ReadSizes,
-    /// In `ready`, since then.
+    /// When it entered the queue `ready`, while it is in that queue.
     pub queued: Option<Nanos>,
-    /// In `dirty`.
+    /// Whether it is in the queue `dirty`.
     pub dirty: bool,
     /// Its last turn only sent responses.
     pub skipped_read: bool,
-    /// It has no place, or none any more, and is only told so; the node does not know it.
+    /// It was refused or evicted at the connection limit, and stays open only to receive the error.
+    /// The node does not know it.
     pub refused: bool,
-    /// Our end is closed since then; input is read and dropped.
+    /// When the sending side was closed. From then on, input is read and dropped.
     pub lingering: Option<Nanos>,
     /// The connection's input memory, as counted in the loop's total.
     pub counted_input: usize,
@@ -186,7 +186,7 @@ impl Client {
         self.socket.plain().zip(self.connection.output().as_slice())
     }
 
-    /// Since when nothing was said on it, if nothing is on its way.
+    /// When the connection was last active, if it has no work in progress.
     pub fn silent_since(&self) -> Option<Nanos> {
         let is_over = self.refused || self.lingering.is_some();
         let is_unsent = self.socket.is_unsent() && !self.socket.is_handshaking();
@@ -194,7 +194,7 @@ impl Client {
         self.connection.idle_since().filter(|_| may_be_silent)
     }
 
-    /// Whether a read may bring something that is wanted now.
+    /// Whether the socket may have bytes that the connection or its handshake can take now.
     pub fn wants_read(&self) -> bool {
         self.readable && (self.connection.wants_bytes() || self.socket.is_handshaking())
     }

@@ -9,12 +9,12 @@
 //! - [`Cli`] is the command line, with the environment as a fallback (clap reads both). [`Given`]
 //!   has its values and the config file, which can be read again. [`Config`] is the result:
 //!   complete, checked, with addresses resolved.
-//! - A key in the file that is no setting is an error that names the file and the line; so is a
-//!   value of a wrong form. All problems are reported together ([`Problems`]).
+//! - An unknown key in the file is an error that names the file and the line. So is a value of the
+//!   wrong form. All problems are reported together ([`Problems`]).
 //! - Everything refused here is wrong usage: exit code 2, before anything was opened or changed.
 //!
-//! What it does not do: it never touches the data directory, and it does not resolve the names of
-//! other nodes: whoever dials them does, each time.
+//! This module never touches the data directory. It does not resolve the names of other nodes
+//! either, because `peers` resolves them for each attempt.
 
 mod addresses;
 pub(super) mod exposure;
@@ -48,7 +48,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// File descriptors that are not connections: listeners, epoll, log segments, tables.
+/// File descriptors that are not connections: listeners, epoll, log segments, sstables.
 pub const RESERVED_DESCRIPTORS: u64 = 1_024;
 
 const EXAMPLES: &str = "\
@@ -144,9 +144,9 @@ pub struct Config {
     pub tls: TlsFiles,
     /// How a new data directory becomes a member.
     pub formation: Formation,
-    /// Where clients reach this node; none: at the client port.
+    /// The address for clients. `None` means the address of the client port.
     pub advertise: Option<String>,
-    /// Where other nodes reach this node; none: at the peer port.
+    /// The address for other nodes. `None` means the address of the peer port.
     pub advertise_peer: Option<String>,
     warnings: Vec<String>,
 }
@@ -166,9 +166,10 @@ enum Purpose {
 /// How a new data directory becomes a member of a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Formation {
-    /// It is a cluster of one.
+    /// The node forms a single-node cluster.
     Alone,
-    /// It forms one with these, itself among them: numbers and peer addresses.
+    /// The node forms a cluster with these nodes, which include itself. The values are peer
+    /// addresses.
     Together(BTreeMap<NodeId, String>),
     /// It waits to be added.
     Join,
@@ -193,7 +194,7 @@ pub enum ConfigError {
         /// Why not.
         why: String,
     },
-    /// It listens on every address, so there is no single one to advertise.
+    /// The node listens on every address, so there is no single one to advertise.
     #[error(
         "--{listen_setting} {listen} means every address of this machine; name the one that others connect to with \
          --{setting} HOST:PORT"
@@ -219,14 +220,16 @@ impl Checks {
 }
 
 impl Config {
-    /// Fills in the defaults and checks every value. `memory`: how much there is, if that is known.
+    /// Fills in the defaults and checks every value. `memory` is the available memory, if it is
+    /// known.
     fn new(
         given: &Values,
         purpose: Purpose,
         resolve: Resolve,
         memory: Option<u64>,
     ) -> Result<Self, Vec<ConfigError>> {
-        let (mut settings, warnings) = (given.clone(), addresses::warnings(given));
+        let mut settings = given.clone();
+        let warnings = addresses::warnings(given);
         let s = &mut settings;
         s.add_defaults();
         let heartbeat = s.get(&HEARTBEAT);
@@ -275,13 +278,16 @@ impl Config {
             return Err(checks.0);
         };
         let several = formation != Formation::Alone;
-        let (client, given) = (("advertise", "listen"), s.find(&ADVERTISE));
+        let client = ("advertise", "listen");
+        let given = s.find(&ADVERTISE);
         let advertise = checks.take(addresses::advertised(client, given, None, listen, several));
-        let (peer, given) = (("advertise-peer", "peer-listen"), s.find(&ADVERTISE_PEER));
+        let peer = ("advertise-peer", "peer-listen");
+        let given = s.find(&ADVERTISE_PEER);
         let advertise_peer = addresses::advertised(peer, given, listed, peer_listen, several);
         let advertise_peer = checks.take(advertise_peer);
         if purpose != Purpose::RestoreOnly {
-            let (insecure, auth) = (s.get(&INSECURE), s.get(&AUTH));
+            let insecure = s.get(&INSECURE);
+            let auth = s.get(&AUTH);
             checks
                 .0
                 .extend(exposure::check_exposure(insecure, auth, &tls, listen, peer_listen).err());
@@ -313,8 +319,8 @@ impl Config {
         self.settings.get(key)
     }
 
-    /// What is accepted and looks like a mistake, a sentence each. [`Given::warnings`] has the
-    /// others.
+    /// Warnings about accepted settings that look like mistakes, one sentence each.
+    /// [`Given::warnings`] has the others.
     #[must_use]
     pub fn warnings(&self) -> &[String] {
         &self.warnings
@@ -326,7 +332,8 @@ impl Config {
         self.settings.shown()
     }
 
-    /// Name and value of each setting that has one, for STATUS; not where the private keys are.
+    /// The name and value of each setting that is set, for STATUS. The paths of private keys are
+    /// left out.
     #[must_use]
     pub fn status(&self) -> serde_json::Value {
         let shown = self.shown().into_iter().filter(|s| !s.name.ends_with("-key"));
@@ -350,15 +357,15 @@ impl Config {
     }
 }
 
-/// The default: a sixteenth of the memory, in whole MiB. A block in the cache saves a job on
-/// another thread, even if the kernel has it, too.
+/// The default is a sixteenth of the memory, in whole MiB. A cached block saves a job on another
+/// thread, even if the kernel has cached it too.
 fn cache(memory: Option<u64>) -> u64 {
     const MOST: u64 = 1 << 30;
     ((memory.unwrap_or_default() >> 24) << 20).clamp(limits::DEFAULT_CACHE_BYTES, MOST)
 }
 
-/// The default: half of the memory there is, in whole MiB. The other half is for memtables, the
-/// cache, and the program.
+/// The default is half of the memory, in whole MiB. The other half is for memtables, the cache, and
+/// the program.
 fn request_memory(memory: Option<u64>) -> u64 {
     let half = memory.map_or(u64::MAX, |bytes| (bytes >> 21) << 20);
     half.clamp(limits::MIN_REQUEST_MEMORY_BYTES, limits::MAX_REQUEST_MEMORY_BYTES)

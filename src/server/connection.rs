@@ -62,7 +62,7 @@ const LARGE_RESULT_BYTES: usize = 4 << 10;
 pub struct Incoming<'a> {
     /// The client's id for it.
     pub request_id: u64,
-    /// What it asks.
+    /// The decoded request.
     pub request: Request<'a>,
     /// When its last byte came.
     pub received_at: Nanos,
@@ -89,14 +89,14 @@ pub trait Sink {
     fn request(&mut self, incoming: Incoming<'_>);
     /// Whether the client must log in first: no large frame is collected for it.
     fn is_stranger(&self) -> bool;
-    /// The error of this request, the last one, if it is already refused. The reply is sent at the
-    /// end of the turn, like all others.
+    /// The error of the last request, if it is already refused. The reply is sent at the end of the
+    /// turn, like all others.
     fn refusal(&self, _request_id: u64) -> Option<ErrorCode> {
         None
     }
     /// The next AUTH is known to be no guess, so it needs no delay.
     fn vouch_for_login(&mut self) {}
-    /// What has happened to the last AUTH.
+    /// The decision about the last AUTH.
     fn login_step(&self) -> LoginStep {
         LoginStep::Check
     }
@@ -116,22 +116,23 @@ pub trait Sink {
     fn is_own_name(&self, _name: &str) -> bool {
         false
     }
-    /// This watch shall be answered now, even without a change.
+    /// Makes the node answer this watch now, even without a change.
     fn end_wait(&mut self, _request_id: u64) {}
 }
 
-/// Times after which a silent connection is given up, in nanoseconds.
+/// The timeouts of a connection, in nanoseconds.
 #[derive(Clone, Copy, Debug)]
 pub struct Timeouts {
-    /// Nothing in flight and no byte in either direction.
+    /// The longest time without a request in flight, and without a byte in either direction.
     pub idle: u64,
-    /// From the first byte of a request to its last, beside what `FRAME_BYTES_PER_S` gives a large
-    /// one that comes, and between two moments at which the client takes reply bytes.
+    /// The longest time from the first byte of a request to its last. A large request that keeps
+    /// arriving gets more. It is also the longest time in which a client may leave its replies
+    /// unread.
     pub frame: u64,
 }
 
 impl Timeouts {
-    /// Those of the settings.
+    /// The timeouts from the settings.
     pub fn of(config: &Config) -> Self {
         Self { idle: nanos(config.get(&IDLE_TIMEOUT)), frame: nanos(config.get(&FRAME_TIMEOUT)) }
     }
@@ -799,7 +800,8 @@ pub(crate) fn found_bytes(response: &Response) -> usize {
     }
 }
 
-/// Of two that are equally new the larger one costs more.
+/// Multiplies a size by an age. Among two of the same age, the larger one costs more, even at
+/// age 0.
 fn cost(bytes: usize, ns: u64) -> u64 {
     (bytes as u64).saturating_mul(ns.saturating_add(1))
 }

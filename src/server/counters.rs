@@ -1,4 +1,4 @@
-//! What the loop counts.
+//! The counters of the event loop.
 
 use super::metrics::{Durations, Label, Metric, Scrape, seconds};
 use beachdb_env::os;
@@ -6,11 +6,11 @@ use beachdb_env::os;
 /// Why a connection ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CloseReason {
-    /// Either side said that it was done.
+    /// One side ended the connection in an orderly way.
     Finished,
     /// The socket failed, or the client vanished.
     Failed,
-    /// It did not take its replies.
+    /// The client did not read its replies.
     SlowReader,
     /// An administrator has asked for it.
     Killed,
@@ -32,13 +32,13 @@ pub struct Counters {
     pub turns: u64,
     /// Connections accepted.
     pub accepted: u64,
-    /// Connections turned away: too many, or too many handshakes.
+    /// Connections refused because of the limit on connections or on handshakes.
     pub refused: u64,
-    /// Times accepting failed, mostly for want of file descriptors.
+    /// Failed attempts to accept, mostly because file descriptors ran out.
     pub accept_failures: u64,
     /// Connections closed, by [`CloseReason`].
     pub closed: [u64; 4],
-    /// Connections told that they were idle or slow.
+    /// Connections that were ended because they were idle or slow.
     pub timeouts: u64,
     /// Requests given to the node.
     pub requests: u64,
@@ -54,11 +54,11 @@ pub struct Counters {
     pub bytes_out: u64,
     /// How long the turns took.
     pub turn_time: Durations,
-    /// How much later than it wanted to the loop woke up for a timer.
+    /// How late the loop woke up for a timer.
     pub wake_lag: Durations,
 }
 
-/// What the loop holds now.
+/// The current connections of the loop, and their memory.
 #[derive(Clone, Copy, Debug)]
 pub struct Gauges {
     /// Client connections.
@@ -70,7 +70,7 @@ pub struct Gauges {
 }
 
 impl Counters {
-    /// Adds them and the loop's present state.
+    /// Adds the counters and the gauges to a scrape.
     pub fn metrics(&self, out: &mut Scrape, gauges: Gauges) {
         let figures = [
             (Metric::Connections, gauges.connections as u64),

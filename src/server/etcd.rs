@@ -29,11 +29,11 @@ use beachdb_proto::{Request, Response};
 use http1::Http1;
 use http2::Http2;
 
-/// Most memory for a client that has not logged in. Its first call has its login and its request
-/// together.
-const MAX_STRANGER_BYTES: usize = 2 << 20;
-/// So many bytes of responses may wait for the client's flow control without a time limit, as those
-/// of a slow watch do.
+/// The most memory for a client that has not logged in. Its first call contains both its login and
+/// its request.
+const MAX_UNAUTHENTICATED_BYTES: usize = 2 << 20;
+/// This many bytes of responses may wait for the client's flow control without a time limit, as
+/// those of a slow watch do.
 const MAX_BLOCKED_BYTES: usize = 1 << 20;
 
 /// What `http1` and `http2` have in common.
@@ -71,7 +71,7 @@ impl<S: Sink> Host for S {
     }
 }
 
-/// The node behind a sink.
+/// Adapts a sink to the node interface of the crate `etcd`.
 struct Node<'a, S> {
     sink: &'a mut S,
     now: Nanos,
@@ -101,20 +101,20 @@ impl<S: Sink> Backend for Node<'_, S> {
     }
 }
 
-/// See the module.
+/// The transport and the open calls of one connection that uses etcd's API.
 #[derive(Debug)]
 pub struct EtcdPort {
     transport: Box<dyn Transport>,
     calls: Calls,
     is_http2: bool,
     held_bytes: usize,
-    /// Since when more than [`MAX_BLOCKED_BYTES`] wait, and nothing was sent.
+    /// Since when more than [`MAX_BLOCKED_BYTES`] have waited without progress.
     blocked_since: Option<Nanos>,
 }
 
 impl EtcdPort {
-    /// The port for a connection that begins with this HTTP request line; `None` if it is not of
-    /// the API.
+    /// Creates the port for a connection that begins with this HTTP request line. Returns `None` if
+    /// the request does not belong to the API.
     pub fn of_request(first_bytes: &[u8]) -> Option<Self> {
         let mut words = first_bytes.splitn(3, |byte| *byte == b' ').map(std::str::from_utf8);
         let transport: Box<dyn Transport> = match (words.next()?.ok()?, words.next()?.ok()?) {
@@ -146,7 +146,7 @@ impl EtcdPort {
         if self.calls.has_failed_login() {
             self.transport.close();
         }
-        if self.calls.held_bytes() + self.transport.input_bytes() > MAX_STRANGER_BYTES
+        if self.calls.held_bytes() + self.transport.input_bytes() > MAX_UNAUTHENTICATED_BYTES
             && sink.is_stranger()
         {
             self.stop(output);
@@ -227,7 +227,7 @@ impl EtcdPort {
         self.calls.is_busy()
     }
 
-    /// Since when the client has taken nothing of large responses.
+    /// Since when the client has left large responses unread.
     pub const fn blocked_since(&self) -> Option<Nanos> {
         self.blocked_since
     }

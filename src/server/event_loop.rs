@@ -11,8 +11,8 @@
 //!   are admitted in rounds of [`REQUESTS_PER_ROUND`](beachdb_base::limits::REQUESTS_PER_ROUND),
 //!   alternating with the other connections. `poll` does not block while requests are left.
 //! - *Short turns*: a turn serves clients for at most [`TURN_BUDGET`]. The remaining connections of
-//!   a batch then only keep their bytes. If the budget is too short for all ready connections, users
-//!   take turns.
+//!   a batch then only keep their bytes. If the budget is too short for all ready connections,
+//!   users take turns.
 //! - *Batched*: small reads and writes of connections without TLS share their system calls
 //!   ([`SocketBatch`]).
 //! - *Submit, then write*: the log group of a turn is submitted before the replies of the turn are
@@ -99,28 +99,27 @@ const EVENTS_PER_POLL: usize = 1_024;
 /// How long a turn serves connections before it proposes the writes, carries out the effects, and
 /// sends the replies.
 const TURN_BUDGET: u64 = 10_000_000;
-/// The loop stood still when it comes back this much later than it wanted to: the process was
-/// stopped, or the machine.
+/// A wakeup that is this late means that the process or the machine was paused.
 const STOOD_STILL: u64 = 500_000_000;
-/// How long the loop waits awake for a log group that only a few requests wait for; longer than a
+/// How long the loop polls for a log group that only a few requests wait for. It is longer than a
 /// fast disk's sync.
 const AWAKE: u64 = 300_000;
-/// While the node is not ready, the log says this often what it waits for.
+/// While the node is not ready, the reason is logged this often.
 const EXPLAIN: u64 = 10_000_000_000;
 
 /// What the loop is set up with.
 pub struct LoopConfig {
     /// Most client connections.
     pub max_connections: usize,
-    /// Most memory that they take.
+    /// The memory limits of the client connections.
     pub memory: RequestMemory,
-    /// When silence is too long.
+    /// The timeouts of client connections.
     pub timeouts: Timeouts,
     /// How long queued requests have after SIGTERM, in nanoseconds.
     pub drain_timeout: u64,
-    /// What the ready line says of node and data directory.
+    /// The node id, for the `ready` line and the documents of the loop.
     pub node_id: u64,
-    /// Requests that take so many nanoseconds are remembered; `u64::MAX`: none.
+    /// The threshold of the slow log, in nanoseconds. `u64::MAX` turns it off.
     pub slow_log: u64,
     /// The data directory as given.
     pub data_dir: String,
@@ -136,7 +135,7 @@ pub struct LoopConfig {
 pub struct EventLoop<S> {
     poll: Poll,
     clock: Arc<dyn Clock>,
-    /// Before `service`, which drops its lock when no job is left.
+    /// Declared before `service`, so that the jobs end before the node releases its lock.
     jobs: Arc<dyn Jobs>,
     service: S,
     settings: LoopConfig,
@@ -153,7 +152,7 @@ pub struct EventLoop<S> {
     scratch: Vec<u8>,
     batch: SocketBatch,
     effects: Vec<Action>,
-    /// When the replies of the last turn that had some began to be sent.
+    /// When the loop last began to encode and send replies.
     responding_at: Nanos,
     completions: Vec<Completion>,
     counters: Counters,
@@ -165,7 +164,8 @@ pub struct EventLoop<S> {
     questions: Questions,
     /// When the process began, in nanoseconds since 1970.
     started: u64,
-    /// At least the number of HTTP/2 connections. They are counted only if this is too high.
+    /// An upper bound on the number of HTTP/2 connections. They are counted only if it exceeds the
+    /// limit.
     http2_bound: usize,
     /// The last turn in which there was no room for a large reply.
     crowding: Option<Crowding>,
@@ -176,10 +176,10 @@ pub struct EventLoop<S> {
     /// No connection may make room for a new one before this time.
     nobody_silent_until: Nanos,
     sweep_at: Option<Nanos>,
-    /// The log group that the loop waits for awake, and until when.
+    /// The log group that the loop polls for, and the end of the polling.
     awake: Option<(u64, Nanos)>,
     announced: bool,
-    /// While it is not ready: when the log says why, the next time.
+    /// When the loop next logs why the node is not ready.
     explain_at: Option<Nanos>,
     stopping: Stopping,
 }
@@ -206,7 +206,7 @@ struct Front<'a, S> {
     is_tls: bool,
     /// The next AUTH needs no delay.
     is_vouched: bool,
-    /// Of the last AUTH.
+    /// The decision about the last AUTH.
     login_step: LoginStep,
     /// The turn's budget is not used up.
     has_time: bool,
@@ -297,7 +297,7 @@ impl<S: Service> Front<'_, S> {
         }
     }
 
-    /// Answers what the loop knows by itself, if the client may ask for it.
+    /// Answers a request that does not need the node, if the client has the right to send it.
     fn answer(&mut self, origin: Origin, incoming: &Incoming<'_>) {
         let request = &incoming.request;
         let mut path = Breakdown::begun(incoming.received_at, incoming.bytes);
@@ -359,7 +359,7 @@ pub struct Driven<S> {
     pub service: S,
     /// The other nodes.
     pub peers: Peers,
-    /// What SIGHUP has read again.
+    /// Reads the config file again after SIGHUP.
     pub reloader: Option<Reloader>,
     /// The flight recorder.
     pub recorder: Recorder,
@@ -367,14 +367,14 @@ pub struct Driven<S> {
     pub region: Option<RegionHandle>,
 }
 
-/// Since 1970.
+/// The wall-clock time, in milliseconds since 1970.
 fn wall_ms() -> u64 {
     nanos(os::wall_clock()) / 1_000_000
 }
 
 impl<S: Service> EventLoop<S> {
-    /// Puts the loop together. SIGHUP among `signals` has the settings read again; each other one
-    /// asks it to drain, the second one to give up.
+    /// Creates the loop. Among `signals`, SIGHUP reloads the settings, and SIGUSR1 writes the
+    /// flight recorder. Any other signal starts the drain, and a second one ends it.
     pub fn new(
         poll: Poll,
         (listener, http): (TcpListener, Option<HttpPort>),
@@ -539,9 +539,9 @@ impl<S: Service> EventLoop<S> {
         Ok(())
     }
 
-    /// Whether to wait awake for the log group in flight: a sleep and a wake-up would double what a
-    /// lone client waits. Only while few requests wait (many keep the loop busy anyway), and no
-    /// longer than [`AWAKE`] for one group.
+    /// Whether to poll for the log group in flight, because a sleep and a wakeup would double a
+    /// single client's latency. The loop polls only while few requests wait, and at most [`AWAKE`]
+    /// for each group. Many requests keep it busy anyway.
     fn stays_awake(&mut self, now: Nanos) -> bool {
         let is_crowded = self.region.as_ref().is_some_and(|region| region.is_crowded);
         let Some(group) = self.service.few_wait_for_log().filter(|_| !is_crowded) else {
@@ -590,7 +590,7 @@ impl<S: Service> EventLoop<S> {
         Ok(())
     }
 
-    /// What comes from other nodes, before the clients have their turn.
+    /// Reads the links, and passes their events to the node.
     fn serve_peers(&mut self, now: Nanos) -> Result<(), ServerError> {
         let mut happened = std::mem::take(&mut self.happened);
         self.peers.turn(now, &self.service, &mut self.scratch, &mut happened);
@@ -599,10 +599,10 @@ impl<S: Service> EventLoop<S> {
             let event = match what {
                 Happened::Event(event) => event,
                 Happened::Up { token, facts } => {
-                    // What the node said before it knew of the link does not leave on it.
+                    // Messages from before the node knew this link must not be sent on it.
                     self.carry_out(now)?;
                     if !self.peers.activate(now, token, facts.replica) {
-                        // It ended before the node heard of it.
+                        // The link ended before the node learned of it.
                         continue;
                     }
                     Event::PeerUp(facts)
@@ -644,7 +644,7 @@ impl<S: Service> EventLoop<S> {
         }
         let mut completions = std::mem::take(&mut self.completions);
         self.jobs.poll(&mut completions);
-        // Not before what was just heard from other nodes.
+        // This time must not be earlier than that of the peer messages of this turn.
         let done_at = self.clock.now();
         for completion in completions.drain(..) {
             let Some(completion) = self.peers.job_done(now, completion) else { continue };
@@ -656,7 +656,7 @@ impl<S: Service> EventLoop<S> {
         self.completions = completions;
     }
 
-    /// Queues a connection that can go on without a new event, or closes one that is done.
+    /// Queues a connection that can continue without a new event, or closes one that is finished.
     fn requeue(&mut self, now: Nanos, key: ClientKey) {
         let Some(client) = self.clients.get(key) else { return };
         if client.lingering.is_some() {
@@ -664,7 +664,7 @@ impl<S: Service> EventLoop<S> {
         }
         let connection = &client.connection;
         if connection.finished() {
-            // What TLS holds leaves first; the next writable edge brings us back.
+            // TLS must send its buffered bytes first. The next writable edge calls this again.
             if !client.socket.is_unsent() {
                 self.finish(now, key);
             }
@@ -689,7 +689,8 @@ impl<S: Service> EventLoop<S> {
         self.listener.end_pause(now);
     }
 
-    /// Carries out the node's effects; those of closing connections included.
+    /// Carries out the node's effects, including those that result from closing connections
+    /// meanwhile.
     fn carry_out(&mut self, now: Nanos) -> Result<(), ServerError> {
         while !self.effects.is_empty() {
             let mut effects = std::mem::take(&mut self.effects);
@@ -773,7 +774,7 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// Now and then: gives up on connections that are silent for too long.
+    /// Checks the timeouts of all connections, if a sweep is due.
     fn sweep(&mut self, now: Nanos) {
         if self.sweep_at.is_none_or(|at| at > now) {
             return;
@@ -825,8 +826,7 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// Prints the `ready` line once. While the node is not ready, the log says now and then what it
-    /// waits for.
+    /// Prints the `ready` line once. While the node is not ready, logs the reason periodically.
     fn announce(&mut self, now: Nanos) -> Result<(), ServerError> {
         if !self.service.is_ready() {
             self.explain(now);
@@ -859,7 +859,7 @@ impl<S: Service> EventLoop<S> {
         if self.stopping.is_asked() {
             self.explain_at = None;
         } else if self.explain_at.is_none_or(|at| at <= now) {
-            // The reason names what keeps other nodes from being reached.
+            // The reason includes why other nodes cannot be reached.
             self.service.set_links(self.peers.status(now), wall_ms());
             if self.explain_at.is_some()
                 && let Err(reason) = self.service.ready(now)
@@ -874,7 +874,8 @@ impl<S: Service> EventLoop<S> {
 /// Clients connect and disconnect all the time, so an error of a connection is logged for debugging
 /// only.
 fn log_failed(doing: &str, key: ClientKey, error: &io::Error) {
-    let (connection, error) = (key.number(), error.to_string());
+    let connection = key.number();
+    let error = error.to_string();
     log::debug!(
         "clients: a connection failed connection={connection} doing={doing} error={error:?}"
     );

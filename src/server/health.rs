@@ -1,8 +1,8 @@
 //! `beachd health`: asks the node on this machine whether it is alive. The health check of a
 //! container runs it.
 //!
-//! It asks for `/healthz`, as `curl` would. A node that has lost its quorum is alive: to restart it
-//! would not help.
+//! It asks for `/healthz`, as `curl` would. A node that has lost its quorum counts as alive,
+//! because a restart would not help.
 
 use beachdb_base::address::Address;
 use std::io::{self, Read, Write};
@@ -51,7 +51,7 @@ pub enum HealthError {
 pub fn run(args: &HealthArgs) -> Result<(), HealthError> {
     let http = &args.http;
     if http == "off" {
-        // A container engine would end a node that cannot be asked again and again.
+        // Otherwise a container engine would keep restarting a node whose HTTP port is off.
         return Ok(());
     }
     let answer =

@@ -1,28 +1,26 @@
 //! The HTTP port: pages for probes, scrapers, and people. The event loop serves it with everything
 //! else.
 //!
-//! | page | content | status |
+//! | Page | Content | Status |
 //! |---|---|---|
-//! | `/healthz` | the process is alive and its loop turns | 200 |
-//! | `/readyz` | whether the node has a leader and has caught up, and why not | 200, 503 |
-//! | `/status` | the node's status: the document of the STATUS opcode without the settings | 200 |
+//! | `/healthz` | The process is alive, and its loop runs | 200 |
+//! | `/readyz` | Whether the node has a leader and has caught up, and why not | 200, 503 |
+//! | `/status` | The document of the STATUS opcode, without the settings | 200 |
 //! | `/metrics` | Prometheus text | 200 |
 //!
-//! | file | content |
+//! | File | Content |
 //! |---|---|
-//! | `exchange` | one connection: requests in, answers out |
-//! | `request` | a request's bytes, and what is refused |
-//! | `page` | the pages, and the bytes of an answer |
+//! | `exchange` | One connection with its socket |
+//! | `request` | The checks of a request |
+//! | `page` | The pages, and the encoding of a reply |
 //!
 //! # Invariants
 //! - Answers come in the order of the requests. A connection gets one answer a turn, so a client
-//!   that sends many requests at once does not keep the loop.
-//! - At most [`MAX_HTTP_CONNECTIONS`] connections, which hold at most
-//!   [`MAX_HTTP_REQUEST_BYTES`](beachdb_base::limits::MAX_HTTP_REQUEST_BYTES) of input each, and
-//!   one read more. At the limit the connection makes room that has waited for its client the
-//!   longest.
-//! - An exchange that is not over after 5 s is cut. So is a connection that stays open without a
-//!   request for 75 s.
+//!   that sends many requests at once cannot block the loop.
+//! - There are at most [`MAX_HTTP_CONNECTIONS`] connections. Each holds at most
+//!   [`MAX_HTTP_REQUEST_BYTES`](beachdb_base::limits::MAX_HTTP_REQUEST_BYTES) of input, plus one
+//!   read. At the limit, the connection that has waited longest for its client is closed.
+//! - An exchange times out after 5 s. An open connection without a request times out after 75 s.
 //!
 //! The port changes nothing, and it is no data API. Keep it on loopback or a private network.
 
@@ -41,7 +39,7 @@ use std::net::SocketAddr;
 
 /// Connections accepted, and mostly answered, before peers and clients have their turn.
 const ACCEPTS_PER_TURN: usize = 16;
-/// Connections above the limit that are kept until they have read that there are too many.
+/// Connections above the limit that stay open until they have read their refusal.
 const MAX_REFUSED: usize = 8;
 
 /// What the pages show.
@@ -105,17 +103,19 @@ impl HttpPort {
         }
     }
 
-    /// Accepting failed and should be tried again: an event at the listener's token.
+    /// Whether accepting has failed. To retry, the caller passes an event with the listener's
+    /// token.
     pub const fn stalled(&self) -> bool {
         self.stalled
     }
 
-    /// There is more to do than one turn does: an event at the listener's token, in the next one.
+    /// Whether work is left for the next turn. The caller then passes an event with the listener's
+    /// token.
     pub const fn has_more(&self) -> bool {
         self.has_more || !self.waiting.is_empty()
     }
 
-    /// Cuts what has been going on for too long. Returns whether a connection is left.
+    /// Closes the connections that have timed out. Returns whether another sweep is needed.
     pub fn sweep(&mut self, now: Nanos) -> bool {
         for slot in &mut self.connections {
             if slot.as_ref().is_some_and(|exchange| exchange.deadline() <= now) {
@@ -126,13 +126,14 @@ impl HttpPort {
     }
 
     fn accept_all(&mut self, now: Nanos, registry: &Registry, pages: &dyn Pages) {
-        (self.stalled, self.has_more) = (false, false);
+        self.stalled = false;
+        self.has_more = false;
         for _ in 0..ACCEPTS_PER_TURN {
             let socket = match accept::next(|| self.listener.accept()) {
                 Ok(Some((socket, _))) => socket,
                 Ok(None) => return,
                 Err(e) => {
-                    // Mostly: no descriptor left. The next sweep or the next attempt tries again.
+                    // Usually no descriptor is left. The next sweep or the next event retries.
                     log::warn!("http: cannot accept connections error={:?}", e.to_string());
                     self.stalled = true;
                     return;
@@ -144,7 +145,7 @@ impl HttpPort {
             };
             match Exchange::new(socket, Token(self.token + 1 + free), now, registry) {
                 Ok(mut exchange) => {
-                    // The last places are for connections that only read that there are too many.
+                    // The last slots are for connections that only receive a refusal.
                     if free >= MAX_HTTP_CONNECTIONS {
                         exchange.refuse();
                     }
@@ -159,9 +160,9 @@ impl HttpPort {
         self.has_more = true;
     }
 
-    /// A free place. When only those for refusals are left, the connection that has waited for its
-    /// client the longest loses its own: no request has come on it, or the client has the answer
-    /// and does not close.
+    /// Finds a slot. If only the slots for refusals are free, it closes the connection that has
+    /// waited longest for its client. That client has sent no request, or has its reply and does
+    /// not close.
     fn find_place(&mut self) -> Option<usize> {
         let free = self.connections.iter().position(Option::is_none);
         if free.is_some_and(|free| free < MAX_HTTP_CONNECTIONS) {

@@ -37,7 +37,7 @@ impl InFlight {
         self.requests.len()
     }
 
-    /// How many that the server works on.
+    /// The number of requests that are not watches.
     pub fn working(&self) -> usize {
         self.requests.len() - self.watches
     }

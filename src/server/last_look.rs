@@ -1,7 +1,8 @@
-//! [`LastLook`]: what the end of the process may say of the data.
+//! [`LastLook`]: checks the data directory before the process reports its end.
 //!
-//! "Every acknowledged write is safe" is only said of files that are there. The node looks every
-//! second ([`beachdb_node`]); a failure may be the first sign of what happened since.
+//! The process may report that every acknowledged write is safe only if the files still exist. The
+//! node checks this every second ([`beachdb_node`]), but a fatal error may be the first sign of a
+//! later loss.
 
 use beachdb_env::{DirFate, Disk, HeldDir, os};
 use std::path::{Path, PathBuf};
@@ -11,13 +12,13 @@ use std::time::Duration;
 /// A disk that fails may never answer.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// Handles of the data directories, for a last check when the process ends with an error.
 pub(super) struct LastLook {
     dirs: Vec<(PathBuf, Arc<dyn HeldDir>)>,
 }
 
 impl LastLook {
-    /// Of an open data directory.
+    /// Takes the handles while the data directory is open.
     pub fn prepare(disk: &dyn Disk, data_dir: &Path) -> Self {
         let paths = [data_dir.to_path_buf(), data_dir.join("engine"), data_dir.join("raft")];
         let held = paths.into_iter().map(|path| disk.hold_dir(&path).map(|dir| (path, dir)));
@@ -25,7 +26,8 @@ impl LastLook {
         Self { dirs: dirs.unwrap_or_default() }
     }
 
-    /// Whether the acknowledged writes are safe. Takes [`PATIENCE`] at most.
+    /// Returns a sentence on whether the acknowledged writes are safe. It waits at most
+    /// [`PATIENCE`].
     pub fn words(self) -> String {
         match os::within(PATIENCE, move || fault(&self.dirs)) {
             Some(None) => "every acknowledged write is safe; start the node again to recover".to_owned(),
@@ -40,7 +42,7 @@ impl LastLook {
     }
 }
 
-/// Why nothing can be said of what is in these directories.
+/// Returns the reason why the data in these directories cannot be called safe, if there is one.
 fn fault(dirs: &[(PathBuf, Arc<dyn HeldDir>)]) -> Option<String> {
     if dirs.is_empty() {
         return Some("the data directory could not be examined".to_owned());

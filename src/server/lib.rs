@@ -1,34 +1,36 @@
 //! L5: the daemon: sockets, settings, signals, and the loops that each drive a
 //! [`node`](beachdb_node).
 //!
-//! | module | what |
+//! | Module | Content |
 //! |---|---|
-//! | [`config`] | flags, environment, file |
-//! | `regions`, `region_loop`, `budget` | one loop for each region, what they share, and the share of each |
-//! | `event_loop` | the mio loop: turns, fairness, bounds, timers, signals |
-//! | [`connection`] | one client connection as a state machine without a socket |
-//! | `link`, `transport` | a connection with its socket, with or without TLS |
-//! | `socket_batch` | one system call for the reads or writes of many sockets |
-//! | [`tls_config`] | certificates, and their reload |
-//! | `output`, `in_flight` | its unsent replies and unanswered requests |
-//! | `peers` | connections with the other nodes, and the messages on them |
-//! | `peer_link` | one connection between nodes as a state machine without a socket |
+//! | [`config`] | Flags, environment variables, and the config file |
+//! | `regions`, `region_loop`, `budget` | One loop for each region, and its share of the memory |
+//! | `event_loop` | The mio loop: turns, fairness, limits, timers, signals |
+//! | [`connection`] | One client connection and its protocol, without a socket |
+//! | `etcd` | The transports of etcd's API: HTTP/2 and HTTP/1.1 |
+//! | `client`, `transport` | A connection with its socket, with or without TLS |
+//! | `socket_batch` | One system call for the reads or writes of many sockets |
+//! | [`tls_config`] | Certificates, and their reload |
+//! | `output`, `in_flight` | The unsent replies and unanswered requests of a connection |
+//! | `peers` | The links to the other nodes, and the messages on them |
+//! | `peer_link` | One link, without a socket |
 //! | `http` | `/healthz /readyz /status /metrics` |
-//! | `reload`, `logging` | what SIGHUP changes; the log and its filter |
-//! | `request_records` | one record of each answered request: slow log, EXPLAIN, MONITOR |
-//! | `caller`, `refused_clients` | the user and the traffic of each connection; refused logins by user and cause |
-//! | `counters` | what the loop counts |
+//! | `http_framing` | HTTP/1.1 framing for `http` and `etcd` |
+//! | `reload`, `logging` | The reload after SIGHUP; the log and its filter |
+//! | `request_records` | One record of each answered request: slow log, EXPLAIN, MONITOR |
+//! | `caller`, `refused_clients` | The user and traffic of each connection; refused logins |
+//! | `counters` | The counters of the loop |
 //! | [`metrics`] | `/metrics`: the table of all metrics, and its encoder |
-//! | `service` | what the loop asks of the node |
-//! | `recorder` | the flight recorder's files, and what the loop adds to it |
-//! | [`health`] | the command `beachd health` |
-//! | [`recover`] | the command `beachd recover` |
-//! | [`rejoin`] | the command `beachd rejoin` |
-//! | [`restore`] | the commands `beachd restore` and `beachd verify` |
+//! | `service` | The loop's interface to the node |
+//! | `recorder` | The flight recorder's files, and the loop's events in it |
+//! | [`health`] | The command `beachd health` |
+//! | [`recover`] | The command `beachd recover` |
+//! | [`rejoin`] | The command `beachd rejoin` |
+//! | [`restore`] | The commands `beachd restore` and `beachd verify` |
 //!
-//! Architecture invariant: this is the only crate that uses mio, and with `client` the only one
-//! that knows sockets. It decides nothing about data: whatever it answers by itself, it answers
-//! because the bytes were no request, or because a bound of its own was reached.
+//! Architecture invariant: only this crate uses mio, and only this crate and the crate `client` use
+//! sockets. This crate decides nothing about data. It refuses a request only if the bytes are
+//! invalid, or if one of its own limits is reached.
 
 mod accept;
 mod budget;
@@ -94,7 +96,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// The loop waits for so long at most until stderr has taken the log, and stdout a line.
+/// The longest time that the loop waits for stderr to take the log, and for stdout to take a line.
 const STDOUT_PATIENCE: Duration = Duration::from_millis(100);
 
 /// Why the daemon ended, other than by a clean drain. Exit code 1.
@@ -113,13 +115,13 @@ pub enum ServerError {
     /// The loop's own descriptors failed.
     #[error("event loop: {0}")]
     Loop(#[from] io::Error),
-    /// There is no TLS with the certificates that were given.
+    /// TLS cannot be used with the given certificates.
     #[error(transparent)]
     Tls(#[from] TlsError),
     /// The data directory cannot be used.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// No data directory was made of the checkpoint.
+    /// The checkpoint could not be restored.
     #[error(transparent)]
     Restore(#[from] RestoreError),
     /// The node cannot promise durability any longer.
@@ -144,7 +146,7 @@ pub enum ServerError {
         /// The configured address.
         address: SocketAddr,
     },
-    /// The loop of a further region ended like this.
+    /// The loop of a further region has ended with an error.
     #[error("region {region}: {error}")]
     Region {
         /// The region.
@@ -152,17 +154,17 @@ pub enum ServerError {
         /// Why.
         error: Box<Self>,
     },
-    /// A node that had served ended like this; what that means for its data, and what to do.
+    /// A running node has ended with an error.
     #[error("{error}; {advice}")]
     Ended {
         /// Why.
         error: Box<Self>,
-        /// For people.
+        /// What the error means for the data, and what to do next.
         advice: String,
     },
 }
 
-/// What comes after such an end of a node.
+/// The advice that follows the error of a running node.
 fn what_to_do(error: &ServerError, look: LastLook) -> String {
     let fatal = if let ServerError::Fatal(fatal) = error { Some(fatal) } else { None };
     if fatal.is_some_and(FatalError::is_lost_data_dir) {
@@ -183,7 +185,8 @@ fn what_to_do(error: &ServerError, look: LastLook) -> String {
 /// Runs the daemon until it is stopped. `Ok` after a clean drain.
 ///
 /// Ports are opened before the data directory is touched, and the `ready` line is printed on stdout
-/// when the node takes requests. `restore`: what a new data directory is made of first.
+/// when the node takes requests. With `restore`, the data directory is first created from a
+/// checkpoint.
 ///
 /// The process must end afterwards: helper threads may still be at work, and the data directory
 /// stays locked.
@@ -195,23 +198,25 @@ pub fn run(reloader: Reloader, restore: Option<&RestoreArgs>) -> Result<(), Serv
 }
 
 fn serve(reloader: Reloader, restore: Option<&RestoreArgs>) -> Result<(), ServerError> {
-    // First of all, who stops a node that has not begun to serve need not wait. Without a handler
-    // these do nothing to the first process of a container.
+    // 1. Until the node serves, SIGTERM and SIGINT end the process at once. They need a handler for
+    //    that, because the first process of a container would ignore them.
     let is_starting = Arc::new(AtomicBool::new(true));
     for signal in [SIGTERM, SIGINT] {
-        // A new data directory that was not finished is no success.
+        // An unfinished restore must not exit with success.
         let exit_code = if restore.is_some() { 128 + signal } else { 0 };
         flag::register_conditional_shutdown(signal, exit_code, Arc::clone(&is_starting))?;
     }
-    // What is asked for while the node recovers must not end it.
+    // SIGHUP and SIGUSR1 must not end the recovery. They wait for the first turn.
     let signals = Signals::new([SIGHUP, SIGUSR1])?;
-    let (config, disk) = (&reloader.config().clone(), reloader.disk());
+    let config = &reloader.config().clone();
+    let disk = reloader.disk();
     let process = Process {
         descriptors: process::raise_descriptor_limit(),
         on_terminal: io::stdin().is_terminal(),
         compactions: LaneLimit::new(Lane::Compact, os::cores() / 2),
         lacks_ready_line: AtomicBool::new(false),
     };
+    // 2. Bind the ports before the data directory is touched, so that a port in use fails fast.
     let at = Addresses { listen: config.listen, peer: config.peer_listen, http: config.http };
     let first = Unopened::bind(&process, &reloader, at, signals)?;
     let bound = first.ports.addresses()?;
@@ -222,10 +227,12 @@ fn serve(reloader: Reloader, restore: Option<&RestoreArgs>) -> Result<(), Server
     first.certificates.warn_of_expiry(os::wall_clock());
     warn_of_little_memory(config, memory_limit(&*disk));
     warn_of_open_ports(config);
+    // 3. A restore needs the advertised addresses, because it writes the new membership.
     if let Some(args) = restore {
         restore::before_start(args, config, &advertised, Arc::clone(&disk))?;
     }
 
+    // 4. Start a thread for each further region. The first region runs in this thread.
     let dir = config.get(&settings::DATA_DIR);
     // `Node::open` reports what is wrong with any other directory.
     let has_first = !matches!(Home::read(&*disk, &dir), Ok(Home::Removed));
@@ -235,7 +242,8 @@ fn serve(reloader: Reloader, restore: Option<&RestoreArgs>) -> Result<(), Server
     let first = has_first.then_some(first);
     regions.start(&beachdb_node::hosted(&*disk, &dir)?, &reloader)?;
     if let Some(first) = first {
-        let (cluster_id, formation) = (config.get(&settings::CLUSTER_ID), config.formation.clone());
+        let cluster_id = config.get(&settings::CLUSTER_ID);
+        let formation = config.formation.clone();
         let place = Place { further: None, dir, cluster_id, advertised, formation };
         first.run(&regions, place, reloader, started)?;
     } else {
@@ -243,6 +251,7 @@ fn serve(reloader: Reloader, restore: Option<&RestoreArgs>) -> Result<(), Server
         beachdb_node::clear_removed(&*disk, &dir)?;
         started();
     }
+    // 5. Wait until the other regions have drained too.
     regions.wait(config.get(&settings::DRAIN_TIMEOUT))
 }
 
@@ -270,8 +279,8 @@ fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// What was given, or where it listens; nothing if that is every address of the machine, or a port
-/// yet to be picked.
+/// The configured address, or else the listen address. The result is empty if the node listens on
+/// every address, or if its port is not chosen yet.
 fn advertised(given: Option<&String>, listen: SocketAddr) -> String {
     match given {
         Some(given) => given.clone(),
@@ -280,7 +289,7 @@ fn advertised(given: Option<&String>, listen: SocketAddr) -> String {
     }
 }
 
-/// Says so when the settings let the node take more memory than there is: it may be killed then.
+/// Warns if the settings allow more memory than is available, because the node may then be killed.
 fn warn_of_little_memory(config: &Config, memory: Option<u64>) {
     let written = config.get(&settings::MEMTABLE_SIZE) * (1 + MAX_FROZEN_MEMTABLES as u64);
     let wanted = written + config.get(&settings::CACHE) + config.get(&settings::REQUEST_MEMORY);
@@ -296,8 +305,8 @@ fn warn_of_little_memory(config: &Config, memory: Option<u64>) {
     }
 }
 
-/// As many connections as asked for, or as the descriptors allow beside log segments and tables.
-/// Regions share the descriptors.
+/// The configured number of connections, or fewer if the descriptors do not suffice for them, the
+/// log segments, and the sstables. Regions share the descriptors.
 fn connections_within(wanted: usize, descriptors: u64, regions: usize) -> usize {
     let descriptors = descriptors / regions.max(1) as u64;
     let reserved = config::RESERVED_DESCRIPTORS.min(descriptors / 4);
@@ -311,11 +320,12 @@ fn connections_within(wanted: usize, descriptors: u64, regions: usize) -> usize 
     room.min(wanted)
 }
 
-/// A line on stdout. One that is closed is no reason to stop serving, nor one that takes nothing:
-/// then a thread waits for it.
+/// Prints a line on stdout. The node keeps serving if stdout is closed or blocked. In the latter
+/// case, a thread waits for it.
 fn print_line(line: String) {
     let print = move || {
-        // Who waits for this line may look into the log then. The same terminal may take neither.
+        // A reader of this line may look at the log next. The flush is in this thread, because one
+        // blocked terminal may serve both streams.
         log::logger().flush();
         let mut out = io::stdout().lock();
         if let Err(e) = writeln!(out, "{line}").and_then(|()| out.flush()) {

@@ -1,13 +1,13 @@
 //! The process log on stderr. Its filter can change while the daemon runs, no place in the source
 //! can flood it, and no request waits for it.
 //!
-//! A line of the log says one event: `area: what happened key=value key="a value of several
-//! words"`. The words are always the same for the same event, so that they can be searched for;
-//! what differs is in the fields. Never a key or value of the database. `tests/layering.rs` looks
-//! at every line in the source.
+//! Each line reports one event: `area: what happened key=value key="a value of several words"`. The
+//! text of an event is constant, so that it can be searched for, and the fields have the details.
+//! No line contains a key or a value from the database. `tests/layering.rs` checks every log call
+//! in the source.
 //!
-//! From one place in the source at most [`LINES`] lines are written in [`WINDOW_NS`]. The number of
-//! the suppressed ones is logged before the next line of any place. `debug` and `trace` are not
+//! Each log call in the source writes at most [`LINES`] lines in [`WINDOW_NS`]. The number of
+//! suppressed lines is logged before the next line of any call. `debug` and `trace` are not
 //! limited.
 //!
 //! A separate thread writes the lines ([`Lines`]), because stderr can block for any length of time:
@@ -29,15 +29,15 @@ use std::time::Duration;
 
 /// Lines of one place that are written in a window.
 const LINES: u64 = 20;
-/// From the first line of a place on, for so long its lines are counted.
+/// The length of a window. It begins with the first line of a log call.
 const WINDOW_NS: u64 = 10_000_000_000;
 /// Lines that wait for stderr. If the buffer is full, the next line waits until half of the lines
 /// are written, for at most [`PATIENCE`]. After that it is dropped, as are all further lines until
 /// half of them are written.
 const WAITING_LINES: usize = 1_024;
-/// See [`WAITING_LINES`].
+/// The longest time that a line waits for room in the buffer.
 const PATIENCE: Duration = Duration::from_millis(100);
-/// Who ends the process waits for so long at most until the last lines are taken.
+/// The longest time that the end of the process waits for the last lines to be written.
 const LAST_LINES: Duration = Duration::from_secs(2);
 
 thread_local! {
@@ -61,7 +61,7 @@ struct Shared {
 }
 
 impl Logging {
-    /// Makes it the log of the process.
+    /// Installs the log of the process.
     ///
     /// # Errors
     /// There is one already.
@@ -79,7 +79,7 @@ impl Logging {
         Self(Arc::new(Shared { clock, lines, logger, repeats: Mutex::default() }))
     }
 
-    /// From now on this is logged, which `check` has found good.
+    /// Replaces the filter. `check` must have accepted it.
     pub fn set_filter(&self, filter: &str) {
         let logger = logger(filter, &self.0.lines);
         let most = logger.filter();
@@ -122,7 +122,7 @@ impl Log for Logging {
         if !logger.matches(record) {
             return;
         }
-        let (is_said, over) = self.repeats(|repeats, now| {
+        let (is_written, over) = self.repeats(|repeats, now| {
             let over = repeats.over(now);
             let place = Place::of(record).filter(|_| record.level() <= Level::Info);
             (place.is_none_or(|place| repeats.note(now, place, record)), over)
@@ -153,7 +153,7 @@ impl Log for Logging {
             );
         }
         match REGION.get() {
-            _ if !is_said => {}
+            _ if !is_written => {}
             None => logger.log(record),
             Some(region) => logger.log(
                 &Record::builder()
@@ -176,13 +176,13 @@ impl Log for Logging {
 struct Lines {
     jobs: Arc<dyn Jobs>,
     clock: Arc<dyn Clock>,
-    /// Half of them were not written in time, nor are they now.
+    /// A wait for room has timed out, and more than half of the lines are still waiting.
     is_stuck: bool,
     lost: Arc<AtomicU64>,
 }
 
 impl Lines {
-    /// `jobs` are for nothing else.
+    /// The caller must not use `jobs` for anything else.
     fn new(jobs: Arc<dyn Jobs>, clock: Arc<dyn Clock>) -> Self {
         Self { jobs, clock, is_stuck: false, lost: Arc::default() }
     }
@@ -193,7 +193,7 @@ impl Lines {
         self.jobs.outstanding()
     }
 
-    /// Waits until no more than `most` wait. Whether that was in time.
+    /// Waits until at most `most` lines are waiting. Returns false after a timeout.
     fn wait_until(&self, most: usize, patience: Duration) -> bool {
         let until = self.clock.now().plus(patience.as_nanos() as u64);
         while self.waiting() > most {
@@ -206,10 +206,12 @@ impl Lines {
         true
     }
 
-    /// How many were lost; told once, when there is room to say so.
+    /// Returns the number of dropped lines and resets it. Returns 0 while the buffer has no room to
+    /// report them.
     fn take_lost(&self) -> u64 {
-        let may_tell = self.lost.load(Ordering::Relaxed) > 0 && self.waiting() <= WAITING_LINES / 2;
-        if may_tell { self.lost.swap(0, Ordering::Relaxed) } else { 0 }
+        let may_report =
+            self.lost.load(Ordering::Relaxed) > 0 && self.waiting() <= WAITING_LINES / 2;
+        if may_report { self.lost.swap(0, Ordering::Relaxed) } else { 0 }
     }
 }
 
@@ -287,7 +289,7 @@ impl Repeats {
 }
 
 fn logger(filter: &str, lines: &Lines) -> env_logger::Logger {
-    // Of what takes the lines it does not know whether it has colors.
+    // `env_logger` cannot tell whether our writer supports colors.
     let knows_colors = std::env::var_os("TERM").is_some_and(|term| term != "dumb")
         && std::env::var_os("NO_COLOR").is_none();
     let has_colors = knows_colors && io::stderr().is_terminal();
@@ -299,8 +301,7 @@ fn logger(filter: &str, lines: &Lines) -> env_logger::Logger {
         .build()
 }
 
-/// Whether it is a filter: `LEVEL` or `MODULE=LEVEL`, several with commas between; empty parts mean
-/// nothing.
+/// Checks a filter: a comma-separated list of `LEVEL` or `MODULE=LEVEL`. Empty parts are ignored.
 ///
 /// # Errors
 /// What is wrong with it, in words.
@@ -383,7 +384,7 @@ mod tests {
             assert_eq!(lines.write(b"").unwrap(), 0);
         }
         for _ in 0..10 {
-            // One is taken while two come.
+            // One line is written for every two that are logged.
             sim.jobs.run_lane(Lane::Maintenance);
             assert_eq!((lines.write(b"").unwrap(), lines.write(b"").unwrap()), (0, 0));
         }
@@ -413,7 +414,8 @@ mod tests {
     #[test]
     fn one_place_writes_so_many_lines_and_then_how_many_more_there_were() {
         let mut repeats = Repeats::default();
-        let (busy, quiet) = (Place { module: "a", line: 7 }, Place { module: "a", line: 9 });
+        let busy = Place { module: "a", line: 7 };
+        let quiet = Place { module: "a", line: 9 };
         let at = |s: u64| Nanos(s * 1_000_000_000);
         let record = &Record::builder().args(format_args!("disk: slow")).build();
         let said = (0..332).filter(|_| repeats.note(at(1), busy, record)).count();

@@ -53,7 +53,7 @@ struct Failures {
     last_at: Nanos,
 }
 
-/// See the module.
+/// The recent login failures of each address, and the logins that wait because of them.
 #[derive(Default)]
 pub(crate) struct LoginDelays {
     failures: BTreeMap<IpAddr, Failures>,
@@ -141,7 +141,8 @@ mod tests {
 
     #[test]
     fn failures_delay_one_address_for_a_while() {
-        let (mut delays, now) = (LoginDelays::default(), Nanos::ZERO);
+        let mut delays = LoginDelays::default();
+        let now = Nanos::ZERO;
         for conn in 0..3 {
             assert_eq!(arrive(&mut delays, now, (conn, HERE), "app"), LoginStep::Check);
             delays.failed(now, HERE);
@@ -156,7 +157,8 @@ mod tests {
 
     #[test]
     fn parallel_guesses_are_bounded_for_each_name() {
-        let (mut delays, now) = (LoginDelays::default(), Nanos::ZERO);
+        let mut delays = LoginDelays::default();
+        let now = Nanos::ZERO;
         (0..3).for_each(|_| delays.failed(now, HERE));
         let steps = (0..100).map(|conn| arrive(&mut delays, now, (conn, HERE), "app"));
         assert_eq!(steps.filter(|step| *step == LoginStep::Delay).count(), MAX_WAITING);

@@ -26,7 +26,7 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    /// Of the replica `own` in `dir`. Blocks.
+    /// Finds the host of the replica `own` in `dir`. This call blocks.
     pub fn of(disk: &dyn Disk, dir: &Path, own: &Identity) -> Self {
         let flags =
             |of: &Identity| format!(" --node-id {} --cluster-id {}", of.node_id, of.cluster_id);
@@ -38,7 +38,8 @@ impl Host {
             let region = is_split.then_some(region);
             return Self { root: dir.into(), region, flags: flags(own), warning: String::new() };
         };
-        let (shown, dir) = (root.display(), dir.display());
+        let shown = root.display();
+        let dir = dir.display();
         let (flags, warning) = match Home::read(disk, &root) {
             Ok(Home::Replica(first)) => {
                 let name = region.first_name(&own.cluster_id);

@@ -9,12 +9,12 @@
 //! is neither copied to grow nor kept once a part of it is sent. One vectored write sends up to
 //! [`MAX_SLICES`] chunks.
 //!
-//! Bytes are sent in the order in which they were appended. So a reply is sent when the total of
-//! sent bytes reaches what the total of appended bytes was after it. Refusals and text help are in
-//! both totals, although no request is followed for them.
+//! Bytes are sent in the order in which they were appended. A reply is therefore sent when the
+//! total of sent bytes reaches the reply's end position. Refusals and text help count in these
+//! positions, although no request is tracked for them.
 //!
 //! Invariants: `len` is the number of unsent bytes; `sent` counts inside the front chunk; no empty
-//! chunk is queued. It does not know limits: whoever fills it asks [`Output::len`].
+//! chunk is queued. The caller enforces the limits, with [`Output::len`].
 
 use super::request_records::RequestRecord;
 use beachdb_base::Nanos;
@@ -42,8 +42,8 @@ pub struct Output {
     len: usize,
     /// Bytes sent since the connection was last idle.
     total_sent: u64,
-    /// Requests whose replies are not sent completely, each with the `total_sent` at which its
-    /// reply is.
+    /// The requests whose replies are not fully sent, each with the value of `total_sent` at the
+    /// end of its reply.
     followed: VecDeque<(u64, RequestRecord)>,
 }
 
@@ -96,8 +96,8 @@ impl Output {
         Ok(true)
     }
 
-    /// The reply to this request was appended last. False if it is not followed, because
-    /// `MAX_FOLLOWED_REPLIES` others are.
+    /// Tracks the request whose reply was appended last. Returns false if `MAX_FOLLOWED_REPLIES`
+    /// requests are tracked already.
     pub fn follow(&mut self, request: &RequestRecord) -> bool {
         let has_room = self.followed.len() < MAX_FOLLOWED_REPLIES;
         if has_room {
@@ -140,7 +140,7 @@ impl Output {
         to.write_vectored(&slices[..used])
     }
 
-    /// So many bytes of the front were sent.
+    /// Removes `wrote` sent bytes from the front.
     pub fn advance(&mut self, wrote: usize) {
         self.len -= wrote;
         self.total_sent += wrote as u64;
@@ -258,7 +258,7 @@ mod tests {
             out
         };
         follow(&mut output, 10, request(1, 1));
-        // Between the two the connection said 5 bytes by itself.
+        // Between the two replies, the connection writes 5 bytes that belong to no request.
         output.append(|out| out.extend_from_slice(b"hello"));
         follow(&mut output, 20, request(2, 2));
         assert_eq!(out(&mut output, 9, 50), []);
@@ -270,7 +270,7 @@ mod tests {
         assert_eq!(out(&mut output, 1, 90), [(5, 20, 20)]);
         output.trim();
         assert_eq!(output.followed.capacity(), 0);
-        // A client that does not read: no more than so many are followed.
+        // The number of tracked requests is limited if the client does not read.
         (0..MAX_FOLLOWED_REPLIES as u64).for_each(|id| follow(&mut output, 1, request(id, 90)));
         assert!(!output.follow(&request(6, 90)));
     }

@@ -10,16 +10,16 @@
 //! that it accepted.
 //!
 //! # Invariants
-//! - Nothing is sent before the handshake is complete, but HELLO. An unexpected frame is refused:
-//!   the other side receives the reason, and the connection ends.
-//! - A dialed link that hears no PONG for [`DEAD_NS`] is dead, unless the peer takes bytes
-//!   meanwhile; an accepted one on which nothing arrives for [`SILENT_NS`] as well. So a peer that
-//!   vanished without a word is noticed on both sides.
-//! - A frame that does not end is given up ([`inbox`]): who drips bytes holds no memory for long.
+//! - Only HELLO is sent before the handshake is complete. An unexpected frame is refused: the other
+//!   side receives the reason, and the connection ends.
+//! - A dialed link is dead after [`DEAD_NS`] without a PONG, unless the peer reads bytes in that
+//!   time. An accepted link is dead after [`SILENT_NS`] without input. Both sides therefore notice
+//!   a peer that has vanished.
+//! - An incomplete frame has a time limit ([`inbox`]), so a slow sender cannot hold memory for
+//!   long.
 //! - Unsent bytes and half-received frames are bounded ([`outbound`], [`inbox`]).
 //!
-//! What it does not do: it knows no sockets, no other links, and nothing of what raft means by its
-//! messages.
+//! This module knows nothing of sockets, of other links, or of the meaning of Raft's messages.
 
 mod inbox;
 mod outbound;
@@ -36,23 +36,23 @@ use inbox::Inbox;
 use outbound::Outbound;
 use std::io::{self, Write};
 
-/// No frame of a handshake is longer, nor any that the dialed side sends. So a stranger cannot make
-/// this node hold more memory.
+/// The longest frame of a handshake, and the longest that the dialed side sends. This limits the
+/// memory that an unknown node can occupy.
 const MAX_HANDSHAKE_BYTES: usize = 4 << 10;
 /// From the first byte of a connection to the end of its handshake.
 pub const HANDSHAKE_NS: u64 = 3_000_000_000;
-/// A dialed link asks for a sign of life this often.
+/// A dialed link sends a PING this often.
 const PING_NS: u64 = 1_000_000_000;
-/// Without one for this long it is dead.
+/// A dialed link is dead after this long without a PONG.
 const DEAD_NS: u64 = 3_000_000_000;
 /// An accepted link on which nothing arrives for this long is dead.
 const SILENT_NS: u64 = 10_000_000_000;
-/// How long the last words of a link have to leave.
+/// The time that a closing link has to send its last bytes.
 const CLOSING_NS: u64 = 1_000_000_000;
-/// A link whose oldest bytes wait, or whose PONG is late, for this long is called slow.
+/// A link counts as slow if its oldest bytes or its PING have waited this long.
 const SLOW_NS: u64 = 1_000_000_000;
-/// [`Heard::Part`] is reported at most this often; no election timeout is shorter than five times
-/// that.
+/// [`Received::Part`] is reported at most this often. Every election timeout is at least five times
+/// as long.
 const PART_NS: u64 = 10_000_000;
 /// After a message had to be dropped, a link is called slow for this long.
 const SLOW_AFTER_DROP_NS: u64 = 10_000_000_000;
@@ -65,9 +65,9 @@ const NOT_FOR_TEXT: &[u8] =
 /// Who opened the connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Side {
-    /// We did: we send.
+    /// This node dialed, and sends the messages.
     Dialed,
-    /// The peer did: we receive.
+    /// The peer dialed, and this node receives the messages.
     Accepted,
 }
 
@@ -75,30 +75,31 @@ pub enum Side {
 enum Stage {
     /// Waiting for HELLO or its reply.
     Greeting,
-    /// HELLO is being judged.
+    /// `peers` has yet to accept or refuse the HELLO.
     Judging,
     /// The handshake is complete.
     Up,
-    /// The last words are on their way out.
+    /// The link sends its last bytes.
     Closing,
 }
 
-/// What was heard on a link, for `peers` to judge or to hand on.
+/// An event on a link, which `peers` handles or passes to the node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Heard {
+pub enum Received {
     /// The peer dialed us: answer with [`PeerLink::welcome`] or [`PeerLink::refuse`].
     Hello(PeerHello),
     /// The peer answered our HELLO: the link is up.
     Welcome(PeerWelcome),
-    /// What the peer answers to PING.
+    /// The peer's reply to PING.
     Pong(PeerPong),
     /// The first members of this cluster.
     Begin(ClusterUid, Membership),
-    /// What follows is of this cluster.
+    /// The following messages belong to this cluster.
     Cluster(ClusterUid),
     /// A message of raft.
     Message(Term, PeerMessage),
-    /// A part of a large frame. A sign of life of the peer may be waiting after it.
+    /// A part of a large frame has arrived. The peer's next heartbeat may be waiting after that
+    /// frame.
     Part,
 }
 
@@ -108,7 +109,7 @@ pub enum Broken {
     /// The peer refused us.
     #[error("refused: {0}")]
     Refused(ErrorReply),
-    /// It said something that does not belong there.
+    /// The peer sent an unexpected or invalid frame.
     #[error("{0}")]
     Nonsense(String),
     /// It was silent for too long.
@@ -116,7 +117,7 @@ pub enum Broken {
     Silent(&'static str),
 }
 
-/// See the module.
+/// One end of a link: its handshake, its liveness checks, and its buffers.
 #[derive(Debug)]
 pub struct PeerLink {
     side: Side,
@@ -128,15 +129,15 @@ pub struct PeerLink {
     heard_at: Nanos,
     /// The peer's socket did not take everything at the last write.
     blocked: bool,
-    /// When it last took bytes since then, or when that began.
+    /// When the blocked socket last took bytes, or when it became blocked.
     moved_at: Nanos,
-    part_told_at: Nanos,
+    part_reported_at: Nanos,
     ping_at: Nanos,
     /// The PING without a PONG so far.
     asked_at: Option<Nanos>,
     round_trip_ns: Option<u64>,
     dropped_at: Option<Nanos>,
-    /// What PING is answered.
+    /// The reply to PING.
     pong: PeerPong,
 }
 
@@ -151,7 +152,7 @@ impl PeerLink {
             heard_at: now,
             blocked: false,
             moved_at: now,
-            part_told_at: now,
+            part_reported_at: now,
             ping_at: now.plus(PING_NS),
             asked_at: None,
             round_trip_ns: None,
@@ -160,25 +161,25 @@ impl PeerLink {
         }
     }
 
-    /// We dial: HELLO is the first thing to send.
+    /// A link that this node dials. HELLO is its first frame.
     pub fn dialed(now: Nanos, hello: PeerHello) -> Self {
         let mut link = Self::new(now, Side::Dialed);
-        link.say(now, &PeerFrame::Hello(hello));
+        link.send_control(now, &PeerFrame::Hello(hello));
         link
     }
 
-    /// Somebody dialed us.
+    /// A link that this node has accepted.
     pub fn accepted(now: Nanos) -> Self {
         Self::new(now, Side::Accepted)
     }
 
-    /// Bytes arrived. Decoded messages are appended to `heard`. After an error the link sends its
-    /// unsent frames and ends.
+    /// Bytes arrived. Decoded messages are appended to `received`. After an error the link sends
+    /// its unsent frames and ends.
     pub fn receive(
         &mut self,
         now: Nanos,
         fresh: &[u8],
-        heard: &mut Vec<Heard>,
+        received: &mut Vec<Received>,
     ) -> Result<(), Broken> {
         if self.stage == Stage::Closing {
             return Ok(());
@@ -190,7 +191,7 @@ impl PeerLink {
             && self.stage == Stage::Greeting
             && self.inbox.first_byte().is_some_and(|byte| byte != 0)
         {
-            self.last_words(now, |out| out.extend_from_slice(NOT_FOR_TEXT));
+            self.close_with_text(now, |out| out.extend_from_slice(NOT_FOR_TEXT));
             return Err(Broken::Nonsense("it does not speak a protocol of BeachDB".into()));
         }
         loop {
@@ -198,9 +199,9 @@ impl PeerLink {
                 Ok(Some(frame)) => frame,
                 Ok(None) if self.inbox.need() <= self.frame_limit() => {
                     let is_large = self.inbox.need() > inbox::BLOCK_BYTES;
-                    if is_large && now.since(self.part_told_at) >= PART_NS {
-                        self.part_told_at = now;
-                        heard.push(Heard::Part);
+                    if is_large && now.since(self.part_reported_at) >= PART_NS {
+                        self.part_reported_at = now;
+                        received.push(Received::Part);
                     }
                     return Ok(());
                 }
@@ -218,18 +219,18 @@ impl PeerLink {
                 Ok(frame) => frame,
                 Err(e) => return Err(self.nonsense(now, e.reply())),
             };
-            self.take(now, frame, heard)?;
+            self.take(now, frame, received)?;
         }
     }
 
-    /// The connecting node does not use TLS, but this port requires it: replies with an error.
-    /// `first`: its first byte.
+    /// Refuses a node that does not use TLS on a port that requires it. `first` is the first byte
+    /// that it sent.
     pub fn ask_for_tls(&mut self, now: Nanos, first: u8) -> Broken {
         if self.stage == Stage::Closing {
             return Broken::Nonsense("it was already refused".into());
         }
         if first != 0 {
-            self.last_words(now, |out| out.extend_from_slice(NOT_FOR_TEXT));
+            self.close_with_text(now, |out| out.extend_from_slice(NOT_FOR_TEXT));
             return Broken::Nonsense("it does not speak a protocol of BeachDB".into());
         }
         let what = "this node requires TLS from other nodes, but the connecting node does not use it: start every node with \
@@ -246,37 +247,42 @@ impl PeerLink {
         }
     }
 
-    fn take(&mut self, now: Nanos, frame: PeerFrame, heard: &mut Vec<Heard>) -> Result<(), Broken> {
+    fn take(
+        &mut self,
+        now: Nanos,
+        frame: PeerFrame,
+        received: &mut Vec<Received>,
+    ) -> Result<(), Broken> {
         match (self.side, self.stage, frame) {
             (Side::Accepted, Stage::Greeting, PeerFrame::Hello(hello)) => {
                 self.stage = Stage::Judging;
-                heard.push(Heard::Hello(hello));
+                received.push(Received::Hello(hello));
             }
             (Side::Dialed, Stage::Greeting, PeerFrame::Welcome(welcome)) => {
                 self.enter(now, Stage::Up);
-                heard.push(Heard::Welcome(welcome));
+                received.push(Received::Welcome(welcome));
             }
             (Side::Dialed, _, PeerFrame::Refused(error)) => return Err(Broken::Refused(error)),
             (Side::Dialed, Stage::Up, PeerFrame::Pong(pong)) => {
                 if let Some(asked_at) = self.asked_at.take() {
                     self.round_trip_ns = Some(now.since(asked_at));
                 }
-                heard.push(Heard::Pong(pong));
+                received.push(Received::Pong(pong));
             }
             (Side::Accepted, Stage::Up, PeerFrame::Ping) => {
                 // A peer that does not read the replies needs no further ones.
                 if self.unsent() < MAX_HANDSHAKE_BYTES {
-                    self.say(now, &PeerFrame::Pong(self.pong));
+                    self.send_control(now, &PeerFrame::Pong(self.pong));
                 }
             }
             (Side::Accepted, Stage::Up, PeerFrame::Begin(cluster, members)) => {
-                heard.push(Heard::Begin(cluster, members));
+                received.push(Received::Begin(cluster, members));
             }
             (Side::Accepted, Stage::Up, PeerFrame::Cluster(cluster)) => {
-                heard.push(Heard::Cluster(cluster));
+                received.push(Received::Cluster(cluster));
             }
             (Side::Accepted, Stage::Up, PeerFrame::Raft(term, message)) => {
-                heard.push(Heard::Message(term, message));
+                received.push(Received::Message(term, message));
             }
             (_, _, frame) => {
                 let opcode = frame.opcode();
@@ -303,43 +309,44 @@ impl PeerLink {
     /// The peer may send us messages.
     pub fn welcome(&mut self, now: Nanos, welcome: PeerWelcome) {
         self.enter(now, Stage::Up);
-        self.say(now, &PeerFrame::Welcome(welcome));
+        self.send_control(now, &PeerFrame::Welcome(welcome));
     }
 
-    /// What PING is answered from now on.
+    /// Sets the reply to future PINGs.
     pub const fn set_pong(&mut self, pong: PeerPong) {
         self.pong = pong;
     }
 
     /// Sends the peer the reason for the refusal; then the link ends.
     pub fn refuse(&mut self, now: Nanos, error: ErrorReply) {
-        // What a dialer could say is no answer to anything.
+        // The dialing side sends no refusal, because it has no request to answer.
         if self.side == Side::Accepted {
-            self.say(now, &PeerFrame::Refused(error));
+            self.send_control(now, &PeerFrame::Refused(error));
         }
         self.enter(now, Stage::Closing);
     }
 
-    fn last_words(&mut self, now: Nanos, text: impl FnOnce(&mut Vec<u8>)) {
-        let said = self.out.push(Class::Urgent, NOT_FOR_TEXT.len(), |out| {
+    fn close_with_text(&mut self, now: Nanos, text: impl FnOnce(&mut Vec<u8>)) {
+        let queued = self.out.push(Class::Urgent, NOT_FOR_TEXT.len(), |out| {
             text(out);
             true
         });
-        if said.is_err() {
+        if queued.is_err() {
             log::debug!("peers: no room for the last message on a connection");
         }
         self.enter(now, Stage::Closing);
     }
 
     fn enter(&mut self, now: Nanos, stage: Stage) {
-        (self.stage, self.since) = (stage, now);
+        self.stage = stage;
+        self.since = now;
         if stage == Stage::Closing {
             self.inbox = Inbox::default();
         }
     }
 
-    /// A frame of the handshake, or a sign of life.
-    fn say(&mut self, now: Nanos, frame: &PeerFrame) {
+    /// Queues a handshake frame, a PING, or a PONG.
+    fn send_control(&mut self, now: Nanos, frame: &PeerFrame) {
         if let Err(why) = self.send(now, Class::Urgent, 1_024, frame) {
             log::debug!(
                 "peers: a frame was not sent opcode={:#04x} reason={why:?}",
@@ -348,7 +355,7 @@ impl PeerLink {
         }
     }
 
-    /// A frame of about `weight` bytes. Dropped when too much waits.
+    /// Queues a frame of about `weight` bytes. The frame is dropped if too many bytes are unsent.
     pub fn send(
         &mut self,
         now: Nanos,
@@ -363,7 +370,7 @@ impl PeerLink {
         sent
     }
 
-    /// Time passed: asks for a sign of life, or finds that there is none.
+    /// Sends a PING when one is due. Returns an error if the link has timed out.
     pub fn tick(&mut self, now: Nanos) -> Result<(), Broken> {
         if self.deadline() <= now {
             return Err(Broken::Silent(match (self.side, self.stage) {
@@ -380,20 +387,20 @@ impl PeerLink {
         if self.side == Side::Dialed && self.stage == Stage::Up && self.ping_at <= now {
             self.ping_at = now.plus(PING_NS);
             self.asked_at.get_or_insert(now);
-            self.say(now, &PeerFrame::Ping);
+            self.send_control(now, &PeerFrame::Ping);
         }
         Ok(())
     }
 
-    /// When it is given up if nothing happens.
+    /// When the link times out if nothing happens.
     fn deadline(&self) -> Nanos {
         let silent = match (self.side, self.stage) {
             (_, Stage::Closing) => return self.since.plus(CLOSING_NS),
             (_, Stage::Greeting | Stage::Judging) => return self.since.plus(HANDSHAKE_NS),
             (Side::Dialed, Stage::Up) => match self.asked_at {
                 None => Nanos::MAX,
-                // A peer that takes what waited lives, too: its answer comes when it has read up to
-                // the question.
+                // A peer that reads the backlog is alive. Its PONG follows after it has read up to
+                // the PING.
                 Some(at) => at.max(self.moved_at).plus(DEAD_NS),
             },
             (Side::Accepted, Stage::Up) => self.heard_at.plus(SILENT_NS),
@@ -401,7 +408,7 @@ impl PeerLink {
         silent.min(self.inbox.deadline())
     }
 
-    /// When [`PeerLink::tick`] is wanted.
+    /// When [`PeerLink::tick`] must be called next.
     pub fn next_deadline(&self) -> Nanos {
         match (self.side, self.stage) {
             (Side::Dialed, Stage::Up) => self.deadline().min(self.ping_at),
@@ -409,7 +416,7 @@ impl PeerLink {
         }
     }
 
-    /// Sends what `to` takes; how many bytes that was.
+    /// Writes as much as `to` takes, and returns the number of bytes.
     pub fn write_to(&mut self, now: Nanos, to: &mut impl Write) -> io::Result<usize> {
         let wrote = self.out.write_to(to)?;
         let blocked = !self.out.is_empty();
@@ -425,13 +432,13 @@ impl PeerLink {
         self.out.len()
     }
 
-    /// Bytes held of a frame that is not complete, or promised to it.
+    /// The bytes that are held or reserved for an incomplete frame.
     pub fn held(&self) -> usize {
         self.inbox.held()
     }
 
-    /// Whether HELLO arrived and is to be answered. Not if more bytes followed it: those have ended
-    /// the link.
+    /// Whether a HELLO waits for its reply. It does not if more bytes followed it, because they
+    /// have ended the link.
     pub fn awaits_answer(&self) -> bool {
         self.stage == Stage::Judging
     }
@@ -441,22 +448,22 @@ impl PeerLink {
         self.stage == Stage::Up
     }
 
-    /// Whether it has said its last words, and they have left.
+    /// Whether the link is closing and has sent its last bytes.
     pub fn is_over(&self) -> bool {
         self.stage == Stage::Closing && self.out.is_empty()
     }
 
-    /// Whether it ends as soon as what is still to be said has left.
-    pub fn has_last_words(&self) -> bool {
+    /// Whether the link ends as soon as its unsent bytes are sent.
+    pub fn is_closing(&self) -> bool {
         self.stage == Stage::Closing && !self.out.is_empty()
     }
 
-    /// Since when it is up, or opened.
+    /// When the link came up, or when it was opened if it is not up yet.
     pub const fn since(&self) -> Nanos {
         self.since
     }
 
-    /// When something was last heard.
+    /// When bytes last arrived.
     pub const fn heard_at(&self) -> Nanos {
         self.heard_at
     }

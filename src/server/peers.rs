@@ -1,8 +1,8 @@
 //! Connections with the other nodes: dialed ones, accepted ones, and the messages on them.
 //!
 //! ```text
-//!  Effect::Send ─▶ the link to exactly that replica, on its lane ─▶ unsent frames ─▶ one vectored write a turn
-//!                      └─ none is up: dropped and counted (raft tolerates loss)
+//!  Action::Send ─▶ the link to that replica, on its lane ─▶ one vectored write a turn
+//!                      └─ no link is up: dropped and counted (Raft tolerates loss)
 //!  readable sockets, within a budget ─▶ frames ─▶ Event::{Peer, Begin, PeerUp, PeerUnreachable}
 //! ```
 //!
@@ -11,40 +11,40 @@
 //! those that it accepted. There are two lanes to each peer: `raft` always, `bulk` for pieces of
 //! snapshots while there are any, so that a heartbeat never waits for them.
 //!
-//! | file | what |
+//! | File | Content |
 //! |---|---|
-//! | `dialing` | whom to dial, when, at which address; what HELLO's reply means |
-//! | `names` | addresses of names, members' first |
-//! | `accepting` | the listener; judging HELLO |
-//! | `places` | how many connections, and how much memory, members and strangers may have |
-//! | `clusters` | nodes of two clusters do not talk |
-//! | `backoff`, `quiet` | when to try again; not to say everything twice |
+//! | `dialing` | Which nodes to dial, when, and at which address; the reply to HELLO |
+//! | `names` | Name resolution, members first |
+//! | `accepting` | The listener, and the checks of HELLO |
+//! | `places` | The limits on connections and memory, for members and for other nodes |
+//! | `clusters` | Keeps the nodes of different clusters apart |
+//! | `backoff`, `quiet` | The delay before a retry; the suppression of repeated log lines |
 //!
 //! # Invariants
-//! - A message leaves only on a link whose handshake named the very replica that it is addressed to
-//!   (pitfall 31), and only after the node has heard of the link ([`Peers::activate`]): what the
-//!   node says to a new link comes first.
+//! - A message is sent only on a link whose handshake named the exact replica that it is addressed
+//!   to (pitfall 31). The node must also know the link ([`Peers::activate`]), so that its first
+//!   messages for a new link are sent first.
 //! - The end of a link that was up is reported to the node once.
-//! - Nodes of two clusters do not talk, whatever the clusters' names (`clusters`). A node that
-//!   comes to belong to one says so on each link before it sends anything else
-//!   ([`Peers::belongs`]).
-//! - What is read from a socket that had been read empty arrived after that: each message carries
+//! - Nodes of different clusters exchange no messages, even if the clusters have the same name
+//!   (`clusters`). A node that joins a cluster announces this on each link before it sends anything
+//!   else ([`Peers::belongs`]).
+//! - Each message carries the last time at which its socket was empty, because it arrived after
 //!   that time. Messages that waited while the process was paused are dropped
-//!   ([`Peers::stood_still`]), so that an old message does not make an old state look fresh.
+//!   ([`Peers::stood_still`]), so that they do not make an old state look fresh.
 //! - Bounded: connections, bytes of unsent frames, bytes read in one turn; see
 //!   [`beachdb_base::limits`]. Nothing here blocks: names are resolved in a lane of their own,
 //!   sockets never wait.
 //! - Tokens are never reused while the process lives (four billion connections), so a late event
 //!   never reaches another connection.
 //!
-//! What it does not do: understand raft's messages, or decide who belongs to the cluster.
+//! This module does not interpret Raft's messages, and does not decide the membership.
 
-/// Logs a line, given as to `format!`, unless the same was said lately. A macro, so that each
-/// caller is a place of its own to the log, which bounds the lines of every place: else many of one
-/// kind would hide another.
-macro_rules! say {
+/// Logs a line, with the arguments of `format!`, unless the same line was logged recently. The log
+/// limits the lines of each call in the source. This is therefore a macro, so that a frequent line
+/// does not hide the others.
+macro_rules! log_once {
     ($level:ident, $peers:expr, $now:expr, $($line:tt)+) => {
-        if let Some(line) = $peers.quiet.say($now, &format!($($line)+)) {
+        if let Some(line) = $peers.quiet.filter($now, &format!($($line)+)) {
             log::$level!("{line}");
         }
     };
@@ -62,7 +62,7 @@ mod status;
 pub use status::PeerMetrics;
 
 use super::client::{EVENTS, ShortReads};
-use super::peer_link::{Broken, Class, Heard, NotTaken, PeerLink};
+use super::peer_link::{Broken, Class, NotTaken, PeerLink, Received};
 use super::tls_config::PeerTls;
 use super::transport::Transport;
 use beachdb_base::{ClusterUid, Membership, Nanos, NodeId, ReplicaId};
@@ -90,10 +90,10 @@ pub const LISTEN: usize = 3;
 const FIRST: usize = 1 << 16;
 const END: usize = 1 << 32;
 
-/// What this node says of itself in handshakes.
+/// The identity that this node sends in handshakes.
 #[derive(Clone, Debug)]
 pub struct Me {
-    /// Which life of which node.
+    /// The node id and the incarnation.
     pub replica: ReplicaId,
     /// The cluster's name.
     pub cluster: String,
@@ -107,27 +107,28 @@ pub struct Me {
     pub features: u64,
 }
 
-/// What handshakes and dialing ask of the node.
+/// The state of the node that handshakes and dialing need.
 pub trait Standing {
     /// Whether this node is blank: it has not voted, nor acknowledged an entry.
     fn is_blank(&self) -> bool;
-    /// While it is blank and to form a cluster: a check of who is to be in it; else 0.
+    /// A checksum of the initial members while the node is blank and about to form a cluster.
+    /// Otherwise it is 0.
     fn list(&self) -> u32;
-    /// The incarnation by which its membership knows a node; 0: not at all.
+    /// The incarnation of a node in the membership, or 0 if it is not a member.
     fn known(&self, node: NodeId) -> u64;
     /// Whether it knows any members.
     fn has_members(&self) -> bool;
-    /// Everybody it should reach, with the address it knows.
-    fn each_wanted(&self, tell: &mut dyn FnMut(NodeId, &str));
+    /// Calls `visit` with each node that this one should reach, and with its known address.
+    fn each_wanted(&self, visit: &mut dyn FnMut(NodeId, &str));
 }
 
-/// What the loop hands on to the node.
+/// An event that the loop passes to the node.
 pub enum Happened {
-    /// A link is up; [`Peers::activate`] it, then tell the node.
+    /// A link is up. The loop must [`Peers::activate`] it before it informs the node.
     Up {
-        /// Which.
+        /// The token of the link.
         token: usize,
-        /// What the peer says of itself.
+        /// The peer's description of itself.
         facts: PeerFacts,
     },
     /// All other events, as the node receives them.
@@ -143,15 +144,15 @@ struct Socket {
     short_reads: ShortReads,
     queued: bool,
     dirty: bool,
-    /// What is read now was not there yet at this time: a read had left nothing behind.
+    /// The last time at which a read emptied the socket. All later input arrived after this time.
     drained_at: Nanos,
 }
 
 enum Kind {
-    /// We dialed it. `connected`: the kernel says so. `said`: the cluster uid that this node last
-    /// sent on it.
-    Dialed { purpose: Purpose, connected: bool, said: ClusterUid },
-    /// It dialed us, from this address; who it is, when it has said so.
+    /// This node dialed. `connected` is true after the TCP handshake. `sent_uid` is the cluster uid
+    /// that this node last sent on the link.
+    Dialed { purpose: Purpose, connected: bool, sent_uid: ClusterUid },
+    /// The peer dialed from this address. `from` is known after its HELLO.
     Accepted { address: SocketAddr, from: Option<Dialer> },
 }
 
@@ -160,9 +161,9 @@ enum Kind {
 struct Dialer {
     replica: ReplicaId,
     lane: Lane,
-    /// Where it says that it is reached.
+    /// Its advertised peer address.
     peer_address: String,
-    /// Of which cluster, as it said last.
+    /// The cluster uid that it sent last.
     cluster: ClusterUid,
     /// Whether it was blank when it dialed.
     blank: bool,
@@ -183,10 +184,10 @@ struct Counts {
     refused: u64,
 }
 
-/// See the module.
+/// All links of a node, with the listener of the peer port and the state of dialing.
 pub struct Peers {
     me: Me,
-    /// None: nodes speak plainly.
+    /// `None` if nodes do not use TLS.
     tls: Option<PeerTls>,
     /// Whether this node has promised nothing yet, as of this turn.
     blank: bool,
@@ -208,14 +209,14 @@ pub struct Peers {
     names: Names,
     ready: VecDeque<usize>,
     dirty: Vec<usize>,
-    heard: Vec<Heard>,
+    received: Vec<Received>,
     happened: Vec<Happened>,
     quiet: Quiet,
     counts: Counts,
 }
 
 impl Peers {
-    /// Nobody yet. `listener` is registered under [`LISTEN`].
+    /// Starts without links. `listener` must be registered under [`LISTEN`].
     pub fn new(
         me: Me,
         listener: TcpListener,
@@ -243,20 +244,20 @@ impl Peers {
             names: Names::default(),
             ready: VecDeque::new(),
             dirty: Vec::new(),
-            heard: Vec::new(),
+            received: Vec::new(),
             happened: Vec::new(),
             quiet: Quiet::default(),
             counts: Counts::default(),
         }
     }
 
-    /// From now on connections speak TLS with these certificates, or plainly.
+    /// Sets the certificates for new connections. `None` turns TLS off.
     pub fn set_tls(&mut self, tls: Option<PeerTls>) {
         self.tls = tls;
     }
 
-    /// Members are looked for at these addresses, too, when they do not answer where the membership
-    /// has them.
+    /// Sets further addresses at which members are dialed if they do not answer at their address in
+    /// the membership.
     pub fn set_list(&mut self, list: BTreeMap<NodeId, String>) {
         self.list_of_start = list;
     }
@@ -290,8 +291,8 @@ impl Peers {
         }
     }
 
-    /// A turn's work before the clients have theirs: accepts, dials, and reads, within a budget.
-    /// What it comes to is appended to `happened`.
+    /// Accepts, dials, and reads within a budget, before the clients are served. The resulting
+    /// events are appended to `happened`.
     pub fn turn(
         &mut self,
         now: Nanos,
@@ -299,7 +300,8 @@ impl Peers {
         scratch: &mut [u8],
         happened: &mut Vec<Happened>,
     ) {
-        (self.blank, self.list) = (standing.is_blank(), standing.list());
+        self.blank = standing.is_blank();
+        self.list = standing.list();
         self.follow(now, standing);
         self.accept(now);
         self.tick(now);
@@ -320,7 +322,7 @@ impl Peers {
         let tokens: Vec<usize> =
             self.sockets.iter().filter(|(_, s)| is_raft(s)).map(|(token, _)| *token).collect();
         if !tokens.is_empty() {
-            say!(
+            log_once!(
                 info,
                 self,
                 now,
@@ -332,7 +334,7 @@ impl Peers {
         }
     }
 
-    /// When [`Peers::turn`] is wanted; a time in the past: at once.
+    /// When [`Peers::turn`] must be called next. The time may be in the past.
     pub fn next_wakeup(&self) -> Option<Nanos> {
         let more = !self.ready.is_empty()
             || !self.happened.is_empty()
@@ -359,8 +361,7 @@ impl Peers {
         self.dial_all(now);
     }
 
-    /// Reads one connection after the other, again and again, until nothing is left or the budget
-    /// is used up.
+    /// Reads the connections in rotation, until they are empty or the budget is used up.
     fn read_all(&mut self, now: Nanos, standing: &dyn Standing, scratch: &mut [u8]) {
         let mut left = PEER_TURN_BYTES;
         while left > 0
@@ -370,7 +371,7 @@ impl Peers {
         }
     }
 
-    /// One read of one connection; what it cost, in bytes.
+    /// Reads one connection once, and returns the cost in bytes.
     fn read(
         &mut self,
         now: Nanos,
@@ -382,18 +383,19 @@ impl Peers {
         let Some(socket) = self.sockets.get_mut(&token) else { return 0 };
         socket.queued = false;
         if let Kind::Accepted { from: Some(from), .. } = &socket.kind {
-            let (blank, known) = (self.blank, standing.known(from.replica.node));
+            let blank = self.blank;
+            let known = standing.known(from.replica.node);
             socket.link.set_pong(PeerPong { blank, known, cluster_uid });
         }
         let read = socket.read(scratch);
         let cost = socket.stream.cost();
-        let mut heard = std::mem::take(&mut self.heard);
+        let mut received = std::mem::take(&mut self.received);
         let (total, broken) = match &read {
             Ok(Some(n)) if *n > 0 && socket.stream.is_plain_on_tls() => {
                 (*n, Some(socket.link.ask_for_tls(now, scratch[0])))
             }
             Ok(Some(n)) if *n > 0 => {
-                (*n, socket.link.receive(now, &scratch[..*n], &mut heard).err())
+                (*n, socket.link.receive(now, &scratch[..*n], &mut received).err())
             }
             _ => (0, None),
         };
@@ -402,10 +404,10 @@ impl Peers {
             self.ready.push_back(token);
         }
         self.counts.bytes_in += total as u64;
-        for heard in heard.drain(..) {
-            self.hear(now, token, heard, standing);
+        for received in received.drain(..) {
+            self.on_received(now, token, received, standing);
         }
-        self.heard = heard;
+        self.received = received;
         if let Some(socket) = self.sockets.get_mut(&token).filter(|socket| !socket.readable) {
             socket.drained_at = now;
         }
@@ -415,7 +417,7 @@ impl Peers {
         self.check_input(now, token, standing);
         match read {
             // The peer has closed its sending side, and may still read the reply.
-            Ok(Some(0)) if self.has_last_words(token) => self.mark_dirty(token),
+            Ok(Some(0)) if self.is_closing(token) => self.mark_dirty(token),
             Ok(Some(0)) => self.close(now, token, "the other side closed the connection"),
             Err(e) => {
                 if e.kind() == io::ErrorKind::InvalidData {
@@ -428,51 +430,61 @@ impl Peers {
         total.max(cost)
     }
 
-    fn hear(&mut self, now: Nanos, token: usize, heard: Heard, standing: &dyn Standing) {
+    fn on_received(
+        &mut self,
+        now: Nanos,
+        token: usize,
+        received: Received,
+        standing: &dyn Standing,
+    ) {
         let Some(socket) = self.sockets.get(&token) else { return };
-        match (heard, &socket.kind) {
-            (Heard::Hello(hello), _) if socket.link.awaits_answer() => {
+        match (received, &socket.kind) {
+            (Received::Hello(hello), _) if socket.link.awaits_answer() => {
                 self.judge(now, token, hello, standing);
             }
-            (Heard::Welcome(welcome), Kind::Dialed { purpose, .. }) => {
+            (Received::Welcome(welcome), Kind::Dialed { purpose, .. }) => {
                 let purpose = *purpose;
                 self.welcomed(now, token, purpose, welcome);
             }
-            (Heard::Pong(pong), Kind::Dialed { .. }) => self.refreshed(now, token, pong),
-            (Heard::Cluster(cluster), Kind::Accepted { .. }) => {
+            (Received::Pong(pong), Kind::Dialed { .. }) => self.refreshed(now, token, pong),
+            (Received::Cluster(cluster), Kind::Accepted { .. }) => {
                 self.sender_belongs(now, token, cluster);
             }
-            (Heard::Begin(cluster, members), Kind::Accepted { from: Some(from), .. }) => {
+            (Received::Begin(cluster, members), Kind::Accepted { from: Some(from), .. }) => {
                 let from = from.replica;
                 if self.sender_belongs(now, token, cluster) {
                     self.happened.push(Happened::Event(Event::Begin { from, cluster, members }));
                 }
             }
-            (Heard::Message(term, message), Kind::Accepted { from: Some(from), .. }) => {
+            (Received::Message(term, message), Kind::Accepted { from: Some(from), .. }) => {
                 self.counts.received += 1;
                 let message = wire::from_wire(from.replica, self.me.replica, term, message);
-                let (cluster, after) = (from.cluster, socket.drained_at);
+                let cluster = from.cluster;
+                let after = socket.drained_at;
                 self.happened.push(Happened::Event(Event::Peer { message, cluster, after }));
             }
-            (Heard::Part, Kind::Accepted { from: Some(from), .. }) if from.lane == Lane::Raft => {
+            (Received::Part, Kind::Accepted { from: Some(from), .. })
+                if from.lane == Lane::Raft =>
+            {
                 self.happened.push(Happened::Event(Event::PartArrived(from.replica)));
             }
-            (Heard::Part, _) => {}
+            (Received::Part, _) => {}
             // The link takes each of these only after the handshake that decides it.
             _ => log::debug!("peers: dropped an unexpected message connection={token}"),
         }
     }
 
-    /// Somebody who dialed does not prove to be a node.
+    /// The dialing side has failed to prove that it is a node.
     fn turned_away(&mut self, now: Nanos, token: usize, why: &io::Error) {
         if let Some(Kind::Accepted { address, .. }) = self.sockets.get(&token).map(|s| &s.kind) {
             self.counts.refused += 1;
-            let (from, reason) = (address.ip(), why.to_string());
-            say!(warn, self, now, "peers: TLS handshake failed from={from} reason={reason:?}");
+            let from = address.ip();
+            let reason = why.to_string();
+            log_once!(warn, self, now, "peers: TLS handshake failed from={from} reason={reason:?}");
         }
     }
 
-    /// A link said something that does not belong there, or was refused.
+    /// Ends a link that has received an invalid frame or a refusal.
     fn broken(&mut self, now: Nanos, token: usize, why: &Broken) {
         let Some(socket) = self.sockets.get(&token) else { return };
         match &socket.kind {
@@ -480,8 +492,9 @@ impl Peers {
             Kind::Accepted { address, from } => {
                 let unknown = || "unknown".to_owned();
                 let node = from.as_ref().map_or_else(unknown, |from| from.replica.to_string());
-                let (from, reason) = (address.ip(), why.to_string());
-                say!(
+                let from = address.ip();
+                let reason = why.to_string();
+                log_once!(
                     warn,
                     self,
                     now,
@@ -494,8 +507,8 @@ impl Peers {
         }
     }
 
-    fn has_last_words(&self, token: usize) -> bool {
-        self.sockets.get(&token).is_some_and(|socket| socket.link.has_last_words())
+    fn is_closing(&self, token: usize) -> bool {
+        self.sockets.get(&token).is_some_and(|socket| socket.link.is_closing())
     }
 
     fn mark_dirty(&mut self, token: usize) {
@@ -569,13 +582,13 @@ impl Peers {
         }
     }
 
-    /// The node is about to know of this link: messages may leave on it. False when it has ended
-    /// meanwhile.
+    /// Allows messages on a link, just before the node learns of it. Returns false if the link has
+    /// ended in the meantime.
     pub fn activate(&mut self, now: Nanos, token: usize, replica: ReplicaId) -> bool {
         let Some(slot) = self.slot_of(token) else { return false };
         slot.replica = Some(replica);
         let held = std::mem::take(&mut slot.held);
-        if !self.tell_cluster(now, token) {
+        if !self.send_cluster(now, token) {
             return false;
         }
         for message in held {
@@ -584,7 +597,7 @@ impl Peers {
         true
     }
 
-    /// Carries a message, if a link to exactly that replica is up.
+    /// Queues a message if a link to its exact replica is up.
     pub fn send(&mut self, now: Nanos, message: &Message) {
         let lane = lane_of(message);
         let slot = self.peers.get_mut(&message.to.node).map(|peer| peer.slot_mut(lane));
@@ -609,7 +622,7 @@ impl Peers {
         self.send_frame(now, token, class, weight, &wire::to_wire(message));
     }
 
-    /// Tells a blank replica who the first members are.
+    /// Sends the initial members to a blank replica.
     pub fn begin(&mut self, now: Nanos, to: ReplicaId, cluster: ClusterUid, members: Membership) {
         let slot = self.peers.get_mut(&to.node).map(|peer| peer.slot_mut(Lane::Raft));
         match slot.filter(|slot| slot.replica == Some(to)).map(|slot| slot.dial) {
@@ -646,7 +659,7 @@ impl Peers {
                 self.counts.dropped_full += 1;
                 if why == NotTaken::TooLarge {
                     let opcode = frame.opcode();
-                    say!(
+                    log_once!(
                         warn,
                         self,
                         now,
@@ -657,7 +670,7 @@ impl Peers {
         }
     }
 
-    /// Sends what there is, once for each connection.
+    /// Sends the unsent frames, with one write for each connection.
     pub fn flush(&mut self, now: Nanos) {
         let mut dirty = std::mem::take(&mut self.dirty);
         for token in dirty.drain(..) {
@@ -691,7 +704,7 @@ impl Socket {
     }
 }
 
-/// Of a connection that is about to end, or has ended.
+/// Logs the error of a connection that is ending.
 fn log_failed(token: usize, error: &io::Error) {
     log::debug!("peers: a connection failed connection={token} error={:?}", error.to_string());
 }
@@ -703,7 +716,7 @@ const fn lane_of(message: &Message) -> Lane {
     }
 }
 
-/// What goes first, and about how many bytes it is.
+/// The priority of a message, and its approximate size.
 fn class_of(message: &Message) -> (Class, usize) {
     match &message.body {
         Body::Append(Append { entries, .. }) if !entries.is_empty() => {
@@ -714,7 +727,8 @@ fn class_of(message: &Message) -> (Class, usize) {
             let meta = chunk.meta.as_ref().map_or(0, |meta| meta.body.len());
             (Class::Normal, 1_024 + meta + chunk.data.len())
         }
-        // Also without batches: the question about a proposal must not overtake it.
+        // A proposal without batches has the same class, because a query about a proposal must not
+        // overtake it.
         Body::Propose(proposal) => {
             let bytes: usize = proposal.batches.iter().map(|batch| batch.len() + 16).sum();
             (Class::Normal, 128 + bytes)

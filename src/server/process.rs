@@ -1,4 +1,4 @@
-//! What the process asks of the kernel for itself.
+//! The settings that the process requests from the kernel.
 
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
@@ -11,9 +11,9 @@ fn last_error() -> String {
     io::Error::last_os_error().to_string()
 }
 
-/// Raises the soft limit of open files to the hard one and returns what then holds: a connection is
-/// a descriptor, and the soft limit of 1,024 that many systems hand out is a default for programs
-/// that use `select`, not a decision.
+/// Raises the soft open-file limit to the hard limit, and returns the resulting limit. Each
+/// connection needs a descriptor. The common soft limit of 1,024 exists only for programs that use
+/// `select`.
 pub fn raise_descriptor_limit() -> u64 {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: `limit` is a valid rlimit for the call to fill in.
@@ -32,9 +32,8 @@ pub fn raise_descriptor_limit() -> u64 {
     limit.rlim_cur
 }
 
-/// From now on accounts of this machine that are neither the process's own nor in its group cannot
-/// read the files that it makes: they are no users of the database. What the group may do is as the
-/// umask has it.
+/// Makes new files unreadable for accounts outside the process's user and group, because they are
+/// not users of the database. The group keeps the rights that the umask gives it.
 pub fn keep_files_from_others() {
     // SAFETY: the call takes no pointers and cannot fail.
     let mask = unsafe { libc::umask(0o077) };
@@ -42,16 +41,17 @@ pub fn keep_files_from_others() {
     unsafe { libc::umask(mask | 0o007) };
 }
 
-/// From now on SIGTERM and SIGINT end this process even if it is the first one of a container,
-/// where a signal without a handler has no effect. For the commands; the daemon drains.
+/// Makes SIGTERM and SIGINT end this process, even if it is the first process of a container, where
+/// a signal without a handler has no effect. Only the commands use this, because the daemon drains
+/// instead.
 pub fn end_by_signals() {
     if std::process::id() != 1 {
         return;
     }
     for signal in [SIGTERM, SIGINT] {
         let always = Arc::new(AtomicBool::new(true));
-        // With the exit code by which shells tell of such an end. Without a handler the command
-        // runs all the same.
+        // The exit code is the one that shells use for a signal. If the handler cannot be
+        // installed, the command still runs.
         drop(flag::register_conditional_shutdown(signal, 128 + signal, always));
     }
 }

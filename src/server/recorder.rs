@@ -1,9 +1,10 @@
-//! [`Recorder`]: what the loop adds to the node's flight recorder, and how its events get out: into a file, or over the wire.
+//! [`Recorder`]: adds the loop's events to the node's flight recorder, and exports all events to a
+//! file or a reply.
 //!
 //! ```text
 //!  SIGUSR1, slow requests ─▶ a job ──────────────┐
-//!  TRACE ──────────────────▶ the reply           ├─▶ Dumper: reads the ring without a lock ─▶ trace-NODE-N.btrace
-//!  a panic ─▶ a thread of its own, 2 s at most ──┘
+//!  TRACE ──────────────────▶ the reply           ├─▶ Dumper ─▶ trace-NODE-N.btrace
+//!  a panic ─▶ a thread of its own, 2 s at most ──┘   (reads the ring without a lock)
 //! ```
 //!
 //! The node owns the only ring of events, and the loop records its own events there too. The engine
@@ -11,11 +12,11 @@
 //! a node.
 //!
 //! Invariants:
-//! - The loop never waits for a disk, and whoever panics waits for it, and for who reads stderr,
-//!   for 2 s at most each: neither keeps a broken process alive.
-//! - A panic in here while a panic is written out ends that thread, and changes nothing about how
+//! - The loop never waits for the disk. A panicking thread waits at most 2 s for the disk and 2 s
+//!   for stderr, so neither keeps a broken process alive.
+//! - A second panic during the dump of a panic ends only the dumping thread. It does not change how
 //!   the process ends.
-//! - A file has its name when all of it is there. The newest `MAX_TRACE_FILES` are kept.
+//! - A file gets its final name only after it is complete. The newest `MAX_TRACE_FILES` are kept.
 
 use super::counters::Counters;
 use beachdb_base::dump::{self, DumpHeader, DumpReason};
@@ -37,26 +38,26 @@ const SLOW_TURN_NS: u64 = 100_000_000;
 const MAX_TRACE_FILES: usize = 8;
 
 /// Connection counts are recorded at most this often, if they have changed.
-const TELL_CONNECTIONS: u64 = 1_000_000_000;
-/// Requests are judged together that end within this time of each other.
+const CONNECTIONS_PERIOD: u64 = 1_000_000_000;
+/// The length of the window in which the latencies of requests are compared with the bound.
 const WINDOW: u64 = 2_000_000_000;
-/// Fewer say nothing about one in a hundred.
+/// A window needs this many requests for a meaningful 99th percentile.
 const WINDOW_REQUESTS: u64 = 100;
 /// After an automatic file, no other one is written for this long.
 const REST: u64 = 600_000_000_000;
 /// How long a panic waits for its file, and until its message is written.
-const LAST_WORDS: Duration = Duration::from_secs(2);
+const PANIC_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The events of a node, and where files of them go. Any thread may use it.
+/// Writes the events of a node to files. Any thread may use it.
 #[derive(Clone)]
 pub struct Dumper {
     /// The node.
     pub replica: ReplicaId,
     /// Its data directory.
     pub dir: PathBuf,
-    /// What it records.
+    /// The ring of its events.
     pub events: TraceReader,
-    /// The clock that it records by.
+    /// The clock of the events.
     pub clock: Arc<dyn Clock>,
 }
 
@@ -64,19 +65,19 @@ impl Dumper {
     /// The events up to now.
     pub fn dump(&self, reason: DumpReason) -> Vec<u8> {
         let ReplicaId { node, incarnation } = self.replica;
-        // First the events, which go on meanwhile: none of them is later than the header says, or
-        // more than it counts.
+        // The events are read first, because recording continues. No event is then later than the
+        // header's time, or beyond its count.
         let records = self.events.records();
         let recorded = self.events.recorded();
-        let (at, wall) = (self.clock.now(), os::wall_clock());
+        let at = self.clock.now();
+        let wall = os::wall_clock();
         let wall_ns = u64::try_from(wall.as_nanos()).unwrap_or(u64::MAX);
         let header = DumpHeader { node, incarnation, at, wall_ns, reason, recorded };
         dump::encode(&header, &records)
     }
 
-    /// Writes them to the next file, and removes the oldest ones. Two that do so at once (one of
-    /// them panics) may take the same number: then the later one is kept, and it has the events of
-    /// both.
+    /// Writes the events to the next file, and removes the oldest files. A panic during another
+    /// dump may choose the same number. The later file is then kept, and it has the events of both.
     fn write(&self, disk: &dyn Disk, reason: DumpReason) -> IoResult<PathBuf> {
         let node = self.replica.node.0;
         let path = |number: u64| self.dir.join(format!("trace-{node}-{number}.btrace"));
@@ -101,7 +102,7 @@ impl Dumper {
         disk.rename(&temp, &path(next))?;
         for (number, _) in &files[..(files.len() + 1).saturating_sub(MAX_TRACE_FILES)] {
             match disk.remove(&path(*number)) {
-                // The other one of two that write at once was faster.
+                // A concurrent dump has removed the file already.
                 Err(e) if e.kind() == ErrorKind::NotFound => {}
                 removed => removed?,
             }
@@ -114,12 +115,14 @@ impl Dumper {
 fn number_of(name: &str, node: u64) -> Option<u64> {
     let rest = name.strip_prefix("trace-")?.strip_suffix(".btrace")?;
     let (of, number) = rest.split_once('-')?;
-    // One spelling: of `007` there would be nothing to remove.
+    // Only the canonical spelling counts. For `007`, the removal would look for `7` and find
+    // nothing.
     let number = number.parse().ok().filter(|n: &u64| n.to_string() == number)?;
     (of == node.to_string()).then_some(number)
 }
 
-/// From now on the first panic of any thread leaves a file, after it was reported as before.
+/// Installs a panic hook. The first panic of any thread is reported as before, and then writes a
+/// file.
 pub fn write_on_panic(dumper: Dumper) {
     let report = std::panic::take_hook();
     let panicked = AtomicBool::new(false);
@@ -128,40 +131,42 @@ pub fn write_on_panic(dumper: Dumper) {
         let write = move || dumper.write(&OsDisk::new(), DumpReason::Panic);
         // If no one reads the message, the file is all that is left.
         let instead = write.clone();
-        let unheard = os::abort_after(LAST_WORDS, move || drop(os::within(LAST_WORDS, instead)));
+        let unheard =
+            os::abort_after(PANIC_TIMEOUT, move || drop(os::within(PANIC_TIMEOUT, instead)));
         report(panic);
         drop(unheard);
-        // Also false for a panic of the thread that writes.
+        // This also stops a panic of the writing thread from starting another dump.
         if panicked.swap(true, Ordering::Relaxed) {
             return;
         }
-        let told = match os::within(LAST_WORDS, write) {
+        let message = match os::within(PANIC_TIMEOUT, write) {
             Some(Ok(path)) => format!("is in {}", path.display()),
             Some(Err(e)) => format!("could not be written: {e}"),
             None => "could not be written: no time, or a panic".to_owned(),
         };
         // `eprintln!` panics if stderr is closed, and a panic in here ends the process at once.
-        let tell = move || writeln!(std::io::stderr(), "beachd: the flight recorder {told}");
-        drop(os::within(LAST_WORDS, tell));
+        let print = move || writeln!(std::io::stderr(), "beachd: the flight recorder {message}");
+        drop(os::within(PANIC_TIMEOUT, print));
     }));
 }
 
-/// See the module.
+/// Detects slow turns and slow requests, counts connections, and starts the jobs that write files.
 pub struct Recorder {
     dumper: Dumper,
-    /// Longer than this is too long for more than one request in a hundred: nanoseconds;
-    /// `u64::MAX`: nothing is.
+    /// The bound for the 99th percentile of latency, in nanoseconds. `u64::MAX` turns the check
+    /// off.
     p99_bound: u64,
-    /// The window began then, with so many requests since, and so many of them too long.
+    /// The start of the window, its number of requests, and the number of them that exceeded the
+    /// bound.
     window: (Nanos, u64, u64),
     /// Before that no file is written for slow requests.
     rests_until: Nanos,
     job: Option<JobId>,
     /// Turns of the loop that took long.
     stalls: Peak,
-    told_at: Nanos,
-    /// Connections accepted, closed, refused.
-    told: [u64; 3],
+    counted_at: Nanos,
+    /// The numbers of accepted, closed, and refused connections at the time of the last event.
+    counted: [u64; 3],
 }
 
 impl Recorder {
@@ -174,17 +179,17 @@ impl Recorder {
             rests_until: Nanos::ZERO,
             job: None,
             stalls: Peak::default(),
-            told_at: Nanos::ZERO,
-            told: [0; 3],
+            counted_at: Nanos::ZERO,
+            counted: [0; 3],
         }
     }
 
-    /// From now on one request in a hundred may take longer than so many nanoseconds.
+    /// Sets the latency, in nanoseconds, that at most one request in a hundred may exceed.
     pub const fn set_p99_bound(&mut self, ns: u64) {
         self.p99_bound = ns;
     }
 
-    /// The events up to now as a dump: what TRACE answers.
+    /// Encodes the events so far, for the reply to TRACE.
     pub fn dump(&self) -> Vec<u8> {
         self.dumper.dump(DumpReason::Asked)
     }
@@ -219,25 +224,26 @@ impl Recorder {
         None
     }
 
-    /// What is to be recorded of a turn of the loop that took so long.
+    /// Returns the event to record for a turn of this duration, if there is one.
     pub fn turned(&mut self, now: Nanos, ns: u64) -> Option<TraceEvent> {
         let stalled = ns >= SLOW_TURN_NS && self.stalls.stands_out(now, ns);
         stalled.then_some(TraceEvent::LoopStall { ns })
     }
 
-    /// Which connections came and went, once a second.
+    /// Returns an event with the opened and closed connections, at most once a second.
     pub fn connections(&mut self, now: Nanos, counters: &Counters) -> Option<TraceEvent> {
-        if now.since(self.told_at) < TELL_CONNECTIONS {
+        if now.since(self.counted_at) < CONNECTIONS_PERIOD {
             return None;
         }
-        self.told_at = now;
+        self.counted_at = now;
         let seen = [counters.accepted, counters.closed.iter().sum(), counters.refused];
-        let told = std::mem::replace(&mut self.told, seen);
-        let [opened, closed, refused] = [0, 1, 2].map(|n: usize| seen[n] - told[n]);
-        (seen != told).then_some(TraceEvent::Connections { opened, closed, refused })
+        let before = std::mem::replace(&mut self.counted, seen);
+        let [opened, closed, refused] = [0, 1, 2].map(|n: usize| seen[n] - before[n]);
+        (seen != before).then_some(TraceEvent::Connections { opened, closed, refused })
     }
 
-    /// A request took so long until it was answered. What operators ask for may take its time.
+    /// Counts the latency of an answered request. Administrative requests are not counted, because
+    /// they may be slow.
     pub fn answered(&mut self, opcode: Opcode, ns: u64) {
         if opcode != Opcode::Admin {
             self.window.1 += 1;
@@ -245,8 +251,8 @@ impl Recorder {
         }
     }
 
-    /// At the end of a window in which more than one request in a hundred took too long: what is to
-    /// be recorded.
+    /// Returns an event at the end of a window in which more than one request in a hundred was too
+    /// slow.
     pub fn slow_requests(&mut self, now: Nanos) -> Option<TraceEvent> {
         let (since, requests, slow) = self.window;
         if now.since(since) < WINDOW {
@@ -258,7 +264,7 @@ impl Recorder {
         broken.then_some(TraceEvent::SlowRequests { slow, requests, bound_ns })
     }
 
-    /// Whether slow requests are worth a file now: once in a while.
+    /// Whether slow requests may cause a file now. They do so at most once in [`REST`].
     pub fn may_write(&mut self, now: Nanos) -> bool {
         let may = self.rests_until <= now;
         if may {
@@ -289,7 +295,8 @@ mod tests {
 
     #[test]
     fn a_bounded_number_of_files_is_kept_the_newest_ones_and_none_in_part() {
-        let (disk, data) = (SimDisk::new(1), Path::new("/data"));
+        let disk = SimDisk::new(1);
+        let data = Path::new("/data");
         disk.create_dir_all(data).unwrap();
         disk.write_file("/data/trace-4-1.btrace", b"of another node");
         disk.write_file("/data/trace-3-007.btrace", b"of somebody else");
@@ -337,10 +344,10 @@ mod tests {
     }
 
     const DIR: &str = "BEACH_TEST_PANIC_DIR";
-    /// At the end of the directory's name: stderr takes nothing.
+    /// If the directory's name ends with this suffix, stderr is blocked.
     const UNHEARD: &str = "unheard";
 
-    /// Another process, so that the hook and the panic are nobody else's.
+    /// Runs another process, so that the hook and the panic do not affect other tests.
     fn panic_in(dir: &Path) -> Output {
         let name = "recorder::tests::panics_for_the_tests_above";
         Command::new(std::env::current_exe().unwrap())
@@ -360,8 +367,11 @@ mod tests {
         let dump = dump::decode(&bytes).unwrap();
         assert_eq!((dump.header.reason, dump.header.node), (DumpReason::Panic, NodeId(3)));
         assert_eq!(dump.records[0].event, TraceEvent::LoopStall { ns: 77 });
-        let told = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(told.contains("on purpose") && told.contains("trace-3-1.btrace"), "{told}");
+        let message = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(
+            message.contains("on purpose") && message.contains("trace-3-1.btrace"),
+            "{message}"
+        );
     }
 
     /// Its clock panics: the process ends as it would have without a recorder, by an unwinding
@@ -369,10 +379,10 @@ mod tests {
     #[test]
     fn a_panic_in_the_recorder_changes_nothing_about_the_first_one() {
         let output = panic_in(Path::new(""));
-        let told = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(output.status.code(), Some(101), "{told}");
-        assert!(told.contains("on purpose") && told.contains("a broken clock"), "{told}");
-        assert!(told.contains("could not be written"), "{told}");
+        let message = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert_eq!(output.status.code(), Some(101), "{message}");
+        assert!(message.contains("on purpose") && message.contains("a broken clock"), "{message}");
+        assert!(message.contains("could not be written"), "{message}");
     }
 
     /// A panic ends the process and leaves its trace file, even if stderr is blocked.

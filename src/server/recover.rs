@@ -1,5 +1,5 @@
-//! `beachd recover --force-new-cluster`: shows what a node holds and what making it a new cluster
-//! can lose, asks, does it ([`beachdb_node::Recovery`]), and says what comes next.
+//! `beachd recover --force-new-cluster`. The command shows a node's data and the possible loss, and
+//! asks for confirmation. It then runs the [`beachdb_node::Recovery`], and prints the next steps.
 //!
 //! The plan and one question go to stdout; errors go to stderr. Without `--yes` it continues only
 //! after the cluster's name on stdin. Exit codes: 0 done, 1 failed or not confirmed, 2 wrong usage.
@@ -66,21 +66,21 @@ fn address(text: &str) -> Result<String, AddressError> {
     Address::parse_remote(text).map(|address| address.to_string())
 }
 
-/// Why nothing was done, or not to the end.
+/// Why the command failed or was cancelled.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverCommandError {
-    /// It cannot be done.
+    /// The recovery is impossible, or has failed.
     #[error(transparent)]
     Recover(#[from] RecoverError),
     /// The answer was not the cluster's name.
     #[error("not confirmed: nothing was changed (answer with the cluster's name, or use --yes)")]
     NotConfirmed,
-    /// stdin or stdout.
+    /// stdin or stdout has failed.
     #[error("{0}")]
     Io(#[from] io::Error),
 }
 
-/// Runs the command in this world, with this source of a new incarnation, and these streams.
+/// Runs the command. `random` supplies the new incarnation.
 pub fn run(
     args: &RecoverArgs,
     env: &Env,
@@ -88,7 +88,7 @@ pub fn run(
     input: &mut dyn BufRead,
     out: &mut dyn Write,
 ) -> Result<(), RecoverCommandError> {
-    let wishes = NewCluster {
+    let request = NewCluster {
         cluster_id: args.new_cluster_id.clone(),
         node_id: args.node_id.map(NodeId),
         peer_address: args.advertise_peer.clone(),
@@ -96,7 +96,7 @@ pub fn run(
         range_end: args.range_end.as_deref().map(<[u8]>::to_vec),
     };
     let fresh = (random.next_u64(), ClusterUid::drawn(random.next_u64()));
-    let recovery = Recovery::prepare(env, &args.data_dir, fresh, &wishes)?;
+    let recovery = Recovery::prepare(env, &args.data_dir, fresh, &request)?;
     explain(&args.data_dir, recovery.plan(), out)?;
     if !args.yes && !is_confirmed(&recovery.plan().identity.cluster_id, input, out)? {
         return Err(RecoverCommandError::NotConfirmed);
@@ -107,7 +107,9 @@ pub fn run(
 }
 
 fn explain(dir: &Path, plan: &RecoveryPlan, out: &mut dyn Write) -> io::Result<()> {
-    let (dir, node, cluster) = (dir.display(), plan.before.node, &plan.identity.cluster_id);
+    let dir = dir.display();
+    let node = plan.before.node;
+    let cluster = &plan.identity.cluster_id;
     writeln!(out, "Node {node} in {dir} becomes the only member of a new cluster, {cluster}.\n")?;
     if plan.resumed {
         writeln!(out, "  An earlier run was interrupted; this run continues it.\n")?;
@@ -125,7 +127,9 @@ fn explain(dir: &Path, plan: &RecoveryPlan, out: &mut dyn Write) -> io::Result<(
     }
     let mut what = "forgets";
     for Member { replica, role, peer_address, .. } in plan.others.members() {
-        let (node, incarnation, role) = (replica.node, replica.incarnation, role.name());
+        let node = replica.node;
+        let incarnation = replica.incarnation;
+        let role = role.name();
         let at = if peer_address.is_empty() { "" } else { " at " };
         writeln!(
             out,
@@ -139,7 +143,8 @@ fn explain(dir: &Path, plan: &RecoveryPlan, out: &mut dyn Write) -> io::Result<(
             "  forgets    no other member: according to its log, this node is the only member and already has a quorum"
         )?;
     }
-    let (first, (last, term)) = (plan.first, plan.last);
+    let first = plan.first;
+    let (last, term) = plan.last;
     let applied = plan.applied.0;
     let above = last.0.saturating_sub(applied.0);
     writeln!(
@@ -161,7 +166,8 @@ RISKS FOR YOUR DATA
 }
 
 fn report(disk: &dyn Disk, dir: &Path, plan: &RecoveryPlan, out: &mut dyn Write) -> io::Result<()> {
-    let (node, incarnation) = (plan.identity.node_id, plan.identity.incarnation);
+    let node = plan.identity.node_id;
+    let incarnation = plan.identity.incarnation;
     let cluster = &plan.identity.cluster_id;
     let Host { root, region, flags, warning } = Host::of(disk, dir, &plan.identity);
     let steps = match region {

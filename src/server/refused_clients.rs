@@ -61,7 +61,7 @@ struct Entry {
     last_client: SocketAddr,
 }
 
-/// See the module.
+/// The recent refusals, with one entry for each user and cause.
 #[derive(Debug, Default)]
 pub struct RefusedClients(Vec<Entry>);
 
@@ -75,7 +75,9 @@ impl RefusedClients {
         if let Some(same) =
             self.0.iter_mut().find(|entry| entry.cause == cause && entry.user.as_deref() == user)
         {
-            (same.count, same.last_at, same.last_client) = (same.count + 1, now, client);
+            same.count = same.count + 1;
+            same.last_at = now;
+            same.last_client = client;
             return;
         }
         let entry =
@@ -110,7 +112,8 @@ mod tests {
 
     #[test]
     fn invented_names_neither_displace_real_users_nor_show_tokens() {
-        let (mut refused, client) = (RefusedClients::default(), "10.0.0.9:5000".parse().unwrap());
+        let mut refused = RefusedClients::default();
+        let client = "10.0.0.9:5000".parse().unwrap();
         for _ in 0..2 {
             refused.note(Nanos(0), client, Some("app"), Cause::WrongToken);
         }

@@ -34,9 +34,9 @@ const BIND_ATTEMPTS_PER_LINE: u64 = 50;
 /// How often it tries a directory again that is locked, with the same pause.
 const LOCK_RETRIES: u32 = 25;
 
-/// What all loops take from the process.
+/// The state of the process that all loops use.
 pub(crate) struct Process {
-    /// The limit on open files.
+    /// The open-file limit.
     pub descriptors: u64,
     /// Stdin was a terminal at the start.
     pub on_terminal: bool,
@@ -53,7 +53,7 @@ pub(crate) struct Advertised {
     pub peer: String,
 }
 
-/// Where a region lives.
+/// The directory, the cluster, and the addresses of a region.
 pub(crate) struct Place {
     /// `None`: the first region of the machine.
     pub further: Option<RegionId>,
@@ -96,8 +96,7 @@ impl Unopened {
         });
         let Env { clock, jobs, .. } = os::env_with_wake(wake);
         let env = Env { clock, disk: reloader.disk(), jobs: process.compactions.apply(jobs) };
-        // The thread for SIGHUP is there from now on: if none could be had then, that would end a
-        // healthy process.
+        // Start the thread for SIGHUP now. A failure to start it later would end a healthy process.
         env.jobs.submit(Lane::Settings, Box::new(|| Box::new(())));
         env.jobs.wait(Duration::MAX);
         env.jobs.poll(&mut Vec::new());
@@ -117,10 +116,12 @@ impl Unopened {
         let Self { poll, waker, ports, signals, env, certificates } = self;
         let config = &reloader.config().clone();
         let budget = Budget::new(config, regions.count());
+        // 1. Recover the node. This may take long, and clients wait in the listen queue.
         let mut node = open_node(config, budget, &place, &env)?;
         let last_look = LastLook::prepare(&*env.disk, &place.dir);
         node.set_settings(reloader.shown());
         node.set_certificates(certificates.expiry());
+        // 2. Set up the links. Their handshakes need the identity from the data directory.
         let me = Me {
             replica: node.replica(),
             cluster_uid: node.cluster(),
@@ -129,7 +130,8 @@ impl Unopened {
             client_address: place.advertised.client,
             features: node.config().features(),
         };
-        let (random, registry) = (Box::new(os::OsRandom::new()), poll.registry().try_clone()?);
+        let random = Box::new(os::OsRandom::new());
+        let registry = poll.registry().try_clone()?;
         let mut peers = Peers::new(me, ports.peer, registry, Arc::clone(&env.jobs), random);
         peers.set_tls(certificates.peer);
         if let Formation::Together(members) = place.formation {
@@ -152,6 +154,8 @@ impl Unopened {
             tls: TlsConfig::new(config.tls.clone(), Arc::clone(&env.disk), certificates.client),
             io_uring: config.get(&settings::IO_URING),
         };
+        // 3. Take over the stop signals before `opened` disarms their handlers, so that none is
+        //    lost. From now on, they start a drain.
         signals.add_signal(SIGTERM)?;
         signals.add_signal(SIGINT)?;
         opened();
@@ -159,6 +163,7 @@ impl Unopened {
             // The signal came before this loop could receive it. The node has done nothing yet.
             return Ok(());
         }
+        // 4. Build the loop, and run it until the node is drained or fails.
         let dumper = Dumper {
             replica: node.replica(),
             dir: place.dir.clone(),
@@ -172,22 +177,23 @@ impl Unopened {
         regions.subscribe(&waker);
         let region = Some(RegionHandle::new(Arc::clone(regions), place.further, prints_ready));
         let driven = Driven { service: node, peers, reloader: Some(reloader), recorder, region };
-        let (sockets, Env { clock, disk, jobs }) = ((ports.listener, ports.http), env);
+        let sockets = (ports.listener, ports.http);
+        let Env { clock, disk, jobs } = env;
         let mut event_loop = EventLoop::new(poll, sockets, signals, clock, jobs, driven, settings)?;
         #[cfg(target_os = "linux")]
         os::take_turns(true);
         let result = event_loop.run();
+        // 5. A removed replica ends alone. Any other end stops all regions.
         if event_loop.is_removed() && !regions.is_stopping() {
             // A drain that takes too long is no reason to end the other regions.
             drop(event_loop);
             log::info!("regions: deleting the files of a removed replica dir={:?}", place.dir);
             return Ok(beachdb_node::clear_removed(&*disk, &place.dir)?);
         }
-        // A closed terminal ends the loops, too.
         regions.stop();
-        // Dropping it would wait for the helper threads: for a compaction of minutes whose result
-        // is no longer needed, or for a thread that is stuck in the kernel or in a resolver. The
-        // end of the process ends them, and harms the data no more than a kill.
+        // A drop would wait for the helper threads. One may run a long compaction whose result is
+        // no longer needed, or be stuck in the kernel or a resolver. The end of the process stops
+        // them, which harms the data no more than a kill does.
         std::mem::forget(event_loop);
         result.map_err(|error| match error {
             ServerError::Region { .. } => error,
@@ -198,8 +204,8 @@ impl Unopened {
     }
 }
 
-/// Runs the replica in `DATA/regions/n`, if there is one. The job of another loop that has created
-/// it may hold its lock a moment longer.
+/// Runs the replica in `DATA/regions/n`, if there is one. Another loop's job has created the
+/// directory, and may hold its lock a moment longer.
 pub(crate) fn run_when_unlocked(
     regions: &Arc<Regions>,
     region: RegionId,
@@ -253,14 +259,15 @@ fn run_further(
     unopened.run(regions, place, reloader, || {})
 }
 
-/// The region that the configured cluster name stands for, if region 1 has the name `first_name`.
+/// The region that the configured cluster name denotes, if region 1 has the name `first_name`.
 fn first_region(configured: &str, first_name: &str) -> RegionId {
     let number = configured.strip_prefix(first_name).and_then(|rest| rest.strip_prefix('.'));
     let region = number.and_then(|number| number.parse().ok()).map(RegionId);
     region.filter(|region| region.is_valid()).unwrap_or(RegionId::FIRST)
 }
 
-/// The split is committed, so a port that is in use cannot refuse it. `None`: the process stops.
+/// Binds the ports of a region, and retries while one is in use, because the split is already
+/// committed. Returns `None` if the process stops first.
 fn bind_patiently(
     regions: &Regions,
     reloader: &Reloader,

@@ -1,10 +1,11 @@
-//! [`Regions`]: what the event loops of one process share. Each region has a loop of its own; the first one runs in the main thread.
+//! [`Regions`]: the state that the event loops of one process share. Each region has its own loop,
+//! and the first one runs in the main thread.
 //!
-//! ```text
-//!  a loop: Action::StartRegion ─▶ start: a thread ─▶ ports ─▶ Node::open ─▶ loop ─▶ drained ─▶ the thread ends
-//!                                                                            └─ Action::Removed: its files are deleted first
-//!  a loop: publish ─▶ the table ─▶ wakes all loops ─▶ each gives its node the news, and takes its new share of the budget
-//! ```
+//! - `Action::StartRegion` starts a thread. The thread binds the region's ports, opens its node,
+//!   and runs its loop until it is drained. After `Action::Removed`, it also deletes the region's
+//!   files.
+//! - A loop publishes each change of its region, which wakes all loops. Each of them passes the
+//!   change to its node, and takes its new share of the budget.
 //!
 //! Invariants:
 //! - A request to start a region is never lost. If its thread is about to end, the thread looks at
@@ -31,13 +32,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-/// See the module.
+/// The threads of the further regions, and the records that all loops publish.
 pub(crate) struct Regions {
     pub process: Process,
     /// The configured addresses, with the ports that the system has picked.
     pub first_ports: Addresses,
     pub first_advertised: Advertised,
-    /// SIGTERM or SIGINT has come, or a loop has ended that was not removed.
+    /// SIGTERM or SIGINT has arrived, or the loop of a region that was not removed has ended.
     is_stopping: Arc<AtomicBool>,
     /// Counts the changes of `table`.
     version: AtomicU64,
@@ -122,12 +123,12 @@ impl Regions {
         Neighbors { map: table.records.values().collect(), hosted, no_room: None }
     }
 
-    /// A loop has news about its region.
+    /// Publishes the new record of a loop's region.
     pub fn publish(&self, from: Option<RegionId>, record: Region) {
         self.change(|table| table.records.insert(from, record));
     }
 
-    /// The error of a region, once.
+    /// Takes the error with which a region has ended.
     pub fn take_failure(&self) -> Option<ServerError> {
         self.table().failure.take()
     }
@@ -144,7 +145,8 @@ impl Regions {
             regions.iter().copied().filter(is_new).collect()
         });
         new.into_iter().try_for_each(|region| {
-            let (shared, reloader) = (Arc::clone(self), reloader.for_another_loop());
+            let shared = Arc::clone(self);
+            let reloader = reloader.for_another_loop();
             os::spawn(format!("region-{region}"), move || shared.run(region, &reloader))
         })
     }
@@ -172,14 +174,15 @@ impl Regions {
         }
     }
 
-    /// The main thread has no region, or no longer. Returns when the process was asked to stop and
-    /// all other loops have ended. They have `drain_timeout` for that, even if they are still
-    /// opening their directories.
+    /// Waits until the process is asked to stop and all other loops have ended. The main thread
+    /// calls this when it runs no region. The loops have `drain_timeout` to end, even if they are
+    /// still opening their directories.
     pub fn wait(&self, drain_timeout: Duration) -> Result<(), ServerError> {
         if self.table().threads.is_empty() && self.is_stopping() {
             return self.take_failure().map_or(Ok(()), Err);
         }
-        let (mut poll, mut events) = (Poll::new()?, Events::with_capacity(2));
+        let mut poll = Poll::new()?;
+        let mut events = Events::with_capacity(2);
         let waker = Arc::new(Waker::new(poll.registry(), Token(0))?);
         let mut signals = Signals::new([SIGTERM, SIGINT])?;
         poll.registry().register(&mut signals, Token(1), Interest::READABLE)?;
@@ -188,7 +191,8 @@ impl Regions {
             table.has_first = false;
             table.records.remove(&None);
         });
-        let (clock, mut stopping_since) = (OsClock::new(), None);
+        let clock = OsClock::new();
+        let mut stopping_since = None;
         loop {
             let mut table = self.table();
             if let Some(failure) = table.failure.take() {

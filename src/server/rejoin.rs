@@ -1,5 +1,5 @@
-//! `beachd rejoin`: explains what giving up a copy means, asks, does it ([`beachdb_node::rejoin`]),
-//! and says what comes next.
+//! `beachd rejoin`. The command explains what it means to give up a replica, and asks for
+//! confirmation. It then runs [`beachdb_node::rejoin`], and prints the next steps.
 //!
 //! The plan and one question go to stdout; errors go to stderr. Without `--yes` it continues only
 //! after `yes` on stdin. Exit codes: 0 done, 1 failed or not confirmed, 2 wrong usage.
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 /// Longest answer that is read: a cluster's name and a line end fit.
 const MAX_ANSWER_BYTES: u64 = 260;
 
-/// Asks for `word`; whether that is the answer.
+/// Asks the user to type `word`, and returns whether they did.
 pub(super) fn is_confirmed(
     word: &str,
     input: &mut dyn BufRead,
@@ -54,21 +54,21 @@ pub struct RejoinArgs {
     pub yes: bool,
 }
 
-/// Why nothing was done, or not to the end.
+/// Why the command failed or was cancelled.
 #[derive(Debug, thiserror::Error)]
 pub enum RejoinCommandError {
-    /// It cannot be done.
+    /// The node cannot rejoin.
     #[error(transparent)]
     Rejoin(#[from] RejoinError),
     /// The answer was not `yes`.
     #[error("not confirmed: nothing was changed (answer `yes`, or use --yes)")]
     NotConfirmed,
-    /// stdin or stdout.
+    /// stdin or stdout has failed.
     #[error("{0}")]
     Io(#[from] io::Error),
 }
 
-/// Runs the command with this disk, this source of a new incarnation, and these streams.
+/// Runs the command. `random` supplies the new incarnation.
 pub fn run(
     args: &RejoinArgs,
     disk: &dyn Disk,
@@ -103,8 +103,10 @@ The node in {dir} gives up its copy of the data and returns to its cluster as a 
 
 /// `root` is the data directory of the node.
 fn report(root: &Path, done: &Rejoined, out: &mut dyn Write) -> io::Result<()> {
-    let (dir, identity) = (root.display(), &done.identity);
-    let (node, incarnation) = (identity.node_id, identity.incarnation);
+    let dir = root.display();
+    let identity = &done.identity;
+    let node = identity.node_id;
+    let incarnation = identity.incarnation;
     match &done.moved_to {
         Some(to) => {
             let to = to.display();

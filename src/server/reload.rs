@@ -1,41 +1,40 @@
-//! [`Reloader`]: SIGHUP has the config file read again.
+//! [`Reloader`]: reads the config file again after SIGHUP.
 //!
-//! ```text
-//!  SIGHUP ─▶ job: read the file, check all of it ─▶ good: put in force what may change now, name what needs a restart
-//!                                               └─▶ bad: nothing changes, the log says every problem
-//! ```
+//! A job reads and checks the whole file. If the file is valid, the settings that can change at run
+//! time take effect, and the log names those that need a restart. Otherwise nothing changes, and
+//! the log lists every problem.
 //!
-//! Flags and environment are those of the start, and win over the file as they did then. The
-//! reading is a job, because a file system may hang, in a lane of its own; a signal that comes
-//! meanwhile has it read once more afterwards.
+//! Flags and environment variables keep their values from the start, and still override the file.
+//! The job has its own lane, because a file system may hang. A signal during the job causes one
+//! more read afterwards.
 //!
-//! What it does not do: put anything but the log's filter in force. The event loop does.
+//! This module applies only the log's filter. The event loop applies the other settings.
 
 use super::config::{Config, Given, Problems};
 use super::logging::Logging;
 use beachdb_env::{Completion, Disk, JobId, Jobs, Lane};
 use std::sync::Arc;
 
-/// See the module.
+/// The current configuration, and the job that reads it again.
 pub struct Reloader {
     given: Given,
-    /// What is in force.
+    /// The configuration in effect.
     config: Config,
     logging: Logging,
     disk: Arc<dyn Disk>,
     at_work: Option<JobId>,
-    /// Asked for again while one is at work.
+    /// Another SIGHUP arrived while the job was running.
     again: bool,
 }
 
 impl Reloader {
-    /// `config` is in force, `given` says how to load it again.
+    /// `config` is in effect, and `given` can load it again.
     #[must_use]
     pub fn new(given: Given, config: Config, logging: Logging, disk: Arc<dyn Disk>) -> Self {
         Self { given, config, logging, disk, at_work: None, again: false }
     }
 
-    /// One for the loop of another region, which reads the file by itself.
+    /// A copy for the loop of another region, which reads the file separately.
     #[must_use]
     pub fn for_another_loop(&self) -> Self {
         Self::new(self.given.clone(), self.config.clone(), self.logging.clone(), self.disk())
@@ -69,7 +68,8 @@ impl Reloader {
             log::info!("reload: nothing to read, the daemon was started without --config");
             return;
         }
-        let (given, disk) = (self.given.clone(), Arc::clone(&self.disk));
+        let given = self.given.clone();
+        let disk = Arc::clone(&self.disk);
         let job = Box::new(move || -> Box<dyn std::any::Any + Send> {
             Box::new(given.load_again(&*disk))
         });
@@ -103,9 +103,10 @@ impl Reloader {
         Ok(changed)
     }
 
-    /// Says what is different, and keeps what may change now.
+    /// Logs the differences, and adopts the settings that can change at run time.
     fn take(&mut self, fresh: Config) -> bool {
-        let (mut changed, mut later) = (Vec::new(), Vec::new());
+        let mut changed = Vec::new();
+        let mut later = Vec::new();
         for (old, new) in self.config.shown().into_iter().zip(fresh.shown()) {
             if old.value == new.value {
                 continue;
@@ -116,7 +117,8 @@ impl Reloader {
                 None => "none".into(),
             };
             let list = if old.is_live { &mut changed } else { &mut later };
-            let (name, change) = (old.name, format!("{}->{}", show(old.value), show(new.value)));
+            let name = old.name;
+            let change = format!("{}->{}", show(old.value), show(new.value));
             list.push(match change.contains([' ', '"']) {
                 true => format!("{name}={change:?}"),
                 false => format!("{name}={change}"),

@@ -1,10 +1,10 @@
 //! [`RequestRecords`]: one [`RequestRecord`] of each answered request, and what is kept of it.
 //!
 //! ```text
-//!  request ─▶ the node ─▶ reply ─▶ answered ─▶ Output::follow ─▶ last byte sent ─▶ finished
-//!                                   │                                               ├─▶ slow requests: TRACE, beachctl slowlog
-//!                                   └─▶ requests that a connection monitors         └─▶ explained requests: TRACE, --explain
-//!                                       until its next MONITOR
+//!  request ─▶ node ─▶ reply ─▶ answered ─▶ Output::follow ─▶ last byte sent ─▶ finished
+//!                               │                                               │
+//!                   kept for MONITOR, until             kept for TRACE, if the request is
+//!                   the next one takes it               slow or has the flag EXPLAIN
 //! ```
 //!
 //! Every answered request has a record while its reply is sent. Nothing is kept of most requests
@@ -17,9 +17,9 @@
 //! - *No data*: values are never kept. Keys are kept only while a connection monitors requests, up
 //!   to [`MAX_MONITOR_KEY_BYTES`] of each, and shown only if it asks for them.
 //! - *One entry for one cause*: a slow sync makes thousands of requests slow, and they must not
-//!   displace a request that was slow for another reason. So of requests with the same opcode that
-//!   waited longest for the same stage and ended in the same second, only the slowest is kept, and
-//!   the others are counted.
+//!   displace a request that was slow for another reason. Requests have one cause if they have the
+//!   same opcode, waited longest for the same stage, and ended in the same second. The slowest of
+//!   them is kept, and the others are counted.
 //! - *No request waits for a monitor*: requests that do not fit into its ring are dropped and
 //!   counted. Without a monitor, a request costs one look at an empty map.
 //!
@@ -67,7 +67,7 @@ pub struct RequestRecord {
 }
 
 impl RequestRecord {
-    /// A request with this response, whose reply has no bytes yet.
+    /// The record of a request with this response, before its reply is encoded.
     pub const fn new(
         request_id: u64,
         opcode: Opcode,
@@ -83,8 +83,8 @@ impl RequestRecord {
     }
 }
 
-/// What slow requests with one cause have in common: the second in which they ended, and what they
-/// waited for.
+/// The key that groups slow requests: the second in which they ended, their opcode, and their
+/// longest stage.
 type Cause = (u64, Opcode, Stage);
 
 /// A slow or explained request.
@@ -94,7 +94,7 @@ struct Explained {
     caller: Caller,
     record: RequestRecord,
     cause: Cause,
-    /// How many other slow requests it stands for.
+    /// The number of other slow requests with the same cause.
     more: u64,
 }
 
@@ -154,7 +154,8 @@ struct Monitor {
     filter: MonitorRequest<'static>,
     prefix: Box<[u8]>,
     requests: VecDeque<Monitored>,
-    /// Since the last MONITOR: requests that matched, and those of them that there was no room for.
+    /// The number of matching requests since the last MONITOR, and the number of them that were
+    /// dropped.
     matched: u64,
     dropped: u64,
 }
@@ -199,7 +200,7 @@ impl Monitor {
     /// The reply to MONITOR: the requests since the last one.
     fn take_json(&mut self, now: Nanos) -> String {
         let requests: Vec<Value> = self.requests.drain(..).map(|r| r.json(now)).collect();
-        // The rest of a sample counts for the next reply.
+        // The remainder of the sampling interval carries over to the next reply.
         let rest = self.matched % u64::from(self.filter.one_in);
         let matched = std::mem::replace(&mut self.matched, rest) - rest;
         let dropped = std::mem::take(&mut self.dropped);
@@ -208,7 +209,7 @@ impl Monitor {
     }
 }
 
-/// See the module.
+/// The slow log, the explained requests, and the monitors of one loop.
 #[derive(Debug)]
 pub struct RequestRecords {
     node: NodeId,
@@ -226,7 +227,8 @@ pub struct RequestRecords {
 }
 
 impl RequestRecords {
-    /// No records of this node. `threshold` is in nanoseconds; `u64::MAX` turns the slow log off.
+    /// Empty records for this node. `threshold` is in nanoseconds, and `u64::MAX` turns the slow
+    /// log off.
     pub const fn new(node: NodeId, threshold: u64) -> Self {
         Self {
             node,
@@ -239,7 +241,7 @@ impl RequestRecords {
         }
     }
 
-    /// From now on requests are slow that take so many nanoseconds.
+    /// Sets the latency, in nanoseconds, from which a request counts as slow.
     pub const fn set_threshold(&mut self, threshold: u64) {
         self.threshold = threshold;
     }
@@ -249,7 +251,8 @@ impl RequestRecords {
         if self.monitors.is_empty() {
             return;
         }
-        let (opcode, key) = (request.opcode(), key_of(request));
+        let opcode = request.opcode();
+        let key = key_of(request);
         let may_match = |monitor: &&mut Monitor| monitor.may_match(opcode, key);
         let mut monitors = self.monitors.values_mut().filter(may_match).peekable();
         if monitors.peek().is_none() {
@@ -280,7 +283,7 @@ impl RequestRecords {
             return;
         }
         let cause = (path.known_to().0 / 1_000_000_000, record.opcode, path.longest().0);
-        // Copied only if it is kept: of thousands of requests with one cause, few are.
+        // The record is copied only if it is kept. Few are kept among thousands with one cause.
         let entry = |more| Explained { conn, caller: caller.clone(), record: *record, cause, more };
         if record.explain {
             push(&mut self.explained, MAX_EXPLAINED_REQUESTS, entry(0));

@@ -90,27 +90,27 @@ pub struct VerifyArgs {
     pub data_dir: PathBuf,
 }
 
-/// Why a command came to nothing.
+/// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreCommandError {
-    /// It cannot be done.
+    /// The restore is impossible, or has failed.
     #[error(transparent)]
     Restore(#[from] RestoreError),
-    /// It cannot be checked.
+    /// The directory cannot be checked.
     #[error(transparent)]
     Verify(#[from] VerifyError),
-    /// It was checked.
+    /// The check has found damage.
     #[error("{}", faults.join("\nbeachd: "))]
     Damaged {
         /// What is wrong, a line each.
         faults: Vec<String>,
     },
-    /// stdout.
+    /// stdout has failed.
     #[error("{0}")]
     Io(#[from] io::Error),
 }
 
-/// Runs `beachd restore --no-start` in this world, with this source of a new incarnation and uid.
+/// Runs `beachd restore --no-start`. `random` supplies the new incarnation and the cluster uid.
 pub fn run(
     args: &RestoreArgs,
     config: &Config,
@@ -128,8 +128,8 @@ pub fn run(
     Ok(())
 }
 
-/// The same for a daemon that starts on the new directory. Says in the log what it does: stdout is
-/// for the `ready` line.
+/// Restores a checkpoint for a daemon that then starts on it. It reports to the log, because stdout
+/// is reserved for the `ready` line.
 pub(super) fn before_start(
     args: &RestoreArgs,
     config: &Config,
@@ -138,7 +138,7 @@ pub(super) fn before_start(
 ) -> Result<(), RestoreError> {
     let plan = plan(args, config, at, &mut OsRandom::new());
     log::info!("restore: checking every block of the checkpoint from={:?}", args.from);
-    // Helper threads of its own: the loop knows nothing of their jobs.
+    // The restore has its own helper threads, so that the loop never sees their jobs.
     let done = node::restore(&Env { disk, ..os::env() }, &plan)?;
     let Restored { description, origin, report, linked, copied_bytes } = done;
     log::info!(
@@ -181,15 +181,20 @@ fn report(
     out: &mut dyn Write,
 ) -> io::Result<()> {
     let Restored { description, origin, report, linked, copied_bytes } = done;
-    let (from, dir) = (plan.from.display(), plan.data_dir.display());
-    let (index, seq) = (description.applied.0, description.last_seq);
-    let (node, cluster) = (plan.node_id, &plan.cluster_id);
-    let (cluster_id, incarnation) = (cluster.clone(), plan.incarnation);
+    let from = plan.from.display();
+    let dir = plan.data_dir.display();
+    let index = description.applied.0;
+    let seq = description.last_seq;
+    let node = plan.node_id;
+    let cluster = &plan.cluster_id;
+    let cluster_id = cluster.clone();
+    let incarnation = plan.incarnation;
     let own = Identity { cluster_id, node_id: node, incarnation, joining: false };
     let Host { root, region, flags, warning } = Host::of(disk, &plan.data_dir, &own);
     let shortened = plan.range_end.is_some().then_some(RegionId::FIRST);
     let region = split_region(disk, &plan.from).or(region).or(shortened);
-    let (root, steps) = (root.display(), steps_after_start(region));
+    let root = root.display();
+    let steps = steps_after_start(region);
     writeln!(
         out,
         "Checked {from}: {} tables, {} bytes, no damage.
@@ -221,7 +226,7 @@ fn steps_after_start(region: Option<RegionId>) -> String {
     )
 }
 
-/// Runs `beachd verify` in this world.
+/// Runs `beachd verify`.
 pub fn verify(
     args: &VerifyArgs,
     env: &Env,

@@ -1,4 +1,4 @@
-//! What the loop asks of the node, so that the loop can be tested with a small one.
+//! The loop's interface to the node. Tests of the loop replace the node with a small one.
 
 use super::metrics::{Scrape, node_metrics};
 use super::peers::Standing;
@@ -19,14 +19,14 @@ use beachdb_raft::LogStore;
 pub trait Service: Standing {
     /// One event in; its effects are appended to `effects`.
     fn step(&mut self, now: Nanos, event: Event<'_>, effects: &mut Vec<Action>);
-    /// `Err` with the answer when the client of this connection may not send this request: asked
-    /// about those that the loop answers.
+    /// Checks the rights for a request that the loop answers itself. `Err` has the reply if the
+    /// client may not send it.
     fn check_access(&mut self, conn: u64, request: &Request<'_>) -> Result<(), Response>;
     /// Whether the client of this connection must log in before it may ask for anything.
     fn needs_login(&self, conn: u64) -> bool;
-    /// When it next wants an [`Event::Tick`].
+    /// When the node next needs an [`Event::Tick`].
     fn next_wakeup(&self) -> Option<Nanos>;
-    /// The loop's part of what requests wait for took this long.
+    /// Records the duration of a stage that the loop measures.
     fn measured(&mut self, stage: Stage, ns: u64);
     /// The result of this read is not sent, because the output has no room for it: its client
     /// receives `BUSY`.
@@ -37,24 +37,24 @@ pub trait Service: Standing {
     fn ready(&self, now: Nanos) -> Result<(), String>;
     /// Whether [`Service::ready`] is `Ok`; cheap.
     fn is_ready(&self) -> bool;
-    /// Whether it is about to stop and leadership is still on its way to another node.
+    /// Whether the node is draining, and its leadership transfer is not finished.
     fn is_handing_over(&self) -> bool;
     /// The number of the log group in flight while only a few requests wait for it.
     fn few_wait_for_log(&self) -> Option<u64>;
     /// Its Raft role, for the `ready` line.
     fn role(&self) -> &'static str;
-    /// Its status as one JSON document for a page without authentication: the reply to STATUS,
-    /// without the settings.
+    /// The status as JSON for a page without authentication. It is the reply to STATUS without the
+    /// settings.
     fn status(&self, now: Nanos) -> String;
-    /// What its status is to show of the connections to other nodes, and of the machine's clock.
+    /// Sets the links and the wall-clock time that the status shows.
     fn set_links(&mut self, links: Vec<LinkStatus>, wall_ms: u64);
-    /// What its status is to show of the settings.
+    /// Sets the settings that the status shows.
     fn set_settings(&mut self, settings: serde_json::Value);
-    /// What its status and its figures are to show of the certificates.
+    /// Sets the certificate expiry that the status and the metrics show.
     fn set_certificates(&mut self, certificates: CertificateExpiry);
-    /// Changes what may change while it runs.
+    /// Applies the settings that can change at run time.
     fn tune(&mut self, now: Nanos, tuning: Tuning);
-    /// The loop came so late that the process or the machine must have stood still.
+    /// The loop ran so late that the process or the machine must have been paused.
     fn stood_still(&mut self, now: Nanos);
     /// Adds its figures.
     fn metrics(&self, now: Nanos, out: &mut Scrape);
@@ -78,7 +78,7 @@ pub trait Service: Standing {
     fn own_address(&self) -> Option<&str> {
         None
     }
-    /// Changes whenever [`Service::region`] has news.
+    /// A value that changes whenever [`Service::region`] does.
     fn region_version(&self) -> Option<RegionVersion> {
         None
     }
@@ -86,7 +86,7 @@ pub trait Service: Standing {
     fn region(&self) -> Option<Region> {
         None
     }
-    /// What is known about the other regions of the process.
+    /// Passes on the state of the other regions of the process.
     fn set_neighbors(&mut self, _neighbors: Neighbors) {}
 }
 
@@ -236,9 +236,9 @@ impl<L: LogStore, S: StateMachine> Standing for Node<L, S> {
         !self.raft().membership().is_empty()
     }
 
-    fn each_wanted(&self, tell: &mut dyn FnMut(NodeId, &str)) {
+    fn each_wanted(&self, visit: &mut dyn FnMut(NodeId, &str)) {
         for (node, address) in self.wants_links() {
-            tell(node, address);
+            visit(node, address);
         }
     }
 }

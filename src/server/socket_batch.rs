@@ -1,4 +1,4 @@
-//! [`SocketBatch`]: one system call that receives from many sockets, or sends to them, through io_uring.
+//! [`SocketBatch`]: receives from many sockets, or sends to them, in one io_uring system call.
 //!
 //! With many clients, each request needs one receive and one send. A batch saves the cost of
 //! entering the kernel for each of them (`docs/benchmarks.md`, *Sockets*).
@@ -53,7 +53,7 @@ pub enum Operation<'a> {
 /// The number of bytes of each operation, in their order.
 pub type Results = Vec<io::Result<usize>>;
 
-/// See the module.
+/// Runs batches of socket operations. The default value has batches turned off.
 #[derive(Default)]
 pub struct SocketBatch {
     ring: Option<Ring>,
@@ -146,7 +146,8 @@ mod tests {
     fn client_that_does_not_read_delays_no_other() {
         let Some(mut batch) = open() else { return };
         let (ours, mut clients) = connections(2);
-        let (large, mut sent) = (vec![7; 1 << 20], 0);
+        let large = vec![7; 1 << 20];
+        let mut sent = 0;
         let is_full = (0..1_000).any(|_| {
             let mut sends =
                 [Operation::Send(ours[0].as_fd(), &large), Operation::Send(ours[1].as_fd(), b"x")];

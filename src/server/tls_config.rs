@@ -1,9 +1,7 @@
 //! [`TlsConfig`]: the certificates that the ports use, and their replacement while the server runs.
 //!
-//! ```text
-//!  SIGHUP ─▶ a job reads the files ─▶ all of them are valid: new connections use them
-//!                                  └▶ one is not: the old ones stay in use, and the log names the file and the reason
-//! ```
+//! After SIGHUP, a job reads the files. If all of them are valid, new connections use them.
+//! Otherwise the old certificates stay in use, and the log names the file and the reason.
 //!
 //! Existing connections keep the certificate that they began with.
 
@@ -27,16 +25,16 @@ const WARN_DAYS: u64 = 14;
 /// The files with the certificates of both ports.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TlsFiles {
-    /// Of the client port; none: it speaks plainly.
+    /// The files of the client port. `None` turns its TLS off.
     pub client: Option<ClientPort>,
-    /// Of the peer port; none: it speaks plainly.
+    /// The files of the peer port. `None` turns its TLS off.
     pub peer: Option<PeerPort>,
 }
 
-/// See [`TlsFiles`].
+/// The TLS files of the client port.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClientPort {
-    /// What the server shows.
+    /// The server's certificate and key.
     pub identity: Identity,
     /// The CA that must have signed the certificates of clients; none: clients need no certificate.
     pub client_ca: Option<PathBuf>,
@@ -44,14 +42,14 @@ pub struct ClientPort {
     pub client_crl: Option<PathBuf>,
 }
 
-/// See [`TlsFiles`].
+/// The TLS files of the peer port.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerPort {
-    /// What this node shows, whoever dialed.
+    /// The node's certificate and key, for both dialed and accepted connections.
     pub identity: Identity,
-    /// Who signs the certificates of nodes.
+    /// The CA that signs the certificates of nodes.
     pub ca: PathBuf,
-    /// The name that they all have.
+    /// The name that every node's certificate must have.
     pub name: String,
 }
 
@@ -74,7 +72,7 @@ impl PeerTls {
     }
 }
 
-/// What is in the files.
+/// The loaded certificates of both ports.
 #[derive(Clone, Debug, Default)]
 pub struct Certificates {
     /// Of the client port.
@@ -92,7 +90,7 @@ impl Certificates {
         ports.into_iter().filter_map(|(port, at)| Some((port, at?))).collect()
     }
 
-    /// Says in the log which of them have expired, or will soon. `now`: since 1970.
+    /// Logs the certificates that have expired or will expire soon. `now` counts from 1970.
     pub fn warn_of_expiry(&self, now: Duration) {
         for (port, not_after_s) in self.expiry() {
             let left_s = not_after_s.saturating_sub(now.as_secs());
@@ -113,7 +111,8 @@ impl Certificates {
 impl TlsFiles {
     /// Checks that the node's own certificates are valid now.
     pub fn check_dates(&self, disk: &dyn Disk) -> Result<(), TlsError> {
-        let (client, peer) = (self.client.as_ref(), self.peer.as_ref());
+        let client = self.client.as_ref();
+        let peer = self.peer.as_ref();
         let identities = [client.map(|port| &port.identity), peer.map(|port| &port.identity)];
         identities
             .into_iter()
@@ -132,7 +131,9 @@ impl TlsFiles {
                 .map(|tls| tls.with_protocols(&["h2", "http/1.1"]))
         };
         let peer = |port: &PeerPort| -> Result<PeerTls, TlsError> {
-            let (identity, ca, name) = (&port.identity, port.ca.as_path(), port.name.as_str());
+            let identity = &port.identity;
+            let ca = port.ca.as_path();
+            let name = port.name.as_str();
             Ok(PeerTls {
                 server: ServerTls::load(
                     disk,
@@ -149,19 +150,20 @@ impl TlsFiles {
     }
 }
 
-/// One of the handshakes that clients have not finished, until it is dropped.
+/// Counts as one unfinished client handshake until it is dropped.
 #[derive(Debug)]
 pub struct Place {
     _one_of: Arc<()>,
 }
 
-/// See the module.
+/// The certificates of the client port, its unfinished handshakes, and the jobs that reload all
+/// certificates.
 pub struct TlsConfig {
     files: TlsFiles,
     disk: Arc<dyn Disk>,
-    /// Each [`Place`] has another one.
+    /// Each [`Place`] holds a clone, so the reference count gives the number of handshakes.
     places: Arc<()>,
-    /// Of the client port; those of the peer port are with the peers.
+    /// The certificates of the client port. `Peers` holds those of the peer port.
     client: Option<ServerTls>,
     /// Jobs that read them, the latest last.
     reading: Vec<JobId>,
@@ -178,32 +180,33 @@ impl TlsConfig {
         Self { files, disk, places: Arc::default(), client, reading: Vec::new() }
     }
 
-    /// Whether so many clients are in the middle of their handshake that one more is not taken.
+    /// Whether the limit on unfinished client handshakes is reached.
     pub fn is_full(&self) -> bool {
         Arc::strong_count(&self.places) > MAX_TLS_HANDSHAKES
     }
 
-    /// For a connection that a client has opened; none: the port speaks plainly.
+    /// Starts TLS for an accepted client connection. Returns `None` if the port does not use TLS.
     pub fn accept(&self) -> Result<Option<(Session, Place)>, String> {
         let Some(tls) = &self.client else { return Ok(None) };
         let session = tls.accept().map_err(|e| e.to_string())?;
         Ok(Some((session, Place { _one_of: Arc::clone(&self.places) })))
     }
 
-    /// Has a job read the files again, if there are any.
+    /// Starts a job that reads the files again, if there are any.
     pub fn read_again(&mut self, jobs: &dyn Jobs) {
         if self.files == TlsFiles::default() {
             return;
         }
-        let (files, disk) = (self.files.clone(), Arc::clone(&self.disk));
+        let files = self.files.clone();
+        let disk = Arc::clone(&self.disk);
         let job = Box::new(move || -> JobOutput {
             Box::new(files.check_dates(&*disk).and_then(|()| files.load(&*disk)))
         });
         self.reading.push(jobs.submit(Lane::Settings, job));
     }
 
-    /// Takes the completion of [`TlsConfig::read_again`], and passes on any other. `Ok` with the
-    /// certificates when all are good; those of the client port are in use from now on.
+    /// Takes the completion of [`TlsConfig::read_again`], and returns any other one as `Err`. If
+    /// all certificates are valid, it returns them, and the client port uses them from now on.
     pub fn job_done(&mut self, done: Completion) -> Result<Option<Certificates>, Completion> {
         let Some(at) = self.reading.iter().position(|job| *job == done.id) else {
             return Err(done);

@@ -1,8 +1,8 @@
 //! A socket with or without TLS: what connections read from and write to.
 //!
-//! Invariants: reads and writes never block, and [`Transport::note_read`] tells exactly when the
-//! next edge has to be waited for. Of a client that does not speak TLS on a port that does, nothing
-//! is taken but its first words, to answer it in its own language ([`Transport::is_plain_on_tls`]).
+//! Invariants: reads and writes never block, and [`Transport::note_read`] reports exactly when the
+//! caller must wait for the next edge. If a client does not use TLS on a TLS port, only its first
+//! bytes are read. They select the protocol of the error ([`Transport::is_plain_on_tls`]).
 
 use crate::tls_config::Place;
 use beachdb_base::Nanos;
@@ -18,30 +18,30 @@ use std::os::fd::{AsFd, BorrowedFd};
 /// The first byte of every TLS connection.
 const TLS_HANDSHAKE: u8 = 0x16;
 
-/// See the module.
+/// A non-blocking TCP socket, with its TLS session if it has one.
 #[derive(Debug)]
 pub struct Transport {
     socket: TcpStream,
     tls: Option<Box<Session>>,
     /// TLS is expected, and nothing was read yet.
-    unheard: bool,
+    awaits_first_byte: bool,
     plain_on_tls: bool,
-    /// [`Transport::take_names`] has told them.
+    /// [`Transport::take_names`] has returned the names.
     introduced: bool,
     opened_at: Nanos,
-    /// Until the handshake is over.
+    /// Held until the handshake is complete.
     place: Option<Place>,
 }
 
 impl Transport {
-    /// A connection that was accepted; with `tls`, on a port that speaks it.
+    /// An accepted connection. `tls` is set if its port uses TLS.
     pub fn accepted(now: Nanos, socket: TcpStream, tls: Option<Session>) -> Self {
-        let unheard = tls.is_some();
+        let awaits_first_byte = tls.is_some();
         let tls = tls.map(Box::new);
         Self {
             socket,
             tls,
-            unheard,
+            awaits_first_byte,
             plain_on_tls: false,
             introduced: false,
             opened_at: now,
@@ -49,7 +49,8 @@ impl Transport {
         }
     }
 
-    /// The same; its handshake has this place among those that clients have not finished.
+    /// An accepted client connection, whose handshake counts against the limit until it is
+    /// complete.
     pub fn greeted(now: Nanos, socket: TcpStream, tls: Option<(Session, Place)>) -> Self {
         let (tls, place) = tls.unzip();
         Self { place, ..Self::accepted(now, socket, tls) }
@@ -62,7 +63,7 @@ impl Transport {
 
     /// A connection that this side opens.
     pub fn dialed(now: Nanos, socket: TcpStream, tls: Option<Session>) -> Self {
-        Self { unheard: false, ..Self::accepted(now, socket, tls) }
+        Self { awaits_first_byte: false, ..Self::accepted(now, socket, tls) }
     }
 
     /// The socket, to ask about the connection.
@@ -75,12 +76,13 @@ impl Transport {
         self.tls.is_none().then(|| self.socket.as_fd())
     }
 
-    /// Whether whoever is there speaks plainly on a port of TLS.
+    /// Whether the other side does not use TLS, although this port requires it.
     pub const fn is_plain_on_tls(&self) -> bool {
         self.plain_on_tls
     }
 
-    /// The names that the certificate of whoever is there is for; once, as soon as they are known.
+    /// The names in the other side's certificate. They are returned only once, as soon as they are
+    /// known.
     pub fn take_names(&mut self) -> Vec<String> {
         match &self.tls {
             Some(tls) if !self.introduced && !tls.is_handshaking() => {
@@ -101,12 +103,12 @@ impl Transport {
         now.since(self.opened_at) > TLS_HANDSHAKE_NS && self.is_handshaking()
     }
 
-    /// Whether bytes that were taken have not left; [`Transport::push`] them at the next edge.
+    /// Whether accepted bytes are still unsent. Call [`Transport::push`] at the next edge.
     pub fn is_unsent(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.is_unsent())
     }
 
-    /// Whether the socket has taken bytes of TLS since this was asked last.
+    /// Whether the socket has taken TLS bytes since the last call.
     pub fn take_progress(&mut self) -> bool {
         self.tls.as_mut().is_some_and(|tls| tls.take_progress())
     }
@@ -116,7 +118,7 @@ impl Transport {
         self.tls.as_ref().map_or(0, |tls| tls.cost())
     }
 
-    /// Sends what was taken, as far as the socket takes it.
+    /// Sends as many of the accepted bytes as the socket takes.
     pub fn push(&mut self) -> io::Result<()> {
         match self.flush() {
             Err(e) if e.kind() != ErrorKind::WouldBlock => Err(e),
@@ -124,8 +126,8 @@ impl Transport {
         }
     }
 
-    /// Says that nothing more will be sent, and closes this end. False: the socket has not taken
-    /// that yet; once more at the next edge, when [`Transport::is_unsent`] is over.
+    /// Closes the sending side, after TLS's `close_notify`. Returns false if the socket would
+    /// block. The caller then tries again at the next edge, once [`Transport::is_unsent`] is false.
     pub fn shutdown(&mut self) -> io::Result<bool> {
         if let Some(tls) = &mut self.tls {
             match tls.close(&mut self.socket) {
@@ -136,9 +138,9 @@ impl Transport {
         self.socket.shutdown(Shutdown::Write).map(|()| true)
     }
 
-    /// Interprets a read into `room` bytes, of a socket that mio reports by edges. `readable` says
-    /// afterwards whether there may be more without another edge; `read_closed` is whether the
-    /// other end has said that it is done. `None`: nothing there now.
+    /// Interprets the result of a read into `room` bytes, for a socket that mio reports by edges.
+    /// Sets `readable` to whether more may follow without another edge. `read_closed` is true if
+    /// the other side has closed its sending side. Returns `None` if no bytes are available now.
     pub fn note_read(
         &self,
         readable: &mut bool,
@@ -148,9 +150,9 @@ impl Transport {
     ) -> io::Result<Option<usize>> {
         match read {
             Ok(n) => {
-                // A short read has emptied the socket, and the next byte brings the next edge; but
-                // the end of the stream brings none after the edge it came with. TLS knows whether
-                // it has kept something.
+                // A short read has emptied the socket, so the next byte brings the next edge. The
+                // end of the stream brings no further edge, though. TLS knows whether it has
+                // buffered bytes.
                 let more = match &self.tls {
                     None => n == room,
                     Some(tls) => tls.may_have_more(),
@@ -170,13 +172,13 @@ impl Transport {
 
 impl Read for Transport {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        if self.unheard {
+        if self.awaits_first_byte {
             let mut first = [0];
             if self.socket.peek(&mut first)? > 0 && first[0] != TLS_HANDSHAKE {
                 self.tls = None;
                 self.plain_on_tls = true;
             }
-            self.unheard = false;
+            self.awaits_first_byte = false;
         }
         let read = match &mut self.tls {
             None => self.socket.read(out),

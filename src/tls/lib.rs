@@ -1,19 +1,18 @@
-//! L2: TLS. Certificates and keys from PEM files, and one connection's encryption over a socket
-//! that it is lent.
+//! L2: TLS. Loads certificates and keys from PEM files, and encrypts one connection over a socket
+//! that the caller owns.
 //!
-//! | file | what |
+//! | Module | Content |
 //! |---|---|
-//! | this one | files → what a server or a client needs; made once, shared by all of its connections |
-//! | [`Session`] | one connection: plaintext in, plaintext out, bounded buffers between |
-//! | `names` | whether a certificate is for a name; errors in words |
-//! | [`SessionError`] | why a session has failed, and whose certificate was refused |
-//! | `revocations` | whether a CA has signed a revocation list |
-//! | `pem` | certificates and keys from files, and why there are none in a file |
+//! | This one | The configuration of a server or a client, shared by all of its connections |
+//! | [`Session`] | One connection: plaintext in and out, with bounded buffers |
+//! | `names` | The names in a certificate, and the wording of errors |
+//! | [`SessionError`] | Why a session has failed, and whose certificate was refused |
+//! | `revocations` | Checks that a CA has signed a revocation list |
+//! | `pem` | Reads certificates and keys from files, and explains a file that has none |
 //!
 //! Invariants:
-//! - TLS 1.3 only. No tickets, no resumption, no early data: every connection proves who it is, so
-//!   that certificates which are replaced or have expired do not live on, and nothing can be
-//!   replayed.
+//! - Only TLS 1.3 is used, without tickets, resumption, or early data. Every connection proves its
+//!   identity, so a replaced or expired certificate stops working, and nothing can be replayed.
 //! - No private key reaches a log or an error message: errors name files.
 //!
 //! What it does not do: open sockets, watch files, or decide what a name may do.
@@ -62,7 +61,7 @@ pub enum TlsError {
     /// A file cannot be read.
     #[error(transparent)]
     Unreadable(#[from] IoError),
-    /// A file has not what it should have.
+    /// A file has the wrong content.
     #[error("{}: {why}", path.display())]
     BadFile {
         /// The file.
@@ -70,10 +69,10 @@ pub enum TlsError {
         /// What is wrong.
         why: String,
     },
-    /// A name or an address for which no certificate can be.
+    /// No certificate can have this name or address.
     #[error("{name:?} cannot be the name in a certificate")]
     BadName {
-        /// It.
+        /// The name or address.
         name: String,
     },
 }
@@ -157,7 +156,8 @@ impl ServerTls {
                 let authority = WebPkiClientVerifier::builder_with_provider(roots, provider());
                 let authority = authority.with_crls(lists).only_check_end_entity_revocation();
                 let authority = authority.build().map_err(|e| bad(crl.unwrap_or(ca), &e))?;
-                let (name, refused) = (client_name.map(server_name).transpose()?, refused.clone());
+                let name = client_name.map(server_name).transpose()?;
+                let refused = refused.clone();
                 builder.with_client_cert_verifier(Arc::new(ClientVerifier {
                     authority,
                     name,
@@ -196,9 +196,8 @@ impl ServerTls {
         ))
     }
 
-    /// When the first certificate of its chain expires, in seconds since 1970. Those of the
-    /// authorities that the other side trusts do not count: rustls looks at their keys, and not at
-    /// their dates.
+    /// When the first certificate in its chain expires, in seconds since 1970. The authorities that
+    /// the other side trusts do not count, because rustls checks their keys but not their dates.
     #[must_use]
     pub const fn not_after_s(&self) -> Option<u64> {
         self.not_after_s
@@ -209,16 +208,16 @@ impl ServerTls {
 #[derive(Clone, Debug)]
 pub struct ClientTls {
     config: Arc<ClientConfig>,
-    /// The name to insist on, whatever the address.
+    /// The name that every server must have, whatever its address.
     name: Option<ServerName<'static>>,
-    /// What servers are called that are dialed by their addresses.
+    /// The names of servers that are dialed by address.
     called: BTreeMap<String, String>,
 }
 
 impl ClientTls {
-    /// Reads the files. `ca`: who signs the certificates of servers; none: the authorities that
-    /// this system trusts. `identity`: what to show a server that asks. `name`: the name that a
-    /// server's certificate must have; none: that of its address.
+    /// Reads the files. `ca` signs the certificates of servers, and defaults to the authorities
+    /// that this system trusts. `identity` is sent to a server that asks for it. A server's
+    /// certificate must have `name`, which defaults to the name in its address.
     pub fn load(
         disk: &dyn Disk,
         ca: Option<&Path>,
@@ -307,7 +306,8 @@ fn mismatch(identity: &Identity, why: &rustls::Error) -> TlsError {
 pub fn check_dates(disk: &dyn Disk, path: &Path, now: Duration) -> Result<(), TlsError> {
     let chain = read_certificates(disk, path)?;
     let Ok(own) = webpki::EndEntityCert::try_from(&chain[0]) else { return Ok(()) };
-    let (at, usage) = (UnixTime::since_unix_epoch(now), KeyUsage::server_auth());
+    let at = UnixTime::since_unix_epoch(now);
+    let usage = KeyUsage::server_auth();
     let why = match own.verify_for_usage(&[], &[], &[], at, usage, None, None) {
         Err(webpki::Error::CertExpired { .. }) => "the certificate has expired: issue a new one",
         Err(webpki::Error::CertNotValidYet { .. }) => {
@@ -318,8 +318,8 @@ pub fn check_dates(disk: &dyn Disk, path: &Path, now: Duration) -> Result<(), Tl
     Err(bad(path, &why))
 }
 
-/// When a certificate expires, in seconds since 1970. Whoever verifies one looks at its dates
-/// first, and says so when it has expired: who signed it, and what it is for, would come later.
+/// When a certificate expires, in seconds since 1970. The verifier reports this time for an expired
+/// certificate, before it checks the issuer and the usage.
 fn not_after_s(certificate: &CertificateDer<'_>) -> Option<u64> {
     let certificate = webpki::EndEntityCert::try_from(certificate).ok()?;
     let at = UnixTime::since_unix_epoch(Duration::MAX);
@@ -348,7 +348,8 @@ fn check_usage(own: &CertificateDer<'_>, path: &Path, both: bool) -> Result<(), 
     if lacking.is_empty() {
         return Ok(());
     }
-    let (lacking, who) = (lacking.join(" and "), if both { "node" } else { "server" });
+    let lacking = lacking.join(" and ");
+    let who = if both { "node" } else { "server" };
     let all = needed.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(",");
     let why = format!(
         "its extendedKeyUsage lacks {lacking}, so the other side would refuse it: issue a certificate for a {who} with \
@@ -379,7 +380,8 @@ fn read_authorities(disk: &dyn Disk, path: &Path) -> Result<RootCertStore, TlsEr
     Ok(roots)
 }
 
-/// Public authorities. One that is not understood is left out: there are some in every such file.
+/// Reads the public authorities. Certificates that cannot be parsed are skipped, because every such
+/// file has some.
 fn read_system_authorities(disk: &dyn Disk) -> Result<RootCertStore, TlsError> {
     for path in SYSTEM_AUTHORITIES.map(Path::new) {
         if let Ok(certificates) = read_certificates(disk, path) {

@@ -1,4 +1,4 @@
-//! Who a certificate is for, and errors of TLS in words that say what to do.
+//! The names in a certificate, and TLS error messages that include a remedy.
 
 use super::refusal::RefusedName;
 use rustls::client::danger::HandshakeSignatureValid;
@@ -28,8 +28,9 @@ fn first(certificate: &CertificateDer<'_>) -> Option<String> {
     own.valid_dns_names().next().map(str::to_ascii_lowercase)
 }
 
-/// Takes whoever `authority` takes, if the certificate is for `name` as well, if that is set: by
-/// the rules for servers, which look at its alternative names and never at the common name.
+/// Accepts a client that `authority` accepts, if its certificate also has `name` (when set). The
+/// name is checked by the rules for servers, which use the alternative names and never the common
+/// name.
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
     pub(super) authority: Arc<dyn ClientCertVerifier>,
@@ -55,7 +56,8 @@ impl ClientCertVerifier for ClientVerifier {
         match own.verify_is_valid_for_subject_name(name) {
             Ok(()) => Ok(verified),
             Err(webpki::Error::CertNotValidForName(names)) => {
-                let (expected, presented) = (names.expected, names.presented);
+                let expected = names.expected;
+                let presented = names.presented;
                 Err(Bad::NotValidForNameContext { expected, presented }.into())
             }
             Err(_) => Err(Bad::NotValidForName.into()),
@@ -133,21 +135,21 @@ fn bad(why: &Bad) -> String {
     }
 }
 
-/// `a.example` of `DnsName("a.example")`, which is how names come with an error. Whoever asked for
-/// the certificate chose them.
+/// Extracts `a.example` from `DnsName("a.example")`, the form in which errors have names. The
+/// certificate's owner chose these names.
 fn bare(name: &str) -> String {
     let inner = name.split_once('(').and_then(|(_, rest)| rest.strip_suffix(')')).unwrap_or(name);
     inner.trim_matches('"').escape_debug().to_string()
 }
 
-/// What the other side says against us.
+/// Explains an alert from the other side.
 fn refused(alert: Alert) -> String {
     let what = match alert {
         Alert::CertificateRequired => "the other side requires a certificate, but none was sent",
         Alert::UnknownCA | Alert::DecryptError => {
             "the other side does not trust the CA that signed the certificate it received"
         }
-        // The same word for both.
+        // The same alert is used for a certificate that is not valid yet.
         Alert::CertificateExpired => {
             "the other side reports that the certificate it received has expired or is not valid yet: compare the clocks"
         }

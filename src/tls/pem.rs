@@ -40,7 +40,7 @@ pub(super) fn read_certificates(
 /// The first private key in a file.
 pub(super) fn read_key(disk: &dyn Disk, path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     let text = read(disk, path)?;
-    // The parser's own words may repeat what is in the file.
+    // The parser's error is dropped, because it may quote the file.
     PrivateKeyDer::from_pem_slice(&text)
         .map_err(|_| bad(path, &format!("the file contains no private key ({})", expected(&text))))
 }
@@ -106,7 +106,7 @@ fn as_text(path: &Path, bytes: &[u8]) -> Result<Vec<u8>, TlsError> {
     Ok(text)
 }
 
-/// What would be there instead.
+/// A hint for a file that lacks the expected item.
 fn expected(text: &[u8]) -> &'static str {
     if has(text, "ENCRYPTED") {
         return "it is encrypted with a password: save it without one, with `openssl pkey`";

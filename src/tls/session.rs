@@ -1,24 +1,23 @@
-//! The encryption of one connection, over a socket that it is lent for each call.
+//! The encryption of one connection. The caller passes the socket to each call.
 //!
 //! ```text
-//!  read:   socket ─▶ at most one record ─▶ plaintext ─▶ the caller's buffer, until it is full, the socket is empty, or enough is done
-//!  write:  the caller's bytes ─▶ records, 64 KiB at most ─▶ socket; what it does not take goes first the next time
+//!  read:   socket ─▶ one record at a time ─▶ plaintext ─▶ the caller's buffer
+//!  write:  the caller's bytes ─▶ records, 64 KiB at most ─▶ socket, as far as it has room
 //! ```
 //!
 //! Invariants:
 //! - [`Session::may_have_more`] is false only when the socket was seen to be empty *and* no
 //!   plaintext is left inside: a caller that waits for an edge then misses nothing.
-//! - One [`Session::read`] takes about [`TLS_READ_BYTES`] from the socket, or does one step of a
-//!   handshake, whatever waits there: also who sends records with nothing in them cannot keep the
-//!   caller.
-//! - Nothing is encrypted before all that was encrypted earlier has left, so that at most one
-//!   write's worth is held.
+//! - One [`Session::read`] takes about [`TLS_READ_BYTES`] from the socket at most, or does one step
+//!   of a handshake. Even a sender of empty records therefore cannot block the caller.
+//! - Nothing is encrypted until all earlier records are sent, so the session holds the bytes of at
+//!   most one write.
 //! - The end of the stream counts only if the other side sent `close_notify`. Any other end is an
 //!   error, so that an attacker on the network cannot truncate the stream.
 //!
-//! [`Session::read`] is for a socket that does not block and is reported by edges. For one that
-//! blocks there are [`Session::handshake`] and [`Session::wait`]; its timeouts are `WouldBlock`. A
-//! handshake can go on after that on any socket.
+//! [`Session::read`] is for a non-blocking socket that is reported by edges. [`Session::handshake`]
+//! and [`Session::wait`] are for a blocking socket, whose timeouts appear as `WouldBlock`. After a
+//! timeout, a handshake can continue on either kind of socket.
 
 use super::names;
 use super::refusal::{RefusedName, SessionError};
@@ -26,7 +25,7 @@ use beachdb_base::limits::{TLS_HANDSHAKE_COST_BYTES, TLS_READ_BYTES};
 use rustls::Connection;
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 
-/// See the module.
+/// The TLS state of one connection, with its buffers.
 #[derive(Debug)]
 pub struct Session {
     tls: Connection,
@@ -36,7 +35,7 @@ pub struct Session {
     refused: RefusedName,
 }
 
-/// A socket that is asked once, and whether it had less than was asked for.
+/// Reads a socket once, and notes whether the read was short.
 struct Once<'a, S> {
     socket: &'a mut S,
     emptied: bool,
@@ -69,9 +68,9 @@ impl Session {
         Ok(!self.tls.is_handshaking())
     }
 
-    /// On a socket that blocks: plaintext into `out`, what there is already or what one read
-    /// brings. 0: the other side has said that it is done. `Interrupted`: that read brought none
-    /// yet; ask again, if there is time.
+    /// On a blocking socket: copies the buffered plaintext to `out`, or the plaintext of one read.
+    /// Returns 0 after the other side's `close_notify`. `Interrupted` means that the read brought
+    /// no plaintext yet, and the caller may try again.
     pub fn wait<S: Read + Write>(&mut self, socket: &mut S, out: &mut [u8]) -> io::Result<usize> {
         if let Some(n) = self.plaintext(out)? {
             return Ok(n);
@@ -81,12 +80,13 @@ impl Session {
         self.plaintext(out)?.ok_or_else(|| ErrorKind::Interrupted.into())
     }
 
-    /// Plaintext into `out`, as much as there is and fits, within the bound of one call. 0: the
-    /// other side has said that it is done. `WouldBlock`: there is none now. `Interrupted`: enough
-    /// was done for once, and it brought none; there may be more. The handshake goes on in here,
-    /// too.
+    /// Copies the available plaintext to `out`, within the work limit of one call, and continues
+    /// the handshake. Returns 0 after the other side's `close_notify`. `WouldBlock` means that no
+    /// plaintext is available. `Interrupted` means that the limit was reached without plaintext,
+    /// and more may follow.
     pub fn read<S: Read + Write>(&mut self, socket: &mut S, out: &mut [u8]) -> io::Result<usize> {
-        (self.more, self.cost) = (true, 0);
+        self.more = true;
+        self.cost = 0;
         let mut filled = 0;
         let mut emptied = false;
         loop {
@@ -100,7 +100,7 @@ impl Session {
                     continue;
                 }
                 Ok(None) => {}
-                // It says so again when it is asked again.
+                // The next call returns the same error.
                 Err(_) if filled > 0 => return Ok(filled),
                 Err(e) => return Err(e),
             }
@@ -129,8 +129,8 @@ impl Session {
         }
     }
 
-    /// Plaintext that is inside; 0: that was all there will be; none: more must come from the
-    /// socket.
+    /// Copies the buffered plaintext. Returns 0 at the end of the stream, and `None` if more must
+    /// be read from the socket.
     fn plaintext(&mut self, out: &mut [u8]) -> io::Result<Option<usize>> {
         match self.tls.reader().read(out) {
             Ok(n) => Ok(Some(n)),
@@ -139,7 +139,7 @@ impl Session {
         }
     }
 
-    /// The end of the socket without one of TLS.
+    /// The error for a stream that ends without `close_notify`.
     fn cut(&self) -> io::Error {
         let what = if self.tls.is_handshaking() {
             "the other side closed the connection during the TLS handshake"
@@ -149,11 +149,11 @@ impl Session {
         io::Error::new(ErrorKind::UnexpectedEof, what)
     }
 
-    /// Works on what came in, and answers what TLS itself has to answer.
+    /// Processes the received records, and sends the replies that TLS itself requires.
     fn process<S: Write>(&mut self, socket: &mut S) -> io::Result<()> {
         let greeted = !self.tls.is_handshaking();
         let done = self.tls.process_new_packets();
-        // Keys and certificates were at work when there is an answer, or an outcome.
+        // A reply or a result of the handshake shows that keys and certificates were processed.
         if !greeted && (done.is_err() || self.tls.wants_write() || !self.tls.is_handshaking()) {
             self.cost += TLS_HANDSHAKE_COST_BYTES;
         }
@@ -172,8 +172,8 @@ impl Session {
         }
     }
 
-    /// Whether another read may bring something without the socket having more to tell. Meaningful
-    /// after a read.
+    /// Whether another read may return something without a new edge of the socket. It is meaningful
+    /// only after a read.
     #[must_use]
     pub const fn may_have_more(&self) -> bool {
         self.more
@@ -186,8 +186,8 @@ impl Session {
         self.cost
     }
 
-    /// Takes bytes to send. `WouldBlock`: none, because what was taken earlier has not left, or the
-    /// handshake is not over.
+    /// Accepts bytes for sending. Returns `WouldBlock` while earlier bytes are unsent, or while the
+    /// handshake is incomplete.
     pub fn write<S: Write>(&mut self, socket: &mut S, bytes: &[IoSlice<'_>]) -> io::Result<usize> {
         self.flush(socket)?;
         if self.tls.is_handshaking() {
@@ -200,7 +200,7 @@ impl Session {
         }
     }
 
-    /// Sends what was taken; `WouldBlock` when something is left.
+    /// Sends the accepted bytes. Returns `WouldBlock` if some are left.
     pub fn flush<S: Write>(&mut self, socket: &mut S) -> io::Result<()> {
         while self.tls.wants_write() {
             match self.tls.write_tls(socket) {
@@ -213,18 +213,18 @@ impl Session {
         Ok(())
     }
 
-    /// Whether the socket has taken anything since this was asked last.
+    /// Whether the socket has taken bytes since the last call.
     pub const fn take_progress(&mut self) -> bool {
         std::mem::replace(&mut self.progress, false)
     }
 
-    /// Whether something that was taken has not left.
+    /// Whether accepted bytes are still unsent.
     #[must_use]
     pub fn is_unsent(&self) -> bool {
         self.tls.wants_write()
     }
 
-    /// Whether it is not known yet who is there.
+    /// Whether the handshake is incomplete.
     #[must_use]
     pub fn is_handshaking(&self) -> bool {
         self.tls.is_handshaking()
@@ -240,8 +240,7 @@ impl Session {
         }
     }
 
-    /// Says that nothing more will be sent. `WouldBlock`: the socket has not taken that;
-    /// [`Session::flush`] it.
+    /// Sends `close_notify`. After `WouldBlock`, the caller must call [`Session::flush`].
     pub fn close<S: Write>(&mut self, socket: &mut S) -> io::Result<()> {
         self.tls.send_close_notify();
         self.flush(socket)

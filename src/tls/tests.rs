@@ -56,7 +56,8 @@ fn shake(client: &mut Session, server: &mut Session, ends: &mut [End; 2]) -> io:
     };
     for _ in 0..10 {
         let [c, s] = &mut *ends;
-        (c.room, s.room) = (usize::MAX, usize::MAX);
+        c.room = usize::MAX;
+        s.room = usize::MAX;
         client.flush(c)?;
         s.inbound.append(&mut c.outbound);
         quiet(server.read(s, &mut [0; 10]))?;
@@ -73,7 +74,8 @@ fn pair(handles: &SimHandles, client_name: Option<&str>) -> (Session, Session) {
 
 /// The client shows the certificate of `client`.
 fn pair_of(handles: &SimHandles, client: &str, client_name: Option<&str>) -> (Session, Session) {
-    let (disk, ca) = (&handles.disk, Path::new("/ca.pem"));
+    let disk = &handles.disk;
+    let ca = Path::new("/ca.pem");
     let server = ServerTls::load(
         disk,
         &identity("beach"),
@@ -93,8 +95,9 @@ fn revoked_client_is_refused_and_others_are_accepted() {
         params.distinguished_name.push(rcgen::DnType::CommonName, name);
         rcgen::CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
     };
-    let (listed, unlisted, date) =
-        (authority("listed"), authority("unlisted"), rcgen::date_time_ymd(2020, 1, 1));
+    let listed = authority("listed");
+    let unlisted = authority("unlisted");
+    let date = rcgen::date_time_ymd(2020, 1, 1);
     disk.write_file("/clients.pem", (listed.pem() + &unlisted.pem()).as_bytes());
     let revoked = rcgen::RevokedCertParams {
         serial_number: 2.into(),
@@ -121,15 +124,16 @@ fn revoked_client_is_refused_and_others_are_accepted() {
         for (serial, issuer, refusal) in
             [(1, &listed, ""), (2, &listed, "is revoked"), (1, &unlisted, "no revocation list")]
         {
-            let (mut params, key, own) =
-                (CertificateParams::default(), KeyPair::generate().unwrap(), identity("own"));
+            let mut params = CertificateParams::default();
+            let key = KeyPair::generate().unwrap();
+            let own = identity("own");
             params.serial_number = Some(serial.into());
             disk.write_file(&own.cert, params.signed_by(&key, issuer).unwrap().pem().as_bytes());
             disk.write_file(&own.key, key.serialize_pem().as_bytes());
             let client =
                 ClientTls::load(&disk, Some(Path::new("/ca.pem")), Some(&own), None).unwrap();
-            let (mut client, mut server) =
-                (client.connect("beach.example:7400").unwrap(), server.accept().unwrap());
+            let mut client = client.connect("beach.example:7400").unwrap();
+            let mut server = server.accept().unwrap();
             let error = shake(&mut client, &mut server, &mut Default::default())
                 .err()
                 .map(|e| e.to_string());
@@ -144,7 +148,8 @@ fn revoked_client_is_refused_and_others_are_accepted() {
     let error = load(&forged).unwrap_err().to_string();
     assert!(error.starts_with("/crl: ") && error.contains("not its signature"), "{error}");
     // The issuer may be an intermediate CA, so only a reload can tell that a list is missing.
-    let (right, foreign) = (load(&list).unwrap(), load(&foreign).unwrap());
+    let right = load(&list).unwrap();
+    let foreign = load(&foreign).unwrap();
     assert!(foreign.has_lost_a_list(&right));
     assert!(!right.has_lost_a_list(&foreign) && !right.has_lost_a_list(&right));
     disk.write_file("/crl", list.pem().unwrap().repeat(2).as_bytes());
@@ -186,7 +191,9 @@ fn every_byte_arrives_once_and_in_order_and_no_edge_is_waited_for_in_vain() {
         let mut ends = [End::default(), End::default()];
         shake(&mut client, &mut server, &mut ends).unwrap();
         let said: Vec<u8> = (0..len).map(|n: u32| (n ^ (n >> 8)) as u8).collect();
-        let (mut sent, mut got, mut out) = (0, Vec::new(), vec![0; ask]);
+        let mut sent = 0;
+        let mut got = Vec::new();
+        let mut out = vec![0; ask];
         let [c, s] = &mut ends;
         while got.len() < said.len() {
             c.room = room;
@@ -251,7 +258,8 @@ fn one_read_takes_a_bounded_part_of_what_is_there_and_the_rest_needs_no_edge() {
             sent += client.write(c, &[IoSlice::new(&vec![7; piece])]).unwrap();
         }
         s.inbound.append(&mut c.outbound);
-        let (mut got, mut out) = (0, vec![0; 1 << 20]);
+        let mut got = 0;
+        let mut out = vec![0; 1 << 20];
         loop {
             let before = s.inbound.len();
             match server.read(s, &mut out) {
@@ -294,7 +302,8 @@ fn a_step_of_a_handshake_costs_as_much_as_reading_much() {
     let handles = files(&["beach", "alice"]);
     let (mut client, mut server) = pair(&handles, None);
     let [mut c, mut s] = [End::default(), End::default()];
-    (c.room, s.room) = (usize::MAX, usize::MAX);
+    c.room = usize::MAX;
+    s.room = usize::MAX;
     client.flush(&mut c).unwrap();
     // A part of a greeting costs its bytes only.
     s.inbound.extend(c.outbound.drain(..10));
@@ -398,7 +407,8 @@ fn pem_files_are_read_however_they_were_saved() {
     let disk = files(&["beach"]).disk;
     let own = identity("beach");
     let text = |path: &Path| String::from_utf8(disk.read_file(path).unwrap()).unwrap();
-    let (cert, key) = (text(&own.cert), text(&own.key));
+    let cert = text(&own.cert);
+    let key = text(&own.key);
     let windows = |text: &str| format!("\u{feff}{}\r\n", text.replace('\n', "\r\n"));
     let utf16 = |text: &str| -> Vec<u8> {
         windows(text).encode_utf16().flat_map(u16::to_le_bytes).collect()

@@ -11,7 +11,7 @@ use beachdb_base::limits;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 
-/// Finds the IP address that an address stands for.
+/// Resolves an address to an IP address.
 pub(super) type Resolve = fn(&Address<'_>) -> Result<SocketAddr, String>;
 
 fn bad(setting: &'static str, value: &str, why: &dyn ToString) -> ConfigError {
@@ -58,15 +58,16 @@ pub(super) fn resolve(address: &Address<'_>) -> Result<SocketAddr, String> {
     one_of(found).ok_or_else(|| "the name does not resolve to an address".to_owned())
 }
 
-/// The first one, but `::1` only when there is no other: `localhost` is that first on many systems,
-/// and clients look at 127.0.0.1.
+/// Picks the first address, but `::1` only if there is no other. Many systems list `::1` first for
+/// `localhost`, while clients connect to 127.0.0.1.
 fn one_of(found: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
     found.min_by_key(|at| at.ip() == Ipv6Addr::LOCALHOST)
 }
 
-/// What `--initial-cluster` and `--join` say, and this node's own address in the list.
+/// Reads `--initial-cluster` and `--join`. Also returns this node's own address in the list.
 pub(super) fn formation(s: &Values) -> Result<(Formation, Option<String>), ConfigError> {
-    let (me, join) = (NodeId(s.get(&NODE_ID)), s.get(&JOIN));
+    let me = NodeId(s.get(&NODE_ID));
+    let join = s.get(&JOIN);
     let Some(text) = s.find(&INITIAL_CLUSTER) else {
         return Ok((if join { Formation::Join } else { Formation::Alone }, None));
     };
@@ -98,7 +99,7 @@ fn members(text: &str) -> Result<BTreeMap<NodeId, String>, String> {
             });
         }
         let (node, address) = Address::parse_node(element).map_err(|e| match e {
-            // These name no part of the list.
+            // These errors do not quote a part of the list.
             AddressError::Empty | AddressError::PortZero | AddressError::Scheme { .. } => {
                 format!("{}: {e}", element.trim_ascii())
             }
@@ -117,7 +118,7 @@ fn members(text: &str) -> Result<BTreeMap<NodeId, String>, String> {
     Ok(members)
 }
 
-/// What was found by [`formation`], unless it has others in it.
+/// Passes on the result of [`formation`], but refuses it if it involves other nodes.
 pub(super) fn check_alone(
     s: &Values,
     found: (Formation, Option<String>),
@@ -131,7 +132,8 @@ pub(super) fn check_alone(
     Err(bad(setting, &value, &why))
 }
 
-/// The advertised address; none: the listen address. `several`: there are, or will be, other nodes.
+/// The advertised address, or `None` for the listen address. `several` is true if the cluster has
+/// or will have other nodes.
 pub(super) fn advertised(
     (setting, listen_setting): (&'static str, &'static str),
     given: Option<String>,
@@ -149,11 +151,11 @@ pub(super) fn advertised(
     Ok(listed)
 }
 
-/// What is accepted although other machines, or a reader, may take it for something else: a
+/// Warnings about accepted addresses that other machines or a reader may misunderstand, one
 /// sentence each.
 pub(super) fn warnings(s: &Values) -> Vec<String> {
     let own = [&LISTEN, &PEER_LISTEN, &HTTP];
-    let told = [&ADVERTISE, &ADVERTISE_PEER];
+    let advertised = [&ADVERTISE, &ADVERTISE_PEER];
     let one = |key: &Key<String>| {
         Some((key.setting.name, Address::parse(&s.find(key)?).ok()?.to_string()))
     };
@@ -161,9 +163,9 @@ pub(super) fn warnings(s: &Values) -> Vec<String> {
     let listed = listed.iter().flat_map(|list| list.split(','));
     let listed = listed.filter_map(|element| Address::parse_node(element).ok());
     let listed = listed.map(|(_, address)| ("initial-cluster", address.to_string()));
-    let told: Vec<_> = told.into_iter().filter_map(one).chain(listed).collect();
+    let advertised: Vec<_> = advertised.into_iter().filter_map(one).chain(listed).collect();
     let mut warnings = Vec::new();
-    for (setting, text) in &told {
+    for (setting, text) in &advertised {
         let host = Address::parse(text).map(|address| address.host);
         if host.is_ok_and(|host| host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified())) {
             warnings.push(format!(
@@ -171,7 +173,7 @@ pub(super) fn warnings(s: &Values) -> Vec<String> {
             ));
         }
     }
-    for (setting, text) in own.into_iter().filter_map(one).chain(told) {
+    for (setting, text) in own.into_iter().filter_map(one).chain(advertised) {
         let Some(Address { host, port, .. }) =
             Address::parse(&text).ok().filter(Address::lacks_brackets)
         else {

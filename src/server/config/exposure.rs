@@ -14,7 +14,8 @@ use std::path::{Path, PathBuf};
 /// The files that the settings name.
 pub(super) fn tls_files(s: &Values) -> Result<TlsFiles, ConfigError> {
     let client = identity(s, &TLS_CERT, &TLS_KEY)?;
-    let (client_ca, client_crl) = (s.find(&TLS_CLIENT_CA), s.find(&TLS_CLIENT_CRL));
+    let client_ca = s.find(&TLS_CLIENT_CA);
+    let client_crl = s.find(&TLS_CLIENT_CRL);
     if let (None, Some(crl)) = (&client_ca, &client_crl) {
         return Err(lacks(&TLS_CLIENT_CRL, crl, "--tls-client-ca"));
     }
@@ -57,13 +58,13 @@ fn lacks(key: &Key<PathBuf>, value: &Path, what: &str) -> ConfigError {
     ConfigError::BadValue { setting: key.setting.name, value: value.display().to_string(), why }
 }
 
-/// Whether others than this machine can reach a port with this address.
+/// Whether other machines can reach a port with this address.
 pub(crate) fn is_away(at: SocketAddr) -> bool {
     !at.ip().to_canonical().is_loopback()
 }
 
-/// The ports that other machines can reach and that require no authentication: setting, address,
-/// and what would help.
+/// The ports that other machines can reach without authentication. Each entry has the setting, the
+/// address, and the remedy.
 pub(crate) fn open_ports(
     auth: Logins,
     tls: &TlsFiles,

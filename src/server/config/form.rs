@@ -1,5 +1,5 @@
 //! How the value of a setting is written, in a flag, a variable, and the config file, and which
-//! values are allowed. What is read can be written, and the other way round.
+//! values are allowed. Every value that can be parsed can also be printed, and the reverse.
 
 use beachdb_base::units::{parse_bytes, parse_duration, show_bytes, show_duration};
 use beachdb_env::os::{expand_home, path_parser};
@@ -107,7 +107,7 @@ impl Form {
         }
     }
 
-    /// The value as in the config file, but what is not UTF-8 in a path is replaced.
+    /// Formats the value for the config file. Bytes of a path that are not UTF-8 are replaced.
     pub fn show(self, value: &Value) -> toml::Value {
         match (self, value) {
             (Self::Rate, Value::Number(0)) | (_, Value::Time(Duration::MAX)) => "off".into(),

@@ -1,9 +1,9 @@
-//! [`Given`]: the settings as they were given, with where each one came from.
+//! [`Given`]: the unchecked settings, each with its origin.
 //!
 //! Invariants:
 //! - It can be loaded again: flags and environment stay as they were, and the file is read again.
-//! - *All or nothing*: [`Given::load`] gives a [`Config`] in which everything was checked, or every
-//!   problem there is.
+//! - *All or nothing*: [`Given::load`] returns either a fully checked [`Config`] or a list of all
+//!   problems.
 
 use super::addresses::{self, Resolve};
 use super::settings::ALL;
@@ -20,13 +20,13 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use toml::de::DeTable;
 
-/// A config file longer than this is not one.
+/// A longer config file is refused.
 const MAX_CONFIG_BYTES: u64 = 1 << 20;
 
 /// One thing that is wrong, and where.
 #[derive(Debug)]
 pub struct Problem {
-    /// Where the value comes from; [`Origin::Default`] when it is about none.
+    /// The origin of the value. It is [`Origin::Default`] if the problem concerns no single value.
     pub origin: Origin,
     /// What is wrong.
     pub error: ConfigError,
@@ -49,7 +49,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Everything that is wrong: at least one thing. Always wrong usage, exit code 2.
+/// All problems of the settings, at least one. They count as wrong usage, with exit code 2.
 #[derive(Debug)]
 pub struct Problems(pub Vec<Problem>);
 
@@ -67,7 +67,7 @@ impl std::error::Error for Problems {}
 /// The settings as they were given, and how to read them again.
 #[derive(Clone, Debug, Default)]
 pub struct Given {
-    /// Of the command line and the environment.
+    /// The values from the command line and the environment.
     settings: Values,
     file: Option<PathBuf>,
     purpose: Purpose,
@@ -106,12 +106,14 @@ impl Given {
     }
 
     fn of(settings: &Values, file: Option<&PathBuf>) -> Self {
-        let (settings, file) = (settings.clone(), file.cloned());
+        let settings = settings.clone();
+        let file = file.cloned();
         let warnings = ignored_variables("BEACHD_", &Cli::command(), std::env::vars_os());
         Self { settings, file, purpose: Purpose::Run, warnings }
     }
 
-    /// Variables of the environment that look like settings and are ignored, a sentence each.
+    /// Warnings about environment variables that look like settings but are ignored, one sentence
+    /// each.
     #[must_use]
     pub fn warnings(&self) -> &[String] {
         &self.warnings
@@ -132,8 +134,8 @@ impl Given {
         self.load_with(disk, self.purpose, addresses::resolve)
     }
 
-    /// The same for a daemon that runs: where it listens needs a restart to change, so no name is
-    /// resolved, and those addresses of the result mean nothing.
+    /// Loads the settings again for a running daemon. The listen addresses change only with a
+    /// restart, so no name is resolved, and these addresses are meaningless in the result.
     ///
     /// # Errors
     /// As [`Given::load`].
@@ -168,7 +170,7 @@ impl Given {
     }
 }
 
-/// The settings of a file, as far as they can be read; notes what is wrong.
+/// Reads as many settings from a file as possible, and adds the errors to `problems`.
 fn read_file(path: &Path, disk: &dyn Disk, problems: &mut Vec<Problem>) -> Values {
     let text = match read_text(path, disk) {
         Ok(text) => text,
@@ -182,7 +184,7 @@ fn read_file(path: &Path, disk: &dyn Disk, problems: &mut Vec<Problem>) -> Value
     let (table, errors) = DeTable::parse_recoverable(&text);
     for error in errors {
         let origin = at(error.span().map_or(0, |span| span.start));
-        // What follows from a mistake on the same line is no news.
+        // Only the first error of a line is reported, because the others may follow from it.
         if problems.last().is_none_or(|last: &Problem| last.origin != origin) {
             let found = error.span().and_then(|span| text[span.start..].chars().next());
             let why = match found.filter(|found| !found.is_ascii()) {
@@ -202,12 +204,13 @@ fn read_file(path: &Path, disk: &dyn Disk, problems: &mut Vec<Problem>) -> Value
     entries.sort_by_key(|(key, _)| key.span().start);
     let mut settings = Values::default();
     for (key, value) in entries {
-        let (origin, name) = (at(key.span().start), key.get_ref().as_ref());
+        let origin = at(key.span().start);
+        let name = key.get_ref().as_ref();
         if problems.iter().any(|problem| problem.origin == origin) {
             continue;
         }
         let fault = if let Some(setting) = ALL.iter().find(|setting| setting.name == name) {
-            // By itself, so that every wrong value is found and none hides another.
+            // Each entry is parsed separately, so that one wrong value does not hide another.
             let entry = &text[key.span().start..value.span().end];
             match setting.form.parse_entry(entry) {
                 Ok(value) => {
@@ -234,7 +237,7 @@ fn read_text(path: &Path, disk: &dyn Disk) -> Result<String, ConfigError> {
     if len > MAX_CONFIG_BYTES {
         return Err(bad(format!("the file has {len} bytes, which is too long for a config file")));
     }
-    // Some file systems do not say how long a file is.
+    // Some file systems do not report the length of a file.
     let mut bytes = vec![0; MAX_CONFIG_BYTES as usize];
     let read = file.read_at(0, &mut bytes)?;
     bytes.truncate(read);

@@ -1,9 +1,9 @@
 //! The table of all settings. A new setting needs a row here, and code that reads it with
 //! [`Config::get`](super::Config::get).
 //!
-//! From a row come the flag with its help, the environment variable, the key of the config file,
-//! the check of the value, the line of `print-config`, the entry in STATUS, whether SIGHUP changes
-//! the setting, and the row in `docs/configuration.md`.
+//! A row defines the flag and its help, the environment variable, the key in the config file, and
+//! the check of the value. It also determines whether SIGHUP changes the setting. `print-config`,
+//! STATUS, and `docs/configuration.md` are generated from the rows.
 //!
 //! If SIGHUP changes a setting, `event_loop/reloading.rs` must apply the new value, and the help of
 //! `--config` must list the setting.
@@ -277,7 +277,7 @@ impl Setting {
 /// The table of settings in `docs/configuration.md`.
 #[must_use]
 pub fn manual() -> String {
-    // A flag or a path in a help is `code` in the table, and a flag loses its dashes.
+    // Flags and paths in the help become `code` in the table, and a flag loses its dashes.
     let code = |word: &str| match word.trim_end_matches(',') {
         name if name.starts_with(['-', '/']) => {
             format!("`{}`{}", name.trim_start_matches('-'), &word[name.len()..])

@@ -1,5 +1,5 @@
-//! `beachd check-config` and `beachd print-config`: the settings in words, before anything is
-//! opened.
+//! `beachd check-config` and `beachd print-config`. They report the settings without opening the
+//! data directory.
 
 use super::{Config, ConfigError, Given, Origin, Problem, Problems, Shown, Values};
 use crate::tls_config::TlsFiles;
@@ -30,13 +30,13 @@ pub enum ShowError {
     /// The settings cannot be used.
     #[error(transparent)]
     Problems(#[from] Problems),
-    /// Nobody takes the output.
+    /// The output could not be written.
     #[error("cannot write to stdout: {0}")]
     Output(#[from] io::Error),
 }
 
-/// Reports that the settings can be used, the certificates included. Returns what looks like a
-/// mistake, a sentence each.
+/// Reports that the settings can be used, the certificates included. Returns the warnings, one
+/// sentence each.
 ///
 /// # Errors
 /// Everything that is wrong with them.
@@ -98,7 +98,7 @@ fn check_certificates(
 }
 
 /// Prints every setting with its value and origin: as TOML that is a config file, or as JSON.
-/// Returns what looks like a mistake.
+/// Returns the warnings.
 ///
 /// # Errors
 /// Everything that is wrong with them.

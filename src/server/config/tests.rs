@@ -1,4 +1,4 @@
-//! Settings: who wins, what is refused, and how it is told.
+//! Tests the precedence of settings, their checks, and their error messages.
 
 use super::settings::*;
 use super::*;
@@ -368,7 +368,7 @@ fn a_restore_is_refused_with_others_to_form_a_cluster_with() {
     for (more, file, place) in [
         (&["--initial-cluster", list][..], "", "--initial-cluster 1=a:1,2=b:1: "),
         (&["--join", "--no-start"], "", "--join true: "),
-        // Nor is it asked what to tell the others.
+        // The advertised address is not required either.
         (&["--insecure", "--listen", "0.0.0.0:1"], "join = true", "/beachd.toml, line 1: join = "),
     ] {
         let e = load(more, file).unwrap_err().to_string();

@@ -126,7 +126,8 @@ impl Values {
         each.collect()
     }
 
-    /// An error for each value that is not allowed, of the settings whose names are wanted.
+    /// Returns an error for each value that is not allowed, among the settings that `is_wanted`
+    /// selects.
     pub(super) fn errors(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<ConfigError> {
         let wanted = ALL.iter().filter(|setting| is_wanted(setting.name));
         wanted.filter_map(|setting| setting.check(&self.0.get(setting.name)?.0).err()).collect()

@@ -14,7 +14,7 @@ use bytes::Bytes;
 const NOW: Nanos = Nanos(1_000_000_000);
 const TIMEOUTS: Timeouts = Timeouts { idle: 60_000_000_000, frame: 10_000_000_000 };
 
-/// Writes down what it is asked, of a client that must log in first or not.
+/// Records the requests. The flag is true for a client that must log in first.
 #[derive(Default)]
 struct Asked(Vec<(u64, String)>, bool);
 
@@ -48,7 +48,7 @@ fn put(id: u64, value: &[u8]) -> Vec<u8> {
     out
 }
 
-/// What the connection has to say: status and request id of each frame.
+/// The request id and the status of each frame in the output.
 fn frames(connection: &mut Connection) -> Vec<(u64, u32)> {
     let mut bytes = Vec::new();
     connection.output_mut().write_to(&mut bytes).unwrap();
@@ -85,7 +85,8 @@ fn pong(connection: &mut Connection, id: u64) {
 fn requests_come_out_the_same_however_the_bytes_are_cut() {
     let stream = [get(1, b"a"), put(2, &[7; 5_000]), get(3, b"b"), get(4, b"c")].concat();
     for cut in [1, 2, 7, 23, 24, 25, 100, 5_000, stream.len()] {
-        let (mut c, mut asked) = (Connection::new(NOW, false), Asked::default());
+        let mut c = Connection::new(NOW, false);
+        let mut asked = Asked::default();
         for piece in stream.chunks(cut) {
             assert!(c.wants_bytes());
             c.receive(NOW, piece, &mut asked);
@@ -99,7 +100,8 @@ fn requests_come_out_the_same_however_the_bytes_are_cut() {
 
 #[test]
 fn memory_grows_with_the_bytes_that_came_and_not_with_the_length_that_was_announced() {
-    let (mut c, mut asked) = (Connection::new(NOW, false), Asked::default());
+    let mut c = Connection::new(NOW, false);
+    let mut asked = Asked::default();
     let mut head = get(1, b"k")[..24].to_vec();
     head[..4].copy_from_slice(&(MAX_FRAME_BYTES as u32).to_be_bytes());
     c.receive(NOW, &head, &mut asked);
@@ -113,7 +115,8 @@ fn memory_grows_with_the_bytes_that_came_and_not_with_the_length_that_was_announ
 /// A partial request does not keep the memory of a large request that arrived before it.
 #[test]
 fn the_beginning_of_a_request_does_not_keep_the_memory_of_a_large_one_before_it() {
-    let (mut c, mut asked) = (Connection::new(NOW, false), Asked::default());
+    let mut c = Connection::new(NOW, false);
+    let mut asked = Asked::default();
     let stream = [put(1, &[7; 100_000]), get(2, b"k")].concat();
     let (begun, rest) = stream[..stream.len() - 1].split_at(1_000);
     c.receive(NOW, begun, &mut asked);
@@ -144,7 +147,8 @@ fn what_is_no_frame_is_answered_and_closes() {
         (short, ErrorCode::BadFrame, 0),
         (zero, ErrorCode::BadFrame, 0),
     ] {
-        let (mut c, mut asked) = (Connection::new(NOW, false), Asked::default());
+        let mut c = Connection::new(NOW, false);
+        let mut asked = Asked::default();
         c.receive(NOW, &[get(1, b"x"), frame, get(2, b"never seen")].concat(), &mut asked);
         assert_eq!(asked.0.len(), 1, "{code}");
         assert!(!c.wants_bytes() && !c.finished(), "request 1 is still answered");
@@ -152,12 +156,14 @@ fn what_is_no_frame_is_answered_and_closes() {
         assert_eq!(frames(&mut c), [(id, code.status()), (1, 0)], "{code}");
         assert!(c.finished());
     }
-    // The largest frame is only a slow one; one byte more cannot be written in the length's lower
-    // three bytes, and a connection that begins with another byte than 00 is not binary at all.
-    let (mut c, mut asked) = (Connection::new(NOW, false), Asked::default());
+    // The largest frame is merely slow. A larger length does not fit in the lower three bytes, and
+    // a connection whose first byte is not 00 is not binary.
+    let mut c = Connection::new(NOW, false);
+    let mut asked = Asked::default();
     c.receive(NOW, &long, &mut asked);
     assert!(c.wants_bytes());
-    let (mut c, mut asked) = (Connection::new(NOW, false), Asked::default());
+    let mut c = Connection::new(NOW, false);
+    let mut asked = Asked::default();
     c.receive(NOW, &[get(1, b"x"), vec![0xff; 40]].concat(), &mut asked);
     assert_eq!(frames(&mut c), [(0, ErrorCode::FrameTooLarge.status())]);
 }
@@ -166,14 +172,16 @@ fn what_is_no_frame_is_answered_and_closes() {
 fn a_frame_without_checksum_is_taken_from_loopback_only() {
     let mut bytes = Vec::new();
     Request::Ping.encode_with_flags(&mut bytes, 5, 0, FLAG_NO_CRC).unwrap();
-    let (mut c, mut asked) = (Connection::new(NOW, true), Asked::default());
+    let mut c = Connection::new(NOW, true);
+    let mut asked = Asked::default();
     c.receive(NOW, &bytes, &mut asked);
     assert_eq!(asked.0, [(5, "ping".to_owned())]);
 }
 
 #[test]
 fn a_bad_request_in_a_good_frame_is_answered_and_the_connection_goes_on() {
-    let (mut c, mut asked) = (Connection::new(NOW, false), Asked::default());
+    let mut c = Connection::new(NOW, false);
+    let mut asked = Asked::default();
     let mut unknown = Vec::new();
     frame::begin(&mut unknown, 99, 0, 7, 0).finish(&mut unknown).unwrap();
     c.receive(NOW, &[unknown, get(8, b""), get(9, b"k")].concat(), &mut asked);
@@ -185,7 +193,8 @@ fn a_bad_request_in_a_good_frame_is_answered_and_the_connection_goes_on() {
 
 #[test]
 fn an_id_in_flight_is_refused_and_the_first_request_still_answered() {
-    let (mut c, mut asked) = (Connection::new(NOW, false), Asked::default());
+    let mut c = Connection::new(NOW, false);
+    let mut asked = Asked::default();
     c.receive(NOW, &[get(1, b"a"), get(1, b"b")].concat(), &mut asked);
     assert_eq!(frames(&mut c), [(1, ErrorCode::DuplicateRequestId.status())]);
     pong(&mut c, 1);
@@ -197,7 +206,8 @@ fn an_id_in_flight_is_refused_and_the_first_request_still_answered() {
 #[test]
 fn too_many_in_flight_pauses_and_answers_widen_the_window() {
     const MANY: u64 = 3 * MAX_CONNECTION_IN_FLIGHT as u64;
-    let (mut c, mut asked) = (Connection::new(NOW, false), Asked::default());
+    let mut c = Connection::new(NOW, false);
+    let mut asked = Asked::default();
     let many: Vec<u8> = (0..MANY).flat_map(|id| get(id, b"k")).collect();
     c.receive(NOW, &many, &mut asked);
     assert_eq!(asked.0.len(), FIRST_WINDOW);
@@ -215,18 +225,20 @@ fn too_many_in_flight_pauses_and_answers_widen_the_window() {
     assert_eq!(c.check_time(NOW.plus(TIMEOUTS.frame), TIMEOUTS), Patience::Fine);
 }
 
-/// A connection whose client has earned the largest window.
 /// A connection with many waiting watches still serves other requests, and is not idle.
 #[test]
 fn watches_take_no_place_of_other_requests() {
     let watch = |id: u64| {
-        let (from, start, end) = (SequenceNumber::ZERO, b"k", b"l");
+        let from = SequenceNumber::ZERO;
+        let start = b"k";
+        let end = b"l";
         let watch = Request::Watch { from, wait_ms: 60_000, max_bytes: 0, start, end };
         let mut out = Vec::new();
         watch.encode(&mut out, id, 0).unwrap();
         out
     };
-    let (mut c, mut asked) = (Connection::new(NOW, false), Asked::default());
+    let mut c = Connection::new(NOW, false);
+    let mut asked = Asked::default();
     let watches: Vec<u8> = (1..=100).flat_map(watch).collect();
     c.receive(NOW, &watches, &mut asked);
     assert_eq!(asked.0.len(), 100);
@@ -279,7 +291,8 @@ fn many_requests_are_taken_in_rounds() {
 fn requests_in_flight_are_bounded_in_bytes_too() {
     let mut asked = Asked::default();
     let mut c = trusted(&mut asked);
-    let (large, mut id) = (vec![7; 5 << 20], 0);
+    let large = vec![7; 5 << 20];
+    let mut id = 0;
     while c.wants_bytes() {
         id += 1;
         c.receive(NOW, &put(id, &large), &mut asked);
@@ -337,7 +350,8 @@ impl Sink for Refusing {
 #[test]
 fn a_few_are_refused_together_and_no_more_than_before_are_admitted() {
     let many = |ids: std::ops::Range<u64>| ids.flat_map(|id| get(id, b"k")).collect::<Vec<u8>>();
-    let (mut c, mut asked) = (Connection::new(NOW, false), Asked::default());
+    let mut c = Connection::new(NOW, false);
+    let mut asked = Asked::default();
     c.receive(NOW, &many(1..FIRST_WINDOW as u64), &mut asked);
     assert_eq!(asked.0.len(), FIRST_WINDOW - 1);
     let mut refusing = Refusing(0);
@@ -354,7 +368,8 @@ fn a_few_are_refused_together_and_no_more_than_before_are_admitted() {
 
 #[test]
 fn large_replies_narrow_the_window_and_small_ones_widen_it_again() {
-    let (mut c, mut asked) = (Connection::new(NOW, false), Asked::default());
+    let mut c = Connection::new(NOW, false);
+    let mut asked = Asked::default();
     let seq = SequenceNumber(1);
     let reply = |c: &mut Connection, id: u64, size: usize| {
         let value = Bytes::from(vec![1; size]);
@@ -376,7 +391,8 @@ fn large_replies_narrow_the_window_and_small_ones_widen_it_again() {
 
 #[test]
 fn unsent_replies_pause_reading_until_they_are_taken() {
-    let (mut c, mut asked) = (Connection::new(NOW, false), Asked::default());
+    let mut c = Connection::new(NOW, false);
+    let mut asked = Asked::default();
     c.receive(NOW, &get(1, b"k"), &mut asked);
     let value = Bytes::from(vec![1; CONNECTION_OUTPUT_SOFT_BYTES]);
     let applied = SequenceNumber(1);
@@ -388,7 +404,8 @@ fn unsent_replies_pause_reading_until_they_are_taken() {
 
 #[test]
 fn text_commands_are_taken_one_at_a_time_and_answered_in_order() {
-    let (mut c, mut asked) = (Connection::new(NOW, false), Asked::default());
+    let mut c = Connection::new(NOW, false);
+    let mut asked = Asked::default();
     c.receive(NOW, b"PING\r\n\nGET k\nNONSENSE\nPUT k v\nQUIT\nPING\n", &mut asked);
     assert_eq!(asked.0.len(), 1);
     let mut transcript = String::new();
@@ -410,7 +427,8 @@ fn text_commands_are_taken_one_at_a_time_and_answered_in_order() {
 
 #[test]
 fn the_last_line_needs_no_line_end() {
-    let (mut c, mut asked) = (Connection::new(NOW, false), Asked::default());
+    let mut c = Connection::new(NOW, false);
+    let mut asked = Asked::default();
     c.receive(NOW, b"PI", &mut asked);
     c.receive(NOW, b"NG", &mut asked);
     c.end_input(NOW, &mut asked);
@@ -426,7 +444,8 @@ fn the_last_line_needs_no_line_end() {
 #[test]
 fn a_write_that_may_be_cut_off_is_refused() {
     for line in ["PUT k 12", "DEL user/1", "DELRANGE a b"] {
-        let (mut c, mut asked) = (Connection::new(NOW, false), Asked::default());
+        let mut c = Connection::new(NOW, false);
+        let mut asked = Asked::default();
         c.receive(NOW, line.as_bytes(), &mut asked);
         c.end_input(NOW, &mut asked);
         assert!(asked.0.is_empty(), "{line}");
@@ -437,7 +456,8 @@ fn a_write_that_may_be_cut_off_is_refused() {
 
 #[test]
 fn half_a_frame_and_the_end_of_input_is_the_end() {
-    let (mut c, mut asked) = (Connection::new(NOW, false), Asked::default());
+    let mut c = Connection::new(NOW, false);
+    let mut asked = Asked::default();
     c.receive(NOW, &[get(1, b"k"), get(2, b"k")[..30].to_vec()].concat(), &mut asked);
     c.end_input(NOW, &mut asked);
     assert!(!c.finished());
@@ -454,7 +474,8 @@ fn http_tls_and_noise_are_told_what_this_port_speaks() {
         (b"\x16\x03\x01\x02\x00\x01", b"\x15\x03"),
         (b"\xff\xfe\xfd", b"ERR WRONG_PROTOCOL"),
     ] {
-        let (mut c, mut asked) = (Connection::new(NOW, true), Asked::default());
+        let mut c = Connection::new(NOW, true);
+        let mut asked = Asked::default();
         c.receive(NOW, bytes, &mut asked);
         let mut said = Vec::new();
         c.output_mut().write_to(&mut said).unwrap();
@@ -465,7 +486,8 @@ fn http_tls_and_noise_are_told_what_this_port_speaks() {
 
 #[test]
 fn an_endless_line_is_refused() {
-    let (mut c, mut asked) = (Connection::new(NOW, true), Asked::default());
+    let mut c = Connection::new(NOW, true);
+    let mut asked = Asked::default();
     c.receive(NOW, &[b'x'; MAX_INLINE_BYTES], &mut asked);
     assert!(c.wants_bytes());
     c.receive(NOW, b"x", &mut asked);
@@ -476,8 +498,9 @@ fn an_endless_line_is_refused() {
 /// A text command may arrive byte by byte, up to the limit for its length.
 #[test]
 fn a_line_may_come_byte_by_byte() {
-    for (stranger, most) in [(true, MAX_LOGIN_FRAME_BYTES), (false, MAX_INLINE_BYTES)] {
-        let (mut c, mut asked) = (Connection::new(NOW, true), Asked(Vec::new(), stranger));
+    for (needs_login, most) in [(true, MAX_LOGIN_FRAME_BYTES), (false, MAX_INLINE_BYTES)] {
+        let mut c = Connection::new(NOW, true);
+        let mut asked = Asked(Vec::new(), needs_login);
         for byte in b"get k\n" {
             assert!(asked.0.is_empty() && c.wants_bytes());
             c.receive(NOW, &[*byte], &mut asked);
@@ -495,7 +518,8 @@ fn a_line_may_come_byte_by_byte() {
 
 #[test]
 fn a_slow_frame_an_idle_connection_and_a_deaf_one_are_given_up() {
-    let (frame, idle) = (NOW.plus(TIMEOUTS.frame + 1), NOW.plus(TIMEOUTS.idle + 1));
+    let frame = NOW.plus(TIMEOUTS.frame + 1);
+    let idle = NOW.plus(TIMEOUTS.idle + 1);
     let mut asked = Asked::default();
     // Half a frame: even if a byte comes now and then.
     let mut c = Connection::new(NOW, true);
@@ -514,7 +538,7 @@ fn a_slow_frame_an_idle_connection_and_a_deaf_one_are_given_up() {
     assert_eq!(c.check_time(frame, TIMEOUTS), Patience::Fine);
     assert_eq!(c.check_time(idle, TIMEOUTS), Patience::Told);
     assert_eq!(frames(&mut c), [(0, ErrorCode::IdleTimeout.status())]);
-    // Waiting for an answer is not idle; not taking it is deaf.
+    // A client that waits for a reply is not idle. A client that does not read the reply is deaf.
     let mut c = Connection::new(NOW, true);
     c.receive(NOW, &get(1, b"key"), &mut asked);
     assert_eq!(c.check_time(idle, TIMEOUTS), Patience::Fine);
@@ -526,7 +550,8 @@ fn a_slow_frame_an_idle_connection_and_a_deaf_one_are_given_up() {
 /// Pending requests are answered after a slow frame has been refused.
 #[test]
 fn what_is_in_flight_is_answered_after_a_slow_frame_was_given_up() {
-    let (mut c, mut asked) = (Connection::new(NOW, true), Asked::default());
+    let mut c = Connection::new(NOW, true);
+    let mut asked = Asked::default();
     c.receive(NOW, &[&get(1, b"k")[..], &get(2, b"k")[..30]].concat(), &mut asked);
     let late = NOW.plus(TIMEOUTS.frame + 1);
     assert_eq!(c.check_time(late, TIMEOUTS), Patience::Told);
@@ -540,10 +565,12 @@ fn what_is_in_flight_is_answered_after_a_slow_frame_was_given_up() {
 /// The time limit of a frame does not run while the server does not read the connection.
 #[test]
 fn a_frame_is_not_slow_while_the_server_does_not_read_it() {
-    let (mut c, mut asked) = (Connection::new(NOW, false), Asked::default());
+    let mut c = Connection::new(NOW, false);
+    let mut asked = Asked::default();
     let bytes = [get(1, b"slow"), get(2, b"large"), get(3, b"half")[..30].to_vec()].concat();
     c.receive(NOW, &bytes, &mut asked);
-    let (seq, value) = (SequenceNumber(1), Bytes::from(vec![1; CONNECTION_OUTPUT_SOFT_BYTES]));
+    let seq = SequenceNumber(1);
+    let value = Bytes::from(vec![1; CONNECTION_OUTPUT_SOFT_BYTES]);
     c.reply(NOW, Opcode::Get, 2, &Response::Value { seq, applied: seq, value });
     assert_eq!(frames(&mut c), [(2, 0)]);
     let late = NOW.plus(2 * TIMEOUTS.frame);
@@ -561,7 +588,9 @@ fn a_frame_is_not_slow_while_the_server_does_not_read_it() {
 /// Guarantee: M4
 #[test]
 fn a_large_request_has_the_time_that_a_slow_network_takes() {
-    let (mut c, mut asked, mut now) = (Connection::new(NOW, true), Asked::default(), NOW);
+    let mut c = Connection::new(NOW, true);
+    let mut asked = Asked::default();
+    let mut now = NOW;
     let large = put(1, &vec![7; 4 << 20]);
     // 1 Mbit a second.
     for piece in large.chunks(125_000) {
@@ -571,7 +600,7 @@ fn a_large_request_has_the_time_that_a_slow_network_takes() {
     }
     assert_eq!(asked.0, [(1, "write 1 ops".to_owned())]);
     assert!(now > NOW.plus(3 * TIMEOUTS.frame));
-    // So has the rest of one that is skipped, but nobody who sends no more.
+    // The rest of a skipped frame gets extra time too, unless the client stops sending.
     c.receive(now, &large[..1 << 20], &mut asked);
     assert!(c.skip_partial_frame(now, 250));
     assert_eq!(frames(&mut c), [(1, ErrorCode::Busy.status())]);
@@ -583,7 +612,8 @@ fn a_large_request_has_the_time_that_a_slow_network_takes() {
 
 #[test]
 fn a_large_half_frame_can_be_skipped_and_is_answered_busy() {
-    let (mut c, mut asked) = (Connection::new(NOW, true), Asked::default());
+    let mut c = Connection::new(NOW, true);
+    let mut asked = Asked::default();
     let large = put(5, &[9; 200_000]);
     c.receive(NOW, &large[..100_000], &mut asked);
     assert!(c.skip_partial_frame(NOW, 250));
@@ -608,8 +638,10 @@ fn a_large_half_frame_can_be_skipped_and_is_answered_busy() {
 /// A frame that follows a skipped one has its own time limit.
 #[test]
 fn a_frame_behind_a_skipped_one_has_its_own_time() {
-    let (mut c, mut asked) = (Connection::new(NOW, true), Asked::default());
-    let (large, late) = (put(5, &[9; 200_000]), NOW.plus(TIMEOUTS.frame));
+    let mut c = Connection::new(NOW, true);
+    let mut asked = Asked::default();
+    let large = put(5, &[9; 200_000]);
+    let late = NOW.plus(TIMEOUTS.frame);
     c.receive(NOW, &large[..100_000], &mut asked);
     assert!(c.skip_partial_frame(NOW, 250));
     assert_eq!(frames(&mut c), [(5, ErrorCode::Busy.status())]);
@@ -620,7 +652,8 @@ fn a_frame_behind_a_skipped_one_has_its_own_time() {
 
 #[test]
 fn no_large_frame_is_collected_of_who_has_not_logged_in() {
-    let (mut c, mut asked) = (Connection::new(NOW, true), Asked(Vec::new(), true));
+    let mut c = Connection::new(NOW, true);
+    let mut asked = Asked(Vec::new(), true);
     let large = put(5, &[9; 2 * MAX_LOGIN_FRAME_BYTES]);
     c.receive(NOW, &large[..100], &mut asked);
     assert_eq!(
@@ -638,16 +671,18 @@ fn no_large_frame_is_collected_of_who_has_not_logged_in() {
 #[test]
 fn no_long_line_is_collected_of_who_has_not_logged_in() {
     let half = vec![b'x'; MAX_LOGIN_FRAME_BYTES + 1];
-    for stranger in [true, false] {
-        let (mut c, mut asked) = (Connection::new(NOW, true), Asked(Vec::new(), stranger));
+    for needs_login in [true, false] {
+        let mut c = Connection::new(NOW, true);
+        let mut asked = Asked(Vec::new(), needs_login);
         c.receive(NOW, &half, &mut asked);
-        assert_eq!((c.held_bytes() == 0, c.output().is_empty()), (stranger, !stranger));
+        assert_eq!((c.held_bytes() == 0, c.output().is_empty()), (needs_login, !needs_login));
     }
 }
 
 #[test]
 fn half_a_line_that_others_need_the_room_of_ends_its_connection() {
-    let (mut c, mut asked) = (Connection::new(NOW, true), Asked::default());
+    let mut c = Connection::new(NOW, true);
+    let mut asked = Asked::default();
     assert!(!c.refuse_partial(NOW), "there is none");
     c.receive(NOW, b"PUT tide hi", &mut asked);
     assert!(!c.skip_partial_frame(NOW, 250) && c.refuse_partial(NOW));
@@ -665,7 +700,8 @@ fn what_is_held_costs_the_more_the_larger_and_the_older_it_is() {
         c.common.write(at, |out| out.resize(reply, 7));
         c
     };
-    let (old, new) = (with(NOW, 1_000, 2_000), with(late, 8_000, 16_000));
+    let old = with(NOW, 1_000, 2_000);
+    let new = with(late, 8_000, 16_000);
     assert!(old.input_cost(late) > new.input_cost(late));
     assert!(old.output_cost(late) > new.output_cost(late));
     let large = with(NOW, 1_001, 2_001);
@@ -678,10 +714,11 @@ fn what_is_held_costs_the_more_the_larger_and_the_older_it_is() {
 #[test]
 fn the_goodbye_follows_the_answers_and_says_that_nothing_else_was_taken() {
     let goodbye = (0, ErrorCode::ShuttingDown.status());
-    // Nothing said, all answered, half a frame, or a frame behind a pause.
+    // The cases are: no request, all requests answered, half a frame, and a frame after a pause.
     let many: Vec<u8> = (1..=8).flat_map(|id| get(id, b"k")).collect();
     for bytes in [&[][..], &get(1, b"k"), &get(1, b"k")[..30], &many] {
-        let (mut c, mut asked) = (Connection::new(NOW, false), Asked::default());
+        let mut c = Connection::new(NOW, false);
+        let mut asked = Asked::default();
         c.receive(NOW, bytes, &mut asked);
         for (id, _) in &asked.0 {
             pong(&mut c, *id);
@@ -695,8 +732,9 @@ fn the_goodbye_follows_the_answers_and_says_that_nothing_else_was_taken() {
         c.say_goodbye(NOW);
         assert!(frames(&mut c).is_empty(), "once");
     }
-    // What came to the node after its end has no answer.
-    let (mut c, mut asked) = (Connection::new(NOW, false), Asked::default());
+    // A request that reached the node after the drain gets no reply.
+    let mut c = Connection::new(NOW, false);
+    let mut asked = Asked::default();
     c.receive(NOW, &get(1, b"k"), &mut asked);
     c.say_goodbye(NOW);
     assert_eq!(frames(&mut c), [goodbye]);
@@ -705,7 +743,8 @@ fn the_goodbye_follows_the_answers_and_says_that_nothing_else_was_taken() {
 
 #[test]
 fn a_refusal_of_a_server_that_stops_is_followed_by_the_goodbye_when_the_others_are_answered() {
-    let (mut c, mut asked) = (Connection::new(NOW, false), Asked::default());
+    let mut c = Connection::new(NOW, false);
+    let mut asked = Asked::default();
     let half = get(3, b"never taken")[..30].to_vec();
     c.receive(NOW, &[get(1, b"a"), get(2, b"b"), half].concat(), &mut asked);
     let stops = ErrorReply::new(ErrorCode::ShuttingDown, Effect::None, "it stops");
@@ -718,8 +757,8 @@ fn a_refusal_of_a_server_that_stops_is_followed_by_the_goodbye_when_the_others_a
     pong(&mut c, 1);
     assert_eq!(frames(&mut c), [(1, 0), (0, status)]);
     assert!(c.finished() && asked.0.len() == 2);
-    // A text client has one command in flight, and reads it in the answer to that; one that is
-    // silent is told.
+    // A text client reads the goodbye in the reply to its command. An idle text client gets it
+    // separately.
     let mut c = Connection::new(NOW, false);
     c.receive(NOW, b"GET k\nGET l\n", &mut asked);
     c.reply(NOW, Opcode::Get, INLINE_ID, &Response::Error(stops));
@@ -737,7 +776,8 @@ fn txn_result_without_room_is_replaced_by_its_effect() {
     let c = Connection::new(NOW, false);
     let seq = SequenceNumber(1);
     let refusal = |changes: &[OpResult], value_bytes| {
-        let (key, value) = (Bytes::from_static(b"k"), Bytes::from(vec![0; value_bytes]));
+        let key = Bytes::from_static(b"k");
+        let value = Bytes::from(vec![0; value_bytes]);
         let entry = Entry {
             key,
             value,
@@ -757,7 +797,8 @@ fn txn_result_without_room_is_replaced_by_its_effect() {
             other => panic!("{other:?}"),
         })
     };
-    let (put, deleted) = (OpResult::Put, |count| OpResult::Deleted { count });
+    let put = OpResult::Put;
+    let deleted = |count| OpResult::Deleted { count };
     let applied = Some((ErrorCode::ReplyTooLarge, Effect::Applied));
     assert_eq!(refusal(std::slice::from_ref(&put), 1 << 20), applied);
     assert_eq!(refusal(&[deleted(1)], 1 << 20), applied);

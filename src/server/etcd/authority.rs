@@ -17,11 +17,12 @@ const HEADERS: u8 = 1;
 const PADDED_OR_PRIORITY: u8 = 0x08 | 0x20;
 /// `h2` refuses a longer frame.
 const MAX_FRAME_BYTES: usize = 16 << 10;
-/// The first bytes of a header with a value of its own that enters the dynamic table.
+/// The first byte of a header with an indexed name and a literal value, which enters the dynamic
+/// table.
 const AUTHORITY: u8 = 0x40 | 1;
 const USER_AGENT: u8 = 0x40 | 58;
 
-/// See the module.
+/// Follows the HTTP/2 frames of a client, and renames `:authority` in their headers.
 #[derive(Debug)]
 pub(super) struct AuthorityFilter {
     /// The bytes up to the next frame.
@@ -41,7 +42,8 @@ impl AuthorityFilter {
         let mut ready = 0;
         loop {
             let passed = self.to_pass.min(bytes.len() - ready);
-            (ready, self.to_pass) = (ready + passed, self.to_pass - passed);
+            ready = ready + passed;
+            self.to_pass = self.to_pass - passed;
             let Some(&[a, b, c, kind, flags, ..]) =
                 bytes[ready..].first_chunk::<FRAME_HEAD_BYTES>()
             else {
@@ -63,7 +65,8 @@ impl AuthorityFilter {
 
 /// Where the fourth header of an HPACK block begins (RFC 7541, section 6).
 fn fourth_header(block: &[u8]) -> Option<usize> {
-    let (mut at, mut headers) = (0, 0);
+    let mut at = 0;
+    let mut headers = 0;
     loop {
         let (index_bits, is_literal) = match *block.get(at)? {
             0x20..0x40 => {
@@ -130,7 +133,9 @@ mod tests {
             .concat()
         };
         for step in 1..60 {
-            let (mut filter, mut bytes, mut ready) = (AuthorityFilter::default(), Vec::new(), 0);
+            let mut filter = AuthorityFilter::default();
+            let mut bytes = Vec::new();
+            let mut ready = 0;
             for piece in stream(AUTHORITY).chunks(step) {
                 bytes.extend_from_slice(piece);
                 ready += filter.filter(&mut bytes[ready..]);

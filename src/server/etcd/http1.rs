@@ -12,8 +12,8 @@ use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
 use beachdb_etcd::{self as etcd, CallId, Calls, Codec, Refusal};
 use bytes::{Buf, BytesMut};
 
-/// Most bytes of the head of a request, of a chunk's head, and of later requests that wait for a
-/// response.
+/// The most bytes of a request's head, of a chunk's size line, and of later requests that wait for
+/// a response.
 const MAX_HEAD_BYTES: usize = 16 << 10;
 
 const BAD_REQUEST: Refusal =
@@ -25,7 +25,7 @@ const LARGE_HEAD: Refusal = Refusal {
 const NEEDS_HTTP2: Refusal =
     Refusal { status: (505, "HTTP Version Not Supported"), body: "gRPC needs HTTP/2.\n" };
 
-/// What comes next of a request.
+/// The part of a request that is expected next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Reading {
     #[default]
@@ -45,7 +45,7 @@ enum Writing {
     Stream,
 }
 
-/// See the module.
+/// The state of one HTTP/1.1 connection, which has at most one open call.
 #[derive(Debug, Default)]
 pub(super) struct Http1 {
     input: BytesMut,
@@ -53,9 +53,9 @@ pub(super) struct Http1 {
     call: CallId,
     reading: Reading,
     writing: Writing,
-    /// Bytes for the client that are of no call.
+    /// Output that belongs to no call: `100 Continue`, or a refusal.
     own: Vec<u8>,
-    /// The client of HTTP/1.0 knows no chunks.
+    /// The client uses HTTP/1.0, which has no chunks.
     is_old: bool,
     /// The connection ends after this response.
     is_last: bool,
@@ -181,7 +181,7 @@ impl Transport for Http1 {
             match self.step(now, calls, host) {
                 Ok(has_moved) => self.is_stuck = !has_moved,
                 Err(Refusal { status, body }) => {
-                    // Where the next request begins is not known.
+                    // The start of the next request cannot be found after an error.
                     self.is_last = true;
                     if self.reading == Reading::Head || self.writing == Writing::Head {
                         let mut own = std::mem::take(&mut self.own);
@@ -189,7 +189,8 @@ impl Transport for Http1 {
                         self.own = own;
                     }
                     calls.close(self.call);
-                    (self.reading, self.writing) = (Reading::Done, Writing::Done);
+                    self.reading = Reading::Done;
+                    self.writing = Writing::Done;
                 }
             }
         }
@@ -214,7 +215,9 @@ impl Transport for Http1 {
                     }
                 }
                 calls.close(self.call);
-                (self.writing, self.is_stuck, self.waits_for_room) = (Writing::Done, false, false);
+                self.writing = Writing::Done;
+                self.is_stuck = false;
+                self.waits_for_room = false;
             }
         });
         if output.len() < CONNECTION_OUTPUT_SOFT_BYTES && std::mem::take(&mut self.waits_for_room) {

@@ -104,7 +104,8 @@ impl AsyncWrite for Pipe {
     }
 }
 
-/// What `h2` wants to be polled again. A waker must be `Sync`, although one thread uses it.
+/// The connection and the streams that `h2` has woken. A waker must be `Sync`, although only one
+/// thread uses it.
 #[derive(Debug, Default)]
 struct Woken {
     connection: AtomicBool,
@@ -184,7 +185,7 @@ struct Stream {
     end: Option<Status>,
 }
 
-/// See the module.
+/// The state of one HTTP/2 connection, with a stream for each open call.
 #[derive(Debug)]
 pub(super) struct Http2 {
     state: State,
@@ -192,12 +193,12 @@ pub(super) struct Http2 {
     woken: Arc<Woken>,
     waker: Waker,
     streams: SecondaryMap<CallId, Box<Stream>>,
-    /// Requests that `h2` has accepted, and that are no calls yet.
+    /// Requests that `h2` has accepted, and whose calls have not started yet.
     accepted: VecDeque<(http::Request<RecvStream>, SendResponse<Bytes>)>,
     accepted_bytes: usize,
     /// When they arrived. Nothing more is read while they wait.
     accepted_at: Nanos,
-    /// Of all responses that are not written yet.
+    /// The memory of all responses that are not written yet.
     blocked_bytes: Arc<AtomicUsize>,
     /// `h2` has not been polled since bytes arrived.
     has_fresh_input: bool,
@@ -222,13 +223,13 @@ impl Head for RequestHead {
     fn header(&self, name: &str) -> Option<&str> {
         let authority =
             || self.0.uri.authority().filter(|_| name == "host").map(|host| host.as_str());
-        // A value that is no text must not pass for a missing header.
+        // A value that is not text must not look like a missing header.
         let value = self.0.headers.iter().find(|(key, _)| key.as_str() == name);
         value.map(|(_, value)| value.to_str().unwrap_or("?")).or_else(authority)
     }
 }
 
-/// The memory of a request that is no call yet, about.
+/// The approximate memory of a request whose call has not started yet.
 fn head_bytes(request: &http::Request<RecvStream>) -> usize {
     let headers = request.headers().iter();
     let headers: usize = headers.map(|(name, value)| 128 + name.as_str().len() + value.len()).sum();
@@ -342,7 +343,8 @@ impl Stream {
 
 impl Http2 {
     pub fn new() -> Self {
-        let (buffers, woken) = (Rc::<RefCell<Buffers>>::default(), Arc::<Woken>::default());
+        let buffers = Rc::<RefCell<Buffers>>::default();
+        let woken = Arc::<Woken>::default();
         let handshake = server::Builder::new()
             .max_concurrent_streams(MAX_STREAMS)
             .max_header_list_size(MAX_HEADER_BYTES)
@@ -401,7 +403,7 @@ impl Http2 {
         }
     }
 
-    /// Refuses the requests that are no calls yet, so that the client may send them again.
+    /// Refuses the requests whose calls have not started, so that the client may send them again.
     fn refuse_accepted(&mut self) {
         self.accepted.drain(..).for_each(|(_, mut reply)| reply.send_reset(Reason::REFUSED_STREAM));
         self.accepted_bytes = 0;

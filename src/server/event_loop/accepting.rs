@@ -1,11 +1,11 @@
 //! Accepts clients: a bounded number in each turn, up to the limit. Above the limit an idle
 //! connection is closed to make room, or else the new client receives an error.
 //!
-//! | full are | who goes |
-//! |---|---|
-//! | the handshakes of TLS | the oldest one |
-//! | the places | who has been silent for the longest: for [`IDLE`], or for [`LONG_HANDSHAKE`] in the middle of a handshake. Who must log in and has not goes first, and what he says does not count |
-//! | the places, and nobody is silent | the newest connection of a user who has more than 7/8 of them |
+//! - At the limit of TLS handshakes, the oldest unfinished one is closed.
+//! - At the connection limit, the connection that has been silent the longest is closed. It must
+//!   have been silent for [`IDLE`], or for [`LONG_HANDSHAKE`] during a handshake. Clients that have
+//!   yet to log in are closed first, and their traffic does not count as activity.
+//! - If no connection is silent, a user with more than 7/8 of the connections loses the newest one.
 //!
 //! So neither silent clients nor one user can lock out others. An active client keeps its
 //! connection if its user has at most 7/8 of the connections.
@@ -29,12 +29,12 @@ use std::net::SocketAddr;
 const ACCEPTS_PER_TURN: usize = 256;
 /// Connections above the limit that may stay open until they have received the error.
 const MAX_REFUSED: usize = 64;
-/// After such a silence a connection may have to make room.
+/// A connection that is silent for this long may be closed to make room.
 const IDLE: u64 = 10_000_000_000;
-/// The same in the middle of a handshake, which takes a few round trips.
+/// The same limit during a handshake, which takes a few round trips.
 const LONG_HANDSHAKE: u64 = 1_000_000_000;
 
-/// How long no idle connection is searched for after none was found.
+/// After a search has found no connection to close, the next search waits this long.
 const LOOK_AGAIN: u64 = 100_000_000;
 
 /// A connection that may make room.
@@ -128,8 +128,7 @@ impl<S: Service> EventLoop<S> {
         self.plan_sweep(now);
     }
 
-    /// Closes the connection that has been silent for the longest, of those that `may_go`. False:
-    /// there is none.
+    /// Closes the longest-silent connection that `may_go` accepts. Returns false if there is none.
     fn make_room(
         &mut self,
         now: Nanos,
@@ -156,8 +155,8 @@ impl<S: Service> EventLoop<S> {
         true
     }
 
-    /// Closes the newest connection of a user who has more than its share. False: there is no such
-    /// user.
+    /// Closes the newest connection of a user who has more than their share. Returns false if there
+    /// is no such user.
     fn take_from_heavy_user(&mut self, now: Nanos) -> bool {
         let Some((user, key)) = self.clients.heavy_user(self.settings.max_connections) else {
             return false;
@@ -171,11 +170,11 @@ impl<S: Service> EventLoop<S> {
         true
     }
 
-    /// All that may make room, in the reverse order.
+    /// The connections that may be closed to make room. The best candidate is last.
     fn silent(&self, now: Nanos) -> Vec<Silent> {
         let silent = self.clients.iter().filter_map(|(key, client)| {
-            let (silent_since, is_handshaking) =
-                (client.silent_since()?, client.socket.is_handshaking());
+            let silent_since = client.silent_since()?;
+            let is_handshaking = client.socket.is_handshaking();
             let needs_login = self.service.needs_login(key.number());
             let since = if needs_login { client.socket.opened_at() } else { silent_since };
             let may_go = is_handshaking || now.since(since) >= IDLE;
@@ -186,8 +185,7 @@ impl<S: Service> EventLoop<S> {
         silent
     }
 
-    /// Tells a client that it was silent for too long, as at its timeout; its place is free at
-    /// once.
+    /// Ends an idle connection with `IDLE_TIMEOUT`. It stops counting against the limit at once.
     fn evict_idle(&mut self, now: Nanos, key: ClientKey) {
         if self.clients.refused() >= MAX_REFUSED {
             return self.close(now, key, CloseReason::Finished);

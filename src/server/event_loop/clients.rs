@@ -1,5 +1,5 @@
-//! What the loop knows of its clients: their users, the list of `beachctl clients`, their refusals,
-//! and an administrator's request to disconnect them.
+//! The administration of clients: their users, their refusals, the list of `beachctl clients`, and
+//! requests to disconnect them.
 
 use super::{EventLoop, Front};
 use crate::caller::UserName;
@@ -25,7 +25,7 @@ use std::net::{IpAddr, SocketAddr};
 /// Most connections in the list. The sums of the users include all others.
 const MAX_LISTED: usize = 1_000;
 
-/// A request that needs all connections. It is answered when they have had their turns.
+/// A request about all connections. It is answered after the connections are served.
 pub(super) enum Question {
     List,
     DisconnectAddress(String),
@@ -45,7 +45,7 @@ impl Question {
     }
 }
 
-/// What a connection, or all connections of a user, take of the node.
+/// The load that one connection, or all connections of a user, put on the node.
 #[derive(Clone, Copy, Default, serde::Serialize)]
 struct Load {
     connections: u64,
@@ -120,7 +120,7 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// A request of an open connection is answered with this error.
+    /// Counts or logs an error reply that concerns a login or a right.
     pub(super) fn note_error(
         &mut self,
         now: Nanos,
@@ -216,8 +216,8 @@ impl<S: Service> EventLoop<S> {
         })
     }
 
-    /// Closes connections at once. Their proposed writes continue. The reply has their number as
-    /// its sequence numbers.
+    /// Closes connections at once. Their proposed writes continue. The sequence numbers of the
+    /// reply carry the number of closed connections.
     fn disconnect(
         &mut self,
         now: Nanos,

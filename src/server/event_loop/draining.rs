@@ -13,8 +13,8 @@
 //! # Invariants
 //! - A client learns the fate of every request: it gets a reply, or the goodbye shows that the
 //!   request was not processed. The node answers every request before step 3, and none after it.
-//! - A socket is not closed while its client may still be sending. Unread bytes would cause a reset,
-//!   which could destroy replies in transit.
+//! - A socket is not closed while its client may still be sending. Unread bytes would cause a
+//!   reset, which could destroy replies in transit.
 //! - A second signal ends the drain at once. A signal within [`SAME_REQUEST`] of the first one does
 //!   not count, because `timeout` sends SIGTERM to its child and then to its process group.
 //! - `drain-timeout` limits steps 1 to 3, and [`LINGER`] limits the others. A client that neither
@@ -34,29 +34,29 @@ use signal_hook::consts::{SIGHUP, SIGUSR1};
 use std::io::IsTerminal;
 use std::time::Duration;
 
-/// How long a connection is kept at most after our end of it was closed, to let the client read its
-/// last replies; and all of them after the node is drained.
+/// The longest time that a connection lingers, so that the client can read its last replies. It
+/// also limits the time after the node is drained.
 pub(super) const LINGER: u64 = 1_000_000_000;
-/// A client that has sent nothing for this long after the goodbye is not waited for.
+/// The loop stops waiting for clients that have sent nothing for this long after the goodbye.
 const QUIET: u64 = 200_000_000;
 
-/// A signal that comes so soon after the first one is no second request.
+/// A signal within this time of the first one does not count as a second request.
 const SAME_REQUEST: u64 = 100_000_000;
 
-/// How far the end has come.
+/// The progress of the shutdown.
 #[derive(Debug, Default)]
 pub(super) struct Stopping {
-    /// When the turn ended that took the first signal, SIGHUP left out. What comes during that turn
-    /// is seen only after it.
+    /// When the first signal other than SIGHUP arrived. It moves to the end of that turn, because
+    /// signals during the turn are seen only afterwards.
     signaled: Option<Nanos>,
-    /// That turn has ended.
+    /// The turn that took the first signal has ended.
     signal_turn_ended: bool,
-    /// Since the first signal.
+    /// When the drain began.
     asked: Option<Nanos>,
-    /// Since the node said that it is drained.
+    /// When the node reported that it is drained.
     drained: Option<Nanos>,
     /// When a client last sent something after its goodbye.
-    heard: Nanos,
+    last_input: Nanos,
 }
 
 impl Stopping {
@@ -65,9 +65,9 @@ impl Stopping {
         self.asked.is_some()
     }
 
-    /// Takes signals that ask for the end. Returns whether they are a second request. SIGHUP is
-    /// none, because a closing terminal sends two: one from its shell, and one when the shell has
-    /// ended.
+    /// Takes signals that ask for the end. Returns whether they are a second request. SIGHUP never
+    /// counts, because a closing terminal sends two: one from its shell, and one after the shell
+    /// has ended.
     fn is_second(&mut self, now: Nanos, signals: &[i32]) -> bool {
         if signals.iter().all(|signal| *signal == SIGHUP) {
             return false;
@@ -75,7 +75,7 @@ impl Stopping {
         now.since(*self.signaled.get_or_insert(now)) >= SAME_REQUEST
     }
 
-    /// A turn ends, maybe the one that took the first signal.
+    /// Called at the end of every turn.
     pub const fn turn_ends(&mut self, now: Nanos) {
         if self.signaled.is_some() && !self.signal_turn_ended {
             self.signaled = Some(now);
@@ -86,7 +86,9 @@ impl Stopping {
     /// When to check again whether the shutdown is over. It is `None` before a drain.
     pub fn next_wakeup(&self, now: Nanos, drain_timeout: u64) -> Option<Nanos> {
         let Some(since) = self.drained else { return Some(self.asked?.plus(drain_timeout)) };
-        [since.max(self.heard).plus(QUIET), since.plus(LINGER)].into_iter().find(|at| *at > now)
+        [since.max(self.last_input).plus(QUIET), since.plus(LINGER)]
+            .into_iter()
+            .find(|at| *at > now)
     }
 
     /// Whether the loop may end. Returns an error if the drain has taken too long.
@@ -97,7 +99,7 @@ impl Stopping {
         clients: &Clients,
     ) -> Result<bool, ServerError> {
         if let Some(since) = self.drained {
-            let is_quiet = now.since(since.max(self.heard)) >= QUIET;
+            let is_quiet = now.since(since.max(self.last_input)) >= QUIET;
             let is_sent = clients.output_bytes() == 0
                 && !clients.values().any(|client| client.socket.is_unsent());
             return Ok(is_sent && (clients.is_empty() || is_quiet) || now.since(since) >= LINGER);
@@ -115,8 +117,8 @@ impl<S: Service> EventLoop<S> {
         if signals.contains(&SIGUSR1) {
             self.write_recorder();
         }
-        // A terminal that is closed sends SIGHUP. After that the daemon cannot be stopped from its
-        // keyboard.
+        // A terminal sends SIGHUP when it closes. The daemon then stops, because its keyboard can
+        // no longer stop it.
         let reloads = !self.settings.on_terminal || std::io::stdin().is_terminal();
         let others = signals.into_iter().filter(|signal| *signal != SIGUSR1);
         let (again, stop): (Vec<i32>, Vec<i32>) =
@@ -149,12 +151,12 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// Everything is said: closes our end, and the whole connection when the client has closed its
-    /// end.
+    /// Closes the sending side of a finished connection. The socket is closed after the client has
+    /// closed its side.
     pub(super) fn finish(&mut self, now: Nanos, key: ClientKey) {
         let client = &mut self.clients[key];
         match client.socket.shutdown() {
-            // The next writable edge brings us back.
+            // The next writable edge calls this again.
             Ok(false) => return,
             Ok(true) if !client.connection.input_ended() => {}
             Ok(true) => return self.close(now, key, CloseReason::Finished),
@@ -175,7 +177,7 @@ impl<S: Service> EventLoop<S> {
         let client = &mut self.clients[key];
         match client.read(&mut self.scratch) {
             Ok(Some(0)) | Err(_) => return self.close(now, key, CloseReason::Finished),
-            Ok(Some(_)) => self.stopping.heard = now,
+            Ok(Some(_)) => self.stopping.last_input = now,
             Ok(None) => {}
         }
         if client.readable {
@@ -183,7 +185,7 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// The node has answered every request: says goodbye on each connection.
+    /// Sends the goodbye on each connection, after the node has answered every request.
     pub(super) fn drained(&mut self, now: Nanos) {
         self.stopping.drained.get_or_insert(now);
         for key in self.clients.keys() {

@@ -46,7 +46,7 @@ impl<S: Service> Front<'_, S> {
         self.pass_on(incoming);
         self.has_new_user = true;
         let refusal = self.refusal(incoming.request_id);
-        // A node that lags answers a wrong token with BUSY, which also tells that it is wrong.
+        // A node that lags answers a wrong token with BUSY, which also reveals that it is wrong.
         if refusal.is_some() {
             self.login_delays.failed(self.at, self.address.ip());
         }

@@ -1,4 +1,5 @@
-//! What a loop exchanges with the [other regions](crate::regions) of its process, once per turn.
+//! The exchange between a loop and the [other regions](crate::regions) of its process, in every
+//! turn.
 
 use super::EventLoop;
 use crate::ServerError;
@@ -53,7 +54,7 @@ impl<S: Service> EventLoop<S> {
         self.region.as_ref().is_some_and(|region| region.is_removed)
     }
 
-    /// Publishes what is new about this region, and takes what is new about the others.
+    /// Publishes the changes of this region, and takes those of the others.
     pub(super) fn exchange_regions(&mut self, now: Nanos) -> Result<(), ServerError> {
         let (Some(region), Some(reloader)) = (&mut self.region, &self.reloader) else {
             return Ok(());
@@ -88,7 +89,7 @@ impl<S: Service> EventLoop<S> {
         Ok(region.regions.start(&[id], reloader)?)
     }
 
-    /// The loop ends as after SIGTERM, but the process continues.
+    /// Drains this loop as after SIGTERM. The process continues.
     pub(super) fn removed(&mut self, now: Nanos) {
         if let Some(region) = &mut self.region {
             region.is_removed = true;

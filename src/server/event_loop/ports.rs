@@ -1,4 +1,4 @@
-//! The sockets that listen: bound before anything else is done.
+//! The listening sockets. They are bound before anything else is done.
 
 use super::{HTTP, LISTEN};
 use crate::http::HttpPort;
@@ -15,7 +15,7 @@ pub struct Addresses {
     pub listen: SocketAddr,
     /// For other nodes.
     pub peer: SocketAddr,
-    /// For pages; none when they are off.
+    /// For the HTTP pages. `None` turns them off.
     pub http: Option<SocketAddr>,
 }
 

@@ -1,5 +1,5 @@
-//! The flight recorder: what the loop has to tell, and when a file of it is written. And the
-//! answers to TRACE.
+//! Adds the loop's events to the flight recorder, decides when to write its file, and answers
+//! TRACE.
 
 use super::{EventLoop, Front};
 use crate::service::Service;
@@ -9,7 +9,7 @@ use beachdb_proto::Response;
 use bytes::Bytes;
 
 impl<S: Service> EventLoop<S> {
-    /// A turn that ended now took so long.
+    /// Records the duration of the turn that has just ended.
     pub(super) fn record_turn(&mut self, now: Nanos, ns: u64) {
         self.counters.turn_time.record(ns);
         if let Some(event) = self.recorder.turned(now, ns) {
@@ -38,7 +38,8 @@ impl<S: Service> EventLoop<S> {
     }
 }
 
-/// Long answers of the loop, made once a turn: clients may ask a thousand times in one.
+/// The large replies to TRACE. Each is built at most once a turn, because clients may ask a
+/// thousand times in one.
 #[derive(Default)]
 pub(super) struct TraceCache {
     events: Option<Bytes>,

@@ -1,5 +1,4 @@
-//! SIGHUP: what comes from files and may change while the daemon runs is read again. The one place
-//! for it.
+//! Reloads the settings and the certificates after SIGHUP, and applies them.
 
 use super::EventLoop;
 use crate::budget::Budget;
@@ -11,7 +10,7 @@ use beachdb_base::Nanos;
 use beachdb_env::{Completion, os};
 
 impl<S: Service> EventLoop<S> {
-    /// Begins to read everything again; what comes of it arrives as a finished job.
+    /// Starts the jobs that read the config file and the certificates.
     pub(super) fn reload(&mut self) {
         if let Some(reloader) = &mut self.reloader {
             reloader.begin(&*self.jobs);
@@ -47,8 +46,8 @@ impl<S: Service> EventLoop<S> {
     /// Puts the settings in force, with this region's share of the budget.
     pub(super) fn take_settings(&mut self, now: Nanos) {
         let Some(reloader) = &self.reloader else { return };
-        let (config, regions) =
-            (reloader.config(), self.region.as_ref().map_or(1, |region| region.count));
+        let config = reloader.config();
+        let regions = self.region.as_ref().map_or(1, |region| region.count);
         let budget = Budget::new(config, regions);
         self.settings.memory = budget.request_memory();
         let descriptors = process::raise_descriptor_limit();
@@ -60,7 +59,7 @@ impl<S: Service> EventLoop<S> {
         self.recorder.set_p99_bound(super::nanos(config.get(&settings::P99_BOUND)));
         self.service.tune(now, budget.tuning());
         self.service.set_settings(reloader.shown());
-        // A shorter timeout may be over before the next look.
+        // A shorter timeout may expire before the planned sweep.
         self.sweep_at = Some(now);
     }
 }

@@ -10,7 +10,7 @@ use beachdb_base::trace::Stage;
 use std::io::{self, ErrorKind};
 
 impl<S: Service> EventLoop<S> {
-    /// Sends what there is, once for each connection.
+    /// Sends the output of each dirty connection once.
     pub(super) fn send_all(&mut self, now: Nanos) {
         let mut dirty = std::mem::take(&mut self.clients.dirty);
         let mut done = 0;

@@ -25,12 +25,11 @@ pub(super) enum Input {
 }
 
 impl<S: Service> EventLoop<S> {
-    /// Gives every ready connection its turn, until [`TURN_BUDGET`] is used up; the others are
-    /// first in the next turn. The requests of a connection with many of them are admitted in
-    /// rounds, some at a time, so that the first connection does not take all remaining places in
-    /// the queue.
+    /// Serves the ready connections until [`TURN_BUDGET`] is used up. The others come first in the
+    /// next turn. Requests are admitted in rounds, so that one connection cannot fill the node's
+    /// queue alone.
     pub(super) fn serve_ready(&mut self, now: Nanos) {
-        // Whatever the turn has spent on other nodes and on finished jobs is not the clients' time.
+        // The time spent on peers and finished jobs does not count against the clients' budget.
         let began = self.clock.now();
         let mut waiting = std::mem::take(&mut self.clients.ready);
         if self.is_behind {
@@ -104,7 +103,8 @@ impl<S: Service> EventLoop<S> {
         if reads.len() < 2 { Results::new() } else { self.batch.run(&mut reads) }
     }
 
-    /// A connection's turn, which begins `at`: what was left over, and then its input.
+    /// Serves one connection, starting at the time `at`: first its leftover requests, then its new
+    /// input.
     pub(super) fn serve(&mut self, now: Nanos, at: Nanos, key: ClientKey, input: Input) {
         let input_bytes = self.clients.input_bytes();
         let Some(client) = self.clients.get_mut(key) else { return };
@@ -117,7 +117,8 @@ impl<S: Service> EventLoop<S> {
         if client.lingering.is_some() {
             return self.drop_input(now, key);
         }
-        let (mut failed, requests) = (false, self.counters.requests);
+        let mut failed = false;
+        let requests = self.counters.requests;
         let mut front = Front {
             service: &mut self.service,
             effects: &mut self.effects,
@@ -172,7 +173,7 @@ impl<S: Service> EventLoop<S> {
                 let bytes = &self.scratch[start..start + n];
                 front.counters.bytes_in += n as u64;
                 client.usage.total.received_bytes += n as u64;
-                // The node never hears of one that is refused, nor of its end.
+                // The node does not know a refused connection, and would not learn of its end.
                 if !client.refused {
                     front.introduce(client.socket.take_names());
                 }

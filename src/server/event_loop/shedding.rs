@@ -2,11 +2,13 @@
 //! times its waiting time. The user with the highest total cost loses memory first, beginning with
 //! the costliest connection.
 //!
-//! | what | bound | what goes |
-//! |---|---|---|
-//! | half-received requests | [`RequestMemory::input_bytes`](beachdb_base::limits::RequestMemory::input_bytes) | the frame: it is answered `BUSY`, and the rest of it is skipped. With a short one or a line of text, the connection |
-//! | replies that clients do not take | [`RequestMemory::output_bytes`](beachdb_base::limits::RequestMemory::output_bytes) | the connection |
-//! | the buffers of HTTP/2 | one connection for each [`OUTPUT_PER_HTTP2`] of `output_bytes` | of the user with the most connections, the one that has been silent for the longest |
+//! - Incomplete requests are limited by [`input_bytes`](beachdb_base::limits::RequestMemory). A
+//!   large frame gets `BUSY`, and its other bytes are skipped. A short frame or a text line ends
+//!   its connection.
+//! - Unread replies are limited by [`output_bytes`](beachdb_base::limits::RequestMemory). The
+//!   connection is closed.
+//! - One HTTP/2 connection is allowed for each [`OUTPUT_PER_HTTP2`] of `output_bytes`. The user
+//!   with the most connections loses the one that has been silent the longest.
 //!
 //! Each limit is checked once per turn, so a turn may exceed it by what the turn reads and answers.
 //!
@@ -27,10 +29,10 @@ use beachdb_base::limits::MAX_FRAME_BYTES;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Response};
 use std::collections::BTreeMap;
 
-/// What a client that reads does not leave, in bytes times nanoseconds: a MiB for a second, or 32
-/// MiB for 31 ms.
+/// An output cost that a reading client never reaches, in bytes times nanoseconds. It equals 1 MiB
+/// for a second, or 32 MiB for 31 ms.
 const MUCH_FOR_LONG: u64 = (1 << 20) * 1_000_000_000;
-/// What a read has found is large from so many bytes on.
+/// The result of a read counts as large from this many bytes.
 const LARGE: usize = 64 << 10;
 /// The buffers of an HTTP/2 connection take up to twice this much, even if it is idle.
 const OUTPUT_PER_HTTP2: usize = 20 << 10;
@@ -102,7 +104,8 @@ impl<S: Service> EventLoop<S> {
         self.close_costliest(now, self.settings.memory.output_bytes, 0);
     }
 
-    /// Whether there is room for a reply to this connection, if need be after others were closed.
+    /// Whether there is room for a reply to this connection. It may close slow readers to make
+    /// room.
     pub(super) fn finds_room_for(
         &mut self,
         now: Nanos,

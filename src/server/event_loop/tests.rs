@@ -1,7 +1,7 @@
-//! The loop with real sockets and a small node: it answers PING at the end of the turn, keeps GETs
-//! until the connection is told to let go (PUT answers the oldest), hands over from one MEMBERS to
-//! the next, takes long for a REGISTER, refuses USERS at once, and stops at STATUS. What needs the
-//! real node is in `tests/`.
+//! Tests the loop with real sockets and a small node. This node answers PING at the end of the
+//! turn, and holds each GET until a PUT releases the oldest one. It hands over leadership from one
+//! MEMBERS to the next, is slow for REGISTER, refuses USERS at once, and stops at STATUS. Tests
+//! that need the real node are in `tests/`.
 
 #![allow(clippy::disallowed_methods, reason = "clients of the loop are threads, and wait")]
 
@@ -41,7 +41,7 @@ struct Small {
     /// The time that came with the last message of another node, and with the last end of a turn.
     heard_at: Option<Nanos>,
     ended_at: Option<Nanos>,
-    /// Whom it knows as node 2, by incarnation and address.
+    /// The incarnation and the address of the member with node id 2.
     member: Option<(u64, String)>,
 }
 
@@ -314,7 +314,8 @@ fn ask(client: &mut Client, request: Request<'_>, id: u64) {
     assert_eq!(hear(client), Some((id, 0)));
 }
 
-/// Waits for a turn that begins after now: the first answer may be of one that had begun.
+/// Waits for a turn that begins after now. The first reply may come from a turn that had already
+/// begun.
 fn see_a_turn(client: &mut Client) {
     for id in [100, 101] {
         ask(client, Request::Ping, id);
@@ -391,7 +392,7 @@ fn a_signal_that_ends_a_sleep_is_no_stand_still_and_does_not_hide_one() {
     // With a connection it wants to wake up after a second.
     sleep_and_wake(1, 600);
     sleep_and_wake(3, 1_000);
-    // This clock stands still: nobody would be given up on.
+    // This clock does not advance, so no connection would time out.
     drop(client);
     let (_, service) = running.stop();
     assert_eq!(service.stood_still, 1, "only the second time it came late");
@@ -403,13 +404,14 @@ fn what_came_while_the_process_was_stopped_is_read_before_anybody_is_given_up() 
     use std::os::unix::thread::JoinHandleExt;
     let clock = sim::SimClock::new();
     let running = Running::start_with(10, PATIENT, &[], Arc::new(clock.clone()));
-    let (mut client, mut other) = (running.connect(), running.connect());
+    let mut client = running.connect();
+    let mut other = running.connect();
     let mut bytes = Vec::new();
     Request::Ping.encode(&mut bytes, 1, 0).unwrap();
     client.write_all(&bytes[..12]).unwrap();
     see_a_turn(&mut other);
     running.sleeps();
-    // A signal whose handler does not return: 1 while it holds the loop, 2 when that may go on.
+    // The signal's handler blocks the loop. The value is 1 while it does, and 2 when it may return.
     let stop = Arc::new(AtomicUsize::new(0));
     let held = Arc::clone(&stop);
     let hold = move || {
@@ -430,7 +432,7 @@ fn what_came_while_the_process_was_stopped_is_read_before_anybody_is_given_up() 
     clock.advance(PATIENT.frame + 1);
     stop.store(2, Ordering::SeqCst);
     assert_eq!(hear(&mut client), Some((1, 0)));
-    // The clock stands still: nobody would be given up on.
+    // This clock does not advance, so no connection would time out.
     drop((client, other));
     running.stop();
 }
@@ -445,7 +447,7 @@ fn a_slow_log_group_is_waited_for_awake_only_for_a_moment() {
     assert_eq!(hear(&mut client), Some((1, 0)));
     assert_eq!(hear(&mut client), Some((2, 0)));
     let (counters, _) = running.stop();
-    // Awake for 200 ms instead of AWAKE it would turn some 100,000 times.
+    // If the loop polled for 200 ms instead of `AWAKE`, it would run about 100,000 turns.
     assert!(counters.turns < 5_000, "{} turns", counters.turns);
 }
 
@@ -482,7 +484,7 @@ fn what_is_refused_leaves_a_few_at_a_time() {
     assert!(counters.turns < 400, "{} turns", counters.turns);
 }
 
-/// Counts how often somebody looks at it.
+/// Counts how often it is read.
 struct CountedClock(beachdb_env::os::OsClock, AtomicUsize);
 
 impl Clock for CountedClock {
@@ -561,7 +563,7 @@ fn connections_that_come_and_go_are_recorded_once_a_second() {
     assert_eq!(hear(&mut second), None);
     clock.advance(1_100_000_000);
     ask(&mut first, Request::Ping, 3);
-    // The clock stands still: nobody would be given up on.
+    // This clock does not advance, so no connection would time out.
     drop((first, second));
     let (_, service) = running.stop();
     let connections = |event: &&TraceEvent| matches!(event, TraceEvent::Connections { .. });
@@ -596,12 +598,13 @@ fn one_busy_connection_does_not_starve_the_others() {
     running.stop();
 }
 
-/// A loop that is turned by hand, and where clients and other nodes find it.
+/// A loop whose turns the test runs, with its client address and its peer address.
 fn by_hand(clock: &sim::SimClock) -> (EventLoop<Small>, SocketAddr, SocketAddr) {
     let poll = Poll::new().unwrap();
     let any = "127.0.0.1:0".parse().unwrap();
     let ports = Ports::bind(&poll, Addresses { listen: any, peer: any, http: None }).unwrap();
-    let (listen, peer) = (ports.listener.local_addr().unwrap(), ports.peer.local_addr().unwrap());
+    let listen = ports.listener.local_addr().unwrap();
+    let peer = ports.peer.local_addr().unwrap();
     let signals = Signals::new([0; 0]).unwrap();
     let settings = settings(10, PATIENT, None);
     (assemble(poll, ports, signals, Arc::new(clock.clone()), settings), listen, peer)
@@ -613,7 +616,7 @@ fn say(node: &mut Client, frame: &PeerFrame) {
     node.write_all(&bytes).unwrap();
 }
 
-/// What this incarnation of node 2 says first to node 1.
+/// The HELLO from this incarnation of node 2 to node 1.
 fn hello(incarnation: u64, peer_address: String) -> PeerFrame {
     PeerFrame::Hello(PeerHello {
         min_version: peer::PEER_PROTOCOL_VERSION,
@@ -656,8 +659,8 @@ fn who_has_taken_a_members_place_unheard_is_found_where_he_says_that_he_is() {
     assert!(is_dialed);
 }
 
-/// A message counts as received after the read, even if the process was stopped before it. Leases
-/// depend on this.
+/// A message counts as received after the read, even if the process was stopped before it. Read
+/// leases depend on this.
 /// Guarantee: R3
 #[test]
 fn what_was_read_counts_from_after_the_read_when_the_process_is_stopped_before_it() {
@@ -705,7 +708,8 @@ fn clients_have_their_time_however_long_the_turn_has_lasted() {
 fn a_request_is_not_slow_while_its_rest_waits_for_its_turn() {
     let clock = sim::SimClock::new();
     let (mut it, listen, _) = by_hand(&clock);
-    let (mut client, mut bytes) = (Client::connect(listen).unwrap(), Vec::new());
+    let mut client = Client::connect(listen).unwrap();
+    let mut bytes = Vec::new();
     Request::Ping.encode(&mut bytes, 1, 0).unwrap();
     client.write_all(&bytes[..12]).unwrap();
     let now = clock.now();
@@ -737,10 +741,11 @@ fn who_reads_is_not_closed_because_many_ask_for_large_values_at_once() {
     let (mut it, listen, _) = by_hand(&clock);
     it.settings.memory = RequestMemory::of(MIN_REQUEST_MEMORY_BYTES);
     let mut clients = [(); 10].map(|()| Client::connect(listen).unwrap());
-    let (seq, applied) = (SequenceNumber::ZERO, SequenceNumber::ZERO);
+    let seq = SequenceNumber::ZERO;
+    let applied = SequenceNumber::ZERO;
     let value = Response::Value { seq, applied, value: vec![7; MAX_VALUE_BYTES].into() };
-    // Who has a value left is not read from. For each of the five others that ask again a second
-    // later, somebody goes.
+    // A client with an unsent value is not read. The five other clients ask again a second later,
+    // and each of their replies closes one connection.
     for (id, asking, stay) in [(1, 10, 10), (2, 5, 5)] {
         clients.iter_mut().for_each(|client| send(client, GET, id));
         let now = clock.now();
@@ -794,7 +799,7 @@ fn the_connection_over_the_limit_is_told_and_a_freed_place_is_given_again() {
     ask(&mut first, Request::Ping, 1);
     ask(&mut second, Request::Ping, 1);
     let mut third = running.connect();
-    // It may have begun to speak already.
+    // The client may have sent a request already.
     send(&mut third, Request::Ping, 1);
     assert_eq!(hear(&mut third), Some((0, ErrorCode::TooManyConnections.status())));
     assert_eq!(hear(&mut third), None);
@@ -819,7 +824,8 @@ fn the_connection_over_the_limit_is_told_and_a_freed_place_is_given_again() {
 fn when_all_places_are_taken_the_one_that_idles_the_longest_is_given_to_the_next() {
     let clock = sim::SimClock::new();
     let running = Running::start_with(2, PATIENT, &[], Arc::new(clock.clone()));
-    let (mut idle, mut busy) = (running.connect(), running.connect());
+    let mut idle = running.connect();
+    let mut busy = running.connect();
     ask(&mut idle, Request::Ping, 1);
     ask(&mut busy, Request::Ping, 1);
     let mut early = running.connect();
@@ -832,7 +838,7 @@ fn when_all_places_are_taken_the_one_that_idles_the_longest_is_given_to_the_next
     assert_eq!(hear(&mut idle), Some((0, ErrorCode::IdleTimeout.status())));
     assert_eq!(hear(&mut idle), None);
     ask(&mut busy, Request::Status, 3);
-    // The clock stands still: nobody would be given up on.
+    // This clock does not advance, so no connection would time out.
     drop((idle, busy, early, late));
     running.thread.join().unwrap().0.unwrap();
 }
@@ -896,7 +902,7 @@ fn a_drain_that_does_not_end_is_given_up_in_time() {
 
 #[test]
 fn new_clients_are_taken_while_others_may_still_send_them_here() {
-    // This clock stands still: the drain is not given up, however slow the machine is.
+    // This clock does not advance, so the drain does not time out on a slow machine.
     let clock = Arc::new(sim::SimClock::new());
     let running = Running::start_with(10, PATIENT, &[signal_hook::consts::SIGWINCH], clock);
     let mut client = running.connect();
@@ -915,18 +921,18 @@ fn new_clients_are_taken_while_others_may_still_send_them_here() {
 
 #[test]
 fn a_second_signal_ends_a_drain_at_once() {
-    // This clock stands still: the drain is not given up before the second signal.
+    // This clock does not advance, so the drain does not time out before the second signal.
     let clock = sim::SimClock::new();
     let signals = [signal_hook::consts::SIGUSR2];
     let running = Running::start_with(10, PATIENT, &signals, Arc::new(clock.clone()));
     let mut client = running.connect();
     ask(&mut client, Request::Ping, 1);
     signal_hook::low_level::raise(signal_hook::consts::SIGUSR2).unwrap();
-    // Draining: those who are connected are still served, new ones are not.
+    // During the drain, open connections are still served, and new ones are refused.
     see_a_turn(&mut client);
     assert!(Client::connect(running.listen).is_err());
-    // At once it would be the same request. The turn that took the first signal has ended when the
-    // next one answers.
+    // An immediate signal would count as the first one. The turn that took the first signal has
+    // ended when the next turn replies.
     see_a_turn(&mut client);
     clock.advance(100_000_000);
     signal_hook::low_level::raise(signal_hook::consts::SIGUSR2).unwrap();

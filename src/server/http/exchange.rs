@@ -13,10 +13,10 @@ const EXCHANGE_DEADLINE: u64 = 5_000_000_000;
 /// A connection without a request is kept this long after an answer: longer than most scrapers wait
 /// between two.
 const KEEP_ALIVE: u64 = 75_000_000_000;
-/// What is read and dropped at most after the last answer.
+/// The most bytes that are read and dropped after the last answer.
 const MAX_LINGER_BYTES: usize = 64 << 10;
 
-/// See the module.
+/// One connection of the HTTP port, with its socket and buffers.
 #[derive(Debug)]
 pub struct Exchange {
     socket: TcpStream,
@@ -31,7 +31,7 @@ pub struct Exchange {
     state: State,
     /// When the request began, or the wait for one.
     since: Nanos,
-    /// An answer has been given: no byte of the next request is there.
+    /// The last answer is sent, and no byte of the next request has arrived.
     is_kept: bool,
 }
 
@@ -45,12 +45,12 @@ enum State {
     Over,
 }
 
-/// What [`Exchange::drive`] leaves.
+/// The state of a connection after [`Exchange::drive`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Left {
-    /// The socket would block: the next event brings it on.
+    /// The socket would block. The next event continues the exchange.
     Waits,
-    /// It was given an answer, and may have another request: once more in the next turn.
+    /// An answer is sent, and another request may be waiting for the next turn.
     More,
     /// The connection is over.
     Nothing,
@@ -80,7 +80,7 @@ impl Exchange {
         self.state = State::Writing;
     }
 
-    /// When it is cut.
+    /// When the connection times out.
     pub fn deadline(&self) -> Nanos {
         self.since.plus(if self.is_kept { KEEP_ALIVE } else { EXCHANGE_DEADLINE })
     }
@@ -90,7 +90,8 @@ impl Exchange {
         (self.state != State::Writing).then_some(self.since)
     }
 
-    /// Goes on until the socket would block, or an answer is sent and the connection stays open.
+    /// Runs until the socket would block, or until an answer is sent on a connection that stays
+    /// open.
     pub fn drive(&mut self, now: Nanos, pages: &dyn Pages) -> Left {
         loop {
             let step = match self.state {
@@ -118,7 +119,9 @@ impl Exchange {
             && let Some(Answer { bytes, request_len, closes }) = answer(&self.input, pages)
         {
             self.input.drain(..request_len);
-            (self.output, self.sent, self.closes) = (bytes, 0, closes);
+            self.output = bytes;
+            self.sent = 0;
+            self.closes = closes;
             self.state = State::Writing;
             return Ok(false);
         }

@@ -25,7 +25,7 @@ pub(crate) const MAX_HTTP_LINE_BYTES: usize = 8 << 10;
 #[derive(Debug, PartialEq, Eq)]
 pub struct Request<'a> {
     pub method: &'a str,
-    /// The path and the query; `*` only of OPTIONS, and of CONNECT whatever it wants.
+    /// The path and the query. It may be `*` for OPTIONS, and anything for CONNECT.
     pub target: &'a str,
     /// The bytes that it took, with its content.
     pub len: usize,
@@ -36,7 +36,8 @@ pub struct Request<'a> {
 /// What the client wants to do with the connection after the answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Persists {
-    /// Close it; or the server must, because the end of the request is not known.
+    /// The connection closes, because the client asks for that or the end of the request is
+    /// unknown.
     No,
     /// The request is HTTP/1.1, and names neither `close` nor `keep-alive`.
     Default,
@@ -144,8 +145,8 @@ fn check_host(head: &Head<'_, '_>) -> Result<(), &'static str> {
     }
 }
 
-/// Whether these may be a host and a port. It is not looked at further: the port serves the same
-/// pages under every name.
+/// Whether these bytes can be a host and a port. The check is not stricter, because the port serves
+/// the same pages under every name.
 fn is_authority(host: &[u8]) -> bool {
     host.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-._~%!$&'()*+,;=:[]".contains(byte))
 }

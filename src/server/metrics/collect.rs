@@ -1,4 +1,4 @@
-//! From a node's figures to samples.
+//! Converts the figures of a node to samples.
 
 use super::{BOUNDS, Label, Metric, Scrape, seconds};
 use beachdb_base::trace::Stage;
@@ -6,7 +6,7 @@ use beachdb_engine::EngineStats;
 use beachdb_node::{Figures, RequestCounters, SnapshotStatus};
 use beachdb_raft::Role;
 
-/// Everything that the node says.
+/// Adds all figures of the node.
 pub fn node_metrics(out: &mut Scrape, figures: &Figures<'_>) {
     out.set(Metric::Ready, figures.ready.into());
     out.set(Metric::ReadOnly, figures.read_only.into());

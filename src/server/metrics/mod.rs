@@ -5,10 +5,10 @@
 //! metrics; [`table`] is the only place with names, kinds, and meanings.
 //!
 //! Invariants:
-//! - Every metric of the table has its HELP and TYPE in every scrape, also without a sample.
-//! - A scrape is made on the loop and must stay far below a millisecond: no lists that grow with
-//!   data are walked more than once, and no label has more values than there are members, levels,
-//!   opcodes, or error codes.
+//! - Every metric of the table has its HELP and TYPE in every scrape, even without a sample.
+//! - A scrape runs on the event loop, and must take far less than a millisecond. It walks each list
+//!   that grows with the data at most once. No label has more values than there are members,
+//!   levels, opcodes, or error codes.
 
 mod collect;
 mod page;
@@ -154,7 +154,8 @@ impl Scrape {
         self.push(metric, [Some(labels.0), Some(labels.1)], Value::Real(value));
     }
 
-    /// Adds a histogram: the samples in each bucket of [`BOUNDS`], those above last.
+    /// Adds a histogram from the number of samples in each bucket of [`BOUNDS`]. The last number
+    /// counts the samples above all bounds.
     pub fn histogram(
         &mut self,
         metric: Metric,
@@ -224,7 +225,8 @@ impl Sample {
             (Value::Buckets { counts, sum_ns }, _) => {
                 let ends = BOUNDS.iter().map(|&ns| seconds(ns)).chain([f64::INFINITY]);
                 let buckets: Vec<_> = ends.zip(counts.iter().copied()).collect();
-                let (sum, count) = (seconds(*sum_ns), counts.iter().sum());
+                let sum = seconds(*sum_ns);
+                let count = counts.iter().sum();
                 encoder.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
             }
         }

@@ -30,7 +30,9 @@ pub fn page() -> String {
             )
             .expect("a String takes everything");
         }
-        let (name, kind, unit) = (info.full_name(), info.kind.name(), info.unit());
+        let name = info.full_name();
+        let kind = info.kind.name();
+        let unit = info.unit();
         let labels: Vec<String> = info.labels.iter().map(|label| format!("`{label}`")).collect();
         writeln!(out, "| `{name}` | {kind} | {unit} | {} | {} |", labels.join(", "), info.help)
             .expect("a String takes everything");

@@ -29,10 +29,10 @@ impl Kind {
     }
 }
 
-/// What the table says of a metric.
+/// A row of the table.
 #[derive(Clone, Copy, Debug)]
 pub struct Info {
-    /// What it is about: a heading of the docs.
+    /// The heading under which the docs list it.
     pub group: &'static str,
     /// Its kind.
     pub kind: Kind,
@@ -52,7 +52,7 @@ impl Info {
         format!("{}{suffix}", self.name)
     }
 
-    /// Its unit, which its name ends with; empty when it only counts.
+    /// The unit with which its name ends. It is empty for a plain count.
     #[must_use]
     pub fn unit(&self) -> &'static str {
         let units = ["bytes_per_second", "seconds", "bytes", "ratio"];

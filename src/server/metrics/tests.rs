@@ -108,15 +108,15 @@ fn dashboard_and_alerts_use_only_metrics_that_exist() {
     assert!(!exists("beachd_log_sync_seconds") && !exists("beachd_requests"));
 }
 
-/// What the alerts have behind `key`, in their order.
+/// The value of `key` in each alert, in their order.
 fn of_alerts(key: &str) -> Vec<String> {
     let alerts = std::fs::read_to_string(path("scripts/deploy/alerts.yaml")).unwrap();
     let values = alerts.lines().filter_map(|line| line.trim_start().strip_prefix(key));
     values.map(str::to_owned).collect()
 }
 
-/// `alerts_test.yaml` has time series, and which alerts they make fire. Skipped, and says so, where
-/// there is no promtool.
+/// `alerts_test.yaml` has time series and the alerts that they must fire. Without promtool, the
+/// test reports that it is skipped.
 #[test]
 fn alerts_fire_when_they_should_and_only_then() {
     let tests = path("scripts/deploy/alerts_test.yaml");

@@ -1,6 +1,6 @@
-//! Received bytes of one link, cut into frames. A frame's payloads are slices of it, and a large
-//! frame is a part of what was received. A small one is a copy, so that an entry which the log
-//! keeps does not keep the hundreds of heartbeats that came around it.
+//! Cuts the received bytes of one link into frames. The payloads are slices of their frame. A large
+//! frame shares the receive buffer. A small frame is copied, because an entry in the log would
+//! otherwise keep hundreds of neighboring heartbeats in memory.
 
 use beachdb_base::Nanos;
 use beachdb_base::limits::MAX_FRAME_BYTES;
@@ -9,35 +9,34 @@ use bytes::{Buf, Bytes, BytesMut};
 
 /// Memory taken at once for small frames.
 pub const BLOCK_BYTES: usize = 64 << 10;
-/// Smaller frames are copied out of their block; a larger one is a good part of it.
+/// Smaller frames are copied out of their block. A larger frame fills a good part of the block.
 const SMALL_FRAME_BYTES: usize = BLOCK_BYTES / 4;
-/// What follows a larger frame has memory of its own: a link would keep that of the largest frame
-/// that ever came.
+/// The bytes after a larger frame are copied to a new buffer. Otherwise a link would keep the
+/// memory of its largest frame.
 const LARGE_FRAME_BYTES: usize = 2 << 20;
-/// A frame has this long to be complete, and besides a second for each [`FRAME_RATE`] bytes of it
-/// that are here.
+/// The time limit of a frame. Each [`FRAME_RATE`] bytes that have arrived add one second.
 const FRAME_NS: u64 = 10_000_000_000;
-/// Who sends fewer bytes a second than this for longer does not mean to end the frame.
+/// The lowest rate, in bytes per second, at which a peer may send a long frame.
 const FRAME_RATE: u64 = 64 << 10;
 
-/// See the module. Holds at most one incomplete frame.
+/// The receive buffer of a link. It holds at most one incomplete frame.
 #[derive(Debug, Default)]
 pub struct Inbox {
     buffer: BytesMut,
     /// Bytes that the next frame needs, as far as its header says.
     need: usize,
-    /// Since when the frame being collected is.
+    /// When the incomplete frame began.
     since: Option<Nanos>,
 }
 
 impl Inbox {
-    /// Bytes came in. `block`: so much memory is taken at once for small frames.
+    /// Appends received bytes. Memory for small frames is allocated in units of `block`.
     pub fn push(&mut self, now: Nanos, fresh: &[u8], block: usize) {
         self.since.get_or_insert(now);
         let wanted = self.need.clamp(fresh.len(), MAX_FRAME_BYTES + fresh.len());
         if self.buffer.capacity() - self.buffer.len() < fresh.len() {
-            // As much as the frame being collected needs, never more than it can: its length was
-            // checked.
+            // Reserve the length of the incomplete frame. That length has been checked against the
+            // limit.
             self.buffer
                 .reserve(wanted.saturating_sub(self.buffer.len()).max(block).max(fresh.len()));
         }
@@ -69,17 +68,17 @@ impl Inbox {
         }
     }
 
-    /// Bytes that the frame being collected has, as far as is known.
+    /// The length of the incomplete frame, as far as it is known.
     pub const fn need(&self) -> usize {
         self.need
     }
 
-    /// Bytes held of the frame being collected, or promised to it.
+    /// The bytes that are held or reserved for the incomplete frame.
     pub fn held(&self) -> usize {
         if self.buffer.is_empty() { 0 } else { self.buffer.len().max(self.need) }
     }
 
-    /// When the frame being collected is given up.
+    /// When the incomplete frame times out.
     pub fn deadline(&self) -> Nanos {
         let here = self.buffer.len() as u64;
         self.since.map_or(Nanos::MAX, |since| {

@@ -27,7 +27,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// Chunks in one vectored write.
 const MAX_SLICES: usize = 64;
 
-/// What goes first.
+/// The priority of a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Class {
     /// Small, and another node waits for it: an election, a heartbeat, a commit.
@@ -45,7 +45,7 @@ pub enum NotTaken {
     TooLarge,
 }
 
-/// See the module.
+/// The send queues of a link, one for each [`Class`].
 #[derive(Debug, Default)]
 pub struct Outbound {
     /// Half sent, up to `sent`.
@@ -67,8 +67,8 @@ impl Outbound {
         self.len == 0
     }
 
-    /// Lets `encode` append one frame of about `weight` bytes. It says whether it fitted in a
-    /// frame.
+    /// Lets `encode` append one frame of about `weight` bytes. `encode` returns whether the content
+    /// fitted in a frame.
     pub fn push(
         &mut self,
         class: Class,
@@ -102,7 +102,8 @@ impl Outbound {
         if fitted { Ok(()) } else { Err(NotTaken::TooLarge) }
     }
 
-    /// Sends what `to` takes; how many bytes that was. When not everything is sent, it would block.
+    /// Writes as much as `to` takes, and returns the number of bytes. If bytes are left, `to` would
+    /// block.
     pub fn write_to(&mut self, to: &mut impl Write) -> io::Result<usize> {
         let before = self.len;
         while self.len > 0 {
@@ -133,8 +134,8 @@ impl Outbound {
         }
     }
 
-    /// `wrote` bytes are gone, in the order of [`Outbound::write_once`]. A chunk that is begun
-    /// comes first from now on.
+    /// Removes `wrote` sent bytes, in the order of [`Outbound::write_once`]. A partly sent chunk is
+    /// finished first.
     fn advance(&mut self, wrote: usize) {
         self.len -= wrote;
         let rest = self.current.len() - self.sent;
@@ -143,11 +144,13 @@ impl Outbound {
             return;
         }
         let mut wrote = wrote - rest;
-        (self.current, self.sent) = (Vec::new(), 0);
+        self.current = Vec::new();
+        self.sent = 0;
         while wrote > 0 {
             let Some(chunk) = self.next_chunk() else { return };
             if wrote < chunk.len() {
-                (self.current, self.sent) = (chunk, wrote);
+                self.current = chunk;
+                self.sent = wrote;
                 return;
             }
             wrote -= chunk.len();
@@ -217,7 +220,8 @@ mod tests {
             let mut expected = [0_usize; 256];
             for n in 0..200_usize {
                 let class = if n % 3 == 0 { Class::Urgent } else { Class::Normal };
-                let (byte, len) = ((n % 251) as u8, (n * 37) % 3_000 + 1);
+                let byte = (n % 251) as u8;
+                let len = (n * 37) % 3_000 + 1;
                 put(&mut out, class, byte, len).unwrap();
                 expected[byte as usize] += len;
                 to.room = room;

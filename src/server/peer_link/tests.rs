@@ -53,8 +53,8 @@ fn leaving(now: Nanos, link: &mut PeerLink) -> Vec<u8> {
     bytes
 }
 
-/// What one side has to say, heard by the other.
-fn carry(now: Nanos, from: &mut PeerLink, to: &mut PeerLink) -> Result<Vec<Heard>, Broken> {
+/// Delivers the output of one side to the other.
+fn carry(now: Nanos, from: &mut PeerLink, to: &mut PeerLink) -> Result<Vec<Received>, Broken> {
     let bytes = leaving(now, from);
     let mut heard = Vec::new();
     // In pieces, as a network may.
@@ -66,13 +66,14 @@ fn carry(now: Nanos, from: &mut PeerLink, to: &mut PeerLink) -> Result<Vec<Heard
 
 /// Both ends after their handshake.
 fn linked(now: Nanos) -> (PeerLink, PeerLink) {
-    let (mut dialed, mut accepted) = (PeerLink::dialed(now, hello()), PeerLink::accepted(now));
+    let mut dialed = PeerLink::dialed(now, hello());
+    let mut accepted = PeerLink::accepted(now);
     let heard = carry(now, &mut dialed, &mut accepted).unwrap();
-    assert_eq!(heard, [Heard::Hello(hello())]);
+    assert_eq!(heard, [Received::Hello(hello())]);
     assert!(accepted.awaits_answer());
     accepted.welcome(now, welcome());
     let heard = carry(now, &mut accepted, &mut dialed).unwrap();
-    assert_eq!(heard, [Heard::Welcome(welcome())]);
+    assert_eq!(heard, [Received::Welcome(welcome())]);
     assert!(dialed.is_up() && accepted.is_up());
     (dialed, accepted)
 }
@@ -102,7 +103,7 @@ fn messages_cross_after_the_handshake_and_in_any_pieces() {
     let lengths: Vec<usize> = heard
         .iter()
         .map(|heard| match heard {
-            Heard::Message(_, PeerMessage::Append { entries, .. }) => entries[0].payload.len(),
+            Received::Message(_, PeerMessage::Append { entries, .. }) => entries[0].payload.len(),
             other => panic!("{other:?}"),
         })
         .collect();
@@ -116,7 +117,7 @@ fn a_small_entry_that_is_kept_keeps_nothing_of_what_came_around_it() {
     let (mut dialed, mut accepted) = linked(at(0));
     dialed.send(at(1), Class::Normal, 100, &append(100)).unwrap();
     let heard = carry(at(1), &mut dialed, &mut accepted).unwrap();
-    let [Heard::Message(_, PeerMessage::Append { entries, .. })] = &heard[..] else {
+    let [Received::Message(_, PeerMessage::Append { entries, .. })] = &heard[..] else {
         panic!("{heard:?}")
     };
     assert!(entries[0].payload.is_unique());
@@ -128,13 +129,14 @@ fn a_large_frame_leaves_no_memory_with_the_link() {
     let (mut dialed, mut accepted) = linked(at(0));
     dialed.send(at(1), Class::Normal, 3 << 20, &append(3 << 20)).unwrap();
     let heard = carry(at(1), &mut dialed, &mut accepted).unwrap();
-    let [Heard::Message(_, PeerMessage::Append { entries, .. })] = &heard[..] else { panic!() };
+    let [Received::Message(_, PeerMessage::Append { entries, .. })] = &heard[..] else { panic!() };
     assert!(entries[0].payload.is_unique());
 }
 
 #[test]
 fn a_refusal_is_heard_by_the_one_who_dialed() {
-    let (mut dialed, mut accepted) = (PeerLink::dialed(at(0), hello()), PeerLink::accepted(at(0)));
+    let mut dialed = PeerLink::dialed(at(0), hello());
+    let mut accepted = PeerLink::accepted(at(0));
     carry(at(0), &mut dialed, &mut accepted).unwrap();
     let error = ErrorReply::new(ErrorCode::WrongCluster, Effect::NotApplied, "this is the lake");
     accepted.refuse(at(0), error.clone());
@@ -154,19 +156,19 @@ fn what_does_not_belong_there_ends_the_link_with_a_reason() {
     let why = accepted.receive(at(0), &bytes, &mut heard).unwrap_err().to_string();
     assert!(why.contains("expected HELLO"), "{why}");
     assert!(heard.is_empty() && accepted.unsent() > 0);
-    // A message behind HELLO, before it was answered.
+    // A message after HELLO, before the reply to it.
     let mut dialed = PeerLink::dialed(at(0), hello());
     let mut both = leaving(at(0), &mut dialed);
     both.extend(&bytes);
     let mut accepted = PeerLink::accepted(at(0));
     accepted.receive(at(0), &both, &mut heard).unwrap_err();
-    assert_eq!(heard, [Heard::Hello(hello())]);
+    assert_eq!(heard, [Received::Hello(hello())]);
     assert!(!accepted.awaits_answer(), "it has ended, whatever there is to say to HELLO");
     // A second HELLO.
     let (_, mut accepted) = linked(at(0));
     let again = leaving(at(0), &mut PeerLink::dialed(at(0), hello()));
     accepted.receive(at(0), &again, &mut heard).unwrap_err();
-    // Messages to the one who dialed.
+    // Messages to the side that dialed.
     let (mut dialed, _) = linked(at(0));
     dialed.receive(at(0), &bytes, &mut heard).unwrap_err();
     // Noise.
@@ -178,7 +180,7 @@ fn what_does_not_belong_there_ends_the_link_with_a_reason() {
 }
 
 #[test]
-fn a_stranger_cannot_have_memory_reserved_for_it() {
+fn an_unknown_node_cannot_have_memory_reserved_for_it() {
     let mut accepted = PeerLink::accepted(at(0));
     let mut bytes = Vec::new();
     peer::encode(&append(1 << 20), &mut bytes).unwrap();
@@ -200,7 +202,7 @@ fn who_asks_for_signs_of_life_and_reads_none_is_owed_a_few() {
     accepted.receive(at(1), &pings, &mut Vec::new()).unwrap();
     let owed = accepted.unsent();
     assert!(owed > 0 && owed <= 2 * MAX_HANDSHAKE_BYTES, "{owed} bytes");
-    // Who has read them is answered again.
+    // After the peer has read the PONGs, it gets replies again.
     leaving(at(2), &mut accepted);
     accepted.receive(at(2), &pings[..24], &mut Vec::new()).unwrap();
     assert!(accepted.unsent() > 0);
@@ -222,13 +224,13 @@ fn a_frame_that_does_not_end_ends_the_link_and_a_slow_one_may_take_its_time() {
             }
             accepted.receive(now, piece, &mut heard).unwrap();
         }
-        heard.retain(|heard| *heard != Heard::Part);
+        heard.retain(|heard| *heard != Received::Part);
         Ok(heard.len())
     };
     let (when, why) = drips(1, 1_000).unwrap_err();
     assert_eq!((when, why.as_str()), (at(11_000), "a frame was not completed in time"));
     assert_eq!(drips(64 << 10, 900), Ok(1), "64 KiB and some a second");
-    // Complete frames, however many, are no reason.
+    // Complete frames never time out, however many there are.
     let (mut dialed, mut accepted) = linked(at(0));
     for second in 0..30 {
         dialed.send(at(second * 1_000), Class::Urgent, 10, &append(0)).unwrap();
@@ -290,7 +292,8 @@ fn a_peer_that_answers_lives_and_one_that_does_not_is_dead_after_three_seconds()
 
 #[test]
 fn a_handshake_that_does_not_come_is_given_up() {
-    let (mut dialed, mut accepted) = (PeerLink::dialed(at(0), hello()), PeerLink::accepted(at(0)));
+    let mut dialed = PeerLink::dialed(at(0), hello());
+    let mut accepted = PeerLink::accepted(at(0));
     for link in [&mut dialed, &mut accepted] {
         assert_eq!(link.next_deadline(), at(3_000));
         link.tick(at(2_999)).unwrap();
@@ -339,13 +342,14 @@ fn a_peer_that_reads_slowly_lives_and_is_called_slow_and_what_does_not_fit_is_dr
 #[test]
 fn a_part_of_a_large_frame_is_told_before_the_frame_is_complete() {
     let (_, mut accepted) = linked(at(0));
-    let (mut bytes, mut heard) = (Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut heard = Vec::new();
     peer::encode(&append(1 << 20), &mut bytes).unwrap();
     accepted.receive(at(100), &bytes[..1_000], &mut heard).unwrap();
     accepted.receive(at(105), &bytes[1_000..2_000], &mut heard).unwrap();
-    assert_eq!(heard, [Heard::Part], "once in a while");
+    assert_eq!(heard, [Received::Part], "once in a while");
     accepted.receive(at(200), &bytes[2_000..], &mut heard).unwrap();
-    assert!(matches!(heard[..], [Heard::Part, Heard::Message(..)]), "it has said something");
+    assert!(matches!(heard[..], [Received::Part, Received::Message(..)]), "it has said something");
 }
 
 #[test]

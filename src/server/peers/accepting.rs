@@ -1,19 +1,20 @@
-//! The listener of the peer port, and what HELLO is answered.
+//! The listener of the peer port, and the reply to HELLO. Both sides log the reason of a refusal.
 //!
-//! | HELLO | answer | both sides log |
-//! |---|---|---|
-//! | no common version | `BAD_VERSION` | the versions |
-//! | another cluster | `WRONG_CLUSTER` | both names |
-//! | another cluster of the same name | `WRONG_CLUSTER` | both uids |
-//! | both are to form a cluster, of different nodes | `WRONG_CLUSTER` | the numbers of this one's `--initial-cluster` |
-//! | it is to form a cluster, and this one waits to be added to one | `WRONG_CLUSTER` | what to do |
-//! | this node's own number | `DUPLICATE_NODE` | which two |
-//! | wants another node than this one | `WRONG_NODE` | both numbers |
-//! | no place left ([`places`](super::places)) | `TOO_MANY_CONNECTIONS` | whose places are taken |
-//! | anything else | taken; `known` says as whom the membership knows the sender | a changed disk |
+//! | The sender of HELLO | Reply |
+//! |---|---|
+//! | has no version in common with this node | `BAD_VERSION` |
+//! | has a different cluster name, or the same name and a different uid | `WRONG_CLUSTER` |
+//! | is about to form a cluster with a different `--initial-cluster` | `WRONG_CLUSTER` |
+//! | is about to form a cluster, while this node waits to be added to one | `WRONG_CLUSTER` |
+//! | has this node's id | `DUPLICATE_NODE` |
+//! | meant to dial a different node | `WRONG_NODE` |
+//! | exceeds a [connection limit](super::places) | `TOO_MANY_CONNECTIONS` |
 //!
-//! A stranger is taken, too: a node that waits to be added must be able to talk with those that add
-//! it. What it sends reaches raft, which counts members only.
+//! Any other HELLO is accepted. The field `known` of the reply has the sender's incarnation in the
+//! membership, so both sides can log a changed disk.
+//!
+//! A node that is not a member is accepted too, because a new node must talk to the members that
+//! add it. Its messages reach Raft, which counts only members.
 
 use super::clusters::may_meet;
 use super::{Dialer, Kind, Peers, Standing};
@@ -29,18 +30,20 @@ use std::net::SocketAddr;
 
 /// Connections accepted in one turn.
 const ACCEPTS_PER_TURN: usize = 64;
-/// A connection on which something was heard within this time is alive: who dialed it PINGs every
-/// second.
+/// A connection is alive if bytes arrived within this time, because the dialing side sends a PING
+/// every second.
 const ALIVE_NS: u64 = 1_500_000_000;
-/// A replica whose living connection is displaced from elsewhere this often in a row runs twice.
+/// A replica runs twice if its live connection is displaced from a different address this many
+/// times in a row.
 const DISPLACED: u64 = 3;
-/// How long accepting rests after it failed.
+/// The pause after an attempt to accept has failed.
 const ACCEPT_PAUSE: u64 = 100_000_000;
 
 impl Peers {
     pub(super) fn accept(&mut self, now: Nanos) {
         if self.accept_at.is_some_and(|at| at <= now) {
-            (self.accept_at, self.accept_ready) = (None, true);
+            self.accept_at = None;
+            self.accept_ready = true;
         }
         if !self.accept_ready || self.accept_at.is_some() {
             return;
@@ -55,7 +58,7 @@ impl Peers {
                 }
                 Err(e) => {
                     let error = e.to_string();
-                    say!(warn, self, now, "peers: cannot accept connections error={error:?}");
+                    log_once!(warn, self, now, "peers: cannot accept connections error={error:?}");
                     self.accept_at = Some(now.plus(ACCEPT_PAUSE));
                     return;
                 }
@@ -105,11 +108,17 @@ impl Peers {
         let Kind::Accepted { address, from } = &mut socket.kind else { return };
         let at = address.ip();
         if let Err(error) = answer {
-            let (node, reason) = (hello.replica, error.message.clone());
+            let node = hello.replica;
+            let reason = error.message.clone();
             socket.link.refuse(now, error);
             self.counts.refused += 1;
             self.mark_dirty(token);
-            return say!(warn, self, now, "peers: refused node={node} from={at} reason={reason:?}");
+            return log_once!(
+                warn,
+                self,
+                now,
+                "peers: refused node={node} from={at} reason={reason:?}"
+            );
         }
         *from = Some(Dialer {
             replica: hello.replica,
@@ -132,10 +141,11 @@ impl Peers {
         };
         socket.link.welcome(now, welcome);
         self.mark_dirty(token);
-        let (node, lane) = (hello.replica, hello.lane.name());
+        let node = hello.replica;
+        let lane = hello.lane.name();
         log::debug!("peers: accepted a connection node={node} from={at} lane={lane}");
         if known != 0 && known != hello.replica.incarnation {
-            say!(
+            log_once!(
                 warn,
                 self,
                 now,
@@ -154,7 +164,8 @@ impl Peers {
         let me = &self.me;
         let refused = |code, message| Err(ErrorReply::new(code, Effect::NotApplied, message));
         if hello.common_version().is_none() {
-            let (min, max) = (hello.min_version, hello.max_version);
+            let min = hello.min_version;
+            let max = hello.max_version;
             return refused(
                 ErrorCode::BadVersion,
                 format!(
@@ -190,7 +201,8 @@ impl Peers {
                 ),
             );
         }
-        let (here, there) = ((me.cluster_uid, self.blank), (hello.cluster_uid, hello.blank));
+        let here = (me.cluster_uid, self.blank);
+        let there = (hello.cluster_uid, hello.blank);
         if !may_meet(here, there) {
             let message = self.other_cluster("the connecting node", hello.cluster_uid);
             return refused(ErrorCode::WrongCluster, message);
@@ -212,8 +224,8 @@ impl Peers {
                 ),
             );
         }
-        // It may have given up the data of the very cluster that the others are to form once more,
-        // empty.
+        // This node may have discarded the data of the same cluster that the others are about to
+        // form again, empty.
         if hello.list != 0 && list == 0 && self.blank {
             return refused(
                 ErrorCode::WrongCluster,
@@ -237,8 +249,8 @@ impl Peers {
         Ok(())
     }
 
-    /// The same replica has dialed again: its earlier connection of that lane is a dead one. If it
-    /// is not, and comes from elsewhere, and that again and again, then two processes run on copies
+    /// Closes the replica's earlier connection on the same lane, which is normally dead. If live
+    /// connections are repeatedly displaced from a different address, two processes run on copies
     /// of one data directory.
     fn supersede(&mut self, now: Nanos, token: usize, hello: &PeerHello) {
         let at = |address: &SocketAddr, stated: &str| format!("{} ({stated})", address.ip());
@@ -265,11 +277,12 @@ impl Peers {
         let Some(there) = elsewhere else { return };
         let Some(peer) = self.peers.get_mut(&hello.replica.node) else { return };
         if peer.displaced(now) >= DISPLACED {
-            let (mut one, mut other) = (&there, &here);
+            let mut one = &there;
+            let mut other = &here;
             if one > other {
                 std::mem::swap(&mut one, &mut other);
             }
-            say!(
+            log_once!(
                 warn,
                 self,
                 now,
@@ -280,7 +293,7 @@ impl Peers {
         }
     }
 
-    /// Whoever this connection was from has not dialed us any more.
+    /// Forgets the node that dialed this connection.
     pub(super) fn forget_sender(&mut self, token: usize) {
         let Some(socket) = self.sockets.get_mut(&token) else { return };
         let Kind::Accepted { from, .. } = &mut socket.kind else { return };

@@ -1,5 +1,5 @@
-//! How long to wait before the next attempt: 50 ms, twice that after each failure, at most 2 s,
-//! each time with jitter, so that nodes that lost each other at once do not come back at once.
+//! The delay before the next attempt. It starts at 50 ms, and doubles after each failure, up to 2
+//! s. Jitter keeps nodes that were disconnected together from reconnecting together.
 
 const FIRST_NS: u64 = 50_000_000;
 const MOST_NS: u64 = 2_000_000_000;
@@ -17,8 +17,8 @@ impl Default for Backoff {
 }
 
 impl Backoff {
-    /// An attempt failed: how long to wait, between half of the step and all of it. `random`: any
-    /// 64 bits.
+    /// Returns the delay after a failed attempt, which is between half a step and a whole step.
+    /// `random` is any 64 random bits.
     pub fn failed(&mut self, random: u64) -> u64 {
         let half = self.step / 2;
         self.step = (2 * self.step).min(MOST_NS);

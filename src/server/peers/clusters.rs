@@ -1,19 +1,18 @@
-//! Which cluster the other side is of. A name is no identity: two clusters may have the same one,
-//! formed apart or made by `beachd recover`. So a cluster has a uid besides (`proto-spec/peer.md`),
-//! said in the handshake and wherever it changes.
+//! Checks the cluster of the other side. A name does not identify a cluster: two clusters that were
+//! formed separately, or by `beachd recover`, may have the same name. Each cluster therefore also
+//! has a uid (`proto-spec/peer.md`).
 //!
-//! ```text
-//!  HELLO, its reply: the uids are equal, or one side is blank and has none ──no──▶ WRONG_CLUSTER
-//!  this node begins, or is added: Effect::Belongs ─▶ CLUSTER on each dialed link, before anything else
-//!                                                 └▶ links with nodes of another cluster end
-//!  CLUSTER, BEGIN on an accepted link; the reply to PING on a dialed one: judged again
-//! ```
+//! - HELLO and its reply carry the uid. The link is refused with `WRONG_CLUSTER` unless the uids
+//!   are equal, or one side is blank and has none.
+//! - When this node forms or joins a cluster (`Action::Belongs`), it first sends CLUSTER on each
+//!   dialed link. Links with nodes of a different cluster end.
+//! - The uid is checked again for each CLUSTER and BEGIN on an accepted link, and for each PONG on
+//!   a dialed link.
 //!
-//! Invariant: every message is handed to the node with the cluster uid that its sender last sent.
-//! The node checks the uid again (`node::peers`), because it may have joined a cluster a moment
-//! ago.
+//! Invariant: the node receives every message with the cluster uid that its sender last sent. The
+//! node checks the uid again, because it may have joined a cluster a moment ago.
 //!
-//! What it does not do: judge by names; that is a part of judging HELLO (`accepting`, `dialing`).
+//! `accepting` and `dialing` compare the names of clusters.
 
 use super::{Happened, Kind, Me, Peers};
 use crate::peer_link::Class;
@@ -22,14 +21,14 @@ use beachdb_node::{Event, PeerFacts};
 use beachdb_proto::peer::{PeerFrame, PeerPong};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
 
-/// Whether nodes of these clusters may talk: of the same one, or one of the two belongs to none yet
-/// (and is blank). Each says its cluster's uid, and whether it is blank.
+/// Whether two nodes may exchange messages: they are in the same cluster, or one of them is blank
+/// and in none. Each argument has a node's cluster uid, and whether the node is blank.
 pub(super) fn may_meet(one: (ClusterUid, bool), other: (ClusterUid, bool)) -> bool {
     let is_free = |(cluster, blank): (ClusterUid, bool)| cluster.is_none() && blank;
     one.0 == other.0 || is_free(one) || is_free(other)
 }
 
-/// A cluster by its uid, in words.
+/// Formats a cluster uid for a message.
 fn uid_in_words(cluster: ClusterUid) -> String {
     match cluster.is_none() {
         true => "created before clusters had a uid".to_owned(),
@@ -38,8 +37,8 @@ fn uid_in_words(cluster: ClusterUid) -> String {
 }
 
 impl Peers {
-    /// This node now belongs to a cluster: its peers are told first, and connections with nodes of
-    /// another cluster are closed.
+    /// This node has joined a cluster. Announces this to its peers, and closes the links with nodes
+    /// of a different cluster.
     pub fn belongs(&mut self, now: Nanos, cluster: ClusterUid) {
         self.me.cluster_uid = cluster;
         let tokens: Vec<usize> = self.sockets.keys().copied().collect();
@@ -58,20 +57,20 @@ impl Peers {
                         let why = self.other_cluster("the other node", of.0);
                         self.close(now, token, &why);
                     } else if is_up {
-                        self.tell_cluster(now, token);
+                        self.send_cluster(now, token);
                     }
                 }
             }
         }
     }
 
-    /// Says on a dialed link of which cluster this node is, if that was not said yet. False when
-    /// the link is gone.
-    pub(super) fn tell_cluster(&mut self, now: Nanos, token: usize) -> bool {
+    /// Sends this node's cluster uid on a dialed link, unless it was sent already. Returns false if
+    /// the link has ended.
+    pub(super) fn send_cluster(&mut self, now: Nanos, token: usize) -> bool {
         let cluster = self.me.cluster_uid;
         let Some(socket) = self.sockets.get_mut(&token) else { return false };
-        let Kind::Dialed { said, .. } = &mut socket.kind else { return true };
-        if std::mem::replace(said, cluster) == cluster {
+        let Kind::Dialed { sent_uid, .. } = &mut socket.kind else { return true };
+        if std::mem::replace(sent_uid, cluster) == cluster {
             return true;
         }
         let frame = PeerFrame::Cluster(cluster);
@@ -83,8 +82,8 @@ impl Peers {
         true
     }
 
-    /// Who dialed says of which cluster it is; or this node has come to belong to one. False when
-    /// that is another one: then the link ends.
+    /// Checks the dialing node's cluster, after either side has joined one. If the clusters differ,
+    /// ends the link and returns false.
     pub(super) fn sender_belongs(&mut self, now: Nanos, token: usize, cluster: ClusterUid) -> bool {
         let me = (self.me.cluster_uid, self.blank);
         let Some(socket) = self.sockets.get_mut(&token) else { return false };
@@ -93,7 +92,8 @@ impl Peers {
         if may_meet(me, (cluster, from.blank)) {
             return true;
         }
-        let (who, at) = (from.replica, address.ip());
+        let who = from.replica;
+        let at = address.ip();
         let message = self.other_cluster("the connecting node", cluster);
         let reason = message.clone();
         let error = ErrorReply::new(ErrorCode::WrongCluster, Effect::NotApplied, message);
@@ -103,11 +103,12 @@ impl Peers {
         self.counts.refused += 1;
         self.forget_sender(token);
         self.mark_dirty(token);
-        say!(warn, self, now, "peers: disconnected node={who} from={at} reason={reason:?}");
+        log_once!(warn, self, now, "peers: disconnected node={who} from={at} reason={reason:?}");
         false
     }
 
-    /// Why this node and one of another cluster of the same name do not talk, and what to do.
+    /// The message for a node of a different cluster with the same name: the reason for the
+    /// refusal, and the remedy.
     pub(super) fn other_cluster(&self, who: &str, theirs: ClusterUid) -> String {
         let Me { replica, cluster, cluster_uid, .. } = &self.me;
         format!(
@@ -120,7 +121,7 @@ impl Peers {
         )
     }
 
-    /// PING was answered: what the peer says of itself may have changed.
+    /// Handles a PONG, which may carry new facts about the peer.
     pub(super) fn refreshed(&mut self, now: Nanos, token: usize, pong: PeerPong) {
         let here = (self.me.cluster_uid, self.blank);
         let Some(facts) = self.slot_of(token).and_then(|slot| slot.facts.as_mut()) else { return };

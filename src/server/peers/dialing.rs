@@ -1,4 +1,4 @@
-//! Whom to dial, when, and at which address; and what the reply to HELLO means.
+//! Decides which nodes to dial, when, and at which address. Handles the reply to HELLO.
 //!
 //! ```text
 //!  Idle ─▶ Resolving (a name; `names`) ─▶ Open: connecting ─▶ greeting ─▶ up
@@ -6,13 +6,14 @@
 //!    └── the time comes ──┴──── Waiting, 50 ms … 2 s ◀┘
 //! ```
 //!
-//! The address of a peer is the one that it sent itself when it dialed this node, if it is the
-//! known member or no member; else the one in the membership, or in `--initial-cluster` as long as
-//! there is no membership. So a member that has moved is found when it returns, and a stranger with
-//! a member's node id is not dialed in its place. When a new incarnation of a node becomes the
-//! member, the address and the connections of the old incarnation are no longer used.
+//! A peer is dialed at the address that it sent when it dialed this node, if it is the known member
+//! or no member at all. Otherwise, the address comes from the membership, or from
+//! `--initial-cluster` while there is no membership. A member that has moved is therefore found
+//! when it returns, and another replica with its node id is not dialed in its place. When a new
+//! incarnation becomes the member, the address and the connections of the old one are no longer
+//! used.
 //!
-//! As long as it is not reached there, each second attempt goes elsewhere:
+//! While the peer is not reached there, every second attempt uses a different address:
 //! - To the node that has dialed us under its node id, if the member itself has not. That node may
 //!   have replaced the member, and may lead, while this node was down or has yet to catch up.
 //!   Without an answer to that node, this one would never learn of it.
@@ -40,19 +41,19 @@ use std::net::SocketAddr;
 /// Most nodes to which this node connects only because they have connected to it. One more may
 /// connect, but this node does not connect to it. The limit is the largest number of members,
 /// because a node that waits to be added does not know any of them.
-const MAX_STRANGERS_DIALED: usize = MAX_MEMBERS;
+const MAX_NON_MEMBERS_DIALED: usize = MAX_MEMBERS;
 /// Most addresses that an operator has asked the node to probe and that have not answered yet. For
 /// one more the operator is asked to retry.
 const MAX_INTRODUCTIONS: usize = 16;
 
 /// A bulk connection without messages is closed after this long.
 const BULK_IDLE_NS: u64 = 10_000_000_000;
-/// What is said of that.
+/// The reason for closing such a connection.
 const IDLE: &str = "idle";
-/// A connection that was up for this long was a good one: the next attempt comes soon, and is news.
+/// A connection that was up for this long counts as stable. After its end, the backoff starts over,
+/// and the next attempt is logged.
 const STABLE_NS: u64 = 2_000_000_000;
-/// Connections that are displaced with more time than this between them have nothing to do with
-/// each other.
+/// Displacements that are further apart than this are unrelated.
 const DISPLACED_NS: u64 = 60_000_000_000;
 /// An introduction that has not answered after this long has failed.
 const INTRODUCTION_NS: u64 = 5_000_000_000;
@@ -71,7 +72,7 @@ pub enum Purpose {
     Introduction(u64),
 }
 
-/// Where a lane is.
+/// The state of dialing on one lane.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Dial {
     /// Not dialed, and not about to be.
@@ -80,7 +81,7 @@ pub enum Dial {
     Waiting(Nanos),
     /// A name is being resolved, until this time at most.
     Resolving(Nanos),
-    /// There is a connection, up or on its way.
+    /// A connection is up, or is being opened.
     Open(usize),
 }
 
@@ -88,9 +89,9 @@ pub enum Dial {
 #[derive(Debug)]
 pub struct Slot {
     pub dial: Dial,
-    /// The handshake named this one, and the node knows.
+    /// The replica that the handshake named, after the node has learned of the link.
     pub replica: Option<ReplicaId>,
-    /// What it said of itself; lane `raft` only.
+    /// The peer's description of itself. Only the lane `raft` has one.
     pub facts: Option<PeerFacts>,
     backoff: Backoff,
     /// Addresses of the name that were not tried yet.
@@ -152,18 +153,18 @@ impl Slot {
 /// Another node.
 #[derive(Debug, Default)]
 pub struct Peer {
-    /// By the membership, or by `--initial-cluster`.
+    /// Its address in the membership, or in `--initial-cluster`.
     stated: Option<String>,
-    /// The incarnation by which the membership has it; 0: not at all.
+    /// Its incarnation in the membership, or 0 if it is not a member.
     known: u64,
-    /// Where it is looked for now, because it was not reached at the other addresses.
+    /// The address for the next attempt, because the other addresses have failed.
     elsewhere: Option<String>,
-    /// What it said itself.
-    told: Option<(ReplicaId, String)>,
+    /// The replica that has dialed this node, and the address that it sent.
+    reported: Option<(ReplicaId, String)>,
     /// How many connections it has dialed to us.
     pub inbound: usize,
-    /// How often in a row a connection of it that was alive was displaced by one from elsewhere,
-    /// and when it last was.
+    /// How many times in a row its live connection was displaced from a different address, and when
+    /// this last happened.
     displaced: (u64, Nanos),
     slots: [Slot; 2],
 }
@@ -179,8 +180,8 @@ impl Peer {
 
     /// The address to dial; empty if it is unknown.
     pub fn address(&self) -> &str {
-        let told = self.told.as_ref().map(|(_, address)| address.as_str());
-        self.elsewhere.as_deref().or(told).or(self.stated.as_deref()).unwrap_or_default()
+        let reported = self.reported.as_ref().map(|(_, address)| address.as_str());
+        self.elsewhere.as_deref().or(reported).or(self.stated.as_deref()).unwrap_or_default()
     }
 
     /// Whether the membership, or `--initial-cluster`, names it.
@@ -188,8 +189,8 @@ impl Peer {
         self.stated.is_some()
     }
 
-    /// A connection of it that was alive is displaced by one from elsewhere: for which time in a
-    /// row.
+    /// Counts that its live connection was displaced from a different address. Returns the number
+    /// of times in a row.
     pub fn displaced(&mut self, now: Nanos) -> u64 {
         let (times, last) = self.displaced;
         let times = if now.since(last) < DISPLACED_NS { times + 1 } else { 1 };
@@ -201,25 +202,26 @@ impl Peer {
         self.stated.is_some() || self.inbound > 0
     }
 
-    /// The membership, or `--initial-cluster`, names it at this address; the membership as the
-    /// incarnation `known`, 0: not at all. When that is news, returns the connections that lead to
-    /// another incarnation, or are on their way to another address.
+    /// Sets its address from the membership or from `--initial-cluster`. `known` is its incarnation
+    /// in the membership, or 0. After a change, returns the connections that lead to a different
+    /// incarnation, or that are being opened to a different address.
     fn set_stated(&mut self, address: &str, known: u64) -> Vec<usize> {
         self.known = known;
         let is_other = |replica: ReplicaId| known != 0 && replica.incarnation != known;
-        let was_other = self.told.take_if(|(told, _)| is_other(*told)).is_some();
+        let was_other = self.reported.take_if(|(reported, _)| is_other(*reported)).is_some();
         if !was_other && self.stated.as_deref() == Some(address) {
             return Vec::new();
         }
-        // Else it is dialed where it said itself, as before.
-        let is_elsewhere = was_other || self.told.is_none();
-        (self.stated, self.elsewhere) = (Some(address.to_owned()), None);
+        // Otherwise it is still dialed at the address that it sent.
+        let is_elsewhere = was_other || self.reported.is_none();
+        self.stated = Some(address.to_owned());
+        self.elsewhere = None;
         self.moved();
         self.astray(is_other, is_elsewhere)
     }
 
-    /// The connections that lead to another one, or, while that is not known yet, are on their way
-    /// elsewhere.
+    /// Returns the connections to a different replica, and those without a known replica that are
+    /// being opened to a different address.
     fn astray(&self, is_other: impl Fn(ReplicaId) -> bool, is_elsewhere: bool) -> Vec<usize> {
         let leads_astray = |slot: &Slot| match slot.dial {
             Dial::Open(token) if slot.replica.map_or(is_elsewhere, &is_other) => Some(token),
@@ -244,8 +246,8 @@ impl Peer {
         self.astray(|replica| replica != member, is_elsewhere)
     }
 
-    /// An attempt to reach a member has failed: the next one goes to the first of these addresses
-    /// that is another one, and the one after it back.
+    /// An attempt to reach a member has failed. The next attempt uses the first of `others` that
+    /// differs, and the one after it returns to the usual address.
     fn look_elsewhere(&mut self, others: [Option<String>; 2]) {
         let was_elsewhere = self.elsewhere.take().is_some();
         if !was_elsewhere && self.is_stated() {
@@ -278,8 +280,8 @@ pub struct Introduction {
 }
 
 impl Peers {
-    /// Dials an address once, where this node should be, to learn who is there. The answer comes as
-    /// [`Event::Introduced`], with `callback`.
+    /// Dials the expected address of a node once, to learn which replica is there. The result is an
+    /// [`Event::Introduced`] with `callback`.
     pub fn introduce(&mut self, now: Nanos, node: NodeId, address: &str, callback: u64) {
         if self.introductions.len() >= MAX_INTRODUCTIONS {
             let result = Err("too many addresses are being checked; retry".to_owned());
@@ -299,9 +301,10 @@ impl Peers {
         self.dial(now, Purpose::Introduction(self.introduced), address);
     }
 
-    /// Brings the book of peers up to date with what the node wants.
+    /// Updates the list of peers to the nodes that the node needs to reach.
     pub(super) fn follow(&mut self, now: Nanos, standing: &dyn Standing) {
-        let (mut wanted, mut astray) = (0, Vec::new());
+        let mut wanted = 0;
+        let mut astray = Vec::new();
         standing.each_wanted(&mut |node, address| {
             wanted += 1;
             let peer = self.peers.entry(node).or_default();
@@ -341,17 +344,16 @@ impl Peers {
         self.peers.remove(&node);
     }
 
-    /// A node dialed us. `known`: the incarnation by which the membership has its number; 0: not at
-    /// all.
+    /// A node has dialed this one. `known` is its incarnation in the membership, or 0.
     pub(super) fn dialed_by(&mut self, now: Nanos, hello: &PeerHello, known: u64) {
         let node = hello.replica.node;
-        let strangers = self.peers.values().filter(|peer| !peer.is_stated()).count();
-        if strangers >= MAX_STRANGERS_DIALED && !self.peers.contains_key(&node) {
-            return say!(
+        let non_members = self.peers.values().filter(|peer| !peer.is_stated()).count();
+        if non_members >= MAX_NON_MEMBERS_DIALED && !self.peers.contains_key(&node) {
+            return log_once!(
                 warn,
                 self,
                 now,
-                "peers: not connecting to a node that is not a member, there are too many others node={} dialed={strangers}",
+                "peers: not connecting to a node that is not a member, there are too many others node={} dialed={non_members}",
                 hello.replica
             );
         }
@@ -366,7 +368,7 @@ impl Peers {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         if hello.peer_address.is_empty() {
             if peer.address().is_empty() {
-                say!(
+                log_once!(
                     warn,
                     self,
                     now,
@@ -378,13 +380,13 @@ impl Peers {
         }
         if is_member || known == 0 || peer.address().is_empty() {
             let before = peer.address().to_owned();
-            peer.told = Some((hello.replica, hello.peer_address.clone()));
+            peer.reported = Some((hello.replica, hello.peer_address.clone()));
             peer.elsewhere = None;
             if before != hello.peer_address {
                 peer.moved();
             }
         }
-        // It is there: no need to wait any longer.
+        // The node is up, so the backoff can end.
         let slot = peer.slot_mut(Lane::Raft);
         if matches!(slot.dial, Dial::Waiting(_)) {
             slot.dial = Dial::Waiting(now);
@@ -397,11 +399,11 @@ impl Peers {
         peer.inbound = peer.inbound.saturating_sub(1);
         if peer.inbound == 0
             && peer.stated.as_ref().is_some_and(|address| !address.is_empty())
-            && peer.told.as_ref().is_some_and(|(told, _)| *told == replica)
+            && peer.reported.as_ref().is_some_and(|(reported, _)| *reported == replica)
             && matches!(peer.slot(Lane::Raft).dial, Dial::Waiting(_))
         {
-            // It cannot be reached where it said: back to what the membership says.
-            peer.told = None;
+            // The address that it sent is unreachable. Use the address in the membership again.
+            peer.reported = None;
         }
     }
 
@@ -422,7 +424,7 @@ impl Peers {
         lanes.chain(introductions).flatten().min()
     }
 
-    /// Dials whom it is time to dial, and gives up what took too long.
+    /// Starts the attempts that are due, and ends those that have timed out.
     pub(super) fn dial_all(&mut self, now: Nanos) {
         if self.next_dial().is_none_or(|at| at > now) {
             return;
@@ -487,14 +489,15 @@ impl Peers {
         self.resolve(purpose, address);
     }
 
-    /// Where the raft lane is connected, which may be elsewhere than the node says that it is.
+    /// The address to which the lane `raft` is connected. It may differ from the node's advertised
+    /// address.
     fn reached_at(&self, node: NodeId) -> Option<SocketAddr> {
         let raft = self.peers.get(&node)?.slot(Lane::Raft);
         let Dial::Open(token) = raft.dial else { return None };
         self.sockets.get(&token)?.stream.socket().peer_addr().ok()
     }
 
-    /// The next address of a resolved name; whether there was one.
+    /// Dials the next address of a resolved name. Returns false if none is left.
     pub(super) fn dial_next(&mut self, now: Nanos, purpose: Purpose) -> bool {
         let next = match purpose {
             Purpose::Lane(node, lane) => {
@@ -532,8 +535,8 @@ impl Peers {
             software: software(),
         };
         let link = PeerLink::dialed(now, hello);
-        let said = self.me.cluster_uid;
-        let kind = Kind::Dialed { purpose, connected: false, said };
+        let sent_uid = self.me.cluster_uid;
+        let kind = Kind::Dialed { purpose, connected: false, sent_uid };
         let tls = self.tls.as_ref().map(PeerTls::connect).transpose();
         let opened = tls.map_err(io::Error::other).and_then(|tls| {
             let stream = Transport::dialed(now, TcpStream::connect(address)?, tls);
@@ -556,7 +559,7 @@ impl Peers {
         }
     }
 
-    /// Whether a dialed connection has come about.
+    /// Checks whether the TCP handshake of a dialed connection is complete.
     pub(super) fn check_connected(&mut self, now: Nanos, token: usize) {
         let Some(socket) = self.sockets.get_mut(&token) else { return };
         match socket.stream.socket().take_error() {
@@ -604,14 +607,14 @@ impl Peers {
             Purpose::Lane(node, _) => self.peers.get(&node).map(|peer| peer.address().to_owned()),
         };
         let Some(address) = dialed else { return };
-        let said = Some(welcome.peer_address).filter(|said| !said.is_empty());
+        let advertised = Some(welcome.peer_address).filter(|advertised| !advertised.is_empty());
         let facts = PeerFacts {
             replica,
             cluster: welcome.cluster_uid,
             blank: welcome.blank,
             known: welcome.known,
             features: welcome.features,
-            peer_address: said.unwrap_or_else(|| address.clone()),
+            peer_address: advertised.unwrap_or_else(|| address.clone()),
             client_address: welcome.client_address,
         };
         match purpose {
@@ -632,14 +635,14 @@ impl Peers {
                 }
                 slot.facts = Some(facts.clone());
                 let line = connected(replica, &address);
-                say!(info, self, now, "{line}");
+                log_once!(info, self, now, "{line}");
                 self.happened.push(Happened::Up { token, facts });
             }
         }
     }
 
-    /// The one who answered, as a member to be added. One with a history of another cluster would
-    /// lose it, or break on what it has committed.
+    /// Turns the node that answered into a new member. A node with the history of a different
+    /// cluster is refused, because it would lose that history or fail on its committed entries.
     fn newcomer(&self, facts: PeerFacts) -> Result<Member, String> {
         if facts.features & LOG_FEATURES != LOG_FEATURES {
             return Err(
@@ -681,8 +684,8 @@ impl Peers {
                 welcome.cluster, self.me.cluster
             ));
         }
-        let (here, there) =
-            ((self.me.cluster_uid, self.blank), (welcome.cluster_uid, welcome.blank));
+        let here = (self.me.cluster_uid, self.blank);
+        let there = (welcome.cluster_uid, welcome.blank);
         if !may_meet(here, there) {
             return Err(self.other_cluster("the other node", welcome.cluster_uid));
         }
@@ -704,7 +707,7 @@ impl Peers {
         }
     }
 
-    /// Whether this connection is the one that its purpose has now.
+    /// Whether this connection is the current one for its purpose.
     pub(super) fn is_current(&self, purpose: Purpose, token: usize) -> bool {
         match purpose {
             Purpose::Lane(node, lane) => {
@@ -716,7 +719,7 @@ impl Peers {
         }
     }
 
-    /// An attempt failed, or a connection ended that was up for so many nanoseconds.
+    /// Handles a failed attempt, or the end of a connection that was up for the given nanoseconds.
     pub(super) fn dial_ended(&mut self, now: Nanos, purpose: Purpose, why: &str, lived: u64) {
         let (node, lane) = match purpose {
             Purpose::Introduction(id) => {
@@ -757,11 +760,11 @@ impl Peers {
                 self.quiet.forget(&line);
                 self.quiet.forget(&connected(replica, &address));
             }
-            say!(warn, self, now, "{line}");
+            log_once!(warn, self, now, "{line}");
             self.happened.push(Happened::Event(Event::PeerUnreachable(replica)));
         } else if !self.dial_next(now, purpose) {
             let line = cannot_reach(node, &address, why);
-            say!(warn, self, now, "{line}");
+            log_once!(warn, self, now, "{line}");
             if lane == Lane::Raft {
                 let others = [self.other_dialer(node), self.list_of_start.get(&node).cloned()];
                 if let Some(peer) = self.peers.get_mut(&node) {
@@ -771,8 +774,8 @@ impl Peers {
         }
     }
 
-    /// Where the last one is who has dialed this node under that number, unless the member itself
-    /// has.
+    /// The address of the last replica that dialed this node with that node id, unless the member
+    /// itself has dialed.
     fn other_dialer(&self, node: NodeId) -> Option<String> {
         let known = self.peers.get(&node)?.known;
         let dialers = self.sockets.values().filter_map(Socket::dialer);
@@ -814,7 +817,8 @@ mod tests {
     #[test]
     fn what_waits_for_a_connection_waits_for_the_next_address_too() {
         let replica = |node| ReplicaId { node: NodeId(node), incarnation: 1 };
-        let (from, to) = (replica(1), replica(2));
+        let from = replica(1);
+        let to = replica(2);
         let mut slot = Slot::default();
         assert!(slot.hold(&Message { from, to, term: Term(1), body: Body::TransferNow }));
         slot.addresses.push_back(SocketAddr::from(([127, 0, 0, 1], 7401)));
@@ -841,10 +845,12 @@ mod tests {
     fn a_member_that_is_back_is_dialed_in_place_of_who_was_found_elsewhere() {
         let replica = |incarnation| ReplicaId { node: NodeId(3), incarnation };
         for address in ["", "old:1"] {
-            let (stated, elsewhere) = (Some("old:1".to_owned()), Some("other:1".to_owned()));
+            let stated = Some("old:1".to_owned());
+            let elsewhere = Some("other:1".to_owned());
             let mut peer = Peer { stated, elsewhere, ..Peer::default() };
             let slot = peer.slot_mut(Lane::Raft);
-            (slot.dial, slot.replica) = (Dial::Open(5), Some(replica(8)));
+            slot.dial = Dial::Open(5);
+            slot.replica = Some(replica(8));
             assert_eq!(peer.came_back(replica(7), address), [5]);
             assert_eq!(peer.address(), "old:1");
             peer.slot_mut(Lane::Raft).replica = Some(replica(7));
@@ -857,10 +863,12 @@ mod tests {
     #[test]
     fn a_member_that_does_not_say_where_it_is_is_dialed_where_it_was_found() {
         let member = ReplicaId { node: NodeId(3), incarnation: 7 };
-        let (stated, elsewhere) = (Some("old:1".to_owned()), Some("new:1".to_owned()));
+        let stated = Some("old:1".to_owned());
+        let elsewhere = Some("new:1".to_owned());
         let mut peer = Peer { stated, elsewhere, ..Peer::default() };
         let slot = peer.slot_mut(Lane::Raft);
-        (slot.dial, slot.replica) = (Dial::Open(5), Some(member));
+        slot.dial = Dial::Open(5);
+        slot.replica = Some(member);
         assert_eq!(peer.came_back(member, ""), [0; 0]);
         assert_eq!(peer.address(), "new:1");
     }
@@ -870,10 +878,11 @@ mod tests {
     #[test]
     fn who_takes_a_members_place_is_dialed_at_his_own_address() {
         let replica = |incarnation| ReplicaId { node: NodeId(3), incarnation };
-        let mut peer = Peer { told: Some((replica(7), "old:1".to_owned())), ..Peer::default() };
+        let mut peer = Peer { reported: Some((replica(7), "old:1".to_owned())), ..Peer::default() };
         assert_eq!(peer.set_stated("old:1", 7), [0; 0]);
         let slot = peer.slot_mut(Lane::Raft);
-        (slot.dial, slot.replica) = (Dial::Open(5), Some(replica(7)));
+        slot.dial = Dial::Open(5);
+        slot.replica = Some(replica(7));
         assert_eq!(peer.set_stated("new:1", 8), [5]);
         assert_eq!(peer.address(), "new:1");
         // A wiped disk at the same address: the connection is to the one that was added.
@@ -884,7 +893,8 @@ mod tests {
         // A connection in its handshake may lead to the old replica, so it ends too.
         peer.slot_mut(Lane::Raft).replica = None;
         assert_eq!(peer.set_stated("newer:1", 10), [5]);
-        (peer.stated, peer.told) = (None, Some((replica(10), "newer:1".to_owned())));
+        peer.stated = None;
+        peer.reported = Some((replica(10), "newer:1".to_owned()));
         assert_eq!(peer.set_stated("newer:1", 10), [0; 0], "it is on its way there");
     }
 }

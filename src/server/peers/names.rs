@@ -1,16 +1,11 @@
-//! Names of nodes, resolved in a lane of their own: a resolver may take many seconds, and the loop
-//! does not wait for it.
-//!
-//! ```text
-//!  waiting: member, member, an operator's, a stranger's ─▶ at most two jobs ─▶ addresses ─▶ the first one is dialed
-//!                                                          (one of them not a member's)
-//! ```
+//! Resolves the names of nodes in a separate lane, because a resolver may take many seconds. Names
+//! wait in a queue, and at most two jobs resolve them. The first address of each result is dialed.
 //!
 //! Invariants:
-//! - Members come first, and one of the two threads is never used for other names. So a stranger
-//!   with names that take long to resolve does not keep this node from its members.
-//! - Bounded: one place for each lane of a peer and for each introduction, both of which are
-//!   bounded; two jobs at work. What was given up leaves no job behind but those two.
+//! - Members come first, and one of the two threads is never used for other names. A non-member
+//!   with slow names therefore cannot keep this node from its members.
+//! - The queue has at most one entry for each lane of a peer and for each introduction, and both
+//!   are limited. A lookup that has timed out occupies at most one of the two jobs.
 //!
 //! Addresses are not cached. Each attempt resolves the name again, so that a node that has moved is
 //! found.
@@ -22,42 +17,41 @@ use beachdb_env::{Completion, JobId, JobOutput, Lane};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{SocketAddr, ToSocketAddrs};
 
-/// A lane waits this long for the addresses of a name, then it tries again like after any other
-/// failure.
+/// A lane waits this long for the addresses of a name. Then it retries, as after any other failure.
 pub(super) const RESOLVE_NS: u64 = 5_000_000_000;
-/// Jobs at work; the lane has as many threads.
+/// The most jobs that run at a time. The lane has as many threads.
 const AT_WORK: usize = 2;
 
-/// A name, and for what.
+/// A name to resolve, and the purpose of its addresses.
 #[derive(Debug)]
-struct Wanted {
+struct Lookup {
     purpose: Purpose,
     name: String,
-    /// Whether a member is reached under it.
+    /// Whether the name is the address of a member.
     member: bool,
 }
 
-/// See the module.
+/// The lookups that are waiting or running.
 #[derive(Debug, Default)]
 pub(super) struct Names {
-    waiting: VecDeque<Wanted>,
-    at_work: BTreeMap<JobId, Wanted>,
+    waiting: VecDeque<Lookup>,
+    at_work: BTreeMap<JobId, Lookup>,
 }
 
 impl Names {
-    /// Nobody waits for it any more.
+    /// Drops the waiting lookup for this purpose.
     pub fn forget(&mut self, purpose: Purpose) {
-        self.waiting.retain(|wanted| wanted.purpose != purpose);
+        self.waiting.retain(|lookup| lookup.purpose != purpose);
     }
 
-    /// What comes next, if a job may begin.
-    fn next(&mut self) -> Option<Wanted> {
+    /// Takes the next lookup, if a job may start.
+    fn next(&mut self) -> Option<Lookup> {
         if self.at_work.len() >= AT_WORK {
             return None;
         }
-        let others = self.at_work.values().any(|wanted| !wanted.member);
-        let member = self.waiting.iter().position(|wanted| wanted.member);
-        let asked = |wanted: &Wanted| matches!(wanted.purpose, Purpose::Introduction(_));
+        let others = self.at_work.values().any(|lookup| !lookup.member);
+        let member = self.waiting.iter().position(|lookup| lookup.member);
+        let asked = |lookup: &Lookup| matches!(lookup.purpose, Purpose::Introduction(_));
         let at = member
             .or_else(|| self.waiting.iter().position(asked).filter(|_| !others))
             .or_else(|| (!others && !self.waiting.is_empty()).then_some(0))?;
@@ -66,23 +60,23 @@ impl Names {
 }
 
 impl Peers {
-    /// The addresses of this name are wanted.
+    /// Queues a lookup of this name.
     pub(super) fn resolve(&mut self, purpose: Purpose, name: &str) {
         self.names.forget(purpose);
         let mut at_work = self.names.at_work.values();
-        if !at_work.any(|wanted| wanted.purpose == purpose && wanted.name == name) {
+        if !at_work.any(|lookup| lookup.purpose == purpose && lookup.name == name) {
             let member = match purpose {
                 Purpose::Lane(node, _) => self.peers.get(&node).is_some_and(|p| p.is_stated()),
                 Purpose::Introduction(_) => false,
             };
-            self.names.waiting.push_back(Wanted { purpose, name: name.to_owned(), member });
+            self.names.waiting.push_back(Lookup { purpose, name: name.to_owned(), member });
         }
         self.start_resolving();
     }
 
     fn start_resolving(&mut self) {
-        while let Some(wanted) = self.names.next() {
-            let name = wanted.name.clone();
+        while let Some(lookup) = self.names.next() {
+            let name = lookup.name.clone();
             let job = Box::new(move || -> JobOutput {
                 let found = name.to_socket_addrs().map(Iterator::collect::<Vec<SocketAddr>>);
                 Box::new(match found {
@@ -91,11 +85,11 @@ impl Peers {
                 })
             });
             let job = self.jobs.submit(Lane::Names, job);
-            self.names.at_work.insert(job, wanted);
+            self.names.at_work.insert(job, lookup);
         }
     }
 
-    /// It took too long.
+    /// Ends a lookup that has timed out.
     pub(super) fn stop_resolving(&mut self, now: Nanos, purpose: Purpose) {
         self.names.forget(purpose);
         let why = "the name was not resolved within 5 s";
@@ -104,7 +98,7 @@ impl Peers {
 
     /// Takes the completion of a name's resolution, and passes on any other.
     pub fn job_done(&mut self, now: Nanos, done: Completion) -> Option<Completion> {
-        let Some(Wanted { purpose, name, .. }) = self.names.at_work.remove(&done.id) else {
+        let Some(Lookup { purpose, name, .. }) = self.names.at_work.remove(&done.id) else {
             return Some(done);
         };
         self.start_resolving();
@@ -144,27 +138,28 @@ mod tests {
 
     fn want(names: &mut Names, node: u64, member: bool) {
         let purpose = Purpose::Lane(NodeId(node), PeerLane::Raft);
-        names.waiting.push_back(Wanted { purpose, name: format!("n{node}:1"), member });
+        names.waiting.push_back(Lookup { purpose, name: format!("n{node}:1"), member });
     }
 
-    /// Begins what may begin; the nodes, in order.
+    /// Starts as many jobs as possible, and returns their nodes in order.
     fn begun(names: &mut Names, next_job: &mut u64) -> Vec<u64> {
         let mut nodes = Vec::new();
-        while let Some(wanted) = names.next() {
-            let Purpose::Lane(node, _) = wanted.purpose else { panic!("{wanted:?}") };
+        while let Some(lookup) = names.next() {
+            let Purpose::Lane(node, _) = lookup.purpose else { panic!("{lookup:?}") };
             nodes.push(node.0);
             *next_job += 1;
-            names.at_work.insert(JobId(*next_job), wanted);
+            names.at_work.insert(JobId(*next_job), lookup);
         }
         nodes
     }
 
     /// Guarantee: N9
     #[test]
-    fn strangers_never_keep_a_member_waiting() {
-        let (mut names, mut job) = (Names::default(), 0);
-        for stranger in 10..40 {
-            want(&mut names, stranger, false);
+    fn non_members_never_keep_a_member_waiting() {
+        let mut names = Names::default();
+        let mut job = 0;
+        for non_member in 10..40 {
+            want(&mut names, non_member, false);
         }
         assert_eq!(begun(&mut names, &mut job), [10], "one of them, though two could");
         want(&mut names, 1, true);

@@ -1,10 +1,11 @@
-//! How many connections peers may have, and how much memory: members first.
+//! Limits the connections and the memory of peers. Members have priority.
 //!
-//! | who | connections | bytes of half-received frames |
-//! |---|---|---|
-//! | has not said HELLO | what is left; the oldest goes when there is no place to greet the next one | 4 KiB each (`peer_link`) |
-//! | no member, while this node knows its members | `MAX_STRANGER_CONNECTIONS` | `MAX_STRANGER_INPUT_BYTES` together |
-//! | a member; any node, while this one waits for its members | `MAX_PEER_CONNECTIONS`, all together | `MAX_PEER_INPUT_BYTES`, all together |
+//! - A connection without a HELLO gets a remaining slot, and 4 KiB of input (`peer_link`). The
+//!   oldest such connection is closed if the next one finds no slot.
+//! - While this node knows its members, all other nodes share `MAX_NON_MEMBER_CONNECTIONS` and
+//!   `MAX_NON_MEMBER_INPUT_BYTES`.
+//! - All peers together share `MAX_PEER_CONNECTIONS` and `MAX_PEER_INPUT_BYTES`. Only these limits
+//!   apply to members, and to any node while this one waits for its members.
 //!
 //! Invariant: a member always finds a place: the oldest connection of a node that is not a member
 //! is closed for it.
@@ -12,9 +13,9 @@
 //! Membership is looked up when it matters, not remembered from the handshake: the node may have
 //! been added or removed since.
 //!
-//! What it does not do: keep strangers out. A node that waits to be added, and a leader of which
-//! this node has not heard yet, are strangers, too; and whoever says that it is a member is taken
-//! for one (the port has no passwords).
+//! Non-members are not locked out, because they include a node that waits to be added and a leader
+//! that this node does not know yet. A node that claims to be a member is believed, because the
+//! port has no passwords.
 
 use super::{Dialer, Kind, Peers, Socket, Standing};
 use beachdb_base::limits::MAX_FRAME_BYTES;
@@ -26,18 +27,18 @@ use beachdb_proto::{Effect, ErrorCode, ErrorReply};
 const MAX_PEER_CONNECTIONS: usize = 256;
 /// Most of these connections from nodes that are not members, while this node knows its members.
 /// The next one receives `TOO_MANY_CONNECTIONS`.
-const MAX_STRANGER_CONNECTIONS: usize = 16;
+const MAX_NON_MEMBER_CONNECTIONS: usize = 16;
 /// Most bytes of incomplete frames from peers, over all connections, as announced in their headers.
 /// Above it the connection with the largest frame of a node that is not a member is closed. If
 /// there is none, the connection with the newest frame is closed.
 const MAX_PEER_INPUT_BYTES: usize = 256 << 20;
 /// The same limit for nodes that are not members, while this node knows its members: two frames of
 /// the largest size.
-const MAX_STRANGER_INPUT_BYTES: usize = 2 * MAX_FRAME_BYTES;
+const MAX_NON_MEMBER_INPUT_BYTES: usize = 2 * MAX_FRAME_BYTES;
 
-/// Connections above the limit that are greeted, or told that there is no place.
+/// Connections above the limit that may wait for their HELLO or their refusal.
 const MAX_GREETED: usize = 64;
-/// Frames below this are not counted: what one read of each connection brings.
+/// Smaller frames are not counted, because one read of any connection may bring this much.
 const SMALL_BYTES: usize = 64 << 10;
 
 fn is_member(replica: &ReplicaId, standing: &dyn Standing) -> bool {
@@ -56,8 +57,8 @@ impl Socket {
 }
 
 impl Peers {
-    /// Makes room for a connection that has not said who it is: at worst the oldest one of that
-    /// kind goes.
+    /// Makes room for a connection without a HELLO. If necessary, closes the oldest such
+    /// connection.
     pub(super) fn make_place_to_greet(&mut self, now: Nanos) {
         let accepted = |socket: &&Socket| matches!(socket.kind, Kind::Accepted { .. });
         if self.sockets.values().filter(accepted).count() < MAX_PEER_CONNECTIONS + MAX_GREETED {
@@ -76,7 +77,8 @@ impl Peers {
         }
     }
 
-    /// Whether there is a place for this replica; for a member one is made.
+    /// Checks that this replica is within the limits. For a member, another connection is closed if
+    /// necessary.
     pub(super) fn find_place(
         &mut self,
         now: Nanos,
@@ -90,25 +92,25 @@ impl Peers {
             Err(error)
         };
         let mut all = 0;
-        let mut strangers = Vec::new();
+        let mut non_members = Vec::new();
         for (token, socket) in &self.sockets {
             let Some(dialer) = socket.dialer() else { continue };
             all += 1;
             if !is_member(&dialer.replica, standing) {
-                strangers.push((socket.link.since(), *token));
+                non_members.push((socket.link.since(), *token));
             }
         }
         let member = is_member(replica, standing);
-        if !member && standing.has_members() && strangers.len() >= MAX_STRANGER_CONNECTIONS {
+        if !member && standing.has_members() && non_members.len() >= MAX_NON_MEMBER_CONNECTIONS {
             return full(format!(
-                "this node accepts at most {MAX_STRANGER_CONNECTIONS} connections from nodes that are not members, and the connecting \
+                "this node accepts at most {MAX_NON_MEMBER_CONNECTIONS} connections from nodes that are not members, and the connecting \
                  node is not a member"
             ));
         }
         if all < MAX_PEER_CONNECTIONS {
             return Ok(());
         }
-        match strangers.into_iter().min().filter(|_| member) {
+        match non_members.into_iter().min().filter(|_| member) {
             Some((_, token)) => {
                 self.counts.refused += 1;
                 self.close(now, token, "closed to make room for a member");
@@ -120,31 +122,33 @@ impl Peers {
         }
     }
 
-    /// Looks whether half-received frames are too many bytes, after this connection was read.
+    /// Checks the memory of all incomplete frames, after this connection was read.
     pub(super) fn check_input(&mut self, now: Nanos, token: usize, standing: &dyn Standing) {
         let held = |socket: &Socket| Some(socket.link.held()).filter(|held| *held > SMALL_BYTES);
         let Some(this) = self.sockets.get(&token).filter(|socket| held(socket).is_some()) else {
             return;
         };
         let mine = this.dialer().is_none_or(|dialer| !is_member(&dialer.replica, standing));
-        let (mut all, mut of_strangers, mut largest) = (0, 0, None);
+        let mut all = 0;
+        let mut of_non_members = 0;
+        let mut largest = None;
         for (token, socket) in &self.sockets {
             let (Some(held), Some(dialer)) = (held(socket), socket.dialer()) else { continue };
             all += held;
             if !is_member(&dialer.replica, standing) {
-                of_strangers += held;
+                of_non_members += held;
                 largest = largest.max(Some((held, *token)));
             }
         }
         let victim = if all > MAX_PEER_INPUT_BYTES {
             largest.map_or(token, |(_, token)| token)
-        } else if mine && standing.has_members() && of_strangers > MAX_STRANGER_INPUT_BYTES {
+        } else if mine && standing.has_members() && of_non_members > MAX_NON_MEMBER_INPUT_BYTES {
             token
         } else {
             return;
         };
         let message = format!(
-            "too many bytes of incomplete frames: {all} from all nodes, {of_strangers} from nodes that are not members"
+            "too many bytes of incomplete frames: {all} from all nodes, {of_non_members} from nodes that are not members"
         );
         let mut error = ErrorReply::new(ErrorCode::Busy, Effect::NotApplied, message);
         error.retry_after_ms = 1_000;
@@ -155,7 +159,7 @@ impl Peers {
         self.counts.refused += 1;
         self.forget_sender(victim);
         self.mark_dirty(victim);
-        say!(
+        log_once!(
             warn,
             self,
             now,

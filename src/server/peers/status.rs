@@ -68,8 +68,8 @@ impl Peers {
         }
     }
 
-    /// Figures now; of links, only those to members: others choose their numbers, so that their
-    /// series would have no end.
+    /// The current figures. Only links to members are listed, because other nodes choose their own
+    /// ids and could create any number of series.
     pub fn metrics(&self, now: Nanos, standing: &dyn Standing) -> PeerMetrics {
         let accepted = |s: &&super::Socket| matches!(s.kind, Kind::Accepted { from: Some(_), .. });
         let mut links = self.status(now);
@@ -83,7 +83,7 @@ impl Peers {
 }
 
 impl PeerMetrics {
-    /// Adds them.
+    /// Adds the figures to a scrape.
     pub fn write(&self, out: &mut Scrape) {
         let c = &self.counts;
         let figures = [

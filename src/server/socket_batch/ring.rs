@@ -5,7 +5,7 @@ use io_uring::{EnterFlags, IoUring, opcode, squeue, types};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
 
-/// See the module. Both of its queues are empty between two calls.
+/// An io_uring instance. Both of its queues are empty between two calls.
 pub struct Ring(IoUring);
 
 impl Ring {
@@ -84,7 +84,8 @@ impl Ring {
     }
 }
 
-/// Whether the kernel has refused an operation, which says nothing about its connection.
+/// Whether the kernel has refused the operation itself. Such an error does not concern the
+/// connection.
 fn is_of_ring(error: &io::Error) -> bool {
     let refusals = [libc::ENOMEM, libc::EACCES, libc::EINVAL, libc::EOPNOTSUPP];
     error.raw_os_error().is_some_and(|code| refusals.contains(&code))

@@ -23,7 +23,7 @@ struct Turning {
     disk: sim::SimDisk,
 }
 
-/// Somebody at the other end, who never waits.
+/// The other end of a connection. It never blocks.
 struct Guest {
     stream: Client,
     tls: Session,
@@ -38,8 +38,8 @@ impl Turning {
         let poll = Poll::new().unwrap();
         let any = "127.0.0.1:0".parse().unwrap();
         let ports = Ports::bind(&poll, Addresses { listen: any, peer: any, http: None }).unwrap();
-        let (listen, peer) =
-            (ports.listener.local_addr().unwrap(), ports.peer.local_addr().unwrap());
+        let listen = ports.listener.local_addr().unwrap();
+        let peer = ports.peer.local_addr().unwrap();
         let tls = ServerTls::load(
             &disk,
             &identity("beach"),
@@ -58,7 +58,7 @@ impl Turning {
         assert!(!self.it.turn(now, &self.events).unwrap());
     }
 
-    /// Turns until it is so.
+    /// Runs turns until the condition holds.
     fn until(&mut self, what: &str, guest: &mut Guest, is_so: impl Fn(&Self, &Guest) -> bool) {
         let begin = Instant::now();
         while !is_so(self, guest) {
@@ -69,7 +69,8 @@ impl Turning {
     }
 
     fn guest(&self) -> Guest {
-        let (ca, alice) = (Path::new(CA), identity("alice"));
+        let ca = Path::new(CA);
+        let alice = identity("alice");
         let tls = ClientTls::load(&self.disk, Some(ca), Some(&alice), Some("beach.example"));
         Guest::new(self.listen, tls.unwrap().connect("").unwrap())
     }
@@ -83,7 +84,7 @@ impl Turning {
         tls.unwrap()
     }
 
-    /// One whose handshake is over, on both sides.
+    /// A guest whose handshake is complete on both sides.
     fn greeted(&mut self) -> Guest {
         let mut guest = self.guest();
         self.until("a handshake", &mut guest, |it, guest| {
@@ -168,7 +169,7 @@ fn unfinished_handshakes_are_bounded_and_a_finished_one_gives_its_place_back() {
     assert!(matches!(refused.end, Some(Err(_))), "{:?}", refused.end);
     assert_eq!((turning.it.counters.refused, turning.it.clients.len()), (1, 0));
     others.pop();
-    // Both through the one place that is left.
+    // Both guests use the one free slot, one after the other.
     let guests = [turning.greeted(), turning.greeted()];
     let silent = Client::connect(turning.listen).unwrap();
     turning.turn();
