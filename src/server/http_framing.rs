@@ -28,7 +28,8 @@ pub enum Syntax {
     /// The HTTP port refuses every body whose end a proxy could find elsewhere.
     Strict,
     /// The gateway also accepts a sign before a length, chunks in HTTP/1.0, every chunk size that
-    /// `httparse` accepts, and any lines as trailers.
+    /// `httparse` accepts, and any lines as trailers. It checks the line end after a chunk only
+    /// when both bytes have arrived.
     Lenient,
 }
 
@@ -179,6 +180,7 @@ impl Body {
             }
             State::ChunkEnd => match input {
                 [] | [b'\r'] => None,
+                [_] if self.syntax == Syntax::Lenient => None,
                 [b'\r', b'\n', ..] => Some((2, State::ChunkSize)),
                 _ => return Err(FramingError::BadChunk),
             },
