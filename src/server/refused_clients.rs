@@ -75,7 +75,7 @@ impl RefusedClients {
         if let Some(same) =
             self.0.iter_mut().find(|entry| entry.cause == cause && entry.user.as_deref() == user)
         {
-            same.count = same.count + 1;
+            same.count += 1;
             same.last_at = now;
             same.last_client = client;
             return;

@@ -42,8 +42,8 @@ impl AuthorityFilter {
         let mut ready = 0;
         loop {
             let passed = self.to_pass.min(bytes.len() - ready);
-            ready = ready + passed;
-            self.to_pass = self.to_pass - passed;
+            ready += passed;
+            self.to_pass -= passed;
             let Some(&[a, b, c, kind, flags, ..]) =
                 bytes[ready..].first_chunk::<FRAME_HEAD_BYTES>()
             else {

@@ -23,7 +23,7 @@ pub struct Addresses {
 pub struct Ports {
     /// The client port.
     pub listener: TcpListener,
-    /// The peer port; [`Peers`] takes it.
+    /// The peer port; [`Peers`](peers::Peers) takes it.
     pub peer: TcpListener,
     /// The HTTP port.
     pub http: Option<HttpPort>,
