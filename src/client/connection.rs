@@ -86,7 +86,7 @@ impl Connection {
         let timeout = left(clock, deadline).min(options.connect_timeout) + GRACE;
         let limit = clock.now().plus(timeout.as_nanos() as u64);
         let socket = Socket::open(stream, endpoint, options.tls.as_ref(), clock, limit)
-            .map_err(|e| Broken::Io(told(&e, timeout)))?;
+            .map_err(|e| Broken::Io(describe(&e, timeout)))?;
         let placeholder = HelloReply::with_limits(beachdb_base::NodeId::ZERO, "", 0);
         let mut connection = Self {
             socket,
@@ -175,7 +175,7 @@ impl Connection {
         let limit = self.last_used.plus(timeout.as_nanos() as u64);
         self.socket
             .send(bytes, clock, limit)
-            .map_err(|e| Broken::Io(format!("send: {}", told(&e, timeout))))
+            .map_err(|e| Broken::Io(format!("send: {}", describe(&e, timeout))))
     }
 
     /// The next frame, whatever request it answers.
@@ -235,7 +235,7 @@ impl Connection {
             Err(e) if e.kind() == ErrorKind::WouldBlock && timeout.is_zero() => {
                 Err(Broken::Io("the deadline passed before the reply arrived".into()))
             }
-            Err(e) => Err(Broken::Io(format!("receive: {}", told(&e, timeout)))),
+            Err(e) => Err(Broken::Io(format!("receive: {}", describe(&e, timeout)))),
         }
     }
 
@@ -319,7 +319,7 @@ pub(super) fn left(clock: &OsClock, deadline: Nanos) -> Duration {
     Duration::from_nanos(deadline.since(clock.now()))
 }
 
-fn told(e: &std::io::Error, timeout: Duration) -> String {
+fn describe(e: &std::io::Error, timeout: Duration) -> String {
     match e.kind() {
         // What a blocking socket with a timeout reports.
         ErrorKind::WouldBlock | ErrorKind::TimedOut => {
@@ -343,8 +343,9 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let endpoint = listener.local_addr().unwrap().to_string();
         let server = std::thread::spawn(move || {
-            let (mut stream, mut flags, mut length) =
-                (listener.accept().unwrap().0, Vec::new(), [0; 4]);
+            let mut stream = listener.accept().unwrap().0;
+            let mut flags = Vec::new();
+            let mut length = [0; 4];
             while stream.read_exact(&mut length).is_ok() {
                 let mut bytes = length.to_vec();
                 bytes.resize(u32::from_be_bytes(length) as usize, 0);

@@ -45,7 +45,7 @@ pub struct Observer<'c> {
     queue: Option<Queue>,
     /// The last leader that was found; `None` before the first read.
     last: Option<Option<Entry>>,
-    /// Found, and not returned yet.
+    /// The leaders that the iterator has not returned yet.
     found: VecDeque<Option<Entry>>,
     is_over: bool,
 }

@@ -1,4 +1,4 @@
-//! [`Endpoints`]: the nodes' addresses as people write them, also as URLs, as etcd's clients want them.
+//! [`Endpoints`]: the nodes' addresses, written as `HOST:PORT` or as URLs.
 //!
 //! ```
 //! use beachdb_client::Endpoints;
@@ -13,7 +13,7 @@
 use super::ClientError;
 use beachdb_base::address::{Address, AddressError};
 
-/// See the module.
+/// A list of client addresses, and whether their URLs ask for TLS.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Endpoints {
     /// `HOST:PORT` of each.
@@ -105,8 +105,8 @@ mod tests {
             (&["", ","], "no endpoint was given"),
             (&[], "no endpoint was given"),
         ] {
-            let told = read(given).unwrap_err();
-            assert!(told.contains(why), "{given:?}: {told}");
+            let error = read(given).unwrap_err();
+            assert!(error.contains(why), "{given:?}: {error}");
         }
     }
 }

@@ -21,7 +21,7 @@
 //!              │ fails                                      │ fails   │ fails
 //!              ▼                                            ▼         ▼
 //!            not sent: try again                      not sent     read:  try again
-//!            inside the deadline                     (try again)   write: Unknown, never sent twice
+//!            inside the deadline                     (try again)   write: Unknown, not resent
 //! ```
 //!
 //! Invariants:
@@ -316,7 +316,8 @@ impl Client {
         self.get_at(key, SequenceNumber::ZERO)
     }
 
-    /// Reads a key as of a snapshot (0 = now): the one of a scan, or the last sequence of a write.
+    /// Reads a key as of a read snapshot (0 = now): the one of a scan, or the last sequence of a
+    /// write.
     pub fn get_at(
         &mut self,
         key: &[u8],
@@ -401,7 +402,7 @@ impl Client {
         self.multi_get_at(keys, SequenceNumber::ZERO)
     }
 
-    /// Reads several keys as of a snapshot (0 = now), such as that of an earlier
+    /// Reads several keys as of a read snapshot (0 = now), such as that of an earlier
     /// [`Client::multi_get`].
     pub fn multi_get_at<'k>(
         &mut self,

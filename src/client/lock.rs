@@ -219,7 +219,7 @@ impl Lock {
 
 /// Whether a wait continues after this error, with a new read of the queue.
 pub(super) fn is_transient(error: &ClientError) -> bool {
-    // A node that lags does not have the snapshot of the first page yet.
+    // A node that lags does not have the read snapshot of the first page yet.
     error.safe_to_retry()
         || matches!(error.code(), Some(ErrorCode::SnapshotTooOld | ErrorCode::SnapshotTooNew))
 }

@@ -138,8 +138,8 @@ mod tests {
             (b"\xff\xfe\xff", "truncated"),
             (b"secret\xff", "not text"),
         ] {
-            let told = token(bytes).unwrap_err();
-            assert!(told.contains(why) && !told.contains("secret"), "{told}");
+            let error = token(bytes).unwrap_err();
+            assert!(error.contains(why) && !error.contains("secret"), "{error}");
         }
     }
 }

@@ -66,7 +66,8 @@ fn begin(name: &str, ask: impl FnOnce(&str) -> Answer + Clone + Send + 'static) 
     let lookup = Arc::<Lookup>::default();
     lookups.insert(name.to_owned(), Arc::downgrade(&lookup));
     drop(lookups);
-    let (there, name) = (Arc::clone(&lookup), name.to_owned());
+    let there = Arc::clone(&lookup);
+    let name = name.to_owned();
     // The waiting is done by who wants the answer.
     within(Duration::ZERO, move || {
         let answer = ask(&name);

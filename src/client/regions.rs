@@ -1,4 +1,6 @@
-//! [`Regions`]: a client for a cluster with several regions. It sends each request to the region that has its key.
+//! [`Regions`]: a client for a cluster with several regions.
+//!
+//! It sends each request to the region that has its key.
 //!
 //! ```no_run
 //! use beachdb_client::{Regions, ScanOptions};
@@ -21,7 +23,7 @@
 //!   There, `MOVED` proves that no attempt of the write was applied.
 //!
 //! A batch, a transaction, and a MULTI_GET must each stay within one region. Sequence numbers,
-//! snapshots, and leases belong to one region.
+//! read snapshots, and leases belong to one region.
 
 mod binding;
 mod spread;
@@ -91,7 +93,8 @@ impl Regions {
     }
 
     fn new(options: ClientOptions, map: RegionMap, home: RegionId) -> Self {
-        let (clients, sessions) = (BTreeMap::new(), BTreeMap::new());
+        let clients = BTreeMap::new();
+        let sessions = BTreeMap::new();
         Self {
             options,
             map,
@@ -163,8 +166,8 @@ impl Regions {
     /// The client of [`Regions::current`].
     pub fn last_client(&mut self) -> &mut Client {
         self.take_news(self.current);
-        let (endpoints, options) =
-            (self.map.get(self.current).map(Region::endpoints), &self.options);
+        let endpoints = self.map.get(self.current).map(Region::endpoints);
+        let options = &self.options;
         // Only a router over separate clusters starts without a client.
         let unconnected = || Client::unconnected(options.clone(), endpoints.unwrap_or_default());
         self.clients.entry(self.current).or_insert_with(unconnected)
@@ -178,7 +181,9 @@ impl Regions {
 
     /// Asks every region what it knows. Returns the regions that did not answer.
     pub fn refresh(&mut self) -> Vec<(RegionId, ClientError)> {
-        let (mut asked, mut failed, current) = (BTreeSet::new(), Vec::new(), self.current);
+        let mut asked = BTreeSet::new();
+        let mut failed = Vec::new();
+        let current = self.current;
         while !self.is_fixed
             && let Some(next) = self.first_not_in(&asked)
         {
@@ -193,7 +198,8 @@ impl Regions {
     /// [`Regions::refresh`], it sends nothing new to a cluster that was never split. If it fails,
     /// the next request reports why.
     pub fn reconnect(&mut self) {
-        let (home, current) = (self.home, self.current);
+        let home = self.home;
+        let current = self.current;
         self.clients.entry(home).and_modify(|client| client.connection = None);
         self.reach(home, self.options.timeout);
         self.current = current;
@@ -275,7 +281,8 @@ impl Regions {
         find: impl Fn(&RegionMap) -> Option<&Region>,
         mut attempt: impl FnMut(&mut Self, RegionId) -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
-        let (clock, timeout) = (OsClock::new(), self.last_client().options.timeout);
+        let clock = OsClock::new();
+        let timeout = self.last_client().options.timeout;
         let deadline = clock.now().plus(u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX));
         let version = |region: &Region| (region.id, region.epoch);
         let mut moves = 0;

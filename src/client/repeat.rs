@@ -13,7 +13,8 @@ impl Client {
         request: &Request<'_>,
         settles: impl Fn(&ClientError) -> Option<Response>,
     ) -> Result<Response, ClientError> {
-        let (deadline, mut backoff) = (self.deadline(), FIRST_BACKOFF);
+        let deadline = self.deadline();
+        let mut backoff = FIRST_BACKOFF;
         let mut lost = None;
         loop {
             let until = if self.route.len() > 1 { self.try_deadline(deadline) } else { deadline };

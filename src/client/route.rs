@@ -18,7 +18,7 @@ const MAX_HOPS: u32 = 2;
 /// Addresses remembered beside those of the caller; one more takes the place of the oldest.
 const MAX_LEARNED: usize = 8;
 
-/// See the module.
+/// A client's endpoints, and the one that it asks next.
 #[derive(Debug)]
 pub(super) struct Route {
     endpoints: Vec<String>,
@@ -93,7 +93,8 @@ impl Route {
     pub fn redirected(&mut self, leader: &str) {
         if leader.is_empty() || leader == self.asked() || self.hops >= MAX_HOPS {
             // From the one that refused on, wherever that was.
-            (self.current, self.named_by) = (self.asked, None);
+            self.current = self.asked;
+            self.named_by = None;
             return self.rotate();
         }
         self.hops += 1;
@@ -108,7 +109,8 @@ impl Route {
         if self.at_once && self.current != self.asked {
             return;
         }
-        (self.current, self.named_by) = (self.asked, None);
+        self.current = self.asked;
+        self.named_by = None;
         self.rotate();
         if self.current != self.asked && self.hops < MAX_HOPS {
             self.hops += 1;

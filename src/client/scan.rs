@@ -44,13 +44,14 @@ impl ScanOptions {
 }
 
 /// An iterator over the entries of a scan, by key, of a reverse one by descending key. All pages of
-/// a region are read at the snapshot of its first page. Ends after an error; `SNAPSHOT_TOO_OLD`
-/// means that the caller took longer than the server keeps an unused snapshot.
+/// a region show the read snapshot of its first page. Ends after an error;
+/// `SNAPSHOT_TOO_OLD` means that the caller took longer than the server keeps an unused read
+/// snapshot.
 #[derive(Debug)]
 pub struct Scan<'c> {
     source: Source<'c>,
     options: ScanOptions,
-    /// Each region that was read, with its snapshot.
+    /// Each region that was read, with its read snapshot.
     snapshots: Vec<(RegionId, SequenceNumber)>,
     page: VecDeque<ScanEntry>,
     resume: Vec<u8>,
@@ -92,7 +93,9 @@ impl<'c> Scan<'c> {
 
     fn of(source: Source<'c>, options: ScanOptions) -> Self {
         let left = options.limit.unwrap_or(u64::MAX);
-        let (page, resume, more) = (VecDeque::new(), Vec::new(), left > 0);
+        let page = VecDeque::new();
+        let resume = Vec::new();
+        let more = left > 0;
         Self {
             source,
             options,
@@ -116,7 +119,7 @@ impl<'c> Scan<'c> {
         }
     }
 
-    /// Each region that a scan of [`Regions`] has read so far, with its snapshot. If there are
+    /// Each region that a scan of [`Regions`] has read so far, with its read snapshot. If there are
     /// several, the scan is not of one moment.
     #[must_use]
     pub fn snapshots(&self) -> &[(RegionId, SequenceNumber)] {

@@ -4,8 +4,10 @@
 //! use beachdb_client::Client;
 //!
 //! let mut client = Client::connect("127.0.0.1:7400")?;
-//! let mut session = client.session()?; // one more commit; the cluster remembers its writes from here on
-//! session.put(b"beach", b"sand")?; // tried again until the deadline, also when an answer is lost; applied once
+//! // This costs one more commit. The cluster then remembers the session's writes.
+//! let mut session = client.session()?;
+//! // The put is retried until the deadline, even if a reply is lost. It is applied once.
+//! session.put(b"beach", b"sand")?;
 //! # Ok::<(), beachdb_client::ClientError>(())
 //! ```
 //!
@@ -213,7 +215,8 @@ impl Session<'_> {
         batch: &mut WriteBatch,
     ) -> Result<T, ClientError> {
         let mut write = Open::new(&mut self.state, self.client);
-        let (deadline, mut backoff) = (write.deadline, FIRST_BACKOFF);
+        let deadline = write.deadline;
+        let mut backoff = FIRST_BACKOFF;
         let outcome = loop {
             write.number(&self.state, batch);
             match write.judge(self.try_write(opcode, batch, deadline)) {
@@ -341,7 +344,8 @@ enum Verdict<T> {
 
 impl Open {
     fn new(state: &mut SessionState, client: &Client) -> Self {
-        let (deadline, has_one_region) = (client.deadline(), client.binding.is_some());
+        let deadline = client.deadline();
+        let has_one_region = client.binding.is_some();
         Self { sequence: state.begin(), deadline, maybe_applied: false, has_one_region }
     }
 
@@ -388,10 +392,9 @@ impl Open {
         if !self.maybe_applied || matches!(error.effect(), Effect::Applied | Effect::Unknown) {
             return error;
         }
-        let (code, cause) = (
-            error.code(),
-            format!("an earlier attempt got no reply, and the last attempt failed: {error}"),
-        );
+        let code = error.code();
+        let cause =
+            format!("an earlier attempt got no reply, and the last attempt failed: {error}");
         let endpoint = match error {
             ClientError::Refused { endpoint, .. } | ClientError::Protocol { endpoint, .. } => {
                 endpoint

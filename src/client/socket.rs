@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-/// See the module.
+/// A TCP connection to a node, with its TLS session if it has one.
 #[derive(Debug)]
 pub(super) struct Socket {
     stream: TcpStream,

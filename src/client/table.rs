@@ -163,7 +163,8 @@ impl Table {
         mut change: impl FnMut(&mut Row),
     ) -> Result<Written, TableError> {
         let encoded = self.encode_key(key)?;
-        let (deadline, mut backoff) = (writer.client().deadline(), FIRST_CONFLICT_BACKOFF);
+        let deadline = writer.client().deadline();
+        let mut backoff = FIRST_CONFLICT_BACKOFF;
         loop {
             let (old, expect) = match self.get(writer, key)? {
                 Some(stored) => (stored.row, Expect::Seq(stored.seq)),

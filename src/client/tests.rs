@@ -118,7 +118,9 @@ fn put_batch(key: &str) -> WriteBatch {
 /// it writes nothing.
 #[test]
 fn the_answer_to_conditions_alone_is_understood() {
-    let (index, first_seq, last_seq) = (LogIndex(4), SequenceNumber(6), SequenceNumber(5));
+    let index = LogIndex(4);
+    let first_seq = SequenceNumber(6);
+    let last_seq = SequenceNumber(5);
     let (endpoint, _) = always(Response::Written { index, first_seq, last_seq });
     let mut check = WriteBatch::new();
     check.require(b"k", Expect::Exists).unwrap();
@@ -130,7 +132,8 @@ fn the_answer_to_conditions_alone_is_understood() {
 /// memory.
 #[test]
 fn a_small_value_that_is_kept_keeps_nothing_of_what_came_around_it() {
-    let (seq, value) = (SequenceNumber(1), Bytes::from_static(b"v"));
+    let seq = SequenceNumber(1);
+    let value = Bytes::from_static(b"v");
     let (endpoint, _) = always(Response::Value { seq, applied: seq, value: value.clone() });
     let mut reader = client(&endpoint);
     assert!(reader.get(b"k").unwrap().unwrap().value.is_unique());
@@ -346,7 +349,8 @@ fn nodes_that_name_each_other_are_asked_at_the_rate_of_the_pauses() {
     let names = listeners.each_ref().map(|l| l.local_addr().unwrap().to_string());
     let asked = Arc::new(AtomicUsize::new(0));
     for (i, listener) in listeners.into_iter().enumerate() {
-        let (other, asked) = (names[1 - i].clone(), Arc::clone(&asked));
+        let other = names[1 - i].clone();
+        let asked = Arc::clone(&asked);
         serve_on(listener, move |_, mut peer| {
             while let Some((opcode, id, _)) = peer.request() {
                 asked.fetch_add(1, Ordering::SeqCst);
@@ -386,7 +390,7 @@ fn a_read_stays_with_the_follower_that_serves_it() {
     assert_eq!(client.endpoint(), follower);
 }
 
-/// A client sends a read that fails on one node's damaged table to the next node, and asks each
+/// A client sends a read that fails on one node's damaged sstable to the next node, and asks each
 /// node once.
 #[test]
 fn what_one_node_cannot_read_is_asked_of_the_next() {

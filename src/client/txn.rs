@@ -198,10 +198,11 @@ impl<C> TxnBuilder<C> {
         self.get_at(key, SequenceNumber::ZERO)
     }
 
-    /// Reads a key as of a snapshot (0 = now). The transaction fails if the history does not have
-    /// the snapshot.
+    /// Reads a key as of a read snapshot (0 = now). The transaction fails if the history does not
+    /// have the read snapshot.
     pub fn get_at(self, key: &[u8], snapshot: SequenceNumber) -> Self {
-        let (start, end) = (key.to_vec(), None);
+        let start = key.to_vec();
+        let end = None;
         self.op(TxnOp::Read { start, end, limit: 0, keys_only: false, count: false, snapshot })
     }
 
@@ -210,16 +211,18 @@ impl<C> TxnBuilder<C> {
         self.scan_prefix_at(prefix, SequenceNumber::ZERO)
     }
 
-    /// Reads the keys that begin with `prefix` as of a snapshot; see [`TxnBuilder::get_at`].
+    /// Reads the keys that begin with `prefix` as of a read snapshot; see [`TxnBuilder::get_at`].
     pub fn scan_prefix_at(self, prefix: &[u8], snapshot: SequenceNumber) -> Self {
-        let (start, end) = (prefix.to_vec(), Some(prefix_end(prefix).unwrap_or_default()));
+        let start = prefix.to_vec();
+        let end = Some(prefix_end(prefix).unwrap_or_default());
         self.op(TxnOp::Read { start, end, limit: 0, keys_only: false, count: false, snapshot })
     }
 
     /// Counts the keys that begin with `prefix`. The result has the count, and the first key
     /// without its value.
     pub fn count_prefix(self, prefix: &[u8]) -> Self {
-        let (start, end) = (prefix.to_vec(), Some(prefix_end(prefix).unwrap_or_default()));
+        let start = prefix.to_vec();
+        let end = Some(prefix_end(prefix).unwrap_or_default());
         let snapshot = SequenceNumber::ZERO;
         self.op(TxnOp::Read { start, end, limit: 1, keys_only: true, count: true, snapshot })
     }

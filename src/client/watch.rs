@@ -122,7 +122,7 @@ pub struct ChangesReply {
 /// An iterator over changes, which waits for each; see the [module](self). An outage does not end
 /// it once it has begun, however long it takes. It ends after an error. `SNAPSHOT_TOO_OLD` means
 /// that it was away for longer than the cluster keeps its history: the message has the first number
-/// that is left. Then scan the range again, and watch from the number after the snapshot.
+/// that is left. Then scan the range again, and watch from the number after the read snapshot.
 #[derive(Debug)]
 pub struct Watch<'c> {
     client: &'c mut Client,
@@ -188,7 +188,8 @@ impl Watch<'_> {
         let wait_ms = time.as_nanos().div_ceil(1_000_000).min(WAIT_MS.into()) as u32;
         let reply =
             self.ask(wait_ms).inspect_err(|e| self.pause = e.retry_after().max(LAST_BACKOFF))?;
-        (self.has_begun, self.is_calm) = (true, true);
+        self.has_begun = true;
+        self.is_calm = true;
         let is_quiet = reply.changes.changes.is_empty();
         self.quiet_replies = if is_quiet { self.quiet_replies + 1 } else { 0 };
         // A node that lags has seen less than this watch.

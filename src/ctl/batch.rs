@@ -30,7 +30,9 @@ pub fn run(session: &mut Session, args: &Batch) -> Result<(), Failure> {
 
 fn read(args: &Batch) -> Result<WriteBatch, Failure> {
     let mut lines = TextLines::open(&args.file, MAX_LINE_BYTES)?;
-    let (mut batch, mut line, mut quotes_at) = (WriteBatch::new(), Vec::new(), None);
+    let mut batch = WriteBatch::new();
+    let mut line = Vec::new();
+    let mut quotes_at = None;
     let refused = |why: String| Failure::Failed(format!("{why}; nothing was sent"));
     while lines.next(&mut line).map_err(refused)? {
         if let Err(why) = add_line(&mut batch, line.trim_ascii_end(), args.raw) {

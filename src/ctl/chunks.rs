@@ -31,7 +31,7 @@ pub(super) struct Chunk {
     pub(super) sent: Sent,
 }
 
-/// See the module.
+/// Reads rows from a source and groups them into batches.
 pub(super) struct Chunks<'a> {
     source: &'a mut dyn Source,
     args: &'a Sending,

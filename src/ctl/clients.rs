@@ -5,10 +5,11 @@ use super::Session;
 use super::args::{Clients, ClientsKill};
 use super::nodes::{Answer, all_answered, ask, finish_json, table};
 use super::output::Failure;
-use super::survey::{grouped, list, number, time};
+use super::printable::fetch;
+use super::survey::{grouped, time};
 use beachdb_client::{Client, ClientFilter};
-use beachdb_terminal::text::size;
-use serde_json::{Value, json};
+use beachdb_proto::documents::{self, Load};
+use beachdb_terminal::text::{or_dash, size};
 use std::io::{self, Write};
 
 const LOAD_TITLES: [&str; 5] = ["IN FLIGHT", "MEMORY", "REQUESTS/S", "IN/S", "OUT/S"];
@@ -18,7 +19,9 @@ pub fn run(session: &Session, args: &Clients) -> Result<(), Failure> {
     if let Some(super::args::ClientsCommand::Kill(kill)) = &args.command {
         return self::kill(session, kill);
     }
-    let answers = ask(session, &session.global.endpoints, Client::clients);
+    let answers = ask(session, &session.global.endpoints, |client| {
+        fetch::<documents::Clients>(client, Client::clients)
+    });
     if session.out.json {
         return finish_json(&answers, answers.len(), "clients");
     }
@@ -32,48 +35,46 @@ pub fn run(session: &Session, args: &Clients) -> Result<(), Failure> {
 }
 
 /// The client of a request as `user@address`, or only the address. Older nodes may report neither.
-pub(super) fn caller(request: &Value) -> Option<String> {
-    let address = request["client"].as_str()?;
-    Some(
-        request["user"]
-            .as_str()
-            .map_or_else(|| address.to_owned(), |user| format!("{user}@{address}")),
-    )
+pub(super) fn caller(user: Option<&str>, address: Option<&str>) -> Option<String> {
+    let address = address?;
+    Some(user.map_or_else(|| address.to_owned(), |user| format!("{user}@{address}")))
 }
 
-fn show(endpoint: &str, document: &Value, limit: usize) -> io::Result<()> {
-    let text = |of: &Value, field: &str| of[field].as_str().unwrap_or("-").to_owned();
-    let age = |of: &Value, field: &str| time(number(of, &[field]).saturating_mul(1_000_000));
-    let with_load = |first: Vec<String>, of: &Value| {
-        let field = |name| number(of, &[name]);
-        let traffic = [
-            grouped(field("requests_per_s")),
-            size(field("received_bytes_per_s")),
-            size(field("sent_bytes_per_s")),
-        ];
-        [&first[..], &[grouped(field("in_flight")), size(field("memory_bytes"))], &traffic].concat()
+fn show(endpoint: &str, clients: &documents::Clients, limit: usize) -> io::Result<()> {
+    let age = |ms: u64| time(ms.saturating_mul(1_000_000));
+    let with_load = |mut row: Vec<String>, load: &Load| {
+        row.extend([
+            grouped(load.in_flight),
+            size(load.memory_bytes),
+            grouped(load.requests_per_s),
+            size(load.received_bytes_per_s),
+            size(load.sent_bytes_per_s),
+        ]);
+        row
     };
-    let total: u64 = list(&document["users"]).map(|user| number(user, &["connections"])).sum();
-    writeln!(io::stdout(), "# {endpoint}, node {}: {total} connections", document["node"])?;
-    let users = list(&document["users"])
-        .map(|user| with_load(vec![text(user, "user"), user["connections"].to_string()], user));
+    let total: u64 = clients.users.iter().map(|load| load.connections).sum();
+    writeln!(io::stdout(), "# {endpoint}, node {}: {total} connections", clients.node)?;
+    let users = clients.users.iter().map(|load| {
+        with_load(vec![or_dash(load.user.as_ref()), load.connections.to_string()], load)
+    });
     section(&[&["USER", "CONNECTIONS"][..], &LOAD_TITLES].concat(), users)?;
-    let heaviest = list(&document["connections"]).take(limit);
-    let omitted = total.saturating_sub(heaviest.clone().count() as u64);
+    let heaviest = clients.connections.iter().take(limit);
+    let omitted = total.saturating_sub(heaviest.len() as u64);
     let heaviest = heaviest.map(|one| {
-        with_load(vec![text(one, "client"), text(one, "user"), age(one, "age_ms")], one)
+        let user = or_dash(one.load.user.as_ref());
+        with_load(vec![one.client.clone(), user, age(one.age_ms)], &one.load)
     });
     section(&[&["CLIENT", "USER", "AGE"][..], &LOAD_TITLES].concat(), heaviest)?;
     if omitted > 0 {
         writeln!(io::stdout(), "# {omitted} lighter connections are not shown; see --limit\n")?;
     }
-    let refused = list(&document["refused"]).map(|one| {
+    let refused = clients.refused.iter().map(|one| {
         vec![
-            text(one, "cause"),
-            text(one, "user"),
-            one["count"].to_string(),
-            age(one, "last_ms_ago"),
-            text(one, "last_client"),
+            one.cause.clone(),
+            or_dash(one.user.as_ref()),
+            one.count.to_string(),
+            age(one.last_ms_ago),
+            one.last_client.clone(),
         ]
     });
     section(&["REFUSED", "USER", "TIMES", "AGO", "LAST CLIENT"], refused)
@@ -99,13 +100,9 @@ fn kill(session: &Session, args: &ClientsKill) -> Result<(), Failure> {
     let ask = |endpoint: &String| {
         let client = Client::with_options(session.options(std::slice::from_ref(endpoint)));
         let closed = client.and_then(|mut client| client.disconnect(filter));
-        Answer {
-            endpoint: endpoint.clone(),
-            node: None,
-            document: closed.map(|count| json!(count)),
-        }
+        Answer { endpoint: endpoint.clone(), node: None, document: closed }
     };
-    let answers: Vec<Answer> = session.global.endpoints.iter().map(ask).collect();
+    let answers: Vec<_> = session.global.endpoints.iter().map(ask).collect();
     if session.out.json {
         finish_json(&answers, answers.len(), "closed")?;
     } else {

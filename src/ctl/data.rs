@@ -151,12 +151,12 @@ fn delete_prefix(session: &mut Session, prefix: &[u8]) -> Result<(), Failure> {
         counted.ok()
     };
     document["deleted"] = deleted.into();
-    let told = match deleted {
+    let printed = match deleted {
         Some(keys) if !session.out.json => writeln!(io::stdout(), "deleted keys: {keys}"),
         None if !session.out.json => Ok(()),
         _ => writeln!(io::stdout(), "{document}"),
     };
-    told.map_err(Failure::after_write)
+    printed.map_err(Failure::after_write)
 }
 
 /// `delete-range`.
@@ -180,7 +180,7 @@ pub fn get(session: &mut Session, get: &Get) -> Result<(), Failure> {
     let snapshot = SequenceNumber(get.snapshot.unwrap_or(0));
     let (found, staleness) = if get.stale {
         let (found, staleness) = session.regions()?.route(&key, |client| client.get_stale(&key))?;
-        tell_staleness(session, staleness)?;
+        print_staleness(session, staleness)?;
         (found, Some(staleness))
     } else {
         (session.regions()?.route(&key, |client| client.get_at(&key, snapshot))?, None)
@@ -268,7 +268,7 @@ pub fn mget(session: &mut Session, mget: &Mget) -> Result<(), Failure> {
 }
 
 /// Prints the staleness of a read to stderr.
-pub(super) fn tell_staleness(session: &mut Session, staleness: Staleness) -> Result<(), Failure> {
+pub(super) fn print_staleness(session: &mut Session, staleness: Staleness) -> Result<(), Failure> {
     let endpoint = session.client()?.endpoint().to_owned();
     let index = staleness.applied_index;
     let age = match staleness.age_ms {

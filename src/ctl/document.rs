@@ -49,7 +49,8 @@ pub struct Line<'a, T = Value>(pub &'a T);
 
 impl<T: Display> Display for Line<'_, T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (text, mut written) = (self.0.to_string(), 0);
+        let text = self.0.to_string();
+        let mut written = 0;
         // They are only in strings, because everything else in JSON is ASCII.
         for (at, found) in text.char_indices().filter(|(at, c)| needs_escape(&text[..*at], *c)) {
             f.write_str(&text[written..at])?;

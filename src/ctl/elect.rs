@@ -19,7 +19,8 @@ pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
     if let Some(value) = &args.value {
         return lock::hold(session, &name, &typed("VALUE", value, false, args.raw)?, &args.holding);
     }
-    let (election, out) = (Election::new(&name), session.out);
+    let election = Election::new(&name);
+    let out = session.out;
     session.client_for(&[&name[..], b"/"].concat())?;
     if args.listen {
         return listen(session, &election);
@@ -32,11 +33,13 @@ pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
 fn listen(session: &mut Session, election: &Election) -> Result<(), Failure> {
     let out = session.out;
     let mut observer = election.observe(session.client()?);
-    let (mut has_begun, mut is_away) = (false, false);
+    let mut has_begun = false;
+    let mut is_away = false;
     loop {
         match observer.wait() {
             Ok(leaders) => {
-                (has_begun, is_away) = (true, false);
+                has_begun = true;
+                is_away = false;
                 leaders.iter().try_for_each(|leader| print(out, leader.as_ref()))?;
             }
             Err(e) if has_begun && e.safe_to_retry() => {

@@ -98,7 +98,8 @@ fn input_bytes(input: &FrameInput) -> Result<Vec<u8>, Failure> {
     }
     let digits = match input.hex.as_slice() {
         [dash] if dash == "-" => {
-            let (bytes, mut text) = (read_all(Path::new("-"), MAX_INPUT_BYTES)?, String::new());
+            let bytes = read_all(Path::new("-"), MAX_INPUT_BYTES)?;
+            let mut text = String::new();
             let read = TextReader::new(&bytes[..]).read_to_string(&mut text);
             read.map_err(|e| Failure::Usage(format!("stdin: not hex digits: {e}")))?;
             text
@@ -110,7 +111,8 @@ fn input_bytes(input: &FrameInput) -> Result<Vec<u8>, Failure> {
 
 /// Cuts the input into frames by their lengths; what cannot be cut is the last piece.
 fn pieces(bytes: &[u8]) -> Vec<&[u8]> {
-    let (mut rest, mut out) = (bytes, Vec::new());
+    let mut rest = bytes;
+    let mut out = Vec::new();
     while let Some(length) = rest.first_chunk::<4>().map(|b| u32::from_be_bytes(*b) as usize) {
         if length < 24 || length >= rest.len() {
             break;

@@ -747,12 +747,14 @@ fn pages() -> impl Iterator<Item = &'static Page> {
 #[must_use]
 pub fn template() -> String {
     let commands = Command::augment_subcommands(clap::Command::new("beachctl"));
-    let (styles, mut text) = (Styles::styled(), "{about}\n\n{usage-heading} {usage}\n".to_owned());
+    let styles = Styles::styled();
+    let mut text = "{about}\n\n{usage-heading} {usage}\n".to_owned();
     let heading = |name| format!("\n{0}{name}:{0:#}\n", styles.get_header());
     for (group, names) in GROUPS {
         text += &heading(group);
         for command in names.iter().filter_map(|name| commands.find_subcommand(name)) {
-            let (name, about) = (command.get_name(), command.get_about().unwrap_or_default());
+            let name = command.get_name();
+            let about = command.get_about().unwrap_or_default();
             let aliases: Vec<&str> = command.get_visible_aliases().collect();
             let aliases = match aliases.as_slice() {
                 [] => String::new(),
@@ -810,6 +812,9 @@ impl Page {
 pub(super) fn examples() -> impl Iterator<Item = &'static str> {
     pages().flat_map(|page| page.examples).copied()
 }
+
+#[cfg(test)]
+mod reference;
 
 #[cfg(test)]
 mod tests {

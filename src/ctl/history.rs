@@ -51,12 +51,14 @@ fn read(client: &mut Client, key: &[u8], most: usize) -> Result<VecDeque<Change>
     client.get(key)?;
     let options = WatchOptions::key(key);
     let now = client.changes(&options)?;
-    let (floor, last) = (now.floor, now.changes.through);
+    let floor = now.floor;
+    let last = now.changes.through;
     let mut versions = VecDeque::new();
     // What the key had when the history started.
     let before = client.get_at(key, floor.min(last))?.filter(|found| found.seq < floor);
     if let Some(found) = before {
-        let (seq, value) = (found.seq, found.value);
+        let seq = found.seq;
+        let value = found.value;
         let kind = ChangeKind::Put {
             value,
             version: 0,
@@ -66,7 +68,7 @@ fn read(client: &mut Client, key: &[u8], most: usize) -> Result<VecDeque<Change>
         versions.push_back(Change { seq, key: key.to_vec().into(), kind });
     }
     let mut from = floor;
-    // A watch would wait for a change after those that the tables have.
+    // A watch would wait for a change after those that the sstables have.
     while from <= last {
         let found = client.changes(&options.clone().from(from))?.changes;
         if found.through < from {

@@ -112,7 +112,8 @@ pub(super) fn put(
         Some(ttl) => grant(session, ttl)?.id,
         None => args.lease.unwrap_or_default(),
     };
-    let (start, snapshot) = (key.clone(), Default::default());
+    let start = key.clone();
+    let snapshot = Default::default();
     let read = TxnOp::Read { start, end: None, limit: 0, keys_only: true, count: false, snapshot };
     let txn = Txn {
         compares: expect.map(|expect| Compare::of(&key, expect)).into_iter().collect(),
@@ -167,7 +168,8 @@ fn refused(session: &Session, reply: ErrorReply) -> ClientError {
 
 fn text(LeaseInfo { id, ttl_ms, remaining_ms }: LeaseInfo) -> String {
     let ttl = show_duration(Duration::from_millis(ttl_ms));
-    let (seconds, tenths) = (remaining_ms / 1_000, remaining_ms % 1_000 / 100);
+    let seconds = remaining_ms / 1_000;
+    let tenths = remaining_ms % 1_000 / 100;
     format!("lease={id} ttl={ttl} remaining={seconds}.{tenths}s")
 }
 

@@ -127,10 +127,12 @@ impl Session {
         let out = Output { json: global.json };
         let endpoints = Endpoints::read(&global.endpoints);
         let endpoints = endpoints.map_err(|e| Failure::Usage(format!("--endpoints: {e}")))?;
-        (global.endpoints, global.tls.tls) = (endpoints.addresses, global.tls.tls || endpoints.tls);
+        global.endpoints = endpoints.addresses;
+        global.tls.tls = global.tls.tls || endpoints.tls;
         let tls = global.tls.load().map_err(|e| Failure::Usage(e.to_string()))?;
         let login = global.login.load().map_err(|e| Failure::Usage(e.to_string()))?;
-        let (mapped_at, clock) = (Nanos::ZERO, OsClock::new());
+        let mapped_at = Nanos::ZERO;
+        let clock = OsClock::new();
         Ok(Self { global, out, regions: None, mapped_at, clock, is_in_region: false, tls, login })
     }
 
@@ -203,7 +205,8 @@ impl Session {
     /// A session like this one, for these endpoints of one region.
     fn at(&self, region: RegionId, endpoints: Vec<String>) -> Self {
         let global = args::Global { endpoints, region: Some(region.0), ..self.global.clone() };
-        let (tls, login) = (self.tls.clone(), self.login.clone());
+        let tls = self.tls.clone();
+        let login = self.login.clone();
         Self {
             global,
             out: self.out,

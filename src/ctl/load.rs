@@ -207,7 +207,8 @@ impl Loader<'_> {
     fn run(&mut self, client: &mut Client) -> Result<(), Stop> {
         let mut pipeline = client.pipeline(self.window);
         let mut more = true;
-        let (mut last_progress, mut backoff) = (Instant::now(), FIRST_BACKOFF);
+        let mut last_progress = Instant::now();
+        let mut backoff = FIRST_BACKOFF;
         loop {
             let reading = Instant::now();
             while more && self.chunks.len() < self.window {
@@ -215,7 +216,10 @@ impl Loader<'_> {
                     Ok(Some(chunk)) => self.chunks.push_back(chunk),
                     Ok(None) => more = false,
                     // The lines before the bad one are still worth finishing.
-                    Err(why) => (more, self.input_error) = (false, Some(Stop::Input(why))),
+                    Err(why) => {
+                        more = false;
+                        self.input_error = Some(Stop::Input(why));
+                    }
                 }
             }
             // The patience is for the server, not for the input.
@@ -229,7 +233,8 @@ impl Loader<'_> {
                 Ok(None) => return self.input_error.take().map_or(Ok(()), Err),
                 Ok(Some((ticket, written))) => {
                     if self.acknowledge(ticket, written)? {
-                        (last_progress, backoff) = (Instant::now(), FIRST_BACKOFF);
+                        last_progress = Instant::now();
+                        backoff = FIRST_BACKOFF;
                     }
                 }
                 Err(e) => {
@@ -353,7 +358,7 @@ fn report(
 ) -> Result<(), Failure> {
     let resume_from = tally.acknowledged + 1;
     // A failure is reported even if the output cannot be written.
-    let mut told = Ok(());
+    let mut printed = Ok(());
     if json {
         let mut document = json!({
             "lines": tally.lines, "batches": tally.batches, "first_seq": tally.first_seq,
@@ -367,11 +372,11 @@ fn report(
             }
             document["sent_through"] = tally.sent.max(tally.acknowledged).into();
         }
-        told = writeln!(std::io::stdout(), "{document}");
+        printed = writeln!(std::io::stdout(), "{document}");
     }
     let Some(stop) = stop else {
         if !json {
-            told = writeln!(
+            printed = writeln!(
                 std::io::stdout(),
                 "loaded {} lines in {} batches, sequences {}..{}, {:.2} s",
                 tally.lines,
@@ -381,11 +386,12 @@ fn report(
                 took.as_secs_f64()
             );
         }
-        return told.map_err(Failure::after_write);
+        return printed.map_err(Failure::after_write);
     };
     eprintln!("beachctl: load stopped: {stop}");
     if tally.lines > 0 {
-        let (from, to) = (args.resume_from, tally.acknowledged);
+        let from = args.resume_from;
+        let to = tally.acknowledged;
         eprintln!("beachctl: lines {from} to {to} are acknowledged and durable");
     } else {
         eprintln!("beachctl: no line is acknowledged");

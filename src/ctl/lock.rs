@@ -1,9 +1,9 @@
 //! lock: waits for a lock, and holds it while a command runs, or until a signal.
 //!
 //! ```text
-//!  a renewal is sent     the next one      SIGTERM   SIGKILL   the lease can end
-//!  ├─────────────────────┼─────────────────┼─────────┼─────────┤
-//!  0                     1/3               2/3       5/6       1 TTL, if no later renewal is acknowledged
+//!  a renewal is sent     the next one      SIGTERM   SIGKILL   the lease can expire, unless a
+//!  ├─────────────────────┼─────────────────┼─────────┼─────────┤ later renewal is acknowledged
+//!  0                     1/3               2/3       5/6       1 TTL
 //! ```
 //!
 //! Invariants:
@@ -64,7 +64,7 @@ pub(super) fn hold(
 ) -> Result<(), Failure> {
     let signals = Signals::catch().map_err(|e| local("cannot catch signals", &e))?;
     let lock = acquire(session, &signals, (name, value), args)?;
-    let held = Held::watch(&lock, session.client()?.sibling())?;
+    let held = WatchedLock::watch(&lock, session.client()?.sibling())?;
     let result = match args.command.is_empty() {
         true => held.until_signal(session, &signals),
         false => held.while_running(args, &signals),
@@ -90,8 +90,10 @@ fn acquire(
     let client = session.client_for(&[name, b"/"].concat())?;
     let contender = client.contend(name, value, args.ttl)?;
     note_raised_ttl(args.ttl, contender.lease().ttl());
-    let (lease, wait) = (contender.lease().id(), args.wait.unwrap_or(Duration::MAX));
-    let (mut sibling, (done, is_done)) = (client.sibling(), mpsc::channel());
+    let lease = contender.lease().id();
+    let wait = args.wait.unwrap_or(Duration::MAX);
+    let mut sibling = client.sibling();
+    let (done, is_done) = mpsc::channel();
     spawn(move || {
         // After a signal there is no receiver.
         drop(done.send(contender.try_acquire(&mut sibling, wait)));
@@ -111,18 +113,21 @@ fn acquire(
 }
 
 /// A lock, and a thread that watches its key.
-struct Held<'a> {
+struct WatchedLock<'a> {
     lock: &'a Lock,
     /// The key is gone, or this value was dropped. Either ends the thread.
     is_over: Arc<AtomicBool>,
 }
 
-impl<'a> Held<'a> {
+impl<'a> WatchedLock<'a> {
     /// The lease alone would report a revocation late, and a deleted key never.
     fn watch(lock: &'a Lock, mut client: Client) -> Result<Self, Failure> {
         let is_over = Arc::new(AtomicBool::new(false));
-        let (there, guard, lease) = (Arc::clone(&is_over), lock.guard(), lock.lease().id());
-        let (key, mut from) = (WatchOptions::key(lock.key()), SequenceNumber(lock.fence()).next());
+        let there = Arc::clone(&is_over);
+        let guard = lock.guard();
+        let lease = lock.lease().id();
+        let key = WatchOptions::key(lock.key());
+        let mut from = SequenceNumber(lock.fence()).next();
         let ends = move |change: &Change| !matches!(change.kind, ChangeKind::Put { lease: own, .. } if own == lease);
         spawn(move || {
             while !there.load(Ordering::SeqCst) {
@@ -167,7 +172,9 @@ impl<'a> Held<'a> {
     }
 
     fn until_signal(&self, session: &Session, signals: &Signals) -> Result<(), Failure> {
-        let (fence, lease, key) = (self.lock.fence(), self.lock.lease(), self.lock.key());
+        let fence = self.lock.fence();
+        let lease = self.lock.lease();
+        let key = self.lock.key();
         if session.out.json {
             let mut document = json!({"fence": fence, "lease": lease.id().0});
             add_key(&mut document, key, false);
@@ -224,7 +231,7 @@ impl<'a> Held<'a> {
     }
 }
 
-impl Drop for Held<'_> {
+impl Drop for WatchedLock<'_> {
     fn drop(&mut self) {
         self.is_over.store(true, Ordering::SeqCst);
     }

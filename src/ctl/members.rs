@@ -21,8 +21,10 @@ use super::{Session, printable};
 use beachdb_base::address::{Address, AddressError};
 use beachdb_base::{LogIndex, NodeId};
 use beachdb_client::{AdminRequest, Client, ClientError, Effect, ErrorCode};
+use beachdb_proto::documents::{Document, Members, Status};
 use beachdb_raft::ProposeError;
-use serde_json::{Value, json};
+use beachdb_terminal::text::or_dash;
+use serde_json::json;
 use std::io::Write;
 use std::time::{Duration, Instant};
 
@@ -143,9 +145,9 @@ fn ask_for_change(
 /// it, and since which entry.
 fn has_role(session: &mut Session, node: NodeId, role: Option<&str>) -> Option<LogIndex> {
     let document = ask(session.client().ok()?).ok()?;
-    let now = member(&document, node).and_then(|member| member["role"].as_str());
-    let is_so = is_of_leader(&document) && document["committed"] == true && now == role;
-    is_so.then(|| LogIndex(document["index"].as_u64().unwrap_or_default()))
+    let now = document.member(node.0).map(|member| &*member.role);
+    (document.is_from_leader() && document.committed && now == role)
+        .then_some(LogIndex(document.index))
 }
 
 /// Reports a change that was made.
@@ -156,11 +158,12 @@ fn changed(session: &Session, node: NodeId, index: LogIndex, what: &str) -> Resu
 
 /// The MEMBERS document of the leader, or of another node if the leader does not reply. A node that
 /// waits to be added knows no members, so each endpoint is asked until one knows a leader.
-pub(super) fn members(session: &mut Session) -> Result<Value, Failure> {
+pub(super) fn members(session: &mut Session) -> Result<Document<Members>, Failure> {
     let client = session.client()?;
-    let (first, mut document) = (client.endpoint().to_owned(), ask(client)?);
+    let first = client.endpoint().to_owned();
+    let mut document = ask(client)?;
     for endpoint in session.global.endpoints.iter().filter(|endpoint| **endpoint != first) {
-        if !document["leader"].is_null() {
+        if document.leader.is_some() {
             break;
         }
         let options = session.options(std::slice::from_ref(endpoint));
@@ -173,7 +176,8 @@ pub(super) fn members(session: &mut Session) -> Result<Value, Failure> {
     match leader {
         Ok(of_leader) => Ok(of_leader),
         Err(e) => {
-            let (node, leader) = (&document["node"], &document["leader"]);
+            let node = document.node;
+            let leader = or_dash(document.leader);
             eprintln!(
                 "beachctl: this is the view of node {node}. The leader, node {leader}, did not reply: {e}"
             );
@@ -182,78 +186,56 @@ pub(super) fn members(session: &mut Session) -> Result<Value, Failure> {
     }
 }
 
-fn ask(client: &mut Client) -> Result<Value, ClientError> {
-    let text = client.members()?;
-    printable::parse(&text).map_err(|e| ClientError::Protocol {
-        endpoint: client.endpoint().to_owned(),
-        cause: format!("its document is not JSON: {e}"),
-        effect: Effect::None,
-    })
+fn ask(client: &mut Client) -> Result<Document<Members>, ClientError> {
+    printable::fetch(client, Client::members)
 }
 
-/// The address of the leader, if another node than the one that speaks leads.
-fn leader_elsewhere(document: &Value) -> Option<String> {
-    let leader = document["leader"].as_u64()?;
-    if document["node"].as_u64() == Some(leader) {
-        return None;
-    }
-    let address = member(document, NodeId(leader))?["client_address"].as_str()?;
-    (!address.is_empty()).then(|| address.to_owned())
-}
-
-/// Whether the document is from the leader. Other nodes may lag.
-pub(super) fn is_of_leader(document: &Value) -> bool {
-    document["leader"].is_u64() && document["node"] == document["leader"]
-}
-
-pub(super) fn member(document: &Value, node: NodeId) -> Option<&Value> {
-    document["members"].as_array()?.iter().find(|member| member["node"].as_u64() == Some(node.0))
+/// The client address of the leader, unless the document is from the leader.
+fn leader_elsewhere(document: &Members) -> Option<String> {
+    let address = &document.member(document.leader?)?.client_address;
+    (!document.is_from_leader() && !address.is_empty()).then(|| address.clone())
 }
 
 fn list(session: &mut Session) -> Result<(), Failure> {
     let document = members(session)?;
     if session.out.json {
-        writeln!(std::io::stdout(), "{document}")?;
+        writeln!(std::io::stdout(), "{}", document.json())?;
         return Ok(());
     }
     let head =
         ["NODE", "ROLE", "INCARNATION", "PEER ADDRESS", "CLIENT ADDRESS", "STATE", "MATCHED"];
     let mut rows = vec![head.map(str::to_owned).to_vec()];
-    let text = |value: &Value| match value {
-        Value::String(s) if s.is_empty() => "-".to_owned(),
-        Value::String(s) => s.clone(),
-        Value::Null => "-".to_owned(),
-        other => other.to_string(),
-    };
-    for member in document["members"].as_array().into_iter().flatten() {
-        let progress = &member["progress"];
-        let state = if member["node"] == document["leader"] {
-            "leader".to_owned()
-        } else if progress["recent"] == false {
-            "unreachable".to_owned()
-        } else {
-            text(&progress["state"])
+    let address = |address: &String| or_dash(Some(address).filter(|address| !address.is_empty()));
+    for member in &document.members {
+        let state = match &member.progress {
+            _ if document.leader == Some(member.node) => "leader",
+            Some(progress) if progress.recent => &progress.state,
+            Some(_) => "unreachable",
+            None => "-",
         };
-        let fields = ["node", "role", "incarnation", "peer_address", "client_address"];
-        let mut row: Vec<String> = fields.iter().map(|field| text(&member[*field])).collect();
-        row.extend([state, text(&progress["matched"])]);
-        rows.push(row);
+        rows.push(vec![
+            member.node.to_string(),
+            member.role.clone(),
+            member.incarnation.clone(),
+            address(&member.peer_address),
+            address(&member.client_address),
+            state.to_owned(),
+            or_dash(member.progress.as_ref().map(|progress| progress.matched)),
+        ]);
     }
     table(&rows)?;
     if rows.len() == 1 {
-        eprintln!(
-            "beachctl: node {} knows no members; it is waiting to be added",
-            document["node"]
-        );
+        eprintln!("beachctl: node {} knows no members; it is waiting to be added", document.node);
     }
-    if document["committed"] == false {
-        eprintln!("beachctl: the change at log index {} is not committed yet", document["index"]);
+    if !document.committed {
+        eprintln!("beachctl: the change at log index {} is not committed yet", document.index);
     }
     Ok(())
 }
 
 fn add(session: &mut Session, add: &MemberAdd) -> Result<(), Failure> {
-    let (node, peer_address) = (NodeId(add.member.node), add.member.address.as_str());
+    let node = NodeId(add.member.node);
+    let peer_address = add.member.address.as_str();
     let request = AdminRequest::Add { node, peer_address };
     let index = change(session, node, &request, Some("learner"))?;
     let region = session.global.region.map_or_else(String::new, |n| format!(" --region {n}"));
@@ -301,34 +283,34 @@ fn promote(session: &mut Session, node: NodeId, wait: Wait) -> Result<LogIndex, 
 }
 
 /// How far a learner is, by the STATUS of the leader.
-fn catching_up(status: &str, node: NodeId) -> String {
-    let Ok(document) = printable::parse(status) else { return String::new() };
-    let sending = document["snapshots"]["sending"].as_array().into_iter().flatten();
-    if let Some(transfer) = sending.clone().find(|t| t["to"].as_u64() == Some(node.0)) {
-        let (acked, bytes) = (&transfer["acked"], &transfer["bytes"]);
-        return format!("node {node}: received {acked} of {bytes} bytes of a snapshot");
+fn catching_up(status: &str, NodeId(node): NodeId) -> String {
+    let Ok(status) = printable::parse::<Status>(status) else { return String::new() };
+    if let Some(transfer) = status.snapshots.sending.iter().find(|transfer| transfer.to == node) {
+        return format!(
+            "node {node}: received {} of {} bytes of a snapshot",
+            transfer.acked, transfer.bytes
+        );
     }
-    let mut waiting = document["snapshots"]["waiting"].as_array().into_iter().flatten();
-    let failed = waiting.find(|w| w["to"].as_u64() == Some(node.0));
-    if let Some(reason) = failed.and_then(|w| w["reason"].as_str()) {
+    let waiting = status.snapshots.waiting.iter().find(|waiting| waiting.to == node);
+    if let Some(reason) = waiting.and_then(|waiting| waiting.reason.as_ref()) {
         return format!("node {node}: {reason}");
     }
-    match member(&document, node) {
-        Some(member) if member["progress"]["recent"] == true => {
-            let (matched, commit) = (&member["progress"]["matched"], &document["commit"]);
-            format!("node {node}: received log entry {matched} of {commit}")
+    let Some(member) = status.member(node) else { return String::new() };
+    match &member.progress {
+        Some(progress) if progress.recent => {
+            let commit = or_dash(status.commit);
+            format!("node {node}: received log entry {} of {commit}", progress.matched)
         }
-        Some(member) => {
-            let at = member["peer_address"].as_str().unwrap_or_default();
+        _ => {
+            let at = &member.peer_address;
             format!("the leader cannot reach node {node} at {at}; run beachctl doctor")
         }
-        None => String::new(),
     }
 }
 
-/// What `replace` finds.
+/// The state of the member that `replace` is to replace.
 #[derive(Debug, PartialEq, Eq)]
-enum Found {
+enum MemberState {
     /// Only the leader knows which members are up, and it did not reply.
     Unknown,
     Nobody,
@@ -341,21 +323,19 @@ enum Found {
     LiveVoter,
 }
 
-fn find(document: &Value, node: NodeId) -> Found {
-    if !is_of_leader(document) {
-        return Found::Unknown;
+fn find(document: &Members, node: NodeId) -> MemberState {
+    if !document.is_from_leader() {
+        return MemberState::Unknown;
     }
-    let Some(member) = member(document, node) else { return Found::Nobody };
-    let leads = document["leader"].as_u64() == Some(node.0);
-    let live = leads || member["progress"]["recent"] == true;
-    let text = |field: &str| member[field].as_str().unwrap_or_default().to_owned();
-    match (live, member["role"] == "voter") {
-        (true, true) => Found::LiveVoter,
-        (true, false) => Found::LiveLearner,
-        (false, _) => Found::Gone {
-            peer_address: text("peer_address"),
-            client_address: text("client_address"),
-            incarnation: text("incarnation"),
+    let Some(member) = document.member(node.0) else { return MemberState::Nobody };
+    let live = document.leader == Some(node.0) || member.responds() == Some(true);
+    match (live, member.is_voter()) {
+        (true, true) => MemberState::LiveVoter,
+        (true, false) => MemberState::LiveLearner,
+        (false, _) => MemberState::Gone {
+            peer_address: member.peer_address.clone(),
+            client_address: member.client_address.clone(),
+            incarnation: member.incarnation.clone(),
         },
     }
 }
@@ -383,21 +363,21 @@ pub(super) fn make_voter(
     let document = members(session)?;
     let step = |text: String| eprintln!("beachctl: {text}");
     let add_at = match find(&document, node) {
-        Found::Unknown => {
+        MemberState::Unknown => {
             return Err(Failure::NotServed(
                 "only the leader knows which members are up, and there is no leader, or it does not reply. Nothing was changed. Try again, or put \
                      the leader first in --endpoints"
                     .into(),
             ));
         }
-        Found::LiveVoter => {
-            return Ok((LogIndex(document["index"].as_u64().unwrap_or_default()), false));
+        MemberState::LiveVoter => {
+            return Ok((LogIndex(document.index), false));
         }
-        Found::LiveLearner => {
+        MemberState::LiveLearner => {
             step(format!("node {node} has already been added, and is catching up"));
             None
         }
-        Found::Nobody => match &args.peer {
+        MemberState::Nobody => match &args.peer {
             Some(peer) => Some(peer.clone()),
             None => {
                 return Err(Failure::Usage(format!(
@@ -405,14 +385,14 @@ pub(super) fn make_voter(
                 )));
             }
         },
-        Found::Gone { peer_address, client_address, incarnation } => {
+        MemberState::Gone { peer_address, client_address, incarnation } => {
             let peer = match &args.peer {
                 Some(peer) => {
                     check_address(session, node, peer)?;
                     peer.clone()
                 }
                 None => {
-                    let known = (incarnation.as_str(), &document["cluster_uid"]);
+                    let known = (incarnation.as_str(), document.cluster_uid.as_deref());
                     check_new_life(session, node, &client_address, known)?;
                     peer_address
                 }
@@ -457,28 +437,20 @@ fn check_new_life(
     session: &Session,
     node: NodeId,
     client_address: &str,
-    (incarnation, cluster_uid): (&str, &Value),
+    (incarnation, cluster_uid): (&str, Option<&str>),
 ) -> Result<(), Failure> {
     let options = session.options(&[client_address.to_owned()]);
-    let status = ask_node(options, Client::status);
-    let why = match status {
+    let why = match ask_node(options, |client| printable::fetch::<Status>(client, Client::status)) {
         Err(e) => format!("does not reply ({e})"),
-        Ok(text) => {
-            let document: Value = printable::parse(&text).unwrap_or_default();
-            let same = document["incarnation"].as_str() == Some(incarnation);
-            // One that waits to be added is of no cluster, or of this one.
-            let uid = &document["cluster_uid"];
-            match document["node"].as_u64() == Some(node.0) {
-                true if !uid.is_null() && uid != cluster_uid => {
-                    "was started without --join, and has formed a cluster of its own".to_owned()
-                }
-                true if !same => return Ok(()),
-                true => "still runs on its old disk".to_owned(),
-                false => {
-                    format!("is not at {client_address}, where node {} replies", document["node"])
-                }
-            }
+        Ok(status) if status.node != Some(node.0) => {
+            format!("is not at {client_address}, where node {} replies", or_dash(status.node))
         }
+        // A node that waits to be added has no uid, or that of this cluster.
+        Ok(status) if status.cluster_uid.as_deref().is_some_and(|uid| Some(uid) != cluster_uid) => {
+            "was started without --join, and has formed a cluster of its own".to_owned()
+        }
+        Ok(status) if status.incarnation.as_deref() != Some(incarnation) => return Ok(()),
+        Ok(_) => "still runs on its old disk".to_owned(),
     };
     Err(Failure::Failed(format!(
         "node {node} {why}, so nothing was changed. Start it with an empty data directory and --join, or name the peer address of its replacement: \
@@ -491,10 +463,7 @@ pub fn transfer(session: &mut Session, args: &TransferLeader) -> Result<(), Fail
     let to = args.node.map(NodeId);
     session.client()?.admin(&AdminRequest::Transfer(to))?;
     // The previous leader knows the new one.
-    let leader = session.client()?.members().ok().and_then(|text| {
-        let document: Value = printable::parse(&text).ok()?;
-        document["leader"].as_u64()
-    });
+    let leader = ask(session.client()?).ok().and_then(|document| document.leader);
     let text = match leader {
         Some(leader) => format!("OK node {leader} leads"),
         None => "OK leadership was transferred".to_owned(),
@@ -506,15 +475,23 @@ pub fn transfer(session: &mut Session, args: &TransferLeader) -> Result<(), Fail
 mod tests {
     use super::*;
 
-    fn document(role: &str, recent: bool) -> Value {
+    /// A document that is valid as MEMBERS and as STATUS.
+    fn document(role: &str, recent: bool) -> serde_json::Value {
         json!({
-            "node": 1, "leader": 1, "commit": 90, "snapshots": {"sending": []},
+            "cluster": "beach", "node": 1, "leader": 1, "index": 0, "committed": true,
+            "commit": 90, "snapshots": {"sending": []},
             "members": [
-                {"node": 1, "role": "voter", "client_address": "a:1", "progress": null},
-                {"node": 2, "role": role, "peer_address": "b:2", "client_address": "b:1", "incarnation": "ab",
-                 "progress": {"recent": recent, "matched": 7}},
+                {"node": 1, "role": "voter", "peer_address": "a:2", "client_address": "a:1",
+                 "incarnation": "aa", "progress": null},
+                {"node": 2, "role": role, "peer_address": "b:2", "client_address": "b:1",
+                 "incarnation": "ab",
+                 "progress": {"state": "probe", "recent": recent, "matched": 7, "caught_up": false}},
             ],
         })
+    }
+
+    fn members(role: &str, recent: bool) -> Members {
+        serde_json::from_value(document(role, recent)).unwrap()
     }
 
     #[test]
@@ -527,8 +504,8 @@ mod tests {
             ("4=10.0.0.4:0", "port 0"),
             ("10.0.0.4:7401", "has no `=`"),
         ] {
-            let told = parse_node_at(text).unwrap_err().to_string();
-            assert!(told.contains(why), "{text}: {told}");
+            let error = parse_node_at(text).unwrap_err().to_string();
+            assert!(error.contains(why), "{text}: {error}");
         }
         assert_eq!(parse_address("10.0.0.4:0"), Err(AddressError::PortZero));
     }
@@ -536,37 +513,37 @@ mod tests {
     #[test]
     fn replace_goes_on_where_it_was_interrupted() {
         let node = NodeId(2);
-        let gone = Found::Gone {
+        let gone = MemberState::Gone {
             peer_address: "b:2".into(),
             client_address: "b:1".into(),
             incarnation: "ab".into(),
         };
-        assert_eq!(find(&document("voter", false), node), gone);
-        assert_eq!(find(&document("learner", false), node), gone);
-        assert_eq!(find(&document("learner", true), node), Found::LiveLearner);
-        assert_eq!(find(&document("voter", true), node), Found::LiveVoter);
-        assert_eq!(find(&document("voter", true), NodeId(3)), Found::Nobody);
-        assert_eq!(find(&document("voter", true), NodeId(1)), Found::LiveVoter, "the leader");
+        assert_eq!(find(&members("voter", false), node), gone);
+        assert_eq!(find(&members("learner", false), node), gone);
+        assert_eq!(find(&members("learner", true), node), MemberState::LiveLearner);
+        assert_eq!(find(&members("voter", true), node), MemberState::LiveVoter);
+        assert_eq!(find(&members("voter", true), NodeId(3)), MemberState::Nobody);
+        assert_eq!(find(&members("voter", true), NodeId(1)), MemberState::LiveVoter, "the leader");
     }
 
     /// Only the leader's report can show that a member is gone, because followers do not hear from
     /// each other.
     #[test]
     fn nobody_is_gone_because_a_follower_does_not_hear_him() {
-        let mut of_follower = document("voter", false);
-        of_follower["node"] = 3.into();
-        assert_eq!(find(&of_follower, NodeId(2)), Found::Unknown);
-        of_follower["leader"] = Value::Null;
-        assert_eq!(find(&of_follower, NodeId(2)), Found::Unknown);
+        let mut of_follower = members("voter", false);
+        of_follower.node = 3;
+        assert_eq!(find(&of_follower, NodeId(2)), MemberState::Unknown);
+        of_follower.leader = None;
+        assert_eq!(find(&of_follower, NodeId(2)), MemberState::Unknown);
     }
 
     #[test]
     fn the_leader_is_asked_when_another_node_answers() {
-        let mut document = document("voter", true);
+        let mut document = members("voter", true);
         assert_eq!(leader_elsewhere(&document), None);
-        document["node"] = 2.into();
+        document.node = 2;
         assert_eq!(leader_elsewhere(&document).as_deref(), Some("a:1"));
-        document["leader"] = Value::Null;
+        document.leader = None;
         assert_eq!(leader_elsewhere(&document), None);
     }
 

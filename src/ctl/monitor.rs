@@ -11,6 +11,7 @@ use super::output::Failure;
 use super::survey::time;
 use super::{Session, printable, readable};
 use beachdb_env::os::pause;
+use beachdb_proto::documents::{self, Document, MonitoredRequest};
 use beachdb_proto::{MonitorRequest, text};
 use serde_json::{Value, json};
 use std::io::{self, Write};
@@ -22,7 +23,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// `monitor`.
 pub fn run(session: &mut Session, args: &Monitor) -> Result<(), Failure> {
     let prefix = bytes::parse("--prefix", &args.prefix, false)?;
-    let wanted = MonitorRequest {
+    let filter = MonitorRequest {
         opcodes: args.requests.iter().fold(0, |all, opcode| all | 1 << opcode.byte()),
         one_in: args.sample,
         us_min: u32::try_from(args.slower.as_micros()).unwrap_or(u32::MAX),
@@ -34,26 +35,25 @@ pub fn run(session: &mut Session, args: &Monitor) -> Result<(), Failure> {
     let client = session.client()?;
     let mut left = args.count.unwrap_or(u64::MAX);
     loop {
-        let text = client.monitor(&wanted)?;
-        let mut document: Value = printable::parse(&text)
-            .map_err(|e| Failure::Failed(format!("its answer is not JSON: {e}")))?;
+        let text = client.monitor(&filter)?;
+        let document: Document<documents::Monitor> = printable::parse(&text)
+            .map_err(|why| Failure::Failed(format!("its answer is {why}")))?;
         let mut out = io::stdout().lock();
-        for request in document["requests"].as_array_mut().into_iter().flatten() {
+        for request in &document.requests {
             if left == 0 {
                 return Ok(());
             }
             left -= 1;
             if as_json {
-                add_key(request);
-                writeln!(out, "{}", Line(request))?;
+                writeln!(out, "{}", Line(&with_exact_key(request)))?;
             } else {
                 writeln!(out, "{}", readable::for_stdout(line(request)))?;
             }
         }
-        match document["dropped"].as_u64() {
-            None | Some(0) => {}
-            Some(dropped) if as_json => writeln!(out, "{}", json!({"dropped": dropped}))?,
-            Some(dropped) => {
+        match document.dropped {
+            0 => {}
+            dropped if as_json => writeln!(out, "{}", json!({"dropped": dropped}))?,
+            dropped => {
                 writeln!(
                     out,
                     "# {dropped} requests are missing: use --sample or a filter to show fewer"
@@ -69,25 +69,27 @@ pub fn run(session: &mut Session, args: &Monitor) -> Result<(), Failure> {
     }
 }
 
-/// Adds the bytes of the key, if it is shown: the node sends it in quotes.
-fn add_key(request: &mut Value) {
-    let tokens = request["key"].as_str().map(|key| text::tokens(key.as_bytes()));
+/// The request as JSON, with the bytes of its key added. The node sends the key in quotes.
+fn with_exact_key(request: &Document<MonitoredRequest>) -> Value {
+    let mut json = request.json().clone();
+    let tokens = request.key.as_ref().map(|key| text::tokens(key.as_bytes()));
     if let Some(Ok([key])) = tokens.as_ref().map(|tokens| tokens.as_deref()) {
-        add_exact_key(request, &key.bytes);
+        add_exact_key(&mut json, &key.bytes);
     }
+    json
 }
 
 /// `GET        ok          0.3 ms    42 bytes  app@10.0.0.9:50312  "user/7"`.
-fn line(request: &Value) -> String {
-    let text = |name: &str| request[name].as_str().unwrap_or_default();
-    let took = time(request["us"].as_u64().unwrap_or_default() * 1_000);
+fn line(request: &MonitoredRequest) -> String {
+    let took = time(request.us * 1_000);
+    let caller = caller(request.user.as_deref(), request.client.as_deref());
     format!(
         "{:<9}  {:<10}  {took:>8}  {:>8} bytes  {}  {}",
-        text("request"),
-        text("outcome"),
-        request["bytes"].to_string(),
-        caller(request).unwrap_or_else(|| format!("connection {}", request["connection"])),
-        text("key"),
+        request.request,
+        request.outcome,
+        request.bytes,
+        caller.unwrap_or_else(|| format!("connection {}", request.connection)),
+        request.key.as_deref().unwrap_or_default(),
     )
     .trim_end()
     .to_owned()

@@ -3,19 +3,20 @@
 
 use super::survey::time;
 use beachdb_base::limits::NEW_CLUSTER_MS;
-use serde_json::Value;
+use beachdb_proto::documents::Status;
 
 /// How long ago the node with this STATUS has formed its cluster, for people; `None` unless that
 /// was recently.
-pub(super) fn age(status: &Value) -> Option<String> {
-    let ms = status["formed_ms"].as_u64().filter(|ms| *ms < NEW_CLUSTER_MS)?;
+pub(super) fn age(status: &Status) -> Option<String> {
+    let ms = status.formed_ms.filter(|ms| *ms < NEW_CLUSTER_MS)?;
     Some(time(ms * 1_000_000))
 }
 
 /// The notice for the node with this STATUS, if its cluster is new.
-pub(super) fn notice(status: &Value) -> Option<String> {
-    let (age, name, uid) =
-        (age(status)?, status["cluster"].as_str()?, status["cluster_uid"].as_str()?);
+pub(super) fn notice(status: &Status) -> Option<String> {
+    let age = age(status)?;
+    let name = status.cluster.as_ref()?;
+    let uid = status.cluster_uid.as_ref()?;
     Some(format!(
         "cluster {name}/{uid} was formed {age} ago on empty data directories. If it should have older data, run beachctl doctor"
     ))

@@ -7,11 +7,13 @@
 
 use super::exit::Exit;
 use super::output::{Failure, error_document};
-use super::survey::{list, number};
+use super::printable::fetch;
 use super::tree::picture;
-use super::{Session, new_cluster, printable};
+use super::{Session, new_cluster};
 use beachdb_client::{Client, ClientError, ClientOptions, ErrorCode};
-use beachdb_terminal::text::{columns, size};
+use beachdb_proto::documents::{Document, Stats, Status};
+use beachdb_terminal::text::{columns, or_dash, size};
+use serde::Serialize;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -22,12 +24,13 @@ const PATIENCE: Duration = Duration::from_millis(800);
 
 /// `status`.
 pub fn status(session: &mut Session) -> Result<(), Failure> {
-    let mut answers = ask(session, &session.global.endpoints, Client::status);
+    let status = |client: &mut Client| fetch::<Status>(client, Client::status);
+    let mut answers = ask(session, &session.global.endpoints, status);
     let given = answers.len();
     let (unknown, others): (Vec<_>, Vec<_>) =
         other_members(&answers).into_iter().partition(|(_, address)| address.is_empty());
     let addresses: Vec<String> = others.iter().map(|(_, address)| address.clone()).collect();
-    answers.extend(ask(session, &addresses, Client::status));
+    answers.extend(ask(session, &addresses, status));
     for (answer, (node, _)) in answers[given..].iter_mut().zip(others) {
         answer.node = Some(node);
     }
@@ -60,15 +63,16 @@ pub fn status(session: &mut Session) -> Result<(), Failure> {
         match document {
             Ok(document) => {
                 rows.push(status_row(endpoint, document));
-                for field in ["not_ready_reason", "read_only", "read_fault"] {
-                    if let Some(why) = document[field].as_str() {
-                        notes.push(format!("{endpoint}: {}: {why}", field.replace('_', " ")));
-                    }
+                for (name, why) in [
+                    ("not ready reason", &document.not_ready_reason),
+                    ("read only", &document.read_only),
+                    ("read fault", &document.read_fault),
+                ] {
+                    notes.extend(why.as_ref().map(|why| format!("{endpoint}: {name}: {why}")));
                 }
             }
             Err(e) => {
-                let node = node.map_or_else(|| "-".to_owned(), |node| node.to_string());
-                let mut row = vec![endpoint.clone(), node, "unreachable".to_owned()];
+                let mut row = vec![endpoint.clone(), or_dash(*node), "unreachable".to_owned()];
                 row.resize(rows[0].len(), "-".to_owned());
                 rows.push(row);
                 notes.push(format!("{endpoint}: {e}"));
@@ -79,27 +83,27 @@ pub fn status(session: &mut Session) -> Result<(), Failure> {
         answers.iter().find_map(|answer| new_cluster::notice(answer.document.as_ref().ok()?)),
     );
     let answered = answers.iter().any(|answer| answer.document.is_ok());
-    let told = if answered { table(&rows) } else { Ok(()) };
+    let printed = if answered { table(&rows) } else { Ok(()) };
     for note in notes {
         eprintln!("beachctl: {note}");
     }
     all_answered(&answers[..given])?;
-    Ok(told?)
+    Ok(printed?)
 }
 
 /// The members that the answers name and that were not asked, with their client addresses. An
 /// address is empty if no answer has it.
-fn other_members(answers: &[Answer]) -> Vec<(u64, String)> {
+fn other_members(answers: &[Answer<Document<Status>>]) -> Vec<(u64, String)> {
     let documents = || answers.iter().filter_map(|answer| answer.document.as_ref().ok());
     // The endpoints may belong to several clusters or regions, which repeat the numbers.
     let mut seen: BTreeSet<(String, u64)> =
-        documents().filter_map(|own| Some((cluster(own), own["node"].as_u64()?))).collect();
+        documents().filter_map(|own| Some((cluster(own), own.node?))).collect();
     let mut members: Vec<((String, u64), &str)> = documents()
         .flat_map(|document| {
-            list(&document["members"]).map(move |member| {
-                let address = member["client_address"].as_str().unwrap_or_default();
-                ((cluster(document), number(member, &["node"])), address)
-            })
+            document
+                .members
+                .iter()
+                .map(move |member| ((cluster(document), member.node), &*member.client_address))
         })
         .collect();
     let is_given = |address: &str| answers.iter().any(|answer| answer.endpoint == address);
@@ -108,30 +112,27 @@ fn other_members(answers: &[Answer]) -> Vec<(u64, String)> {
     members.into_iter().map(|((_, node), address)| (node, address.to_owned())).collect()
 }
 
-fn status_row(endpoint: &str, document: &Value) -> Vec<String> {
-    let number = |field: &str| document[field].as_u64().unwrap_or_default();
-    let lag = number("commit").saturating_sub(number("applied"));
-    let free = document["disk_free_bytes"].as_u64().map_or_else(|| "-".to_owned(), size);
+fn status_row(endpoint: &str, status: &Status) -> Vec<String> {
     vec![
         endpoint.to_owned(),
-        cell(&document["node"]),
-        cell(&document["role"]),
-        cell(&document["term"]),
-        cell(&document["leader"]),
-        cell(&document["commit"]),
-        cell(&document["applied"]),
-        lag.to_string(),
-        if document["ready"] == true { "yes" } else { "no" }.to_owned(),
-        free,
-        cell(&document["version"]),
-        cluster(document),
+        or_dash(status.node),
+        or_dash(status.role.as_ref()),
+        or_dash(status.term),
+        or_dash(status.leader),
+        or_dash(status.commit),
+        or_dash(status.applied),
+        or_dash(status.lag()),
+        if status.ready { "yes" } else { "no" }.to_owned(),
+        or_dash(status.disk_free_bytes.map(size)),
+        or_dash(status.version.as_ref()),
+        cluster(status),
     ]
 }
 
-/// Its cluster's name and uid: two clusters may have one name.
-fn cluster(document: &Value) -> String {
-    let name = cell(&document["cluster"]);
-    match document["cluster_uid"].as_str() {
+/// The name and the uid of a node's cluster. Two clusters may have the same name.
+fn cluster(status: &Status) -> String {
+    let name = or_dash(status.cluster.as_ref());
+    match &status.cluster_uid {
         Some(uid) => format!("{name}/{uid}"),
         None => name,
     }
@@ -139,40 +140,42 @@ fn cluster(document: &Value) -> String {
 
 /// `stats`: a picture of each engine; JSON has all figures.
 pub fn stats(session: &mut Session) -> Result<(), Failure> {
-    let answers = ask(session, &session.global.endpoints, Client::stats);
+    let answers =
+        ask(session, &session.global.endpoints, |client| fetch::<Stats>(client, Client::stats));
     if session.out.json {
         return finish_json(&answers, answers.len(), "stats");
     }
     let mut out = io::stdout().lock();
-    let (mut first, mut told) = (true, Ok(()));
+    let mut first = true;
+    let mut printed = Ok(());
     for Answer { endpoint, document, .. } in &answers {
         match document {
             Ok(document) => {
                 let again = if first { "" } else { "\n" };
-                told = told.and(write!(out, "{again}# {endpoint}\n{}", picture(document)));
+                printed = printed.and(write!(out, "{again}# {endpoint}\n{}", picture(document)));
                 first = false;
             }
             Err(e) => eprintln!("beachctl: {endpoint}: {e}"),
         }
     }
     all_answered(&answers)?;
-    Ok(told?)
+    Ok(printed?)
 }
 
-/// What became of asking one node.
-pub(super) struct Answer {
+/// The reply of one node, or the error.
+pub(super) struct Answer<T> {
     pub endpoint: String,
     /// Its number, when it was not given by the user.
     pub node: Option<u64>,
-    pub document: Result<Value, ClientError>,
+    pub document: Result<T, ClientError>,
 }
 
 /// Asks one node about itself. A node that waits to be added knows no users and no uid, and refuses
 /// both with `BUSY`. It is then asked again without them.
-pub(super) fn ask_node(
+pub(super) fn ask_node<T>(
     options: ClientOptions,
-    call: fn(&mut Client) -> Result<String, ClientError>,
-) -> Result<String, ClientError> {
+    call: fn(&mut Client) -> Result<T, ClientError>,
+) -> Result<T, ClientError> {
     match Client::with_options(options.clone()) {
         Err(ClientError::NotSent { cause }) if cause.contains(ErrorCode::Busy.name()) => {
             let client = Client::with_options(ClientOptions {
@@ -187,31 +190,26 @@ pub(super) fn ask_node(
 }
 
 /// Asks all of them at once for a JSON document.
-pub(super) fn ask(
+pub(super) fn ask<T: Send>(
     session: &Session,
     endpoints: &[String],
-    call: fn(&mut Client) -> Result<String, ClientError>,
-) -> Vec<Answer> {
+    call: fn(&mut Client) -> Result<T, ClientError>,
+) -> Vec<Answer<T>> {
     ask_with(&session.options(&[]), endpoints, call)
 }
 
 /// The same with these options of the client.
-pub(super) fn ask_with(
+pub(super) fn ask_with<T: Send>(
     options: &ClientOptions,
     endpoints: &[String],
-    call: fn(&mut Client) -> Result<String, ClientError>,
-) -> Vec<Answer> {
+    call: fn(&mut Client) -> Result<T, ClientError>,
+) -> Vec<Answer<T>> {
     let one = |endpoint: &String| {
         let mut options = ClientOptions { endpoints: vec![endpoint.clone()], ..options.clone() };
         let patience = PATIENCE.max(options.timeout / 5 * 2);
         options.timeout = options.timeout.min(patience);
         options.connect_timeout = options.connect_timeout.min(patience);
-        let text = ask_node(options, call)?;
-        printable::parse(&text).map_err(|e| ClientError::Protocol {
-            endpoint: endpoint.clone(),
-            cause: format!("its document is not JSON: {e}"),
-            effect: beachdb_client::Effect::None,
-        })
+        ask_node(options, call)
     };
     let answer = |e: &String| Answer { endpoint: e.clone(), node: None, document: one(e) };
     // All at once: those that are down or hang take the time of one.
@@ -222,7 +220,11 @@ pub(super) fn ask_with(
 }
 
 /// Prints everything. Only the first `given` nodes must have replied.
-pub(super) fn finish_json(answers: &[Answer], given: usize, name: &str) -> Result<(), Failure> {
+pub(super) fn finish_json(
+    answers: &[Answer<impl Serialize>],
+    given: usize,
+    name: &str,
+) -> Result<(), Failure> {
     let nodes: Vec<Value> = answers
         .iter()
         .map(|Answer { endpoint, node, document }| {
@@ -231,24 +233,24 @@ pub(super) fn finish_json(answers: &[Answer], given: usize, name: &str) -> Resul
                 answer["node"] = (*node).into();
             }
             match document {
-                Ok(document) => answer[name] = document.clone(),
+                Ok(document) => answer[name] = json!(document),
                 Err(e) => answer["error"] = error_document(e),
             }
             answer
         })
         .collect();
-    let told = writeln!(io::stdout(), "{}", json!({"nodes": nodes}));
+    let printed = writeln!(io::stdout(), "{}", json!({"nodes": nodes}));
     for Answer { endpoint, document, .. } in answers {
         if let Err(e) = document {
             eprintln!("beachctl: {endpoint}: {e}");
         }
     }
     all_answered(&answers[..given])?;
-    Ok(told?)
+    Ok(printed?)
 }
 
 /// That some answered and others did not is an answer.
-pub(super) fn all_answered(answers: &[Answer]) -> Result<(), Failure> {
+pub(super) fn all_answered<T>(answers: &[Answer<T>]) -> Result<(), Failure> {
     let outcomes = answers.iter().map(|answer| answer.document.as_ref().map(drop));
     match outcomes.clone().find_map(Result::err) {
         None => Ok(()),
@@ -263,14 +265,6 @@ pub(super) fn least<'e>(outcomes: impl Iterator<Item = Result<(), &'e ClientErro
         .map(|outcome| outcome.map_or_else(Exit::of, |()| Exit::Refused))
         .min()
         .unwrap_or(Exit::NotServed)
-}
-
-fn cell(value: &Value) -> String {
-    match value {
-        Value::String(s) => s.clone(),
-        Value::Null => "-".to_owned(),
-        other => other.to_string(),
-    }
 }
 
 /// Prints rows with their columns aligned.

@@ -45,10 +45,11 @@ struct Mark<'a> {
     record: &'a TraceRecord,
 }
 
-/// See the module. Events that are in several dumps of a node are in it once.
+/// Merges the dumps into one timeline. An event that is in several dumps of a node appears once.
 #[must_use]
 pub fn timeline(dumps: &[Dump]) -> Value {
-    let (mut events, mut seen) = (BTreeMap::new(), BTreeSet::new());
+    let mut events = BTreeMap::new();
+    let mut seen = BTreeSet::new();
     // When each node was dumped.
     let mut dumped: BTreeMap<u64, BTreeSet<u64>> = BTreeMap::new();
     for Dump { header, records, .. } in dumps {
@@ -62,9 +63,11 @@ pub fn timeline(dumps: &[Dump]) -> Value {
     }
     let mut marks: Vec<Mark<'_>> = Vec::new();
     // The last role of each node, and when the last work of each thread ended.
-    let (mut roles, mut busy) = (BTreeMap::new(), BTreeMap::new());
+    let mut roles = BTreeMap::new();
+    let mut busy = BTreeMap::new();
     for ((node, at, _), record) in events {
-        let (mut from, mut to) = (at, None);
+        let mut from = at;
+        let mut to = None;
         if let TraceEvent::RoleChange { .. } = record.event {
             let known_to = |time: u64| dumped[&node].range(..=time).next_back().copied();
             if let Some(before) = roles.insert(node, marks.len()) {
@@ -122,7 +125,10 @@ impl Mark<'_> {
             "name": name, "args": args,
         });
         match self.to {
-            Some(to) => (out["ph"], out["dur"]) = ("X".into(), us(to - self.from).into()),
+            Some(to) => {
+                out["ph"] = "X".into();
+                out["dur"] = us(to - self.from).into();
+            }
             // It belongs to its thread.
             None => out["s"] = "t".into(),
         }
@@ -160,7 +166,8 @@ mod tests {
         let events = document["traceEvents"].as_array().expect("a list").iter();
         let text = |value: &Value| value.as_str().expect("text").to_owned();
         let mark = |e: &Value| {
-            let (node, at) = (e["pid"].as_u64().expect("pid"), e["ts"].as_f64().expect("ts"));
+            let node = e["pid"].as_u64().expect("pid");
+            let at = e["ts"].as_f64().expect("ts");
             (text(&e["ph"]), node, text(&e["name"]), at, e["dur"].as_f64())
         };
         events.map(mark).filter(|(phase, ..)| phase != "M").collect()

@@ -3,12 +3,29 @@
 //! A document contains text that clients have chosen, such as their names. A control character in
 //! it could change the user's screen.
 
+use beachdb_client::{Client, ClientError, Effect};
+use beachdb_proto::documents::Document;
 use beachdb_proto::text::without_controls;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-/// Parses a document. Control characters in its names and strings become escapes.
-pub fn parse(text: &str) -> serde_json::Result<Value> {
-    serde_json::from_str(text).map(escaped)
+/// Parses a document. Control characters in its names and strings become escapes. The error
+/// completes the sentence "the document is …".
+pub fn parse<T: DeserializeOwned>(text: &str) -> Result<Document<T>, String> {
+    let json = serde_json::from_str(text).map_err(|e| format!("not JSON: {e}"))?;
+    Document::new(escaped(json)).map_err(|e| format!("invalid: {e}"))
+}
+
+/// Requests a document with a method such as [`Client::status`], and parses it.
+pub fn fetch<T: DeserializeOwned>(
+    client: &mut Client,
+    request: fn(&mut Client) -> Result<String, ClientError>,
+) -> Result<Document<T>, ClientError> {
+    parse(&request(client)?).map_err(|why| ClientError::Protocol {
+        endpoint: client.endpoint().to_owned(),
+        cause: format!("its document is {why}"),
+        effect: Effect::None,
+    })
 }
 
 fn escaped(value: Value) -> Value {
@@ -28,12 +45,12 @@ fn escaped(value: Value) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use beachdb_proto::{Effect, ErrorCode, ErrorReply};
+    use beachdb_proto::{ErrorCode, ErrorReply};
 
     #[test]
     fn control_characters_become_escapes() {
-        let parsed = parse(r#"{"a\u0007": [1, "é\u001b[2J\u009b"]}"#).unwrap();
-        assert_eq!(parsed, serde_json::json!({"a\\x07": [1, "é\\x1b[2J\\x9b"]}));
+        let parsed = parse::<Value>(r#"{"a\u0007": [1, "é\u001b[2J\u009b"]}"#).unwrap();
+        assert_eq!(*parsed, serde_json::json!({"a\\x07": [1, "é\\x1b[2J\\x9b"]}));
         let refusal = ErrorReply::new(ErrorCode::Busy, Effect::None, "\x1b[2J");
         assert_eq!(refusal.to_string(), "BUSY: \\x1b[2J");
     }

@@ -66,7 +66,8 @@ const fn is_spacing(found: char) -> bool {
 
 /// Replaces the escapes of each visible character with the character.
 fn with_letters(escaped: &str) -> String {
-    let (mut out, mut rest) = (String::with_capacity(escaped.len()), escaped);
+    let mut out = String::with_capacity(escaped.len());
+    let mut rest = escaped;
     // An accent needs a letter. Otherwise it would merge with a separator or with an escape.
     let mut follows_letter = false;
     while let Some(first) = rest.chars().next() {

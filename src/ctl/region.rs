@@ -24,6 +24,7 @@ use beachdb_base::access::AccessChange;
 use beachdb_base::region::{Region, RegionMap};
 use beachdb_base::{LogIndex, RegionId};
 use beachdb_client::{Client, ClientError, Effect, ErrorCode, RegionRequest, RegionsReply};
+use beachdb_proto::documents::{Member, Status};
 use serde_json::Value;
 
 /// `region`.
@@ -84,19 +85,15 @@ impl Look {
     }
 
     /// The members, as the leader knows them, or else as another member does.
-    fn members(&self) -> Vec<&Value> {
-        self.survey
-            .best()
-            .into_iter()
-            .flat_map(|best| super::survey::list(&best.members["members"]))
-            .collect()
+    fn members(&self) -> &[Member] {
+        self.survey.members()
     }
 
     /// Whether this member's own replica has answered.
-    fn has_replica(&self, member: &Value) -> bool {
-        self.survey.answers().any(|(node, answer)| {
-            member["node"] == node && answer.status["incarnation"] == member["incarnation"]
-        })
+    fn has_replica(&self, member: &Member) -> bool {
+        self.survey
+            .answers()
+            .any(|(node, answer)| member.node == node && member.has_incarnation_of(&answer.status))
     }
 
     /// The writes that its clients have made in a second, between two looks.
@@ -201,7 +198,8 @@ pub(crate) fn on_this_node(
     if !is_for_all(session)? {
         return Ok(None);
     }
-    let (home, endpoint) = (session.regions()?.home(), session.client()?.endpoint().to_owned());
+    let home = session.regions()?.home();
+    let endpoint = session.client()?.endpoint().to_owned();
     let hosted = session.client()?.regions()?.hosted;
     let map = discover(session)?;
     let there = |region: &Region| {
@@ -215,9 +213,9 @@ pub(crate) fn on_this_node(
 }
 
 /// Adds the number of the region to a result, if STATUS has one.
-pub(crate) fn add_number(result: &mut Value, status: &Value) {
-    if status["region"].is_u64() {
-        result["region"] = status["region"].clone();
+pub(crate) fn add_number(result: &mut Value, status: &Status) {
+    if let Some(region) = status.region {
+        result["region"] = region.into();
     }
 }
 
@@ -268,7 +266,8 @@ pub(crate) fn change_users(
 /// Returns what has failed.
 fn announce(session: &mut Session, changed: &[RegionId]) -> Result<Vec<String>, Failure> {
     let map = discover(session)?;
-    let (regions, mut failed) = (session.regions()?, Vec::new());
+    let regions = session.regions()?;
+    let mut failed = Vec::new();
     for receiver in map.iter() {
         let mut records =
             changed.iter().filter(|id| **id != receiver.id).filter_map(|id| map.get(*id));

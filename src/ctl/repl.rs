@@ -136,14 +136,15 @@ fn execute(session: &mut Session, line: &str) {
 impl Line {
     /// Runs the command with the line's own options; a failure is to be reported as they say.
     pub(super) fn run(&self, session: &mut Session) -> Result<(), (Box<Failure>, Output)> {
-        let (global, out) = (session.global.clone(), session.out);
+        let global = session.global.clone();
+        let out = session.out;
         session.global.exactly_once |= self.flags.exactly_once;
         session.global.explain |= self.flags.explain;
         session.out.json |= self.flags.json;
         let result = run_command(session, &self.command);
         let result = result.map_err(|failure| (Box::new(failure), session.out));
-        (session.global.exactly_once, session.global.explain) =
-            (global.exactly_once, global.explain);
+        session.global.exactly_once = global.exactly_once;
+        session.global.explain = global.explain;
         session.out = out;
         result
     }

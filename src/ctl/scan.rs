@@ -3,7 +3,7 @@
 use super::Session;
 use super::args::{Get, Keys, Listing, Scan};
 use super::bytes::{show, show_into, typed};
-use super::data::{aged, tell_staleness};
+use super::data::{aged, print_staleness};
 use super::document::{Line, add_key, add_value};
 use super::output::Failure;
 use super::readable::{self, quote};
@@ -20,7 +20,8 @@ pub fn scan(session: &mut Session, args: &Scan) -> Result<(), Failure> {
     let bytes = |what, text: &Option<String>| {
         typed(what, text.as_deref().unwrap_or_default(), listing.hex, listing.raw)
     };
-    let (start, end) = (bytes("START", &args.start)?, bytes("END", &args.end)?);
+    let start = bytes("START", &args.start)?;
+    let end = bytes("END", &args.end)?;
     if !end.is_empty() {
         let order = "START is the smaller key, even with --reverse";
         match start.cmp(&end) {
@@ -67,7 +68,7 @@ pub fn get_prefix(session: &mut Session, get: &Get, prefix: &[u8]) -> Result<(),
     Ok(())
 }
 
-/// How many keys with this prefix there were at `snapshot`.
+/// How many keys with this prefix there were at the read snapshot.
 pub fn count(
     session: &mut Session,
     prefix: &[u8],
@@ -90,10 +91,12 @@ fn options(listing: &Listing, keys_only: bool) -> ScanOptions {
 
 /// Prints the entries, or only their number; returns it.
 fn print(session: &mut Session, options: ScanOptions, how: &Listing) -> Result<u64, Failure> {
-    let (json_lines, keys_only) = (session.out.json, options.keys_only);
+    let json_lines = session.out.json;
+    let keys_only = options.keys_only;
     let mut out = BufWriter::new(io::stdout().lock());
     let mut entries = session.regions()?.scan(options);
-    let (mut count, mut line) = (0u64, Vec::new());
+    let mut count = 0u64;
+    let mut line = Vec::new();
     for entry in entries.by_ref() {
         let entry = match entry {
             Ok(entry) => entry,
@@ -140,7 +143,7 @@ fn print(session: &mut Session, options: ScanOptions, how: &Listing) -> Result<u
     }
     out.flush()?;
     if let Some(staleness) = staleness {
-        tell_staleness(session, staleness)?;
+        print_staleness(session, staleness)?;
     }
     if let Some(more) = more.filter(|_| !json_lines).map(readable::for_stderr) {
         let direction = if how.reverse { format!("before {more}") } else { format!("from {more}") };

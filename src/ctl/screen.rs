@@ -24,7 +24,8 @@ static IS_ENTERED: AtomicBool = AtomicBool::new(false);
 /// How the terminal read its keys before; nothing if stdin is no terminal.
 static KEYS: OnceLock<Option<libc::termios>> = OnceLock::new();
 
-/// See the module. There is one at a time.
+/// The terminal's alternate screen. Dropping this value restores the terminal. Only one value
+/// exists at a time.
 #[derive(Debug)]
 pub struct Screen(());
 
@@ -61,7 +62,8 @@ impl Screen {
     /// Waits so long, or until the user types `q`. Whether that was typed.
     #[allow(clippy::disallowed_methods, reason = "a tool times itself and sleeps")]
     pub fn wait(&self, time: Duration) -> bool {
-        let (begun, mut reads) = (Instant::now(), KEYS.get().is_some_and(Option::is_some));
+        let begun = Instant::now();
+        let mut reads = KEYS.get().is_some_and(Option::is_some);
         loop {
             let left = time.saturating_sub(begun.elapsed());
             if left.is_zero() {

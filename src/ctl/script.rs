@@ -22,7 +22,10 @@ const MAX_LINE_BYTES: usize = 4 * (MAX_KEY_BYTES + MAX_VALUE_BYTES) + 1024;
 /// Reads and runs lines until the end of input, `quit`, or `exit`.
 pub fn run(session: &mut Session) -> Result<(), Failure> {
     let mut lines = TextLines::open(Path::new("-"), MAX_LINE_BYTES)?;
-    let (mut line, mut is_empty, mut missing, mut is_read) = (Vec::new(), true, None, true);
+    let mut line = Vec::new();
+    let mut is_empty = true;
+    let mut missing = None;
+    let mut is_read = true;
     while lines.next(&mut line).map_err(Failure::Failed)? {
         let text = line.trim_ascii();
         if text.is_empty() || text.starts_with(b"#") {

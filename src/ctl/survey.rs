@@ -6,8 +6,12 @@
 
 use super::Session;
 use super::nodes::{ask, ask_with};
+use super::printable::fetch;
+use beachdb_base::trace::Stage;
 use beachdb_client::{Client, ClientError, ClientOptions, ErrorCode};
 use beachdb_env::os::wall_clock;
+use beachdb_proto::documents::{Clients, Document, Member, Members, Stats, Status};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -25,24 +29,24 @@ pub struct Node {
     pub answer: Result<Answer, String>,
 }
 
-/// The documents of one node.
-#[derive(Clone, Debug, Default)]
+/// The documents of one node. `doctor --save` writes these fields under their names.
+#[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Answer {
     /// STATUS.
-    pub status: Value,
+    pub status: Document<Status>,
     /// STATS.
-    pub stats: Value,
+    pub stats: Document<Stats>,
     /// MEMBERS.
-    pub members: Value,
-    /// TRACE of the clients; null if it was not asked for, or the user is no admin.
-    pub clients: Value,
+    pub members: Document<Members>,
+    /// TRACE of the clients; `None` if it was not requested, or the user is no admin.
+    pub clients: Option<Document<Clients>>,
     /// Why the node has refused the login or the expected cluster. It has then answered without
     /// them.
     pub refusal: Option<String>,
-    /// STATS of an earlier look; null: there was none, or the node was started since.
-    pub earlier: Value,
-    /// Milliseconds by which the node's clock is ahead of ours: at least, and at most. Between them
-    /// lies the time that asking took.
+    /// STATS of an earlier look; `None` if there was none, or the node has restarted since.
+    pub earlier: Option<Document<Stats>>,
+    /// The least and the most milliseconds by which the node's clock is ahead of ours. They differ
+    /// by the duration of the request.
     pub ahead_ms: Option<(i64, i64)>,
 }
 
@@ -55,21 +59,35 @@ pub struct Survey {
     pub seconds: f64,
 }
 
-/// The three documents as an array, and our time before and after the first one.
-fn documents(client: &mut Client) -> Result<String, ClientError> {
-    let (before, status, after) = (wall_clock(), client.status()?, wall_clock());
-    let (before, after) = (before.as_millis(), after.as_millis());
-    Ok(format!("[{status},{},{},{before},{after}]", client.stats()?, client.members()?))
+/// Requests STATUS, STATS, and MEMBERS.
+fn documents(client: &mut Client) -> Result<Answer, ClientError> {
+    let sent_ms = wall_clock().as_millis() as i64;
+    let status: Document<Status> = fetch(client, Client::status)?;
+    let received_ms = wall_clock().as_millis() as i64;
+    Ok(Answer {
+        ahead_ms: ahead_ms(&status, sent_ms, received_ms),
+        status,
+        stats: fetch(client, Client::stats)?,
+        members: fetch(client, Client::members)?,
+        clients: None,
+        refusal: None,
+        earlier: None,
+    })
 }
 
 /// The same, and then the document about the clients.
-fn documents_and_clients(client: &mut Client) -> Result<String, ClientError> {
-    let documents = documents(client)?;
-    let clients = client.clients().unwrap_or_else(|_| "null".to_owned());
-    Ok(format!("{},{clients}]", documents.trim_end_matches(']')))
+fn documents_and_clients(client: &mut Client) -> Result<Answer, ClientError> {
+    let answer = documents(client)?;
+    Ok(Answer { clients: fetch(client, Client::clients).ok(), ..answer })
 }
 
-type Call = fn(&mut Client) -> Result<String, ClientError>;
+/// [`Answer::ahead_ms`], from the local times at which STATUS was sent and its reply received.
+fn ahead_ms(status: &Status, sent_ms: i64, received_ms: i64) -> Option<(i64, i64)> {
+    let wall_ms = i64::try_from(status.wall_ms?).ok()?;
+    Some((wall_ms - received_ms, wall_ms - sent_ms))
+}
+
+type Call = fn(&mut Client) -> Result<Answer, ClientError>;
 
 impl Survey {
     /// Asks the given endpoints, then the members that none of them is.
@@ -94,13 +112,9 @@ impl Survey {
         );
         let known: Vec<u64> = survey.nodes.iter().filter_map(|node| node.number).collect();
         let mut others = BTreeMap::new();
-        for member in survey.answers().flat_map(|(_, answer)| list(&answer.members["members"])) {
-            if let (Some(number), Some(address)) =
-                (member["node"].as_u64(), member["client_address"].as_str())
-                && !known.contains(&number)
-                && !address.is_empty()
-            {
-                others.insert(number, address.to_owned());
+        for member in survey.answers().flat_map(|(_, answer)| &answer.members.members) {
+            if !known.contains(&member.node) && !member.client_address.is_empty() {
+                others.insert(member.node, member.client_address.clone());
             }
         }
         // An address that was given and did not answer need not be asked once more.
@@ -124,14 +138,14 @@ impl Survey {
     fn ask(&mut self, session: &Session, call: Call, whom: Vec<(Option<u64>, String)>) {
         let endpoints: Vec<String> = whom.iter().map(|(_, endpoint)| endpoint.clone()).collect();
         for ((number, _), answer) in whom.iter().zip(ask(session, &endpoints, call)) {
-            let said = answer.document.map_err(|e| e.to_string());
-            self.nodes.push(Node::new(answer.endpoint, *number, said));
+            let reply = answer.document.map_err(|e| e.to_string());
+            self.nodes.push(Node::new(answer.endpoint, *number, reply));
         }
     }
 
     /// If no node has answered, asks those that have refused the login or the expected cluster
     /// again without them. They may have formed a new cluster, which has no users.
-    pub fn ask_again_as_stranger(&mut self, session: &Session) {
+    pub fn ask_again_unauthenticated(&mut self, session: &Session) {
         if self.answers().next().is_some() {
             return;
         }
@@ -142,14 +156,10 @@ impl Survey {
                 && codes.iter().any(|code| refusal.contains(code.name()))
                 && let Some(again) =
                     ask_with(&options, std::slice::from_ref(&node.endpoint), documents).pop()
-                && let Ok(said) = again.document
+                && let Ok(answer) = again.document
             {
-                let (refusal, again) =
-                    (Some(refusal.clone()), Node::new(again.endpoint, None, Ok(said)));
-                *node = Node {
-                    answer: again.answer.map(|answer| Answer { refusal, ..answer }),
-                    ..again
-                };
+                let answer = Answer { refusal: Some(refusal.clone()), ..answer };
+                *node = Node::new(again.endpoint, None, Ok(answer));
             }
         }
     }
@@ -160,15 +170,15 @@ impl Survey {
         for node in &mut self.nodes {
             let Ok(answer) = &mut node.answer else { continue };
             let before = earlier.answers().find(|(number, _)| Some(*number) == node.number);
-            let uptime = |answer: &Answer| answer.status["uptime_ms"].as_u64();
+            let uptime = |answer: &Answer| answer.status.uptime_ms;
             if let Some((_, before)) = before.filter(|(_, b)| uptime(b) <= uptime(answer)) {
-                answer.earlier = before.stats.clone();
+                answer.earlier = Some(before.stats.clone());
             } else if uptime(answer).is_none_or(|ms| ms as f64 > seconds * 1e3) {
-                // It was not heard the first time: nothing is known of the time between, and what
-                // it counted in its life is not of it.
-                answer.earlier = answer.stats.clone();
+                // The node did not reply the first time, so its counters say nothing about the
+                // interval.
+                answer.earlier = Some(answer.stats.clone());
             }
-            // Else it was started meanwhile, and has counted from 0.
+            // Otherwise the node was started during the interval, and has counted from 0.
         }
     }
 
@@ -186,33 +196,43 @@ impl Survey {
             .map_or("HOST:PORT", |one| &one.endpoint)
     }
 
-    /// What the leader said, if it answered; of several that say so (one of them does not know yet)
-    /// that of the highest term.
+    /// The leader, if it has answered. If several nodes claim to lead, the highest term decides.
     #[must_use]
     pub fn leader(&self) -> Option<(u64, &Answer)> {
-        let leads = |answer: &Answer| answer.status["role"] == "leader";
-        let leaders = self.answers().filter(|(_, answer)| leads(answer));
-        leaders.max_by_key(|(_, answer)| answer.status["term"].as_u64())
+        let leaders = self.answers().filter(|(_, answer)| answer.status.is_leader());
+        leaders.max_by_key(|(_, answer)| answer.status.term)
     }
 
     /// The answer of the leader, or else of the node with the latest term.
     #[must_use]
     pub fn best(&self) -> Option<&Answer> {
-        let latest = || {
-            let term = |answer: &Answer| answer.status["term"].as_u64();
-            self.answers().max_by_key(|(_, answer)| term(answer))
-        };
+        let latest = || self.answers().max_by_key(|(_, answer)| answer.status.term);
         self.leader().or_else(latest).map(|(_, answer)| answer)
+    }
+
+    /// The members, according to the [best](Self::best) answer.
+    #[must_use]
+    pub fn members(&self) -> &[Member] {
+        self.best().map_or(&[], |best| &best.members.members)
+    }
+
+    /// The name of the cluster, for people.
+    #[must_use]
+    pub fn cluster(&self) -> &str {
+        self.best().and_then(|best| best.status.cluster.as_deref()).unwrap_or("unknown")
     }
 
     /// Everything as one document, to be looked at later; see [`Survey::from_json`].
     #[must_use]
     pub fn to_json(&self) -> Value {
-        let nodes = self.nodes.iter().map(|node| match &node.answer {
-            Ok(a) => json!({"endpoint": node.endpoint, "node": node.number, "status": a.status,
-                "stats": a.stats, "members": a.members, "clients": a.clients, "refusal": a.refusal,
-                "earlier": a.earlier, "ahead_ms": a.ahead_ms}),
-            Err(e) => json!({"endpoint": node.endpoint, "node": node.number, "error": e}),
+        let nodes = self.nodes.iter().map(|node| {
+            let mut json = match &node.answer {
+                Ok(answer) => json!(answer),
+                Err(e) => json!({"error": e}),
+            };
+            json["endpoint"] = json!(node.endpoint);
+            json["node"] = json!(node.number);
+            json
         });
         json!({"schema": 1, "seconds": self.seconds, "nodes": nodes.collect::<Vec<_>>()})
     }
@@ -220,66 +240,57 @@ impl Survey {
     /// What [`Survey::to_json`] made; `None` when it is something else.
     #[must_use]
     pub fn from_json(document: &Value) -> Option<Self> {
-        let node = |value: &Value| {
-            let answer = match value["error"].as_str() {
-                Some(error) => Err(error.to_owned()),
-                None => Ok(Answer {
-                    status: value.get("status")?.clone(),
-                    stats: value.get("stats")?.clone(),
-                    members: value.get("members")?.clone(),
-                    clients: value["clients"].clone(),
-                    refusal: value["refusal"].as_str().map(str::to_owned),
-                    earlier: value["earlier"].clone(),
-                    ahead_ms: serde_json::from_value(value["ahead_ms"].clone()).ok().flatten(),
-                }),
+        #[derive(Deserialize)]
+        struct Saved {
+            seconds: f64,
+            nodes: Vec<Document<SavedNode>>,
+        }
+        #[derive(Deserialize)]
+        struct SavedNode {
+            endpoint: String,
+            node: Option<u64>,
+            error: Option<String>,
+        }
+        let Saved { seconds, nodes } = Saved::deserialize(document).ok()?;
+        let node = |saved: &Document<SavedNode>| {
+            let answer = match &saved.error {
+                Some(error) => Err(error.clone()),
+                None => Ok(Answer::deserialize(saved.json()).ok()?),
             };
-            let endpoint = value["endpoint"].as_str()?.to_owned();
-            Some(Node { endpoint, number: value["node"].as_u64(), answer })
+            Some(Node { endpoint: saved.endpoint.clone(), number: saved.node, answer })
         };
-        let nodes = document["nodes"].as_array()?.iter().map(node).collect::<Option<_>>()?;
-        Some(Self { nodes, seconds: document["seconds"].as_f64()? })
+        Some(Self { nodes: nodes.iter().map(node).collect::<Option<_>>()?, seconds })
     }
 }
 
 impl Node {
-    fn new(endpoint: String, number: Option<u64>, said: Result<Value, String>) -> Self {
-        let answer = said.map(|mut all| {
-            let ahead = |at: &Value| Some(all[0]["wall_ms"].as_i64()? - at.as_i64()?);
-            let ahead_ms = ahead(&all[4]).zip(ahead(&all[3]));
-            let [status, stats, members] = [0_usize, 1, 2].map(|at| all[at].take());
-            let clients = all.get_mut(5).map(Value::take).unwrap_or_default();
-            Answer {
-                status,
-                stats,
-                members,
-                clients,
-                refusal: None,
-                earlier: Value::Null,
-                ahead_ms,
-            }
-        });
-        let own = answer.as_ref().ok().and_then(|answer| answer.status["node"].as_u64());
+    fn new(endpoint: String, number: Option<u64>, answer: Result<Answer, String>) -> Self {
+        let own = answer.as_ref().ok().and_then(|answer| answer.status.node);
         Self { endpoint, number: own.or(number), answer }
     }
-}
-
-/// The elements of an array; none when it is not there.
-pub fn list(value: &Value) -> impl Iterator<Item = &Value> + Clone {
-    value.as_array().into_iter().flatten()
-}
-
-/// A number below several names; 0 when it is not there.
-#[must_use]
-pub fn number(value: &Value, names: &[&str]) -> u64 {
-    names.iter().fold(value, |value, name| &value[*name]).as_u64().unwrap_or_default()
 }
 
 impl Answer {
     /// How much a counter of STATS grew since the earlier look, or since the node's start when
     /// there was none.
     #[must_use]
-    pub fn grown(&self, names: &[&str]) -> u64 {
-        number(&self.stats, names).saturating_sub(number(&self.earlier, names))
+    pub fn grown(&self, counter: impl Fn(&Stats) -> Option<u64>) -> u64 {
+        let earlier = self.earlier.as_deref().and_then(&counter);
+        counter(&self.stats).unwrap_or(0).saturating_sub(earlier.unwrap_or(0))
+    }
+
+    /// The hits and the misses of the cache since the earlier look.
+    #[must_use]
+    pub fn cache_reads(&self) -> (u64, u64) {
+        let hits = self.grown(|stats| Some(stats.engine.cache.as_ref()?.hits));
+        let misses = self.grown(|stats| Some(stats.engine.cache.as_ref()?.misses));
+        (hits, misses)
+    }
+
+    /// The number of replies to `request` with this outcome since the earlier look.
+    #[must_use]
+    pub fn replies(&self, request: &str, outcome: &str) -> u64 {
+        self.grown(|stats| stats.outcomes.get(request)?.get(outcome).copied())
     }
 
     /// Answers since the earlier look, by request and outcome; without those that tools like this
@@ -287,13 +298,9 @@ impl Answer {
     #[must_use]
     pub fn outcomes(&self) -> BTreeMap<(&str, &str), u64> {
         let mut all = BTreeMap::new();
-        let asked = self.stats["outcomes"].as_object().into_iter().flatten();
-        for (request, outcomes) in
-            asked.filter(|(request, _)| !OF_TOOLS.contains(&request.as_str()))
-        {
-            for outcome in outcomes.as_object().into_iter().flat_map(|all| all.keys()) {
-                let grown = self.grown(&["outcomes", request, outcome]);
-                all.insert((request.as_str(), outcome.as_str()), grown);
+        for (request, outcomes) in &self.stats.outcomes {
+            for outcome in outcomes.keys().filter(|_| !OF_TOOLS.contains(&request.as_str())) {
+                all.insert((request.as_str(), outcome.as_str()), self.replies(request, outcome));
             }
         }
         all
@@ -301,27 +308,22 @@ impl Answer {
 
     /// The samples of a stage since the earlier look.
     #[must_use]
-    pub fn stage(&self, stage: &str) -> Histogram {
-        let now = Histogram::of(&self.stats["stages"][stage]["buckets"]);
-        let before = Histogram::of(&self.earlier["stages"][stage]["buckets"]);
-        now.without(&before)
+    pub fn stage(&self, stage: Stage) -> Histogram {
+        let before = self.earlier.as_ref().map(|earlier| Histogram::of(earlier, stage));
+        Histogram::of(&self.stats, stage).without(&before.unwrap_or_default())
     }
 
     /// Whether a stage has enough samples since the earlier look to judge by.
     #[must_use]
-    pub fn has_late(&self, stage: &str) -> bool {
+    pub fn has_late(&self, stage: Stage) -> bool {
         self.stage(stage).count() >= 20
     }
 
     /// The samples of a stage since the earlier look when they are enough to judge by, else since
     /// the start.
     #[must_use]
-    pub fn stage_of_late(&self, stage: &str) -> Histogram {
-        if self.has_late(stage) {
-            self.stage(stage)
-        } else {
-            Histogram::of(&self.stats["stages"][stage]["buckets"])
-        }
+    pub fn stage_of_late(&self, stage: Stage) -> Histogram {
+        if self.has_late(stage) { self.stage(stage) } else { Histogram::of(&self.stats, stage) }
     }
 }
 
@@ -330,10 +332,11 @@ impl Answer {
 pub struct Histogram(BTreeMap<u64, u64>);
 
 impl Histogram {
-    /// From the `buckets` of a stage.
+    /// The samples of a stage since the node's start.
     #[must_use]
-    pub fn of(buckets: &Value) -> Self {
-        Self(list(buckets).filter_map(|b| Some((b[0].as_u64()?, b[1].as_u64()?))).collect())
+    pub fn of(stats: &Stats, stage: Stage) -> Self {
+        let buckets = stats.stages.get(stage.name()).into_iter().flat_map(|stage| &stage.buckets);
+        Self(buckets.copied().collect())
     }
 
     /// What came after an earlier one of the same stage.
@@ -395,18 +398,24 @@ pub fn grouped(n: u64) -> String {
 }
 
 #[cfg(test)]
+pub(crate) mod saved;
+
+#[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn what_a_node_counted_before_the_window_is_never_of_the_window() {
         let look = |uptime_ms: u64, gets: u64| {
-            let answer = Answer {
-                status: json!({"uptime_ms": uptime_ms}),
-                stats: json!({"outcomes": {"GET": {"ok": gets}}}),
-                ..Answer::default()
-            };
-            let (endpoint, number) = ("127.0.0.1:7400".to_owned(), Some(1));
+            let members = json!({"cluster": "beach", "node": 1, "index": 0, "committed": true, "members": []});
+            let answer = json!({
+                "status": {"uptime_ms": uptime_ms},
+                "stats": {"outcomes": {"GET": {"ok": gets}}},
+                "members": members,
+            });
+            let answer = Answer::deserialize(answer).unwrap();
+            let endpoint = "127.0.0.1:7400".to_owned();
+            let number = Some(1);
             Survey { nodes: vec![Node { endpoint, number, answer: Ok(answer) }], seconds: 0.0 }
         };
         let mut silent = look(0, 0);
@@ -420,29 +429,26 @@ mod tests {
         for (case, before, mut after, gets) in cases {
             after.compare(&before, 1.0);
             let (_, answer) = after.answers().next().unwrap();
-            assert_eq!(answer.grown(&["outcomes", "GET", "ok"]), gets, "{case}");
+            assert_eq!(answer.replies("GET", "ok"), gets, "{case}");
         }
     }
 
     #[test]
     fn how_far_a_clock_is_ahead_is_known_but_for_the_time_that_asking_took() {
-        let node = |status: Value| {
-            let said = json!([status, {}, {}, 4_000, 4_300]);
-            Node::new("127.0.0.1:7400".to_owned(), Some(1), Ok(said)).answer.unwrap()
-        };
-        assert_eq!(node(json!({"wall_ms": 5_000})).ahead_ms, Some((700, 1_000)));
-        assert_eq!(node(json!({})).ahead_ms, None, "an older node");
+        let ahead = |status: Value| ahead_ms(&Status::deserialize(status).unwrap(), 4_000, 4_300);
+        assert_eq!(ahead(json!({"wall_ms": 5_000})), Some((700, 1_000)));
+        assert_eq!(ahead(json!({})), None, "an older node");
     }
 
     #[test]
     fn what_came_between_two_looks_has_its_own_percentiles() {
-        let before = Histogram::of(&json!([[1_000, 90], [5_000, 10]]));
-        let after = Histogram::of(&json!([[1_000, 91], [5_000, 10], [9_000, 3]]));
+        let before = Histogram([(1_000, 90), (5_000, 10)].into());
+        let after = Histogram([(1_000, 91), (5_000, 10), (9_000, 3)].into());
         let between = after.clone().without(&before);
         assert_eq!((between.count(), between.quantile(0.5)), (4, Some(9_000)));
         assert_eq!(between.quantile(0.01), Some(1_000));
         assert_eq!(after.quantile(0.5), Some(1_000));
-        assert_eq!(Histogram::of(&Value::Null).quantile(0.5), None);
+        assert_eq!(Histogram::of(&Stats::default(), Stage::Sync).quantile(0.5), None);
     }
 
     #[test]

@@ -124,7 +124,8 @@ fn write(
 }
 
 fn list(session: &mut Session) -> Result<(), Failure> {
-    let (mut tables, mut outcome) = (Vec::new(), Ok(()));
+    let mut tables = Vec::new();
+    let mut outcome = Ok(());
     for (count, table) in Table::list(session.regions()?).enumerate() {
         match table {
             _ if count == MAX_LISTED_TABLES => {
@@ -162,7 +163,8 @@ fn put(session: &mut Session, args: &args::Put) -> Result<(), Failure> {
         (None, _) => return Err(expects(&table, "one JSON object in single quotes")),
     };
     let key = parts::from_words(&table, words)?;
-    let (mut batch, encoded) = (WriteBatch::new(), table.encode_key(&key)?);
+    let mut batch = WriteBatch::new();
+    let encoded = table.encode_key(&key)?;
     table.put_in(&mut batch, &key, &row)?;
     if let Some(expect) = expected(&args.conditions) {
         batch.require(&encoded, expect).map_err(ClientError::from)?;
@@ -172,7 +174,8 @@ fn put(session: &mut Session, args: &args::Put) -> Result<(), Failure> {
 }
 
 fn read_row(file: &Path) -> Result<Row, Failure> {
-    let (bytes, mut json) = (read_all(file, MAX_VALUE_BYTES)?, Vec::new());
+    let bytes = read_all(file, MAX_VALUE_BYTES)?;
+    let mut json = Vec::new();
     let in_file = |why: String| Failure::Failed(format!("{}: {why}", file.display()));
     TextReader::new(&bytes[..]).read_to_end(&mut json).map_err(|e| in_file(e.to_string()))?;
     Row::parse(&json).map_err(|e| in_file(e.to_string()))

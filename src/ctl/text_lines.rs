@@ -85,7 +85,8 @@ impl TextLines {
         let source = Rc::new(Cell::new(0));
         let counted = Counted { input, bytes: Rc::clone(&source) };
         let input = BufReader::with_capacity(BUFFER_BYTES, TextReader::new(counted));
-        let (last, first) = (LineEnd::None, LineEnd::None);
+        let last = LineEnd::None;
+        let first = LineEnd::None;
         Self {
             input,
             name,
@@ -245,7 +246,9 @@ mod tests {
     }
 
     fn all(bytes: &[u8]) -> Vec<String> {
-        let (mut lines, mut line, mut out) = (lines(bytes, 100), Vec::new(), Vec::new());
+        let mut lines = lines(bytes, 100);
+        let mut line = Vec::new();
+        let mut out = Vec::new();
         while lines.next(&mut line).unwrap() {
             out.push(String::from_utf8(line.clone()).unwrap());
         }

@@ -12,10 +12,10 @@ use super::args::Top;
 use super::output::Failure;
 use super::region::{Look, diagnosis};
 use super::screen::Screen;
-use super::survey::{Answer, Survey, grouped, list, number, time};
+use super::survey::{Answer, Survey, grouped, time};
 use beachdb_base::region::Region;
 use beachdb_base::trace::Stage;
-use beachdb_terminal::text::{columns, size};
+use beachdb_terminal::text::{columns, or_dash, size};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal, Write};
@@ -46,7 +46,8 @@ pub fn run(session: &mut Session, args: &Top) -> Result<(), Failure> {
             Some(_) => {}
             None => std::thread::sleep(args.interval),
         }
-        let (mut now, then) = (look(), Instant::now());
+        let mut now = look();
+        let then = Instant::now();
         Look::compare_all(&mut now, &before, then.duration_since(at).as_secs_f64());
         let mut out = io::stdout().lock();
         if session.out.json {
@@ -69,7 +70,8 @@ pub fn run(session: &mut Session, args: &Top) -> Result<(), Failure> {
                 None => Err(Failure::NotServed("no node replied".into())),
             };
         }
-        (before, at) = (now, then);
+        before = now;
+        at = then;
     }
 }
 
@@ -88,7 +90,8 @@ fn picture_of_all(looks: &[Look]) -> String {
     if let [only] = looks {
         return picture(&only.survey);
     }
-    let (mut rows, mut silent) = (Vec::new(), String::new());
+    let mut rows = Vec::new();
+    let mut silent = String::new();
     for Look { region, survey } in looks {
         let mut of_region = nodes(survey).into_iter();
         let head = of_region.next().filter(|_| rows.is_empty());
@@ -108,8 +111,9 @@ fn picture_of_all(looks: &[Look]) -> String {
 /// The three tables: nodes, requests by kind, time by stage.
 #[must_use]
 pub fn picture(survey: &Survey) -> String {
-    let cluster = survey.best().and_then(|a| a.status["cluster"].as_str()).unwrap_or("unknown");
-    let (answered, all) = (survey.answers().count(), survey.nodes.len());
+    let cluster = survey.cluster();
+    let answered = survey.answers().count();
+    let all = survey.nodes.len();
     let seconds = survey.seconds;
     let mut out = format!(
         "cluster {cluster}   {answered} of {all} nodes answered   the last {seconds:.1} s\n\n"
@@ -126,19 +130,18 @@ pub fn picture(survey: &Survey) -> String {
         let mut rows = vec![["REQUESTS/S".to_owned()].into_iter().chain(names()).collect()];
         for (kind, outcome) in kinds {
             let name = if outcome == "ok" { kind.to_owned() } else { format!("{kind} {outcome}") };
-            let cells = survey.answers().map(|(_, answer)| {
-                let count = answer.outcomes().get(&(kind, outcome)).copied().unwrap_or_default();
-                per_second(count, seconds)
-            });
+            let cells = survey
+                .answers()
+                .map(|(_, answer)| per_second(answer.replies(kind, outcome), seconds));
             rows.push([name].into_iter().chain(cells).collect::<Vec<_>>());
         }
         out += &format!("\n{}", columns(&rows, 1));
     }
     let mut rows = vec![["P50 / P99".to_owned()].into_iter().chain(names()).collect()];
-    for stage in Stage::ALL.map(Stage::name) {
+    for stage in Stage::ALL {
         let cells: Vec<String> = survey.answers().map(|(_, answer)| times(answer, stage)).collect();
         if cells.iter().any(|cell| cell != "-") {
-            rows.push([stage.to_owned()].into_iter().chain(cells).collect::<Vec<_>>());
+            rows.push([stage.name().to_owned()].into_iter().chain(cells).collect::<Vec<_>>());
         }
     }
     out + &format!("\n{}", columns(&rows, 1))
@@ -157,11 +160,12 @@ fn per_second(count: u64, seconds: f64) -> String {
     }
 }
 
-fn times(answer: &Answer, stage: &str) -> String {
+fn times(answer: &Answer, stage: Stage) -> String {
     let samples = answer.stage(stage);
     match (samples.quantile(0.5), samples.quantile(0.99)) {
         (Some(p50), Some(p99)) => {
-            let (p50, p99) = (time(p50), time(p99));
+            let p50 = time(p50);
+            let p99 = time(p99);
             // One unit is enough for both when it is the same.
             match (p50.split_once(' '), p99.split_once(' ')) {
                 (Some((short, unit)), Some((_, same))) if unit == same => {
@@ -174,61 +178,49 @@ fn times(answer: &Answer, stage: &str) -> String {
     }
 }
 
-/// Entries that a node lacks: what its leader says, or else what it knows itself.
-fn lag(survey: &Survey, node: u64, answer: &Answer) -> u64 {
+/// The number of entries that a node lacks, according to its leader or else to the node.
+fn lag(survey: &Survey, node: u64, answer: &Answer) -> Option<u64> {
     let by_leader = survey.leader().and_then(|(_, leader)| {
-        let member = list(&leader.status["members"]).find(|member| member["node"] == node)?;
-        let matched = member["progress"]["matched"].as_u64()?;
-        Some(number(&leader.status, &["log", "last_index"]).saturating_sub(matched))
+        let matched = leader.status.member(node)?.progress.as_ref()?.matched;
+        Some(leader.status.log.as_ref()?.last_index.saturating_sub(matched))
     });
-    let own =
-        number(&answer.status, &["commit"]).saturating_sub(number(&answer.status, &["applied"]));
-    by_leader.unwrap_or(own)
+    by_leader.or(answer.status.lag())
 }
 
-/// Milliseconds in which writers were held up.
-fn stalled_ms(answer: &Answer) -> u64 {
-    let reasons = answer.stats["engine"]["stalls"].as_object();
-    let names = reasons.into_iter().flat_map(|reasons| reasons.keys());
-    names.map(|reason| answer.grown(&["engine", "stalls", reason])).sum()
+/// How long writes were delayed; `None` if the node does not report it.
+fn stalled_ms(answer: &Answer) -> Option<u64> {
+    answer.stats.engine.stalls.as_ref()?;
+    Some(answer.grown(|stats| Some(stats.engine.stalls.as_ref()?.total_ms())))
 }
 
 fn nodes(survey: &Survey) -> Vec<Vec<String>> {
     let head = ["NODE", "ROLE", "LAG", "QUEUE", "REQ/S", "STALL", "PRESS", "MISS", "FREE", "LINKS"];
     let mut rows = vec![head.map(str::to_owned).to_vec()];
     for node in &survey.nodes {
-        let name = node.number.map_or_else(|| "-".to_owned(), |number| number.to_string());
-        let (Some(number_of_node), Ok(answer)) = (node.number, &node.answer) else {
+        let name = or_dash(node.number);
+        let (Some(number), Ok(answer)) = (node.number, &node.answer) else {
             let mut row = vec![name, "no answer".to_owned()];
             row.resize(head.len(), "-".to_owned());
             rows.push(row);
             continue;
         };
         let outcomes = answer.outcomes();
-        let (hits, misses) = (
-            answer.grown(&["engine", "cache", "hits"]),
-            answer.grown(&["engine", "cache", "misses"]),
-        );
-        let links = || list(&answer.status["links"]).filter(|link| link["lane"] == "raft");
-        let up = links().filter(|link| link["state"] == "up").count();
-        let slow = if links().any(|link| link["slow"] == true) { " slow" } else { "" };
-        let role = answer.status["role"].as_str().unwrap_or("-");
-        let role = if answer.status["ready"] == true { role } else { "not ready" };
-        let share = |part: f64| format!("{:.0} %", part * 100.0);
+        let (hits, misses) = answer.cache_reads();
+        let status = &answer.status;
+        let links = || status.links.iter().filter(|link| link.lane == "raft");
+        let up = links().filter(|link| link.is_up()).count();
+        let slow = if links().any(|link| link.slow) { " slow" } else { "" };
+        let share = |part: Option<f64>| or_dash(part.map(|part| format!("{:.0} %", part * 100.0)));
         rows.push(vec![
             name,
-            role.to_owned(),
-            grouped(lag(survey, number_of_node, answer)),
-            grouped(number(&answer.status, &["queue", "requests"])),
+            if status.ready { or_dash(status.role.as_ref()) } else { "not ready".to_owned() },
+            or_dash(lag(survey, number, answer).map(grouped)),
+            or_dash(status.queue.as_ref().map(|queue| grouped(queue.requests))),
             per_second(outcomes.values().sum(), survey.seconds),
-            share(stalled_ms(answer) as f64 / 1e3 / survey.seconds.max(0.001)),
-            share(answer.stats["engine"]["write_pressure"].as_f64().unwrap_or_default()),
-            if hits + misses == 0 {
-                "-".into()
-            } else {
-                share(misses as f64 / (hits + misses) as f64)
-            },
-            answer.status["disk_free_bytes"].as_u64().map_or_else(|| "-".to_owned(), size),
+            share(stalled_ms(answer).map(|ms| ms as f64 / 1e3 / survey.seconds.max(0.001))),
+            share(answer.stats.engine.write_pressure),
+            share((hits + misses > 0).then(|| misses as f64 / (hits + misses) as f64)),
+            or_dash(status.disk_free_bytes.map(size)),
             format!("{up}/{}{slow}", links().count()),
         ]);
     }
@@ -237,7 +229,7 @@ fn nodes(survey: &Survey) -> Vec<Vec<String>> {
 
 fn document(survey: &Survey) -> Value {
     let nodes = survey.nodes.iter().map(|node| {
-        let (Some(number_of_node), Ok(answer)) = (node.number, &node.answer) else {
+        let (Some(number), Ok(answer)) = (node.number, &node.answer) else {
             return json!({"endpoint": node.endpoint, "node": node.number, "error": node.answer.as_ref().err()});
         };
         let requests: Vec<Value> = answer
@@ -248,7 +240,7 @@ fn document(survey: &Survey) -> Value {
             .collect();
         let stages: serde_json::Map<String, Value> = Stage::ALL
             .into_iter()
-            .map(|stage| (stage.name(), answer.stage(stage.name())))
+            .map(|stage| (stage.name(), answer.stage(stage)))
             .filter(|(_, samples)| samples.count() > 0)
             .map(|(name, samples)| {
                 let us = |part| samples.quantile(part).map(|ns| ns as f64 / 1e3);
@@ -257,8 +249,9 @@ fn document(survey: &Survey) -> Value {
             })
             .collect();
         json!({
-            "endpoint": node.endpoint, "node": number_of_node, "role": answer.status["role"],
-            "lag": lag(survey, number_of_node, answer), "queue": answer.status["queue"]["requests"],
+            "endpoint": node.endpoint, "node": number, "role": answer.status.role,
+            "lag": lag(survey, number, answer), 
+            "queue": answer.status.queue.as_ref().map(|queue| queue.requests),
             "stalled_ms": stalled_ms(answer), "requests": requests, "stages": stages,
         })
     });
@@ -268,16 +261,13 @@ fn document(survey: &Survey) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::survey::saved::{on, on_all, three_nodes};
 
     /// Three real nodes, with long figures.
     fn busy() -> Survey {
-        let path =
-            concat!(env!("CARGO_MANIFEST_DIR"), "/../../tools/tests/golden/beachctl/doctor.json");
-        let text = std::fs::read_to_string(path).unwrap();
-        let mut survey = Survey::from_json(&serde_json::from_str(&text).unwrap()).unwrap();
+        let mut survey = three_nodes();
         survey.seconds = 1.0;
-        for node in &mut survey.nodes {
-            let answer = node.answer.as_mut().unwrap();
+        on_all(&mut survey, |answer| {
             answer.earlier = Value::Null;
             answer.status["queue"]["requests"] = 65_536.into();
             answer.status["disk_free_bytes"] = (999_u64 << 30).into();
@@ -288,16 +278,15 @@ mod tests {
             answer.stats["engine"]["cache"]["misses"] = 1_000.into();
             let buckets = json!([[90_000, 90], [41_000_000, 10]]);
             answer.stats["stages"]["replicate"]["buckets"] = buckets;
-        }
+        });
         survey
     }
 
     #[test]
     fn three_busy_nodes_fit_into_80_columns_and_a_silent_one_is_a_row_with_its_reason() {
         let mut survey = busy();
-        let leader = survey.nodes[0].answer.as_mut().unwrap();
-        leader.status["log"]["last_index"] = 10_000.into();
-        survey.nodes[1].answer.as_mut().unwrap().status["ready"] = false.into();
+        on(&mut survey, 1, |a| a.status["log"]["last_index"] = 10_000.into());
+        on(&mut survey, 2, |a| a.status["ready"] = false.into());
         let fits = |text: &str| {
             let long = text.lines().find(|line| line.chars().count() >= 80);
             assert_eq!(long, None, "in\n{text}");
@@ -314,6 +303,16 @@ mod tests {
         assert!(text.contains("2 of 3 nodes answered"), "{text}");
         assert!(text.contains("\n3     no answer"), "{text}");
         assert!(text.contains("\n127.0.0.1:7400: connection refused\n"), "{text}");
+    }
+
+    #[test]
+    fn missing_figures_are_dashes() {
+        let mut survey = busy();
+        on_all(&mut survey, |a| {
+            a.status = json!({"ready": true});
+            a.stats = json!({});
+        });
+        assert_eq!(nodes(&survey)[1], ["1", "-", "-", "-", "-", "-", "-", "-", "-", "0/0"]);
     }
 
     #[test]

@@ -46,7 +46,8 @@ fn dump_to(session: &mut Session, file: Option<&Path>) -> Result<(), Failure> {
         .map_err(|e| Failure::NotServed(format!("invalid reply to TRACE: {e}")))?;
     let Some(file) = file else { return show(session.out.json, &found) };
     fs::write(file, &bytes).map_err(|e| cannot("write", file, e))?;
-    let (node, events) = (found.header.node.0, found.records.len());
+    let node = found.header.node.0;
+    let events = found.records.len();
     let text = format!("OK wrote {events} events of node {node} to {}", file.display());
     let document = json!({"node": node, "events": events, "file": file.display().to_string()});
     Ok(session.out.line(&text, &document)?)
@@ -70,9 +71,12 @@ fn words(event: TraceEvent) -> String {
 
 fn show(as_json: bool, dump: &Dump) -> Result<(), Failure> {
     let mut out = BufWriter::new(io::stdout().lock());
-    let (header, events) = (&dump.header, dump.records.len());
+    let header = &dump.header;
+    let events = dump.records.len();
     if !as_json {
-        let (node, recorded, why) = (header.node, header.recorded, header.reason.name());
+        let node = header.node;
+        let recorded = header.recorded;
+        let why = header.reason.name();
         writeln!(
             out,
             "# node {node}, the last {events} of {recorded} events, {why}; times are relative to the dump"
@@ -93,7 +97,8 @@ fn show(as_json: bool, dump: &Dump) -> Result<(), Failure> {
 }
 
 fn export_to(session: &Session, export: &TraceExport) -> Result<(), Failure> {
-    let (mut dumps, mut missing) = (Vec::new(), None);
+    let mut dumps = Vec::new();
+    let mut missing = None;
     for file in &export.files {
         dumps.push(read(file)?);
     }

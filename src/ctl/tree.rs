@@ -4,8 +4,8 @@
 //! score, and compaction starts at 1. Figures that an older node lacks are left out or shown as
 //! `-`.
 
-use beachdb_terminal::text::{columns, size};
-use serde_json::Value;
+use beachdb_proto::documents::{Cache, Engine, Level, Lookups, Stalls, Stats, Work};
+use beachdb_terminal::text::{columns, or_dash, size};
 use std::fmt::Write;
 
 /// Widest box, without its borders.
@@ -13,10 +13,10 @@ const WIDTH: usize = 30;
 /// Flushes and compactions shown.
 const HISTORY: usize = 8;
 
-/// What `document`, the body of STATS, says about the engine, for people.
+/// The figures of the engine, for people.
 #[must_use]
-pub fn picture(document: &Value) -> String {
-    let engine = &document["engine"];
+pub fn picture(stats: &Stats) -> String {
+    let engine = &stats.engine;
     let mut out = levels(engine);
     out.push('\n');
     let lines = [
@@ -24,9 +24,9 @@ pub fn picture(document: &Value) -> String {
         ("write amp", write_amp(engine)),
         ("read amp", read_amp(engine)),
         ("space amp", space_amp(engine)),
-        ("filters", filters(&engine["lookups"])),
-        ("cache", cache(&engine["cache"])),
-        ("writers", writers(document)),
+        ("filters", or_dash(engine.lookups.as_ref().map(filters))),
+        ("cache", or_dash(engine.cache.as_ref().map(cache))),
+        ("writers", writers(stats)),
     ];
     for (name, line) in lines {
         writeln!(out, "{name:<11} {line}").expect("a string takes everything");
@@ -38,21 +38,14 @@ pub fn picture(document: &Value) -> String {
     out
 }
 
-fn number(value: &Value) -> u64 {
-    value.as_u64().unwrap_or_default()
+/// With two decimals.
+fn ratio(ratio: Option<f64>) -> String {
+    or_dash(ratio.map(|ratio| format!("{ratio:.2}")))
 }
 
-fn text(value: &Value) -> String {
-    match value {
-        Value::Null => "-".to_owned(),
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    }
-}
-
-/// With two digits behind the point.
-fn ratio(value: &Value) -> String {
-    value.as_f64().map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}"))
+/// A size, or `-` for 0.
+fn size_or_dash(bytes: u64) -> String {
+    or_dash((bytes > 0).then(|| size(bytes)))
 }
 
 fn percent(part: u64, all: u64) -> String {
@@ -60,13 +53,12 @@ fn percent(part: u64, all: u64) -> String {
 }
 
 /// Memtables and levels, the newest data first.
-fn levels(engine: &Value) -> String {
-    let empty = Vec::new();
-    let all = engine["levels"].as_array().unwrap_or(&empty);
-    let is_used = |level: &&Value| number(&level["tables"]) > 0 || number(&level["level"]) == 0;
-    let used: Vec<&Value> = all.iter().filter(is_used).collect();
-    let in_memory = number(&engine["memtable_bytes"]) + number(&engine["frozen_bytes"]);
-    let sizes = used.iter().map(|level| number(&level["bytes"])).chain([in_memory]);
+fn levels(engine: &Engine) -> String {
+    let is_used = |level: &&Level| level.tables > 0 || level.level == 0;
+    let used: Vec<&Level> = engine.levels.iter().filter(is_used).collect();
+    let in_memory =
+        engine.memtable_bytes.zip(engine.frozen_bytes).map(|(active, frozen)| active + frozen);
+    let sizes = used.iter().map(|level| level.bytes).chain(in_memory);
     let most = log2(sizes.max().unwrap_or(0));
     let width = |bytes: u64| match bytes {
         0 => 0,
@@ -74,32 +66,29 @@ fn levels(engine: &Value) -> String {
         _ => ((log2(bytes) / most * WIDTH as f64) as usize).max(2) / 2 * 2,
     };
     let head = ["", "", "TABLES", "BYTES", "TARGET", "SCORE"].map(str::to_owned).to_vec();
-    let frozen = number(&engine["frozen_memtables"]);
+
     let mut rows = vec![
         head,
         vec![
             "memtables".to_owned(),
-            boxed(&"~".repeat(width(in_memory))),
-            (frozen + 1).to_string(),
-            size(in_memory),
+            boxed(&"~".repeat(in_memory.map_or(0, width))),
+            or_dash(engine.frozen_memtables.map(|frozen| frozen + 1)),
+            or_dash(in_memory.map(size)),
             "-".to_owned(),
             "-".to_owned(),
         ],
     ];
     for level in used {
-        let (bytes, score) = (number(&level["bytes"]), level["score"].as_f64().unwrap_or(0.0));
-        let width = width(bytes);
+        let score = level.score.unwrap_or(0.0);
+        let width = width(level.bytes);
         let full = ((width as f64 * score).round() as usize).min(width);
-        let target = match number(&level["target_bytes"]) {
-            0 => "-".to_owned(),
-            target => size(target),
-        };
+
         rows.push(vec![
-            format!("level {}", number(&level["level"])),
+            format!("level {}", level.level),
             boxed(&("#".repeat(full) + &".".repeat(width - full))),
-            number(&level["tables"]).to_string(),
-            size(bytes),
-            target,
+            level.tables.to_string(),
+            size(level.bytes),
+            size_or_dash(level.target_bytes),
             format!("{score:.2}"),
         ]);
     }
@@ -116,21 +105,21 @@ fn boxed(inside: &str) -> String {
     format!("{:^width$}", format!("[{inside}]"), width = WIDTH + 2)
 }
 
-fn compaction(engine: &Value) -> String {
-    let state = text(&engine["compaction_state"]);
-    let debt = size(number(&engine["compaction_debt_bytes"]));
-    let now = match &engine["compaction"] {
-        Value::Null => state,
-        running => {
-            let bytes = number(&running["input_bytes"]);
-            // Merged are keys and values, which may be more than the compressed tables have.
-            let done = number(&running["merged_bytes"]).min(bytes);
+fn compaction(engine: &Engine) -> String {
+    let state = or_dash(engine.compaction_state.as_ref());
+    let debt = or_dash(engine.compaction_debt_bytes.map(size));
+    let now = match &engine.compaction {
+        None => state,
+        Some(running) => {
+            let bytes = running.input_bytes;
+            // `merged_bytes` counts keys and values, which may exceed the compressed sstables.
+            let done = running.merged_bytes.min(bytes);
             format!(
                 "{state}: level {} to {} ({}), {} tables, {}, {} merged",
-                running["level"],
-                running["output"],
-                text(&running["reason"]).replace('_', " "),
-                running["inputs"],
+                running.level,
+                running.output,
+                or_dash(running.reason.as_ref()).replace('_', " "),
+                running.inputs,
                 size(bytes),
                 percent(done, bytes),
             )
@@ -139,103 +128,92 @@ fn compaction(engine: &Value) -> String {
     format!("{now}; debt {debt}")
 }
 
-fn write_amp(engine: &Value) -> String {
-    let users = engine["user_bytes"].as_u64().map_or_else(|| "-".to_owned(), size);
+fn write_amp(engine: &Engine) -> String {
+    let users = or_dash(engine.user_bytes.map(size));
     format!(
         "{}: table bytes written for each byte from clients ({users}); the log adds one more",
-        ratio(&engine["write_amp"])
+        ratio(engine.write_amp)
     )
 }
 
-fn read_amp(engine: &Value) -> String {
-    let (tables, runs) = (ratio(&engine["read_amp"]), text(&engine["sorted_runs"]));
+fn read_amp(engine: &Engine) -> String {
+    let tables = ratio(engine.read_amp);
+    let runs = or_dash(engine.sorted_runs);
     format!("{tables} tables read per get, {runs} sorted runs merged per scan")
 }
 
-fn space_amp(engine: &Value) -> String {
+fn space_amp(engine: &Engine) -> String {
     format!(
         "{}: bytes on disk for each byte in the last level; {} in obsolete tables",
-        ratio(&engine["space_amp"]),
-        size(number(&engine["obsolete_bytes"])),
+        ratio(engine.space_amp),
+        or_dash(engine.obsolete_bytes.map(size)),
     )
 }
 
-fn filters(lookups: &Value) -> String {
-    if lookups.is_null() {
-        return "-".to_owned();
-    }
-    let (filtered, passed) = (number(&lookups["filtered"]), number(&lookups["false_positives"]));
+fn filters(lookups: &Lookups) -> String {
+    let Lookups { filtered, false_positives: passed, .. } = *lookups;
     format!(
         "{filtered} table reads avoided; {passed} false positives ({})",
         percent(passed, filtered + passed),
     )
 }
 
-fn cache(cache: &Value) -> String {
-    let (hits, misses) = (number(&cache["hits"]), number(&cache["misses"]));
+fn cache(cache: &Cache) -> String {
+    let Cache { hits, misses, .. } = *cache;
     format!(
         "{} hits in {} block reads; {} of blocks, {} of indexes and filters, capacity {}",
         percent(hits, hits + misses),
         hits + misses,
-        size(number(&cache["bytes"])),
-        size(number(&cache["charged"])),
-        size(number(&cache["capacity"])),
+        size(cache.bytes),
+        size(cache.charged),
+        size(cache.capacity),
     )
 }
 
-fn writers(document: &Value) -> String {
-    let engine = &document["engine"];
-    let stalls = &engine["stalls"];
-    let pressure = ratio(&engine["write_pressure"]);
-    let ms = |reason: &str| text(&stalls[reason]);
+fn writers(stats: &Stats) -> String {
+    let engine = &stats.engine;
+    let pressure = ratio(engine.write_pressure);
+    let ms = |reason: fn(&Stalls) -> u64| or_dash(engine.stalls.as_ref().map(reason));
     let mut line = format!(
         "pressure {pressure}; delayed {} ms by memtables, {} ms by level 0, {} ms by debt, {} ms by disk space, {} ms by followers",
-        ms("memtables_ms"),
-        ms("level0_ms"),
-        ms("debt_ms"),
-        ms("space_ms"),
-        ms("followers_ms"),
+        ms(|stalls| stalls.memtables_ms),
+        ms(|stalls| stalls.level0_ms),
+        ms(|stalls| stalls.debt_ms),
+        ms(|stalls| stalls.space_ms),
+        ms(|stalls| stalls.followers_ms),
     );
-    if let Some(busy) = document["requests"]["busy"].as_u64() {
+    if let Some(busy) = stats.requests.as_ref().map(|requests| requests.busy) {
         write!(line, "; {busy} requests BUSY").expect("a string takes everything");
     }
-    if let Some(reason) = engine["read_only"].as_str() {
+    if let Some(reason) = &engine.read_only {
         write!(line, "; puts refused: {reason}").expect("a string takes everything");
     }
     line
 }
 
 /// The last flushes and compactions, the newest last.
-fn history(engine: &Value) -> String {
-    let empty = Vec::new();
-    let all = engine["history"].as_array().unwrap_or(&empty);
+fn history(engine: &Engine) -> String {
+    let all = &engine.history;
     if all.is_empty() {
         return String::new();
     }
     let head = ["LAST", "WHY", "TABLES", "READ", "WRITTEN", "MS"].map(str::to_owned).to_vec();
     let mut rows = vec![head];
     for work in &all[all.len().saturating_sub(HISTORY)..] {
-        let bytes = |name: &str| match number(&work[name]) {
-            0 => "-".to_owned(),
-            bytes => size(bytes),
-        };
-        let (level, output) = (&work["level"], &work["output"]);
-        let (inputs, outputs) = (&work["inputs"], &work["outputs"]);
-        let moved = work["moved"] == true;
-        let (what, tables) = match &work["reason"] {
-            Value::Null => ("flush".to_owned(), format!("{outputs}")),
-            _ if moved => (format!("move {level} > {output}"), format!("{inputs}")),
-            _ if work["dropped"] == true => (format!("drop {level}"), format!("{inputs}")),
+        let Work { level, output, inputs, outputs, .. } = work;
+        let (what, tables) = match work.reason {
+            None => ("flush".to_owned(), format!("{outputs}")),
+            _ if work.moved => (format!("move {level} > {output}"), format!("{inputs}")),
+            _ if work.dropped => (format!("drop {level}"), format!("{inputs}")),
             _ => (format!("compaction {level} > {output}"), format!("{inputs} > {outputs}")),
         };
-        let why = text(&work["reason"]).replace('_', " ");
         rows.push(vec![
             what,
-            why,
+            or_dash(work.reason.as_ref()).replace('_', " "),
             tables,
-            bytes("read_bytes"),
-            bytes("written_bytes"),
-            text(&work["ms"]),
+            size_or_dash(work.read_bytes),
+            size_or_dash(work.written_bytes),
+            work.ms.to_string(),
         ]);
     }
     columns(&rows, 2)
@@ -243,13 +221,13 @@ fn history(engine: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::picture;
     use beachdb_engine::compaction::Reason;
     use beachdb_engine::{
         EngineStats, LevelStats, LookupStats, RunningCompaction, StallStats, Work,
     };
     use beachdb_sstable::CacheStats;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     fn level(level: u8, tables: u64, bytes: u64, target_bytes: u64, score: f64) -> LevelStats {
         LevelStats { level, tables, bytes, target_bytes, score, ..LevelStats::default() }
@@ -260,7 +238,8 @@ mod tests {
         (level, output): (u8, u8),
         (inputs, outputs): (u64, u64),
     ) -> Work {
-        let (read_bytes, written_bytes) = (inputs * (60 << 20), outputs * (64 << 20));
+        let read_bytes = inputs * (60 << 20);
+        let written_bytes = outputs * (64 << 20);
         Work {
             reason,
             moved: false,
@@ -279,7 +258,7 @@ mod tests {
     }
 
     fn stats(engine: &EngineStats) -> Value {
-        json!({"schema": 1, "engine": engine, "requests": {"busy": 17}})
+        json!({"schema": 1, "engine": engine, "requests": {"busy": 17, "busy_by_reason": {}}})
     }
 
     /// As a busy node has them.
@@ -355,7 +334,7 @@ mod tests {
         let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("../../tools/tests/golden/beachctl")
             .join(name);
-        let found = picture(document);
+        let found = picture(&serde_json::from_value(document.clone()).unwrap());
         if std::env::var_os("BEACH_BLESS").is_some() {
             std::fs::write(&path, &found).unwrap();
         }

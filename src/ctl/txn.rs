@@ -43,7 +43,9 @@ pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
 
 fn read(args: &Args) -> Result<Txn, Failure> {
     let mut lines = TextLines::open(&args.file, MAX_LINE_BYTES)?;
-    let (mut pieces, mut line, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut pieces = Vec::new();
+    let mut line = Vec::new();
+    let mut bytes = 0;
     let refused = |why: String| Failure::Failed(format!("{why}; nothing was sent"));
     while lines.next(&mut line).map_err(refused)? {
         if line.trim_ascii_start().starts_with(b"#") {

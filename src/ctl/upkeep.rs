@@ -6,13 +6,15 @@ use super::bytes::parse;
 use super::output::Failure;
 use super::{Session, printable, region};
 use beachdb_client::{AdminRequest, Client};
-use serde_json::{Value, json};
+use beachdb_proto::documents::{self, Document, Stats, Status};
+use beachdb_terminal::text::or_dash;
+use serde_json::json;
 use std::time::{Duration, Instant};
 
 /// The time between two requests for the progress.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How often progress is printed.
-const TELL: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A client that stays with the session's current node, because another node would report its own
 /// files.
@@ -23,20 +25,20 @@ fn this_node(session: &mut Session) -> Result<Client, Failure> {
 }
 
 /// The node's STATUS.
-fn status(client: &mut Client) -> Result<Value, Failure> {
+fn status(client: &mut Client) -> Result<Document<Status>, Failure> {
     let text = client.status()?;
-    printable::parse(&text).map_err(|e| Failure::NotServed(format!("STATUS is not JSON: {e}")))
+    printable::parse(&text).map_err(|why| Failure::NotServed(format!("STATUS is {why}")))
 }
 
 /// The STATUS of a node that has started some work. Fails if the node has restarted since, because
 /// it has then forgotten the work.
-fn status_since(client: &mut Client, begun: Instant) -> Result<Value, Failure> {
+fn status_since(client: &mut Client, begun: Instant) -> Result<Document<Status>, Failure> {
     let ms = begun.elapsed().as_millis() as u64;
     let status = status(client)?;
-    if status["uptime_ms"].as_u64().is_some_and(|uptime| uptime < ms) {
+    if status.uptime_ms.is_some_and(|uptime| uptime < ms) {
         return Err(Failure::NotServed(format!(
             "node {} was restarted, and may not have completed the work",
-            status["node"]
+            or_dash(status.node)
         )));
     }
     Ok(status)
@@ -61,15 +63,18 @@ fn checkpoint_here(session: &mut Session, args: &Checkpoint, dir: &str) -> Resul
     let mut client = this_node(session)?;
     let request = AdminRequest::Checkpoint { dir };
     let index = client.with_timeout(args.wait.max(timeout), |client| client.admin(&request))?;
-    let (status, endpoint) = (status(&mut client)?, client.endpoint());
-    let dir = status["checkpoint"]["dir"].as_str().unwrap_or(dir).to_owned();
-    let (node, seq) = (&status["node"], &status["checkpoint"]["last_seq"]);
+    let status = status(&mut client)?;
+    let endpoint = client.endpoint();
+    let checkpoint = status.checkpoint.as_ref();
+    let dir = checkpoint.map_or(dir, |checkpoint| &checkpoint.dir);
+    let node = or_dash(status.node);
+    let seq = json!(checkpoint.and_then(|checkpoint| checkpoint.last_seq));
     let text = format!(
         "OK {dir} on the machine of node {node} ({endpoint}) contains all data up to log index {index}, sequence number {seq}"
     );
-    let bytes = &status["checkpoint"]["bytes"];
+    let bytes = checkpoint.map(|checkpoint| checkpoint.bytes);
     let mut answer = json!({
-        "dir": dir, "node": node, "index": index.0, "last_seq": seq, "bytes": bytes,
+        "dir": dir, "node": status.node, "index": index.0, "last_seq": seq, "bytes": bytes,
     });
     region::add_number(&mut answer, &status);
     Ok(session.out.line(&text, &answer)?)
@@ -83,7 +88,8 @@ pub fn verify(session: &mut Session, args: &Verify) -> Result<(), Failure> {
     if let [endpoint] = &endpoints[..] {
         return verify_at(session, endpoint, args);
     }
-    let (mut damaged, mut unchecked) = (Vec::new(), Vec::new());
+    let mut damaged = Vec::new();
+    let mut unchecked = Vec::new();
     for endpoint in &endpoints {
         match verify_at(session, endpoint, args) {
             Ok(()) | Err(Failure::OutputClosed) => {}
@@ -106,46 +112,47 @@ fn verify_at(session: &Session, endpoint: &str, args: &Verify) -> Result<(), Fai
     let rate = args.rate.unwrap_or(0);
     let mut client = Client::with_options(session.options(&[endpoint.to_owned()]))?;
     client.admin(&AdminRequest::Verify { rate })?;
-    let (begun, mut told) = (Instant::now(), Instant::now());
+    let begun = Instant::now();
+    let mut printed_at = Instant::now();
     loop {
-        let mut status = status_since(&mut client, begun)?;
-        status["verify"]["node"] = status["node"].clone();
-        if let Some(region) = status["region"].as_u64() {
-            status["verify"]["region"] = region.into();
-        }
-        let in_region =
-            status["region"].as_u64().map_or_else(String::new, |n| format!(" in region {n}"));
-        let (node, verify) = (format!("{}{in_region}", status["node"]), &status["verify"]);
-        let (bytes, total) = (&verify["bytes"], &verify["total_bytes"]);
+        let status = status_since(&mut client, begun)?;
+        let in_region = status.region.map_or_else(String::new, |n| format!(" in region {n}"));
+        let node = format!("{}{in_region}", or_dash(status.node));
+        let Some(verify) = &status.verify else {
+            return Err(Failure::NotServed(format!(
+                "node {node} was restarted, and may not have completed the work"
+            )));
+        };
+        let documents::Verify { bytes, total_bytes: total, tables, segments, damaged, .. } =
+            **verify;
+        let mut answer = verify.json().clone();
+        answer["node"] = status.node.into();
+        region::add_number(&mut answer, &status);
         if args.no_wait {
             let text = format!(
                 "OK node {node} is checking {total} bytes of tables, and its log; beachctl status shows its progress"
             );
-            return Ok(session.out.line(&text, verify)?);
+            return Ok(session.out.line(&text, &answer)?);
         }
-        if verify["done"] == true {
-            let damaged = verify["damaged"].as_u64().unwrap_or_default();
+        if verify.done {
             if damaged == 0 {
-                let (tables, segments) = (&verify["tables"], &verify["segments"]);
                 let text = format!(
                     "OK node {node}: {tables} tables, {segments} log segments, {bytes} bytes, no damage"
                 );
-                return Ok(session.out.line(&text, verify)?);
+                return Ok(session.out.line(&text, &answer)?);
             }
             if session.out.json {
                 // The damage is a failure even if the output cannot be written.
-                drop(session.out.line("", verify));
+                drop(session.out.line("", &answer));
             }
-            let faults =
-                verify["faults"].as_array().into_iter().flatten().filter_map(Value::as_str);
-            let faults: Vec<&str> = faults.collect();
+
             return Err(Failure::Failed(format!(
                 "node {node}: {damaged} files are damaged or unreadable: {}",
-                faults.join("; ")
+                verify.faults.join("; ")
             )));
         }
-        if told.elapsed() >= TELL {
-            told = Instant::now();
+        if printed_at.elapsed() >= PROGRESS_INTERVAL {
+            printed_at = Instant::now();
             eprintln!("beachctl: {bytes} bytes checked so far; the tables have {total} bytes");
         }
         std::thread::sleep(PAUSE);
@@ -153,20 +160,21 @@ fn verify_at(session: &Session, endpoint: &str, args: &Verify) -> Result<(), Fai
 }
 
 /// The node's STATS.
-fn engine_stats(client: &mut Client) -> Result<Value, Failure> {
+fn engine_stats(client: &mut Client) -> Result<Document<Stats>, Failure> {
     let text = client.stats()?;
-    printable::parse(&text).map_err(|e| Failure::NotServed(format!("STATS is not JSON: {e}")))
+    printable::parse(&text).map_err(|why| Failure::NotServed(format!("STATS is {why}")))
 }
 
 /// `compact`: each region of the node, one after the other.
 pub fn compact(session: &mut Session, args: &Compact) -> Result<(), Failure> {
     let key = |name, text: &Option<String>| parse(name, text.as_deref().unwrap_or(""), args.hex);
-    let (start, end) = (key("START", &args.start)?, key("END", &args.end)?);
+    let start = key("START", &args.start)?;
+    let end = key("END", &args.end)?;
     if !end.is_empty() && end <= start {
         return Err(Failure::Usage("END must be greater than START: this range is empty".into()));
     }
-    let (client, request) =
-        (this_node(session)?, AdminRequest::Compact { start: &start, end: &end });
+    let client = this_node(session)?;
+    let request = AdminRequest::Compact { start: &start, end: &end };
     if client.server().and_then(|server| server.region()).is_none() {
         return compact_at(session, client, &request, args);
     }
@@ -182,14 +190,15 @@ fn compact_at(
     args: &Compact,
 ) -> Result<(), Failure> {
     client.admin(request)?;
-    let (begun, mut told) = (Instant::now(), Instant::now());
+    let begun = Instant::now();
+    let mut printed_at = Instant::now();
     loop {
         let stats = engine_stats(&mut client)?;
-        let engine = &stats["engine"];
-        let state = engine["compaction_state"].as_str().unwrap_or("unknown");
-        let asked = engine["compaction_asked_for"].as_bool().unwrap_or(false);
+        let engine = &stats.engine;
+        let state = engine.compaction_state.as_deref().unwrap_or("unknown");
+        let asked = engine.compaction_asked_for;
         let answer = json!({
-            "done": !asked, "compaction_state": state, "table_bytes": engine["table_bytes"],
+            "done": !asked, "compaction_state": state, "table_bytes": engine.table_bytes,
             "ms": begun.elapsed().as_millis() as u64,
         });
         if args.no_wait && asked {
@@ -208,9 +217,9 @@ fn compact_at(
                 "the compaction is not complete (state: {state}). It resumes automatically when there is space; the node's log has the reason"
             )));
         }
-        if told.elapsed() >= TELL {
-            told = Instant::now();
-            let merged = &engine["compaction"]["merged_bytes"];
+        if printed_at.elapsed() >= PROGRESS_INTERVAL {
+            printed_at = Instant::now();
+            let merged = json!(engine.compaction.as_ref().map(|running| running.merged_bytes));
             eprintln!("beachctl: {state}, {merged} bytes merged in this step");
         }
         std::thread::sleep(PAUSE);

@@ -13,7 +13,9 @@ use beachdb_base::access::{self, AccessChange, Rights, Token, Verifier};
 use beachdb_client::{Effect, ErrorCode};
 use beachdb_env::Random;
 use beachdb_env::os::OsRandom;
-use serde_json::{Value, json};
+use beachdb_proto::documents::{self, Document, Role, Users};
+use beachdb_terminal::text::or_dash;
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::io::Write;
 
@@ -92,7 +94,8 @@ fn add(session: &mut Session, add: &UserAdd) -> Result<(), Failure> {
         grants.entry(bytes::parse("--write", prefix, false)?).or_default().write = true;
     }
     let (token, verifier) = new_token();
-    let (name, certificate) = (add.name.clone(), add.certificate.as_deref().map(str::to_lowercase));
+    let name = add.name.clone();
+    let certificate = add.certificate.as_deref().map(str::to_lowercase);
     let verifier = certificate.is_none().then_some(verifier);
     let user = access::User { name, admin: add.admin, token: verifier, certificate, grants };
     let change = AccessChange::Add(user);
@@ -106,7 +109,8 @@ fn add(session: &mut Session, add: &UserAdd) -> Result<(), Failure> {
 /// Makes a change that gives a user this token. Only the token is printed to stdout, so that it can
 /// be redirected to a file.
 fn give(session: &mut Session, change: &AccessChange, token: &Token) -> Result<(), Failure> {
-    let (name, outcome) = (change.user(), self::change(session, change));
+    let name = change.user();
+    let outcome = self::change(session, change);
     let (index, what) = match &outcome {
         Ok(LogIndex(index)) => (Some(index), "shown only once"),
         // It may be the user's only valid token from now on.
@@ -145,8 +149,7 @@ fn grant(
 /// mistyped, and another one may cover it.
 fn left(session: &mut Session, name: &str) -> String {
     let Ok(document) = document(session) else { return String::new() };
-    let users = document["users"].as_array();
-    let user = users.into_iter().flatten().find(|user| user["name"] == name);
+    let user = document.users.iter().find(|user| user.name == name);
     user.map_or_else(String::new, |user| match may(user) {
         may if may.is_empty() => ", and has no other grants".to_owned(),
         may => format!("; remaining grants: {may}"),
@@ -163,61 +166,57 @@ fn done(
     Ok(session.out.line(&text, &json!({"user": name, "index": index}))?)
 }
 
-fn document(session: &mut Session) -> Result<Value, Failure> {
+fn document(session: &mut Session) -> Result<Document<Users>, Failure> {
     let text = session.client()?.users()?;
-    printable::parse(&text).map_err(|e| Failure::Failed(format!("the reply is not JSON: {e}")))
-}
-
-fn text(value: &Value) -> String {
-    value.as_str().unwrap_or("-").to_owned()
+    printable::parse(&text).map_err(|why| Failure::Failed(format!("the reply is {why}")))
 }
 
 /// What a user of the USERS document may do, for people; empty: nothing.
-fn may(user: &Value) -> String {
-    if user["admin"] == true {
+fn may(user: &documents::User) -> String {
+    if user.admin {
         return "everything".to_owned();
     }
-    let grants = user["grants"].as_array().into_iter().flatten().map(|grant| {
-        let rights = Rights { read: grant["read"] == true, write: grant["write"] == true };
-        format!("{} \"{}\"", rights.name(), readable::for_stdout(text(&grant["prefix"])))
+    let grants = user.grants.iter().map(|grant| {
+        let rights = Rights { read: grant.read, write: grant.write };
+        format!("{} \"{}\"", rights.name(), readable::for_stdout(grant.prefix.clone()))
     });
-    let roles =
-        user["roles"].as_array().into_iter().flatten().map(|role| format!("role {}", text(role)));
+    let roles = user.roles.iter().map(|role| format!("role {role}"));
     grants.chain(roles).collect::<Vec<_>>().join(", ")
 }
 
 fn list(session: &mut Session) -> Result<(), Failure> {
     let document = document(session)?;
     if session.out.json {
-        writeln!(std::io::stdout(), "{document}")?;
+        writeln!(std::io::stdout(), "{}", document.json())?;
         return Ok(());
     }
     let mut rows = vec![["USER", "LOGS IN BY", "MAY"].map(str::to_owned).to_vec()];
-    for user in document["users"].as_array().into_iter().flatten() {
-        let ways = match (user["token"] == true, &user["certificate"]) {
-            (true, Value::Null) => "token".to_owned(),
-            (true, name) => format!("token, certificate {}", text(name)),
-            (false, name) => format!("certificate {}", text(name)),
+    for user in &document.users {
+        let ways = match (user.token, &user.certificate) {
+            (true, None) => "token".to_owned(),
+            (true, Some(name)) => format!("token, certificate {name}"),
+            (false, name) => format!("certificate {}", or_dash(name.as_ref())),
         };
         let may = may(user);
-        rows.push(vec![text(&user["name"]), ways, if may.is_empty() { "-".into() } else { may }]);
+        rows.push(vec![user.name.clone(), ways, if may.is_empty() { "-".into() } else { may }]);
     }
     table(&rows)?;
-    let Some(roles) = document["roles"].as_array() else { return Ok(()) };
+    if document.roles.is_empty() {
+        return Ok(());
+    }
     let mut rows = vec![["ROLE", "MAY"].map(str::to_owned).to_vec()];
-    rows.extend(roles.iter().map(|role| vec![text(&role["name"]), role_may(role)]));
+    rows.extend(document.roles.iter().map(|role| vec![role.name.clone(), role_may(role)]));
     writeln!(std::io::stdout())?;
     Ok(table(&rows)?)
 }
 
 /// The permissions of a role of the USERS document, for people.
-fn role_may(role: &Value) -> String {
-    let permissions = role["permissions"].as_array().into_iter().flatten().map(|permission| {
-        let rights =
-            Rights { read: permission["read"] == true, write: permission["write"] == true }.name();
-        match (text(&permission["start"]), text(&permission["end"])) {
+fn role_may(role: &Role) -> String {
+    let permissions = role.permissions.iter().map(|permission| {
+        let rights = Rights { read: permission.read, write: permission.write }.name();
+        match (&permission.start, &permission.end) {
             (start, end) if end.is_empty() => format!("{rights} from \"{start}\""),
-            (start, end) if end == format!("{start}\\x00") => format!("{rights} key \"{start}\""),
+            (start, end) if *end == format!("{start}\\x00") => format!("{rights} key \"{start}\""),
             (start, end) => format!("{rights} from \"{start}\" to \"{end}\""),
         }
     });
@@ -228,7 +227,7 @@ fn role_may(role: &Value) -> String {
 
 fn status(session: &mut Session) -> Result<(), Failure> {
     let (required, here) = match document(session) {
-        Ok(document) => (document["required"] == true, document["required_here"] == true),
+        Ok(document) => (document.required, document.required_here),
         // A refusal shows that authentication is required.
         Err(Failure::Client(e))
             if matches!(

@@ -16,7 +16,8 @@ use std::io::{self, Write};
 
 /// `watch`.
 pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
-    let (options, as_json) = (options(args)?, session.out.json);
+    let options = options(args)?;
+    let as_json = session.out.json;
     let client = session.client_for(options.start())?;
     let from = match args.from {
         Some(from) => SequenceNumber(from),
@@ -25,7 +26,8 @@ pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
     };
     let mut left = args.count.unwrap_or(u64::MAX);
     let mut watch = client.watch(options.from(from));
-    let (mut is_away, mut next) = (false, None);
+    let mut is_away = false;
+    let mut next = None;
     while left > 0 {
         let had_begun = watch.has_begun();
         let changes = match watch.wait() {
@@ -71,14 +73,16 @@ fn options(args: &Args) -> Result<WatchOptions, Failure> {
     let Some(end) = &args.end else {
         let key = bytes("KEY", key)?;
         if let Some(prefix) = key.strip_suffix(b"*") {
-            let (key, prefix) = (quote(&key), quote(prefix));
+            let key = quote(&key);
+            let prefix = quote(prefix);
             eprintln!(
                 "beachctl: {key} is one key; for all keys with a prefix, use --prefix {prefix}"
             );
         }
         return Ok(WatchOptions::key(&key));
     };
-    let (start, end) = (bytes("START", key)?, bytes("END", end)?);
+    let start = bytes("START", key)?;
+    let end = bytes("END", end)?;
     if !end.is_empty() && end <= start {
         return Err(Failure::Usage("END must be greater than START: this range is empty".into()));
     }

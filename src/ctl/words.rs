@@ -1,7 +1,7 @@
 //! The words of a line of a batch file, of a transaction, of a script, and at the prompt.
 //!
 //! ```text
-//! 'fine sand'    as in a shell: everything up to the next single quote; an apostrophe within is '\''
+//! 'fine sand'    as in a shell: everything up to the next single quote; '\'' is an apostrophe
 //! "fine sand"    and words without quotes: as in the text protocol
 //! it's  'tis     an apostrophe within a word, or without a partner, is a character
 //! ```
@@ -85,7 +85,8 @@ fn as_typed(word: &[u8], at: usize) -> Result<Token, String> {
     let Some(quoted) = word.strip_prefix(b"\"") else {
         return Ok(Token { bytes: word.to_vec(), quoted: false });
     };
-    let (mut bytes, mut rest) = (Vec::new(), quoted);
+    let mut bytes = Vec::new();
+    let mut rest = quoted;
     loop {
         rest = match rest {
             [] => return Err(TextError::OpenQuote { offset: at }.to_string()),
@@ -109,7 +110,8 @@ fn single_quoted(
     raw: bool,
     ends: &[u8],
 ) -> Result<(Vec<u8>, usize), String> {
-    let (mut bytes, mut at) = (Vec::new(), open);
+    let mut bytes = Vec::new();
+    let mut at = open;
     loop {
         match &line[at..] {
             [] => return Ok((bytes, at)),

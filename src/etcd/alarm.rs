@@ -1,7 +1,7 @@
 //! Maintenance.Alarm. There are two sources of alarms:
 //!
-//! - A node has NOSPACE while it refuses puts, and CORRUPT after a read error. Only this node
-//!   reports them, and they end without a request.
+//! - A node raises NOSPACE while it refuses puts, and CORRUPT after a read error. Only this node
+//!   reports these alarms, and it clears them itself.
 //! - A client raises NOSPACE to stop all puts of the cluster. Such an alarm is replicated, and
 //!   stays until a client clears it.
 
@@ -9,8 +9,7 @@ use crate::call::Call;
 use crate::messages::{AlarmMember, AlarmRequest, AlarmResponse};
 use crate::{Code, Status};
 use beachdb_base::access::AccessChange;
-use beachdb_proto::Request;
-use serde_json::Value;
+use beachdb_proto::{Request, documents};
 
 const GET: i32 = 0;
 const ACTIVATE: i32 = 1;
@@ -18,18 +17,17 @@ const DEACTIVATE: i32 = 2;
 const ANY: i32 = 0;
 const NOSPACE: i32 = 1;
 const CORRUPT: i32 = 2;
-/// The alarms of a node, and the fields of STATUS that have their reasons.
-const OWN: [(i32, &str); 2] = [(NOSPACE, "read_only"), (CORRUPT, "read_fault")];
 
-/// The member numbers of the alarms that clients have raised.
-fn raised(status: &Value) -> impl Iterator<Item = u64> {
-    status["alarms"].as_array().into_iter().flatten().filter_map(Value::as_u64)
+/// The node's own alarms, with their reasons.
+fn own(status: &documents::Status) -> impl Iterator<Item = (i32, &String)> {
+    let reasons = [(NOSPACE, &status.read_only), (CORRUPT, &status.read_fault)];
+    reasons.into_iter().filter_map(|(alarm, reason)| Some((alarm, reason.as_ref()?)))
 }
 
 /// All alarms as the errors of Maintenance.Status.
-pub(crate) fn errors(status: &Value) -> Vec<String> {
-    let own = OWN.iter().filter_map(|(_, field)| status[field].as_str().map(str::to_owned));
-    own.chain(raised(status).map(|member| format!("memberID:{member} alarm:NOSPACE "))).collect()
+pub(crate) fn errors(status: &documents::Status) -> Vec<String> {
+    let raised = status.alarms.iter().map(|member| format!("memberID:{member} alarm:NOSPACE "));
+    own(status).map(|(_, reason)| reason.clone()).chain(raised).collect()
 }
 
 pub(crate) async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmResponse, Status> {
@@ -44,8 +42,8 @@ pub(crate) async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmRes
             ));
         }
         (DEACTIVATE, NOSPACE) => {
-            let status = call.current_document(Request::Status).await?;
-            raised(&status).any(|member| member == member_id).then_some(false)
+            let status: documents::Status = call.current_document(Request::Status).await?;
+            status.alarms.contains(&member_id).then_some(false)
         }
         (DEACTIVATE, _) => None,
         _ => return Err(Status::own(Code::InvalidArgument, "unknown action for an alarm")),
@@ -61,13 +59,12 @@ pub(crate) async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmRes
 }
 
 /// Lists the alarms without asking the leader, so that a node can always report its own alarms.
-async fn list(call: &Call, wanted: i32) -> Result<AlarmResponse, Status> {
-    let status = call.document(Request::Status).await?;
-    let own = OWN.iter().filter(|(_, field)| !status[field].is_null());
-    let own = own.map(|(alarm, _)| (call.view().member_id, *alarm));
+async fn list(call: &Call, kind: i32) -> Result<AlarmResponse, Status> {
+    let status: documents::Status = call.document(Request::Status).await?;
+    let own = own(&status).map(|(alarm, _)| (call.view().member_id, alarm));
     let all: std::collections::BTreeSet<_> =
-        raised(&status).map(|member| (member, NOSPACE)).chain(own).collect();
-    let alarms = all.into_iter().filter(|(_, alarm)| wanted == ANY || wanted == *alarm);
+        status.alarms.iter().map(|&member| (member, NOSPACE)).chain(own).collect();
+    let alarms = all.into_iter().filter(|(_, alarm)| kind == ANY || kind == *alarm);
     let alarms = alarms.map(|(member_id, alarm)| AlarmMember { member_id, alarm }).collect();
     Ok(AlarmResponse { header: call.last_header(), alarms })
 }

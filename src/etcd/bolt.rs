@@ -1,11 +1,11 @@
 //! [`BoltWriter`]: writes a file of bbolt, etcd's storage engine, from front to back.
 //!
 //! ```text
-//!  meta | meta | empty free list | the pages of each bucket, children first | the page with the list of buckets
+//!  meta | meta | empty free list | the pages of each bucket, children first | the list of buckets
 //! ```
 //!
 //! The first pages contain the length of the file. A caller that cannot seek therefore writes
-//! everything twice, and only counts at first.
+//! everything twice. The first pass only counts the bytes.
 //!
 //! Invariants:
 //! - The writer holds one leaf, and one branch for each level of the tree.
@@ -33,7 +33,7 @@ type Pair = (Vec<u8>, Vec<u8>);
 /// The first key of a page, and its number.
 type Child = (Vec<u8>, u64);
 
-/// See the module.
+/// Writes a bbolt file sequentially, one bucket after the other.
 pub(crate) struct BoltWriter {
     output: Vec<u8>,
     next_page: u64,
@@ -45,8 +45,8 @@ pub(crate) struct BoltWriter {
 }
 
 impl BoltWriter {
-    /// `file_bytes`: what [`BoltWriter::finish`] has returned for the same content, or 0 for a run
-    /// that only counts.
+    /// `file_bytes` is 0 in the first pass. In the second pass, it is the length that
+    /// [`BoltWriter::finish`] has returned.
     pub fn new(file_bytes: u64) -> Self {
         let mut output = Vec::new();
         for number in 0..FREE_LIST_PAGE {
@@ -116,7 +116,7 @@ impl BoltWriter {
         }
         let children = &mut self.levels[level];
         children.push(child);
-        // Two remain for the next branch.
+        // Two children are kept, because the next branch needs at least two.
         if children.len() == FANOUT + 2 {
             let full = children.drain(..FANOUT).collect();
             self.write_branch(level + 1, full);
@@ -154,7 +154,7 @@ impl BoltWriter {
     }
 }
 
-/// Returns the number of pages: a long body continues on further ones.
+/// Appends a page, and overflow pages if the body is long. Returns the number of pages.
 fn append_page(output: &mut Vec<u8>, number: u64, kind: u16, elements: usize, body: &[u8]) -> u64 {
     let pages = (PAGE_HEADER_BYTES + body.len()).div_ceil(PAGE_BYTES);
     let end = output.len() + pages * PAGE_BYTES;
@@ -224,7 +224,8 @@ mod tests {
             };
             let (file_bytes, file) = write(write(0).0);
             assert_eq!(file_bytes, file.len() as u64);
-            let (mut buckets, mut pairs) = (Vec::new(), Vec::new());
+            let mut buckets = Vec::new();
+            let mut pairs = Vec::new();
             read(&file, number::<8>(&file, 32), &mut buckets);
             read(&file, number::<8>(&buckets[0].1, 0), &mut pairs);
             assert!(pairs.into_iter().eq((0..count).map(pair)), "{count} pairs");

@@ -1,7 +1,9 @@
-//! [`Call`]: a task's handle on its call. It has everything that a task can wait for: a message, a reply, room to send, or a later time.
+//! [`Call`]: a task's handle on its call.
 //!
-//! A task that waits leaves its id where the awaited thing arrives, and [`Calls`](crate::Calls)
-//! polls it then. A task may be polled without a reason, so every wait checks its condition.
+//! A task can wait for a message, a reply, room to send, or a later time.
+//!
+//! A waiting task registers its id for the event, and [`Calls`](crate::Calls) polls the task when
+//! the event occurs. A task may be polled spuriously, so every wait checks its condition.
 
 use crate::codec::{Input, MessageLimits, error_json};
 use crate::login::Login;
@@ -19,6 +21,7 @@ use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_proto::{
     AdminRequest, AuthRequest, ErrorReply, LeaseIds, LeaseRequest, Request, Response,
 };
+use serde::de::DeserializeOwned;
 use slotmap::{Key, SlotMap};
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -27,23 +30,23 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::Poll;
 
-/// The longest request without values. It has two keys at most.
+/// The size limit of a request without values. Such a request has at most two keys.
 const MAX_SHORT_MESSAGE_BYTES: usize = 64 << 10;
-/// The only request of a call may arrive after the deadline by one second for each of this many
-/// bytes, because a network may be slow.
+/// A slow network may delay the request of a unary call. Its deadline is therefore extended by one
+/// second for each of this many received bytes.
 const BYTES_PER_S: usize = 64 << 10;
-/// What a request counts besides its keys and values.
+/// The bytes that are counted for a request in addition to its keys and values.
 const REQUEST_BYTES: usize = 48;
 /// An idle connection keeps the memory for this many tasks at most.
 const KEPT_TASKS: usize = 512;
 
 slotmap::new_key_type! {
-    /// A call of one connection. The default value is that of no call.
+    /// A call of one connection. The default value identifies no call.
     pub struct CallId;
     pub(crate) struct TaskId;
 }
 
-/// If it fails, its call ends with this error.
+/// The future of a task. If it fails, its call ends with this error.
 pub(crate) type Work = Pin<Box<dyn Future<Output = Result<(), Status>>>>;
 
 pub(crate) struct Task {
@@ -51,7 +54,7 @@ pub(crate) struct Task {
     /// `None` while it is polled.
     pub work: Option<Work>,
     pub reply: Option<Response>,
-    /// The id of the watch that it has at the node.
+    /// The request id of the task's WATCH, while the node has not replied.
     pub watching: Option<u64>,
 }
 
@@ -118,14 +121,14 @@ impl Ask {
     }
 }
 
-/// A request that is at the node.
+/// A request that awaits the node's reply.
 pub(crate) struct Sent {
     pub task: TaskId,
     pub is_watch: bool,
 }
 
 /// A task that waits for the seal of a user.
-pub(crate) struct SealWanted {
+pub(crate) struct SealRequest {
     pub task: TaskId,
     pub user: String,
     pub seal: Rc<Cell<Option<Seal>>>,
@@ -142,19 +145,19 @@ pub(crate) struct CallState {
     pub has_input_ended: bool,
     /// The task that waits for a message.
     pub reader: Option<TaskId>,
-    /// The last message has not left yet.
+    /// The last response has not been sent yet.
     pub is_full: bool,
-    /// The tasks that wait until it has.
+    /// The tasks that wait until `is_full` is false.
     pub writers: Vec<TaskId>,
     pub has_sent: bool,
     /// The node has accepted one of its requests.
     pub is_served: bool,
-    /// It has shown the login of the connection.
+    /// The call has presented the login of its connection.
     pub has_login: bool,
 }
 
-/// What the tasks of a connection share with [`Calls`](crate::Calls). No borrow of it lasts across
-/// a wait.
+/// The state that the tasks of a connection share with [`Calls`](crate::Calls). No borrow of it
+/// lasts across a wait.
 #[derive(Default)]
 pub(crate) struct Shared {
     pub now: Nanos,
@@ -168,25 +171,27 @@ pub(crate) struct Shared {
     pub sleepers: BTreeSet<TaskId>,
     /// Tasks that are to be dropped.
     pub ended: Vec<TaskId>,
-    /// Requests that wait for a place at the node, with their deadlines. A detached one has the
-    /// null task.
+    /// Requests that wait because too many are in flight, with their deadlines. A detached request
+    /// has the null task.
     pub unsent: VecDeque<(TaskId, Ask, Nanos)>,
-    /// Watches need no place, and are sent at the end of the run.
+    /// Watches do not count as in flight, so they are all sent at the end of the run.
     pub unsent_watches: VecDeque<(TaskId, Ask, Nanos)>,
     pub sent: BTreeMap<u64, Sent>,
     pub last_request: u64,
-    /// Tasks whose watches shall be answered now.
+    /// Tasks whose watches the node must answer immediately.
     pub hurried: BTreeSet<TaskId>,
-    /// The watches of dropped tasks. The node is asked to answer them immediately, which frees
-    /// their places.
+    /// The watches of dropped tasks. The node is asked to answer them immediately, so that they no
+    /// longer count against its limit.
     pub abandoned: Vec<u64>,
     pub outputs: VecDeque<(CallId, Output)>,
+    /// The memory of buffered input, unsent requests, replies, and reservations.
     pub held_bytes: usize,
+    /// The replies that no task has taken yet. Invariant: `reply_bytes <= held_bytes`.
     pub reply_bytes: usize,
     /// The bytes of the messages that were decoded in this run.
     pub decoded_bytes: usize,
     pub login: Login,
-    pub seals_wanted: Vec<SealWanted>,
+    pub seal_requests: Vec<SealRequest>,
     pub counts: CountCache,
 }
 
@@ -226,8 +231,8 @@ impl Shared {
         Some(task)
     }
 
-    /// Frees the memory of an earlier burst of calls. The ids then begin again, so none may be in
-    /// use.
+    /// Frees the memory of an earlier burst of calls. This resets the ids, so it does nothing while
+    /// one is in use.
     pub fn shrink_if_idle(&mut self) {
         let has_ids = !self.calls.is_empty()
             || !self.tasks.is_empty()
@@ -242,9 +247,12 @@ impl Shared {
 
     pub fn keep_reply(&mut self, id: TaskId, response: &Response) {
         let Some(task) = self.tasks.get_mut(id) else { return };
-        (task.reply, task.watching) = (Some(response.clone()), None);
-        let (call, bytes) = (task.call, found_bytes(response));
-        (self.held_bytes, self.reply_bytes) = (self.held_bytes + bytes, self.reply_bytes + bytes);
+        task.reply = Some(response.clone());
+        task.watching = None;
+        let call = task.call;
+        let bytes = reply_bytes(response);
+        self.held_bytes += bytes;
+        self.reply_bytes += bytes;
         if let Some(call) = self.call(call) {
             call.is_served |= !matches!(response, Response::Error(_));
         }
@@ -253,8 +261,10 @@ impl Shared {
 
     fn take_reply(&mut self, id: TaskId) -> Option<Response> {
         let response = self.tasks.get_mut(id)?.reply.take()?;
-        let bytes = found_bytes(&response);
-        (self.held_bytes, self.reply_bytes) = (self.held_bytes - bytes, self.reply_bytes - bytes);
+        let bytes = reply_bytes(&response);
+        self.held_bytes -= bytes;
+        self.reply_bytes -= bytes;
+        debug_assert!(self.reply_bytes <= self.held_bytes);
         Some(response)
     }
 
@@ -286,7 +296,7 @@ impl Shared {
     }
 }
 
-fn found_bytes(response: &Response) -> usize {
+fn reply_bytes(response: &Response) -> usize {
     match response {
         Response::Txn(result) => result.entry_bytes(),
         Response::Changes { changes, .. } => changes.changes.iter().map(Change::size).sum(),
@@ -295,12 +305,12 @@ fn found_bytes(response: &Response) -> usize {
         | Response::Stats(json)
         | Response::Members(json)
         | Response::Users(json) => json.len(),
-        Response::Stale { answer, .. } => found_bytes(answer),
+        Response::Stale { answer, .. } => reply_bytes(answer),
         _ => 0,
     }
 }
 
-/// See the module.
+/// A task's handle on its call. It receives and sends the call's messages, and asks the node.
 #[derive(Clone)]
 pub(crate) struct Call {
     shared: Rc<RefCell<Shared>>,
@@ -310,17 +320,18 @@ pub(crate) struct Call {
     pub is_stream: bool,
     /// The client wants an error instead of a wait while there is no leader.
     pub needs_leader: bool,
-    /// The deadline of its requests to the node. Those of a long call each get a new one.
+    /// The deadline of the call's requests to the node. In a long call, each request gets its own
+    /// deadline instead.
     deadline: Nanos,
 }
 
 /// Memory that a task keeps across a wait. It is counted until this is dropped.
-pub(crate) struct Held {
+pub(crate) struct MemoryReservation {
     shared: Rc<RefCell<Shared>>,
     bytes: usize,
 }
 
-impl Held {
+impl MemoryReservation {
     /// Counts more bytes, and returns the total.
     pub fn add(&mut self, bytes: usize) -> usize {
         self.shared.borrow_mut().held_bytes += bytes;
@@ -329,7 +340,7 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for MemoryReservation {
     fn drop(&mut self) {
         self.shared.borrow_mut().held_bytes -= self.bytes;
     }
@@ -338,13 +349,13 @@ impl Drop for Held {
 /// A transaction that is sent to the node when this is dropped. It is *detached*: no task waits for
 /// its reply.
 pub(crate) struct Undo {
-    held: Held,
+    held: MemoryReservation,
     ask: Option<Ask>,
     has_login: bool,
 }
 
 impl Undo {
-    /// The transaction is not needed.
+    /// Discards the transaction without sending it.
     pub fn dismiss(mut self) {
         self.ask = None;
     }
@@ -389,8 +400,8 @@ impl Call {
         self.shared().now
     }
 
-    pub fn hold(&self, bytes: usize) -> Held {
-        let mut held = Held { shared: Rc::clone(&self.shared), bytes: 0 };
+    pub fn hold(&self, bytes: usize) -> MemoryReservation {
+        let mut held = MemoryReservation { shared: Rc::clone(&self.shared), bytes: 0 };
         held.add(bytes);
         held
     }
@@ -401,7 +412,7 @@ impl Call {
         Some(ResponseHeader { cluster_id, member_id, revision: revision.0 as i64, raft_term: term })
     }
 
-    /// The same about the state that the node has now.
+    /// The header of a response about the node's current state.
     pub fn last_header(&self) -> Option<ResponseHeader> {
         self.header(self.view().last_seq)
     }
@@ -420,8 +431,8 @@ impl Call {
         self.shared().ended.push(task);
     }
 
-    /// Waits until `check` returns a value. It gets the state, and the id of this task to leave
-    /// where it wants to be woken.
+    /// Waits until `check` returns a value. `check` receives the id of this task, and must register
+    /// it for a wakeup before it returns `None`.
     pub async fn wait<T>(&self, mut check: impl FnMut(&mut Shared, TaskId) -> Option<T>) -> T {
         poll_fn(|_| {
             let shared = &mut *self.shared();
@@ -452,8 +463,8 @@ impl Call {
         .await;
     }
 
-    /// Waits for a leader, but only for three election timeouts. A client gives up a watch that
-    /// ends for want of one.
+    /// Waits for a leader, but only for three election timeouts. An earlier error would do harm,
+    /// because a client does not retry a watch that fails with `NO_LEADER`.
     pub async fn leader(&self) -> Result<(), Status> {
         let until = self.now().plus(3 * self.view().election_timeout_ns);
         loop {
@@ -466,7 +477,7 @@ impl Call {
         }
     }
 
-    /// Waits until the client has taken what was sent before.
+    /// Waits until the previous response has been sent.
     pub async fn room(&self) {
         self.wait(|shared, task| {
             let call = shared.call(self.id)?;
@@ -534,7 +545,7 @@ impl Call {
         let (request, len): (Q, _) = self.message_with_len().await?.unwrap_or_default();
         // The fields share the memory of the whole message, which may have unknown fields, too.
         let _held = self.hold(len);
-        // On the heap, so that a task is not as large as the largest call.
+        // The future is boxed, so that a task is not as large as the largest call.
         self.send(&Box::pin(serve(self, request)).await?);
         Ok(())
     }
@@ -550,12 +561,13 @@ impl Call {
     pub fn output(&self, output: Output) {
         let shared = &mut *self.shared();
         if let Some(call) = shared.call(self.id) {
-            (call.is_full, call.has_sent) = (true, true);
+            call.is_full = true;
+            call.has_sent = true;
             shared.outputs.push_back((self.id, output));
         }
     }
 
-    /// The call carries the login of its connection.
+    /// Records that the call has presented the login of its connection.
     pub fn note_login(&self) {
         self.shared().call(self.id).into_iter().for_each(|call| call.has_login = true);
     }
@@ -566,8 +578,8 @@ impl Call {
         shared.view.is_stranger || shared.borrows_login(self.id)
     }
 
-    /// Refuses a client that is no admin. A call that succeeds without a command to the node needs
-    /// this.
+    /// Refuses a client that is not an admin. The node checks this for each admin command, so only
+    /// a call that sends none needs this check.
     pub fn require_admin(&self) -> Result<(), Status> {
         if self.view().is_admin { Ok(()) } else { Err(Status::PERMISSION_DENIED) }
     }
@@ -608,23 +620,27 @@ impl Call {
         }
     }
 
-    /// Arranges a transaction for the case that the task fails or is dropped.
+    /// Prepares a transaction that is sent if the task fails or is dropped.
     pub fn undo_with(&self, batch: WriteBatch) -> Undo {
         let has_login = self.shared().call(self.id).is_some_and(|call| call.has_login);
         let ask = Ask::Txn { batch, is_stale: false };
         Undo { held: self.hold(ask.bytes()), ask: Some(ask), has_login }
     }
 
-    /// What the node contributes to the tokens of a user.
+    /// Asks the node for the [`Seal`] of a user.
     pub async fn seal(&self, user: &str) -> Seal {
-        let (task, seal) = (self.shared().running, Rc::default());
-        let wanted = SealWanted { task, user: user.to_owned(), seal: Rc::clone(&seal) };
-        self.shared().seals_wanted.push(wanted);
+        let task = self.shared().running;
+        let seal = Rc::default();
+        let request = SealRequest { task, user: user.to_owned(), seal: Rc::clone(&seal) };
+        self.shared().seal_requests.push(request);
         self.wait(|_, _| seal.get()).await
     }
 
     /// The JSON document with which the node answers a request.
-    pub async fn document(&self, request: Request<'static>) -> Result<serde_json::Value, Status> {
+    pub async fn document<T: DeserializeOwned>(
+        &self,
+        request: Request<'static>,
+    ) -> Result<T, Status> {
         match self.ask(Ask::Other(request)).await? {
             Response::Status(json)
             | Response::Stats(json)
@@ -634,11 +650,11 @@ impl Call {
         }
     }
 
-    /// The same after this node has applied every change that was acknowledged before.
-    pub async fn current_document(
+    /// Like [`Call::document`], but the node first applies every acknowledged change.
+    pub async fn current_document<T: DeserializeOwned>(
         &self,
         request: Request<'static>,
-    ) -> Result<serde_json::Value, Status> {
+    ) -> Result<T, Status> {
         self.commit(Txn::default(), false).await?;
         self.document(request).await
     }
@@ -661,8 +677,8 @@ impl Call {
         Ok(HeaderResponse { header: self.last_header() })
     }
 
-    /// Executes a transaction. `is_stale`: one without changes may read what this node has, without
-    /// asking the leader.
+    /// Executes a transaction. With `is_stale`, a read-only transaction reads this node's state
+    /// without asking the leader.
     pub async fn commit(&self, txn: Txn, is_stale: bool) -> Result<TxnResult, Status> {
         txn.check_user(self.view().max_txn_ops.min(MAX_BATCH_OPS))?;
         let ask =
@@ -675,7 +691,7 @@ impl Call {
     }
 }
 
-/// The node has answered with a reply that does not belong to the request.
+/// The error for a reply that does not match its request.
 pub(crate) fn unexpected() -> Status {
     Status::own(Code::Internal, "the node's reply does not fit the request")
 }

@@ -1,15 +1,15 @@
 //! [`Calls`]: the calls of one connection, between its HTTP streams and the node.
 //!
 //! Invariants:
-//! - A call gets exactly one [`Output::End`] or [`Output::Whole`], and nothing after it, unless it
-//!   is [closed](Calls::close) before.
+//! - A call gets exactly one [`Output::End`] or [`Output::Whole`], unless it is
+//!   [closed](Calls::close) first. No output follows it.
 //! - The id of a call is valid until the call is closed.
 //! - A task runs only when something that it waits for has happened.
-//! - At most [`MAX_CONNECTION_IN_FLIGHT`] requests that are no watches are at the node. The others
-//!   wait here.
-//! - [`Calls::held_bytes`] counts everything that a client can make grow.
+//! - At most [`MAX_CONNECTION_IN_FLIGHT`] requests are in flight, and further ones wait here.
+//!   Watches do not count.
+//! - [`Calls::held_bytes`] counts all memory whose size a client controls.
 
-use crate::call::{Ask, Call, CallId, CallState, SealWanted, Sent, Shared};
+use crate::call::{Ask, Call, CallId, CallState, SealRequest, Sent, Shared};
 use crate::route::Method;
 use crate::{
     Code, Codec, Opening, Refusal, Seal, Status, alarm, cluster, election, kv, lease, login, range,
@@ -26,14 +26,14 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-/// The memory of one task and its call, about.
+/// The approximate memory of one task and its call.
 const TASK_BYTES: usize = 2 << 10;
-/// Most tasks that one [`Calls::run`] polls, so that other connections have their turn.
+/// One [`Calls::run`] polls at most this many tasks, so that other connections are served, too.
 const TASKS_PER_RUN: usize = 1_024;
 /// A run also ends after it has decoded this many bytes.
 const DECODED_BYTES_PER_RUN: usize = 256 << 10;
 
-/// What the node knows without a request.
+/// The state of the node that a call can read without a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct NodeView {
     /// The uid of its cluster.
@@ -44,7 +44,7 @@ pub struct NodeView {
     pub term: u64,
     /// The last sequence number that it has applied.
     pub last_seq: SequenceNumber,
-    /// The oldest snapshot that it can read.
+    /// The oldest sequence number at which it can read.
     pub oldest_seq: SequenceNumber,
     /// The history floor; `None`: the history has not begun.
     pub floor: Option<SequenceNumber>,
@@ -56,11 +56,11 @@ pub struct NodeView {
     pub requires_login: bool,
     /// Whether the client of this connection must still log in.
     pub is_stranger: bool,
-    /// Whether it has the rights of an admin.
+    /// Whether that client has the rights of an admin.
     pub is_admin: bool,
-    /// The longest list of a transaction.
+    /// The maximum length of each list of a transaction.
     pub max_txn_ops: usize,
-    /// Most memory that the calls of one connection may collect for their responses.
+    /// The maximum memory that the calls of one connection may collect for their responses.
     pub max_held_bytes: usize,
     /// The region of this port, unless it is region 1. The API needs one order of revisions, so
     /// only region 1 serves it.
@@ -77,11 +77,12 @@ pub struct NodeView {
 pub trait Backend {
     /// Its state now.
     fn view(&self) -> NodeView;
-    /// Passes on a request of so many bytes. Its reply comes through [`Calls::reply`].
+    /// Sends a request, whose size is `bytes`. Its reply comes through [`Calls::reply`].
     fn request(&mut self, id: u64, request: Request<'_>, deadline: Nanos, bytes: usize);
-    /// The next request is the AUTH of a client with a valid login token, so it is no guess.
+    /// Announces that the next AUTH is from a client with a valid login token. That client is not
+    /// guessing a password.
     fn vouch_for_login(&mut self) {}
-    /// A watch shall be answered now, even without a change.
+    /// Makes the node answer a watch immediately, even without a change.
     fn end_wait(&mut self, id: u64);
     /// The user's verifier and the current time, which encrypt and check a login token. By default
     /// there are no users.
@@ -95,18 +96,19 @@ pub trait Backend {
 pub enum Output {
     /// One response with its framing. The first one follows a head with status 200.
     Message(Bytes),
-    /// The end after such responses. In gRPC it is the trailers; in JSON the last message has said
-    /// what went wrong.
+    /// The end of the responses. In gRPC, the trailers carry the status. In JSON, the last message
+    /// has already reported any error.
     End(Status),
     /// The only response of a JSON call: its status with the text, and its body.
     Whole((u16, &'static str), Bytes),
 }
 
-/// See the module.
+/// Runs the calls of one connection. It takes their bodies and the node's replies, and produces
+/// requests and [`Output`]s.
 #[derive(Default)]
 pub struct Calls {
     shared: Rc<RefCell<Shared>>,
-    /// The requests at the node that are no watches.
+    /// The requests in flight, without watches. Invariant: at most [`MAX_CONNECTION_IN_FLIGHT`].
     working: usize,
 }
 
@@ -117,12 +119,13 @@ impl std::fmt::Debug for Calls {
 }
 
 impl Calls {
-    /// A call begins.
+    /// Begins a call.
     pub fn open(&mut self, now: Nanos, opening: Opening) -> CallId {
         let shared = &mut *self.shared.borrow_mut();
         let id = shared.calls.insert(None);
         let call = Call::new(Rc::clone(&self.shared), id, &opening, now);
-        let (is_json, is_stream) = (call.codec == Codec::Json, call.is_stream);
+        let is_json = call.codec == Codec::Json;
+        let is_stream = call.is_stream;
         let first_task = shared.add_task(id, Box::pin(serve(call, opening)));
         let state = CallState { is_json, is_stream, first_task, ..CallState::default() };
         shared.calls[id] = Some(Box::new(state));
@@ -137,7 +140,7 @@ impl Calls {
         id
     }
 
-    /// Bytes of a call's body have arrived; `is_end`: they are the last ones.
+    /// Adds received bytes to a call's body. `is_end` marks the last ones.
     pub fn receive(&mut self, id: CallId, data: &[u8], is_end: bool) {
         let shared = &mut *self.shared.borrow_mut();
         let Some(call) = shared.call(id) else { return };
@@ -148,7 +151,7 @@ impl Calls {
         shared.ready.extend(reader);
     }
 
-    /// Everything that a call has sent so far has left, so it may send more.
+    /// Reports that all responses of a call have been sent, so it may produce more.
     pub fn has_room(&mut self, id: CallId) {
         let Shared { calls, ready, .. } = &mut *self.shared.borrow_mut();
         if let Some(Some(call)) = calls.get_mut(id)
@@ -158,8 +161,8 @@ impl Calls {
         }
     }
 
-    /// Forgets a call, because its last output was taken, or because its client has gone. Writes
-    /// that are at the node continue.
+    /// Forgets a call after its last output was taken, or after its client has disconnected. Its
+    /// writes in flight continue.
     pub fn close(&mut self, id: CallId) {
         let shared = &mut *self.shared.borrow_mut();
         shared.cancel(id);
@@ -172,7 +175,7 @@ impl Calls {
         open.into_iter().for_each(|id| drop(self.shared.borrow_mut().cancel(id)));
     }
 
-    /// The reply to a request.
+    /// Delivers the node's reply to a request.
     pub fn reply(&mut self, id: u64, response: &Response) {
         let shared = &mut *self.shared.borrow_mut();
         let Some(Sent { task, is_watch }) = shared.sent.remove(&id) else { return };
@@ -180,7 +183,7 @@ impl Calls {
         shared.keep_reply(task, response);
     }
 
-    /// Time has passed: the tasks that wait to retry something continue.
+    /// Wakes the tasks that sleep before a retry or until a deadline.
     pub fn tick(&mut self) {
         let shared = &mut *self.shared.borrow_mut();
         shared.ready.extend(std::mem::take(&mut shared.sleepers));
@@ -199,18 +202,22 @@ impl Calls {
     pub fn run(&mut self, now: Nanos, node: &mut impl Backend) {
         {
             let mut shared = self.shared.borrow_mut();
-            (shared.now, shared.view) = (now, node.view());
+            shared.now = now;
+            shared.view = node.view();
             shared.decoded_bytes = 0;
         }
+        // 1. Poll the tasks. They only queue their requests.
         for _ in 0..TASKS_PER_RUN {
             if !self.poll_next() || self.shared.borrow().decoded_bytes >= DECODED_BYTES_PER_RUN {
                 break;
             }
         }
+        // 2. Drop the ended tasks first, so that their requests are skipped. A dropped task may
+        //    queue a detached request or abandon a watch.
         self.drop_ended();
         let shared = &mut *self.shared.borrow_mut();
-        // The node writes a document immediately, and it can have megabytes. A run asks for one at
-        // most.
+        // 3. Send the requests. The node writes a document immediately, and it can have megabytes,
+        //    so a run asks for at most one.
         let mut has_asked_for_document = false;
         while let Some((task, ask, deadline)) = shared
             .unsent
@@ -221,7 +228,8 @@ impl Calls {
             has_asked_for_document |= ask.is_document();
             if task.is_null() || shared.tasks.contains_key(task) {
                 shared.last_request += 1;
-                let (id, is_watch) = (shared.last_request, matches!(ask, Ask::Watch { .. }));
+                let id = shared.last_request;
+                let is_watch = matches!(ask, Ask::Watch { .. });
                 self.working += usize::from(!is_watch);
                 shared.sent.insert(id, Sent { task, is_watch });
                 if is_watch {
@@ -233,10 +241,13 @@ impl Calls {
                 node.request(id, ask.request(), deadline, ask.bytes());
             }
         }
-        for SealWanted { task, user, seal } in shared.seals_wanted.drain(..) {
+        debug_assert!(self.working <= MAX_CONNECTION_IN_FLIGHT);
+        // 4. Fetch the seals. Their tasks continue in the next run.
+        for SealRequest { task, user, seal } in shared.seal_requests.drain(..) {
             seal.set(Some(node.seal(&user)));
             shared.ready.push_back(task);
         }
+        // 5. End the waits last, because step 3 may just have sent these watches.
         for task in std::mem::take(&mut shared.hurried) {
             shared
                 .abandoned
@@ -293,7 +304,7 @@ impl Calls {
         self.shared.borrow_mut().outputs.pop_front_if(|(of, _)| *of == id).map(|(_, output)| output)
     }
 
-    /// The server stops. The calls whose replies have arrived are answered, and the others end with
+    /// Ends all calls at shutdown. A call whose reply has arrived is answered, and the others get
     /// an error.
     pub fn stop(&mut self) {
         while self.poll_next() {}
@@ -302,27 +313,27 @@ impl Calls {
         self.drop_ended();
     }
 
-    /// Whether the node works for a call, or has accepted a stream that is still open. A call that
-    /// only waits for its client does not count.
+    /// Whether the node is processing a call's request, or has accepted a stream that is still
+    /// open. A call that only waits for its client does not count.
     #[must_use]
     pub fn is_busy(&self) -> bool {
         let shared = self.shared.borrow();
         !shared.sent.is_empty() || shared.calls.values().flatten().any(|call| call.is_served)
     }
 
-    /// Whether a request that is no watch is at the node.
+    /// Whether a request other than a watch is in flight.
     #[must_use]
     pub const fn has_requests(&self) -> bool {
         self.working > 0
     }
 
-    /// The number of requests at the node, watches included.
+    /// The number of requests in flight, including watches.
     #[must_use]
     pub fn requests_in_flight(&self) -> usize {
         self.shared.borrow().sent.len()
     }
 
-    /// Whether a login has failed. The node then accepts no other one on this connection.
+    /// Whether a login has failed. The node then accepts no other login on this connection.
     #[must_use]
     pub fn has_failed_login(&self) -> bool {
         self.shared.borrow().login.has_failed
@@ -335,7 +346,7 @@ impl Calls {
         shared.held_bytes + shared.counts.bytes() + shared.tasks.len() * TASK_BYTES
     }
 
-    /// The part of it in replies that no task has taken yet.
+    /// The memory of the replies that no task has taken yet. [`Calls::held_bytes`] includes it.
     #[must_use]
     pub fn reply_bytes(&self) -> usize {
         self.shared.borrow().reply_bytes
@@ -344,7 +355,7 @@ impl Calls {
 
 impl Drop for Calls {
     fn drop(&mut self) {
-        // The tasks refer to the shared state that holds them.
+        // The tasks and the shared state refer to each other, so the cycle must be broken.
         let tasks = std::mem::take(&mut self.shared.borrow_mut().tasks);
         drop(tasks);
     }

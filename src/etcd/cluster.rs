@@ -10,54 +10,49 @@ use crate::range::{Read, after, check_kept};
 use crate::{Code, ETCD_VERSION, Output, Status};
 use beachdb_base::txn::Txn;
 use beachdb_base::{NodeId, SequenceNumber, checksum};
+use beachdb_proto::documents::{self, Members, Stats};
 use beachdb_proto::{AdminRequest, Request};
-use serde_json::Value;
 
 const SERVING: i32 = 1;
 const NOT_SERVING: i32 = 2;
 
-fn number(value: &Value) -> u64 {
-    value.as_u64().unwrap_or_default()
-}
-
 pub(crate) async fn member_list(call: &Call, _: Empty) -> Result<MemberListResponse, Status> {
-    let members = call.document(Request::Members).await?;
+    let Members { members, .. } = call.document(Request::Members).await?;
     let scheme = if call.view().is_tls { "https" } else { "http" };
-    let urls = |address: &Value| {
-        address
-            .as_str()
-            .filter(|address| !address.is_empty())
-            .map(|address| format!("{scheme}://{address}"))
+    let urls = |address: &str| match address {
+        "" => Vec::new(),
+        _ => vec![format!("{scheme}://{address}")],
     };
-    let member = |member: &Value| Member {
-        id: number(&member["node"]),
-        name: format!("node{}", member["node"]),
-        peer_urls: urls(&member["peer_address"]).into_iter().collect(),
-        client_urls: urls(&member["client_address"]).into_iter().collect(),
-        is_learner: member["role"] == "learner",
+    let member = |member: &documents::Member| Member {
+        id: member.node,
+        name: format!("node{}", member.node),
+        peer_urls: urls(&member.peer_address),
+        client_urls: urls(&member.client_address),
+        is_learner: member.is_learner(),
     };
-    let members = members["members"].as_array().into_iter().flatten().map(member).collect();
+    let members = members.iter().map(member).collect();
     Ok(MemberListResponse { header: call.header(SequenceNumber::ZERO), members })
 }
 
 pub(crate) async fn status(call: &Call, _: Empty) -> Result<StatusResponse, Status> {
-    // A parsed document is large and is not counted, so none is kept across a wait.
-    let table_bytes = number(&call.document(Request::Stats).await?["engine"]["table_bytes"]);
-    let status = call.document(Request::Status).await?;
-    let db_size = (table_bytes + number(&status["memory"]["memtable_bytes"])) as i64;
+    // The memory of a parsed document is not counted, so the task keeps none across a wait.
+    let table_bytes = call.document::<Stats>(Request::Stats).await?.engine.table_bytes;
+    let status: documents::Status = call.document(Request::Status).await?;
+    let memtable_bytes = status.memory.as_ref().map_or(0, |memory| memory.memtable_bytes);
+    let db_size = (table_bytes.unwrap_or(0) + memtable_bytes) as i64;
     let mut errors = crate::alarm::errors(&status);
-    errors.extend(status["leader"].is_null().then(|| Status::NO_LEADER.message.into_owned()));
+    errors.extend(status.leader.is_none().then(|| Status::NO_LEADER.message.into_owned()));
     Ok(StatusResponse {
         header: call.last_header(),
         version: ETCD_VERSION.to_owned(),
         db_size,
-        leader: number(&status["leader"]),
-        raft_index: number(&status["commit"]),
-        raft_term: number(&status["term"]),
-        raft_applied_index: number(&status["applied"]),
+        leader: status.leader.unwrap_or(0),
+        raft_index: status.commit.unwrap_or(0),
+        raft_term: status.term.unwrap_or(0),
+        raft_applied_index: status.applied.unwrap_or(0),
         errors,
         db_size_in_use: db_size,
-        is_learner: status["role"] == "learner",
+        is_learner: status.role.as_deref() == Some("learner"),
     })
 }
 
@@ -106,7 +101,8 @@ pub(crate) async fn hash(call: &Call, request: HashKvRequest) -> Result<HashKvRe
     } else {
         call.view().last_seq
     };
-    let (mut read, mut hash) = (Read::all((Vec::new(), Some(Vec::new())), at), 0_u32);
+    let mut read = Read::all((Vec::new(), Some(Vec::new())), at);
+    let mut hash = 0_u32;
     loop {
         let (page, _) = read.page(call, true).await?;
         for entry in &page.entries {
@@ -126,9 +122,9 @@ pub(crate) async fn hash(call: &Call, request: HashKvRequest) -> Result<HashKvRe
     Ok(HashKvResponse { header: call.last_header(), hash, compact_revision })
 }
 
-/// Why the node is not healthy; `None` if it has a leader that confirms a read. A refusal for want
-/// of a login shows that it works.
-async fn illness(call: &Call) -> Option<&'static str> {
+/// Why the node is not healthy; `None` if a leader confirms a read. A node that refuses the read
+/// because the login is missing is healthy, too.
+async fn health_problem(call: &Call) -> Option<&'static str> {
     if !call.view().has_leader {
         return Some("RAFT NO LEADER");
     }
@@ -138,20 +134,23 @@ async fn illness(call: &Call) -> Option<&'static str> {
 
 pub(crate) async fn health(call: &Call, _: Empty) -> Result<HealthCheckResponse, Status> {
     Ok(HealthCheckResponse {
-        status: if illness(call).await.is_none() { SERVING } else { NOT_SERVING },
+        status: if health_problem(call).await.is_none() { SERVING } else { NOT_SERVING },
     })
 }
 
 pub(crate) async fn http_health(call: &Call, ignores_alarm: bool) -> Result<(), Status> {
-    let illness = illness(call)
+    let health_problem = health_problem(call)
         .await
         .or_else(|| (call.view().has_alarm && !ignores_alarm).then_some("ALARM NOSPACE"));
     let body = format!(
         "{{\"health\":\"{}\",\"reason\":\"{}\"}}",
-        illness.is_none(),
-        illness.unwrap_or_default()
+        health_problem.is_none(),
+        health_problem.unwrap_or_default()
     );
-    call.output(Output::Whole(illness.map_or(Code::Ok, |_| Code::Unavailable).http(), body.into()));
+    call.output(Output::Whole(
+        health_problem.map_or(Code::Ok, |_| Code::Unavailable).http(),
+        body.into(),
+    ));
     Ok(())
 }
 

@@ -1,8 +1,9 @@
 //! [`Codec`]: the two forms of a body.
 //!
 //! ```text
-//! gRPC   for each message: 00 = not compressed (1) | length (4) | protobuf
-//! JSON   a request: one object after the other; a stream of responses: {"result":…} and a newline for each
+//! gRPC   each message:           00 = not compressed (1) | length (4) | protobuf
+//! JSON   requests:               one object after the other
+//!        a stream of responses:  {"result":…} and a newline for each
 //! ```
 
 use crate::json::Json;
@@ -11,12 +12,12 @@ use crate::{Code, Status};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 const PREFIX_BYTES: usize = 5;
-/// Most JSON values of one compare or operation.
+/// The maximum number of JSON values in one compare or operation.
 const VALUES_PER_ITEM: usize = 16;
-/// Most JSON values of any message, whatever `--max-txn-ops` is.
+/// The maximum number of JSON values in a message, regardless of `--max-txn-ops`.
 const MAX_VALUES: usize = 100_000;
 
-/// See the module.
+/// The encoding of a call's requests and responses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Codec {
     /// Protobuf messages with a length before each.
@@ -25,8 +26,8 @@ pub enum Codec {
     Json,
 }
 
-/// What a message may contain. Both limits are checked before it is decoded, because two bytes
-/// encode an operation that takes hundreds in memory.
+/// The limits of a message. They are checked before it is decoded, because two bytes can encode an
+/// operation that takes hundreds of bytes in memory.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MessageLimits {
     /// In JSON, a message may have a third more, because of base64.
@@ -41,8 +42,7 @@ pub(crate) struct MessageLimits {
 #[derive(Debug, Default)]
 pub(crate) struct Input {
     bytes: BytesMut,
-    /// Of JSON: how far the first message has been searched for its end, so that no byte is looked
-    /// at twice.
+    /// The progress of the search for the end of the first JSON message. No byte is scanned twice.
     scan: JsonScan,
 }
 
@@ -122,7 +122,10 @@ impl Input {
                 b'"' => scan.in_string = !scan.in_string,
                 _ if scan.in_string => {}
                 b',' => scan.values += 1,
-                b'{' | b'[' => (scan.depth, scan.values) = (scan.depth + 1, scan.values + 1),
+                b'{' | b'[' => {
+                    scan.depth += 1;
+                    scan.values += 1;
+                }
                 b'}' | b']' if scan.depth > 1 => scan.depth -= 1,
                 b'}' | b']' => {
                     return Ok(Some(self.bytes.split_to(std::mem::take(scan).at).freeze()));
@@ -144,8 +147,9 @@ fn bad_request(why: impl std::fmt::Display) -> Status {
     Status::own(Code::InvalidArgument, format!("bad request: {why}"))
 }
 
-/// The number of compares and operations in an encoded transaction, nested ones included. `None` if
-/// it is malformed: prost would decode a list that overruns its parent before it notices this.
+/// The number of compares and operations in an encoded transaction, nested ones included. Returns
+/// `None` if the transaction is malformed. prost would notice that a list overruns its parent only
+/// after it has decoded the list.
 fn txn_items(mut bytes: &[u8], depth: usize) -> Option<usize> {
     use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
     /// prost refuses deeper messages.
@@ -183,7 +187,7 @@ impl Codec {
         }
     }
 
-    /// The bytes of one response. `in_stream`: the call may have several.
+    /// The bytes of one response. `in_stream` means that the call may have several responses.
     pub(crate) fn encode(self, message: &impl Message, in_stream: bool) -> Bytes {
         match self {
             Self::Grpc => {
@@ -204,11 +208,12 @@ impl Codec {
     }
 }
 
-/// The JSON form of an error. `in_stream`: it follows the head of a response that has status 200.
+/// The JSON form of an error. With `in_stream`, the error follows an HTTP head with status 200.
 pub(crate) fn error_json(status: &Status, in_stream: bool) -> Bytes {
     let mut message = String::new();
     status.message.to_string().write(&[], &mut message);
-    let (code, (http, text)) = (status.code as u8, status.code.http());
+    let code = status.code as u8;
+    let (http, text) = status.code.http();
     let json = if in_stream {
         format!(
             "{{\"error\":{{\"grpc_code\":{code},\"http_code\":{http},\"message\":{message},\"http_status\":\"{text}\"}}}}\n"

@@ -9,8 +9,8 @@
 //!
 //! Invariants:
 //! - A call succeeds only if one linearizable read has shown its key as the oldest one.
-//! - A call that ends while it waits tries to delete its key. If this fails, the key ends with its
-//!   lease.
+//! - A call that ends while it waits tries to delete its key. If this fails, the key is deleted
+//!   when its lease expires.
 //! - Such a call never deletes the oldest key, because another call with the same lease may have
 //!   succeeded.
 
@@ -20,7 +20,7 @@ use crate::messages::{
     LeaseGrantRequest, LockResponse, ProclaimRequest, QueueRequest, RangeRequest, ResponseHeader,
     UnlockRequest,
 };
-use crate::range::{self, BY_CREATE, DESCEND, Found, NO_ORDER, Read};
+use crate::range::{self, BY_CREATE, DESCEND, NO_ORDER, RangePage, Read};
 use crate::watch::{PROGRESS_MS, WAIT_MS};
 use crate::{Code, Status, kv, lease};
 use beachdb_base::batch::{WriteBatch, prefix_end};
@@ -112,7 +112,8 @@ async fn pause(call: &Call, status: Status) -> Result<(), Status> {
 
 /// Waits for the first change in `range` after the revision `after`, and returns its revision.
 async fn next_change(call: &Call, range: (Vec<u8>, Vec<u8>), after: i64) -> Result<i64, Status> {
-    let (range, mut from) = (Rc::new(range), SequenceNumber(after as u64).next());
+    let range = Rc::new(range);
+    let mut from = SequenceNumber(after as u64).next();
     let _held = call.hold(range.0.len() + range.1.len());
     let wait_ms = if call.needs_leader { PROGRESS_MS } else { WAIT_MS };
     loop {
@@ -149,7 +150,7 @@ async fn enqueue(
     let mut result = call.commit(txn, false).await?;
     let created = match result.succeeded {
         true => result.seq,
-        false => Found::of(result.ops.pop())?.entries.first().ok_or_else(unexpected)?.created,
+        false => RangePage::of(result.ops.pop())?.entries.first().ok_or_else(unexpected)?.created,
     };
     Ok(LeaderKey { name, key: key.into(), rev: created.0 as i64, lease })
 }
@@ -234,7 +235,7 @@ pub(crate) async fn resign(
     Ok(HeaderResponse { header: call.header(result.seq) })
 }
 
-/// The oldest key at the revision `at`; 0: now.
+/// The oldest key at the revision `at`, or at the current revision if `at` is 0.
 async fn leader_at(call: &Call, name: &[u8], at: i64) -> Result<LeaderResponse, Status> {
     let (key, at) = {
         let found =
@@ -260,10 +261,11 @@ pub(crate) async fn leader(call: &Call, request: QueueRequest) -> Result<LeaderR
 /// Sends every new leader and every new value. After a temporary error, it skips to the current
 /// leader.
 pub(crate) async fn observe(call: &Call) -> Result<(), Status> {
-    // A copy does not keep the memory of the whole message.
+    // The name is copied, because a slice would keep the whole message in memory.
     let name = call.message::<QueueRequest>().await?.unwrap_or_default().name.to_vec();
     let _held = call.hold(name.len());
-    let (mut at, mut sent) = (0, (0, 0));
+    let mut at = 0;
+    let mut sent = (0, 0);
     loop {
         call.room().await;
         let step = async {

@@ -1,12 +1,12 @@
 //! The changes of a range as etcd's events.
 //!
-//! An event may need the state before its revision: for `prev_kv`, and for the keys of a range that
-//! BeachDB's own protocol has deleted at once. Both are reads of the snapshot before the change.
-//! They can make the events much larger than the changes, so a batch may end early.
+//! Two kinds of events need the state before their revision: those with `prev_kv`, and those for a
+//! range delete of BeachDB's own protocol. Both read at the sequence number before the change.
+//! These reads can make the events much larger than the changes, so a batch may end early.
 
-use crate::call::{Call, Held};
+use crate::call::{Call, MemoryReservation};
 use crate::messages::{Event, KeyValue, WatchCreateRequest};
-use crate::range::{Found, Read, bound, check_memory, key_value, memory_bytes};
+use crate::range::{RangePage, Read, bound, check_memory, key_value, memory_bytes};
 use crate::{Code, Status};
 use beachdb_base::SequenceNumber;
 use beachdb_base::change::{Change, ChangeKind, Changes};
@@ -15,20 +15,20 @@ use beachdb_base::txn::{Entry, Txn};
 
 const PUT: i32 = 0;
 const DELETE: i32 = 1;
-/// A batch with more bytes gets no further revision.
+/// No further revision is added to a batch that exceeds this size.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Which events a watch wants.
+/// Selects the events of a watch, and whether they have `prev_kv`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Wanted {
+pub(crate) struct EventFilter {
     puts: bool,
     deletes: bool,
     prev_kv: bool,
 }
 
-impl Wanted {
+impl EventFilter {
     pub fn of(request: &WatchCreateRequest) -> Self {
-        // A filter has the number of the events that it leaves out.
+        // In etcd, a filter has the same number as the type of event that it omits.
         let [puts, deletes] = [PUT, DELETE].map(|kind| !request.filters.contains(&kind));
         Self { puts, deletes, prev_kv: request.prev_kv }
     }
@@ -42,50 +42,50 @@ fn deleted(key: bytes::Bytes, seq: SequenceNumber, prev_kv: Option<KeyValue>) ->
 /// The events of whole revisions.
 struct Batch<'a> {
     call: &'a Call,
-    wanted: Wanted,
+    filter: EventFilter,
     events: Vec<Event>,
     /// The revision of the first change. It is never left out, so that a watch advances.
     first: SequenceNumber,
     /// The last revision whose events are complete.
     through: SequenceNumber,
-    held: Held,
+    held: MemoryReservation,
 }
 
-/// The events of the changes, and the last revision that they cover. [`Status::COMPACTED`]: the
-/// events of the first change's revision can no longer be read, or they are too large. A client
-/// then reads the keys again.
+/// The events of the changes, and the last revision that they cover. Fails with
+/// [`Status::COMPACTED`] if the events of the first revision are too large or can no longer be
+/// read. A client then reads the keys again.
 pub(crate) async fn events(
     call: &Call,
     Changes { changes, through }: Changes,
-    wanted: Wanted,
+    filter: EventFilter,
 ) -> Result<(Vec<Event>, SequenceNumber), Status> {
     let first = changes.first().map_or(through, |change| change.seq);
     let held = call.hold(changes.iter().map(Change::size).sum());
     let mut batch =
-        Batch { call, wanted, events: Vec::with_capacity(changes.len()), first, through, held };
-    // The events that lack their `prev_kv`, and the reads of it.
+        Batch { call, filter, events: Vec::with_capacity(changes.len()), first, through, held };
+    // The positions of the events that lack their `prev_kv`, each with the read that fetches it.
     let mut lacking = Vec::new();
     for Change { seq, key, kind } in changes {
         let event = match kind {
             _ if seq > batch.through => break,
-            ChangeKind::Put { value, version, created, lease } if wanted.puts => {
+            ChangeKind::Put { value, version, created, lease } if filter.puts => {
                 let kv = key_value(Entry { key, value, version, created, modified: seq, lease });
                 Event { kind: PUT, kv: Some(kv), prev_kv: None }
             }
-            ChangeKind::Delete if wanted.deletes => deleted(key, seq, None),
-            // Its keys could use up the memory that the earlier events still need.
+            ChangeKind::Delete if filter.deletes => deleted(key, seq, None),
+            // The deleted keys could use up the memory that the earlier events still need.
             ChangeKind::DeleteRange { .. } if !lacking.is_empty() && seq > first => {
                 batch.end_before(seq)?;
                 break;
             }
-            ChangeKind::DeleteRange { end } if wanted.deletes => {
+            ChangeKind::DeleteRange { end } if filter.deletes => {
                 Box::pin(batch.add_deleted_range(seq, &key, &end)).await?;
                 continue;
             }
             _ => continue,
         };
         // Version 1 does not show that a key is new: BeachDB's own PUT resets the version.
-        if let Some(kv) = event.kv.as_ref().filter(|_| wanted.prev_kv) {
+        if let Some(kv) = event.kv.as_ref().filter(|_| filter.prev_kv) {
             lacking.push((batch.events.len(), Read::all((kv.key.to_vec(), None), seq.prev())));
         }
         batch.events.push(event);
@@ -132,7 +132,7 @@ impl Batch<'_> {
             return Ok(());
         }
         let keys = (start.to_vec(), Some(bound(end).unwrap_or_default()));
-        let read = Read { keys_only: !self.wanted.prev_kv, ..Read::all(keys, seq.prev()) };
+        let read = Read { keys_only: !self.filter.prev_kv, ..Read::all(keys, seq.prev()) };
         let found = match read.page(self.call, true).await {
             Ok((first, _)) => {
                 self.held.add(memory_bytes(&first.entries));
@@ -150,13 +150,13 @@ impl Batch<'_> {
             self.events.push(deleted(
                 entry.key.clone(),
                 seq,
-                self.wanted.prev_kv.then(|| key_value(entry)),
+                self.filter.prev_kv.then(|| key_value(entry)),
             ));
         }
         Ok(())
     }
 
-    /// Gives the events at these places their `prev_kv`.
+    /// Fills in `prev_kv` of the events at these positions.
     async fn add_previous(&mut self, mut lacking: &[(usize, Read)]) -> Result<(), Status> {
         let call = self.call;
         let mut most = MAX_TXN_READS.min(call.view().max_txn_ops);
@@ -178,7 +178,7 @@ impl Batch<'_> {
                     self.held.add(result.entry_bytes());
                     for ((at, _), found) in part.iter().zip(result.ops) {
                         let event = &mut self.events[*at];
-                        event.prev_kv = Found::of(Some(found))?.entries.pop().map(key_value);
+                        event.prev_kv = RangePage::of(Some(found))?.entries.pop().map(key_value);
                         // BeachDB's own protocol may delete a key that does not exist. etcd has no
                         // such event.
                         event.kv.take_if(|_| event.kind == DELETE && event.prev_kv.is_none());

@@ -9,12 +9,13 @@ use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE_NO_PAD
 use bytes::Bytes;
 use serde_json::Value;
 
-/// A value with a JSON form. `names` are those of an enum, by number; other types have none.
+/// A value with a JSON form. For an enum, `names` lists its variants by number. For other types, it
+/// is empty.
 pub trait Json: Default + PartialEq + Sized {
     /// Appends the JSON text.
     fn write(&self, names: &[&str], out: &mut String);
 
-    /// Reads a value. The error says what was expected.
+    /// Reads a value. The error describes the expected form.
     fn read(value: &Value, names: &[&str]) -> Result<Self, String>;
 }
 
@@ -31,7 +32,7 @@ pub fn read_field<T: Json>(object: &Value, name: &str, names: &[&str]) -> Result
     fn letters(name: &str) -> impl Iterator<Item = u8> {
         name.bytes().filter(|byte| *byte != b'_').map(|byte| byte.to_ascii_lowercase())
     }
-    // A spelling adds at most one underscore to each letter. An error repeats the key.
+    // An error quotes the key, so its length is limited to one underscore for each letter.
     let is_meant = |key: &str| key.len() <= 2 * name.len() && letters(key).eq(letters(name));
     match object.as_object().ok_or("expected an object")?.iter().find(|(key, _)| is_meant(key)) {
         None | Some((_, Value::Null)) => Ok(T::default()),

@@ -7,26 +7,26 @@
 //!  an empty range              ─▶ no operation
 //! ```
 
-use crate::call::{Ask, Call, Held, unexpected};
+use crate::call::{Ask, Call, MemoryReservation, unexpected};
 use crate::messages::{
     self, CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, HeaderResponse, KeyValue,
     PutRequest, PutResponse, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest,
     TxnResponse,
 };
-use crate::range::{self, Found, Read, key_value, keys, memory_bytes};
+use crate::range::{self, RangePage, Read, key_value, keys, memory_bytes};
 use crate::{Code, NodeView, Status};
 use beachdb_base::txn::{Compare, CompareIs, CompareTarget, OpResult, Txn, TxnOp, TxnResult};
 use beachdb_base::{LeaseId, SequenceNumber};
 use beachdb_proto::{AdminRequest, Request};
 
-/// A transaction with larger lists is refused while its connection holds too much memory.
+/// While a connection holds too much memory, it refuses transactions whose lists exceed this size.
 const FEW_OPS_BYTES: usize = 8 << 10;
 
 pub(crate) async fn put(call: &Call, request: PutRequest) -> Result<PutResponse, Status> {
     let mut txn = Txn::default();
     translate_put(&request, &mut txn.then_ops)?;
     let TxnResult { seq, ops, .. } = call.commit(txn, false).await?;
-    let previous = request.prev_kv.then(|| Found::of(ops.into_iter().next())).transpose()?;
+    let previous = request.prev_kv.then(|| RangePage::of(ops.into_iter().next())).transpose()?;
     let prev_kv = previous.and_then(|mut found| found.entries.pop()).map(key_value);
     Ok(PutResponse { header: change_header(call, seq), prev_kv })
 }
@@ -60,7 +60,8 @@ pub(crate) async fn txn(call: &Call, request: TxnRequest) -> Result<TxnResponse,
     }
     let result = call.commit(translate(&request)?, is_serializable(call, &request)).await?;
     held.add(result_bytes(&result));
-    let (seq, changes) = (result.seq, changes(&result));
+    let seq = result.seq;
+    let changes = changes(&result);
     let mut results = Results { call, seq, changed: 0, changes, held };
     let response = results.of_txn(&request, result).await?;
     let header = match results.changes {
@@ -70,8 +71,8 @@ pub(crate) async fn txn(call: &Call, request: TxnRequest) -> Result<TxnResponse,
     Ok(TxnResponse { header, ..response })
 }
 
-/// etcd's limit on the lists of a transaction. A nested one may have what the longest list around
-/// it leaves. Operations that do nothing count, too.
+/// Checks etcd's limit on the lists of a transaction. For a nested transaction, the limit is
+/// reduced by the length of its parent's longest list. Operations that do nothing count, too.
 fn check_lists(request: &TxnRequest, max_ops: usize) -> Result<(), Status> {
     let longest = request.compare.len().max(request.success.len()).max(request.failure.len());
     let left = max_ops.checked_sub(longest).ok_or(Status::TOO_MANY_OPS)?;
@@ -99,7 +100,7 @@ fn result_bytes(result: &TxnResult) -> usize {
     result.ops.iter().map(of_op).sum()
 }
 
-/// Whether it has reads, and only such that accept the state of any node.
+/// Whether the transaction has reads, and all of them accept stale data.
 fn is_serializable(call: &Call, request: &TxnRequest) -> bool {
     let mut ops = request.success.iter().chain(&request.failure).peekable();
     ops.peek().is_some()
@@ -123,7 +124,7 @@ fn translate(request: &TxnRequest) -> Result<Txn, Status> {
     Ok(txn)
 }
 
-/// `None`: the compare holds whatever the state is.
+/// Returns `None` if the compare always holds.
 fn translate_compare(compare: &messages::Compare) -> Result<Option<Compare>, Status> {
     let unknown = || Status::own(Code::InvalidArgument, "unknown result or target of a compare");
     let is = [CompareIs::Equal, CompareIs::Greater, CompareIs::Less, CompareIs::NotEqual];
@@ -157,9 +158,9 @@ fn translate_compare(compare: &messages::Compare) -> Result<Option<Compare>, Sta
     Ok((!holds).then(never))
 }
 
-/// The read of what a change replaces, if the client wants it.
-fn previous(wanted: bool, key: &[u8], range_end: &[u8]) -> Result<Option<Read>, Status> {
-    let keys = if wanted { keys(key, range_end)? } else { None };
+/// The read of the entries that a change replaces, if the client has set `prev_kv`.
+fn previous(prev_kv: bool, key: &[u8], range_end: &[u8]) -> Result<Option<Read>, Status> {
+    let keys = if prev_kv { keys(key, range_end)? } else { None };
     Ok(keys.map(|keys| Read::all(keys, SequenceNumber::ZERO)))
 }
 
@@ -186,7 +187,9 @@ fn translate_op(op: &RequestOp, ops: &mut Vec<TxnOp>) -> Result<(), Status> {
 
 fn translate_put(put: &PutRequest, ops: &mut Vec<TxnOp>) -> Result<(), Status> {
     ops.extend(previous(put.prev_kv, &put.key, &[])?.as_ref().map(Read::op));
-    let (key, value, lease) = (put.key.to_vec(), put.value.to_vec(), LeaseId(put.lease as u64));
+    let key = put.key.to_vec();
+    let value = put.value.to_vec();
+    let lease = LeaseId(put.lease as u64);
     ops.push(match (put.ignore_value, put.ignore_lease) {
         _ if key.is_empty() => return Err(Status::EMPTY_KEY),
         (true, _) if !value.is_empty() => return Err(Status::VALUE_PROVIDED),
@@ -216,15 +219,15 @@ fn changes(result: &TxnResult) -> usize {
 struct Results<'a> {
     call: &'a Call,
     seq: SequenceNumber,
-    /// The operations that have changed something: those so far, and all.
+    /// How many of the operations so far have changed something. `changes` is the total.
     changed: usize,
     changes: usize,
     /// The memory of the response. All ranges share one limit.
-    held: Held,
+    held: MemoryReservation,
 }
 
 impl Results<'_> {
-    /// The revision that an operation sees here.
+    /// The revision that the current operation sees.
     const fn revision(&self) -> SequenceNumber {
         if self.changed == 0 && self.changes > 0 { self.seq.prev() } else { self.seq }
     }
@@ -239,7 +242,8 @@ impl Results<'_> {
         request: &TxnRequest,
         result: TxnResult,
     ) -> Result<TxnResponse, Status> {
-        let (mut results, mut responses) = (result.ops.into_iter(), Vec::new());
+        let mut results = result.ops.into_iter();
+        let mut responses = Vec::new();
         for op in if result.succeeded { &request.success } else { &request.failure } {
             responses.push(self.of_op(op, &mut results).await?);
         }
@@ -250,7 +254,7 @@ impl Results<'_> {
         })
     }
 
-    /// Takes the results of the operations that [`translate_op`] has made of `op`.
+    /// Consumes the results of the operations into which [`translate_op`] has translated `op`.
     async fn of_op(
         &mut self,
         op: &RequestOp,
@@ -296,9 +300,9 @@ impl Results<'_> {
         &mut self,
         read: Option<Read>,
         results: &mut std::vec::IntoIter<OpResult>,
-    ) -> Result<Found, Status> {
-        let Some(read) = read else { return Ok(Found::default()) };
-        let found = Found::of(results.next())?;
+    ) -> Result<RangePage, Status> {
+        let Some(read) = read else { return Ok(RangePage::default()) };
+        let found = RangePage::of(results.next())?;
         if !read.lacks(&found) {
             return Ok(found);
         }

@@ -21,7 +21,7 @@ const fn ask(request: LeaseRequest<'static>) -> Ask {
     Ask::Other(Request::Lease(request))
 }
 
-/// Rounded down, so that no client counts on more time than there is.
+/// Rounds down, so that no client overestimates its lease.
 const fn seconds(ms: u64) -> i64 {
     (ms / 1_000) as i64
 }
@@ -41,7 +41,8 @@ pub(crate) async fn grant(
     if request.ttl > seconds(MAX_LEASE_TTL_MS) {
         return Err(Status::TTL_TOO_LARGE);
     }
-    let (id, ttl_ms) = (LeaseId(request.id as u64), request.ttl.max(0) as u64 * 1_000);
+    let id = LeaseId(request.id as u64);
+    let ttl_ms = request.ttl.max(0) as u64 * 1_000;
     let reply = leases(call, ask(LeaseRequest::Grant { id, ttl_ms })).await?;
     Ok(response(call, &reply, reply.leases.first().ok_or_else(unexpected)?))
 }
@@ -108,7 +109,8 @@ pub(crate) async fn list(call: &Call, _: Empty) -> Result<LeaseLeasesResponse, S
 
 /// All leases that the user may see.
 pub(crate) async fn all(call: &Call) -> Result<LeaseReply, Status> {
-    let (mut all, mut held) = (Vec::<LeaseInfo>::new(), call.hold(0));
+    let mut all = Vec::<LeaseInfo>::new();
+    let mut held = call.hold(0);
     loop {
         let after = all.last().map_or(LeaseId::ZERO, |last| last.id);
         let page = leases(call, ask(LeaseRequest::List { after })).await?;

@@ -1,17 +1,17 @@
-//! L3: version 3 of etcd's API as a client of the node. No I/O, no clock: the server brings bytes
-//! and the time.
+//! L3: version 3 of etcd's API as a client of the node. It does no I/O and reads no clock, because
+//! the server supplies the bytes and the time.
 //!
 //! ```text
-//!  HTTP/2 or HTTP/1.1 ─▶ route ─▶ Calls ─▶ a task for each call ─▶ requests of BeachDB's protocol ─▶ node
-//!                                   ▲                                                                │
-//!  Output ◀─────────────────────────┴─────────────────────────── replies ◀───────────────────────────┘
+//!  HTTP/2 or HTTP/1.1 ─▶ route ─▶ Calls ─▶ a task for each call ─▶ BeachDB's requests ─▶ node
+//!                                   ▲                                                     │
+//!  Output ◀─────────────────────────┴───────────────────── replies ◀──────────────────────┘
 //! ```
 //!
 //! | module | what |
 //! |---|---|
 //! | [`messages`] | etcd's messages, as protobuf and as JSON |
 //! | `json` | the JSON form of a field |
-//! | `route` | which call an HTTP request is, and whether it may be made |
+//! | `route` | maps an HTTP request to a call, or refuses it |
 //! | `codec` | where the messages of a body begin and end |
 //! | `status` | etcd's errors |
 //! | `calls` | [`Calls`]: the calls of one connection, and their tasks |

@@ -19,21 +19,21 @@ use beachdb_base::txn::Txn;
 pub(crate) struct Login {
     /// The credentials that the node is checking or has accepted.
     credentials: Option<Credentials>,
-    /// The last token with which it has succeeded.
+    /// The token of the last successful login.
     token: Option<String>,
     has_succeeded: bool,
     pub has_failed: bool,
 }
 
 impl Login {
-    /// Whether the node takes the requests of this connection for those of a user with a token.
+    /// Whether the connection is bound to a user who logs in with a token.
     pub const fn is_bound(&self) -> bool {
         self.credentials.is_some()
     }
 }
 
-/// Logs the connection in, unless that has happened. `is_proven`: a valid token has shown that the
-/// client does not guess.
+/// Logs the connection in, unless it is logged in already. `is_proven` means that the client has a
+/// valid token, so it is not guessing a password.
 async fn log_in(call: &Call, credentials: Credentials, is_proven: bool) -> Result<(), Status> {
     if *call.shared().login.credentials.get_or_insert_with(|| credentials.clone()) != credentials {
         // The client opens a new connection, and logs in there.
@@ -99,7 +99,7 @@ pub(crate) async fn authenticate(
         match call.commit(Txn::default(), false).await {
             _ if call.view().requires_login => {}
             Ok(_) => return Err(Status::AUTH_NOT_ENABLED),
-            // The node cannot tell whether logins are required. After `AUTH_NOT_ENABLED`, the
+            // The node does not know whether logins are required. After `AUTH_NOT_ENABLED`, the
             // client would continue without a login.
             Err(status) => return Err(Status { code: Code::Unavailable, ..status }),
         }

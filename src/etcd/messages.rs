@@ -51,7 +51,7 @@ macro_rules! messages {
 }
 
 messages! {
-    /// What every response begins with.
+    /// The header of every response.
     ResponseHeader {
         [uint64, tag = "1"] cluster_id: u64,
         [uint64, tag = "2"] member_id: u64,
@@ -128,14 +128,14 @@ messages! {
         [int64, tag = "2"] deleted: i64,
         [message, repeated, tag = "3"] prev_kvs: Vec<KeyValue>,
     }
-    /// One operation of a transaction: one of these.
+    /// One operation of a transaction. Exactly one field is set.
     RequestOp {
         [message, optional, tag = "1"] request_range: Option<RangeRequest>,
         [message, optional, tag = "2"] request_put: Option<PutRequest>,
         [message, optional, tag = "3"] request_delete_range: Option<DeleteRangeRequest>,
         [message, optional, tag = "4"] request_txn: Option<TxnRequest>,
     }
-    /// The result of one operation: one of these.
+    /// The result of one operation. Exactly one field is set.
     ResponseOp {
         [message, optional, tag = "1"] response_range: Option<RangeResponse>,
         [message, optional, tag = "2"] response_put: Option<PutResponse>,
@@ -171,7 +171,7 @@ messages! {
         [int64, tag = "1"] revision: i64,
         [bool, tag = "2"] physical: bool,
     }
-    /// One request of a stream of watches: one of these.
+    /// One request of a stream of watches. Exactly one field is set.
     WatchRequest {
         [message, optional, tag = "1"] create_request: Option<WatchCreateRequest>,
         [message, optional, tag = "2"] cancel_request: Option<WatchCancelRequest>,
@@ -280,7 +280,7 @@ messages! {
     HashKvRequest {
         [int64, tag = "1"] revision: i64,
     }
-    /// Their result.
+    /// The result of Maintenance.HashKV and Maintenance.Hash.
     HashKvResponse {
         [message, optional, tag = "1"] header: Option<ResponseHeader>,
         [uint32, tag = "2"] hash: u32,
@@ -292,7 +292,7 @@ messages! {
         [uint64, tag = "2"] remaining_bytes: u64,
         [bytes = "bytes", tag = "3"] blob: Bytes,
     }
-    /// A lease in this file.
+    /// A lease in the file of Maintenance.Snapshot.
     StoredLease {
         [int64, tag = "1"] id: i64,
         [int64, tag = "2"] ttl: i64,
@@ -409,7 +409,7 @@ messages! {
         [message, optional, tag = "1"] leader: Option<LeaderKey>,
         [bytes = "bytes", tag = "2"] value: Bytes,
     }
-    /// The result of Election.Leader, and one of Election.Observe.
+    /// The result of Election.Leader, and each response of Election.Observe.
     LeaderResponse {
         [message, optional, tag = "1"] header: Option<ResponseHeader>,
         [message, optional, tag = "2"] kv: Option<KeyValue>,

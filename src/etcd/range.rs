@@ -3,7 +3,7 @@
 //! One read of the node returns one page. A longer range is continued at the same revision. etcd
 //! sorts and filters the whole range before it applies the limit, and so does this module.
 
-use crate::call::{Call, Held, unexpected};
+use crate::call::{Call, MemoryReservation, unexpected};
 use crate::messages::{KeyValue, RangeRequest, RangeResponse};
 use crate::watch::FIRST_CHANGE;
 use crate::{Code, Status};
@@ -13,12 +13,12 @@ use beachdb_base::limits::MAX_KEY_BYTES;
 use beachdb_base::txn::{Entry, OpResult, Txn, TxnOp};
 use std::collections::VecDeque;
 
-/// Most bytes that one response collects. gRPC sends the length of a response first, so all of it
+/// The maximum size of one response. gRPC sends the length of a response first, so all of it
 /// is in memory at once.
 const MAX_RANGE_BYTES: usize = 64 << 20;
 /// The memory of an entry in a response, besides its bytes in a reply.
 const ENTRY_BYTES: usize = 96;
-/// Paged lists whose counts are remembered.
+/// The number of paged lists whose counts are cached.
 const CACHED_COUNTS: usize = 16;
 
 pub(crate) const NO_ORDER: i32 = 0;
@@ -29,8 +29,7 @@ pub(crate) const BY_CREATE: i32 = 2;
 const BY_MOD: i32 = 3;
 const BY_VALUE: i32 = 4;
 
-/// The keys of a request in the terms of a transaction: a key, or a range whose end is empty if it
-/// has none.
+/// A single key, or the start and the end of a range. An empty end means that the range has no end.
 pub(crate) type Keys = (Vec<u8>, Option<Vec<u8>>);
 
 /// The keys that etcd's `key` and `range_end` name; `None` if the range is empty.
@@ -67,26 +66,26 @@ pub(crate) fn key_value(entry: Entry) -> KeyValue {
     }
 }
 
-/// A read of a range, as far as it is needed.
+/// The read of a range that a request needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Read {
     pub keys: Keys,
-    /// Most entries; `usize::MAX`: all.
-    pub wanted: usize,
+    /// The maximum number of entries, or `usize::MAX` for all.
+    pub limit: usize,
     pub keys_only: bool,
     pub count: bool,
     pub snapshot: SequenceNumber,
 }
 
-/// What a read has found so far.
+/// The entries that a read has returned. [`Read::complete`] appends further pages.
 #[derive(Default)]
-pub(crate) struct Found {
+pub(crate) struct RangePage {
     pub entries: Vec<Entry>,
     pub more: bool,
     pub count: Option<u64>,
 }
 
-impl Found {
+impl RangePage {
     pub fn of(result: Option<OpResult>) -> Result<Self, Status> {
         match result {
             Some(OpResult::Read { entries, more, count }) => Ok(Self { entries, more, count }),
@@ -103,7 +102,7 @@ pub(crate) fn memory_bytes(entries: &[Entry]) -> usize {
 impl Read {
     /// All entries of these keys, with their values.
     pub const fn all(keys: Keys, snapshot: SequenceNumber) -> Self {
-        Self { keys, wanted: usize::MAX, keys_only: false, count: false, snapshot }
+        Self { keys, limit: usize::MAX, keys_only: false, count: false, snapshot }
     }
 
     /// The read that a request needs; `None` if its range is empty.
@@ -114,7 +113,7 @@ impl Read {
         {
             return Err(Status::BAD_SORT);
         }
-        let wanted = match request.limit {
+        let limit = match request.limit {
             _ if request.count_only => 1,
             limit if limit > 0 && !is_filtered(request) && !is_sorted(request) => limit as usize,
             _ => usize::MAX,
@@ -122,15 +121,15 @@ impl Read {
         let keys_only = request.count_only || request.keys_only && request.sort_target != BY_VALUE;
         let snapshot = SequenceNumber(request.revision.max(0) as u64);
         // A read of all entries needs no count.
-        Ok(keys.map(|keys| Self { keys, wanted, keys_only, count: wanted != usize::MAX, snapshot }))
+        Ok(keys.map(|keys| Self { keys, limit, keys_only, count: limit != usize::MAX, snapshot }))
     }
 
     pub fn op(&self) -> TxnOp {
-        let Self { keys: (start, end), wanted, keys_only, count, snapshot } = self.clone();
+        let Self { keys: (start, end), limit, keys_only, count, snapshot } = self.clone();
         TxnOp::Read {
             start,
             end,
-            limit: u32::try_from(wanted).unwrap_or(0),
+            limit: u32::try_from(limit).unwrap_or(0),
             keys_only,
             count,
             snapshot,
@@ -142,43 +141,43 @@ impl Read {
         &self,
         call: &Call,
         is_stale: bool,
-    ) -> Result<(Found, SequenceNumber), Status> {
+    ) -> Result<(RangePage, SequenceNumber), Status> {
         let mut result =
             call.commit(Txn { then_ops: vec![self.op()], ..Txn::default() }, is_stale).await?;
-        Ok((Found::of(result.ops.pop())?, result.seq))
+        Ok((RangePage::of(result.ops.pop())?, result.seq))
     }
 
-    /// Whether `found` is less than the read wants.
-    pub const fn lacks(&self, found: &Found) -> bool {
-        found.more && found.entries.len() < self.wanted
+    /// Whether the read needs a further page after `found`.
+    pub const fn lacks(&self, found: &RangePage) -> bool {
+        found.more && found.entries.len() < self.limit
     }
 
-    /// Adds the further pages to the first one, which showed the state at `seq` unless the read
-    /// names a snapshot. A read with a limit ends early if it needs too much memory.
+    /// Appends the remaining pages to the first one. They are read at `seq`, unless the read has
+    /// its own sequence number. A read with a limit ends early if it needs too much memory.
     ///
-    /// `held` is the memory of the whole response, with the first page. The further pages are
-    /// added.
+    /// `held` counts the memory of the whole response. It already includes the first page, and this
+    /// function adds the others.
     pub async fn complete(
         mut self,
         call: &Call,
-        mut found: Found,
+        mut found: RangePage,
         seq: SequenceNumber,
-        held: &mut Held,
-    ) -> Result<Found, Status> {
+        held: &mut MemoryReservation,
+    ) -> Result<RangePage, Status> {
         if self.snapshot == SequenceNumber::ZERO {
             self.snapshot = seq;
         }
         while self.lacks(&found) {
             match check_memory(call, held.add(0)) {
                 // A client that reads in pages continues after the last key.
-                Err(_) if self.wanted != usize::MAX => break,
+                Err(_) if self.limit != usize::MAX => break,
                 result => result?,
             }
             let start = after(found.entries.last().ok_or_else(unexpected)?);
-            let wanted = self.wanted - found.entries.len();
+            let limit = self.limit - found.entries.len();
             let next =
-                Self { keys: (start, self.keys.1.clone()), wanted, count: false, ..self.clone() };
-            // This node has applied the snapshot, so the leader has nothing to add.
+                Self { keys: (start, self.keys.1.clone()), limit, count: false, ..self.clone() };
+            // This node has applied the revision, so a stale read is exact.
             let (page, _) = next.page(call, true).await?;
             held.add(memory_bytes(&page.entries));
             found.entries.extend(page.entries);
@@ -189,8 +188,8 @@ impl Read {
 }
 
 /// Fails if a task that has collected `bytes` for one response must stop.
-/// [`Status::TOO_MANY_REQUESTS`]: the other calls of its connection hold most of the memory, so a
-/// retry may succeed.
+/// The error is [`Status::TOO_MANY_REQUESTS`] if other calls of the connection hold most of the
+/// memory, because a retry may then succeed.
 pub(crate) fn check_memory(call: &Call, bytes: usize) -> Result<(), Status> {
     let most = call.view().max_held_bytes;
     if bytes <= MAX_RANGE_BYTES && call.shared().held_bytes <= most {
@@ -219,13 +218,13 @@ const fn is_filtered(request: &RangeRequest) -> bool {
         || request.max_create_revision != 0
 }
 
-/// Whether the order is another than that of ascending keys.
+/// Whether the request asks for an order other than ascending keys.
 const fn is_sorted(request: &RangeRequest) -> bool {
     request.sort_target != BY_KEY || request.sort_order == DESCEND
 }
 
 /// The response to a request whose read is complete, without a header.
-pub(crate) fn response(request: &RangeRequest, found: Found) -> RangeResponse {
+pub(crate) fn response(request: &RangeRequest, found: RangePage) -> RangeResponse {
     let count = found.count.unwrap_or(found.entries.len() as u64) as i64;
     if request.count_only {
         return RangeResponse { count, ..RangeResponse::default() };
@@ -262,8 +261,8 @@ pub(crate) fn response(request: &RangeRequest, found: Found) -> RangeResponse {
     RangeResponse { header: None, kvs, more, count }
 }
 
-/// How many keys the rest of recent paged lists has. Each page reports this number, and counting
-/// again would make a list quadratic.
+/// The number of remaining keys of each recent paged list. Each page reports this number, and
+/// counting again would make a list quadratic.
 #[derive(Default)]
 pub(crate) struct CountCache(VecDeque<((Keys, SequenceNumber), u64)>);
 
@@ -288,7 +287,8 @@ impl CountCache {
     }
 }
 
-/// The node lets a stale read see one compacted revision, which only watches may use.
+/// Refuses a compacted revision. The node would serve a stale read at the last compacted revision,
+/// but only watches may use it.
 pub(crate) fn check_kept(call: &Call, revision: i64) -> Result<(), Status> {
     if (1..call.view().oldest_seq.0 as i64).contains(&revision) {
         Err(Status::COMPACTED)
@@ -311,8 +311,8 @@ pub(crate) async fn range(call: &Call, request: RangeRequest) -> Result<RangeRes
         Err(status) if status == Status::COMPACTED && call.view().floor == Some(FIRST_CHANGE) => {
             read.page(call, true).await?
         }
-        // `etcdctl endpoint health` reads this key, which a split has moved. It takes a denial for
-        // health, so the quorum is checked first.
+        // `etcdctl endpoint health` reads this key, which a split has moved. It treats a denial as
+        // healthy, so the quorum is checked first.
         Err(status)
             if status.code == Code::FailedPrecondition
                 && read.keys == (b"health".to_vec(), None) =>
@@ -323,7 +323,8 @@ pub(crate) async fn range(call: &Call, request: RangeRequest) -> Result<RangeRes
         result => result?,
     };
     found.count = found.count.or(known);
-    let (end, at) = (read.keys.1.clone(), if request.revision > 0 { read.snapshot } else { seq });
+    let end = read.keys.1.clone();
+    let at = if request.revision > 0 { read.snapshot } else { seq };
     let mut held = call.hold(memory_bytes(&found.entries));
     let found = read.complete(call, found, seq, &mut held).await?;
     if let (true, Some(count), Some(last)) = (found.more, found.count, found.entries.last()) {

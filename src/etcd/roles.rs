@@ -7,12 +7,12 @@ use crate::messages::{
     RoleRequest, RoleRevokePermissionRequest, RolesResponse, UserGrantRoleRequest,
     UserRevokeRoleRequest,
 };
-use crate::users::{self, existing, items, names};
+use crate::users::{self, existing};
 use crate::{Code, Status};
 use beachdb_base::access::{ADMIN_ROLE, AccessChange, Rights, RoleChange, RoleStep};
 use beachdb_base::region::KeyRange;
+use beachdb_proto::documents::{self, Users};
 use beachdb_proto::{Request, text};
-use serde_json::Value;
 
 /// The rights of etcd's types of permissions, by number.
 const RIGHTS: [Rights; 3] = [
@@ -50,11 +50,11 @@ fn range(key: &[u8], range_end: &[u8]) -> KeyRange {
     KeyRange { start: start.to_vec(), end: end.to_vec() }
 }
 
-/// A permission of the node's document, in the form in which a client has granted it.
-fn permission(found: &Value) -> Option<Permission> {
-    let bound = |name: &str| text::unescape(found[name].as_str()?.as_bytes()).ok();
-    let (start, end) = (bound("start")?, bound("end")?);
-    let rights = Rights { read: found["read"] == true, write: found["write"] == true };
+/// Converts a permission of USERS back to the form in which a client has granted it.
+fn permission(stored: &documents::Permission) -> Option<Permission> {
+    let start = text::unescape(stored.start.as_bytes()).ok()?;
+    let end = text::unescape(stored.end.as_bytes()).ok()?;
+    let rights = Rights { read: stored.read, write: stored.write };
     let range_end = match end.strip_prefix(&start[..]) {
         Some(b"\0") => Vec::new(),
         _ if end.is_empty() => EDGE.to_vec(),
@@ -114,18 +114,15 @@ pub(crate) async fn revoke(
 }
 
 pub(crate) async fn get(call: &Call, request: RoleRequest) -> Result<RoleGetResponse, Status> {
-    let all = call.current_document(Request::Users).await?;
-    let role = items(&all["roles"])
-        .find(|role| role["name"] == request.role)
-        .ok_or(Status::ROLE_NOT_FOUND)?;
-    let perm = items(&role["permissions"])
-        .map(permission)
-        .collect::<Option<_>>()
-        .ok_or_else(unexpected)?;
+    let Users { roles, .. } = call.current_document(Request::Users).await?;
+    let role = roles.iter().find(|role| role.name == request.role).ok_or(Status::ROLE_NOT_FOUND)?;
+    let perm =
+        role.permissions.iter().map(permission).collect::<Option<_>>().ok_or_else(unexpected)?;
     Ok(RoleGetResponse { header: call.last_header(), perm })
 }
 
 pub(crate) async fn list(call: &Call, _: Empty) -> Result<RolesResponse, Status> {
-    let roles = names(&call.current_document(Request::Users).await?["roles"]);
+    let Users { roles, .. } = call.current_document(Request::Users).await?;
+    let roles = roles.into_iter().map(|role| role.name).collect();
     Ok(RolesResponse { header: call.last_header(), roles })
 }

@@ -1,9 +1,9 @@
-//! [`route`]: which call an HTTP request is, and whether it may be made.
+//! [`route`]: maps an HTTP request to a call, or refuses it.
 //!
-//! A web page must not reach a database on the machine of its reader. Browsers send `Origin` with
-//! every POST, so such requests are refused. A page can also make its own name resolve to this
-//! machine. Without TLS and logins, a JSON request must therefore name the server in a way that no
-//! page controls.
+//! A web page must not reach a database on the machine that runs the browser. Browsers send
+//! `Origin` with every POST, so such requests are refused. A page can also make its own name
+//! resolve to this machine. Without TLS and logins, a JSON request must therefore name the server
+//! in a way that no page controls.
 
 use crate::{Code, Codec};
 use beachdb_base::limits::{DEFAULT_DEADLINE_MS, MAX_DEADLINE_MS};
@@ -82,7 +82,7 @@ methods! {
     Health "/grpc.health.v1.Health/Check";
 }
 
-/// The beginnings of JSON paths.
+/// The prefixes of JSON paths.
 const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
 
 impl Method {
@@ -115,7 +115,7 @@ pub trait Head {
     fn header(&self, name: &str) -> Option<&str>;
 }
 
-/// A call that begins.
+/// The parameters of a new call, from the head of its HTTP request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Opening {
     pub(crate) method: Method,
@@ -127,7 +127,7 @@ pub struct Opening {
     pub(crate) needs_leader: bool,
 }
 
-/// An HTTP request that is no call.
+/// The response to an HTTP request that is not a valid call.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Refusal {
     /// The status of the response, and its text.
@@ -143,8 +143,8 @@ pub fn is_etcd_path(target: &str) -> bool {
     matches!(path, "/version" | "/health") || PREFIXES.iter().any(|prefix| path.starts_with(prefix))
 }
 
-/// The call that a request makes. `accepts_name`: whether a JSON request may call the server by
-/// this host name.
+/// The call that a request makes. `accepts_name` decides whether a JSON request may address the
+/// server by a host name.
 pub fn route(
     head: &impl Head,
     accepts_name: impl FnOnce(&str) -> bool,
@@ -159,7 +159,7 @@ pub fn route(
     let is_grpc =
         head.header("content-type").is_some_and(|kind| kind.starts_with("application/grpc"));
     let codec = if is_grpc { Codec::Grpc } else { Codec::Json };
-    let (method, wanted) = match head.path() {
+    let (method, http_method) = match head.path() {
         path if is_grpc => (Method::find(codec, path), "POST"),
         "/version" => (Method::Version, "GET"),
         "/health" => {
@@ -172,13 +172,13 @@ pub fn route(
         },
     };
     if method == Method::Unknown && !is_grpc {
-        return refuse(Code::NotFound.http(), "Not Found\n");
+        return refuse(Code::NotFound.http(), "Not RangePage\n");
     }
-    if head.method() != wanted {
+    if head.method() != http_method {
         return refuse((405, "Method Not Allowed"), "Method Not Allowed\n");
     }
     let name = || head.header("host").and_then(host_name);
-    if !is_grpc && wanted == "POST" && name().is_some_and(|name| !accepts_name(name)) {
+    if !is_grpc && http_method == "POST" && name().is_some_and(|name| !accepts_name(name)) {
         return refuse(
             (421, "Misdirected Request"),
             "Without TLS or logins, the Host header must be an IP address, localhost, or the name in --advertise.\n",

@@ -14,7 +14,7 @@
 //! compacted. Clients see only the `KeyValue`, which has the true revisions.
 
 use crate::bolt::BoltWriter;
-use crate::call::{Ask, Call, Held};
+use crate::call::{Ask, Call, MemoryReservation};
 use crate::messages::{SnapshotResponse, StoredLease};
 use crate::range::{Read, after, key_value};
 use crate::{Code, Status, lease, watch};
@@ -27,12 +27,12 @@ use ring::digest::{Context, SHA256};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// Most bytes of the file in one response.
+/// The maximum number of the file's bytes in one response.
 const BLOB_BYTES: usize = 32 << 10;
-/// The TTL of a lease that has ended after the snapshot's revision. Its keys expire soon after a
-/// restore.
+/// The TTL of a lease that has expired or was revoked since the snapshot's revision. Its keys
+/// expire soon after a restore.
 const ENDED_TTL_S: i64 = 1;
-/// The memory of one lease in [`Snapshot::leases`], about.
+/// The approximate memory of one lease in [`Snapshot::leases`].
 const LEASE_BYTES: usize = 32;
 
 struct Snapshot<'a> {
@@ -40,7 +40,7 @@ struct Snapshot<'a> {
     revision: SequenceNumber,
     /// The TTL of each lease.
     leases: BTreeMap<u64, i64>,
-    held: Held,
+    held: MemoryReservation,
 }
 
 /// The client's copy of the file.
@@ -64,6 +64,7 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
     for lease in lease::all(call).await?.leases {
         snapshot.add_lease(lease.id.0, lease.ttl_ms.div_ceil(1_000) as i64);
     }
+    // The file begins with its length, so a first pass only counts the bytes.
     let file_bytes = snapshot.write(None).await?;
     let mut download = Download { remaining_bytes: file_bytes, hash: Context::new(&SHA256) };
     if snapshot.write(Some(&mut download)).await? != file_bytes {
@@ -82,13 +83,13 @@ impl Snapshot<'_> {
         });
     }
 
-    /// Returns the length of the database. Without a download, it only counts.
+    /// Writes the database and returns its length. Without a download, the bytes are discarded.
     async fn write(&mut self, mut download: Option<&mut Download>) -> Result<u64, Status> {
         let mut file = BoltWriter::new(download.as_ref().map_or(0, |to| to.remaining_bytes));
         let mut read = Read::all((Vec::new(), Some(Vec::new())), self.revision);
         let mut position = 0;
         loop {
-            // This node has applied the revision, so the leader has nothing to add.
+            // This node has applied the revision, so a stale read is exact.
             let page = match read.page(self.call, true).await {
                 Err(status) if [Status::TOO_MANY_REQUESTS, Status::TIMED_OUT].contains(&status) => {
                     self.call.sleep().await;
@@ -97,7 +98,7 @@ impl Snapshot<'_> {
                 result => result?.0,
             };
             let next = page.entries.last().filter(|_| page.more).map(after);
-            // The writer may keep the last value.
+            // The writer may keep the last value, so the page is counted until it is sent.
             let _page = self.call.hold(page.entries.iter().map(Entry::reply_bytes).sum());
             for entry in page.entries {
                 if entry.lease.0 != 0 {
@@ -136,7 +137,8 @@ impl Snapshot<'_> {
             let blob = output.split_to(output.len().min(BLOB_BYTES));
             hash.update(&blob);
             *remaining_bytes = remaining_bytes.saturating_sub(blob.len() as u64);
-            let (header, remaining_bytes) = (self.call.header(self.revision), *remaining_bytes);
+            let header = self.call.header(self.revision);
+            let remaining_bytes = *remaining_bytes;
             self.call.send(&SnapshotResponse { header, remaining_bytes, blob });
             self.call.room().await;
         }

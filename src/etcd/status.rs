@@ -1,4 +1,6 @@
-//! [`Status`]: how a call ends. Clients compare the whole message of an error, so those of etcd are exact.
+//! [`Status`]: how a call ends.
+//!
+//! Clients compare the whole message of an error, so the messages match etcd's exactly.
 
 use beachdb_base::access::AccessRefusal;
 use beachdb_base::batch::BatchError;
@@ -12,7 +14,7 @@ pub enum Code {
     Ok = 0,
     /// An error of a lock or an election.
     Unknown = 2,
-    /// The request is wrong, whatever the state is.
+    /// The request is invalid in every state.
     InvalidArgument = 3,
     /// The lease does not exist.
     NotFound = 5,
@@ -45,7 +47,7 @@ impl Code {
             }
             Self::Unauthenticated => (401, "Unauthorized"),
             Self::PermissionDenied => (403, "Forbidden"),
-            Self::NotFound => (404, "Not Found"),
+            Self::NotFound => (404, "Not RangePage"),
             Self::ResourceExhausted => (429, "Too Many Requests"),
             Self::Unknown | Self::Internal => (500, "Internal Server Error"),
             Self::Unimplemented => (501, "Not Implemented"),
@@ -54,7 +56,7 @@ impl Code {
     }
 }
 
-/// See the module.
+/// The outcome of a call: a gRPC code and a message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Status {
     /// Its code.
@@ -120,7 +122,7 @@ impl Status {
         Self { code, message: format!("beachdb: {message}").into() }
     }
 
-    /// The message as the trailer `grpc-message` has it.
+    /// The message, encoded for the trailer `grpc-message`.
     #[must_use]
     pub fn percent_encoded(&self) -> String {
         let encoded = |byte: u8| match byte {
@@ -145,7 +147,7 @@ impl From<BatchError> for Status {
     }
 }
 
-/// The refusals of changes of access for which etcd has an error.
+/// The refused changes of users and roles for which etcd has its own error.
 const ACCESS_ERRORS: [(AccessRefusal, Status); 7] = [
     (AccessRefusal::UserExists, Status::USER_EXISTS),
     (AccessRefusal::NoUser, Status::USER_NOT_FOUND),

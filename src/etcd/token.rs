@@ -19,7 +19,7 @@ const LIFETIME_S: u64 = 3_600;
 /// A password that never matches, because valid passwords are UTF-8.
 const NO_PASSWORD: &[u8] = b"\xff";
 
-/// What the node contributes to the tokens of one user.
+/// The node's inputs for creating and checking the tokens of one user.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Seal {
     /// The verifier of the user's password.
@@ -38,7 +38,7 @@ pub(crate) struct Credentials {
 }
 
 impl Credentials {
-    /// `None` if no user can have them.
+    /// Returns `None` if the name or the password is invalid.
     pub fn new(user: &[u8], password: &[u8]) -> Option<Self> {
         let is_valid = (1..=MAX_USER_NAME_BYTES).contains(&user.len())
             && user.iter().all(u8::is_ascii_graphic)
@@ -47,7 +47,7 @@ impl Credentials {
         Some(Self { user, password: password.to_vec() })
     }
 
-    /// Whether they come from a [`LoginToken`] that did not contain the user's password.
+    /// Whether the credentials come from a [`LoginToken`] that did not contain the user's password.
     pub fn is_forged(&self) -> bool {
         self.password == NO_PASSWORD
     }
@@ -59,7 +59,7 @@ impl Credentials {
     }
 }
 
-/// See the module.
+/// A user's name and masked password, with the time at which the token expires.
 pub(crate) struct LoginToken {
     expiry_s: u64,
     masked: Credentials,

@@ -10,7 +10,7 @@ use crate::{Code, Status};
 use beachdb_base::access::{ADMIN_ROLE, AccessChange, AccessRefusal, User, Verifier};
 use beachdb_base::limits::MAX_TOKEN_BYTES;
 use beachdb_proto::Request;
-use serde_json::Value;
+use beachdb_proto::documents::Users;
 
 /// etcd enables authentication only if this user is an admin.
 const ROOT_USER: &str = "root";
@@ -33,17 +33,7 @@ pub(crate) async fn change(call: &Call, change: AccessChange) -> Result<HeaderRe
     Ok(response)
 }
 
-/// The items of a list in the node's document.
-pub(crate) fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
-
-/// The names of the users or roles in such a list.
-pub(crate) fn names(list: &Value) -> Vec<String> {
-    items(list).filter_map(|item| item["name"].as_str().map(str::to_owned)).collect()
-}
-
-/// The name of a user who must exist.
+/// Refuses an empty name, which no user can have.
 pub(crate) fn existing(name: String) -> Result<String, Status> {
     if name.is_empty() { Err(Status::USER_NOT_FOUND) } else { Ok(name) }
 }
@@ -108,19 +98,17 @@ pub(crate) async fn change_password(
 }
 
 pub(crate) async fn get(call: &Call, request: NameRequest) -> Result<RolesResponse, Status> {
-    let all = call.current_document(Request::Users).await?;
-    let user = items(&all["users"])
-        .find(|user| user["name"] == request.name)
-        .ok_or(Status::USER_NOT_FOUND)?;
-    let roles = items(&user["roles"])
-        .filter_map(Value::as_str)
-        .chain((user["admin"] == true).then_some(ADMIN_ROLE));
-    let mut roles: Vec<String> = roles.map(str::to_owned).collect();
+    let Users { users, .. } = call.current_document(Request::Users).await?;
+    let user =
+        users.into_iter().find(|user| user.name == request.name).ok_or(Status::USER_NOT_FOUND)?;
+    let mut roles = user.roles;
+    roles.extend(user.admin.then(|| ADMIN_ROLE.to_owned()));
     roles.sort();
     Ok(RolesResponse { header: call.last_header(), roles })
 }
 
 pub(crate) async fn list(call: &Call, _: Empty) -> Result<UsersResponse, Status> {
-    let users = names(&call.current_document(Request::Users).await?["users"]);
+    let Users { users, .. } = call.current_document(Request::Users).await?;
+    let users = users.into_iter().map(|user| user.name).collect();
     Ok(UsersResponse { header: call.last_header(), users })
 }

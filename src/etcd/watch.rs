@@ -1,23 +1,24 @@
 //! Watch.Watch: a stream with any number of watches.
 //!
 //! Each watch is a task with a cursor. It asks the node for the changes from the cursor on, but
-//! only when the client has taken what was sent before. A slow client therefore costs a cursor and
+//! only after the previous response has been sent. A slow client therefore costs a cursor and
 //! one response for each watch.
 //!
 //! ```text
-//!  progress_request at revision R ─▶ every watch sends its events up to R, and stops ─▶ the response with R ─▶ all continue
+//!  progress_request at revision R ─▶ every watch sends its events up to R, and pauses
+//!                                      ─▶ the response with R ─▶ all watches continue
 //! ```
 //!
 //! Invariants:
 //! - Every event before the cursor has been sent. A response never splits a revision.
-//! - A response without events never overtakes an event, and is never older than one. A client
-//!   resumes after its revision.
+//! - A response without events never overtakes an event, and its revision is never older than that
+//!   of a sent event. A client resumes after this revision.
 //! - If the node has no room for a watch, it cancels only that watch. The other watches of the
 //!   stream continue.
 //! - `created` responses are in the order of their requests.
 
 use crate::call::{Ask, Call, TaskId, unexpected};
-use crate::events::{Wanted, events, retain_through};
+use crate::events::{EventFilter, events, retain_through};
 use crate::messages::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::range::keys;
 use crate::{Code, Status};
@@ -29,19 +30,19 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-/// Bytes of changes that one response has, unless one revision has more.
+/// The maximum bytes of changes in one response, unless a single revision is larger.
 const RESPONSE_BYTES: u32 = 256 << 10;
 /// The time between two progress notifications of an idle watch. Kubernetes needs 5 s. A missing
 /// leader is noticed after this time, too.
 pub(crate) const PROGRESS_MS: u32 = 5_000;
-/// How long a watch that needs neither waits at the node.
+/// How long a watch waits at the node if it needs no progress notifications and no leader.
 pub(crate) const WAIT_MS: u32 = 60_000;
 /// The watch id of a response that concerns no single watch.
 const NO_WATCH: i64 = -1;
 /// The first revision that can have an event: a new cluster has revision 1.
 pub(crate) const FIRST_CHANGE: SequenceNumber = SequenceNumber(2);
 
-/// What the watches of a stream share.
+/// The shared state of the watches of a stream.
 #[derive(Default)]
 struct Stream {
     /// Each watch with its task, and the revision at which it began.
@@ -64,8 +65,8 @@ struct Watch {
     range: Rc<(Vec<u8>, Vec<u8>)>,
     /// The cursor.
     next: SequenceNumber,
-    wanted: Wanted,
-    /// When it has last sent something, if it wants progress notifications.
+    filter: EventFilter,
+    /// The time of the watch's last response; `None` without progress notifications.
     sent_at: Option<Nanos>,
 }
 
@@ -101,7 +102,7 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
 fn canceled(call: &Call, watch_id: i64, status: &Status) -> WatchResponse {
     let cancel_reason = match status.code {
         Code::Ok => String::new(),
-        // etcd gives the errors of its store without a code.
+        // etcd reports the errors of its store without a code.
         _ if status.message.starts_with("mvcc: ") => status.message.to_string(),
         code => format!("rpc error: code = {code:?} desc = {}", status.message),
     };
@@ -116,7 +117,7 @@ fn canceled(call: &Call, watch_id: i64, status: &Status) -> WatchResponse {
 
 /// The first key of a watch, and the first key after it; empty if there is none.
 fn bounds(request: &WatchCreateRequest) -> Result<(Vec<u8>, Vec<u8>), Status> {
-    // The empty key means the first of all.
+    // The empty key means the smallest key.
     let key = if request.key.is_empty() { &b"\0"[..] } else { &request.key };
     let keys = keys(key, &request.range_end)?;
     let longest =
@@ -136,8 +137,8 @@ fn bounds(request: &WatchCreateRequest) -> Result<(Vec<u8>, Vec<u8>), Status> {
     }
 }
 
-/// The node also judges the user's right to watch the range, and begins the history if there is
-/// none.
+/// Asks the node for the history floor. The node also checks the user's right to watch the range,
+/// and starts the history if there is none.
 pub(crate) async fn history_floor(
     call: &Call,
     range: Rc<(Vec<u8>, Vec<u8>)>,
@@ -156,7 +157,7 @@ async fn ask_for_floor(
         match call.ask_or(ask, &translate).await {
             Ok(Response::Changes { floor, .. }) => return Ok(floor),
             Ok(_) => return Err(unexpected()),
-            // The history began after a write that overtook this question.
+            // The history began after a write that overtook this request.
             Err(status) if status == Status::COMPACTED => {}
             Err(status) => return Err(status),
         }
@@ -168,7 +169,8 @@ async fn create_watch(
     stream: &Rc<RefCell<Stream>>,
     request: WatchCreateRequest,
 ) -> Result<(), Status> {
-    let (range, wanted) = (Rc::new(bounds(&request)?), Wanted::of(&request));
+    let range = Rc::new(bounds(&request)?);
+    let filter = EventFilter::of(&request);
     let WatchCreateRequest { start_revision, progress_notify, watch_id, .. } = request;
     // Only the range is counted while the node answers.
     drop(request);
@@ -183,7 +185,7 @@ async fn create_watch(
     };
     let floor = match ask_for_floor(call, Rc::clone(&range), translate).await {
         Ok(floor) => floor,
-        // A client gives up a watch that is refused, but opens a stream again that is unavailable.
+        // A client does not retry a refused watch, but it reopens a stream after `Unavailable`.
         Err(status) if status == Status::TOO_MANY_REQUESTS => {
             return Err(Status { code: Code::Unavailable, ..status });
         }
@@ -206,21 +208,21 @@ async fn create_watch(
     });
     let sent_at = progress_notify.then(|| call.now());
     let watch =
-        Watch { call: call.clone(), stream: Rc::clone(stream), id, range, next, wanted, sent_at };
+        Watch { call: call.clone(), stream: Rc::clone(stream), id, range, next, filter, sent_at };
     let task = call.spawn(watch.run());
     stream.borrow_mut().add(call, id, task, next);
     Ok(())
 }
 
 impl Stream {
-    /// `wanted`: the id that the client has chosen, or 0.
-    fn new_id(&mut self, wanted: i64) -> Result<i64, Status> {
-        if wanted != 0 && (wanted == NO_WATCH || self.watches.contains_key(&wanted)) {
+    /// `requested` is the id that the client has chosen, or 0.
+    fn new_id(&mut self, requested: i64) -> Result<i64, Status> {
+        if requested != 0 && (requested == NO_WATCH || self.watches.contains_key(&requested)) {
             let message = "mvcc: duplicate watch ID provided on the WatchStream".into();
             return Err(Status { code: Code::InvalidArgument, message });
         }
-        if wanted != 0 {
-            return Ok(wanted);
+        if requested != 0 {
+            return Ok(requested);
         }
         while self.watches.contains_key(&self.next_id) {
             self.next_id += 1;
@@ -259,7 +261,7 @@ impl Stream {
         self.caught_up(call, NO_WATCH);
     }
 
-    /// A watch has sent its events up to the revision of the `progress_request`.
+    /// Records that a watch has sent its events up to the revision of the `progress_request`.
     fn caught_up(&mut self, call: &Call, id: i64) {
         let is_last = |progress: &mut Progress| {
             progress.behind.remove(&id);
@@ -309,7 +311,7 @@ impl Watch {
                     self.call.leader().await?
                 }
                 // The next step does not wait, so it moves the cursor even without a leader.
-                // Otherwise the floor could pass it.
+                // Otherwise the history floor could pass the cursor.
                 Err(status) if status == Status::NO_LEADER && had_waited => {}
                 Err(status)
                     if [Status::NO_LEADER, Status::TIMED_OUT, Status::TOO_MANY_REQUESTS]
@@ -326,7 +328,7 @@ impl Watch {
         Ok(())
     }
 
-    /// Asks the node once, and sends what it has found.
+    /// Asks the node once, and sends the resulting events.
     async fn step(&mut self, may_wait: bool) -> Result<(), Status> {
         self.call.room().await;
         let is_urgent = self.pause_for_progress().await;
@@ -346,13 +348,14 @@ impl Watch {
         };
         // If the events are compacted, the client continues after this revision.
         self.next = changes.changes.first().map_or(self.next, |first| first.seq.max(self.next));
-        let (mut events, mut through) = events(&self.call, changes, self.wanted).await?;
+        let (mut events, mut through) = events(&self.call, changes, self.filter).await?;
         if let Some(limit) = self.stream.borrow().limit() {
             // The later events are read again after the progress response.
             through = through.min(limit);
             retain_through(&mut events, limit);
         }
-        let (now, has_begun) = (self.call.now(), through.next() >= self.next);
+        let now = self.call.now();
+        let has_begun = through.next() >= self.next;
         let is_due =
             self.sent_at.is_some_and(|at| now.since(at) >= u64::from(PROGRESS_MS) * 1_000_000);
         if !events.is_empty() || is_due && has_begun {
@@ -368,8 +371,8 @@ impl Watch {
         Ok(())
     }
 
-    /// Waits while a `progress_request` waits only for other watches. Returns whether one waits for
-    /// this watch.
+    /// Pauses while a `progress_request` waits only for other watches. Returns whether such a
+    /// request waits for this watch.
     async fn pause_for_progress(&self) -> bool {
         std::future::poll_fn(|_| {
             let mut stream = self.stream.borrow_mut();

@@ -1,6 +1,6 @@
 //! Text for people: sizes, and rows in columns.
 
-use std::fmt::Arguments;
+use std::fmt::{Arguments, Display};
 use std::io::{self, Write};
 
 /// What [`eprintln!`](crate::eprintln) does.
@@ -12,12 +12,19 @@ pub fn say(line: Arguments<'_>) {
 #[must_use]
 pub fn size(n: u64) -> String {
     let mut units = ["B", "KiB", "MiB", "GiB", "TiB"].into_iter().peekable();
-    let (mut value, mut unit) = (n as f64, units.next().unwrap_or("B"));
+    let mut value = n as f64;
+    let mut unit = units.next().unwrap_or("B");
     while value >= 1024.0 && units.peek().is_some() {
         value /= 1024.0;
         unit = units.next().unwrap_or(unit);
     }
     if unit == "B" { format!("{n}B") } else { format!("{value:.1}{unit}") }
+}
+
+/// A value as text, or `-` if there is none.
+#[must_use]
+pub fn or_dash(value: Option<impl Display>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
 /// Rows of equal length with their columns aligned: the first `left` ones to the left, the others,
@@ -42,7 +49,8 @@ pub fn columns(rows: &[Vec<String>], left: usize) -> String {
 /// begins with `indent` spaces; the first one is meant to follow a prefix of that width.
 #[must_use]
 pub fn folded(text: &str, indent: usize) -> String {
-    let (mut out, mut at) = (String::new(), indent);
+    let mut out = String::new();
+    let mut at = indent;
     for word in text.split(' ') {
         let length = word.chars().count();
         if at > indent {
@@ -68,7 +76,8 @@ mod tests {
     #[test]
     fn long_text_is_folded_between_words() {
         assert_eq!(folded("short", 6), "short");
-        let (a, b) = ("a".repeat(60), "b".repeat(90));
+        let a = "a".repeat(60);
+        let b = "b".repeat(90);
         assert_eq!(
             folded(&format!("{a} is 60 {b} c"), 6),
             format!("{a} is 60\n      {b}\n      c")

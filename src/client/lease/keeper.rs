@@ -1,9 +1,9 @@
 //! [`Keeper`]: the thread that renews the leases of a process.
 //!
 //! ```text
-//!  wait until a lease is due ─▶ one LEASE_RENEW for all that are nearly due ─┬─ reply ─▶ new tenures, wake who waits
-//!     ▲                                                                      └─ error ─▶ next node, a short pause
-//!     └──────────────────────────────────────────────────────────────────────────────────────┘
+//!  wait until a lease is due ─▶ one LEASE_RENEW for ─┬─ reply ─▶ new tenures, wake the waiters ─┐
+//!     ▲                         all nearly due ones  └─ error ─▶ next node, a short pause ──────┤
+//!     └─────────────────────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
 //! Clients with the same endpoints, cluster, and login share one keeper. A client with TLS has its
@@ -43,7 +43,7 @@ static KEEPERS: Mutex<Vec<(Destination, Weak<Keeper>)>> = Mutex::new(Vec::new())
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(super) struct Slot(u64);
 
-/// See the module.
+/// The state that the renewing thread shares with the handles of its leases.
 #[derive(Debug)]
 pub(crate) struct Keeper {
     clock: OsClock,
@@ -129,7 +129,8 @@ impl Keeper {
     ) -> Result<Slot, ClientError> {
         let mut kept = lock(&self.kept);
         if !kept.is_running {
-            let (keeper, client) = (Arc::clone(self), client.sibling());
+            let keeper = Arc::clone(self);
+            let client = client.sibling();
             let thread = std::thread::Builder::new().name("beachdb-leases".into());
             thread.spawn(move || keeper.run(client)).map_err(|e| ClientError::NotSent {
                 cause: format!("cannot start the thread that renews leases: {e}"),
@@ -168,7 +169,8 @@ impl Keeper {
         let begun = self.now();
         let mut kept = lock(&self.kept);
         loop {
-            let (tenure, now) = (kept.leases[&slot].1, self.now());
+            let tenure = kept.leases[&slot].1;
+            let now = self.now();
             let mut left = time.saturating_sub(Duration::from_nanos(now.since(begun)));
             let state = tenure.state(now);
             if state != before || left.is_zero() {
@@ -192,7 +194,8 @@ impl Keeper {
     }
 
     fn run(&self, mut client: Client) {
-        let (mut backoff, mut patience) = (FIRST_BACKOFF, FIRST_TRY);
+        let mut backoff = FIRST_BACKOFF;
+        let mut patience = FIRST_TRY;
         while let Some(round) = self.next_round() {
             let time = patience.min(round.most_time).max(SHORTEST_TRY);
             let request = LeaseRequest::Renew(LeaseIds::new(&round.ids));
@@ -201,7 +204,8 @@ impl Keeper {
             let response = client.try_once(&Request::Lease(request), until);
             match client.as_leases(&request, response) {
                 Ok(reply) => {
-                    (backoff, patience) = (FIRST_BACKOFF, FIRST_TRY);
+                    backoff = FIRST_BACKOFF;
+                    patience = FIRST_TRY;
                     self.renewed(&round, sent, &reply);
                 }
                 Err(error) => {
@@ -226,7 +230,8 @@ impl Keeper {
         let mut kept = lock(&self.kept);
         loop {
             let Some(due) = kept.leases.values().map(|(_, tenure)| tenure.due()).min() else {
-                (kept.is_running, kept.failure) = (false, None);
+                kept.is_running = false;
+                kept.failure = None;
                 return None;
             };
             let now = self.now();

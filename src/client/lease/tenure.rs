@@ -1,8 +1,8 @@
 //! [`Tenure`]: what a client knows about the lifetime of one lease. It reads no clock.
 //!
 //! ```text
-//!  a request is sent    it is renewed           it is in doubt    the earliest end, if the clocks agree
-//!  ├────────────────────┼───────────────────────────────┼─────────┤
+//!  a request is sent    it is renewed           it is in doubt    the earliest expiry,
+//!  ├────────────────────┼───────────────────────────────┼─────────┤ if the clocks agree
 //!  0                    1/3                             5/6       1 TTL
 //! ```
 //!
@@ -28,7 +28,7 @@ pub enum LeaseState {
     Ended,
 }
 
-/// See the module.
+/// The times at which a lease must be renewed, and from which it is in doubt.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tenure {
     ttl_ns: u64,
@@ -92,7 +92,8 @@ mod tests {
 
     #[test]
     fn tenure_that_has_ended_is_never_renewed() {
-        let (tenure, now) = (Tenure::new(Nanos(5), 0), Nanos(9));
+        let tenure = Tenure::new(Nanos(5), 0);
+        let now = Nanos(9);
         assert_eq!((tenure.state(now), tenure.left(now)), (LeaseState::Ended, Duration::ZERO));
         assert_eq!((tenure.due(), tenure.joins(now)), (Nanos::MAX, false));
     }

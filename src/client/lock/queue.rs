@@ -9,7 +9,7 @@ use beachdb_proto::{Opcode, Response};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// See the module.
+/// A client's copy of the keys that contend for one lock or election.
 #[derive(Debug)]
 pub(crate) struct Queue {
     /// `NAME/`.
@@ -36,7 +36,8 @@ impl Queue {
             Self { prefix: prefix.to_vec(), seq: SequenceNumber::ZERO, by_key: BTreeMap::new() };
         let mut start = prefix.to_vec();
         loop {
-            let (end, snapshot) = (Some(prefix_end(prefix).unwrap_or_default()), queue.seq);
+            let end = Some(prefix_end(prefix).unwrap_or_default());
+            let snapshot = queue.seq;
             let read = TxnOp::Read { start, end, limit: 0, keys_only, count: false, snapshot };
             let result = client.txn().op(read).commit()?;
             let [OpResult::Read { entries, more, .. }] = &result.ops[..] else {
@@ -101,7 +102,8 @@ mod tests {
     use super::*;
 
     fn put(key: &'static str, seq: u64, lease: u64) -> Change {
-        let (seq, lease) = (SequenceNumber(seq), LeaseId(lease));
+        let seq = SequenceNumber(seq);
+        let lease = LeaseId(lease);
         let kind = ChangeKind::Put { value: Bytes::new(), version: 1, created: seq, lease };
         Change { seq, key: key.into(), kind }
     }

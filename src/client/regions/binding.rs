@@ -6,7 +6,8 @@ use beachdb_base::{Nanos, RegionId};
 use beachdb_env::os::OsClock;
 use beachdb_proto::{ErrorCode, RegionsReply, Request, Response};
 
-/// See the module. The default takes the region of its first connection.
+/// The region to which a client's connections must lead. The default takes the region of its first
+/// connection.
 #[derive(Debug, Default)]
 pub(crate) struct Binding {
     region: Option<RegionId>,

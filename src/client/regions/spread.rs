@@ -23,7 +23,8 @@ impl Regions {
             start: request.first_key().to_vec(),
             end: request.end_key().unwrap_or_default(),
         };
-        let (reverse, named) = (request.reverse, request.snapshot);
+        let reverse = request.reverse;
+        let named = request.snapshot;
         self.follow(
             |map| if reverse { map.owner_before(&left.end) } else { map.owner(&left.start) },
             |regions, region| {
@@ -92,7 +93,8 @@ impl Regions {
                         .map
                         .get(region)
                         .map_or(start, |region| start.max(&region.range.start));
-                    let (first, mut batch) = (first.to_vec(), WriteBatch::new());
+                    let first = first.to_vec();
+                    let mut batch = WriteBatch::new();
                     batch.delete_range(&first, &rest)?;
                     let written = match regions.is_exactly_once {
                         true => regions.in_session(region, |session| session.write(&batch)),
@@ -113,7 +115,8 @@ impl Regions {
     /// writes. If only some regions were changed, the error is [`ClientError::Unknown`], and the
     /// call can be repeated.
     pub fn write_each(&mut self, batch: &WriteBatch) -> Result<Written, ClientError> {
-        let (mut parts, mut last) = (divide(&self.map, batch)?, None);
+        let mut parts = divide(&self.map, batch)?;
+        let mut last = None;
         while let Some(part) = parts.pop() {
             let error = match self.write(&part) {
                 Ok(written) => {

@@ -28,7 +28,8 @@ struct Cluster {
 impl Cluster {
     fn take(&mut self, opcode: u8, body: &[u8]) -> Response {
         self.last_index += 1;
-        let (index, seq) = (LogIndex(self.last_index), SequenceNumber(self.last_index));
+        let index = LogIndex(self.last_index);
+        let seq = SequenceNumber(self.last_index);
         match Request::decode(opcode, body).unwrap() {
             Request::Register => {
                 self.sessions.insert(index.0, BTreeMap::new());
@@ -36,7 +37,8 @@ impl Cluster {
                 Response::Registered(Registered { client_id: index.0, applied: seq, window })
             }
             Request::Write { batch, .. } => {
-                let (id, sequence) = (batch.client_id(), batch.client_sequence());
+                let id = batch.client_id();
+                let sequence = batch.client_sequence();
                 self.seen.push((id, sequence, batch.acked_below()));
                 let Some(outcomes) = self.sessions.get_mut(&id) else {
                     return refusal(ErrorCode::UnknownSession, Effect::Unknown);
@@ -141,7 +143,8 @@ fn a_write_that_the_old_leader_lost_is_found_again_behind_a_redirect() {
     // from then on; the new one knows the session and its write.
     let cluster = Arc::new(Mutex::new(Cluster::default()));
     let node = |name_of_leader: Arc<Mutex<String>>, leads_for: usize| {
-        let (shared, count) = (Arc::clone(&cluster), Mutex::new(0));
+        let shared = Arc::clone(&cluster);
+        let count = Mutex::new(0);
         let (endpoint, _) = serve(move |_, mut peer: Peer| {
             while let Some((opcode, id, body)) = peer.request() {
                 let mut count = count.lock().unwrap();

@@ -48,7 +48,8 @@ fn what_is_left_of_a_request_that_was_not_sent_never_leaves() {
     }
     // Now there is room for the rest of the last one.
     peer.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
-    let (mut got, mut out) = (0, vec![0; 64 << 10]);
+    let mut got = 0;
+    let mut out = vec![0; 64 << 10];
     let mut socket = Some(socket);
     loop {
         match session.wait(&mut peer, &mut out) {

@@ -181,7 +181,9 @@ impl Table {
     }
 
     fn wrong_count(&self, given: usize) -> TableError {
-        let (name, key, count) = (self.name(), self.key_text(), self.key().len());
+        let name = self.name();
+        let key = self.key_text();
+        let count = self.key().len();
         TableError::Invalid(format!(
             "wrong number of key parts: table {name} needs {count} ({key}), but got {given}"
         ))

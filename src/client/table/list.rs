@@ -33,7 +33,8 @@ impl<'c> Tables<'c> {
     fn scan_from(&mut self, start: Vec<u8>) -> Result<(), TableError> {
         let limit = Some(self.scan_keys);
         let options = ScanOptions { start, limit, keys_only: true, ..ScanOptions::default() };
-        let (mut keys, mut names) = (self.client.scan(options), VecDeque::new());
+        let mut keys = self.client.scan(options);
+        let mut names = VecDeque::new();
         let mut skip_to = None;
         for entry in keys.by_ref() {
             let key = entry?.key;
@@ -72,7 +73,8 @@ impl Iterator for Tables<'_> {
             match Table::open(self.client, &name) {
                 Err(TableError::NotFound { .. } | TableError::NotATable { .. }) => {}
                 Err(error @ TableError::Client(_)) => {
-                    (self.start, self.names) = (None, VecDeque::new());
+                    self.start = None;
+                    self.names = VecDeque::new();
                     return Some(Err(error));
                 }
                 table => return Some(table),

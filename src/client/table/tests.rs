@@ -69,7 +69,8 @@ fn key_order_is_part_order_and_decoding_reverses_encoding() {
 #[test]
 fn key_has_one_encoding() {
     for types in lists(&[PartType::Text, PartType::Bytes], 3).into_iter().skip(1) {
-        let (table, mut seen) = (table(&types), std::collections::BTreeSet::new());
+        let table = table(&types);
+        let mut seen = std::collections::BTreeSet::new();
         for bytes in lists(&[0, 1, 0xff], 6) {
             let decoded = table.decode_key(&[b"t/", &bytes[..]].concat());
             assert!(decoded.ok().is_none_or(|key| seen.insert(key)), "{bytes:?}");
@@ -100,7 +101,8 @@ fn scan_selects_exactly_the_rows_of_its_parts_and_bounds() {
             let bounds: Vec<_> = next.map(Some).chain([None]).collect();
             for first_parts in product(&values[..given]) {
                 for pair in product(&[bounds.clone(), bounds.clone()]) {
-                    let (from, to) = (pair[0].clone(), pair[1].clone());
+                    let from = pair[0].clone();
+                    let to = pair[1].clone();
                     let first_parts = first_parts.clone();
                     check(RowRange { first_parts, from, to, ..RowRange::default() });
                 }
@@ -148,7 +150,8 @@ fn spec_bytes(hex: &str) -> Vec<u8> {
 #[test]
 fn spec_vectors() {
     for cells in spec_rows("### Valid keys") {
-        let (table, bytes) = (spec_table(cells[0]), spec_bytes(cells[2]));
+        let table = spec_table(cells[0]);
+        let bytes = spec_bytes(cells[2]);
         let values: Vec<Value> = serde_json::from_str(cells[1]).unwrap();
         let part = |(value, column): (&Value, &KeyColumn)| match column.part_type {
             PartType::Text => Part::from(value.as_str().unwrap()),

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use std::sync::{Arc, Mutex};
 
 fn result(seq: u64) -> TxnResult {
-    let (seq, value) = (SequenceNumber(seq), Bytes::from_static(b"high"));
+    let seq = SequenceNumber(seq);
+    let value = Bytes::from_static(b"high");
     let entry = Entry {
         key: Bytes::from_static(b"tide"),
         value,

@@ -84,7 +84,7 @@ pub fn run(session: &mut Session, args: &Doctor) -> Result<(), Failure> {
             }
             std::thread::sleep(args.window);
             let mut survey = Survey::take_with_clients(session);
-            survey.ask_again_as_stranger(session);
+            survey.ask_again_unauthenticated(session);
             survey.compare(&before, begun.elapsed().as_secs_f64());
             survey
         }
@@ -100,23 +100,26 @@ pub fn run(session: &mut Session, args: &Doctor) -> Result<(), Failure> {
         return run_in_regions(session, args, map);
     }
     let findings = rules::diagnose(&survey);
-    let told = if session.out.json {
+    let printed = if session.out.json {
         writeln!(io::stdout(), "{}", document(&survey, &findings))
     } else {
         write!(io::stdout(), "{}", report(&survey, &findings))
     };
     let urgent = findings.iter().any(|finding| finding.level == Level::Now);
-    if urgent { Err(Failure::Silent) } else { Ok(told?) }
+    if urgent { Err(Failure::Silent) } else { Ok(printed?) }
 }
 
 /// One report for each region, and one for what is wrong between them.
 fn run_in_regions(session: &Session, args: &Doctor, map: &RegionMap) -> Result<(), Failure> {
-    let (begun, before) = (Instant::now(), Look::at_all(session, map, Survey::take));
+    let begun = Instant::now();
+    let before = Look::at_all(session, map, Survey::take);
     std::thread::sleep(args.window);
     let mut looks = Look::at_all(session, map, Survey::take_with_clients);
     Look::compare_all(&mut looks, &before, begun.elapsed().as_secs_f64());
-    let (between, mut text) = (diagnosis::findings(session, &looks), String::new());
-    let (mut nodes, mut findings) = (Vec::new(), findings_json(&between));
+    let between = diagnosis::findings(session, &looks);
+    let mut text = String::new();
+    let mut nodes = Vec::new();
+    let mut findings = findings_json(&between);
     // Where the findings are, with the level of each.
     let mut places: Vec<(Level, String)> =
         between.iter().map(|finding| (finding.level, "all regions together".to_owned())).collect();
@@ -133,7 +136,7 @@ fn run_in_regions(session: &Session, args: &Doctor, map: &RegionMap) -> Result<(
         places.extend(found.iter().map(|finding| (finding.level, format!("region {}", region.id))));
     }
     let is_healthy = places.iter().all(|(level, _)| *level != Level::Now);
-    let told = match session.out.json {
+    let printed = match session.out.json {
         true => writeln!(
             io::stdout(),
             "{}",
@@ -147,7 +150,7 @@ fn run_in_regions(session: &Session, args: &Doctor, map: &RegionMap) -> Result<(
             verdict(&places)
         ),
     };
-    if is_healthy { Ok(told?) } else { Err(Failure::Silent) }
+    if is_healthy { Ok(printed?) } else { Err(Failure::Silent) }
 }
 
 /// The last line for several regions. It names the places of the most urgent findings.
@@ -166,7 +169,7 @@ fn verdict(places: &[(Level, String)]) -> String {
 #[must_use]
 pub fn report(survey: &Survey, findings: &[Finding]) -> String {
     let answered = survey.answers().count();
-    let cluster = survey.best().and_then(|a| a.status["cluster"].as_str()).unwrap_or("unknown");
+    let cluster = survey.cluster();
     let leader = match survey.leader() {
         Some((node, _)) => format!("node {node} leads"),
         None => "no leader answered".to_owned(),

@@ -9,9 +9,9 @@ mod directories;
 mod syncs;
 
 use super::{Finding, Level};
-use crate::survey::{Answer, Survey, grouped, list, number, time};
-use beachdb_terminal::text::size;
-use serde_json::Value;
+use crate::survey::{Answer, Survey, grouped, time};
+use beachdb_proto::documents::{CertificateExpiry, Link, Member, Stalls};
+use beachdb_terminal::text::{or_dash, size};
 use std::collections::{BTreeMap, BTreeSet};
 use syncs::{large_writes, log_syncs, slow_disks};
 
@@ -22,14 +22,14 @@ const LOW_DISK_BYTES: u64 = 4 << 30;
 /// Bytes to compact that are more than a burst leaves.
 const DEBT_BYTES: u64 = 8 << 30;
 /// Part of the time in which writers may be held up, and of the requests that may be refused.
-const HELD_UP: f64 = 0.05;
+const DELAYED: f64 = 0.05;
 const REFUSED: f64 = 0.05;
 /// A reason of BUSY that is usually unrelated to the load.
 const TOO_EARLY: &str = "turn";
 /// The share of reads that may miss a full cache, and the minimum number of reads to judge it.
 const MISSES: f64 = 0.2;
 const CACHE_READS: u64 = 10_000;
-/// Replaced tables that may be kept.
+/// The bytes of replaced sstables that a node may keep.
 const OBSOLETE_BYTES: u64 = 1 << 30;
 /// Leaders in 15 minutes that one restart of all nodes does not explain.
 const LEADERS_OF_LATE: u64 = 4;
@@ -73,7 +73,7 @@ const RULES: &[Rule] = &[
     cache,
     snapshots,
     links,
-    strangers,
+    mixed_clusters,
     versions,
     learners,
     silent_learners,
@@ -99,7 +99,7 @@ pub fn diagnose(survey: &Survey) -> Vec<Finding> {
         if is_foreign { &[directories::new_cluster, clients::refused_operator] } else { RULES };
     let mut findings: Vec<Finding> = rules.iter().flat_map(|rule| rule(survey)).collect();
     findings.sort_by_key(|finding| finding.level);
-    if let Some(region) = survey.best().and_then(|best| best.status["region"].as_u64()) {
+    if let Some(region) = survey.best().and_then(|best| best.status.region) {
         findings.iter_mut().for_each(|finding| name_region(&mut finding.todo, region));
     }
     findings
@@ -119,7 +119,8 @@ fn why(error: Option<&String>) -> String {
 }
 
 fn finding(rule: &'static str, level: Level, nodes: &[u64], what: impl Into<String>) -> Finding {
-    let (seen, todo) = (String::new(), String::new());
+    let seen = String::new();
+    let todo = String::new();
     Finding { rule, level, nodes: nodes.to_vec(), what: what.into(), seen, todo }
 }
 
@@ -145,14 +146,25 @@ fn named(nodes: &[u64]) -> String {
     }
 }
 
-/// The members with this role, according to the best informed node.
-fn members<'a>(survey: &'a Survey, role: &str) -> Vec<&'a Value> {
-    let all = survey.best().map(|answer| list(&answer.members["members"]));
-    all.into_iter().flatten().filter(|member| member["role"] == role).collect()
+/// The voters, according to the best informed node.
+fn voters_of(survey: &Survey) -> Vec<&Member> {
+    survey.members().iter().filter(|member| member.is_voter()).collect()
 }
 
-fn numbers(members: &[&Value]) -> Vec<u64> {
-    members.iter().filter_map(|member| member["node"].as_u64()).collect()
+/// The learners, according to the best informed node.
+fn learners_of(survey: &Survey) -> impl Iterator<Item = &Member> {
+    survey.members().iter().filter(|member| member.is_learner())
+}
+
+fn voter_numbers(survey: &Survey) -> Vec<u64> {
+    voters_of(survey).iter().map(|voter| voter.node).collect()
+}
+
+/// Whether a node has the number of a voter, but not its data directory.
+fn has_new_directory(survey: &Survey, node: u64, answer: &Answer) -> bool {
+    let is_replaced =
+        |voter: &Member| voter.node == node && !voter.has_incarnation_of(&answer.status);
+    voters_of(survey).into_iter().any(is_replaced)
 }
 
 /// One finding for each node for which `rule` has one.
@@ -161,12 +173,11 @@ fn each(survey: &Survey, rule: impl Fn(u64, &Answer) -> Option<Finding>) -> Vec<
 }
 
 /// The first damaged file that the node knows of, and how many there are.
-fn damaged(answer: &Answer) -> Option<(usize, String)> {
-    let tables: Vec<&Value> = list(&answer.stats["engine"]["unreadable_tables"]).collect();
-    let faults: Vec<&Value> = list(&answer.status["verify"]["faults"]).collect();
-    let first = tables.first().map(|t| &t[1]).or(faults.first().copied())?;
-    let first = first.as_str().map_or_else(|| first.to_string(), str::to_owned);
-    Some((tables.len().max(faults.len()), first))
+fn damaged(answer: &Answer) -> Option<(usize, &str)> {
+    let sstables = answer.stats.engine.unreadable_tables.as_deref().unwrap_or_default();
+    let faults = answer.status.verify.as_ref().map_or(&[][..], |verify| &verify.faults);
+    let first = sstables.first().map(|(_, error)| error).or(faults.first())?;
+    Some((sstables.len().max(faults.len()), first))
 }
 
 /// Whether the cluster keeps all data, and remains available, if these nodes lose their disks. If
@@ -175,23 +186,23 @@ fn damaged(answer: &Answer) -> Option<(usize, String)> {
 /// new disk that waits to rejoin. If the nodes belong to several clusters, their membership is
 /// unknown.
 fn can_do_without(survey: &Survey, nodes: &[u64]) -> Result<(), String> {
-    let uids = survey.answers().filter_map(|(_, answer)| answer.status["cluster_uid"].as_str());
+    let uids = survey.answers().filter_map(|(_, answer)| answer.status.cluster_uid.as_deref());
     if uids.collect::<BTreeSet<_>>().len() > 1 {
         return Err("the nodes that reply belong to different clusters".to_owned());
     }
-    let voters = members(survey, "voter");
+    let voters = voters_of(survey);
     let is_whole = |answer: &Answer| {
-        answer.stats["engine"]["unreadable_tables"].is_array()
+        answer.stats.engine.unreadable_tables.is_some()
             && damaged(answer).is_none()
-            && answer.status["read_fault"].is_null()
-            && answer.status["data_dir_lost"].is_null()
+            && answer.status.read_fault.is_none()
+            && answer.status.data_dir_lost.is_none()
     };
     let votes = |node: u64, answer: &Answer| {
-        let incarnation = &answer.status["incarnation"];
-        voters.iter().any(|voter| voter["node"] == node && voter["incarnation"] == *incarnation)
+        voters.iter().any(|voter| voter.node == node && voter.has_incarnation_of(&answer.status))
     };
     let others = survey.answers().filter(|(node, a)| votes(*node, a) && !nodes.contains(node));
-    let (whole, needed) = (others.filter(|(_, a)| is_whole(a)).count(), voters.len() / 2 + 1);
+    let whole = others.filter(|(_, a)| is_whole(a)).count();
+    let needed = voters.len() / 2 + 1;
     if whole >= needed {
         return Ok(());
     }
@@ -214,16 +225,18 @@ const JOIN: &str = "with --join, and without --initial-cluster";
 
 /// Members that do not answer, and how many more may fail.
 fn voters(survey: &Survey) -> Vec<Finding> {
-    let voters = numbers(&members(survey, "voter"));
+    let voters = voter_numbers(survey);
     let answers: BTreeSet<u64> = survey.answers().map(|(node, _)| node).collect();
     // Other nodes may hear one that we do not reach, also the leader.
     let heard = |node: &u64| {
-        let member = members(survey, "voter").into_iter().find(|m| m["node"] == *node);
-        member.is_some_and(|member| {
-            let mut links = survey.answers().flat_map(|(_, answer)| list(&answer.status["links"]));
-            let same = |link: &Value, field: &str| link[field] == member[field];
-            member["progress"]["recent"] == true
-                || links.any(|l| same(l, "node") && same(l, "incarnation") && l["state"] == "up")
+        voters_of(survey).into_iter().filter(|voter| voter.node == *node).any(|voter| {
+            let reaches = |link: &Link| {
+                link.node == voter.node
+                    && link.incarnation.as_ref() == Some(&voter.incarnation)
+                    && link.is_up()
+            };
+            voter.responds() == Some(true)
+                || survey.answers().flat_map(|(_, answer)| &answer.status.links).any(reaches)
         })
     };
     let silent: Vec<u64> = voters.iter().copied().filter(|node| !answers.contains(node)).collect();
@@ -245,7 +258,8 @@ fn voters(survey: &Survey) -> Vec<Finding> {
         );
     }
     if !down.is_empty() {
-        let (up, majority) = (voters.len() - down.len(), voters.len() / 2 + 1);
+        let up = voters.len() - down.len();
+        let majority = voters.len() / 2 + 1;
         let verb = if down.len() == 1 { "does" } else { "do" };
         let (level, then) = match up {
             _ if up < majority => (Level::Now, "writes have stopped"),
@@ -301,25 +315,25 @@ fn revival(error: &str) -> &'static str {
 /// Endpoints without a reply that belong to no member.
 fn endpoints(survey: &Survey) -> Vec<Finding> {
     let silent = survey.nodes.iter().filter(|node| node.number.is_none());
-    let told = silent.filter_map(|node| {
+    let findings = silent.filter_map(|node| {
         let why = node.answer.as_ref().err()?;
         let what = format!("no node replies at {}, and no member has this address", node.endpoint);
         let todo = "check --endpoints for a typo, or for a second address of the same node";
         Some(finding("endpoint", Level::Soon, &[], what).seen(why).todo(todo))
     });
-    told.collect()
+    findings.collect()
 }
 
 /// There is no leader, although enough voters run.
 fn leader(survey: &Survey) -> Vec<Finding> {
-    let voters = numbers(&members(survey, "voter"));
+    let voters = voter_numbers(survey);
     // The leaders that the nodes know, with their terms. An isolated node may still name an earlier
     // leader.
-    let term = |answer: &Answer| answer.status["term"].as_u64();
+    let term = |answer: &Answer| answer.status.term;
     let latest = survey.answers().map(|(_, answer)| term(answer)).max();
     let named: Vec<_> = survey
         .answers()
-        .filter_map(|(_, answer)| Some((answer.status["leader"].as_u64()?, term(answer))))
+        .filter_map(|(_, answer)| Some((answer.status.leader?, term(answer))))
         .collect();
     let known = named.iter().any(|leader| {
         let by = named.iter().filter(|other| *other == leader).count();
@@ -333,15 +347,11 @@ fn leader(survey: &Survey) -> Vec<Finding> {
         return Vec::new();
     }
     let reasons = survey.answers().filter_map(|(node, answer)| {
-        Some(format!("node {node}: {}", answer.status["not_ready_reason"].as_str()?))
+        Some(format!("node {node}: {}", answer.status.not_ready_reason.as_deref()?))
     });
-    // Under the numbers of members, and without what made them members.
-    let is_other = |(node, answer): &(u64, &Answer)| {
-        let incarnation = &answer.status["incarnation"];
-        let mut members = members(survey, "voter").into_iter();
-        members.any(|member| member["node"] == *node && member["incarnation"] != *incarnation)
-    };
-    let others: Vec<u64> = survey.answers().filter(is_other).map(|(node, _)| node).collect();
+    let replaced =
+        survey.answers().filter(|(node, answer)| has_new_directory(survey, *node, answer));
+    let others: Vec<u64> = replaced.map(|(node, _)| node).collect();
     let todo = if !others.is_empty() && up - others.len() <= voters.len() / 2 {
         format!(
             "{} came back without data. If the data is in another directory, restart the node with that --data-dir. If disks are lost, \
@@ -369,7 +379,7 @@ fn leader(survey: &Survey) -> Vec<Finding> {
 fn damage(survey: &Survey) -> Vec<Finding> {
     each(survey, |node, answer| {
         let Some((count, first)) = damaged(answer) else {
-            let fault = answer.status["read_fault"].as_str()?;
+            let fault = answer.status.read_fault.as_deref()?;
             let what = format!("node {node} could not read a table, which may be damaged");
             let todo = format!(
                 "run beachctl --endpoints {} verify, which lists every damaged file. Then run doctor again: it tells whether the other \
@@ -395,7 +405,7 @@ fn damage(survey: &Survey) -> Vec<Finding> {
 /// The files of a node are gone, or out of its reach.
 fn lost_data_dir(survey: &Survey) -> Vec<Finding> {
     each(survey, |node, answer| {
-        let reason = answer.status["data_dir_lost"].as_str()?;
+        let reason = answer.status.data_dir_lost.as_deref()?;
         let what = format!(
             "node {node} has lost its data directory; it accepts no writes and does not vote"
         );
@@ -414,29 +424,28 @@ fn lost_data_dir(survey: &Survey) -> Vec<Finding> {
     })
 }
 
-/// The bytes of a node's tables and log.
-fn own_bytes(answer: &Answer) -> u64 {
-    let parts = [["engine", "table_bytes"], ["engine", "obsolete_bytes"], ["log", "live_bytes"]];
-    parts.iter().map(|names| number(&answer.stats, names)).sum()
+/// The bytes of a node's sstables and log.
+fn own_bytes(answer: &Answer) -> Option<u64> {
+    let engine = &answer.stats.engine;
+    Some(engine.table_bytes? + engine.obsolete_bytes? + answer.stats.log.as_ref()?.live_bytes)
 }
 
 /// Whether a node's data is most of what its disk holds. Only then may doctor suggest deleting
 /// keys.
 fn has_mostly_own_data(answer: &Answer) -> bool {
-    let free = number(&answer.status, &["disk_free_bytes"]);
-    answer.status["disk_total_bytes"]
-        .as_u64()
-        .is_some_and(|total| own_bytes(answer) > total.saturating_sub(free) / 2)
+    let disk = answer.status.disk_total_bytes.zip(answer.status.disk_free_bytes);
+    let used = disk.map(|(total, free)| total.saturating_sub(free));
+    own_bytes(answer).zip(used).is_some_and(|(own, used)| own > used / 2)
 }
 
 /// Puts are refused.
 fn read_only(survey: &Survey) -> Vec<Finding> {
     each(survey, |node, answer| {
-        if answer.status["data_dir_lost"].is_string() {
+        if answer.status.data_dir_lost.is_some() {
             return None;
         }
-        let reason = answer.status["read_only"].as_str()?;
-        let free = answer.status["disk_free_bytes"].as_u64().map_or("?".to_owned(), size);
+        let reason = answer.status.read_only.as_deref()?;
+        let free = answer.status.disk_free_bytes.map_or("?".to_owned(), size);
         let (why, todo) = if reason.starts_with("no table can be built") {
             (
                 "it cannot write tables",
@@ -461,8 +470,8 @@ fn read_only(survey: &Survey) -> Vec<Finding> {
                      the node still accepts deletes. It accepts puts again as soon as there is space",
             )
         };
-        let voters = numbers(&members(survey, "voter"));
-        let has_space = |answer: &Answer| answer.status["read_only"].is_null();
+        let voters = voter_numbers(survey);
+        let has_space = |answer: &Answer| answer.status.read_only.is_none();
         let storing =
             survey.answers().filter(|(node, answer)| voters.contains(node) && has_space(answer));
         let is_served = storing.count() > voters.len() / 2
@@ -471,17 +480,17 @@ fn read_only(survey: &Survey) -> Vec<Finding> {
             true => format!("node {node} stores no new data: {why}; the leader still accepts puts"),
             false => format!("node {node} refuses puts: {why}"),
         };
-        let seen =
-            format!("{reason}; {free} free; the node's data takes {}", size(own_bytes(answer)));
+        let own = own_bytes(answer).map_or("?".to_owned(), size);
+        let seen = format!("{reason}; {free} free; the node's data takes {own}");
         Some(finding("read_only", Level::Now, &[node], what).seen(seen).todo(todo))
     })
 }
 
 /// A client has stopped all puts.
 fn alarms(survey: &Survey) -> Vec<Finding> {
-    let members = survey.answers().find_map(|(_, answer)| answer.status["alarms"].as_array());
-    let found = members.map(|members| {
-        let members: Vec<String> = members.iter().map(Value::to_string).collect();
+    let mut alarms = survey.answers().map(|(_, answer)| &answer.status.alarms);
+    let found = alarms.find(|members| !members.is_empty()).map(|members| {
+        let members: Vec<String> = members.iter().map(u64::to_string).collect();
         finding("alarm", Level::Now, &[], "the cluster refuses puts: a client has raised an alarm through etcd's API")
             .seen(format!("NOSPACE for member {}", members.join(", ")))
             .todo("search the logs of all nodes for 'raise the alarm'; this line has the time and the user. Then run etcdctl alarm disarm")
@@ -493,10 +502,13 @@ fn alarms(survey: &Survey) -> Vec<Finding> {
 /// started. Clients that register sessions without end are refused permanently for the same reason,
 /// so those do not count here.
 fn too_early(answer: &Answer) -> u64 {
-    let outcomes = answer.outcomes();
-    let of = |request| outcomes.get(&(request, "BUSY")).copied().unwrap_or_default();
-    let early = answer.grown(&["requests", "busy_by_reason", TOO_EARLY]);
-    early.saturating_sub(of("ADMIN") + of("REGISTER"))
+    let others = answer.replies("ADMIN", "BUSY") + answer.replies("REGISTER", "BUSY");
+    busy_for(answer, TOO_EARLY).saturating_sub(others)
+}
+
+/// The number of BUSY replies with this reason since the earlier look.
+fn busy_for(answer: &Answer, reason: &str) -> u64 {
+    answer.grown(|stats| stats.requests.as_ref()?.busy_by_reason.get(reason).copied())
 }
 
 /// The numbers of BUSY replies and of all replies, if a node refuses requests because of its load.
@@ -518,11 +530,12 @@ fn level_of_refusals(busy: u64, all: u64) -> Level {
 fn refused(survey: &Survey) -> Vec<Finding> {
     each(survey, |node, answer| {
         let (busy, all) = refuses(answer).filter(|_| survey.seconds > 0.0)?;
-        let (early, part, level) =
-            (too_early(answer), busy as f64 / all as f64, level_of_refusals(busy, all));
-        let by_reason = answer.stats["requests"]["busy_by_reason"].as_object();
-        let reasons = by_reason.into_iter().flat_map(|all| all.keys()).filter_map(|reason| {
-            let grown = answer.grown(&["requests", "busy_by_reason", reason]);
+        let early = too_early(answer);
+        let part = busy as f64 / all as f64;
+        let level = level_of_refusals(busy, all);
+        let reasons = answer.stats.requests.iter().flat_map(|all| all.busy_by_reason.keys());
+        let reasons = reasons.filter_map(|reason| {
+            let grown = busy_for(answer, reason);
             let grown = if reason == TOO_EARLY { grown - early } else { grown };
             (grown > 0).then(|| format!("{reason} {grown}"))
         });
@@ -539,14 +552,14 @@ fn refused(survey: &Survey) -> Vec<Finding> {
 /// It runs and serves nothing.
 fn not_ready(survey: &Survey) -> Vec<Finding> {
     each(survey, |node, answer| {
-        let reason = answer.status["not_ready_reason"].as_str()?;
-        if answer.status["data_dir_lost"].is_string() {
+        let reason = answer.status.not_ready_reason.as_deref()?;
+        if answer.status.data_dir_lost.is_some() {
             return None;
         }
         let is_explained = !leader(survey).is_empty()
             || directories::all_wait_to_join(survey)
             || survey.leader().is_some() && directories::is_without_data(survey, node, answer);
-        if answer.status["leader"].is_null() && is_explained {
+        if answer.status.leader.is_none() && is_explained {
             return None;
         }
         let what = format!("node {node} is not ready");
@@ -558,23 +571,23 @@ fn not_ready(survey: &Survey) -> Vec<Finding> {
 /// Followers that do not have what the leader has.
 fn lag(survey: &Survey) -> Vec<Finding> {
     let Some((_, leader)) = survey.leader() else { return Vec::new() };
-    let last = number(&leader.status, &["log", "last_index"]);
+    let Some(last) = leader.status.log.as_ref().map(|log| log.last_index) else {
+        return Vec::new();
+    };
     let mut found = Vec::new();
-    for member in list(&leader.status["members"]) {
-        let (Some(node), progress) = (member["node"].as_u64(), &member["progress"]) else {
+    for member in &leader.status.members {
+        let node = member.node;
+        // `voters` and `silent_learners` report members that do not reply.
+        let Some(progress) = member.progress.as_ref().filter(|progress| progress.recent) else {
             continue;
         };
-        // `voters` and `silent_learners` report members that do not reply.
-        if progress.is_null() || progress["recent"] == false {
-            continue;
-        }
-        let behind = last.saturating_sub(number(progress, &["matched"]));
-        if progress["state"] == "snapshot" {
+        let behind = last.saturating_sub(progress.matched);
+        if progress.state == "snapshot" {
             let what = format!(
                 "node {node} lags so far that it receives a snapshot instead of log entries"
             );
-            let waiting = list(&leader.status["snapshots"]["waiting"]).find(|w| w["to"] == node);
-            let seen = waiting.map_or_else(
+            let waiting = leader.status.snapshots.waiting.iter().find(|waiting| waiting.to == node);
+            let seen = waiting.map(|waiting| waiting.json()).map_or_else(
                 || format!("it lacks {} entries", grouped(behind)),
                 |waiting| format!("it lacks {} entries; waiting: {waiting}", grouped(behind)),
             );
@@ -589,7 +602,7 @@ fn lag(survey: &Survey) -> Vec<Finding> {
             );
             let seen = format!(
                 "it has {} of {} entries; its log sync: {sync}",
-                grouped(number(progress, &["matched"])),
+                grouped(progress.matched),
                 grouped(last),
             );
             let todo = "wait if it was just started. Otherwise compare its disk and its network link with those of the other nodes";
@@ -602,30 +615,29 @@ fn lag(survey: &Survey) -> Vec<Finding> {
 /// Writers that are held up, and for what.
 fn writers(survey: &Survey) -> Vec<Finding> {
     each(survey, |node, answer| {
-        let reasons = ["memtables_ms", "level0_ms", "debt_ms", "space_ms", "followers_ms"];
-        let ms = |reason: &&str| answer.grown(&["engine", "stalls", reason]);
-        let worst = reasons.into_iter().max_by_key(ms)?;
-        let total: u64 = reasons.iter().map(ms).sum();
-        if survey.seconds == 0.0 || total as f64 / 1e3 < HELD_UP * survey.seconds {
+        let ms = |reason: fn(&Stalls) -> u64| {
+            answer.grown(|stats| stats.engine.stalls.as_ref().map(reason))
+        };
+        let flushes =
+            "its disk is slower than the incoming writes: use a faster disk, or write less";
+        let compaction =
+            "its disk does not keep up with compaction: use a faster disk, or write less";
+        let followers = "see the findings about the followers: a majority must keep up";
+        let reasons = [
+            (ms(|stalls| stalls.memtables_ms), "flushes", flushes),
+            (ms(|stalls| stalls.level0_ms), "compaction", compaction),
+            (ms(|stalls| stalls.debt_ms), "compaction", compaction),
+            (ms(|stalls| stalls.space_ms), "disk space", "free space on its disk"),
+            (ms(|stalls| stalls.followers_ms), "its followers", followers),
+        ];
+        let total: u64 = reasons.iter().map(|(ms, ..)| ms).sum();
+        if survey.seconds == 0.0 || total as f64 / 1e3 < DELAYED * survey.seconds {
             return None;
         }
-        let (for_what, todo) = match worst {
-            "memtables_ms" => (
-                "flushes",
-                "its disk is slower than the incoming writes: use a faster disk, or write less",
-            ),
-            "followers_ms" => {
-                ("its followers", "see the findings about the followers: a majority must keep up")
-            }
-            "space_ms" => ("disk space", "free space on its disk"),
-            _ => (
-                "compaction",
-                "its disk does not keep up with compaction: use a faster disk, or write less",
-            ),
-        };
+        let (_, for_what, todo) = reasons.into_iter().max_by_key(|(ms, ..)| *ms)?;
         let what = format!("node {node} delays writes to wait for {for_what}");
-        let pressure = answer.stats["engine"]["write_pressure"].as_f64().unwrap_or_default();
-        let seen = format!("{total} ms in {:.1} s; pressure {pressure:.2}", survey.seconds);
+        let pressure = or_dash(answer.stats.engine.write_pressure.map(|part| format!("{part:.2}")));
+        let seen = format!("{total} ms in {:.1} s; pressure {pressure}", survey.seconds);
         Some(finding("stalls", Level::Soon, &[node], what).seen(seen).todo(todo))
     })
 }
@@ -633,12 +645,12 @@ fn writers(survey: &Survey) -> Vec<Finding> {
 /// Little space is left.
 fn low_disk(survey: &Survey) -> Vec<Finding> {
     each(survey, |node, answer| {
-        let free = answer.status["disk_free_bytes"].as_u64()?;
-        if free >= LOW_DISK_BYTES || answer.status["read_only"].is_string() {
+        let free = answer.status.disk_free_bytes?;
+        if free >= LOW_DISK_BYTES || answer.status.read_only.is_some() {
             return None;
         }
         let what = format!("node {node}'s disk is nearly full");
-        let waits = size(number(&answer.stats, &["engine", "obsolete_bytes"]));
+        let waits = or_dash(answer.stats.engine.obsolete_bytes.map(size));
         let what_else =
             if has_mostly_own_data(answer) { "data" } else { "the files of other programs" };
         Some(
@@ -651,10 +663,10 @@ fn low_disk(survey: &Survey) -> Vec<Finding> {
 
 /// Certificates that have expired, or expire soon.
 fn certificates(survey: &Survey) -> Vec<Finding> {
-    let of_port = |port: &str, others: &str, files: &str| {
+    let of_port = |port: fn(&CertificateExpiry) -> Option<u64>, others: &str, files: &str| {
         each(survey, |node, answer| {
-            let not_after_s = answer.status["certificates_not_after_s"][port].as_u64()?;
-            let now_s = answer.status["wall_ms"].as_u64()? / 1_000;
+            let not_after_s = port(&answer.status.certificates_not_after_s)?;
+            let now_s = answer.status.wall_ms? / 1_000;
             let days = not_after_s.saturating_sub(now_s) as f64 / 86_400.0;
             if days >= EXPIRES_SOON_DAYS {
                 return None;
@@ -669,8 +681,12 @@ fn certificates(survey: &Survey) -> Vec<Finding> {
             )
         })
     };
-    let mut found = of_port("client", "clients", "--tls-cert and --tls-key");
-    found.extend(of_port("peer", "other nodes", "--peer-tls-cert and --peer-tls-key"));
+    let mut found = of_port(|expiry| expiry.client, "clients", "--tls-cert and --tls-key");
+    found.extend(of_port(
+        |expiry| expiry.peer,
+        "other nodes",
+        "--peer-tls-cert and --peer-tls-key",
+    ));
     found
 }
 
@@ -685,19 +701,17 @@ struct Machine<'a> {
 
 /// Which voters run on which machine: those whose peer addresses have one host, or whose systems
 /// one boot id.
-fn machines<'a>(survey: &'a Survey, voters: &[&'a Value]) -> Vec<Machine<'a>> {
+fn machines<'a>(survey: &'a Survey, voters: &[&'a Member]) -> Vec<Machine<'a>> {
     let boot_id = |node: u64| {
         let (_, answer) = survey.answers().find(|(other, _)| *other == node)?;
-        answer.status["boot_id"].as_str()
+        answer.status.boot_id.as_deref()
     };
     let mut machines: Vec<Machine<'a>> = Vec::new();
     for voter in voters {
-        let Some(node) = voter["node"].as_u64() else { continue };
-        let address = voter["peer_address"].as_str().unwrap_or_default();
         let mut machine = Machine {
-            nodes: vec![node],
-            hosts: address.rsplit_once(':').map(|(host, _)| host).into_iter().collect(),
-            boots: boot_id(node).into_iter().collect(),
+            nodes: vec![voter.node],
+            hosts: voter.peer_address.rsplit_once(':').map(|(host, _)| host).into_iter().collect(),
+            boots: boot_id(voter.node).into_iter().collect(),
         };
         let is_same = |other: &mut Machine<'a>| {
             !other.hosts.is_disjoint(&machine.hosts) || !other.boots.is_disjoint(&machine.boots)
@@ -716,9 +730,9 @@ fn machines<'a>(survey: &'a Survey, voters: &[&'a Value]) -> Vec<Machine<'a>> {
 
 /// Voters that one failure takes together.
 fn one_machine(survey: &Survey) -> Vec<Finding> {
-    let voters = members(survey, "voter");
+    let voters = voters_of(survey);
     let shared = machines(survey, &voters).into_iter().filter(|machine| machine.nodes.len() > 1);
-    let told = shared.map(|Machine { nodes, hosts, .. }| {
+    let findings = shared.map(|Machine { nodes, hosts, .. }| {
         let stops = voters.len() - nodes.len() < voters.len() / 2 + 1;
         let then = if stops { "; if it fails, writes stop" } else { "" };
         let what = format!("{} run on one machine{then}", named(&nodes));
@@ -731,12 +745,12 @@ fn one_machine(survey: &Survey) -> Vec<Finding> {
             .seen(seen)
             .todo("move them to separate machines (beachctl member add, promote, remove). A test cluster can stay as it is")
     });
-    told.collect()
+    findings.collect()
 }
 
 /// One voter too many, or too few.
 fn even_voters(survey: &Survey) -> Vec<Finding> {
-    let voters = numbers(&members(survey, "voter"));
+    let voters = voter_numbers(survey);
     let n = voters.len();
     if n == 0 || !n.is_multiple_of(2) {
         return Vec::new();
@@ -754,7 +768,7 @@ fn even_voters(survey: &Survey) -> Vec<Finding> {
 fn unstable(survey: &Survey) -> Vec<Finding> {
     let changes = survey
         .answers()
-        .filter_map(|(node, a)| Some((a.stats["recent"]["leader_changes"].as_u64()?, node)));
+        .filter_map(|(node, a)| Some((a.stats.recent.as_ref()?.leader_changes, node)));
     let Some((changes, node)) = changes.max().filter(|(changes, _)| *changes > LEADERS_OF_LATE)
     else {
         return Vec::new();
@@ -767,11 +781,12 @@ fn unstable(survey: &Survey) -> Vec<Finding> {
 /// Pauses of the process or the machine.
 fn stood_still(survey: &Survey) -> Vec<Finding> {
     each(survey, |node, answer| {
-        let times = number(&answer.stats, &["recent", "stood_still"]);
+        let times = answer.stats.recent.as_ref()?.stood_still;
         if times == 0 {
             return None;
         }
-        let now = survey.seconds > 0.0 && answer.grown(&["tally", "stood_still"]) > 0;
+        let now = survey.seconds > 0.0
+            && answer.grown(|stats| Some(stats.tally.as_ref()?.stood_still)) > 0;
         let level = if now { Level::Soon } else { Level::Note };
         let what = format!("node {node} was stalled for half a second or more");
         Some(finding("stood_still", level, &[node], what)
@@ -841,14 +856,16 @@ fn apart_from_here(ahead: &[(u64, i64, i64)]) -> Option<(Vec<u64>, String)> {
 /// Much to compact.
 fn debt(survey: &Survey) -> Vec<Finding> {
     each(survey, |node, answer| {
-        let debt = number(&answer.stats, &["engine", "compaction_debt_bytes"]);
+        let engine = &answer.stats.engine;
+        let debt = engine.compaction_debt_bytes?;
         if debt < DEBT_BYTES {
             return None;
         }
-        let state = answer.stats["engine"]["compaction_state"].as_str().unwrap_or("unknown");
+        let state = engine.compaction_state.as_deref().unwrap_or("unknown");
+        let sstables = or_dash(engine.levels.first().map(|level| level.tables));
         let what = format!("node {node} has a compaction backlog of {}", size(debt));
         Some(finding("debt", Level::Soon, &[node], what)
-            .seen(format!("compaction is {state}; level 0 has {} tables", answer.stats["engine"]["levels"][0]["tables"]))
+            .seen(format!("compaction is {state}; level 0 has {sstables} tables"))
             .todo("wait if much data was just loaded. Otherwise its disk is too slow for the write load, and writes will be delayed"))
     })
 }
@@ -856,19 +873,16 @@ fn debt(survey: &Survey) -> Vec<Finding> {
 /// A cache that does not hold what is read.
 fn cache(survey: &Survey) -> Vec<Finding> {
     each(survey, |node, answer| {
-        let (hits, misses) = (
-            answer.grown(&["engine", "cache", "hits"]),
-            answer.grown(&["engine", "cache", "misses"]),
-        );
-        let cache = &answer.stats["engine"]["cache"];
-        let (capacity, used) =
-            (number(cache, &["capacity"]), number(cache, &["bytes"]) + number(cache, &["charged"]));
+        let (hits, misses) = answer.cache_reads();
+        let cache = answer.stats.engine.cache.as_ref()?;
+        let capacity = cache.capacity;
+        let used = cache.bytes + cache.charged;
         let reads = hits + misses;
         let part = misses as f64 / reads.max(1) as f64;
         if reads < CACHE_READS || part < MISSES || used < capacity / 10 * 9 {
             return None;
         }
-        let data = size(number(&answer.stats, &["engine", "table_bytes"]));
+        let data = or_dash(answer.stats.engine.table_bytes.map(size));
         let what = format!("node {node}'s cache is too small for the data that clients read");
         Some(
             finding("cache", Level::Soon, &[node], what)
@@ -883,21 +897,20 @@ fn cache(survey: &Survey) -> Vec<Finding> {
     })
 }
 
-/// Replaced tables that cannot be removed yet. Scans keep none: they keep versions, which
-/// compaction carries on.
+/// Replaced sstables that cannot be removed yet. Scans pin only versions, so they keep no sstables.
 fn snapshots(survey: &Survey) -> Vec<Finding> {
     each(survey, |node, answer| {
-        let engine = &answer.stats["engine"];
-        let kept = number(engine, &["obsolete_bytes"]);
+        let engine = &answer.stats.engine;
+        let kept = engine.obsolete_bytes?;
         if kept < OBSOLETE_BYTES {
             return None;
         }
-        let (seen, todo) = if number(engine, &["file_snapshots"]) > 0 {
+        let (seen, todo) = if engine.file_snapshots > Some(0) {
             (
                 "a snapshot transfer to another node needs them",
                 "wait while snapshots.sending advances in beachctl status --json. --snapshot-rate limits its speed",
             )
-        } else if answer.status["checkpoint"]["state"] == "copying" {
+        } else if answer.status.checkpoint.as_ref()?.state == "copying" {
             (
                 "the checkpoint in progress needs them",
                 "wait while checkpoint.done_bytes grows in beachctl status --json",
@@ -913,13 +926,12 @@ fn snapshots(survey: &Survey) -> Vec<Finding> {
 /// Links that do not keep up.
 fn links(survey: &Survey) -> Vec<Finding> {
     each(survey, |node, answer| {
-        let slow = list(&answer.status["links"]).find(|link| link["slow"] == true)?;
-        let to = slow["node"].as_u64()?;
+        let slow = answer.status.links.iter().find(|link| link.slow)?;
+        let Link { node: to, lane, dropped, .. } = slow;
         let what = format!("node {to} is slow to receive the messages of node {node}");
-        let (queued, dropped) = (size(number(slow, &["queued_bytes"])), number(slow, &["dropped"]));
-        let lane = slow["lane"].as_str().unwrap_or_default();
+        let queued = size(slow.queued_bytes);
         Some(
-            finding("slow_link", Level::Soon, &[node, to], what)
+            finding("slow_link", Level::Soon, &[node, *to], what)
                 .seen(format!("{queued} are queued on the {lane} lane, and {dropped} messages were dropped"))
                 .todo(format!(
                     "check the network between them, and the other findings about node {to}, which may be busy"
@@ -929,22 +941,23 @@ fn links(survey: &Survey) -> Vec<Finding> {
 }
 
 /// Nodes of several clusters.
-fn strangers(survey: &Survey) -> Vec<Finding> {
+fn mixed_clusters(survey: &Survey) -> Vec<Finding> {
     let clusters: BTreeSet<String> = survey
         .answers()
         .filter(|(node, answer)| !directories::is_without_data(survey, *node, answer))
         .map(|(_, a)| {
-            format!("{}/{}", a.status["cluster"], a.status["cluster_uid"]).replace('"', "")
+            let [name, uid] = [&a.status.cluster, &a.status.cluster_uid]
+                .map(|part| part.as_deref().unwrap_or("null"));
+            format!("{name}/{uid}")
         })
         .collect();
     if clusters.len() < 2 {
         return Vec::new();
     }
-    let leaders = survey.answers().filter(|(_, answer)| answer.status["role"] == "leader");
+    let leaders = survey.answers().filter(|(_, answer)| answer.status.is_leader());
     let mut uids: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for (_, answer) in leaders {
-        let (name, uid) = (&answer.status["cluster"], &answer.status["cluster_uid"]);
-        if let (Some(name), Some(uid)) = (name.as_str(), uid.as_str()) {
+        if let (Some(name), Some(uid)) = (&answer.status.cluster, &answer.status.cluster_uid) {
             uids.entry(name).or_default().insert(uid);
         }
     }
@@ -972,7 +985,7 @@ fn versions(survey: &Survey) -> Vec<Finding> {
     let mut versions: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for (node, answer) in survey.answers() {
         versions
-            .entry(answer.status["version"].as_str().unwrap_or("unknown"))
+            .entry(answer.status.version.as_deref().unwrap_or("unknown"))
             .or_default()
             .push(node);
     }
@@ -989,12 +1002,9 @@ fn versions(survey: &Survey) -> Vec<Finding> {
 
 /// Learners that could vote.
 fn learners(survey: &Survey) -> Vec<Finding> {
-    let ready: Vec<u64> = members(survey, "learner")
-        .into_iter()
-        .filter(|member| member["progress"]["caught_up"] == true)
-        .filter_map(|member| member["node"].as_u64())
-        .collect();
-    let told = ready.into_iter().map(|node| {
+    let ready = learners_of(survey)
+        .filter(|member| member.progress.as_ref().is_some_and(|progress| progress.caught_up));
+    let findings = ready.map(|&Member { node, .. }| {
         finding(
             "learner",
             Level::Note,
@@ -1004,24 +1014,23 @@ fn learners(survey: &Survey) -> Vec<Finding> {
         .seen("it is a learner")
         .todo(format!("run beachctl member promote {node}"))
     });
-    told.collect()
+    findings.collect()
 }
 
 /// Learners that are down. Other learners report what they wait for themselves.
 fn silent_learners(survey: &Survey) -> Vec<Finding> {
     let answers: BTreeSet<u64> = survey.answers().map(|(node, _)| node).collect();
-    let silent = members(survey, "learner").into_iter().filter_map(|member| {
-        let node = member["node"].as_u64().filter(|node| !answers.contains(node))?;
-        if member["progress"]["recent"] != false {
+    let silent = learners_of(survey).filter_map(|member| {
+        let Member { node, peer_address: at, .. } = member;
+        if answers.contains(node) || member.responds() != Some(false) {
             return None;
         }
-        let at = member["peer_address"].as_str().unwrap_or_default();
         let what = format!("node {node}, a learner, does not respond; writes continue");
         let todo = format!(
             "start it: it catches up automatically. Or remove it: beachctl member remove {node}"
         );
         Some(
-            finding("learner_down", Level::Soon, &[node], what)
+            finding("learner_down", Level::Soon, &[*node], what)
                 .seen(format!("the leader cannot reach it at {at} either"))
                 .todo(todo),
         )

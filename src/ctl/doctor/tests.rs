@@ -2,15 +2,15 @@
 //! changed.
 
 use super::*;
-use crate::survey::{Answer, Node};
+use crate::survey::Node;
+use crate::survey::saved::{on, on_all, three_nodes};
 
 /// Three healthy nodes on three machines; node 1 leads.
 fn healthy() -> Survey {
-    let path =
-        concat!(env!("CARGO_MANIFEST_DIR"), "/../../tools/tests/golden/beachctl/doctor.json");
-    let text = std::fs::read_to_string(path).unwrap();
-    let mut survey = Survey::from_json(&serde_json::from_str(&text).unwrap()).unwrap();
+    let mut survey = three_nodes();
     assert_eq!(survey.leader().map(|(node, _)| node), Some(1));
+    // The saved nodes are older than this field.
+    on_all(&mut survey, |a| a.stats["recent"] = json!({"leader_changes": 1, "stood_still": 0}));
     // The real ones were on one machine.
     for node in 1..=3 {
         on_all(&mut survey, |answer| {
@@ -21,18 +21,6 @@ fn healthy() -> Survey {
         });
     }
     survey
-}
-
-fn on_all(survey: &mut Survey, mut change: impl FnMut(&mut Answer)) {
-    for node in &mut survey.nodes {
-        if let Ok(answer) = &mut node.answer {
-            change(answer);
-        }
-    }
-}
-
-fn on(survey: &mut Survey, node: usize, change: impl FnOnce(&mut Answer)) {
-    change(survey.nodes[node - 1].answer.as_mut().unwrap());
 }
 
 fn silence(survey: &mut Survey, node: usize) {
@@ -115,24 +103,28 @@ fn nothing_is_to_be_erased_unless_a_majority_of_others_is_whole() {
     };
     let todo = |survey: &Survey, rule: &str| {
         let found = rules::diagnose(survey);
-        let told: Vec<_> = found.into_iter().filter(|f| f.rule == rule).map(|f| f.todo).collect();
-        assert!(!told.is_empty(), "{rule}");
-        told
+        let advice: Vec<_> = found.into_iter().filter(|f| f.rule == rule).map(|f| f.todo).collect();
+        assert!(!advice.is_empty(), "{rule}");
+        advice
     };
     let erases = |todo: &String| todo.contains("empty") && !todo.contains("do not erase anything");
     let keeps = |todo: &String| todo.contains("do not erase anything") && !todo.contains("empty");
 
     let mut survey = healthy();
     damage(&mut survey, 3);
-    let told = todo(&survey, "damage");
-    assert!(told.iter().all(erases), "the two others have everything");
+    let advice = todo(&survey, "damage");
+    assert!(advice.iter().all(erases), "the two others have everything");
     // A node forgets earlier damage when it restarts.
-    assert!(told[0].contains("beachctl verify"), "{told:?}");
+    assert!(advice[0].contains("beachctl verify"), "{advice:?}");
     // What the last check of all files found counts as well.
     let mut checked = survey.clone();
-    on(&mut checked, 1, |a| a.status["verify"] = json!({"faults": ["3.sst is missing"]}));
-    let told = todo(&checked, "damage");
-    assert!(told.len() == 2 && told.iter().all(keeps), "{told:?}");
+    let verify = json!({
+        "done": true, "bytes": 0, "total_bytes": 9, "tables": 1, "segments": 1, "damaged": 1,
+        "faults": ["3.sst is missing"],
+    });
+    on(&mut checked, 1, |a| a.status["verify"] = verify);
+    let advice = todo(&checked, "damage");
+    assert!(advice.len() == 2 && advice.iter().all(keeps), "{advice:?}");
     // One that does not answer may be damaged, too; and so may one that is too old to say.
     let mut silent = survey.clone();
     silence(&mut silent, 2);
@@ -149,8 +141,7 @@ fn nothing_is_to_be_erased_unless_a_majority_of_others_is_whole() {
         a.status["cluster_uid"] = "0000000000000077".into();
         a.status["role"] = "leader".into();
         a.status["term"] = 1_000.into();
-        a.members["members"] =
-            json!([{"node": 2, "role": "voter", "incarnation": a.status["incarnation"]}]);
+        a.members["members"] = json!([a.members["members"][1]]);
     });
     assert!(todo(&apart, "damage").iter().all(keeps));
     on(&mut survey, 2, |a| drop(a.stats["engine"]["unreadable_tables"].take()));
@@ -199,7 +190,7 @@ fn lost_data_dir_is_told_once_with_what_to_save() {
     );
     silence(&mut survey, 3);
     let found = rules::diagnose(&survey);
-    let todo = |rule| &found.iter().find(|f| f.rule == rule).expect("it is told").todo;
+    let todo = |rule| &found.iter().find(|f| f.rule == rule).expect("a finding").todo;
     assert!(todo("lost_data_dir").contains("do not stop it yet"), "{found:?}");
     assert!(todo("down").contains("do not erase anything"), "{found:?}");
 }
@@ -218,19 +209,19 @@ fn full_disk_without_inodes_is_told_as_that() {
 fn a_learner_that_is_down_is_told() {
     let mut survey = healthy();
     on_all(&mut survey, |a| a.members["members"][2]["role"] = "learner".into());
-    let is_told = |survey: &Survey| {
+    let is_reported = |survey: &Survey| {
         let found = rules::diagnose(survey);
         found.iter().any(|f| f.rule == "learner_down" && f.level == Level::Soon && f.nodes == [3])
     };
-    assert!(!is_told(&survey));
+    assert!(!is_reported(&survey));
     silence(&mut survey, 3);
-    assert!(is_told(&survey));
+    assert!(is_reported(&survey));
 }
 
 #[test]
 fn a_leader_of_an_earlier_term_is_no_leader() {
     let mut survey = healthy();
-    let term = survey.nodes[0].answer.as_ref().unwrap().status["term"].as_u64().unwrap();
+    let term = survey.nodes[0].answer.as_ref().unwrap().status.term.unwrap();
     silence(&mut survey, 1);
     // Node 2 is cut off and still believes in node 1; node 3 has heard of a later term.
     on(&mut survey, 2, |a| a.status["leader"] = 1.into());
@@ -238,10 +229,11 @@ fn a_leader_of_an_earlier_term_is_no_leader() {
         a.status["leader"] = Value::Null;
         a.status["term"] = (term + 1).into();
     });
-    let is_told = |survey: &Survey| rules::diagnose(survey).iter().any(|f| f.rule == "no_leader");
-    assert!(is_told(&survey));
+    let is_reported =
+        |survey: &Survey| rules::diagnose(survey).iter().any(|f| f.rule == "no_leader");
+    assert!(is_reported(&survey));
     on(&mut survey, 3, |a| a.status["leader"] = 2.into());
-    assert!(!is_told(&survey));
+    assert!(!is_reported(&survey));
 }
 
 /// A majority that returns with new incarnations is advised to look for its data, not to check the
@@ -264,9 +256,9 @@ fn a_majority_that_came_back_without_its_data_is_told_to_look_for_it() {
             a.status["term"] = 0.into();
         });
     }
-    let told = todo(&survey);
-    assert!(told.starts_with("nodes 1 and 2 came back without data"), "{told}");
-    assert!(told.contains("do not erase anything"), "{told}");
+    let advice = todo(&survey);
+    assert!(advice.starts_with("nodes 1 and 2 came back without data"), "{advice}");
+    assert!(advice.contains("do not erase anything"), "{advice}");
 }
 
 /// Two clusters with the same name are an emergency if both have a leader.
@@ -346,19 +338,20 @@ fn clocks_that_agree_are_compared_with_the_one_here() {
 fn a_certificate_is_to_be_replaced_before_it_expires() {
     let mut survey = healthy();
     let day_s = 86_400_u64;
-    for (days, told) in [
+    for (days, expected) in [
         (15, None),
         (13, Some((Level::Soon, "expires soon", "13.0 days"))),
         (1, Some((Level::Now, "expires soon", "1.0 days"))),
         (0, Some((Level::Now, "has expired", "0.0 days"))),
     ] {
-        let (now_s, far_s) = (20_000 * day_s, 30_000 * day_s);
+        let now_s = 20_000 * day_s;
+        let far_s = 30_000 * day_s;
         let peer_s = now_s + days * day_s;
         on(&mut survey, 2, |a| {
             a.status["wall_ms"] = (now_s * 1_000).into();
             a.status["certificates_not_after_s"] = json!({"client": far_s, "peer": peer_s});
         });
-        let Some((level, then, left)) = told else {
+        let Some((level, then, left)) = expected else {
             assert_eq!(rules::diagnose(&survey), []);
             continue;
         };
@@ -425,14 +418,15 @@ fn a_few_slow_syncs_say_nothing_of_a_disk() {
         ("each fifth", 80, 20, Some("log sync p90 235 ms")),
         ("each fiftieth of many", 980, 20, Some("log sync p99 235 ms")),
     ];
-    for (case, fast, slow, told) in cases {
+    for (case, fast, slow, expected) in cases {
         on_all(&mut survey, |a| {
             a.earlier = Value::Null;
             a.stats["stages"]["sync"]["buckets"] = json!([[400_000, fast], [235_000_000, slow]]);
         });
         let found = rules::diagnose(&survey);
-        assert_eq!(found.len(), if told.is_some() { 3 } else { 0 }, "{case}: {found:#?}");
-        let starts = |finding: &Finding| told.is_some_and(|told| finding.seen.starts_with(told));
+        assert_eq!(found.len(), if expected.is_some() { 3 } else { 0 }, "{case}: {found:#?}");
+        let starts =
+            |finding: &Finding| expected.is_some_and(|expected| finding.seen.starts_with(expected));
         assert!(found.iter().all(starts), "{case}: {found:#?}");
     }
 }
@@ -448,10 +442,10 @@ fn lag_and_stalls_and_refusals_have_their_figures() {
     let found = one(&survey);
     assert_eq!((found.rule, found.level, found.nodes), ("lag", Level::Soon, vec![3]));
     assert!(found.what.starts_with("follower 3 lags by 12,0"), "{}", found.what);
-    for (syncs, told) in [(19, "unknown"), (299, "p90 0.4 ms"), (300, "p99 0.4 ms")] {
+    for (syncs, expected) in [(19, "unknown"), (299, "p90 0.4 ms"), (300, "p99 0.4 ms")] {
         on_all(&mut survey, |a| a.stats["stages"]["sync"]["buckets"] = json!([[400_000, syncs]]));
         let seen = one(&survey).seen;
-        assert!(seen.ends_with(&format!("; its log sync: {told}")), "{syncs}: {seen}");
+        assert!(seen.ends_with(&format!("; its log sync: {expected}")), "{syncs}: {seen}");
     }
 
     let mut survey = healthy();
@@ -511,7 +505,7 @@ fn a_restarted_node_that_lets_nobody_in_yet_is_not_overloaded() {
     assert!(one(&sessions).seen.ends_with("were BUSY, turn 30"), "{:?}", one(&sessions));
 }
 
-/// Replaced tables are kept for transfers and checkpoints, not for scans.
+/// Replaced sstables are kept for transfers and checkpoints, not for scans.
 #[test]
 fn replaced_tables_are_kept_for_who_copies_them_and_not_for_scans() {
     let mut survey = healthy();
@@ -520,7 +514,8 @@ fn replaced_tables_are_kept_for_who_copies_them_and_not_for_scans() {
         a.stats["engine"]["snapshots"] = 2.into();
     });
     assert_eq!(rules::diagnose(&survey), []);
-    on(&mut survey, 1, |a| a.status["checkpoint"] = json!({"state": "copying"}));
+    let checkpoint = json!({"dir": "/backup", "state": "copying", "bytes": 9});
+    on(&mut survey, 1, |a| a.status["checkpoint"] = checkpoint);
     assert!(one(&survey).seen.contains("checkpoint"));
     on(&mut survey, 1, |a| a.stats["engine"]["file_snapshots"] = 1.into());
     let found = one(&survey);
@@ -564,6 +559,34 @@ fn an_older_node_that_says_less_is_not_ill() {
 }
 
 #[test]
+fn missing_figure_causes_no_finding() {
+    let survey = healthy();
+    let (_, leader) = survey.leader().unwrap();
+    let names = |json: &Value| json.as_object().unwrap().keys().cloned().collect::<Vec<_>>();
+    let status = names(leader.status.json());
+    // Without these fields, a node has no identity or no leader.
+    let identity = ["incarnation", "leader"];
+    for name in status.iter().filter(|name| !identity.contains(&name.as_str())) {
+        let mut survey = survey.clone();
+        on_all(&mut survey, |a| drop(a.status.as_object_mut().unwrap().remove(name)));
+        assert_eq!(rules::diagnose(&survey), [], "without {name}");
+    }
+    for name in names(&leader.stats.json()["engine"]) {
+        let mut survey = survey.clone();
+        on_all(&mut survey, |a| drop(a.stats["engine"].as_object_mut().unwrap().remove(&name)));
+        assert_eq!(rules::diagnose(&survey), [], "without engine.{name}");
+    }
+}
+
+#[test]
+fn saved_file_keeps_unknown_fields() {
+    let mut survey = healthy();
+    on(&mut survey, 2, |a| a.status["weather"] = json!({"wind": 3}));
+    let saved = Survey::from_json(&survey.to_json()).unwrap().to_json();
+    assert_eq!(saved["nodes"][1]["status"]["weather"], json!({"wind": 3}));
+}
+
+#[test]
 fn full_disk_suggests_deleting_keys_only_if_they_fill_it() {
     let mut survey = healthy();
     on(&mut survey, 2, |a| {
@@ -600,7 +623,8 @@ fn silent_node_has_a_remedy_for_its_kind_of_silence() {
 fn last_syncs_decide_when_there_are_few() {
     let mut survey = healthy();
     let sync = |ms: u64, bytes: u64, age_s: u64| json!({"ns": ms * 1_000_000, "bytes": bytes, "age_ms": age_s * 1_000});
-    let (fast, flood) = (sync(1, 100, 0), sync(200, 16 << 20, 5));
+    let fast = sync(1, 100, 0);
+    let flood = sync(200, 16 << 20, 5);
     on_all(&mut survey, |a| a.stats["recent"]["syncs"] = vec![fast.clone(); 5].into());
     on_all(&mut survey, |a| a.stats["stages"]["sync"]["buckets"] = json!([[1_000_000, 300]]));
     // A flood has made many syncs slow.
@@ -642,9 +666,16 @@ fn sync_that_does_not_return_is_urgent() {
 #[test]
 fn heavy_user_is_named_and_quoted_in_the_remedy() {
     let mut survey = healthy();
-    let load = |user: &str, mib: u64| json!({"user": user, "client": "10.0.0.9:5000", "received_bytes_per_s": mib << 20});
+    let load = |user: &str, mib: u64| {
+        json!({
+            "user": user, "client": "10.0.0.9:5000", "age_ms": 0, "connections": 1, "in_flight": 0,
+            "memory_bytes": 0, "requests_per_s": 0, "received_bytes_per_s": mib << 20,
+            "sent_bytes_per_s": 0,
+        })
+    };
     let mut with = |users: [Value; 2]| {
-        on(&mut survey, 1, |a| a.clients = json!({"users": users, "connections": users}));
+        let clients = json!({"node": 1, "users": users, "connections": users, "refused": []});
+        on(&mut survey, 1, |a| a.clients = clients);
         rules::diagnose(&survey)
     };
     assert_eq!(with([load("a", 1), load("b", 0)]), [], "little load");

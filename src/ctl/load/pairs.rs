@@ -279,7 +279,8 @@ mod tests {
     }
 
     fn ranges(text: &str, args: &Load) -> (Vec<(u64, u64)>, Option<String>) {
-        let (mut out, mut input) = (Vec::new(), rows(text, args));
+        let mut out = Vec::new();
+        let mut input = rows(text, args);
         let mut chunks = Chunks::new(&mut input, &args.sending);
         loop {
             match chunks.next_chunk() {

@@ -95,7 +95,8 @@ struct Counted<R> {
 
 impl<R: Read> Read for Counted<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let (read, progress) = (self.input.read(buffer)?, &mut self.progress);
+        let read = self.input.read(buffer)?;
+        let progress = &mut self.progress;
         progress.bar.inc(read as u64);
         if progress.take_turn() {
             eprintln!("beachctl: load: {} bytes {}", progress.bar.position(), progress.verb);

@@ -1,8 +1,11 @@
-//! [`Guard`]: a process that kills the process group of a command if `beachctl` cannot, because it was killed or is stopped.
+//! [`Guard`]: a process that kills the process group of a command if `beachctl` cannot.
+//!
+//! This happens if `beachctl` was killed or is stopped.
 //!
 //! ```text
 //!  beachctl ── deadline, deadline, … ──┐
-//!  the command, before its exec ── pid ┴─▶ pipe ─▶ guard ── the pipe is closed, or the last deadline has passed ──▶ SIGKILL
+//!  the command, before its exec ── pid ┴─▶ pipe ─▶ guard ─┬─ the pipe is closed ───────┬─▶ SIGKILL
+//!                                                         └─ the last deadline passes ─┘
 //! ```
 //!
 //! The guard has a process group of its own and blocks all signals, so a signal to the group of
@@ -23,7 +26,7 @@ const GROUP: u64 = 1 << 63;
 /// deadlines does not.
 const LONGEST_WAIT: Duration = Duration::from_millis(100);
 
-/// See the module. Dropping it ends the guard, which then kills nothing.
+/// The guard process and the pipe to it. Dropping it ends the guard, which then kills nothing.
 pub(super) struct Guard {
     pid: libc::pid_t,
     pipe: PipeWriter,
@@ -34,7 +37,8 @@ pub(super) struct Guard {
 impl Guard {
     /// Starts a guard whose deadline is after the time that `left` returns.
     pub fn start(left: impl Fn() -> Duration) -> io::Result<Self> {
-        let ((reader, pipe), clock) = (io::pipe()?, OsClock::new());
+        let (reader, pipe) = io::pipe()?;
+        let clock = OsClock::new();
         let deadline = deadline(&clock, left);
         // SAFETY: the child makes only system calls, which need no lock that another thread could
         // hold, and it never returns.

@@ -1,4 +1,6 @@
-//! [`Job`]: a command in a process group of its own, which ends by a deadline, whatever happens to `beachctl`.
+//! [`Job`]: a command in a process group of its own.
+//!
+//! The group ends by a deadline, even if `beachctl` is killed or stopped.
 //!
 //! The group gets the terminal when the command first uses it. Until then, other programs of a
 //! pipeline keep the terminal.
@@ -20,7 +22,7 @@ use std::time::{Duration, Instant};
 /// How often [`Job::stop`] looks whether the group has ended.
 const STOP_TICK: Duration = Duration::from_millis(10);
 
-/// See the module. Dropping it kills all processes that remain in the group.
+/// A running command. Dropping it kills all processes that remain in the group.
 pub(super) struct Job {
     /// Of the command, and of its group.
     pid: libc::pid_t,
@@ -70,7 +72,8 @@ impl Job {
 
     /// The exit code of the command, if it has ended.
     pub fn exit_code(&mut self) -> Option<u8> {
-        let (mut status, flags) = (0, libc::WNOHANG | libc::WUNTRACED);
+        let mut status = 0;
+        let flags = libc::WNOHANG | libc::WUNTRACED;
         // SAFETY: `status` is valid, and the pid is that of a child that was not waited for.
         if self.code.is_none() && unsafe { libc::waitpid(self.pid, &raw mut status, flags) } > 0 {
             if libc::WIFSTOPPED(status) {
@@ -112,7 +115,8 @@ impl Job {
     /// first.
     pub fn stop(mut self, grace: Duration) {
         self.signal(libc::SIGTERM);
-        let (begun, grace) = (Instant::now(), grace.min(self.guard.left()));
+        let begun = Instant::now();
+        let grace = grace.min(self.guard.left());
         while begun.elapsed() + STOP_TICK < grace && (self.exit_code().is_none() || self.send(0)) {
             std::thread::sleep(STOP_TICK);
         }

@@ -20,7 +20,8 @@ const CAUGHT: [i32; 7] = [
 /// open, because a handler may be running.
 static EVENTS: OnceLock<(UnixStream, UnixStream)> = OnceLock::new();
 
-/// See the module. There is one at a time. Dropping it restores the former actions.
+/// The installed signal handlers. Only one value exists at a time. Dropping it restores the former
+/// actions.
 pub(super) struct Signals {
     events: &'static UnixStream,
     before: Vec<(i32, libc::sighandler_t)>,

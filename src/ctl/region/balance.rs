@@ -5,7 +5,7 @@ use super::args::Balance;
 use super::list::measure;
 use crate::Session;
 use crate::output::Failure;
-use crate::survey::number;
+
 use beachdb_base::{NodeId, RegionId};
 use beachdb_client::AdminRequest;
 use serde_json::json;
@@ -28,11 +28,9 @@ struct Led {
 pub(super) fn run(session: &mut Session, args: &Balance) -> Result<(), Failure> {
     let looks = measure(session)?;
     let led = looks.iter().filter_map(|look| {
-        let voters = look
-            .members()
-            .into_iter()
-            .filter(|member| member["role"] == "voter" && look.has_replica(member));
-        let voters = voters.map(|voter| number(voter, &["node"])).collect();
+        let voters =
+            look.members().iter().filter(|member| member.is_voter() && look.has_replica(member));
+        let voters = voters.map(|voter| voter.node).collect();
         Some(Led {
             region: look.region.id,
             leader: look.survey.leader()?.0,
@@ -70,8 +68,8 @@ pub(super) fn run(session: &mut Session, args: &Balance) -> Result<(), Failure> 
 /// Half of a region's load is its share of the writes, and half is the same for all, so that idle
 /// regions are spread, too.
 fn balanced(mut regions: Vec<Led>) -> Vec<Led> {
-    let (count, writes) =
-        (regions.len() as f64, regions.iter().map(|led| led.writes_per_s).sum::<f64>());
+    let count = regions.len() as f64;
+    let writes = regions.iter().map(|led| led.writes_per_s).sum::<f64>();
     let load = |led: &Led| {
         (1.0 / count + if writes > 0.0 { led.writes_per_s / writes } else { 1.0 / count }) / 2.0
     };

@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 pub(crate) fn all_regions(session: &Session, survey: &Survey) -> Option<RegionMap> {
     let split = survey
         .answers()
-        .filter(|(_, answer)| answer.status["region"].is_u64() && session.global.region.is_none());
+        .filter(|(_, answer)| answer.status.region.is_some() && session.global.region.is_none());
     let mut map = RegionMap::default();
     for reply in split.filter_map(|(node, _)| ask_node(session, survey.endpoint(node))) {
         map.extend(reply.map.iter());
@@ -127,8 +127,11 @@ fn gaps(map: &RegionMap) -> Vec<Finding> {
 /// `truth` has what each region says of itself.
 fn overlaps(truth: &RegionMap) -> Vec<Finding> {
     let overlap = |pair: &[&Region]| {
-        let (id, other, end) = (pair[0].id, pair[1].id, shell_word(&pair[1].range.start));
-        let (epoch, other_epoch) = (pair[0].epoch, pair[1].epoch);
+        let id = pair[0].id;
+        let other = pair[1].id;
+        let end = shell_word(&pair[1].range.start);
+        let epoch = pair[0].epoch;
+        let other_epoch = pair[1].epoch;
         pair[0].range.overlap(&pair[1].range).map(|_| Finding {
             rule: "regions_overlap",
             level: Level::Now,
@@ -181,8 +184,8 @@ fn misplaced_replicas(looks: &[Look], replies: &[RegionsReply]) -> Vec<Finding> 
     for (look, (node, hosted)) in
         looks.iter().flat_map(|look| nodes.iter().map(move |node| (look, *node)))
     {
-        let (id, is_member) =
-            (look.region.id, look.members().iter().any(|member| member["node"] == node));
+        let id = look.region.id;
+        let is_member = look.members().iter().any(|member| member.node == node);
         let (rule, what, todo) = match (is_member, hosted.contains(&id)) {
             (true, false) => {
                 ("replica_missing", "is a member of", "run beachctl region repair".to_owned())

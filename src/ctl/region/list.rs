@@ -7,10 +7,10 @@ use crate::Session;
 use crate::nodes::table;
 use crate::output::Failure;
 use crate::readable::show;
-use crate::survey::{Survey, grouped, number};
+use crate::survey::{Survey, grouped};
 use beachdb_proto::regions::region_json;
-use beachdb_terminal::text::size;
-use serde_json::{Value, json};
+use beachdb_terminal::text::{or_dash, size};
+use serde_json::json;
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
@@ -22,7 +22,8 @@ pub(super) fn measure(session: &mut Session) -> Result<Vec<Look>, Failure> {
     let mut map = discover(session)?;
     let home = session.regions()?.home();
     map.learn(&super::find(session, home)?);
-    let (before, begun) = (Look::at_all(session, &map, Survey::take), Instant::now());
+    let before = Look::at_all(session, &map, Survey::take);
+    let begun = Instant::now();
     std::thread::sleep(WINDOW);
     let seconds = begun.elapsed().as_secs_f64();
     let mut looks = Look::at_all(session, &map, Survey::take);
@@ -39,17 +40,15 @@ pub(super) fn run(session: &mut Session) -> Result<(), Failure> {
     ];
     let mut problems = Vec::new();
     for look in &looks {
-        let (region, leader) = (&look.region, look.survey.leader().map(|(node, _)| node));
-        let number_of = |member: &&Value| number(member, &["node"]);
-        let members: Vec<u64> = look.members().iter().map(number_of).collect();
-        let missing: Vec<u64> = look
-            .members()
-            .iter()
-            .filter(|member| !look.has_replica(member))
-            .map(number_of)
-            .collect();
-        let engine = look.survey.best().map_or(&Value::Null, |best| &best.stats["engine"]);
-        let bytes = number(engine, &["table_bytes"]) + number(engine, &["memtable_bytes"]);
+        let region = &look.region;
+        let leader = look.survey.leader().map(|(node, _)| node);
+        let members: Vec<u64> = look.members().iter().map(|member| member.node).collect();
+        let missing = look.members().iter().filter(|member| !look.has_replica(member));
+        let missing: Vec<u64> = missing.map(|member| member.node).collect();
+        let engine = look.survey.best().map(|best| &best.stats.engine);
+        let bytes = engine
+            .and_then(|engine| Some(engine.table_bytes? + engine.memtable_bytes?))
+            .unwrap_or(0);
         let writes = look.writes_per_s().round() as u64;
         problems.extend(
             leader.is_none().then(|| format!("region {} has no leader that answers", region.id)),
@@ -72,7 +71,7 @@ pub(super) fn run(session: &mut Session) -> Result<(), Failure> {
             region.id.to_string(),
             bound(&region.range.start, "(first)"),
             bound(&region.range.end, "(last)"),
-            leader.map_or_else(|| "-".to_owned(), |node| node.to_string()),
+            or_dash(leader),
             members.iter().map(u64::to_string).collect::<Vec<_>>().join(","),
             size(bytes),
             grouped(writes),

@@ -2,7 +2,8 @@
 //! `member replace` in all regions.
 //!
 //! ```text
-//!  move:  host ─▶ add as a learner ─▶ promote ─▶ transfer leadership, if needed ─▶ remove ─▶ announce ─▶ drop the old replica
+//!  move:  host ─▶ add as a learner ─▶ promote ─▶ transfer leadership, if needed
+//!           ─▶ remove ─▶ announce ─▶ drop the old replica
 //! ```
 //!
 //! Invariant: a replica is dropped only after the leader has committed a membership without it.
@@ -12,13 +13,14 @@
 use super::args::{Add, Move};
 use super::{Look, announce, ask_node, discover, find, finish, is_for_all};
 use crate::args::{Replace, Wait};
-use crate::members::{change, is_of_leader, make_voter, member, members};
+use crate::members::{change, make_voter, members};
 use crate::output::Failure;
-use crate::survey::{Survey, number};
+use crate::survey::Survey;
 use crate::{Session, nodes, printable};
 use beachdb_base::{LogIndex, NodeId, RegionId};
 use beachdb_client::{AdminRequest, Client, RegionRequest};
-use serde_json::{Value, json};
+use beachdb_proto::documents::{Document, Member, Members, Status};
+use serde_json::json;
 use std::time::{Duration, Instant};
 
 /// How long a new replica has to open its ports, and a removed one to notice that it has no leader.
@@ -38,19 +40,22 @@ impl Anchor {
         looks.iter().filter(|look| look.region.id != except).find_map(|look| {
             let member = look
                 .members()
-                .into_iter()
-                .find(|member| member["node"] == node.0 && look.has_replica(member))?;
-            let text = |field: &str| member[field].as_str().map(str::to_owned);
+                .iter()
+                .find(|member| member.node == node.0 && look.has_replica(member))?;
             Some(Self {
                 region: look.region.id,
-                client_address: text("client_address")?,
-                peer_address: text("peer_address")?,
+                client_address: member.client_address.clone(),
+                peer_address: member.peer_address.clone(),
             })
         })
     }
 
     /// Has the node start a replica of `region`. Returns its peer address and its STATUS.
-    pub fn host(&self, session: &Session, region: RegionId) -> Result<(String, Value), Failure> {
+    pub fn host(
+        &self,
+        session: &Session,
+        region: RegionId,
+    ) -> Result<(String, Document<Status>), Failure> {
         let moved = |address: &str| {
             let moved = self.region.address_of(region, address);
             moved.ok_or_else(|| {
@@ -59,8 +64,8 @@ impl Anchor {
                 ))
             })
         };
-        let (client_address, peer_address) =
-            (moved(&self.client_address)?, moved(&self.peer_address)?);
+        let client_address = moved(&self.client_address)?;
+        let peer_address = moved(&self.peer_address)?;
         let mut anchor =
             Client::with_options(session.options(std::slice::from_ref(&self.client_address)))?;
         anchor.change_regions(RegionRequest::Host(region))?;
@@ -74,10 +79,9 @@ impl Anchor {
     }
 }
 
-pub(super) fn status_at(session: &Session, address: &str) -> Result<Value, Failure> {
+pub(super) fn status_at(session: &Session, address: &str) -> Result<Document<Status>, Failure> {
     let text = nodes::ask_node(session.options(&[address.to_owned()]), Client::status)?;
-    printable::parse(&text)
-        .map_err(|error| Failure::NotServed(format!("STATUS is not JSON: {error}")))
+    printable::parse(&text).map_err(|why| Failure::NotServed(format!("STATUS is {why}")))
 }
 
 pub(super) fn look_at_all(session: &mut Session) -> Result<Vec<Look>, Failure> {
@@ -100,16 +104,17 @@ fn enter(session: &mut Session, id: RegionId) -> Result<(Vec<Look>, Session), Fa
 fn give_replica(
     there: &mut Session,
     looks: &[Look],
-    members: &Value,
+    members: &Members,
     args: &Add,
 ) -> Result<(), Failure> {
-    let (id, to) = (RegionId(args.region), NodeId(args.to));
+    let id = RegionId(args.region);
+    let to = NodeId(args.to);
     let peer = match (&args.peer, Anchor::find(looks, to, id)) {
-        _ if member(members, to).is_some() => None,
+        _ if members.member(to.0).is_some() => None,
         (Some(peer), _) => Some(peer.clone()),
         (None, Some(anchor)) => Some(anchor.host(there, id)?.0),
         (None, None) => {
-            let name = members["cluster"].as_str().unwrap_or_default();
+            let name = &members.cluster;
             return Err(Failure::Failed(format!(
                 "node {to} has no other region that answers. If it is new, start it with --join --cluster-id {name}, and add --peer \
                  HOST:PORT"
@@ -121,7 +126,8 @@ fn give_replica(
 
 /// `region add`.
 pub(super) fn add(session: &mut Session, args: &Add) -> Result<(), Failure> {
-    let (id, to) = (RegionId(args.region), args.to);
+    let id = RegionId(args.region);
+    let to = args.to;
     let (looks, mut there) = enter(session, id)?;
     let members = members_of_leader(&mut there, id)?;
     give_replica(&mut there, &looks, &members, args)?;
@@ -133,21 +139,22 @@ pub(super) fn add(session: &mut Session, args: &Add) -> Result<(), Failure> {
 
 /// `region move`.
 pub(super) fn relocate(session: &mut Session, args: &Move) -> Result<(), Failure> {
-    let (id, from, to) = (RegionId(args.new.region), NodeId(args.from), NodeId(args.new.to));
+    let id = RegionId(args.new.region);
+    let from = NodeId(args.from);
+    let to = NodeId(args.new.to);
     if from == to {
         return Err(Failure::Usage("--from and --to name the same node".into()));
     }
     let (looks, mut there) = enter(session, id)?;
     let there = &mut there;
     let before = members_of_leader(there, id)?;
-    let address_of_old =
-        member(&before, from).and_then(|old| old["client_address"].as_str().map(str::to_owned));
-    if address_of_old.is_none() && member(&before, to).is_none() {
+    let address_of_old = before.member(from.0).map(|old| old.client_address.clone());
+    if address_of_old.is_none() && before.member(to.0).is_none() {
         return Err(Failure::Failed(format!(
             "node {from} is not a member of region {id}; see beachctl region list"
         )));
     }
-    let votes = |node| member(&before, node).is_some_and(|member| member["role"] == "voter");
+    let votes = |node: NodeId| before.member(node.0).is_some_and(Member::is_voter);
     if votes(from) && votes(to) && !args.finish {
         return Err(Failure::Failed(format!(
             "node {to} is a voter of region {id} already, so the region would have one voter less; nothing was changed. To finish an \
@@ -156,7 +163,7 @@ pub(super) fn relocate(session: &mut Session, args: &Move) -> Result<(), Failure
     }
     give_replica(there, &looks, &before, &args.new)?;
     if address_of_old.is_some() {
-        if members_of_leader(there, id)?["leader"] == from.0 {
+        if members_of_leader(there, id)?.leader == Some(from.0) {
             eprintln!("beachctl: transferring leadership to node {to}");
             there.client()?.admin(&AdminRequest::Transfer(Some(to)))?;
         }
@@ -164,14 +171,12 @@ pub(super) fn relocate(session: &mut Session, args: &Move) -> Result<(), Failure
         eprintln!("beachctl: removed node {from} at log index {index}");
     }
     let after = members_of_leader(there, id)?;
-    let leader = member(&after, NodeId(number(&after, &["leader"])))
-        .and_then(|leader| leader["client_address"].as_str());
+    let leader = after.leader.and_then(|leader| after.member(leader));
+    let leader = leader.map(|leader| leader.client_address.clone());
     // The endpoints that were given may be those of the old replica, which knows nothing of its
     // successor.
-    let session = &mut session.at(
-        id,
-        leader.into_iter().map(str::to_owned).chain(there.global.endpoints.clone()).collect(),
-    );
+    let session =
+        &mut session.at(id, leader.into_iter().chain(there.global.endpoints.clone()).collect());
     let mut failed = announce(session, &[id])?;
     let by_anchor = || {
         Anchor::find(&looks, from, id).and_then(|anchor| {
@@ -202,11 +207,14 @@ pub(super) fn relocate(session: &mut Session, args: &Move) -> Result<(), Failure
 }
 
 /// The committed members of a region, from its leader.
-pub(super) fn members_of_leader(there: &mut Session, region: RegionId) -> Result<Value, Failure> {
+pub(super) fn members_of_leader(
+    there: &mut Session,
+    region: RegionId,
+) -> Result<Document<Members>, Failure> {
     let until = Instant::now() + REPLICA_PATIENCE;
     loop {
         let document = members(there)?;
-        if is_of_leader(&document) && document["committed"] == true {
+        if document.is_from_leader() && document.committed {
             return Ok(document);
         }
         if Instant::now() >= until {
@@ -221,15 +229,16 @@ pub(super) fn members_of_leader(there: &mut Session, region: RegionId) -> Result
 /// Has a replica delete itself, unless it is among the `members`.
 pub(super) fn drop_replica(
     session: &Session,
-    members: &Value,
+    members: &Members,
     node: NodeId,
     address: &str,
 ) -> Result<(), Failure> {
     let status = status_at(session, address)?;
-    let is_of_region = status["cluster"] == members["cluster"] && status["node"] == node.0;
-    let incarnation =
-        status["incarnation"].as_str().and_then(|hex| u64::from_str_radix(hex, 16).ok());
-    let Some(incarnation) = incarnation.filter(|_| is_of_region && member(members, node).is_none())
+    let is_of_region =
+        status.cluster.as_ref() == Some(&members.cluster) && status.node == Some(node.0);
+    let incarnation = status.incarnation.as_ref().and_then(|hex| u64::from_str_radix(hex, 16).ok());
+    let Some(incarnation) =
+        incarnation.filter(|_| is_of_region && members.member(node.0).is_none())
     else {
         return Err(Failure::Failed(format!("the replica at {address} is not the expected one")));
     };
@@ -257,9 +266,10 @@ pub(super) fn repair(session: &mut Session, wait: Wait) -> Result<(), Failure> {
 /// each endpoint the addresses of the others, if it has none and they belong to the same cluster.
 fn introduce_endpoints(session: &Session) -> Result<(), Failure> {
     let describe = |endpoint| {
-        let (reply, status) = (ask_node(session, endpoint)?, status_at(session, endpoint).ok()?);
+        let reply = ask_node(session, endpoint)?;
+        let status = status_at(session, endpoint).ok()?;
         let own = reply.map.get(reply.region?)?.clone();
-        let cluster = own.id.first_name(status["cluster"].as_str()?).to_owned();
+        let cluster = own.id.first_name(status.cluster.as_ref()?).to_owned();
         Some((endpoint, cluster, own, reply.map))
     };
     let nodes: Vec<_> = session.global.endpoints.iter().filter_map(|at| describe(at)).collect();
@@ -299,11 +309,13 @@ fn rebuild(
     only: Option<NodeId>,
     wait: Wait,
 ) -> (usize, Vec<String>) {
-    let (mut rebuilt, mut failed) = (0, Vec::new());
+    let mut rebuilt = 0;
+    let mut failed = Vec::new();
     for look in looks {
         for member in look.members() {
-            let (id, node) = (look.region.id, NodeId(number(member, &["node"])));
-            let is_well = look.has_replica(member) && member["role"] == "voter";
+            let id = look.region.id;
+            let node = NodeId(member.node);
+            let is_well = look.has_replica(member) && member.is_voter();
             if is_well || only.is_some_and(|only| only != node) {
                 continue;
             } else if look.has_replica(member) && only.is_some() {
@@ -332,7 +344,7 @@ fn rebuild(
                 continue;
             };
             let replaced = anchor.host(session, id).and_then(|(peer, status)| {
-                if status["incarnation"] == member["incarnation"] {
+                if member.has_incarnation_of(&status) {
                     // It was only starting.
                     return Ok(false);
                 }

@@ -22,14 +22,14 @@ use crate::Session;
 use crate::args::Replace;
 use crate::members::{change, make_voter};
 use crate::output::Failure;
-use crate::survey::{list, number};
+
 use beachdb_base::{LogIndex, NodeId, RegionId};
 use beachdb_client::AdminRequest;
-use serde_json::Value;
+use beachdb_proto::documents::{Document, Member, Status};
 use std::time::Instant;
 
 /// A region that has the node as a member.
-type Place<'a> = (&'a Look, &'a Value);
+type Place<'a> = (&'a Look, &'a Member);
 
 /// Makes the node a working voter of one of its regions. Returns what [`make_voter`] returns.
 pub(crate) fn first_replica(
@@ -43,7 +43,7 @@ pub(crate) fn first_replica(
     let looks = if is_for_all(session)? { look_at_all(session)? } else { Vec::new() };
     let places: Vec<Place<'_>> = looks
         .iter()
-        .filter_map(|look| Some((look, *look.members().iter().find(|m| m["node"] == args.node)?)))
+        .filter_map(|look| Some((look, look.members().iter().find(|m| m.node == args.node)?)))
         .collect();
     let Some(&first) = places.first() else { return make_voter(session, args) };
     let enter = |look: &Look| session.at(look.region.id, look.region.endpoints());
@@ -85,8 +85,8 @@ pub(crate) fn first_replica(
 }
 
 /// Whether this is the STATUS of a replica that waits to be added.
-fn is_empty(status: &Value) -> bool {
-    list(&status["members"]).next().is_none()
+fn is_empty(status: &Status) -> bool {
+    status.members.is_empty()
 }
 
 /// The first of the `regions` of which the node runs an empty replica. The addresses of that
@@ -100,12 +100,12 @@ fn empty_replica<'a>(
         let region = look.region.id;
         let (known, member) =
             places.iter().find(|(own, _)| own.region.id == region).or(places.first())?;
-        let address = |field: &str| known.region.id.address_of(region, member[field].as_str()?);
-        let (client_address, peer_address) = (address("client_address")?, address("peer_address")?);
+        let client_address = known.region.id.address_of(region, &member.client_address)?;
+        let peer_address = known.region.id.address_of(region, &member.peer_address)?;
         let status = status_at(session, &client_address).ok()?;
-        let is_new = status["node"] == member["node"]
-            && status["incarnation"] != member["incarnation"]
-            && status["cluster"] == look.survey.best()?.status["cluster"];
+        let is_new = status.node == Some(member.node)
+            && !member.has_incarnation_of(&status)
+            && status.cluster == look.survey.best()?.status.cluster;
         (is_new && is_empty(&status))
             .then_some((look, Anchor { region, client_address, peer_address }))
     })
@@ -119,8 +119,9 @@ fn host_through(
     region: RegionId,
     args: &Replace,
 ) -> Result<String, Failure> {
-    let (node, lender) = (NodeId(args.node), anchor.region);
-    let leader = number(&members_of_leader(there, lender)?, &["leader"]);
+    let node = NodeId(args.node);
+    let lender = anchor.region;
+    let leader = members_of_leader(there, lender)?.node;
     eprintln!(
         "beachctl: node {node} was started for region {lender}, which has moved away. It joins \
          that region as a learner until it knows the users. If this is interrupted, run the \
@@ -153,7 +154,7 @@ fn wait_for_entry(
     args: &Replace,
 ) -> Result<(), Failure> {
     let until = Instant::now() + args.wait.wait;
-    let has_it = |status: Value| number(&status, &["applied"]) >= index;
+    let has_it = |status: Document<Status>| status.applied >= Some(index);
     while !status_at(session, &anchor.client_address).is_ok_and(has_it) {
         if Instant::now() >= until {
             return Err(Failure::NotServed(format!(

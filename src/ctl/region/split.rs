@@ -11,6 +11,7 @@ use crate::output::Failure;
 use crate::readable::{quote, show};
 use crate::survey::{Survey, time};
 use beachdb_base::limits::{MAX_DEADLINE_MS, MAX_SPLIT_KEY_BYTES};
+use beachdb_base::trace::Stage;
 use beachdb_base::{NodeId, RegionId};
 use beachdb_client::{Client, ClientError, Effect, ErrorCode, RegionRequest, Written};
 use beachdb_terminal::text::size;
@@ -40,13 +41,14 @@ pub(super) fn run(session: &mut Session, args: &Split) -> Result<(), Failure> {
     }
     let look = Look { survey: Survey::take(&session.at(parent, region.endpoints())), region };
     if let Some(leader) =
-        args.leader.filter(|leader| look.members().iter().all(|member| member["node"] != *leader))
+        args.leader.filter(|leader| look.members().iter().all(|member| member.node != *leader))
     {
         return Err(Failure::Failed(format!("node {leader} is not a member of region {parent}")));
     }
     let Written { first_seq: kept, last_seq: all, .. } = check(session, &look, &key)?;
-    let (kept, moved) = (kept.0, all.0.saturating_sub(kept.0));
-    tell_cost(&look, (kept, moved));
+    let kept = kept.0;
+    let moved = all.0.saturating_sub(kept);
+    print_cost(&look, (kept, moved));
     if parent == RegionId::FIRST {
         warn_of_etcd(&key);
     }
@@ -75,7 +77,8 @@ pub(super) fn run(session: &mut Session, args: &Split) -> Result<(), Failure> {
         split => split?,
     };
     let leader = wait_for_leader(session, parent, child)?;
-    (result["child"], result["leader"]) = (json!(child), json!(leader));
+    result["child"] = json!(child);
+    result["leader"] = json!(leader);
     let text = format!(
         "OK region {child} has the keys from {} on, and node {leader} leads it",
         show(&key, false)
@@ -115,10 +118,10 @@ fn check(session: &Session, look: &Look, key: &[u8]) -> Result<Written, Failure>
         .survey
         .leader()
         .ok_or_else(|| refused(format!("region {} has no leader that answers", look.region.id)))?;
-    if let Some(member) = look.members().into_iter().find(|member| !look.has_replica(member)) {
+    if let Some(member) = look.members().iter().find(|member| !look.has_replica(member)) {
         return Err(refused(format!(
             "node {} does not answer, but every member must take part in a split",
-            member["node"]
+            member.node
         )));
     }
     let ask = |node: u64| {
@@ -144,11 +147,11 @@ fn check(session: &Session, look: &Look, key: &[u8]) -> Result<Written, Failure>
     Ok(of_leader)
 }
 
-fn tell_cost(look: &Look, (kept, moved): (u64, u64)) {
+fn print_cost(look: &Look, (kept, moved): (u64, u64)) {
     let syncs = look
         .survey
         .answers()
-        .map(|(_, answer)| answer.status["stages"]["sync"]["p50_us"].as_f64().unwrap_or_default());
+        .filter_map(|(_, answer)| answer.status.stages.get(Stage::Sync.name())?.p50_us);
     let sync_ns = (syncs.fold(0.0, f64::max) * 1e3) as u64;
     eprintln!(
         "beachctl: region {} keeps about {} of its tables, and about {} move. Its writes will pause for a flush and {SYNCS} syncs of {} each",

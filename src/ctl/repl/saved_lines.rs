@@ -26,7 +26,7 @@ impl SavedLines {
             |name| std::env::var_os(name).map(PathBuf::from).filter(|d| d.is_absolute());
         let state = directory("XDG_STATE_HOME")
             .or_else(|| directory("HOME").map(|home| home.join(".local/state")));
-        // A link to /dev/null turns the file off.
+        // A symbolic link to /dev/null turns the file off.
         let path = state
             .map(|state| state.join("beachctl/history"))
             .filter(|path| path.is_file() || !path.exists());
@@ -62,7 +62,8 @@ impl SavedLines {
 
 /// Whether a line names a secret, or has as many hex digits in a row as a [`Token`].
 fn may_be_secret(line: &str) -> bool {
-    let (line, token_len) = (line.to_lowercase(), Token::new(|| 0).reveal().len());
+    let line = line.to_lowercase();
+    let token_len = Token::new(|| 0).reveal().len();
     SECRET_WORDS.iter().any(|word| line.contains(word))
         || line.split(|c: char| !c.is_ascii_hexdigit()).any(|digits| digits.len() >= token_len)
 }

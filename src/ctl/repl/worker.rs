@@ -77,7 +77,8 @@ impl<F: FnMut(&str)> Worker<F> {
 
     /// The life of the child.
     fn serve(&mut self, mut socket: UnixStream) -> io::Result<()> {
-        let (reader, (sender, lines)) = (BufReader::new(socket.try_clone()?), mpsc::channel());
+        let reader = BufReader::new(socket.try_clone()?);
+        let (sender, lines) = mpsc::channel();
         os::spawn("prompt".into(), move || {
             reader.lines().map_while(Result::ok).for_each(|line| drop(sender.send(line)));
             // The prompt has ended, perhaps during a command.

@@ -20,7 +20,7 @@ pub enum Style {
     Csv { is_terminal: bool },
 }
 
-/// See the module.
+/// Prints a header and the rows of a table in one [`Style`].
 pub struct Grid<'a> {
     style: Style,
     names: &'a [String],

@@ -84,7 +84,8 @@ impl Input {
     /// Finds the length and the kind of line ends. Returns whether there is a byte-order mark.
     fn read_head(&mut self) -> io::Result<bool> {
         self.bytes = self.file.metadata()?.len();
-        let (mut mark, mut head) = (Vec::new(), Vec::new());
+        let mut mark = Vec::new();
+        let mut head = Vec::new();
         self.rewound()?.take(3).read_to_end(&mut mark)?;
         TextReader::new(self.rewound()?).take(HEAD_BYTES).read_to_end(&mut head)?;
         let first_end = head.iter().position(|byte| matches!(byte, b'\r' | b'\n'));

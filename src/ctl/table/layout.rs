@@ -117,7 +117,8 @@ impl Layout {
 
     /// What is wrong with a row of so many cells.
     pub fn too_wide(&self, count: usize) -> String {
-        let (expected, separator) = (self.names.len(), self.separator);
+        let expected = self.names.len();
+        let separator = self.separator;
         format!(
             "expected {expected} cells, but found {count}; a cell that contains {separator:?} needs quotes"
         )
@@ -185,7 +186,8 @@ impl Head<'_> {
                 let is_it = |row: &&Candidate| row.line == line && row.separator == rival.separator;
                 records.iter().find(is_it).map(|row| width(&row.cells))
             };
-            let (own, other) = (width(&header.cells), width(&rival.cells));
+            let own = width(&header.cells);
+            let other = width(&rival.cells);
             let above = width_at(rival.line - 1).unwrap_or(own);
             // A spreadsheet pads a line of details with empty cells, so the wider table fits below.
             let begins_wider_rows = above <= own && width_at(rival.end).is_none_or(|w| w > own);
@@ -204,7 +206,8 @@ impl Head<'_> {
                 header = rival;
                 doubt = None;
             } else if other == own && (above == 0 || follows_label) {
-                let (one, other) = (header.line + 1, rival.line + 1);
+                let one = header.line + 1;
+                let other = rival.line + 1;
                 return Err(format!(
                     "both line {one} and line {other} could be the header; use --header-line"
                 ));
@@ -252,7 +255,8 @@ impl Head<'_> {
             format!("the first row has {most} cells, but --columns names {count}")
         })?;
         if let Some(rival) = fitting.find(|rival| rival.separator != row.separator && count > 1) {
-            let (one, other) = (row.separator, rival.separator);
+            let one = row.separator;
+            let other = rival.separator;
             return Err(format!(
                 "both {one:?} and {other:?} could be the separator; use --separator"
             ));
@@ -261,7 +265,8 @@ impl Head<'_> {
         let has_names = columns.iter().zip(&row.cells).all(is_named);
         let mut layout = self.layout(row, has_names || header_line.is_some(), columns)?;
         if has_names && header_line.is_none() {
-            let (line, text) = (row.line + 1, excerpt(&self.lines[row.line]));
+            let line = row.line + 1;
+            let text = excerpt(&self.lines[row.line]);
             let remark = format!("line {line}, {text}, has the names of --columns");
             layout.remarks.push(format!("{remark}; it is skipped as the header"));
         }
@@ -274,7 +279,8 @@ impl Head<'_> {
         let title = self.lines[..top.line].iter();
         for line in title.filter(|line| !line.trim_matches([top.separator, ' ']).is_empty()) {
             remarks.add("if that is wrong, use --header-line", 0, || {
-                let (header, line) = (top.line + 1, excerpt(line));
+                let header = top.line + 1;
+                let line = excerpt(line);
                 format!("the lines above line {header} are skipped, such as {line}")
             });
         }
@@ -318,7 +324,9 @@ impl Head<'_> {
 }
 
 fn first_lines(input: &Input) -> Result<Vec<String>, String> {
-    let (mut lines, mut head, mut bytes) = (input.lines()?, Vec::new(), 0);
+    let mut lines = input.lines()?;
+    let mut head = Vec::new();
+    let mut bytes = 0;
     while head.len() < HEAD_LINES && bytes < HEAD_BYTES && lines.advance()? {
         bytes += lines.text().len();
         head.push(lines.text().to_owned());

@@ -165,7 +165,8 @@ impl<'a> Checked<'a> {
         let key = table.key().iter();
         let key = key.map(|part| (part.name.clone(), format!("key, {}", part.part_type)));
         let columns: Vec<(String, String)> = key.chain(self.columns.iter().cloned()).collect();
-        let (sample, rows) = (self.sample_rows(table)?, self.summary.rows);
+        let sample = self.sample_rows(table)?;
+        let rows = self.summary.rows;
         let mut out = io::stdout().lock();
         if is_json {
             let columns: Value =

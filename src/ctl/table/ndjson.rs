@@ -1,4 +1,6 @@
-//! [`Ndjson`]: the rows of a file with one JSON object per line. The parts of the key are members of each object.
+//! [`Ndjson`]: the rows of a file with one JSON object per line.
+//!
+//! The parts of the key are members of each object.
 
 use super::input::{Input, Lines};
 use super::load::{Checked, FileRow, Format, Summary};
@@ -34,9 +36,11 @@ pub fn check<'a>(
     table: &'a Table,
     progress: &mut Progress,
 ) -> Result<Checked<'a>, String> {
-    let (format, mut summary, mut encoded) =
-        (Ndjson(table), Summary::default(), FileRow::default());
-    let (mut names, mut sample) = (ColumnNames::default(), Vec::new());
+    let format = Ndjson(table);
+    let mut summary = Summary::default();
+    let mut encoded = FileRow::default();
+    let mut names = ColumnNames::default();
+    let mut sample = Vec::new();
     let mut types: BTreeMap<String, BTreeSet<&'static str>> = BTreeMap::new();
     while let Some((key, row)) = format.read(lines, &mut encoded, &mut summary.remarks)? {
         encoded.check_length().map_err(|why| lines.lines.at(&why))?;

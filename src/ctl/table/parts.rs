@@ -30,7 +30,8 @@ fn whole(word: &str) -> Option<i64> {
 /// Reads the first parts of a key from the command line.
 pub fn from_words(table: &Table, words: &[String]) -> Result<Vec<Part>, Failure> {
     if words.len() > table.key().len() {
-        let (name, key) = (table.name(), table.key_text());
+        let name = table.name();
+        let key = table.key_text();
         return Err(Failure::Usage(format!("too many parts: table {name} has the key {key}")));
     }
     let part = |(column, word): (&KeyColumn, &String)| from_text(column, word);
@@ -63,7 +64,8 @@ pub fn note_change(
         _ => return,
     };
     remarks.add(advice, at, || {
-        let (name, written) = (&column.name, excerpt(written));
+        let name = &column.name;
+        let written = excerpt(written);
         format!("the key's part {name:?}: {written} in line {line} is stored as {}", shown(part))
     });
 }

@@ -98,7 +98,8 @@ fn range(table: &Table, args: &Scan) -> Result<RowRange, Failure> {
         let column = table.key().get(args.parts.len()).ok_or(whole.to_owned());
         column.and_then(|column| parts::from_text(column, word)).map(Some).map_err(Failure::Usage)
     };
-    let (from, to) = (bound(&args.from)?, bound(&args.to)?);
+    let from = bound(&args.from)?;
+    let to = bound(&args.to)?;
     if to.is_some() && from > to {
         let why = "--to is less than --from: --from is the smaller value, even with --reverse";
         return Err(Failure::Usage(why.into()));
@@ -127,7 +128,8 @@ fn with_header(
     let no_spool =
         |e: io::Error| Failure::Failed(format!("cannot use a temporary file in TMPDIR: {e}"));
     let mut spool = BufWriter::new(tempfile::spooled_tempfile(SPOOL_MEMORY_BYTES));
-    let (mut found, mut has_rows) = (ColumnNames::default(), false);
+    let mut found = ColumnNames::default();
+    let mut has_rows = false;
     for row in rows {
         let row = row?;
         has_rows = true;

@@ -207,12 +207,14 @@ impl<'a> Survey<'a> {
         let used = sheet.columns().iter().zip(&findings.evidence).filter(|(_, e)| !e.is_empty());
         let columns =
             used.map(|(column, _)| (column.name.clone(), column.column_type.name().into()));
-        let (columns, description) = (columns.collect(), describe(&sheet));
+        let columns = columns.collect();
+        let description = describe(&sheet);
         Ok(Checked { format: Box::new(sheet), description, columns, sample, summary })
     }
 
     fn choose_types(&mut self) -> Result<(), BadRow> {
-        let (given, separator) = (self.args.decimal, self.sheet.layout().separator);
+        let given = self.args.decimal;
+        let separator = self.sheet.layout().separator;
         let is_open = |index: &usize| {
             let name = &self.sheet.columns()[*index].name;
             !self.args.text.iter().any(|text| same_name(text, name))
@@ -227,7 +229,8 @@ impl<'a> Survey<'a> {
         }
         let remarks = &mut self.summary.remarks;
         for index in open {
-            let (column, evidence) = (&self.sheet.columns()[index], &self.findings.evidence[index]);
+            let column = &self.sheet.columns()[index];
+            let evidence = &self.findings.evidence[index];
             let name = &column.name;
             let column_type =
                 evidence.column_type(given, of_file, separator).map_err(|(line, cell)| {
@@ -312,7 +315,8 @@ impl Findings {
             }
             let Some(name) = name else { continue };
             let changed = || {
-                let (written, text) = (excerpt(cell.written), excerpt(cell.text));
+                let written = excerpt(cell.written);
+                let text = excerpt(cell.text);
                 format!("column {name:?}: {written} in line {line} is read as {text}")
             };
             if cell.written.len() != cell.text.len() {

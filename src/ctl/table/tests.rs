@@ -22,7 +22,9 @@ fn read_with(key: &str, file: &[u8], options: &str) -> Result<(Vec<String>, Stri
     let rows = checked.sample_rows(&table).unwrap().iter().map(ToString::to_string).collect();
     // The second reading must find the rows of the first one, in the library's form.
     let Checked { mut format, sample, summary, .. } = checked;
-    let (mut lines, mut row, mut count) = (input.lines()?, FileRow::default(), 0);
+    let mut lines = input.lines()?;
+    let mut row = FileRow::default();
+    let mut count = 0;
     while format.next_row(&mut lines, &mut row).unwrap() {
         assert_eq!(Row::parse(&row.value).unwrap().to_string().as_bytes(), row.value);
         assert!(sample.get(count).is_none_or(|s| (&s.key, &s.value) == (&row.key, &row.value)));
@@ -324,7 +326,8 @@ fn changed_cells_are_reported_with_an_example() {
 
 #[test]
 fn quotes_between_tabs_are_read_as_the_file_uses_them() {
-    let (kept, removed) = ("are stored as text", "are removed");
+    let kept = "are stored as text";
+    let removed = "are removed";
     let late = format!("0\t\"a\"\n{}", "1\tx\n".repeat(60));
     for (rows, options, values, remark) in [
         ("1\t\"Open\n2\tLow\n3\t12\"\n", "", &["\"Open", "Low", "12\""][..], kept),

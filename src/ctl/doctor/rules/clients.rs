@@ -3,9 +3,10 @@
 use super::{each, finding, syncs};
 use crate::doctor::{Finding, Level};
 use crate::new_cluster;
-use crate::survey::{Answer, Survey, grouped, list, number, time};
+use crate::survey::{Answer, Survey, grouped, time};
+use beachdb_base::trace::Stage;
+use beachdb_proto::documents::{Load, Refusal};
 use beachdb_terminal::text::size;
-use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// Older refusals are not reported.
@@ -54,18 +55,16 @@ fn shell_word(name: &str) -> String {
 
 /// Recent refusals on all nodes, by user and cause, the most frequent first.
 pub(super) fn refused_clients(survey: &Survey) -> Vec<Finding> {
-    let mut groups = BTreeMap::<(&str, Option<&str>), Vec<(u64, &Value)>>::new();
+    let mut groups = BTreeMap::<(&str, Option<&str>), Vec<(u64, &Refusal)>>::new();
     for (node, answer) in survey.answers() {
-        for entry in list(&answer.clients["refused"])
-            .filter(|entry| number(entry, &["last_ms_ago"]) <= RECENT_MS)
-        {
-            let group = (entry["cause"].as_str().unwrap_or_default(), entry["user"].as_str());
+        let refusals = answer.clients.iter().flat_map(|clients| &clients.refused);
+        for entry in refusals.filter(|entry| entry.last_ms_ago <= RECENT_MS) {
+            let group = (entry.cause.as_str(), entry.user.as_deref());
             groups.entry(group).or_default().push((node, entry));
         }
     }
-    let count = |entries: &[(u64, &Value)]| {
-        entries.iter().map(|(_, entry)| number(entry, &["count"])).sum::<u64>()
-    };
+    let count =
+        |entries: &[(u64, &Refusal)]| entries.iter().map(|(_, entry)| entry.count).sum::<u64>();
     let mut groups: Vec<_> = groups.into_iter().collect();
     // A client that guesses names must not hide the others.
     groups.sort_by_key(|((cause, _), entries)| {
@@ -76,12 +75,12 @@ pub(super) fn refused_clients(survey: &Survey) -> Vec<Finding> {
         more => format!("; beachctl clients lists {more} more names and causes"),
     };
     let found = groups.into_iter().take(MAX_REFUSALS).filter_map(|((cause, user), entries)| {
-        let (_, last) = entries.iter().min_by_key(|(_, entry)| number(entry, &["last_ms_ago"]))?;
+        let (_, last) = entries.iter().min_by_key(|(_, entry)| entry.last_ms_ago)?;
         let (why, todo) = explain(cause, &user.map_or_else(|| "NAME".to_owned(), shell_word));
         let who = user
             .map_or_else(|| "a client".to_owned(), |user| format!("a client with the name {user}"));
-        let (ago, from) =
-            (time(number(last, &["last_ms_ago"]) * 1_000_000), last["last_client"].as_str()?);
+        let ago = time(last.last_ms_ago * 1_000_000);
+        let from = &last.last_client;
         let seen = format!(
             "refusals: {}; counted since the nodes started; the last one {ago} ago, from {from}{others}",
             grouped(count(&entries))
@@ -112,8 +111,8 @@ pub(super) fn refused_operator(survey: &Survey) -> Vec<Finding> {
 /// Refusals whose details only an admin may see.
 pub(super) fn refused_logins(survey: &Survey) -> Vec<Finding> {
     each(survey, |node, answer| {
-        let failed = answer.grown(&["outcomes", "AUTH", "AUTH_FAILED"]);
-        (answer.clients.is_null() && survey.seconds > 0.0 && failed > 0).then(|| {
+        let failed = answer.replies("AUTH", "AUTH_FAILED");
+        (answer.clients.is_none() && survey.seconds > 0.0 && failed > 0).then(|| {
             finding("refused_client", Level::Soon, &[node], format!("node {node} refuses logins"))
                 .seen(format!("{failed} in {:.1} s", survey.seconds))
                 .todo("run doctor as an admin to see the users and causes")
@@ -121,14 +120,14 @@ pub(super) fn refused_logins(survey: &Survey) -> Vec<Finding> {
     })
 }
 
-fn traffic(load: &Value) -> u64 {
-    number(load, &["received_bytes_per_s"]) + number(load, &["sent_bytes_per_s"])
+fn traffic(load: &Load) -> u64 {
+    load.received_bytes_per_s + load.sent_bytes_per_s
 }
 
 /// The user who has more than half of a node's traffic, memory, or requests, if that is much.
-fn heaviest(answer: &Answer) -> Option<&Value> {
-    let most = |measure: fn(&Value) -> u64, least: u64| {
-        let users = list(&answer.clients["users"]);
+fn heaviest(answer: &Answer) -> Option<&Load> {
+    let most = |measure: fn(&Load) -> u64, least: u64| {
+        let users = answer.clients.as_ref()?.users.iter();
         let total: u64 = users.clone().map(measure).sum();
         users
             .max_by_key(|user| measure(user))
@@ -136,32 +135,27 @@ fn heaviest(answer: &Answer) -> Option<&Value> {
     };
     let is_overloaded = super::refuses(answer).is_some() && !syncs::is_disk_urgent(answer);
     most(traffic, HEAVY_BYTES)
-        .or_else(|| most(|load| number(load, &["memory_bytes"]), HEAVY_BYTES))
-        .or_else(|| {
-            most(|load| number(load, &["requests_per_s"]), BUSY_REQUESTS).filter(|_| is_overloaded)
-        })
+        .or_else(|| most(|load| load.memory_bytes, HEAVY_BYTES))
+        .or_else(|| most(|load| load.requests_per_s, BUSY_REQUESTS).filter(|_| is_overloaded))
 }
 
 /// Whether one user sends so much to a node that even healthy disks may be slow.
 pub(super) fn is_flooded(survey: &Survey) -> bool {
     let mut heavy = survey.answers().filter_map(|(_, answer)| heaviest(answer));
-    heavy.any(|load| {
-        number(load, &["received_bytes_per_s"]) + number(load, &["memory_bytes"]) >= HEAVY_BYTES
-    })
+    heavy.any(|load| load.received_bytes_per_s + load.memory_bytes >= HEAVY_BYTES)
 }
 
 fn is_slow(answer: &Answer) -> bool {
     syncs::slow_large_sync(answer).is_some()
-        || answer.stage("total").quantile(0.9).is_some_and(|ns| ns >= SLOW_REPLY_NS)
+        || answer.stage(Stage::Total).quantile(0.9).is_some_and(|ns| ns >= SLOW_REPLY_NS)
 }
 
 /// One user causes most of the load of a node.
 pub(super) fn heavy_user(survey: &Survey) -> Vec<Finding> {
     each(survey, |node, answer| {
         let load = heaviest(answer)?;
-        let address = list(&answer.clients["connections"])
-            .find(|one| one["user"] == load["user"])?["client"]
-            .as_str()?;
+        let connections = &answer.clients.as_ref()?.connections;
+        let address = &connections.iter().find(|one| one.load.user == load.user)?.client;
         let (level, harm) = match super::refuses(answer).filter(|_| survey.seconds > 0.0) {
             Some((busy, all)) => (super::level_of_refusals(busy, all), ", which refuses requests"),
             None if is_slow(answer) => (Level::Soon, ", whose replies are slow"),
@@ -171,7 +165,7 @@ pub(super) fn heavy_user(survey: &Survey) -> Vec<Finding> {
         let endpoints: Vec<&str> =
             survey.answers().map(|(node, _)| survey.endpoint(node)).collect();
         let kill = format!("beachctl --endpoints {} clients kill", endpoints.join(","));
-        let (who, stop) = match load["user"].as_str() {
+        let (who, stop) = match &load.user {
             Some(user) => {
                 let word = shell_word(user);
                 let stop = format!(
@@ -186,14 +180,14 @@ pub(super) fn heavy_user(survey: &Survey) -> Vec<Finding> {
                 ),
             ),
         };
-        let field = |name| number(load, &[name]);
+
         let seen = format!(
             "{} connections with {} requests/s, {}/s in, {}/s out, and {} of memory; the heaviest is {address}",
-            grouped(field("connections")),
-            grouped(field("requests_per_s")),
-            size(field("received_bytes_per_s")),
-            size(field("sent_bytes_per_s")),
-            size(field("memory_bytes")),
+            grouped(load.connections),
+            grouped(load.requests_per_s),
+            size(load.received_bytes_per_s),
+            size(load.sent_bytes_per_s),
+            size(load.memory_bytes),
         );
         let todo = format!(
             "if this load is not intended, slow down or stop the program; beachctl clients lists its connections. {stop}"

@@ -1,9 +1,9 @@
 //! The rules about nodes that run on a data directory without their data.
 
-use super::{ERASE_NOTHING, can_do_without, finding, members, named};
+use super::{ERASE_NOTHING, can_do_without, finding, has_new_directory, named};
 use crate::doctor::{Finding, Level};
 use crate::new_cluster;
-use crate::survey::{Answer, Survey, list};
+use crate::survey::{Answer, Survey};
 
 /// What to do if the nodes should have older data.
 const FIND_THE_DATA: &str = "stop these nodes, and erase nothing. Find their old data directories, and check that their disks are mounted. Then \
@@ -12,7 +12,8 @@ const FIND_THE_DATA: &str = "stop these nodes, and erase nothing. Find their old
 const INSTEAD_OF_THE_LIST: &str = "In both cases, remove --initial-cluster, and pass the node's own address from that list as --advertise-peer";
 
 fn directory(answer: &Answer) -> &str {
-    answer.status["settings"]["data-dir"].as_str().unwrap_or("its data directory")
+    let settings = answer.status.settings.as_ref();
+    settings.and_then(|settings| settings.data_dir.as_deref()).unwrap_or("its data directory")
 }
 
 fn directories(nodes: &[(u64, &Answer)]) -> String {
@@ -26,11 +27,7 @@ fn numbers(nodes: &[(u64, &Answer)]) -> Vec<u64> {
 
 /// Whether a node has the number of a voter, but another data directory, and waits to be added.
 pub(super) fn is_without_data(survey: &Survey, node: u64, answer: &Answer) -> bool {
-    let is_replaced = |voter: &&serde_json::Value| {
-        voter["node"] == node && voter["incarnation"] != answer.status["incarnation"]
-    };
-    list(&answer.status["members"]).next().is_none()
-        && members(survey, "voter").iter().any(is_replaced)
+    answer.status.members.is_empty() && has_new_directory(survey, node, answer)
 }
 
 /// A voter that has come back without its data, while the others have a leader.
@@ -48,7 +45,7 @@ pub(super) fn without_data(survey: &Survey) -> Vec<Finding> {
             "if its data is in another directory than {}, restart the node with that --data-dir. If its data is lost, {if_lost}",
             directory(answer)
         );
-        let seen = answer.status["not_ready_reason"].as_str().unwrap_or_default();
+        let seen = answer.status.not_ready_reason.as_deref().unwrap_or_default();
         finding("without_data", Level::Now, &[node], what).seen(seen).todo(todo)
     });
     found.collect()
@@ -57,8 +54,8 @@ pub(super) fn without_data(survey: &Survey) -> Vec<Finding> {
 /// Whether all nodes that reply wait to be added to a cluster.
 pub(super) fn all_wait_to_join(survey: &Survey) -> bool {
     let waits = |answer: &Answer| {
-        answer.status["settings"]["join"] == true
-            && list(&answer.status["members"]).next().is_none()
+        let joins = answer.status.settings.as_ref().and_then(|settings| settings.join);
+        joins == Some(true) && answer.status.members.is_empty()
     };
     survey.answers().all(|(_, answer)| waits(answer))
 }
@@ -86,10 +83,8 @@ pub(super) fn new_cluster(survey: &Survey) -> Vec<Finding> {
     let nodes: Vec<_> =
         survey.answers().filter(|(_, answer)| new_cluster::age(&answer.status).is_some()).collect();
     let Some((_, first)) = nodes.first() else { return Vec::new() };
-    let (age, uid) = (
-        new_cluster::age(&first.status).unwrap_or_default(),
-        first.status["cluster_uid"].as_str().unwrap_or_default(),
-    );
+    let age = new_cluster::age(&first.status).unwrap_or_default();
+    let uid = first.status.cluster_uid.as_deref().unwrap_or_default();
     let what = format!("{} formed a new cluster without data {age} ago", named(&numbers(&nodes)));
     let seen = format!("its uid is {uid}; {}", directories(&nodes));
     let (level, seen) = match nodes.iter().find_map(|(_, answer)| answer.refusal.as_ref()) {

@@ -2,7 +2,9 @@
 
 use super::{clients, each, finding};
 use crate::doctor::{Finding, Level};
-use crate::survey::{Answer, Survey, list, time};
+use crate::survey::{Answer, Survey, time};
+use beachdb_base::trace::Stage;
+use beachdb_proto::documents;
 use beachdb_terminal::text::size;
 
 /// A disk is slow if its log sync takes at least this long, and this many times as long as that of
@@ -39,11 +41,11 @@ pub(super) struct LogSync {
 }
 
 fn last_syncs(answer: &Answer) -> impl Iterator<Item = LogSync> {
-    list(&answer.stats["recent"]["syncs"]).filter_map(|sync| {
-        let (ns, bytes) = (sync["ns"].as_u64()?, sync["bytes"].as_u64()?);
+    answer.stats.recent.iter().flat_map(|recent| recent.syncs.iter().flatten()).map(|sync| {
+        let documents::LogSync { ns, bytes, age_ms, .. } = *sync;
         let is_large =
             bytes >= LARGE_SYNC_BYTES && bytes as f64 >= HEALTHY_BYTES_PER_S * ns as f64 / 1e9;
-        Some(LogSync { ns, bytes, is_recent: sync["age_ms"].as_u64()? <= RECENT_MS, is_large })
+        LogSync { ns, bytes, is_recent: age_ms <= RECENT_MS, is_large }
     })
 }
 
@@ -86,7 +88,8 @@ pub(super) struct SyncTime {
 
 /// `None`: the syncs say nothing about the disk.
 pub(super) fn log_syncs(answer: &Answer) -> Option<SyncTime> {
-    let hanging = answer.stats["recent"]["syncing_ms"].as_u64().filter(|ms| *ms >= HANGING_SYNC_MS);
+    let syncing_ms = answer.stats.recent.as_ref().and_then(|recent| recent.syncing_ms);
+    let hanging = syncing_ms.filter(|ms| *ms >= HANGING_SYNC_MS);
     let urgent = hanging
         .map(|ms| ("still running after", ms * 1_000_000))
         .or_else(|| Some(("just now", urgent_sync_ns(answer)?)));
@@ -106,14 +109,14 @@ fn percentile(answer: &Answer) -> Option<(String, u64)> {
     if last_syncs(answer).filter(|sync| sync.is_large).count() >= MOST {
         return None;
     }
-    let syncs = answer.stage_of_late("sync");
+    let syncs = answer.stage_of_late(Stage::Sync);
     let (name, part) = match syncs.count() {
         ..SYNCS => return None,
         SYNCS..SYNCS_FOR_P99 => ("p90", 0.9),
         _ => ("p99", 0.99),
     };
     let ns = syncs.quantile(part)?;
-    if answer.has_late("sync") {
+    if answer.has_late(Stage::Sync) {
         return Some((name.to_owned(), ns));
     }
     // The window has few writes, so the percentile is older. Its slow syncs may be over.
@@ -133,7 +136,8 @@ pub(super) fn slow_disks(survey: &Survey) -> Vec<Finding> {
     let leader = survey.leader().map(|(node, _)| node);
     let mut found = Vec::new();
     for (node, SyncTime { figure, ns, level }) in &all {
-        let (node, ns) = (*node, *ns);
+        let node = *node;
+        let ns = *ns;
         let others: Vec<(u64, u64)> = all
             .iter()
             .filter(|(other, _)| *other != node)
