@@ -40,8 +40,9 @@ fn entries(parent: &str, command: &Command) -> String {
             !argument.is_global_set() && !argument.is_hide_set() && argument.get_id() != "help"
         });
         // The usage has the positional arguments and the required options.
-        let (usage, options): (Vec<&Arg>, Vec<&Arg>) =
+        let (mut usage, options): (Vec<&Arg>, Vec<&Arg>) =
             arguments.partition(|argument| argument.is_positional() || argument.is_required_set());
+        usage.sort_by_key(|argument| !argument.is_positional());
         let usage: String = usage.iter().map(|argument| format!(" {}", syntax(argument))).collect();
         items += &format!("- **`{name}{usage}`**: {}.\n", command.get_about().unwrap());
         if !options.is_empty() {
@@ -62,7 +63,7 @@ fn global_option(option: &Arg) -> String {
 /// An argument as clap shows it, without the angle brackets.
 fn syntax(argument: &Arg) -> String {
     let syntax = argument.to_string().replace(['<', '>'], "");
-    if argument.is_last_set() { format!("-- {syntax}") } else { syntax }
+    if argument.is_last_set() { format!("[-- {}]", syntax.replace(['[', ']'], "")) } else { syntax }
 }
 
 fn default(option: &Arg) -> String {
