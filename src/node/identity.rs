@@ -1,31 +1,19 @@
-//! `DATA/IDENTITY`: whose data this is. A small text file, readable with `cat`. Normative:
-//! `proto-spec/data-dir.md`.
+//! `DATA/IDENTITY`: a small text file that names the owner of the data. `proto-spec/data-dir.md`
+//! has its format.
 //!
-//! ```text
-//! beachdb-identity 1                   2 with *beginning*, which older versions do not know: they refuse the file by this number
-//! cluster-id NAME
-//! node-id 1
-//! incarnation 9f3c62a1d04e77b8
-//! joining yes                          only in the directory of a node that was told to join a cluster
-//! moving damaged-0000000000000007      only while `beachd rejoin` is under way
-//! recovering 0000000000000007          only while `beachd recover` is under way: the incarnation before
-//! restoring yes                        only while `beachd restore` is under way
-//! beginning yes                        only until the directory has a log
-//! splitting yes                        only until a split has finished the directory; version 3
-//! removed yes                          the replica was removed from its region; version 3
-//! crc32c 5d1e0f2a
-//! ```
+//! The incarnation is a random number that is chosen when the directory is created. A node whose
+//! disk was wiped returns with a different one, so it is never mistaken for the old voter.
 //!
-//! The last line is the CRC32C of all bytes before it. The incarnation is a random number drawn
-//! when the directory is created: a node whose disk was wiped comes back with another one and is
-//! never taken for the old voter.
-//!
-//! Invariants: the file is written before anything else in the directory, whole (temporary name,
-//! sync, rename, sync of the directory), and never changed afterwards but by
-//! [`rejoin`](crate::directory::rejoin()), [`restore`](crate::directory::restore()),
-//! [`Recovery`](crate::Recovery), and the first start, which takes *beginning* away before the node
-//! says anything to anybody. A directory with data but without it is refused, as is one that has
-//! neither *beginning* nor a log: what this incarnation has promised was in that.
+//! Invariants:
+//! - The file is written before anything else in the directory.
+//! - Each write is atomic: temporary name, sync, rename, sync of the directory.
+//! - [`rejoin`](crate::directory::rejoin()), [`restore`](crate::directory::restore()),
+//!   [`Recovery`](crate::Recovery), and a split each add their line before they change any data,
+//!   and remove it when they have finished. The line of a removed replica stays.
+//! - The only other change is made by the first start. It removes *beginning* before the node sends
+//!   any message.
+//! - A directory with data but without the file is refused. So is one with neither *beginning* nor
+//!   a log, because the log held the promises of this incarnation.
 
 use beachdb_base::{NodeId, ReplicaId, checksum};
 use beachdb_env::{Disk, IoError, LockGuard, OpenMode};
@@ -45,13 +33,12 @@ const PLAIN_VERSION: u32 = 1;
 pub(crate) const TEMP_NAME: &str = "IDENTITY.tmp";
 /// Locked by whoever works in the directory.
 pub(crate) const LOCK_NAME: &str = "LOCK";
-/// Where a replica has its data. Either may be a mount of its own, which is there before there is
-/// any.
+/// The directories with a replica's data. Each may be a separate mount, which exists before the
+/// data does.
 pub(crate) const PARTS: [&str; 2] = ["engine", "raft"];
-/// What an ext4 has in its own directory, for root alone.
+/// The directory that ext4 creates at its top level. Only root can read it.
 pub(crate) const LOST_FOUND: &str = "lost+found";
-/// What may be in a directory that is empty all the same: what a start leaves that got no further,
-/// and what a new ext4 has.
+/// Names that do not count as data: the files of an interrupted first start, and of a new ext4.
 const NOTHING: [&str; 3] = [LOCK_NAME, TEMP_NAME, LOST_FOUND];
 /// Longest file that is read.
 const MAX_BYTES: u64 = 4 << 10;
@@ -68,7 +55,7 @@ pub fn is_cluster_id(id: &str) -> bool {
     !id.is_empty() && id.len() <= MAX_CLUSTER_ID_BYTES && id.iter().all(u8::is_ascii_graphic)
 }
 
-/// Something in the data directory `dir` that is data, when anything is.
+/// The name of some data in the data directory `dir`; `None` if it has no data.
 pub(crate) fn first_data(disk: &dyn Disk, dir: &Path) -> Result<Option<String>, IoError> {
     for entry in disk.list(dir)? {
         let is_nothing = match entry.is_dir && PARTS.contains(&entry.name.as_str()) {
@@ -113,7 +100,7 @@ pub struct Identity {
     pub joining: bool,
 }
 
-/// Why a data directory is not ours to open.
+/// Why this node cannot open a data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// The operating system failed.
@@ -170,7 +157,7 @@ pub enum IdentityError {
         /// What the file says.
         found: String,
     },
-    /// `beachd rejoin` did not get to its end.
+    /// `beachd rejoin` was interrupted.
     #[error(
         "{}: beachd rejoin was interrupted while it moved the old data to {to}; run it again: beachd rejoin --data-dir {}",
         path.display(), path.parent().unwrap_or(path).display()
@@ -181,7 +168,7 @@ pub enum IdentityError {
         /// Where the old data goes.
         to: String,
     },
-    /// `beachd recover` did not get to its end.
+    /// `beachd recover` was interrupted.
     #[error(
         "{}: beachd recover was interrupted before the new cluster was complete; run it again: beachd recover --data-dir {} \
          --force-new-cluster",
@@ -191,7 +178,7 @@ pub enum IdentityError {
         /// The file.
         path: PathBuf,
     },
-    /// `beachd restore` did not get to its end.
+    /// `beachd restore` was interrupted.
     #[error(
         "{}: beachd restore was interrupted before all data was in this directory; run it again: beachd restore --data-dir {} \
          --from … --cluster-id …",
@@ -201,7 +188,7 @@ pub enum IdentityError {
         /// The file.
         path: PathBuf,
     },
-    /// A split did not get to its end, or the replica was removed.
+    /// A split was interrupted, or the replica was removed.
     #[error("{}: {why}, so this directory has no replica; beachctl region list shows the members that have one", path.display())]
     NoReplica {
         /// The file.
@@ -209,7 +196,7 @@ pub enum IdentityError {
         /// Which of the two.
         why: &'static str,
     },
-    /// There is data, but no file that says whose.
+    /// There is data, but no file that names its owner.
     #[error(
         "{}: the directory has data ({entry}) but no IDENTITY file: it is not a BeachDB data directory, or the file \
          was removed. Restore the file, or choose an empty directory. For a checkpoint, use beachd restore. If a node's IDENTITY is \
@@ -232,7 +219,7 @@ pub(crate) struct IdentityFile {
     pub moving: Option<String>,
     /// The incarnation before an unfinished [`Recovery`](crate::Recovery).
     pub recovering: Option<u64>,
-    /// A [`restore`](crate::directory::restore()) is not at its end.
+    /// A [`restore`](crate::directory::restore()) has not finished.
     pub restoring: bool,
     /// No log was made yet.
     pub beginning: bool,
@@ -243,7 +230,7 @@ pub(crate) struct IdentityFile {
 }
 
 impl Identity {
-    /// What votes and is counted.
+    /// The replica that votes and counts in majorities.
     #[must_use]
     pub const fn replica(&self) -> ReplicaId {
         ReplicaId { node: self.node_id, incarnation: self.incarnation }
@@ -277,9 +264,9 @@ impl Identity {
         IdentityFile::decode(path, text)?.into_settled(path)
     }
 
-    /// Checks the directory's identity against `wanted`, or gives it that identity when it is
-    /// empty. Returns the one on disk, whose incarnation is the first one's, not `wanted`'s, and
-    /// whether it is still to get its log.
+    /// Checks the directory's identity against `wanted`, or gives an empty directory that identity.
+    /// Returns the identity on disk, which keeps its original incarnation, and whether the
+    /// directory still needs its first log.
     pub fn open_or_create(
         disk: &dyn Disk,
         dir: &Path,
@@ -347,7 +334,7 @@ impl IdentityFile {
         }
     }
 
-    /// The oldest format version that can say it.
+    /// The oldest format version that has all of these lines.
     const fn version(&self) -> u32 {
         match self.splitting || self.removed {
             true => VERSION,
@@ -449,7 +436,7 @@ impl IdentityFile {
         Self::decode(path, &text)
     }
 
-    /// Puts it in the place of the one that is there, if one is.
+    /// Writes the file atomically, and replaces an existing one.
     pub(crate) fn write(&self, disk: &dyn Disk, dir: &Path) -> Result<(), IdentityError> {
         let temp = dir.join(TEMP_NAME);
         if disk.exists(&temp)? {
@@ -464,7 +451,7 @@ impl IdentityFile {
     }
 }
 
-/// Reads `name value` lines and knows where it is.
+/// Reads `name value` lines, and tracks the offset.
 struct Lines<'a> {
     path: &'a Path,
     text: &'a [u8],

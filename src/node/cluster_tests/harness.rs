@@ -1,5 +1,4 @@
-//! [`Cluster`]: nodes over simulated disks, on one clock, with a network that delivers at once, loses every n-th message,
-//! or cuts links.
+//! [`Cluster`]: nodes over simulated disks, on one clock, with a network that delivers at once, loses every n-th message, or cuts links.
 
 use crate::OpenError;
 use crate::PeerFacts;

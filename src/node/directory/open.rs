@@ -1,22 +1,27 @@
-//! Opening a data directory: lock, identity, engine, log, and whether they fit.
+//! Opens a data directory: takes its lock, reads identity, engine, and log, and checks that they
+//! fit.
 //!
 //! # Damage
-//! A torn write at the log's end is cut off: it was never acknowledged. Anything else that is
-//! damaged may be committed, and this replica may be one of the majority that holds it. So the node
-//! refuses to start, names file and offset, and reports that a member of a cluster can
-//! [`rejoin`](crate::directory::rejoin()).
+//! A torn write at the end of the log is cut off, because it was never acknowledged. Any other
+//! damaged data may be committed, and this replica may be part of the majority that holds it. So
+//! the node refuses to start, names the file and the offset, and reports that a member of a cluster
+//! can [`rejoin`](crate::directory::rejoin()).
 //!
 //! # Engine and log must fit
-//! The engine has applied a prefix of the log and says so by (index, term). A flush holds only
-//! committed entries, and those were durable in the log before they were applied, so after any
-//! crash the log still has that entry or has released exactly up to it or less. Whatever else is
-//! found means that files were lost, or that `raft/` and `engine/` come from different moments or
-//! nodes, and the node refuses: going on would lose acknowledged writes or apply others twice. The
-//! one legitimate exception is a log that an installed snapshot superseded, and whose reset was
-//! lost in a crash (the log is discarded, the hard state kept): the engine's version edit says so.
-//! An *empty* log is not that: a node writes its first members before anything else, so it was
-//! lost, and the hard state with it. Nor is *no* log, whatever the engine has: IDENTITY says
-//! whether there was one.
+//! The engine has applied a prefix of the log, and records its last index and term. A flush
+//! contains only committed entries, which were durable in the log before they were applied. So
+//! after any crash, the log still has that entry, or was released exactly up to it.
+//!
+//! Any other state means that files were lost, or that `raft/` and `engine/` come from different
+//! moments or nodes. The node then refuses to start, because it would lose acknowledged writes or
+//! apply others twice.
+//!
+//! There is one exception: an installed snapshot has superseded the log, and a crash has lost the
+//! log's reset. The engine's version edit records the install. The node then discards the log, and
+//! keeps the hard state. The exception does not cover two cases:
+//! - The log is *empty*. A node writes its first members before anything else, so this log was
+//!   lost, and the hard state with it.
+//! - The log is *missing*, whatever the engine contains. IDENTITY records whether there was one.
 
 use crate::StateMachine;
 use crate::identity;
@@ -59,7 +64,7 @@ pub enum OpenError {
     /// The log's files.
     #[error("raft log: {0}")]
     Log(#[from] RaftLogError),
-    /// The members that a new directory was to begin with.
+    /// The initial members of a new directory are not valid.
     #[error("{}: {problem}", dir.display())]
     Bootstrap {
         /// The data directory.
@@ -67,7 +72,7 @@ pub enum OpenError {
         /// What is wrong with them.
         problem: String,
     },
-    /// What was durable has changed, and may be committed: nothing is cut off, nothing was changed.
+    /// Durable data has changed, and may be committed. Nothing was cut off or changed.
     #[error(
         "{part}: {fault}. The damaged data may be committed, so this node does not start without it. {}",
         way_out(dir)
@@ -80,7 +85,7 @@ pub enum OpenError {
         /// File, offset, expected, and found.
         fault: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// Engine and log are not of one node and one moment.
+    /// The engine and the log come from different nodes or moments.
     #[error("{}: {fault}. {}", dir.display(), way_out(dir))]
     Unfit {
         /// The data directory.
@@ -103,7 +108,7 @@ pub enum OpenError {
     },
 }
 
-/// How an engine and a log differ that should fit.
+/// How an engine and a log fail to fit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum UnfitError {
     /// The log ends too early.
@@ -111,9 +116,9 @@ pub enum UnfitError {
         "engine/ has applied entry {applied}, but raft/ ends at entry {last}: log segments are missing"
     )]
     LogBehind {
-        /// The engine's.
+        /// The last entry that the engine has applied.
         applied: LogIndex,
-        /// The log's.
+        /// The last entry of the log.
         last: LogIndex,
     },
     /// The log begins too late.
@@ -122,9 +127,9 @@ pub enum UnfitError {
          the entries in between are missing from both"
     )]
     Gap {
-        /// The engine's.
+        /// The last entry that the engine has applied.
         applied: LogIndex,
-        /// The log's.
+        /// The first entry of the log.
         first: LogIndex,
     },
     /// They disagree about an entry.
@@ -147,13 +152,13 @@ pub enum UnfitError {
     /// The log has entries and no members.
     #[error("raft/ ends at entry {last} but has no list of the members")]
     NoMembers {
-        /// The log's.
+        /// The last entry of the log.
         last: LogIndex,
     },
 }
 
-/// What a person can do about data that is damaged or missing. A member that came back from a
-/// backup could vote twice in one term, and would count for what it has lost.
+/// The advice for data that is damaged or missing. A member that is restored from a backup could
+/// vote twice in one term, and would count in a majority for entries that it has lost.
 fn way_out(dir: &Path) -> String {
     format!(
         "If this node is the only member of its cluster, restore the whole directory from one backup, or use a checkpoint (beachd \
@@ -163,7 +168,7 @@ fn way_out(dir: &Path) -> String {
     )
 }
 
-/// Checks that `log` continues what was applied. See the module.
+/// Checks that `log` has the last applied entry, or begins right after it.
 fn check_fit(log: &dyn LogView, applied: (LogIndex, Term)) -> Result<(), UnfitError> {
     let (applied, expected) = applied;
     match log.term(applied) {
@@ -176,8 +181,8 @@ fn check_fit(log: &dyn LogView, applied: (LogIndex, Term)) -> Result<(), UnfitEr
     }
 }
 
-/// The members that a log begins with, if this one has not begun: written before anything else, so
-/// that a node whose directory is not new never asks its settings who they are.
+/// Gives a new log its initial members. They are written before anything else, so that only a new
+/// directory takes them from the settings.
 fn begin(
     config: &NodeConfig,
     identity: &Identity,
@@ -192,8 +197,8 @@ fn begin(
         log.set_cluster(config.new_cluster);
     };
     if let Some((_, newest)) = memberships.last() {
-        // A cluster of this node alone from before there were uids: there is no other node that
-        // could know another uid.
+        // This cluster of one was formed before clusters had uids. It can get one now, because no
+        // other node could know a different uid.
         if has_none && newest.is_voter(me) && newest.members().count() == 1 {
             form(log);
         }
@@ -238,9 +243,8 @@ fn begin(
     Ok(())
 }
 
-/// Checks that `log` continues what was applied, or that a snapshot that was `installed` superseded
-/// it. In the latter case the log restarts there, with the membership that is returned. See the
-/// module.
+/// Checks that `log` continues the applied entries, or that an `installed` snapshot has superseded
+/// it. In the latter case, the log must restart after the snapshot, with the returned membership.
 pub(crate) fn superseded(
     log: &dyn LogView,
     applied: (LogIndex, Term),
@@ -261,10 +265,10 @@ pub(crate) fn superseded(
     }
 }
 
-/// The membership in force at an installed snapshot of entry `index`: the row of the members.
-/// Without such a row no entry up to there has changed them, and they are still the initial ones,
-/// if this node knows those. A node that joined does not: it knows of no members until the log
-/// brings the entry that added it, which is above such a snapshot.
+/// The membership in force at an installed snapshot that ends at `index`, from the row of the
+/// members. Without this row, no entry has changed the initial members, so they are returned if
+/// this node knows them. A node that joined does not know them. It learns the members from the
+/// entry that added it, which comes after such a snapshot.
 fn members_at_snapshot(
     replicated: &Replicated,
     index: LogIndex,
@@ -281,13 +285,16 @@ fn has_log(env: &Env, dir: &Path) -> Result<bool, IoError> {
 }
 
 impl Node<RaftLog, EngineMachine> {
-    /// Opens the data directory, or makes a new one of it if it is empty, and recovers. Blocks on
-    /// the disk. Takes time proportional to the log's un-flushed part at most; applying that part
-    /// is done later, by [`Node::step`].
+    /// Opens and recovers the data directory, or initializes it if it is empty. Blocks on the disk,
+    /// for a time that is at most proportional to the unflushed part of the log. [`Node::step`]
+    /// applies that part later.
     pub fn open(config: NodeConfig, env: Env) -> Result<Self, OpenError> {
         let dir = config.dir.clone();
+        // 1. Take the lock first, because the later steps write to the directory.
         env.disk.create_dir_all(&dir)?;
         let lock = identity::lock(&*env.disk, &dir, |path| OpenError::Locked { path })?;
+        // 2. Check the identity, or write it before any data exists. A missing log is refused here,
+        //    because opening the log would create an empty one.
         let wanted = Identity {
             cluster_id: config.cluster_id.clone(),
             node_id: config.node_id,
@@ -299,13 +306,14 @@ impl Node<RaftLog, EngineMachine> {
         if !beginning && !has_log(&env, &log_dir)? {
             return Err(OpenError::Unfit { dir, fault: UnfitError::NoLog });
         }
+        // 3. Open the engine and the log. Each recovers from its own files.
         let mut options = EngineOptions::new(dir.join("engine"));
         options.memtable_bytes = config.memtable_bytes;
         options.cache_bytes = config.cache_bytes;
         options.compression = config.compression;
         options.compaction = config.compaction;
         if config.reserve_bytes > 0 {
-            // A full node must be able to rewrite any table within its reserve.
+            // A full node must be able to rewrite any sstable within its reserve.
             let table_bytes = &mut options.compaction.table_bytes;
             *table_bytes = (*table_bytes).min(config.reserve_bytes / 2);
         }
@@ -320,9 +328,13 @@ impl Node<RaftLog, EngineMachine> {
             true => damaged("raft log", Box::new(error)),
             false => error.into(),
         })?;
+        // 4. Remove *beginning* from IDENTITY. This follows the creation of the log, or a crash
+        //    would look like a lost log. It precedes the first message, which may promise
+        //    something.
         if beginning {
             IdentityFile::settled(identity.clone()).write(&*env.disk, &dir)?;
         }
+        // 5. Read the replicated rows. The next step may need the row of the members.
         let (index, term) = engine.applied();
         let tables = engine.stats().tables;
         let installed = engine.installed_from_snapshot() == Some((index, term));
@@ -337,6 +349,8 @@ impl Node<RaftLog, EngineMachine> {
             report,
             ..
         } = recovery;
+        // 6. Check that the log fits the engine, before the log is changed. A new log gets its
+        //    first members. A superseded log is discarded only if the snapshot is durable.
         let superseded = superseded(&log, (index, term), installed, &replicated, &memberships)
             .map_err(|fault| OpenError::Unfit { dir: dir.clone(), fault })?;
         match superseded {
@@ -360,6 +374,7 @@ impl Node<RaftLog, EngineMachine> {
         if memberships.last().is_none_or(|(_, members)| members.is_empty()) {
             lines.push("members: none yet; this node waits to become a member of a cluster".into());
         }
+        // 7. Build the node, which keeps the lock.
         let parts = Parts {
             identity,
             log,
@@ -374,8 +389,8 @@ impl Node<RaftLog, EngineMachine> {
         };
         let mut node = Self::from_parts(config, env, parts);
         if node.is_blank() {
-            // A power loss may have left no more than the uid of how it began. Nothing was promised
-            // to that cluster, which will say its uid again.
+            // After a power loss, the log may have the cluster's uid and nothing else. This node
+            // has promised nothing to that cluster, which will send its uid again.
             node.cx.replica.forget_cluster();
         }
         crate::cluster::formation::compare_list(&node.cx.replica);

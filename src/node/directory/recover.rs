@@ -1,44 +1,46 @@
-//! [`Recovery`]: one node of a cluster that has permanently lost its quorum becomes a new cluster of itself alone.
+//! [`Recovery`]: turns one node of a cluster that has permanently lost its quorum into a new cluster of one.
 //!
-//! A majority that is gone took with it the proof of what is committed. Nothing brings that back;
-//! what is left is to take one log for the truth. The node keeps all its data, gets a new
-//! incarnation, and its log a last word: the members are I alone. Being all the voters there are,
-//! it then leads, and commits all entries of its log.
+//! Without a majority, nothing can prove which entries are committed. The only option is to accept
+//! one log as the truth. The node keeps all its data and gets a new incarnation. Its log gets one
+//! more entry, which makes it the only member. As the only voter, it then leads, and commits all
+//! entries of its log.
 //!
 //! ```text
-//!   IDENTITY (old)        IDENTITY (new, recovering)     IDENTITY (new, recovering)          IDENTITY (new)
-//!   log: … last    ──1──▶ log: … last             ──2──▶ log: … last, MEMBERSHIP {new}  ──3──▶ log: … last, MEMBERSHIP
-//!                                                        cluster: a new uid
-//!   the old node          refused                        refused                             a cluster of one
+//!            IDENTITY          log                                      a start
+//!   before   old               … last                                   opens the old node
+//!   step 1   new, recovering   … last                                   is refused
+//!   step 2   new, recovering   … last, MEMBERSHIP {new}; a new uid      is refused
+//!   step 3   new               … last, MEMBERSHIP {new}; a new uid      opens a cluster of one
 //! ```
 //!
 //! Invariants:
-//! - [`Recovery::prepare`] changes nothing: engine and log are only read. What is damaged or does
-//!   not fit is refused there.
-//! - Steps 1 and 3 are one rename each, step 2 is one group of the log. A crash before 1 leaves the
-//!   old node; after it, [`Node::open`](crate::Node::open) refuses with
-//!   [`IdentityError::Unrecovered`] until another run, under the incarnation that the first one
-//!   drew, has come to its end.
-//! - A log that an installed snapshot superseded restarts after it, as at every open, once that
-//!   snapshot is durable.
-//! - Else nothing is removed: no entry, no row. The new membership follows the last entry, so it is
-//!   in force from there on (a replica uses the newest in its log), and the row of the members and
-//!   the log's state slot follow when it is applied.
-//! - The old voter no longer exists: messages of the others go to its (node, incarnation), and no
-//!   vote of it is in the new membership's terms, which begin [`RECOVERED_TERM_STEP`] above all
-//!   that this node has seen.
-//! - Every replica that applies it skips [so many](beachdb_base::limits::RECOVERED_SEQ_STEP)
-//!   sequence numbers after it: lost writes had some of them, and a client that kept one must not
-//!   take another write for it. Replicas recognize the entry by its term, far above the one before.
-//! - The cluster gets a new uid, so that what is left of the old one is refused by it, and by whom
-//!   it adds, even under the old name.
+//! - [`Recovery::prepare`] only reads the engine and the log. It refuses them if they are damaged
+//!   or do not fit.
+//! - Steps 1 and 3 are one rename each, and step 2 is one group of the log. A crash before step 1
+//!   leaves the old node. After step 1, [`Node::open`](crate::Node::open) refuses with
+//!   [`IdentityError::Unrecovered`] until a run has finished. A later run keeps the incarnation
+//!   that the first one chose.
+//! - A log that an installed snapshot has superseded restarts after the snapshot, once that is
+//!   durable. Every open does the same.
+//! - No other entry or row is removed. The new membership follows the last entry. It is in force at
+//!   once, because a replica uses the newest one in its log. The row of the members and the log's
+//!   state slot change when it is applied.
+//! - The old voter no longer exists, because the other nodes address its old incarnation. It has
+//!   not voted in the new membership's terms, which begin [`RECOVERED_TERM_STEP`] above the highest
+//!   term that this node has seen.
+//! - Every replica skips [a range](beachdb_base::limits::RECOVERED_SEQ_STEP) of sequence numbers
+//!   after the new membership. Lost writes had some of them, and a client that has kept one must
+//!   not confuse it with a new write. Replicas recognize the entry by its term, which is far above
+//!   the previous one.
+//! - The cluster gets a new uid. So the node and the members that it adds refuse the rest of the
+//!   old cluster, even if both clusters have the same name.
 //!
-//! An IDENTITY that is lost or damaged need not come back for that: the operator says the node's
-//! number and a name, and the log has the rest ([`NewCluster::node_id`]).
+//! A lost or damaged IDENTITY does not prevent a recovery. The operator supplies the node's number
+//! and a cluster name ([`NewCluster::node_id`]), and the log has the rest.
 //!
-//! What it does not do: it cannot know which writes the other members acknowledged without this
-//! log, and it cannot prevent them from returning on their old data, as the old cluster. It prints
-//! and asks nothing: that is `server::recover`.
+//! A recovery cannot know which writes the other members have acknowledged without this log. It
+//! cannot prevent them from returning with their old data, as the old cluster. The output and the
+//! questions to the operator are in `server::recover`.
 
 use crate::directory::open::superseded;
 use crate::directory::rejoin::{DAMAGED, has_data};
@@ -61,8 +63,8 @@ use beachdb_raft::LogView;
 use beachdb_raft_log::{LogImage, RaftLog, RaftLogError};
 use std::path::{Path, PathBuf};
 
-/// The incarnation of a node without an IDENTITY that can be read, until its log has said it: none
-/// is 0.
+/// The incarnation of a node without a readable IDENTITY, until it is found in the log. No real
+/// incarnation is 0.
 const UNKNOWN: u64 = 0;
 
 /// Why a node cannot become a new cluster. Nothing was changed, or [`Recovery`] can be run again to
@@ -81,7 +83,7 @@ pub enum RecoverError {
     /// The identity cannot be read, or something else is under way.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// There is nothing that a cluster could begin with.
+    /// The directory has no data with which a cluster could begin.
     #[error("{}: {problem}; nothing was changed", dir.display())]
     NoData {
         /// The directory.
@@ -97,7 +99,7 @@ pub enum RecoverError {
         /// What is wrong with the file.
         problem: String,
     },
-    /// Engine or log cannot be read, or are not of one node and one moment.
+    /// The engine or the log cannot be read, or they come from different nodes or moments.
     #[error(
         "{}: {part}: {fault}. Nothing was changed: a cluster cannot start from this copy. Choose another member whose copy \
          is undamaged, or restore this directory from a backup",
@@ -111,7 +113,7 @@ pub enum RecoverError {
         /// What is wrong with it.
         fault: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// The new incarnation must be another one.
+    /// The new incarnation must differ from the old one.
     #[error("{}: the new incarnation equals the old one, {incarnation:016x}; run the command again", dir.display())]
     SameIncarnation {
         /// The directory.
@@ -140,7 +142,7 @@ pub enum RecoverError {
         /// The last entry, with the highest term seen.
         last: (LogIndex, Term),
     },
-    /// The engine could not be opened to make sure of an installed snapshot.
+    /// The engine could not be opened to make an installed snapshot durable.
     #[error("{}: engine: {reason}; fix this, then run the command again", dir.display())]
     Engine {
         /// The directory.
@@ -153,32 +155,32 @@ pub enum RecoverError {
     Log(#[from] RaftLogError),
 }
 
-/// What the operator wants to be different in the new cluster.
+/// The operator's settings for the new cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct NewCluster {
-    /// Its name; else the old one.
+    /// Its name; `None` keeps the old one.
     pub cluster_id: Option<String>,
-    /// The node's number as it was: checked against IDENTITY, and needed, with a name, where that
-    /// cannot be read.
+    /// The node's number. It is checked against IDENTITY. If that cannot be read, the number and a
+    /// name are required.
     pub node_id: Option<NodeId>,
-    /// Where members will reach the node; else as it was.
+    /// Where members will reach the node; `None` keeps the old address.
     pub peer_address: Option<String>,
-    /// Where clients will reach the node; else as it was.
+    /// Where clients will reach the node; `None` keeps the old address.
     pub client_address: Option<String>,
     /// The region ends at this key, because another region has the keys from there on.
     pub range_end: Option<Vec<u8>>,
 }
 
-/// What there is, and what will be.
+/// The node before and after its recovery.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RecoveryPlan {
     /// Who the node was.
     pub before: ReplicaId,
-    /// What it was in its cluster by its own log; `None`: no member, it was removed.
+    /// Its role in the old cluster, according to its own log; `None` if it was removed.
     pub role: Option<MemberRole>,
     /// Who it will be, and of which cluster.
     pub identity: Identity,
-    /// The uid of the cluster that it was of; none if that was formed before clusters had one.
+    /// The uid of the old cluster; none if it was formed before clusters had uids.
     pub old_cluster: ClusterUid,
     /// The uid of the new cluster.
     pub cluster: ClusterUid,
@@ -194,7 +196,7 @@ pub struct RecoveryPlan {
     pub last: (LogIndex, Term),
     /// The highest term that it has seen.
     pub highest: Term,
-    /// The last entry in the engine's tables: committed up to here, at least.
+    /// The last entry in the engine's sstables. The log is committed at least up to here.
     pub applied: (LogIndex, Term),
     /// The only member that there will be.
     pub member: Member,
@@ -202,22 +204,22 @@ pub struct RecoveryPlan {
     pub range_end: Option<Vec<u8>>,
 }
 
-/// A directory that is locked and was looked at. See the module.
+/// A data directory that is locked and checked, with the plan for its recovery.
 pub struct Recovery {
     env: Env,
     dir: PathBuf,
     plan: RecoveryPlan,
     /// The membership at `plan.applied`, if the log must restart there.
     reset: Option<(LogIndex, Membership)>,
-    /// An earlier run got as far as the log.
+    /// An earlier run has already written the new membership to the log.
     logged: bool,
     _lock: Box<dyn LockGuard>,
 }
 
 impl Recovery {
-    /// Locks `dir` and reads what is in it; the node is to come back as `new_incarnation` and as
-    /// the cluster `new_cluster`, or as what an interrupted run drew. Changes nothing (but for a
-    /// lock file, if there was none). Blocks.
+    /// Locks and reads `dir`, and plans the recovery. The node gets `new_incarnation` and the
+    /// cluster gets `new_cluster`, unless an interrupted run has chosen them already. Changes
+    /// nothing, except that it may create the lock file. Blocks.
     pub fn prepare(
         env: &Env,
         dir: &Path,
@@ -228,6 +230,7 @@ impl Recovery {
             dir: dir.to_path_buf(),
             problem: problem.to_owned(),
         };
+        // 1. Refuse a foreign directory before the lock, which would create a file in it.
         let path = dir.join(NAME);
         if wishes.node_id.is_none() && !env.disk.exists(&path)? {
             return Err(no_data(
@@ -236,6 +239,8 @@ impl Recovery {
             ));
         }
         let lock = identity::lock(&*env.disk, dir, |path| RecoverError::Locked { path })?;
+        // 2. Choose the new identity. An interrupted run's choice stands, because the log may name
+        //    it already.
         let file = read_identity(&*env.disk, &path, wishes)?;
         let resumed = file.recovering.is_some() && file.moving.is_none();
         let mut before = ReplicaId {
@@ -246,6 +251,8 @@ impl Recovery {
             true => check_resumed(file.identity, wishes)?,
             false => new_identity(file.into_settled(&path)?, dir, new_incarnation, wishes)?,
         };
+        // 3. Read the engine and the log. A superseded log counts as already reset, because the new
+        //    entry will follow the snapshot.
         let mut was_open = has_data(&*env.disk, dir)?;
         for part in identity::PARTS {
             was_open &= env.disk.exists(&dir.join(part))?;
@@ -271,15 +278,18 @@ impl Recovery {
                 "this node has never been a member of a cluster; it waits to be added{given_up}"
             )));
         }
+        // 4. Check that the new entry fits now, because a failure after the first write would leave
+        //    a directory that cannot start.
         let hard_state = image.recovery.hard_state;
         let highest = hard_state.term.max(last.1);
         if last.0.0 >= MAX_STORED_INDEX || highest.0 > MAX_STORED_INDEX - RECOVERED_TERM_STEP {
             return Err(RecoverError::NoRoom { dir: dir.into(), last: (last.0, highest) });
         }
+        // 5. Find the old members. The newest membership may be that of an interrupted run.
         let me = identity.replica();
         let newest = memberships.last().map(|(_, members)| members);
         if before.incarnation == UNKNOWN {
-            // Also one that was removed.
+            // Older memberships count too, because the node may have been removed.
             let mut newest_first = memberships.iter().rev();
             let member = newest_first.find_map(|(_, members)| members.member(before.node));
             let Some(member) = member else {
@@ -317,26 +327,30 @@ impl Recovery {
         Ok(Self { env: env.clone(), dir: dir.into(), plan, reset, logged, _lock: lock })
     }
 
-    /// What there is, and what will be.
+    /// The node before and after its recovery.
     #[must_use]
     pub const fn plan(&self) -> &RecoveryPlan {
         &self.plan
     }
 
-    /// Does it. Blocks. After an error or a crash prepare again: what was begun is finished.
+    /// Carries out the plan. Blocks. After an error or a crash, prepare again: the next run
+    /// finishes the recovery.
     pub fn carry_out(self) -> Result<RecoveryPlan, RecoverError> {
         let Self { env, dir, plan, reset, logged, _lock } = self;
         let settled = IdentityFile::settled(plan.identity.clone());
+        // 1. Mark IDENTITY before the log changes, so that no node starts from a partial recovery.
         if !plan.resumed {
             let recovering = Some(plan.before.incarnation);
             IdentityFile { recovering, ..settled.clone() }.write(&*env.disk, &dir)?;
         }
+        // 2. Append the new membership, durably.
         match logged {
-            // What an earlier run could not sync may be in the page cache only. Opening the log
-            // writes it once more, durably.
+            // An earlier run may have failed to sync it, so it may be in the page cache only.
+            // Opening the log writes it again, durably.
             true => drop(RaftLog::open(&env, &dir.join("raft"), DEFAULT_SEGMENT_BYTES)?),
             false => write_log(&env, &dir, &plan, reset)?,
         }
+        // 3. Remove the mark last, because this allows the node to start.
         settled.write(&*env.disk, &dir)?;
         Ok(plan)
     }
@@ -353,7 +367,7 @@ fn given_up(disk: &dyn Disk, dir: &Path) -> Result<String, IoError> {
     Ok(text)
 }
 
-/// Step 2: the last word of the old log, in a term of its own.
+/// Step 2: appends the new membership to the old log, in a term of its own.
 fn write_log(
     env: &Env,
     dir: &Path,
@@ -370,9 +384,9 @@ fn write_log(
     Ok(append_alone(env, dir, plan.cluster, &plan.member, at, reset, shrink)?)
 }
 
-/// Appends to the log in `dir`, which restarts at `reset` if there is one, the entry that makes
-/// `member` the only one, at this index and in this term; the log is of `cluster` then. `keys`
-/// follows that entry. Durable when it returns.
+/// Appends the entry that makes `member` the only member, with the index and term `at`. The log in
+/// `dir` first restarts at `reset`, if that is given. `keys` becomes the next entry, and the log
+/// then belongs to `cluster`. All of this is durable on return.
 pub(crate) fn append_alone(
     env: &Env,
     dir: &Path,
@@ -392,9 +406,8 @@ pub(crate) fn append_alone(
     log.close_blocking()
 }
 
-/// The log may restart only after a snapshot that survives every crash, and what was read of the
-/// engine may be in the page cache only. Opening the engine writes everything that it relies on
-/// once more, durably.
+/// The log may restart only after a snapshot that survives every crash, but the engine's files may
+/// be in the page cache only. Opening the engine rewrites everything that it relies on, durably.
 fn make_engine_durable(env: &Env, dir: &Path) -> Result<(), RecoverError> {
     let failed = |reason| RecoverError::Engine { dir: dir.into(), reason };
     let engine = Engine::open(env, EngineOptions::new(dir.join("engine")))
@@ -405,10 +418,10 @@ fn make_engine_durable(env: &Env, dir: &Path) -> Result<(), RecoverError> {
     }
 }
 
-/// What engine and log say, read only.
+/// The state of the engine and the log, read without a change to either.
 struct Found {
     image: LogImage,
-    /// What the tables hold.
+    /// The last entry in the sstables.
     applied: (LogIndex, Term),
     /// The membership at `applied`, when that came with a snapshot and the log does not reach it.
     superseded: Option<(LogIndex, Membership)>,
@@ -434,7 +447,7 @@ impl Found {
     }
 }
 
-/// IDENTITY; or what the operator says where that cannot be read, with an [`UNKNOWN`] incarnation.
+/// Reads IDENTITY. If that fails, returns the operator's values with an [`UNKNOWN`] incarnation.
 fn read_identity(
     disk: &dyn Disk,
     path: &Path,
@@ -472,7 +485,7 @@ fn new_identity(
     Ok(new)
 }
 
-/// The identity that an interrupted run wrote, if that is what is wanted now.
+/// The identity that an interrupted run wrote, unless the operator now asks for a different name.
 fn check_resumed(identity: Identity, wishes: &NewCluster) -> Result<Identity, RecoverError> {
     match &wishes.cluster_id {
         Some(other) if *other != identity.cluster_id => {

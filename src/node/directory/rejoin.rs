@@ -1,32 +1,34 @@
-//! [`rejoin`]: a member of a cluster gives up its copy of the data and becomes a stranger that waits to be added.
+//! [`rejoin`]: a member of a cluster gives up its copy of the data, and becomes a new replica that waits to be added.
 //!
-//! A node refuses to open if an entry that may be committed is damaged: cutting it off would revoke
-//! what this replica has acknowledged, and then a majority is no longer one. The solution is to
-//! stop being that replica. Its data moves aside, and the directory gets a new incarnation, which
-//! does not count until the leader has added it (as a learner, then promoted). The new IDENTITY has
-//! `joining`: such a node starts without members, so that it never campaigns and never forms a
-//! cluster of its own.
+//! A node refuses to open if an entry that may be committed is damaged. Cutting the entry off would
+//! revoke this replica's acknowledgement, on which a majority may depend. So the node must stop
+//! being that replica. Its data moves aside, and the directory gets a new incarnation. This does
+//! not count until the leader has added it as a learner, and promoted it. The new IDENTITY has
+//! `joining`, so the node starts without members. It never campaigns, and never forms a cluster of
+//! its own.
 //!
 //! ```text
-//!   D/IDENTITY (old)              D/IDENTITY (new, joining, moving X)        D/IDENTITY (new, joining, beginning)
-//!   D/engine/… D/raft/…   ──1──▶  D/engine/… D/raft/… D/X/IDENTITY (old) ──2──▶ D/X/IDENTITY D/X/engine/… D/X/raft/…
-//!                                                                        ──3──▶
+//!            D/IDENTITY                  D/               D/X/
+//!   before   old                         engine/, raft/
+//!   step 1   new, joining, moving X      engine/, raft/   IDENTITY (old)
+//!   step 2   new, joining, moving X                       IDENTITY (old), engine/, raft/
+//!   step 3   new, joining, beginning                      IDENTITY (old), engine/, raft/
 //! ```
 //!
 //! Invariants:
-//! - Step 1 is one rename, with a copy of the old IDENTITY durable before it. A crash before it
-//!   leaves the old node; after it, [`Node::open`](crate::Node::open) refuses with
-//!   [`IdentityError::Unfinished`] until a second run has finished.
-//! - Nothing is deleted and nothing is overwritten: X = `damaged-<old incarnation>` is new, or has
-//!   only that copy in it.
-//! - Only what the replica had moves. What else is in D stays, such as checkpoints: they are what
-//!   the operator may need next.
-//! - An IDENTITY that cannot be read cannot be replaced by one rename: it is moved first, and
-//!   between the two a directory with data and without IDENTITY is refused too
+//! - Step 1 is one rename, and a copy of the old IDENTITY is durable before it. A crash before the
+//!   rename leaves the old node. After it, [`Node::open`](crate::Node::open) refuses with
+//!   [`IdentityError::Unfinished`] until a run has finished.
+//! - Nothing is deleted or overwritten: X = `damaged-<old incarnation>` is new, or contains only
+//!   that copy.
+//! - Only the replica's files move. Other files in D stay, such as checkpoints, because the
+//!   operator may need them next.
+//! - An unreadable IDENTITY cannot be replaced by one rename, so it is moved first. Until the new
+//!   one exists, the directory has data but no IDENTITY, and is refused too
 //!   ([`IdentityError::Missing`]).
 //!
-//! What it does not do: it cannot know whether enough other replicas are whole. Never run it on a
-//! majority. Nor does it copy anything: a part that is a mount of its own is moved by hand.
+//! A rejoin cannot know whether enough other replicas are intact. Never run it on a majority. It
+//! copies nothing, so the operator must move a part that is a separate mount.
 
 use crate::identity;
 use crate::identity::{IdentityFile, LOCK_NAME, LOST_FOUND, NAME, PARTS, TEMP_NAME};
@@ -83,7 +85,7 @@ pub enum RejoinError {
         /// Where they go.
         to: PathBuf,
     },
-    /// The new incarnation must be another one.
+    /// The new incarnation must differ from the old one.
     #[error("{}: the new incarnation equals the old one, {incarnation:016x}; run the command again", dir.display())]
     SameIncarnation {
         /// The directory.
@@ -93,8 +95,8 @@ pub enum RejoinError {
     },
 }
 
-/// What the operator says about the node; checked against IDENTITY, and needed where that cannot be
-/// read.
+/// The operator's description of the node. It is checked against IDENTITY, and is required if that
+/// cannot be read.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Stated {
     /// The cluster's name.
@@ -113,9 +115,9 @@ pub struct Rejoined {
     pub moved_to: Option<PathBuf>,
 }
 
-/// Gives up the data in `dir`; the node comes back as `new_incarnation`. Needs the directory's
-/// lock. Blocks. See the module. After an error or a crash run it again: what was begun is
-/// finished, under the incarnation it began with.
+/// Moves the data in `dir` aside, and gives the node `new_incarnation`. Needs the directory's lock.
+/// Blocks. After an error or a crash, run it again: it finishes the interrupted run, with that
+/// run's incarnation.
 pub fn rejoin(
     disk: &dyn Disk,
     dir: &Path,
@@ -140,8 +142,8 @@ pub fn rejoin(
     Ok(Rejoined { identity: begun.identity, moved_to: begun.moving.map(|to| dir.join(to)) })
 }
 
-/// Says what to do where a file cannot be renamed for that. It is not copied: there may be no room
-/// for it, and a damaged disk may not read it.
+/// Adds advice to the error of a rename across file systems. The file is not copied, because there
+/// may be no room for it, and a damaged disk may fail to read it.
 fn apart(error: IoError, dir: &Path, to: &Path) -> RejoinError {
     if error.kind() != io::ErrorKind::CrossesDevices {
         return RejoinError::Io(error);
@@ -188,7 +190,7 @@ fn begin(
     Ok(begun)
 }
 
-/// The same where IDENTITY is missing or damaged.
+/// Like [`begin`], for an IDENTITY that is missing or damaged.
 fn begin_unknown(
     disk: &dyn Disk,
     dir: &Path,
@@ -198,7 +200,7 @@ fn begin_unknown(
 ) -> Result<IdentityFile, RejoinError> {
     let exists = disk.exists(&dir.join(NAME))?;
     if !exists {
-        // What else lies here makes it no node's: it may be the directory above.
+        // Other files do not make this a node's directory: it may be the parent of one.
         let is_of_node = |name: &str| PARTS.contains(&name) || name.starts_with(DAMAGED);
         let is_nodes = disk.list(dir)?.iter().any(|entry| is_of_node(&entry.name));
         if !is_nodes || identity::first_data(disk, dir)?.is_none() {
@@ -235,8 +237,7 @@ pub(crate) fn has_data(disk: &dyn Disk, dir: &Path) -> Result<bool, IoError> {
     Ok(false)
 }
 
-/// `base`, or `base-2`, …: one that holds nothing, or only the IDENTITY that an earlier run left
-/// there.
+/// The first of `base`, `base-2`, … that is empty, or contains only an earlier run's IDENTITY.
 fn unused_name(disk: &dyn Disk, dir: &Path, base: &str) -> Result<String, IoError> {
     let mut name = base.to_owned();
     for n in 2u64.. {
@@ -251,8 +252,8 @@ fn unused_name(disk: &dyn Disk, dir: &Path, base: &str) -> Result<String, IoErro
     Ok(name)
 }
 
-/// Moves every file under `from`, but for those `kept`, to the same place under `to`. Directories
-/// stay, empty.
+/// Moves every file under `from`, except those in `kept`, to the same place under `to`. The empty
+/// directories remain.
 fn move_all(
     disk: &dyn Disk,
     from: &Path,
@@ -267,7 +268,8 @@ fn move_all(
         }
         if entry.is_dir {
             disk.create_dir_all(&there)?;
-            // Its name is durable before anything moves into it, or a power loss takes both.
+            // The directory's name must be durable before files move into it, or a power loss loses
+            // them.
             disk.sync_dir(to)?;
             move_all(disk, &here, &there, &|name| name == LOST_FOUND)?;
         } else {

@@ -1,27 +1,29 @@
-//! [`restore`]: a checkpoint becomes the data directory of a new cluster of one.
+//! [`restore`]: turns a checkpoint into the data directory of a new cluster of one.
 //!
 //! ```text
-//!   (nothing) ──1──▶ IDENTITY (new, restoring) ──2──▶ engine/ ──3──▶ raft/: baseline, MEMBERSHIP {new} ──4──▶ IDENTITY (new)
-//!   no directory     refused                          refused        refused                                a cluster of one
+//!   step 1   IDENTITY (new, restoring)              a start is refused
+//!   step 2   engine/                                a start is refused
+//!   step 3   raft/: baseline, MEMBERSHIP {new}      a start is refused
+//!   step 4   IDENTITY (new)                         a start opens a cluster of one
 //! ```
 //!
 //! Invariants:
-//! - Nothing is made before every block of the checkpoint was checked, and the checkpoint is only
-//!   read. What was read may be in the page cache only, because it may have been copied here a
-//!   moment ago. So linked tables are synced, too.
-//! - The target is empty, does not exist, or is what an interrupted restore left; in that case the
-//!   restore starts over. Anything else is refused.
-//! - Steps 1 and 4 are one rename each. A crash between them leaves a directory that
-//!   [`Node::open`](crate::Node::open) refuses with [`IdentityError::Unrestored`] until another run
-//!   has come to its end.
-//! - The cluster has another name, another uid, and the node another incarnation, so that members
-//!   of the old cluster are refused by it, and by whom it adds. Terms begin [`RECOVERED_TERM_STEP`]
-//!   above the checkpoint's, and sequence numbers go on as far above its last one as behind a
-//!   [`Recovery`](crate::Recovery).
-//! - The checkpoint has the replicated state: user data and sessions as they were, and the members
-//!   as a row that the first entry of the new log replaces.
+//! - Nothing is created before every block of the checkpoint was checked, and the checkpoint is
+//!   only read. It may be in the page cache only, if it was just copied here. So hard-linked
+//!   sstables are synced, too.
+//! - The target is empty, does not exist, or contains an interrupted restore, which starts over.
+//!   Any other target is refused.
+//! - Steps 1 and 4 are one rename each. After a crash between them,
+//!   [`Node::open`](crate::Node::open) refuses with [`IdentityError::Unrestored`] until a run has
+//!   finished.
+//! - The cluster gets a new name and uid, and the node a new incarnation. So the node and the
+//!   members that it adds refuse the members of the old cluster. Terms begin
+//!   [`RECOVERED_TERM_STEP`] above the checkpoint's. Sequence numbers skip the same range as after
+//!   a [`Recovery`](crate::Recovery).
+//! - The checkpoint has the replicated state. User data and sessions stay as they were. The first
+//!   entry of the new log replaces the row of the members.
 //!
-//! It prints nothing: that is `server::restore`.
+//! The output is in `server::restore`.
 
 use crate::directory::recover::append_alone;
 use crate::identity;
@@ -42,16 +44,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const LOG_DIR: &str = "raft";
-/// Of an embedded database.
+/// The log's directory in an embedded database.
 const DB_LOG_DIR: &str = "wal";
 
-/// Why no cluster was made of a checkpoint.
+/// Why a checkpoint was not restored.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// A file or directory cannot be read or written.
     #[error(transparent)]
     Io(#[from] IoError),
-    /// It is no checkpoint, or not a whole one. Nothing was changed.
+    /// The source is not a complete checkpoint. Nothing was changed.
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
     /// Blocks of it are damaged. Nothing was changed.
@@ -62,7 +64,7 @@ pub enum RestoreError {
         /// What was found.
         report: Box<ScrubReport>,
     },
-    /// It is of an embedded database.
+    /// The checkpoint is from an embedded database.
     #[error(
         "{}: this is a checkpoint of an embedded database, not of a node; open it with beachdb_engine::Db", dir.display()
     )]
@@ -70,7 +72,7 @@ pub enum RestoreError {
         /// The checkpoint.
         dir: PathBuf,
     },
-    /// Somebody opened it as an embedded database, and wrote to it.
+    /// The checkpoint was opened as an embedded database, and changed.
     #[error(
         "{}: this checkpoint was opened as an embedded database and changed, and a node cannot read the log of these changes. Use \
          another checkpoint, or move {} away to restore without them", dir.display(), dir.join(DB_LOG_DIR).display()
@@ -82,8 +84,8 @@ pub enum RestoreError {
     /// That log cannot be read.
     #[error(transparent)]
     DbLog(#[from] WalError),
-    /// A table of the checkpoint cannot be made durable. The next run would find it whole all the
-    /// same, in the page cache.
+    /// An sstable of the checkpoint cannot be made durable. The next run would still find it
+    /// intact, in the page cache.
     #[error(
         "{0}; the checkpoint may have lost data because of this, even if it can still be read: \
          copy it here again first"
@@ -106,10 +108,10 @@ pub enum RestoreError {
         /// The lock file.
         path: PathBuf,
     },
-    /// The new name or number cannot be.
+    /// The new name or number is not valid.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The name is that of the cluster that the checkpoint is of.
+    /// The new name equals that of the checkpoint's cluster.
     #[error(
         "--cluster-id {name}: the checkpoint is from a cluster with this name; the new cluster needs a name of its own, so that \
          the two are not confused"
@@ -159,28 +161,29 @@ pub struct RestorePlan {
     pub range_end: Option<Vec<u8>>,
 }
 
-/// What was made.
+/// The result of a restore.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Restored {
-    /// Of what.
+    /// The description of the checkpoint.
     pub description: Description,
     /// By whom the checkpoint was made.
     pub origin: Origin,
     /// What was read to check it.
     pub report: ScrubReport,
-    /// Tables that are links.
+    /// The number of sstables that are hard links.
     pub linked: u64,
-    /// Bytes of tables that were copied.
+    /// Bytes of sstables that were copied.
     pub copied_bytes: u64,
 }
 
-/// Makes a data directory of a checkpoint. Blocks. See the module.
+/// Creates a data directory from a checkpoint, for a new cluster of one. Blocks.
 ///
 /// # Errors
-/// Nothing was changed, or the target holds an incomplete restore, which the next run starts over,
-/// and which no start takes for data.
+/// Either nothing was changed, or the target contains an incomplete restore. No node starts from
+/// it, and the next run starts over.
 pub fn restore(env: &Env, plan: &RestorePlan) -> Result<Restored, RestoreError> {
     let disk = &*env.disk;
+    // All checks come before the first write, so that a refusal changes nothing.
     let identity = Identity {
         cluster_id: plan.cluster_id.clone(),
         node_id: plan.node_id,
@@ -220,9 +223,14 @@ pub fn restore(env: &Env, plan: &RestorePlan) -> Result<Restored, RestoreError> 
     let dir = &plan.data_dir;
     disk.create_dir_all(dir)?;
     let _lock = identity::lock(disk, dir, |path| RestoreError::Locked { path })?;
+    // Another process may have used the target before this one got the lock.
     check_target(disk, dir)?;
+    // 1. Mark IDENTITY before any data exists. So no node starts from a partial restore, and the
+    //    next run may delete it.
     let settled = IdentityFile::settled(identity);
     IdentityFile { restoring: true, ..settled.clone() }.write(disk, dir)?;
+    // 2. Replace any partial restore with the sstables. They are synced before the manifest names
+    //    them.
     let engine = dir.join(ENGINE_DIR);
     let log = dir.join(LOG_DIR);
     for part in [&engine, &log] {
@@ -237,17 +245,19 @@ pub fn restore(env: &Env, plan: &RestorePlan) -> Result<Restored, RestoreError> 
         table.sync_data().map_err(RestoreError::NotSynced)?;
     }
     checkpoint::write_manifest(&env.disk, &engine, &state).map_err(CheckpointError::from)?;
+    // 3. Write the log. It begins after the checkpoint's last entry, so the engine comes first.
     let reset = (description.applied, origin.members.clone());
     let term = Term(term.0 + RECOVERED_TERM_STEP);
     let shrink = plan.range_end.clone().map(KeysChange::Shrink);
     append_alone(env, dir, plan.cluster, &member, (index.next(), term), Some(reset), shrink)?;
+    // 4. Remove the mark last, because this allows the node to start.
     settled.write(disk, dir)?;
     let (linked, copied_bytes) = transfer.counts();
     Ok(Restored { description, origin, report, linked, copied_bytes })
 }
 
-/// What was written to the checkpoint `dir` since, and flushed, would show in its manifest; the
-/// rest is in a log of its own.
+/// Refuses a checkpoint that has later writes in the log of an embedded database. Writes that were
+/// flushed would show in its manifest.
 fn check_unwritten(env: &Env, dir: &Path, applied: LogIndex) -> Result<(), RestoreError> {
     let log = dir.join(DB_LOG_DIR);
     if !env.disk.exists(&log)? {

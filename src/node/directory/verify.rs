@@ -27,7 +27,7 @@ pub enum VerifyError {
     /// It cannot be read.
     #[error(transparent)]
     Io(#[from] IoError),
-    /// A process works in it.
+    /// A running process uses it.
     #[error(
         "{}: a running process uses this directory; check it with beachctl verify, or stop the process first", path.display()
     )]
@@ -43,15 +43,16 @@ pub enum VerifyError {
     },
 }
 
-/// Checks identity or description, manifest, every block of every table, and every record of the
-/// log. Blocks. What is found wrong is in the report.
+/// Checks the identity or description, the manifest, every block of every sstable, and every record
+/// of the log. Blocks. The report lists the faults.
 pub fn verify_dir(env: &Env, dir: &Path) -> Result<(DirKind, ScrubReport), VerifyError> {
     let disk = &*env.disk;
     let has = |name: &str| disk.exists(&dir.join(name));
     if !has(ENGINE_DIR)? {
         return Err(VerifyError::NoData { dir: dir.to_path_buf() });
     }
-    // Held to the end, but never made: this changes nothing.
+    // The lock is held to the end. A missing lock file is not created, because a check changes
+    // nothing.
     let lock = dir.join(LOCK_NAME);
     let _held = match disk.exists(&lock)? {
         false => None,
@@ -60,7 +61,7 @@ pub fn verify_dir(env: &Env, dir: &Path) -> Result<(DirKind, ScrubReport), Verif
             Err(e) if e.kind() == io::ErrorKind::WouldBlock => {
                 return Err(VerifyError::Locked { path: lock });
             }
-            // One that may only be read, as this may be.
+            // The directory may be read-only, which is enough for a check.
             Err(_) => None,
         },
     };
@@ -85,7 +86,7 @@ pub fn verify_dir(env: &Env, dir: &Path) -> Result<(DirKind, ScrubReport), Verif
             ScrubReport::default()
         }
     };
-    // What the records of an intact log say must add up too.
+    // The records of an intact log must also be consistent with each other.
     if kind == DirKind::Node
         && report.damaged == 0
         && let Err(e) = LogImage::read(env, &dir.join("raft"))

@@ -26,11 +26,11 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Translates, and decides when to flush: when a memtable is full, or the log is large.
+/// Adapts the engine to [`StateMachine`]. It flushes when a memtable is full, or the log is large.
 pub struct EngineMachine {
     engine: Engine,
     flush_started_at: Nanos,
-    /// How many freezes are in `frozen`, or were.
+    /// The number of freezes that were added to `frozen` so far.
     freezes_seen: u64,
     /// Not yet taken by the node.
     frozen: VecDeque<FrozenSize>,
@@ -42,7 +42,7 @@ pub struct EngineMachine {
 }
 
 impl EngineMachine {
-    /// Around an open engine.
+    /// Wraps an open engine.
     #[must_use]
     pub fn new(engine: Engine) -> Self {
         let freezes_seen = engine.freezes().0;
@@ -58,7 +58,7 @@ impl EngineMachine {
         }
     }
 
-    /// Called after whatever may freeze a memtable, which is one at most.
+    /// Called after each operation that may freeze a memtable. An operation freezes at most one.
     fn note_freeze(&mut self) {
         let (freezes, last) = self.engine.freezes();
         if freezes != self.freezes_seen {
@@ -67,7 +67,8 @@ impl EngineMachine {
         }
     }
 
-    /// Called after whatever may install a compaction, which is one at most.
+    /// Called after each operation that may install a compaction. An operation installs at most
+    /// one.
     fn note_compaction(&mut self) {
         let (compactions, last) = self.engine.last_compaction();
         if compactions != self.compactions_seen {
@@ -97,7 +98,7 @@ impl EngineMachine {
         })
     }
 
-    /// The engine, to look at.
+    /// The engine, for inspection.
     #[must_use]
     pub const fn engine(&self) -> &Engine {
         &self.engine
@@ -399,7 +400,7 @@ impl SeqRead for EngineSeqRead {
     }
 }
 
-/// The engine's pinned tables.
+/// The engine's pinned sstables.
 struct EngineSource {
     meta: Arc<SnapshotMeta>,
     files: FileSnapshot,
@@ -425,7 +426,7 @@ fn as_io_error(e: EngineError) -> io::Error {
     io::Error::new(e.io().map_or(io::ErrorKind::Other, IoError::kind), e)
 }
 
-/// Tables on their way into the engine.
+/// The sstables of a snapshot that is being received.
 struct EngineSink {
     meta: Arc<SnapshotMeta>,
     files: SnapshotFiles,

@@ -66,7 +66,7 @@ pub mod step;
 /// Trace events kept in memory; the oldest is overwritten.
 const TRACE_EVENTS: usize = 4_096;
 
-/// From start to stop.
+/// The stage of a node's life, from start to stop.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Phase {
     Running,
@@ -628,8 +628,8 @@ impl<L: LogStore, S: MachineState> Replica<L, S> {
         self.core.cluster_uid = ClusterUid::NONE;
     }
 
-    /// This node belongs to a cluster from now on. The log says so durably before it says anything
-    /// that follows.
+    /// This node belongs to a cluster from now on. The log stores that durably before any later
+    /// record.
     fn belong(&mut self, cluster: ClusterUid, out: &mut Vec<Action>) {
         if self.core.cluster_uid != cluster {
             self.core.cluster_uid = cluster;
@@ -640,9 +640,9 @@ impl<L: LogStore, S: MachineState> Replica<L, S> {
         }
     }
 
-    /// Whether a message comes from this node's cluster. A blank node belongs to the first one that
-    /// counts it as a member: only such a one asks for a vote, or sends a log or a snapshot, to
-    /// this very replica.
+    /// Whether a message comes from this node's cluster. A blank node joins the first cluster that
+    /// counts it as a member. Only such a cluster sends a vote request, entries, or a snapshot to
+    /// this replica.
     fn is_of_this_cluster(
         &mut self,
         cluster: ClusterUid,
@@ -863,7 +863,7 @@ impl<L: LogStore, S: MachineState> Replica<L, S> {
             && self.core.raft.membership().is_empty()
     }
 
-    /// Where clients reach a node, if it has said so.
+    /// Where clients reach a node, if its address is known.
     pub fn client_address(&self, node: NodeId) -> Option<&str> {
         if node == self.core.identity.node_id {
             return Some(self.core.config.client_address.as_str()).filter(|a| !a.is_empty());

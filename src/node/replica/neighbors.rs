@@ -12,7 +12,7 @@ use beachdb_raft::LogStore;
 /// hint.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Neighbors {
-    /// What each replica last said about its region.
+    /// Each region, as its replica last reported it.
     pub map: RegionMap,
     /// The regions that have a replica in the process, including new ones.
     pub hosted: Vec<RegionId>,
@@ -20,7 +20,7 @@ pub struct Neighbors {
     pub no_room: Option<String>,
 }
 
-/// Changes whenever a replica has something new to say about its region.
+/// Changes whenever a replica has new facts about its region.
 pub type RegionVersion = (u64, LogIndex, Option<NodeId>);
 
 /// The regions as one replica knows them.

@@ -1,19 +1,19 @@
-//! [`Pace`]: a bound on bytes per second. [`Meter`]: how many there are.
+//! [`Pace`] limits a rate in bytes per second, and [`Meter`] measures one.
 //!
-//! A token bucket, kept as the time at which its debt is repaid. Taking bytes moves that time on by
-//! the duration of these bytes at the rate, and no bytes can be taken before it. Bytes that were
-//! not taken in the last [`BURST_NS`] may be made up for; older ones are lost. So in any time `t`
-//! at most `rate × (t + BURST_NS)` bytes and one piece pass.
+//! The pace is a token bucket, stored as the time at which its debt is repaid. Taking bytes
+//! advances that time by their duration at the rate. No bytes can be taken before it. Unused
+//! capacity of the last [`BURST_NS`] can still be used, and older capacity is lost. So in any time
+//! `t`, at most `rate × (t + BURST_NS)` bytes and one piece pass.
 //!
-//! Both are functions of the times they receive: same calls, same results.
+//! Both types are deterministic: they receive the time as a parameter.
 
 use beachdb_base::Nanos;
 
 /// Idle time that may be made up for: more than the delay of a timer, and too short to matter
 /// otherwise.
 const BURST_NS: u64 = 50_000_000;
-/// Pieces are cut so small that this many a second pass; a transfer that crawls is still seen to
-/// move.
+/// Pieces are small enough that this many pass in a second, so that a slow transfer still shows
+/// progress.
 const PIECES_PER_S: u64 = 16;
 /// No piece is cut smaller.
 const MIN_PIECE_BYTES: u64 = 4 << 10;
@@ -21,7 +21,7 @@ const MIN_PIECE_BYTES: u64 = 4 << 10;
 const METER_NS: u64 = 1_000_000_000;
 const NS_PER_S: u128 = 1_000_000_000;
 
-/// See the module.
+/// A token bucket that limits bytes per second.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Pace {
     /// `None`: no bound.
@@ -35,7 +35,7 @@ impl Pace {
         Self { bytes_per_s: bytes_per_s.filter(|rate| *rate > 0), open_at: Nanos::ZERO }
     }
 
-    /// Another bound from now on; what is owed is paid at the new one.
+    /// Changes the bound. The remaining debt is repaid at the new rate.
     pub fn set(&mut self, now: Nanos, bytes_per_s: Option<u64>) {
         let new = Self::new(bytes_per_s).bytes_per_s;
         let owed_ns = u128::from(self.open_at.since(now));
@@ -52,12 +52,12 @@ impl Pace {
         self.bytes_per_s
     }
 
-    /// From when on bytes may be taken.
+    /// The earliest time at which bytes may be taken.
     pub const fn open_at(&self) -> Nanos {
         self.open_at
     }
 
-    /// How large a piece should be that may have `most` bytes.
+    /// The size of the next piece, which has at most `most` bytes.
     pub fn piece(&self, most: u64) -> u64 {
         let cut = |rate: u64| most.min((rate / PIECES_PER_S).max(MIN_PIECE_BYTES));
         self.bytes_per_s.map_or(most, cut)
@@ -72,7 +72,7 @@ impl Pace {
     }
 }
 
-/// Bytes per second over about the last one.
+/// Measures the bytes of about the last second.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Meter {
     since: Nanos,
@@ -98,7 +98,7 @@ impl Meter {
         self.bytes += bytes;
     }
 
-    /// How many passed in the last second: of the one before this one as much as it reaches into.
+    /// The bytes of the last second. The previous interval counts in proportion to its overlap.
     pub fn bytes_per_s(&self, now: Nanos) -> u64 {
         let mut at_now = *self;
         at_now.note(now, 0);
@@ -114,7 +114,7 @@ mod tests {
 
     const MS: u64 = 1_000_000;
 
-    /// Takes whenever it may, looking every `every_ns`; how many bytes in `for_ns`.
+    /// The bytes that pass in `for_ns`, if the caller tries every `every_ns`.
     fn taken(rate: u64, piece: u64, every_ns: u64, for_ns: u64) -> u64 {
         let mut pace = Pace::new(Some(rate));
         let mut total = 0;

@@ -1,18 +1,20 @@
-//! [`StateMachine`]: what the log is applied to and reads come from. The engine is the real one
-//! ([`EngineMachine`](crate::EngineMachine)), [`MapMachine`](crate::MapMachine) its twin in a
-//! `BTreeMap`.
+//! [`StateMachine`]: the state to which the log is applied, and from which reads are served. [`EngineMachine`](crate::EngineMachine) is the real one, and [`MapMachine`](crate::MapMachine) is its model in a `BTreeMap`.
 //!
 //! # Snapshots between replicas
 //! ```text
-//!  leader    file_snapshot ─▶ SnapshotSource: meta, read(offset, len) as jobs in Lane::Replica   (dropped: unpinned)
-//!  follower  begin_install(meta) ─▶ SnapshotSink: write(offset, data) as jobs in Lane::Maintenance, one after the other
-//!                                        └─▶ install(sink) ─ jobs ─▶ MachineOutcome::Installed | InstallFailed
+//!  leader    file_snapshot ─▶ SnapshotSource: meta; pinned until it is dropped
+//!              └─▶ read(offset, len), as jobs in Lane::Replica
+//!  follower  begin_install(meta) ─▶ SnapshotSink
+//!              └─▶ write(offset, data), as jobs in Lane::Maintenance, one after the other
+//!              └─▶ install(sink) ─ jobs ─▶ MachineOutcome::Installed | InstallFailed
 //! ```
-//! A snapshot is what the machine holds *durably*: it ends at [`StateMachine::durable_applied`] and
-//! never forces a flush. It is immutable and stays readable while its source is held, whatever is
-//! applied, flushed, or installed meanwhile. An install replaces everything in one step: a crash at
-//! any moment leaves the old state or the new one (pitfall 25). While one is in flight the owner
-//! applies nothing, and begins no other. Layout: `proto-spec/snapshot.md`.
+//! A snapshot is the *durable* state of the machine. It ends at [`StateMachine::durable_applied`],
+//! and never forces a flush. It is immutable, and stays readable while its source is held, even
+//! across applies, flushes, and installs.
+//!
+//! An install replaces everything in one step: a crash at any moment leaves the old state or the
+//! new one (pitfall 25). While an install is in flight, the owner applies nothing, and begins no
+//! other install. `proto-spec/snapshot.md` has the layout.
 
 use beachdb_base::batch::BatchRef;
 use beachdb_base::change::{Changes, ChangesOf};
@@ -32,8 +34,8 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Applied, read, flushed. All calls are on the loop and never block; what needs the disk becomes a
-/// job.
+/// The state to which entries are applied, with its reads and flushes. All calls run on the event
+/// loop and never block. Work that needs the disk becomes a job.
 pub trait StateMachine {
     /// The last applied entry; (0, 0) before the first.
     fn applied(&self) -> (LogIndex, Term);
@@ -49,10 +51,10 @@ pub trait StateMachine {
     /// Reads below this sequence number are refused: some of their versions may be gone.
     fn oldest_readable_seq(&self) -> SequenceNumber;
 
-    /// Applies the next entry: `index` is one more than [`StateMachine::applied`]'s. Never refuses,
-    /// never looks at a clock, and gives every operation the next sequence number: those of `user`
-    /// first, then the changes of rows under the reserved prefix. Without `user` only the rows
-    /// change, if any (a duplicate or refused write). Answers about `user` alone.
+    /// Applies the next entry: `index` is one more than [`StateMachine::applied`]'s. The call never
+    /// refuses, and never reads a clock. Every operation gets the next sequence number: first those
+    /// of `user`, then the changes of rows under the reserved prefix. A duplicate or refused write
+    /// has no `user`, and changes only the rows, if any. The result describes only `user`.
     fn apply(
         &mut self,
         index: LogIndex,
@@ -60,8 +62,8 @@ pub trait StateMachine {
         user: Option<BatchRef<'_>>,
         internal: &[InternalOp],
     ) -> Applied;
-    /// Applies the next entry, which contains a transaction: all its changes and those of rows get
-    /// one sequence number, if there are any. Answers about `changes` alone.
+    /// Applies the next entry, which contains a transaction. Its changes and those of the rows get
+    /// one sequence number, if there are any. The result describes only `changes`.
     fn apply_txn(
         &mut self,
         index: LogIndex,
@@ -79,12 +81,12 @@ pub trait StateMachine {
     /// Leaves out the sequence numbers up to `last`, as a part of applying the last entry: nothing
     /// comes between the two calls.
     fn skip_seqs(&mut self, last: SequenceNumber);
-    /// The rows under the reserved prefix without the links of leases, by ascending key, as they
-    /// are now. Blocks on the disk: at open only.
+    /// The present rows under the reserved prefix, by ascending key, without the attachments of
+    /// leases. Blocks on the disk, so it is called only at open.
     fn internal_rows(&self) -> Result<Vec<(Vec<u8>, Bytes)>, ReadFault>;
 
-    /// What the live range deletes count of
-    /// [`MAX_RANGE_DELETES`](beachdb_base::limits::MAX_RANGE_DELETES).
+    /// How much of [`MAX_RANGE_DELETES`](beachdb_base::limits::MAX_RANGE_DELETES) the live range
+    /// deletes use.
     fn range_deletes(&self) -> usize;
 
     /// Reads a key as of `at` (`None` = now).
@@ -170,12 +172,12 @@ pub trait StateMachine {
     /// number. It may end before [`ChangesOf::through`], and the next question then begins after
     /// [`Changes::through`].
     ///
-    /// The job may read whole tables. The owner runs one such job at a time, so that other reads
+    /// The job may read whole sstables. The owner runs one such job at a time, so that other reads
     /// keep a thread.
     ///
-    /// [`ReadFault::SnapshotTooOld`]: this machine does not have all changes from `of.from` on. `oldest` is the first number from which on it
-    /// has them. It can be above the floor for a while after a restart or an install, until the
-    /// entry with a later floor is applied.
+    /// Fails with [`ReadFault::SnapshotTooOld`] if this machine does not have all changes from
+    /// `of.from` on. It has those from `oldest` on. After a restart or an install, `oldest` can be
+    /// above the floor until the entry with a later floor is applied.
     fn changes(&self, of: &ChangesOf<'_>) -> Result<Lookup<Changes>, ReadFault>;
 
     /// Pins the durable state, to be sent to another replica; `None` if there is none, or if its
@@ -189,11 +191,12 @@ pub trait StateMachine {
     fn snapshot_bytes(&self) -> u64 {
         0
     }
-    /// Makes ready to take the snapshot that `meta` describes. Refused, with the reason for people,
-    /// when it is not newer than what is applied (pitfall 24) or its description is not valid.
+    /// Prepares to receive the snapshot that `meta` describes. Refuses it, with a reason for
+    /// people, if it is not newer than the applied state (pitfall 24), or if its description is not
+    /// valid.
     fn begin_install(&mut self, meta: &Arc<SnapshotMeta>) -> Result<Box<dyn SnapshotSink>, String>;
-    /// Installs a snapshot whose stream is complete and whose last write is done. It is checked
-    /// first, whole: a damaged one leaves everything as it was. Answered by
+    /// Installs a snapshot whose stream is complete and whose last write is done. The whole
+    /// snapshot is checked first, and a damaged one changes nothing. The result is
     /// [`MachineOutcome::Installed`] or [`MachineOutcome::InstallFailed`].
     fn install(&mut self, sink: Box<dyn SnapshotSink>);
 
@@ -203,19 +206,19 @@ pub trait StateMachine {
     /// The work that makes a checkpoint of what is durable, in `dir`; `None`: this machine has no
     /// files.
     fn checkpoint(&mut self, dir: PathBuf, origin: Origin) -> Option<CheckpointWork>;
-    /// Pins the durable tables, from which a split creates its child; `None`: this machine has no
+    /// Pins the durable sstables, from which a split creates its child; `None`: this machine has no
     /// files.
     fn pin_tables(&self) -> Option<PinnedTables> {
         None
     }
-    /// Has what is applied now of a range of keys compacted, in the background; an empty end is
-    /// past the last key. `false`: this machine has no files.
+    /// Starts a background compaction of the applied data in a range of keys. An empty end is past
+    /// the last key. `false`: this machine has no files.
     fn compact(&mut self, start: &[u8], end: &[u8]) -> bool;
     /// The work that checks every block of what is durable, and of the log in this directory;
     /// `None`: this machine has no files.
     fn scrub(&mut self, log: PathBuf) -> Option<Scrub>;
 
-    /// The live tables, by their numbers: each has a file.
+    /// The numbers of the live sstables. Each has a file.
     fn tables(&self) -> Vec<u64> {
         Vec::new()
     }
@@ -228,9 +231,9 @@ pub trait StateMachine {
     fn set_short_of_space(&mut self, _is_short: bool) {}
     /// Whether more may be applied now.
     fn room(&self) -> WriteRoom;
-    /// How much writers should be slowed down by what waits to be flushed and compacted.
+    /// How much writers should be slowed down, because of pending flushes and compactions.
     fn pressure(&self) -> Pressure;
-    /// Writes were held up for it for so many nanoseconds: for the stats.
+    /// Records for the statistics that writes were stalled for `ns` nanoseconds.
     fn note_stall(&self, reason: StallReason, ns: u64);
     /// Why writes should wait for disk space; `None` when they need not.
     fn read_only_reason(&self) -> Option<&str>;
@@ -251,7 +254,7 @@ pub trait StateMachine {
     fn memory_bytes(&self) -> u64;
     /// For STATS: a JSON object.
     fn stats(&self) -> serde_json::Value;
-    /// The engine's numbers, for metrics; `None`: this machine is none.
+    /// The engine's numbers, for metrics; `None` if this machine has no engine.
     fn engine_stats(&self) -> Option<EngineStats> {
         None
     }
@@ -312,8 +315,7 @@ pub struct SliceRange<'a> {
     pub reverse: bool,
     /// As of this sequence number.
     pub at: SequenceNumber,
-    /// Most entries that are looked at before there is a job, where some of them may be on the
-    /// disk.
+    /// Most entries that are examined without a job, if some of them may be on the disk.
     pub cached: usize,
 }
 
@@ -322,9 +324,10 @@ pub struct SliceRange<'a> {
 pub struct Slice {
     /// What was found; may be empty though there is more.
     pub entries: Vec<ScanEntry>,
-    /// Where to go on: the next slice's start, in reverse its end; `None` = the range is exhausted.
+    /// Where to continue: the next slice's start, or its end in reverse; `None` = the range is
+    /// exhausted.
     pub resume: Option<Vec<u8>>,
-    /// What it took, in entries that were looked at.
+    /// The cost of the read, in entries that were examined.
     pub looked: usize,
 }
 
@@ -368,18 +371,17 @@ pub type SnapshotRead = Box<dyn FnOnce() -> io::Result<(Bytes, u32)> + Send>;
 /// it.
 pub type SnapshotCheck = Box<dyn FnOnce() -> io::Result<()> + Send>;
 
-/// Takes in a snapshot's stream. What was written counts for nothing before
-/// [`StateMachine::install`]; dropping the sink abandons it, and the machine then removes what was
-/// written.
+/// Receives a snapshot's stream. The written bytes have no effect before [`StateMachine::install`].
+/// Dropping the sink abandons the snapshot, and the machine then removes them.
 pub trait SnapshotSink: Send {
-    /// What is taken in.
+    /// The description of the snapshot.
     fn meta(&self) -> &Arc<SnapshotMeta>;
     /// How much of the stream has been given to [`SnapshotSink::write`].
     fn written(&self) -> u64;
-    /// The job that writes the next piece of the stream. `offset` is [`SnapshotSink::written`], and
-    /// `data` ends within the stream; whatever else is asked makes a job that fails. The owner
-    /// submits it to [`Lane::Maintenance`](beachdb_env::Lane::Maintenance) at once. After a failure
-    /// the sink is of no use.
+    /// The job that writes the next piece of the stream. `offset` must be
+    /// [`SnapshotSink::written`], and `data` must end within the stream; otherwise the job fails.
+    /// The owner submits it to [`Lane::Maintenance`](beachdb_env::Lane::Maintenance) at once. After
+    /// a failure, the sink cannot be used.
     fn write(&mut self, offset: u64, data: Bytes) -> SinkJob;
     /// For the machine that made it.
     fn into_any(self: Box<Self>) -> Box<dyn Any>;
@@ -391,8 +393,8 @@ pub type SinkJob = Box<dyn FnOnce() -> Result<(), SinkFault> + Send>;
 /// A piece of a snapshot could not be written.
 #[derive(Debug, thiserror::Error)]
 pub enum SinkFault {
-    /// No space, a failed write, or what came is not what was promised: the transfer is of no use
-    /// any more, and what the machine holds is as it was. For people.
+    /// There is no space, a write failed, or the data does not match the description. The transfer
+    /// cannot continue, and the machine is unchanged. The text is for people.
     #[error("{0}")]
     Refused(String),
     /// A sync failed (pitfall 19): stop the process.
@@ -405,7 +407,7 @@ pub enum SinkFault {
 pub struct Compacted {
     /// The level that it wrote to.
     pub level: u64,
-    /// Bytes of the tables that it read.
+    /// Bytes of the sstables that it read.
     pub bytes: u64,
     /// Nanoseconds, without the manifest.
     pub ns: u64,
@@ -437,7 +439,7 @@ pub enum MachineOutcome {
     Flushed {
         /// The entry.
         index: LogIndex,
-        /// The new table's number and bytes, if there is one.
+        /// The new sstable's number and bytes, if there is one.
         table: Option<(u64, u64)>,
         /// Nanoseconds from the start of the flush.
         ns: u64,
@@ -461,8 +463,8 @@ pub enum MachineOutcome {
     },
 }
 
-/// The state machine cannot go on (a failed sync of a table or the manifest, corruption): stop the
-/// process.
+/// The state machine cannot continue, so the process must stop. The cause is corruption, or a
+/// failed sync of an sstable or the manifest.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 pub struct MachineError(#[from] pub Box<dyn std::error::Error + Send + Sync>);

@@ -1,6 +1,7 @@
-//! [`SimDriver`]: drives a [`Node`] over a simulated world ([`beachdb_env::sim`]), on one thread, with time and jobs
-//! under the test's control. It checks what must hold in every run: no request is answered twice,
-//! nothing follows a fatal effect, and a drain answers everybody.
+//! [`SimDriver`]: drives a [`Node`] in a simulated world ([`beachdb_env::sim`]), on one thread. The test controls time and jobs.
+//!
+//! The driver checks three rules in every run: no request is answered twice, nothing follows a
+//! fatal effect, and a drain answers every request.
 
 use crate::node::Node;
 use crate::replica::state_machine::StateMachine;
@@ -15,10 +16,10 @@ use beachdb_raft::message::{Append, Body, SnapshotChunk};
 use beachdb_raft::{LogStore, Message};
 use std::collections::BTreeMap;
 
-/// Turns of [`SimDriver::settle`] after which a node that finds no rest is reported.
+/// Turns of [`SimDriver::settle`] after which a node that never becomes idle is reported.
 const SETTLE_TURNS_MAX: usize = 1_000_000;
 
-/// See the module.
+/// A node in a simulated world, and the outputs that it has produced.
 pub struct SimDriver<L, S> {
     /// The node.
     pub node: Node<L, S>,
@@ -31,9 +32,9 @@ pub struct SimDriver<L, S> {
     pub drained: bool,
     /// Messages to other replicas, for the test to carry.
     pub sent: Vec<Message>,
-    /// Replicas that are to be told who the first members are, for the test to carry.
+    /// Messages that announce the first members to a replica, for the test to carry.
     pub begins: Vec<(ReplicaId, ClusterUid, Membership)>,
-    /// What the node showed of its inside, for the test to take.
+    /// The node's observations, for the test to take.
     pub observed: Vec<Observed>,
     /// Nodes that it wants to be introduced to: token, number, address. For the test to take and
     /// answer.
@@ -167,8 +168,7 @@ impl<L: LogStore, S: StateMachine> SimDriver<L, S> {
     }
 }
 
-/// An effect as one line of text: everything but the bytes that clients wrote, of which there may
-/// be megabytes.
+/// An effect as one line of text, without the bytes that clients wrote, which may be megabytes.
 fn brief(effect: &Action) -> String {
     match effect {
         Action::Send(Message { from, to, term, body: Body::Append(append) }) => {

@@ -1,5 +1,4 @@
-//! [`MapMachine`]: the state machine as a `BTreeMap`, for tests of the node that are not about the engine, and as the
-//! model that the engine is compared with.
+//! [`MapMachine`]: the state machine as a `BTreeMap`. It serves the node's tests that are not about the engine, and is the model with which the engine is compared.
 
 #[cfg(test)]
 mod tests;
@@ -33,10 +32,10 @@ use std::sync::Arc;
 
 /// All versions of all keys, in memory. Old versions go at once when no snapshot holds them.
 ///
-/// [`MapMachine::new`] loses everything with the process: nothing is ever durable, a restart
-/// applies the log from its beginning, and there are no snapshots. [`MapMachine::with_jobs`] plays
-/// the engine: a large log makes it flush, which is to keep a copy of everything, and
-/// [`MapMachine::restarted`] is what a new process finds.
+/// [`MapMachine::new`] makes nothing durable: a restart applies the log from its beginning, and
+/// there are no snapshots. [`MapMachine::with_jobs`] imitates the engine. It flushes when the log
+/// is large, by keeping a copy of everything. [`MapMachine::restarted`] returns the state that a
+/// new process finds.
 ///
 /// A range delete is a tombstone on every key of its range. Its bounds are in `RANGE_DELETES`.
 #[derive(Clone, Debug, Default)]
@@ -122,12 +121,12 @@ impl MapMachine {
         self
     }
 
-    /// Says whether there is room for writes.
+    /// Sets whether there is room for writes.
     pub const fn set_room(&mut self, room: bool) {
         self.room = room;
     }
 
-    /// Says how much writers should be slowed down.
+    /// Sets how much writers should be slowed down.
     pub const fn set_pressure(&mut self, pressure: Pressure) {
         self.pressure = pressure;
     }
@@ -213,7 +212,7 @@ impl MapMachine {
         Ok(self.content.versions.get(key).and_then(|versions| Self::visible(versions, at)))
     }
 
-    /// Its keys, where it goes on, and how many it looked at.
+    /// The entries of a slice, where it continues, and how many keys were examined.
     fn slice(&self, range: &SliceRange<'_>) -> (VersionedSlice, usize) {
         let end = range.end.map_or(Bound::Unbounded, Bound::Excluded);
         if range.end.is_some_and(|end| end <= range.start) {
@@ -301,7 +300,7 @@ impl MapMachine {
             .then(|| "sequence numbers go back: it is of another history".to_owned())
     }
 
-    /// The snapshot is all there is from now on.
+    /// Replaces the whole state with the snapshot.
     fn installed(&mut self, meta: &SnapshotMeta, mut content: Content) -> MachineOutcome {
         content.oldest_readable = content.oldest_readable.max(self.content.oldest_readable);
         self.durable = Arc::new(content.clone());
@@ -357,7 +356,7 @@ impl StateMachine for MapMachine {
                 Op::Delete { key } => self.add(key, None),
                 Op::DeleteRange { start, end } => self.delete_range(start, end),
                 Op::Txn(_) => panic!("the owner applies the changes of a transaction"),
-                // What these change comes as `internal`.
+                // The changes of these operations arrive in `internal`.
                 Op::NoOp
                 | Op::Register
                 | Op::Membership(_)

@@ -1,10 +1,12 @@
 //! Snapshots of a [`MapMachine`](crate::MapMachine): all of its versions in one stream. Only tests
-//! have them, so the layout is nobody's promise; it has no page in `proto-spec`.
+//! use them, so the layout may change, and has no page in `proto-spec`.
 //!
 //! ```text
-//! description  "BMAP" | applied index (8) | term (8) | last seq (8) | oldest readable seq (8) | CRC32C of the stream (4)
-//! stream       for each key: varint length, key | varint versions | for each: seq (8) | 0 = tombstone, or 1, varint version and lease,
-//!              varint created, varint length, value
+//! description  "BMAP" | applied index (8) | term (8) | last seq (8) | oldest readable seq (8)
+//!              | CRC32C of the stream (4)
+//! stream       for each key: varint length, key | varint versions | each version
+//! version      seq (8) | 0 = tombstone, or 1, varint version and lease, varint created,
+//!              varint length, value
 //! ```
 
 use crate::replica::state_machine::{
@@ -79,7 +81,7 @@ impl Content {
         input.is_empty().then_some((content, crc))
     }
 
-    /// Adds the versions of a stream; `None` when it is none.
+    /// Adds the versions of a stream; `None` if it is malformed.
     pub fn decode_stream(mut self, mut input: &[u8]) -> Option<Self> {
         while !input.is_empty() {
             let key = take_slice(&mut input)?;
@@ -145,7 +147,7 @@ impl SnapshotSource for MapSource {
     }
 }
 
-/// A stream on its way in.
+/// A stream that is being received.
 pub(crate) struct MapSink {
     pub meta: Arc<SnapshotMeta>,
     pub stream: Vec<u8>,

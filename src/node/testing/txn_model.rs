@@ -1,4 +1,5 @@
-//! [`TxnModel`]: what transactions and plain writes come to, in a map. [`TxnSource`] makes random ones.
+//! [`TxnModel`] computes the results of transactions and plain writes in a map. [`TxnSource`] makes
+//! random ones.
 
 use beachdb_base::txn::{
     Change, Compare, CompareIs, CompareTarget, Entry, ExecutedRead, OpResult, Plan, State, Txn,
@@ -13,7 +14,8 @@ use std::ops::RangeInclusive;
 /// Each key with its version and value.
 pub type Keys = BTreeMap<Vec<u8>, (KeyVersion, Vec<u8>)>;
 
-/// See the module. It is told the sequence numbers that the node has assigned.
+/// A model of the keys under transactions and plain writes. The caller passes in the sequence
+/// numbers that the node has assigned.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TxnModel {
     /// The present state.

@@ -1,8 +1,8 @@
 //! [`ChangeBuffer`]: the last changes that were applied. Most watches need only these.
 //!
 //! ```text
-//!  apply ─▶ 41 put a │ 42 delete b │ 43 txn: put a, put c │ …          up to a limit in bytes, the oldest go first
-//!           └ from                                     through ┘
+//!  apply ─▶ 41 put a │ 42 delete b │ 43 txn: put a, put c │ …     up to a limit in bytes;
+//!           └ from                                     through ┘   the oldest are dropped first
 //! ```
 //!
 //! The operations of batches are copied, and are decoded again for each reader. A reference to the
@@ -14,7 +14,7 @@
 //! Invariants:
 //! - Only apply adds changes, in the order of their sequence numbers. So no reader sees a change
 //!   that may be taken back.
-//! - Every change of a client from `from` up to `through` is here. The tables have the older ones.
+//! - Every change of a client from `from` up to `through` is here. The sstables have older ones.
 //! - It is empty after a restart and after a snapshot was installed. While there is no history it
 //!   is not used.
 
@@ -70,7 +70,7 @@ impl std::ops::Deref for TxnChanges {
     }
 }
 
-/// See the module.
+/// The most recent changes, in order, up to a limit in bytes.
 #[derive(Debug)]
 pub(crate) struct ChangeBuffer {
     max_bytes: usize,
@@ -219,9 +219,9 @@ impl ChangeBuffer {
         self.through = last;
     }
 
-    /// The changes of a range from a sequence number on that is here. `steps`: how many changes may
-    /// be looked at, of which those of the last entry may exceed it. What was looked at is
-    /// subtracted.
+    /// The changes of a range, from a sequence number that the buffer still has. `steps` limits how
+    /// many changes are examined, and is reduced by that number. The last entry may exceed the
+    /// limit.
     pub fn read(&self, of: &ChangesOf<'_>, steps: &mut usize) -> Changes {
         debug_assert!(of.from >= self.from, "{} is not here any more", of.from);
         let mut found = Changes::default();

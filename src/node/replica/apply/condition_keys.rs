@@ -25,7 +25,7 @@ use std::ops::Bound;
 /// What is known of a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Version {
-    /// This round of reads will tell.
+    /// This round of reads looks the key up.
     Reading(u64),
     /// The sequence number that wrote the value; `None` if the key has no value.
     Known(Option<SequenceNumber>),
@@ -38,7 +38,7 @@ struct Tracked {
     until: LogIndex,
 }
 
-/// See the module.
+/// The tracked keys, each with its newest version or the round that reads it.
 #[derive(Debug, Default)]
 pub(crate) struct ConditionKeys {
     keys: BTreeMap<Vec<u8>, Tracked>,

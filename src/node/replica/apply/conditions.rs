@@ -2,9 +2,9 @@
 //! disk on the loop.
 //!
 //! ```text
-//!  append    41 put x   42 if a…   43 put a   44 if a…, b…   45 …        the log syncs, and a majority
-//!                          └────── a, b ─────────┴─▶ jobs in Lane::Replica read both keys meanwhile
-//!  apply     41 ─▶ 42 judged by a ↦ 7 ─▶ 43: a ↦ 43 ─▶ 44 judged by a ↦ 43, b ↦ none ─▶ 45 …
+//!  append  41 put x   42 if a…   43 put a   44 if a…, b…   45 …
+//!                         └────── a, b ─────────┴─▶ jobs in Lane::Replica read both keys
+//!  apply   41 ─▶ 42 judged by a ↦ 7 ─▶ 43: a ↦ 43 ─▶ 44 judged by a ↦ 43, b ↦ none ─▶ 45 …
 //! ```
 //!
 //! A condition asks for the newest version of its key at the entry's place in the log. The keys are
@@ -17,15 +17,15 @@
 //! serves them at the same time.
 //!
 //! Invariants:
-//! - Apply waits at an entry until memory can tell whether its conditions hold. Heartbeats, votes,
-//!   and the log go on.
-//! - What is read ahead is bounded in keys and bytes. Apply looks up what exceeds the bounds, and
-//!   what a replay reads back, when it gets there: the keys of the entry at which it waits, and
-//!   with them those of later entries in the slice.
-//! - What cannot be read stops the entry that needs it, and none before: a put or a range delete
-//!   between them may be what helps.
-//! - A snapshot that is installed makes everything here void. A truncation of the log drops all
-//!   keys, because the entries that would drop them later may be gone.
+//! - Apply waits at an entry until the versions for its conditions are in memory. Heartbeats,
+//!   votes, and the log continue.
+//! - Read-ahead is bounded in keys and bytes. It does not cover entries beyond the bounds, or those
+//!   that a replay reads back. When apply reaches such an entry, it looks up its keys, and those of
+//!   the later entries in the slice.
+//! - An unreadable key stops only the entry that needs it. Earlier entries are applied, because a
+//!   put or a range delete among them may make the read unnecessary.
+//! - An installed snapshot invalidates everything here. A truncation of the log drops all keys,
+//!   because the entries that would drop them later may be gone.
 //!
 //! [`disk_wait`](super::disk_wait) describes what follows a failed read.
 
@@ -62,7 +62,7 @@ pub struct ConditionStats {
     pub judged: u64,
     /// Of those, the ones that were not applied because a condition did not hold.
     pub failed: u64,
-    /// Jobs that looked up what memory could not tell.
+    /// Jobs that looked up versions which were not in memory.
     pub lookups: u64,
     /// Keys that they looked up.
     pub keys: u64,
@@ -81,7 +81,7 @@ pub(crate) struct Conditions {
     stats: ConditionStats,
 }
 
-/// What memory cannot tell.
+/// A version that the verdict needs is not in memory.
 struct Undecided;
 
 /// A key and the read that finds its version, or why there is none.
@@ -97,7 +97,7 @@ struct KeyVersions {
 }
 
 impl Conditions {
-    /// An entry was applied, and came to this.
+    /// An entry was applied with this outcome.
     pub fn applied(&mut self, index: LogIndex, batch: &BatchRef<'_>, outcome: Outcome) {
         let first_seq = match outcome {
             Outcome::Written(SessionOutcome { first_seq, failed: None, .. }) => Some(first_seq),
@@ -165,8 +165,8 @@ impl Conditions {
         self.submit_reads(core, reads);
     }
 
-    /// The first condition of the entry that is applied next which does not hold; the outer `None`:
-    /// memory cannot tell.
+    /// The first failed condition of the next entry to apply. The outer `None` means that a version
+    /// is not in memory.
     pub fn judge(
         &mut self,
         core: &Core<impl LogStore, impl Prefetcher>,
@@ -189,13 +189,13 @@ impl Conditions {
             Some(Version::Reading(_)) => Err(Undecided),
             None => match core.machine.get_seq(key) {
                 Ok(SeqLookup::Ready(present)) => Ok(present),
-                // The job meets the fault again, and says what it was.
+                // The job meets the fault again, and reports it.
                 Ok(SeqLookup::Disk(_)) | Err(_) => Err(Undecided),
             },
         })
     }
 
-    /// Whether memory can tell whether the conditions of the entry that is applied next hold.
+    /// Whether the conditions of the next entry to apply can be judged from memory.
     pub fn can_judge(&self, core: &Core<impl LogStore, impl Prefetcher>, entry: &Entry) -> bool {
         BatchRef::parse(&entry.payload).is_ok_and(|batch| self.verdict(core, &batch).is_ok())
     }
@@ -240,7 +240,7 @@ impl Conditions {
         if entry.payload.get(1).is_none_or(|flags| flags & FLAG_CONDITIONS == 0) {
             return;
         }
-        // One that is not a batch is found when it is its turn.
+        // The apply step reports an entry that is not a batch.
         let Ok(batch) = BatchRef::parse(&entry.payload) else { return };
         let Self { keys, round, .. } = self;
         for condition in batch.conditions() {

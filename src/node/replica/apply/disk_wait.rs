@@ -32,7 +32,7 @@ pub(super) enum Need {
 /// The wait of the apply step. There is at most one, because entries are applied in order.
 #[derive(Debug, Default)]
 pub(super) struct DiskWait {
-    /// With the entries from the one at which apply waits, unless the job reads them.
+    /// The need, and the entries to continue with. The list is empty if the job reads the entries.
     waiting: Option<(Need, Vec<Entry>)>,
     /// Why the last attempt failed. It stays set during a retry, which may take long.
     fault: Option<String>,

@@ -1,4 +1,4 @@
-//! [`History`]: how long the versions of the past stay readable.
+//! [`History`]: how long old versions stay readable.
 //!
 //! The *floor* is a replicated sequence number
 //! ([`Replicated::floor`](crate::replica::rows::Replicated::floor)). Every node keeps all
@@ -10,7 +10,8 @@
 //! ```text
 //!  first transaction or lease ───────────────────────▶ apply: floor = number of this entry
 //!  first WATCH ──▶ the leader proposes FLOOR ────────▶ the same
-//!  writes ──▶ marks (time, sequence number) ──▶ a mark is older than `--history` ──▶ the leader proposes FLOOR ──▶ apply: floor = its number
+//!  writes ──▶ marks (time, sequence number) ──▶ a mark is older than `--history`
+//!         ──▶ the leader proposes FLOOR ─────────────▶ apply: floor = number of the mark
 //! ```
 //!
 //! Invariants:
@@ -52,8 +53,7 @@ const MARK_NS_MIN: u64 = 10_000_000_000;
 const MAX_MARKS: usize = 256;
 /// The shortest time between two proposals.
 const RETRY_NS: u64 = 1_000_000_000;
-/// Of a history with fewer sequence numbers, [`History::shorten`] keeps only the last
-/// second.
+/// If the history has fewer sequence numbers, [`History::shorten`] keeps only the last second.
 const SHORTEST: u64 = 1_024;
 
 /// The times of past writes, from which the next floor follows.
@@ -63,10 +63,9 @@ pub(crate) struct History {
     is_wanted: bool,
     /// The last sequence number that a client's write got.
     changed: SequenceNumber,
-    /// When `changed` was looked at, and what it was. Both ascend, and all numbers are above the
-    /// floor.
+    /// Samples of `changed`, with their times. Both ascend, and all numbers are above the floor.
     marks: VecDeque<(Nanos, SequenceNumber)>,
-    /// When a number that the floor has reached was the last one; `None`: this node does not know.
+    /// The time of the last mark that the floor has reached; `None` if this node does not know it.
     floor_at: Option<Nanos>,
     /// The last mark, even if it is no longer in `marks`.
     last_mark: Option<(Nanos, SequenceNumber)>,
@@ -84,12 +83,12 @@ impl History {
         self.changed = last;
     }
 
-    /// The state is new, and `last` was given out when it was made.
+    /// Starts over with a new state, whose last sequence number is `last`.
     pub fn begin(&mut self, last: SequenceNumber) {
         *self = Self { is_wanted: self.is_wanted, changed: last, ..Self::default() };
     }
 
-    /// How long the history is, if this node was there when the floor was new.
+    /// The age of the floor; `None` if this node has no mark from that time.
     pub fn length_ms(&self, now: Nanos) -> Option<u64> {
         self.floor_at.map(|at| now.since(at) / 1_000_000)
     }
@@ -157,7 +156,8 @@ impl History {
         Some(to)
     }
 
-    /// Returns the floor that this node is to propose now. If Raft refuses it, it is due again later.
+    /// Returns the floor that this node is to propose now. If Raft refuses it, it is due again
+    /// later.
     pub fn due_floor(
         &mut self,
         core: &mut Core<impl LogStore, impl Writer>,

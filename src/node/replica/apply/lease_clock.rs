@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!  rounds of renewals, from this node and from others ─┐
-//!  a lease was granted, or its deadline has passed ────┼─▶ at most every 100 ms: CLOCK (time, rounds, leases) ─▶ log
-//!  five minutes have passed, and there are leases ─────┘
+//!  a lease was granted, or its deadline has passed ────┼─▶ CLOCK (time, rounds, leases) ─▶ log
+//!  five minutes have passed, and there are leases ─────┘   at most every 100 ms
 //! ```
 //!
 //! A leader continues at the time of the last entry, from the moment at which it has applied an

@@ -79,16 +79,16 @@ pub(crate) struct Applier {
     replay_target: Option<LogIndex>,
     /// How far the log was committed when the node opened, as far as that was known.
     recorded: Option<LogIndex>,
-    /// Something that a client wrote is applied, as far as that is known.
+    /// Whether a client's write is known to be applied.
     has_client_data: bool,
     /// What was applied when the node opened.
     opened_at: LogIndex,
     /// The log has so many segments that the replayed entries are flushed after the replay.
     flushes_replay: bool,
 
-    /// Something was applied at this moment; when the next event comes tells how long it took.
+    /// When the last slice was applied. The time of the next event shows how long that took.
     measuring: Option<Nanos>,
-    /// What was left of the log after the last flush: whole segments and a tail stay behind.
+    /// The size of the log after the last flush. Whole segments and a tail remain.
     log_bytes_at_flush: u64,
     wait: DiskWait,
     conditions: Conditions,
@@ -257,8 +257,8 @@ impl Applier {
         entries
     }
 
-    /// Applies `entries` until apply has to pause or wait. Each applied entry is added to `applied`,
-    /// even if a later one fails.
+    /// Applies `entries` until apply has to pause or wait. Each applied entry is added to
+    /// `applied`, even if a later one fails.
     pub fn apply(
         &mut self,
         core: &mut Core<impl LogStore, impl StateMachine>,
@@ -508,7 +508,8 @@ impl Applier {
         self.log_bytes_at_flush = u64::MAX;
     }
 
-    /// A snapshot of everything up to `index` has replaced the state, and all that was read from it.
+    /// A snapshot of everything up to `index` has replaced the state, and all that was read from
+    /// it.
     pub fn installed(
         &mut self,
         core: &mut Core<impl LogStore, impl StateMachine>,
@@ -619,7 +620,8 @@ impl Applier {
     }
 
     /// Checks whether the end of the replay is known by now: the commit index has reached an entry
-    /// of the current term. `leader_commit` is the leader's commit index, if this node does not lead.
+    /// of the current term. `leader_commit` is the leader's commit index, if this node does not
+    /// lead.
     pub fn find_replay_target(
         &mut self,
         core: &Core<impl LogStore, impl MachineState>,
@@ -645,7 +647,7 @@ impl Applier {
         }
     }
 
-    /// Why the state would be less than a stale read may see; `None` when it is enough.
+    /// Why the state is too old even for a stale read; `None` if it is not.
     pub fn lacks_replay(
         &self,
         core: &Core<impl LogStore, impl MachineState>,

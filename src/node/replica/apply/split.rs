@@ -1,9 +1,11 @@
 //! [`Splitting`]: how a replica applies a split, the entry i.
 //!
 //! ```text
-//!  apply stops before i ─▶ flush: the tables are the state at i−1 ─▶ job: create the child's directory ─▶ Action::StartRegion
-//!                                                                                                          │
-//!                          apply continues: entry i stores the new range, and deletes the child's keys ◀───┘
+//!  apply stops before i
+//!    ─▶ flush: the sstables have the state at i−1
+//!    ─▶ job: create the child's directory
+//!    ─▶ Action::StartRegion
+//!    ─▶ apply continues: entry i stores the new range, and deletes the child's keys
 //! ```
 //!
 //! Invariants:

@@ -1,11 +1,11 @@
-//! Transactions and ends of leases at apply: the changes of an entry, without ever waiting for the
-//! disk on the loop.
+//! Judges transactions and lease expiries at apply, without blocking the event loop on the disk.
 //!
 //! ```text
-//!  append   41 txn ─▶ its keys are read in the background, so that apply need not search the tables
-//!  apply    41 txn ─▶ plan (`txn_facts`) ─┬─ decided ────────────────────────────▶ its changes get one sequence number
-//!                      ▲                  └─ a fact is not in memory ─▶ a job reads it; apply waits at 41
-//!                      └────────────────────────────────────────────────┘
+//!  append  41 txn ─▶ a job reads its keys ahead, so that apply need not search the sstables
+//!  apply   41 txn ─▶ plan (`txn_facts`) ─┬─ decided ─▶ its changes get one sequence number
+//!                     ▲                  └─ a fact is not in memory ─▶ a job reads it
+//!                     └───────────────── apply waits at 41 ─────────────┘
+//! ```
 //! ```
 //!
 //! If apply reaches an entry whose keys are still being read ahead, it waits for that job, which
@@ -13,8 +13,8 @@
 //!
 //! Invariants:
 //! - Nothing is applied while the job runs, so what it reads is the state before the entry.
-//! - A transaction that is not applied anyhow (a duplicate, a refused one) asks for nothing.
-//! - A snapshot that is installed makes everything here void.
+//! - A duplicate or refused transaction needs no reads.
+//! - An installed snapshot invalidates everything here.
 //!
 //! [`disk_wait`](super::disk_wait) describes what follows a failed read.
 
@@ -117,8 +117,7 @@ impl Txns {
         *self = Self { ahead: self.ahead, ..Self::default() };
     }
 
-    /// What the transaction of the entry that is applied next comes to; or the read without which
-    /// memory cannot tell.
+    /// The verdict on the transaction in the next entry to apply, or the read that it still needs.
     pub fn judge_txn(
         &mut self,
         core: &Core<impl LogStore, impl Prefetcher>,

@@ -11,8 +11,8 @@ pub(crate) struct UserChanges {
     last: LogIndex,
     /// No request is judged before this entry is applied.
     known_from: LogIndex,
-    /// Users changed here for the last time, or a write named a session that did not exist yet.
-    /// Requests that were admitted before are judged again.
+    /// When users last changed here, or a write last named a session that did not exist yet.
+    /// Requests that were admitted earlier are judged again.
     applied_at: Nanos,
 }
 

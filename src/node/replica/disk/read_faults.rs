@@ -1,16 +1,16 @@
-//! [`ReadFaults`]: the last table that could not be read, for STATUS.
+//! [`ReadFaults`]: the last sstable that could not be read, for STATUS.
 
 use beachdb_base::Nanos;
 
-/// See the module.
+/// The last read error, until a check or a snapshot shows that it no longer applies.
 #[derive(Debug, Default)]
 pub(crate) struct ReadFaults {
     last: Option<(Nanos, String)>,
 }
 
 impl ReadFaults {
-    /// A table could not be read, for a client or for another node. Both ask the next node, so only
-    /// the log and STATUS report it.
+    /// An sstable could not be read, for a client or for another node. Both ask the next node, so
+    /// only the log and STATUS report it.
     pub fn met(&mut self, now: Nanos, what: &str) {
         if self.last() != Some(what) {
             log::error!("tables: cannot read a table, run beachctl doctor error={what:?}");
@@ -28,7 +28,7 @@ impl ReadFaults {
         self.last.take_if(|(at, _)| *at <= began);
     }
 
-    /// A snapshot replaced all tables.
+    /// A snapshot replaced all sstables.
     pub fn forget(&mut self) {
         self.last = None;
     }

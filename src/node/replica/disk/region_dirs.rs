@@ -4,8 +4,9 @@
 //!  DATA/            the first region of this machine
 //!  DATA/regions/n/  IDENTITY, engine/, raft/
 //!
-//!  split:  (nothing) ─▶ IDENTITY "splitting" ─▶ engine/ ─▶ raft/ ─▶ IDENTITY ─┐
-//!  host:   (nothing, unfinished, or removed) ─▶ IDENTITY "joining" ───────────┴─▶ a replica ─ drop ─▶ IDENTITY "removed"
+//!  split: (nothing) ─▶ IDENTITY "splitting" ─▶ engine/ ─▶ raft/ ─▶ IDENTITY ─▶ a replica
+//!  host:  (nothing, unfinished, or removed) ─▶ IDENTITY "joining" ───────────▶ a replica
+//!  drop:  a replica ─▶ IDENTITY "removed"
 //! ```
 //!
 //! Invariants:
@@ -31,7 +32,7 @@ use std::path::{Path, PathBuf};
 
 /// The directory in `DATA` that has the further regions.
 pub(crate) const REGIONS_DIR: &str = "regions";
-/// The file with which [`probe_links`] tries a link.
+/// The file with which [`probe_links`] tries a hard link.
 const PROBE_NAME: &str = "LINK-PROBE";
 
 /// Why the directory of a region cannot be created or read.
@@ -43,7 +44,7 @@ pub enum HomeError {
     /// IDENTITY cannot be read or written.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The tables cannot be linked.
+    /// The sstables cannot be hard-linked.
     #[error(transparent)]
     Engine(#[from] EngineError),
     /// The log cannot be written.
@@ -55,7 +56,7 @@ pub enum HomeError {
         /// The lock file.
         path: PathBuf,
     },
-    /// The directory has its last name, but a power loss may take the name back.
+    /// The last rename in the directory is done, but a power loss may undo it.
     #[error(transparent)]
     NotDurable(IdentityError),
 }
@@ -133,7 +134,7 @@ pub fn hosted(disk: &dyn Disk, root: &Path) -> Result<Vec<RegionId>, HomeError> 
     Ok(regions)
 }
 
-/// What a replica of a child is made of.
+/// The inputs for a new replica of a split's child.
 pub(crate) struct NewChild {
     pub identity: Identity,
     pub split: Split,
@@ -157,9 +158,12 @@ pub(crate) fn create_child(env: &Env, root: &Path, child: &NewChild) -> Result<(
         Home::Replica(_) => beachdb_base::planted!(ChildOverwritten),
         Home::Removed => beachdb_base::planted!(RemovedReplicaRecreated),
     };
+    // 1. Keep a finished or removed directory. This check needs no lock, which a running child
+    //    holds. An earlier attempt may have crashed before it synced its last rename.
     if !is_due(Home::read(disk, &dir)?) {
         return disk.sync_dir(&dir).map_err(|error| HomeError::NotDurable(error.into()));
     }
+    // 2. Take the lock and check again, because `host` may have created a replica meanwhile.
     let _lock = if beachdb_base::planted!(ChildOverwritten) {
         disk.create_dir_all(&dir).map(|()| None)?
     } else {
@@ -168,11 +172,15 @@ pub(crate) fn create_child(env: &Env, root: &Path, child: &NewChild) -> Result<(
     if !is_due(Home::read(disk, &dir)?) {
         return Ok(());
     }
+    // 3. Mark IDENTITY before any data exists. So a crash leaves a directory that counts as vacant.
     let finished = IdentityFile::settled(child.identity.clone());
     IdentityFile { splitting: true, ..finished.clone() }.write(disk, &dir)?;
+    // 4. Replace the files of an interrupted attempt with the parent's sstables and a new log.
     remove_parts(disk, &dir)?;
     child.tables.link_into(&dir.join(ENGINE_DIR))?;
     write_log(env, &dir, child)?;
+    // 5. Remove the mark last. From then on the child may start and vote, so all of its files must
+    //    be durable.
     finished.write(disk, &dir).map_err(HomeError::NotDurable)
 }
 
@@ -243,7 +251,7 @@ pub(crate) fn mark_removed(
     file.write(disk, dir).map_err(HomeError::NotDurable)
 }
 
-/// Deletes the tables and the log in `dir`, if its replica was removed and no other work uses the
+/// Deletes the sstables and the log in `dir`, if its replica was removed and no other work uses the
 /// directory. Blocks.
 pub fn clear_removed(disk: &dyn Disk, dir: &Path) -> Result<(), HomeError> {
     let _lock = match lock(disk, dir) {
@@ -251,14 +259,14 @@ pub fn clear_removed(disk: &dyn Disk, dir: &Path) -> Result<(), HomeError> {
         other => other?,
     };
     if Home::read(disk, dir)? == Home::Removed {
-        // The files may go only if the mark survives a power loss.
+        // The mark must be durable before the files are deleted.
         disk.sync_dir(dir)?;
         remove_parts(disk, dir)?;
     }
     Ok(())
 }
 
-/// Tries whether a file of the engine in `dir` can be linked to where a child would be. Blocks.
+/// Tests whether a file of the engine in `dir` can get a hard link where a child would be. Blocks.
 pub(crate) fn probe_links(disk: &dyn Disk, root: &Path, dir: &Path, own: RegionId) -> IoResult<()> {
     let parent = root.join(REGIONS_DIR);
     let parent = if disk.exists(&parent)? { parent } else { root.to_path_buf() };

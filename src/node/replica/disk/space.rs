@@ -1,22 +1,24 @@
-//! [`Space`]: what happens when the disk is full (pitfall 44).
+//! [`Space`]: measures the free disk space, and handles a full disk (pitfall 44).
 //!
-//! | state | how it begins | what is taken | how it ends |
-//! |---|---|---|---|
-//! | low | less free space than the reserve (looked at every second, by a job) | deletes | the reserve is back, and an eighth more |
-//! | engine read-only | a flush found no space | deletes | a retried flush succeeds |
-//! | log full | the log found no space | deletes, which may use the log's own reserve, as may a term or a vote, and what waits while there is no leader | a retried write succeeds |
+//! A node accepts only deletes in these three states:
+//! - *Low*: less space is free than the reserve. A job measures this every second. The state ends
+//!   when the reserve and an eighth more are free.
+//! - *Engine read-only*: a flush found no space. The state ends when a retried flush succeeds.
+//! - *Log full*: the log found no space. The state ends when a retried write succeeds. The log's
+//!   own reserve is open to deletes, terms, votes, and entries that wait while there is no leader.
 //!
-//! Taken like deletes are new sessions, in which a client may have to write them, and changes of
-//! users, such as of who fills the disk.
+//! New sessions count as deletes, because a client may need one for its deletes. So do changes of
+//! users, because they can stop the user who fills the disk.
 //!
-//! While it is low, what is applied is flushed every second: the deletes of a full node free
-//! nothing before. And the log has no segments ready that it does not need yet: their space is for
-//! flushes and compactions, and counts as part of the reserve until the log has them again.
+//! While space is low, applied entries are flushed every second, because deletes free nothing
+//! before their flush. The log also prepares no spare segments. Flushes and compactions can use
+//! that space, which counts as part of the reserve until the log takes it again.
 //!
 //! A node whose live data fits recovers from these states automatically. It drops its
-//! [`history`](crate::replica::apply::history) and releases its [log](crate::replica::snapshots::log_retention). Its
-//! engine rewrites the tables without the hidden versions. If space is still low after a few
-//! seconds, the node frees the log's spare segments and keeps no entries for followers.
+//! [`history`](crate::replica::apply::history) and releases its
+//! [log](crate::replica::snapshots::log_retention). Its engine rewrites the sstables without the
+//! hidden versions. If space is still low after a few seconds, the node frees the log's spare
+//! segments and keeps no entries for followers.
 //!
 //! A follower logs what the leader sends, even while its own space is low. It stops accepting puts
 //! when it has used half of the reserve, because it needs the rest to free space. Open scans keep
@@ -24,16 +26,16 @@
 //!
 //! A file system may run out of inodes before it runs out of space: then it is *low*, too.
 //!
-//! Reads go on in all of them, and all end by themselves. What was proposed when the log found no
-//! space stays pending and is written by the retry; until then its clients wait, at most until
-//! their deadline (effect unknown).
+//! Reads continue in all three states, and each state ends without a restart. Entries that were
+//! proposed when the log found no space stay pending, and the retry writes them. Their clients wait
+//! until then, or until their deadline (effect unknown).
 //!
 //! # A leader without space
-//! While it is low or its engine read-only, it offers the lead to a voter that has some
-//! ([`leadership`](crate::cluster::leadership)). If its log is full, the node reports that to raft
-//! ([`Raft::log_is_full`](beachdb_raft::Raft::log_is_full)). Such a leader steps down after an
-//! election timeout (pitfall 20). Nodes whose logs are full can be elected, because their reserve
-//! takes terms and votes: otherwise no node would lead and take deletes.
+//! While its space is low or its engine is read-only, a leader offers leadership to a voter that
+//! has space ([`leadership`](crate::cluster::leadership)). If its log is full, the node reports
+//! that to Raft ([`Raft::log_is_full`](beachdb_raft::Raft::log_is_full)). Such a leader steps down
+//! after an election timeout (pitfall 20). Nodes with full logs can be elected, because their
+//! reserve has room for terms and votes. Otherwise no node would lead and accept deletes.
 
 use super::data_dir::{LiveFiles, may_come_from_loss};
 use crate::replica::Phase;
@@ -62,7 +64,7 @@ pub(crate) struct Space {
     reserve: Reserve,
     /// Whether the applied data should be flushed, because that may free space.
     flush: bool,
-    /// Whether it was ever tried to measure it.
+    /// Whether a measurement was ever attempted.
     looked: bool,
     log_full: bool,
     log_retry_at: Nanos,
@@ -72,7 +74,7 @@ pub(crate) struct Space {
     next_check: Nanos,
     /// Bytes that the log has written since the last measurement began.
     logged_bytes: u64,
-    /// The first of the measurements that have found the space low, up to the last one.
+    /// When the present series of low measurements began.
     low_since: Option<Nanos>,
     is_low_for_long: bool,
     /// Bytes that the log has written since the space became low.
@@ -80,13 +82,13 @@ pub(crate) struct Space {
     /// While space is low: the free bytes below which the snapshots of scans are released next.
     release_scans_below: u64,
     releases_scans: bool,
-    /// What the trace last said.
+    /// The read-only state that the trace last recorded.
     noted_read_only: bool,
     /// The size of the file system, as last measured.
     total_bytes: Option<u64>,
     /// Whether there is a data directory: a simulated node may have none.
     has_data_dir: bool,
-    /// Looked at by the same job.
+    /// The job that measures the space also checks the directory.
     data_dir: DataDir,
 }
 
@@ -108,7 +110,7 @@ impl Free {
     }
 }
 
-/// What the job finds that looks every second.
+/// The result of the job that runs every second.
 struct Check {
     free: IoResult<Free>,
     data_dir: Option<Looked>,
@@ -152,7 +154,8 @@ impl Space {
         std::mem::replace(&mut self.releases_scans, false)
     }
 
-    /// When a tick is wanted. `log_writes`: the log tries already, and says how it went.
+    /// When the next tick is needed. `log_writes`: a write of the log is in flight, and will report
+    /// its result.
     pub fn next_check(&self, log_writes: bool) -> Nanos {
         let check = self.check_at();
         if self.log_full && !log_writes { check.min(self.log_retry_at) } else { check }
@@ -226,7 +229,7 @@ impl Space {
         self.hard_state.take_if(|io| Some(*io) <= through);
     }
 
-    /// Whether the free space was looked at, be it in vain.
+    /// Whether a measurement was attempted, even if it failed.
     pub const fn has_looked(&self) -> bool {
         self.looked
     }
@@ -241,7 +244,7 @@ impl Space {
         self.reserve.free_bytes()
     }
 
-    /// Why all writes but deletes are refused now, if they are.
+    /// Why all writes except deletes are refused now; `None` if they are not.
     pub fn read_only_reason(
         &self,
         core: &Core<impl LogStore, impl MachineState>,
@@ -279,9 +282,9 @@ impl Space {
         self.log_retry_at = now.plus(LOG_RETRY_NS);
         let needs_election = self.hard_state.is_some() || core.raft.leader().is_none();
         if !has_caught_up || needs_election {
-            // A vote and a no-op: without them a full node could not even serve reads after a
-            // restart, and full nodes could not elect the leader that takes deletes. Nor does raft
-            // campaign before the last entries are durable.
+            // The reserve takes a vote and a no-op. Without them, a full node could not serve reads
+            // after a restart, and full nodes could not elect a leader for deletes. Raft also does
+            // not campaign before the last entries are durable.
             core.log.use_reserve();
         }
         self.note_read_only(core, now);
@@ -301,7 +304,7 @@ impl Space {
         }
     }
 
-    /// Submits the job that measures the free space and looks at the data directory.
+    /// Submits the job that measures the free space and checks the data directory.
     pub fn submit_check(&mut self, core: &mut Core<impl LogStore, impl Files>) {
         self.logged_bytes = 0;
         let disk = core.env.disk.clone();
@@ -317,7 +320,7 @@ impl Space {
         self.check = Some(core.jobs.submit(JobOwner::of::<Self>(), Lane::Maintenance, job));
     }
 
-    /// Whether it refuses whatever needs space: reads and deletes go on.
+    /// Whether writes that need space are refused. Reads and deletes continue.
     #[must_use]
     pub fn is_read_only(&self, core: &Core<impl LogStore, impl MachineState>) -> bool {
         self.log_full
@@ -350,13 +353,13 @@ impl Space {
         match check.free {
             Ok(free) => {
                 self.measured(now, free);
-                // Or what the log takes ahead of time would make it low again, and again.
+                // The log's spare segments must not make the space low again.
                 let room = free.bytes.saturating_sub(core.config.reserve_bytes);
                 let room = (!self.reserve.is_low()).then_some(room);
                 let segments = core.log.allow_spares(room);
                 self.reserve.add(segments * core.config.segment_bytes);
             }
-            // The writes themselves will tell if there is no space.
+            // The writes themselves fail if there is no space.
             Err(e) => {
                 log::warn!("space: cannot measure free disk space error={:?}", e.to_string());
                 if self.free_bytes().is_none() {
@@ -370,7 +373,7 @@ impl Space {
         true
     }
 
-    /// Records in the trace that taking puts ended or began again.
+    /// Records in the trace that the node has stopped or resumed accepting puts.
     pub fn note_read_only(&mut self, core: &mut Core<impl LogStore, impl Files>, now: Nanos) {
         let on = self.is_read_only(core);
         if on != self.noted_read_only {

@@ -1,11 +1,11 @@
-//! Old entries for followers: [`raft::Action::Fetch`] becomes a job in [`Lane::Replica`], and its
-//! result an [`raft::Event::Fetched`].
+//! [`Fetches`]: reads old entries for followers. [`raft::Action::Fetch`] becomes a job in [`Lane::Replica`], and its result becomes a [`raft::Event::Fetched`].
 //!
-//! The log reads back only what is durable in it, and what left memory is not told from what is not
-//! durable yet: [`Durable`] follows the persists, so that a job never asks for more.
+//! The log can read back only durable entries. It does not distinguish entries that have left
+//! memory from those that are not durable yet. So [`Durable`] tracks the persists, and a job never
+//! asks for more.
 //!
-//! What cannot be read back is given up, if the state machine holds it durably: raft then finds it
-//! released, and asks for a snapshot, which holds it.
+//! Unreadable entries are released, if the state machine has them durably. Raft then asks for a
+//! snapshot, which contains them.
 
 use crate::replica::core::Core;
 use crate::replica::jobs::JobOwner;
@@ -20,11 +20,11 @@ use beachdb_raft as raft;
 use beachdb_raft::{Entry, IoId, LogStore, Persist, Role};
 use std::collections::{BTreeMap, VecDeque};
 
-/// The end of what is durable of the log as it stands.
+/// The end of the durable part of the present log.
 #[derive(Debug)]
 pub(crate) struct Durable {
     to: LogIndex,
-    /// On their way: where the log ends when each is through.
+    /// The persists in flight, each with the last entry of the log after it.
     pending: VecDeque<(IoId, LogIndex)>,
 }
 
@@ -49,7 +49,7 @@ impl Durable {
         }
     }
 
-    /// The log was cut behind `last`.
+    /// The log was truncated after `last`.
     fn cut(&mut self, last: LogIndex) {
         self.to = self.to.min(last);
         for (_, end) in &mut self.pending {
@@ -57,7 +57,7 @@ impl Durable {
         }
     }
 
-    /// Everything up to `io` is through.
+    /// All persists up to `io` are durable.
     pub fn persisted(&mut self, io: IoId) {
         while let Some((_, end)) = self.pending.pop_front_if(|(id, _)| *id <= io) {
             self.to = self.to.max(end);
@@ -71,7 +71,7 @@ impl Durable {
     }
 }
 
-/// A fetch on its way.
+/// A fetch in flight.
 #[derive(Clone, Copy, Debug)]
 struct Fetch {
     to: ReplicaId,
@@ -79,7 +79,7 @@ struct Fetch {
     lo: LogIndex,
 }
 
-/// Fetches on their way; raft asks for one at a time for each follower.
+/// The fetches in flight. Raft asks for one at a time for each follower.
 #[derive(Debug, Default)]
 pub(crate) struct Fetches(BTreeMap<JobId, Fetch>);
 
@@ -133,9 +133,8 @@ impl Fetches {
     }
 }
 
-/// The entries from `lo` on were not read. Where they are not gone by the rules, a snapshot
-/// must take their place; until there is one that holds `lo`, raft asks again at every
-/// heartbeat.
+/// The entries from `lo` on were not read. Unless they were released normally, a snapshot must
+/// replace them. Raft asks again at every heartbeat, until a snapshot contains `lo`.
 fn unreadable<L: LogStore>(
     core: &mut Core<L, impl Transferable>,
     step: &mut Step<'_>,

@@ -1,22 +1,23 @@
-//! Messages in and out: [`Outbox`] holds back what must not leave before a sync, and what comes in
-//! is checked for whom it is.
+//! [`Outbox`]: holds back the messages that must wait for a sync of the log, and counts all messages.
 //!
 //! ```text
-//!  raft ─ Send{after: None} ─────────────────────────────────────────▶ Action::Send
+//!  Raft ─ Send{after: None} ─────────────────────────────────────────▶ Action::Send
 //!       ─ Send{after: io} ─▶ gated ── io durable, term unchanged ────▶ Action::Send
-//!                              └───── term moved on, or queue full ──▶ dropped and counted (raft tolerates loss)
+//!                              └───── term changed, or queue full ───▶ dropped and counted
 //! ```
 //!
 //! Invariants:
 //! - A message with `after` leaves only when everything up to that [`IoId`] is durable ("persist
-//!   before respond", pitfall 2), and never in a later term than it was made in.
-//! - At most `MAX_GATED_MESSAGES` messages wait for one replica, and `MAX_GATED_MESSAGES_ALL` for
-//!   all: a disk that hangs does not make the node grow. The oldest go first: the newest say more.
-//! - A message for another replica, or another incarnation of this one, is never seen by raft
-//!   (pitfall 31), nor is one of another cluster, whatever its name.
+//!   before respond", pitfall 2). It never leaves in a later term than the one in which it was
+//!   made.
+//! - At most `MAX_GATED_MESSAGES` messages wait for one replica, and `MAX_GATED_MESSAGES_ALL` in
+//!   total, so a hanging disk does not increase the node's memory. The oldest are dropped first,
+//!   because the newest carry more information. Raft tolerates the loss.
+//! - Raft never sees a message for a different replica or incarnation (pitfall 31), or from a
+//!   different cluster of any name. [`Replica::accepts`](crate::replica::Replica::accepts) drops
+//!   those.
 //!
-//! What it does not do: keep order between messages (the network does not either), or know
-//! addresses.
+//! The outbox does not keep messages in order, and neither does the network. It knows no addresses.
 
 use crate::Action;
 use beachdb_base::{ReplicaId, Term};
@@ -51,7 +52,7 @@ pub struct PeerCounters {
 #[derive(Debug)]
 struct Gated {
     after: IoId,
-    /// Of this replica, when the message was made.
+    /// This replica's term when the message was made.
     term: Term,
     message: Message,
 }

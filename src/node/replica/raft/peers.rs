@@ -10,7 +10,7 @@ use beachdb_proto::peer::LEASE_SHIFT;
 use beachdb_raft::{LogStore, Raft};
 use std::collections::BTreeMap;
 
-/// Advice to a client that found no leader: about an election.
+/// The retry delay for a client that found no leader: about the duration of an election.
 pub(crate) const NO_LEADER_RETRY_MS: u32 = 100;
 
 /// Why a feature cannot be used. The last one is the strongest reason.
@@ -92,8 +92,8 @@ impl Peers {
         facts.map(|facts| facts.features & feature != 0)
     }
 
-    /// Whether every other member is linked, and keeps to this node for as long as its lease may
-    /// last. With a link the process at its end may be gone, and the next one have another setting.
+    /// Whether every other member is linked, and stays loyal to this leader for the whole read
+    /// lease. After a link is lost, the next process at its end may have a different setting.
     pub fn keep_read_leases(&self, core: &Core<impl LogStore, impl MachineState>) -> bool {
         let lasts_ms = core.config.raft.election_timeout_ns.div_ceil(1_000_000);
         let keeps = |member: &Member| {
@@ -105,11 +105,11 @@ impl Peers {
         core.config.raft.lease_drift_ppm.is_some() && core.raft.membership().members().all(keeps)
     }
 
-    /// Why the log cannot have entries that need this feature yet: only if *every* member, voter or
-    /// learner, can apply them, whether it is up or not. Once such an entry was applied, this holds
-    /// permanently: a member that cannot apply it stops there, and a node with older software is
-    /// not added. So it is not checked again, and a member that is down when the leader restarts
-    /// does not matter.
+    /// Why the log cannot have entries that need this feature yet. *Every* member must be able to
+    /// apply them: voter or learner, up or down. Once such an entry was applied, this holds
+    /// permanently. A member that cannot apply it stops there, and a node with older software is
+    /// not added. So the feature is not checked again, even if a member is down when the leader
+    /// restarts.
     pub fn lacks(
         &self,
         core: &Core<impl LogStore, impl MachineState>,

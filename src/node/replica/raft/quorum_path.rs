@@ -1,18 +1,18 @@
-//! What the writes of a leader waited for: for each advance of the commit index, whose
-//! acknowledgement completed the quorum.
+//! [`QuorumPath`]: what a leader's writes waited for. For each advance of the commit index, it records whose acknowledgement completed the quorum.
 //!
 //! ```text
-//!  proposed ──► own log group: waits for the one before it ─► write + sync ─┐
-//!     │                                                                     ├─► the later one that was needed ─► committed
-//!     └───────► the other nodes: network, their logs, their syncs ──────────┘
+//!  proposed ──► own log group: waits for the previous one ─► write + sync ─┐
+//!     │                                                                    ├─► committed
+//!     └───────► the other nodes: network, their logs, their syncs ─────────┘
 //! ```
 //!
-//! Both ways are gone at once, and only one of them was waited for: the event with which raft
-//! handed out the entries says which. It was either the sync of this node's log (entries are
-//! applied when they are durable here, too), and then the time counts as *append* and *sync*; or a
-//! message from another node, and then all of it counts as *replicate*.
+//! Both paths run at the same time, and a write waits only for the later one. The event at which
+//! Raft releases the entries shows which one that was:
+//! - After a sync of this node's log, the time counts as *append* and *sync*. Entries are applied
+//!   only when they are durable here, too.
+//! - After a message from another node, all of the time counts as *replicate*.
 //!
-//! It holds nothing but times: what is committed, raft says.
+//! This module stores only times. Raft decides what is committed.
 
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::trace::{Stage, StageStats};
@@ -24,7 +24,7 @@ use std::collections::VecDeque;
 /// completed the quorum. Further ones are merged into the last.
 const MAX_COMMIT_PATHS: usize = 256;
 
-/// The time that raft received when it handed out entries.
+/// The event that Raft received when it released entries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Last {
     /// The log's job ran from the first moment to the second.
@@ -44,7 +44,7 @@ struct Commit {
     counted: bool,
 }
 
-/// See the module.
+/// The times of a leader's recent commits, and the event that completed each one.
 #[derive(Debug, Default)]
 pub(crate) struct QuorumPath {
     /// When the log's last job ran.
@@ -83,8 +83,8 @@ impl QuorumPath {
         self.commits.clear();
     }
 
-    /// Says of a write that was proposed where its time went from then to its commit. The entry at
-    /// `index` is being applied; they come in order.
+    /// Divides the time from a write's proposal to its commit among the stages. The entry at
+    /// `index` is being applied, and calls come in the order of the log.
     pub fn attribute(&mut self, index: LogIndex, path: &mut Breakdown, stages: &mut StageStats) {
         while self.commits.pop_front_if(|commit| commit.through < index).is_some() {}
         let Some(commit) = self.commits.front_mut() else { return };
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
     use beachdb_raft::IoId;
 
-    /// Where the time of a write went that was proposed at 100, in entry `index`.
+    /// The stages of a write that was proposed at time 100, in entry `index`.
     fn path(quorum: &mut QuorumPath, index: u64) -> Vec<(Stage, u64)> {
         let mut path = Breakdown::begun(Nanos(100), 60);
         quorum.attribute(LogIndex(index), &mut path, &mut StageStats::default());

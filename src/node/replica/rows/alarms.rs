@@ -1,7 +1,6 @@
 //! [`Alarms`]: the alarms that clients have raised through etcd's API. While there is one, the cluster refuses new data.
 //!
-//! Each has a row `\x00beach\x00n`, member (8), with the value `01`. Normative:
-//! `proto-spec/batch.md`.
+//! Each alarm is one row. `proto-spec/batch.md` has the layout.
 
 use crate::replica::rows::sessions::RowError;
 use beachdb_base::InternalOp;
@@ -14,7 +13,7 @@ use std::collections::BTreeSet;
 pub(crate) const ALARM_ROWS: u8 = b'n';
 const RAISED: &[u8] = &[1];
 
-/// See the module.
+/// The members that have an alarm.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Alarms(BTreeSet<u64>);
 

@@ -1,24 +1,21 @@
-//! [`Leases`]: the leases of the cluster and the lease clock, as the applied entries have left them.
+//! [`Leases`]: the leases of the cluster and the lease clock, as of the last applied entry.
 //!
 //! ```text
-//!  GRANT ──▶ granted ── the next CLOCK ──▶ running ──┬─ a CLOCK that lists it: deadline = that clock + TTL
-//!                                                    ├─ a CLOCK that is past its deadline ──▶ ended, with its keys
-//!                                                    └─ REVOKE ─────────────────────────────▶ ended, with its keys
+//!  GRANT ──▶ granted ── the next CLOCK ──▶ running
+//!    ┌────────────────────────────────────────┘
+//!    ├─ a CLOCK that lists it ──────────────▶ running, deadline = that clock + TTL
+//!    ├─ a CLOCK that is past its deadline ──▶ ended, with its keys
+//!    └─ REVOKE ─────────────────────────────▶ ended, with its keys
 //! ```
 //!
-//! | row | key | value |
-//! |---|---|---|
-//! | the lease clock | `\x00beach\x00t` | ms (8) |
-//! | a lease | `\x00beach\x00l`, id (8) | version (1), TTL in ms (8), deadline (8), links (4), their bytes (4), owner |
-//! | a link | `\x00beach\x00k`, id (8), hash of the key (16) | the key ([`links`](crate::replica::apply::txn_facts::links)) |
-//!
-//! Normative: `proto-spec/leases.md`.
+//! The clock, each lease, and each [attachment](crate::replica::apply::txn_facts::links) of a key
+//! have one row. `proto-spec/leases.md` has the layouts.
 //!
 //! Invariants:
 //! - What is in memory is a function of the rows, and the rows change in the same apply as the
 //!   data.
-//! - Nothing here reads a clock. [`lease_clock`](crate::replica::apply::lease_clock) decides what the
-//!   leader proposes.
+//! - Nothing here reads a clock. [`lease_clock`](crate::replica::apply::lease_clock) decides what
+//!   the leader proposes.
 //! - Every lease ends under a sequence number of its own.
 //! - One entry ends at most [`MAX_ENDINGS`] leases, with at most as many links as one lease may
 //!   have. The others remain until the next entry.
@@ -101,7 +98,7 @@ pub struct LeaseStats {
     pub clock_ms: u64,
 }
 
-/// See the module.
+/// All leases that have not ended, and the lease clock.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Leases {
     clock_ms: u64,

@@ -1,39 +1,35 @@
-//! [`Replicated`]: what the cluster knows about itself, kept in the replicated data: sessions, members, users, and leases.
+//! [`Replicated`]: the cluster's own state, which is stored with the replicated data.
 //!
-//! It lives in rows under [`RESERVED_KEY_PREFIX`], written by the same apply as user data, so that
-//! a flush, a replay, a snapshot, and a checkpoint carry it with the data it belongs to (pitfalls
-//! 21, 26). In memory there is a mirror of the rows for quick answers; [`Replicated::from_rows`]
-//! builds it at open and after an installed snapshot.
+//! The state is in rows under [`RESERVED_KEY_PREFIX`], which the same apply writes as the user
+//! data. So a flush, a replay, a snapshot, and a checkpoint carry both together (pitfalls 21, 26).
+//! A copy in memory answers questions quickly. It is built from the rows at open, and after a
+//! snapshot is installed.
 //!
-//! | row | key | value |
-//! |---|---|---|
-//! | the members | `\x00beach\x00m` | index of the entry that said so (8), the membership |
-//! | features in use | `\x00beach\x00f` | bits (8), as in HELLO between nodes |
-//! | where this history began | `\x00beach\x00h` | sequence number (8) |
-//! | the history floor | `\x00beach\x00c` | sequence number (8) |
-//! | sessions and outcomes | `\x00beach\x00s…` | [`sessions`](crate::replica::rows::sessions) |
-//! | leases, their keys, and their clock | `\x00beach\x00l…`, `\x00beach\x00k…`, `\x00beach\x00t` | [`leases`](crate::replica::rows::leases) |
-//! | this region, and the others | `\x00beach\x00r`, `\x00beach\x00g…` | [`region_rows`](crate::replica::rows::region_rows) |
-//! | users, roles, and whether authentication is required | `\x00beach\x00u…`, `\x00beach\x00o…`, `\x00beach\x00a` | [`users`](crate::replica::rows::users) |
-//! | alarms | `\x00beach\x00n…` | [`alarms`](crate::replica::rows::alarms) |
+//! This file has the rows of the members, the features in use, the start of this history, and the
+//! history floor. The other rows are in [`sessions`](crate::replica::rows::sessions),
+//! [`leases`](crate::replica::rows::leases), [`region_rows`](crate::replica::rows::region_rows),
+//! [`users`](crate::replica::rows::users), and [`alarms`](crate::replica::rows::alarms).
+//! `proto-spec/batch.md` has the layouts, in *Rows under the reserved prefix*.
 //!
 //! ```text
-//!  entry ─► user's write, no session ─────────────────────────────► machine.apply(batch, no rows)
-//!        ─► user's write of a session ─► judge ─┬─ new ───────────► machine.apply(batch, outcome row, deletes)
-//!        │                                      └─ known, refused ► machine.apply(nothing)
-//!        ─► a transaction ────────────────────────────────────────► machine.apply_txn(changes, outcome row, deletes)
-//!        ─► a condition of it failed (`conditions`) ──────────────► machine.apply(no batch, outcome row, deletes)
-//!        ─► REGISTER ─► evict, begin ─────────────────────────────► machine.apply(session row, deletes)
-//!        ─► MEMBERSHIP ───────────────────────────────────────────► machine.apply(members row)
-//!           └─ of `beachd recover`, `restore`: another history ───► machine.skip_seqs()
-//!        ─► FLOOR ─► higher than before ──────────────────────────► machine.apply(floor row), machine.keep_history()
-//!        ─► LEASE ────────────────────────────────────────────────► machine.apply_txn(rows), continue_entry(keys) for each that ends
-//!        ─► KEYS ─────────────────────────────────────────────────► machine.apply(range delete, rows)
-//!        ─► ACCESS ─► change of users ────────────────────────────► machine.apply(rows, or nothing when it cannot be)
+//!  entry                                   calls of the state machine
+//!  a write without a session ────────────▶ apply(batch, no rows)
+//!  a write of a session ─┬─ new ─────────▶ apply(batch, outcome row, deletes)
+//!                        └─ known, refused ▶ apply(nothing)
+//!  a transaction ────────────────────────▶ apply_txn(changes, outcome row, deletes)
+//!  a write whose condition failed ───────▶ apply(no batch, outcome row, deletes)
+//!  REGISTER: evict, begin ───────────────▶ apply(session row, deletes)
+//!  MEMBERSHIP ───────────────────────────▶ apply(members row)
+//!    └─ of `beachd recover`, `restore` ──▶ skip_seqs(), for a new history
+//!  FLOOR, higher than before ────────────▶ apply(floor row), keep_history()
+//!  LEASE ────────────────────────────────▶ apply_txn(rows), and for each lease that ends
+//!                                          continue_entry(keys)
+//!  KEYS ─────────────────────────────────▶ apply(range delete, rows)
+//!  ACCESS: a change of users ────────────▶ apply(rows), or nothing if it is refused
 //! ```
 //!
-//! Invariant: what an entry comes to depends on the entries before it alone. Nothing here looks at
-//! a clock, at who leads, or at who waits for an answer.
+//! Invariant: the outcome of an entry depends only on the entries before it. It never depends on a
+//! clock, on the leader, or on a waiting client.
 
 use crate::replica::apply::txn_facts::{Decision, TxnVerdict};
 use crate::replica::machine::Writer;
@@ -78,17 +74,17 @@ pub mod users;
 
 pub(crate) mod regions;
 
-/// The byte behind [`RESERVED_KEY_PREFIX`] in the key of the members.
+/// The byte after [`RESERVED_KEY_PREFIX`] in the key of the members.
 const MEMBERS_ROW: u8 = b'm';
-/// The byte behind [`RESERVED_KEY_PREFIX`] in the key of the features in use.
+/// The byte after [`RESERVED_KEY_PREFIX`] in the key of the features in use.
 const FEATURES_ROW: u8 = b'f';
-/// The byte behind [`RESERVED_KEY_PREFIX`] in the key of the row that says where this history
-/// began.
+/// The byte after [`RESERVED_KEY_PREFIX`] in the key of the start of this history.
 const HISTORY_ROW: u8 = b'h';
-/// The byte behind [`RESERVED_KEY_PREFIX`] in the key of the history floor.
+/// The byte after [`RESERVED_KEY_PREFIX`] in the key of the history floor.
 const FLOOR_ROW: u8 = b'c';
 
-/// What was decided about an entry that is [taken](Replicated::takes), by the state before it.
+/// The verdict on an entry that is [taken](Replicated::takes). It depends on the state before the
+/// entry.
 #[derive(Debug)]
 pub(crate) enum Judged {
     /// It has no conditions, or all of them hold.
@@ -111,7 +107,7 @@ impl Judged {
     }
 }
 
-/// What applying an entry came to; the answer to the one who wrote it.
+/// The result of applying an entry. It determines the reply to the writer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Outcome {
     /// Its operations were applied, or a condition failed.
@@ -126,7 +122,7 @@ pub(crate) enum Outcome {
     Changed { index: LogIndex, seq: SequenceNumber },
     /// This history floor is in force. It may be higher than the entry asked for.
     Floor { index: LogIndex, seq: SequenceNumber, floor: SequenceNumber },
-    /// The users did not.
+    /// A change of users was refused.
     UsersRefused(AccessRefusal),
     /// The transaction changed nothing.
     TxnRefused(TxnRefusal),
@@ -145,7 +141,7 @@ pub(crate) enum Outcome {
 }
 
 impl Outcome {
-    /// The reply to the one who wrote the entry.
+    /// The reply to the writer of the entry.
     pub fn response(self) -> Response {
         match self {
             Self::Written(o) | Self::Duplicate(o) => {
@@ -202,7 +198,7 @@ impl Outcome {
         matches!(self, Self::Written(outcome) if outcome.first_seq.0 <= outcome.last_seq.0)
     }
 
-    /// The same, for checkers.
+    /// The outcome in the form that checkers observe.
     pub fn observed(self) -> EntryOutcome {
         match self {
             Self::Written(SessionOutcome { failed: Some(failed), .. }) => {
@@ -241,8 +237,8 @@ const fn code(refusal: Refusal) -> ErrorCode {
     }
 }
 
-/// The entry was not applied. But the effect is about the *write*, of which this entry may be one
-/// try of several: only of an id that did not exist yet it is certain that no earlier try was
+/// The reply for an entry that was not applied. Its effect describes the *write*, which may have
+/// had several attempts. Only an id that did not exist yet proves that no earlier attempt was
 /// applied.
 fn refused(write: SessionWrite, refusal: Refusal) -> Response {
     let SessionWrite { client_id, sequence, .. } = write;
@@ -269,7 +265,8 @@ fn refused(write: SessionWrite, refusal: Refusal) -> Response {
     error_reply(code(refusal), effect, message)
 }
 
-/// See the module.
+/// The rows under the reserved prefix in memory: members, sessions, users, leases, regions, and
+/// alarms.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Replicated {
     sessions: Sessions,
@@ -279,17 +276,17 @@ pub struct Replicated {
     alarms: Alarms,
     leases: Leases,
     regions: RegionRows,
-    /// What entries of the log have used that not every software knows.
+    /// The features that log entries have used, and that older software may lack.
     features: u64,
-    /// The last sequence number that `beachd recover` or `restore` had left out; 0: neither made
-    /// this cluster.
+    /// The last sequence number that `beachd recover` or `restore` has skipped; 0 if neither
+    /// created this cluster.
     history_from: SequenceNumber,
-    /// The versions from this sequence number on are kept ([`history`](crate::replica::apply::history));
-    /// `None`: no client has asked for any.
+    /// The versions from this sequence number on are kept
+    /// ([`history`](crate::replica::apply::history)); `None`: no client has asked for any.
     floor: Option<SequenceNumber>,
     /// This replica alone has dropped the history before this sequence number, until it restarts.
     shortened_to: SequenceNumber,
-    /// The rows of the entry that is being applied; kept for its memory.
+    /// The rows of the entry that is being applied. The allocation is reused.
     rows: Vec<InternalOp>,
 }
 
@@ -300,8 +297,8 @@ impl Replicated {
         Self::read(max_sessions, rows.iter().map(Ok))
     }
 
-    /// The same from a source that may fail. It keeps no row, so a start needs no second copy of
-    /// the sessions.
+    /// Like [`Replicated::from_rows`], for a source that may fail. It keeps no row, so a start
+    /// needs no second copy of the sessions.
     pub(crate) fn read<E: From<RowError>>(
         max_sessions: usize,
         rows: impl Iterator<Item = Result<impl Borrow<(Vec<u8>, Bytes)>, E>>,
@@ -377,13 +374,13 @@ impl Replicated {
         self.features & FEATURE_SESSION_SHARES == 0 && self.sessions.are_contested()
     }
 
-    /// What the log has used that not every software knows.
+    /// The features that log entries have used, and that older software may lack.
     pub(crate) const fn features(&self) -> u64 {
         self.features
     }
 
-    /// Reads below this sequence number are refused: in the history that `beachd recover` or
-    /// `restore` ended, it may have meant another state.
+    /// Reads below this sequence number are refused. Before `beachd recover` or `restore`, such a
+    /// number may have named a different state.
     pub(crate) const fn history_from(&self) -> SequenceNumber {
         self.history_from
     }
@@ -416,12 +413,12 @@ impl Replicated {
         }
     }
 
-    /// What a session keeps of a transaction that it has applied; `None`: the write was none.
+    /// The result that a session keeps of an applied transaction; `None` for other writes.
     pub(crate) fn kept_txn(&self, batch: &BatchRef<'_>) -> Option<&KeptTxn> {
         SessionWrite::of(batch).and_then(|write| self.sessions.txn(write))
     }
 
-    /// Applies one entry: decides what it comes to, and hands the machine its operations and rows
+    /// Applies one entry: decides its outcome, and passes its operations and rows to the machine
     /// together. `judged` counts only if it [takes](Self::takes) the entry.
     pub(crate) fn apply(
         &mut self,
@@ -450,7 +447,8 @@ impl Replicated {
                 let (set_at, membership) = decode_members(&[MEMBERS_ROW], &row)?;
                 self.members.push(set_at, membership);
                 self.rows.push(InternalOp::put(&[MEMBERS_ROW], row));
-                // No election comes to this: a leader's first entry in its term is a no-op.
+                // An election cannot cause this, because a leader's first entry in its term is a
+                // no-op.
                 let gap = term.0.saturating_sub(machine.applied().1.0);
                 let begins = gap >= RECOVERED_TERM_STEP;
                 if begins {
@@ -460,8 +458,8 @@ impl Replicated {
                 self.apply_rows(machine, (index, term));
                 if begins {
                     machine.skip_seqs(self.history_from);
-                    // Older software would apply this entry without that. It refuses the row of
-                    // features, once that is in a table.
+                    // Older software would apply this entry without skipping the numbers. It
+                    // refuses the row of features, once that is in an sstable.
                     machine.freeze();
                 }
                 Ok(Outcome::Changed { index, seq: machine.last_seq() })
@@ -587,8 +585,8 @@ impl Replicated {
         applied
     }
 
-    /// What was lost behind `last` had given out sequence numbers, and clients may have kept some:
-    /// none of them is given out again.
+    /// Skips the sequence numbers that lost entries after `last` may have used, because clients may
+    /// have kept some of them.
     fn begin_history(&mut self, last: SequenceNumber) {
         self.uses(FEATURE_SEQ_STEP);
         self.history_from = SequenceNumber(last.0 + RECOVERED_SEQ_STEP);
@@ -608,7 +606,7 @@ impl Replicated {
         Outcome::Registered { client_id: self.sessions.id_at(index), evicted, applied }
     }
 
-    /// The first batch that needs a feature writes a row that says so. From then on, members are no
+    /// The first batch that needs a feature records it in a row. From then on, members are no
     /// longer checked for the feature.
     fn note_features(&mut self, batch: &BatchRef<'_>, judged: &Judged) {
         if batch.has_conditions() {
@@ -643,7 +641,7 @@ impl Replicated {
         let failed = judged.failed();
         let outcome = match self.sessions.judge(index, write) {
             Verdict::Apply => {
-                // The row says what the machine is about to answer.
+                // The row records the outcome that the machine is about to return.
                 let last = machine.last_seq().0;
                 let (ops, txn) = match judged {
                     Judged::Apply => (batch.len() as u64, None),
@@ -689,7 +687,7 @@ impl Replicated {
         outcome
     }
 
-    /// Applies an entry without operations of a user; the sequence number of its last row.
+    /// Applies an entry without operations of a user. Returns the sequence number of its last row.
     fn apply_rows(
         &mut self,
         machine: &mut impl Writer,
@@ -738,7 +736,7 @@ impl Replicated {
         self.members.at(index).or_else(|| self.members.oldest())
     }
 
-    /// Nobody asks for the membership at an entry below `index` again.
+    /// Forgets the memberships that only entries below `index` need.
     pub(crate) fn release_members(&mut self, index: LogIndex) {
         self.members.release(index);
     }
@@ -748,8 +746,8 @@ impl Replicated {
     }
 }
 
-/// One that this version does not know is refused: the others apply entries that it could not, or
-/// not in the same way.
+/// Refuses a feature that this version does not know. The other nodes apply entries that this one
+/// could not apply, or would apply differently.
 fn decode_features(key: &[u8], value: &[u8]) -> Result<u64, RowError> {
     let bits = decode_number(key, value)?;
     match bits & !LOG_FEATURES {

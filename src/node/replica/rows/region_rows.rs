@@ -1,11 +1,7 @@
-//! [`RegionRows`]: the keys of this region, and what its log says about other regions.
+//! [`RegionRows`]: the keys of this region, and the other regions as its log records them.
 //!
-//! | row | key | value |
-//! |---|---|---|
-//! | this region | `\x00beach\x00r` | version, the highest number issued, the uid of region 1, the record without addresses |
-//! | region n | `\x00beach\x00g`, n (8) | version, the record |
-//!
-//! Normative: `proto-spec/regions.md`. A cluster without these rows is region 1, and has all keys.
+//! Each region has one row. `proto-spec/regions.md` has the layouts. A cluster without these rows
+//! is region 1, and has all keys.
 //!
 //! Invariant: the rows change only by KEYS entries, and when `beachd restore` or `recover` begins a
 //! new history.
@@ -37,7 +33,7 @@ pub(crate) enum RegionRefusal {
     Outside,
 }
 
-/// See the module.
+/// The records of this region and of the others.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct RegionRows {
     own: Region,

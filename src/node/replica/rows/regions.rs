@@ -30,9 +30,9 @@ pub(super) fn unfinished_moved(owner: RegionId) -> Response {
 }
 
 impl Replicated {
-    /// The outcome of a user's batch that does not belong to this region. The session has the first
-    /// word: a write that it remembers was applied before the split. So this outcome also proves
-    /// that no earlier attempt was applied here.
+    /// The outcome of a user's batch that does not belong to this region. The session is checked
+    /// first, because a write that it remembers was applied before the split. So this outcome also
+    /// proves that no earlier attempt was applied here.
     pub(crate) fn misplaced(&self, index: LogIndex, batch: &BatchRef<'_>) -> Option<Outcome> {
         let misplaced = self.regions.range().check_batch(batch).err()?;
         self.takes(index, batch).then(|| match misplaced {

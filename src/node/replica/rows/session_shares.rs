@@ -1,5 +1,5 @@
-//! Equal shares of the [sessions](crate::replica::rows::sessions): whose session makes room for a new
-//! one.
+//! Equal shares of the [sessions](crate::replica::rows::sessions): whose session is evicted for a
+//! new one.
 //!
 //! The first applicable rule determines the owners who may lose a session:
 //! 1. Users who no longer exist.

@@ -1,41 +1,39 @@
-//! [`Sessions`]: which writes of which client were applied, so that a retry is answered and not applied again.
+//! [`Sessions`]: records the applied writes of each client, so that a retry gets the same reply and is not applied again.
 //!
-//! A client registers once (a log entry, whose index is its id) and numbers its writes. Every
-//! replica keeps, for each session, the outcomes of the writes that the client may still ask about.
-//! Whether an entry is applied, answered from an outcome, or refused is decided here, at apply,
-//! from nothing but the log: all replicas decide the same.
+//! A client registers once, with a log entry whose index is its id. It then numbers its writes. For
+//! each session, every replica keeps the outcomes that the client may still ask for. This module
+//! decides at apply whether an entry is applied, answered from an outcome, or refused. The decision
+//! depends only on the log, so all replicas agree.
 //!
 //! ```text
 //!  sequence:   … 6   7   8 │ 9   10   11   12 │ 13 …
-//!                          │ └ outcomes kept ┘
-//!              stale: the  │                  │  new: applied, and its outcome kept, as long as the
-//!              client said └ acked below      │  header's window (sequence − acked below) is in bounds
-//!              it has it                       (gaps are writes still on their way: pipelined, out of order)
+//!                          │ └ outcomes kept ┘│
+//!              stale: the  │                  │ new: applied, and its outcome kept, if the
+//!              client has  └ acked below        header's window (sequence − acked below)
+//!              the reply                        is in bounds
 //! ```
 //!
-//! | row | key | value |
-//! |---|---|---|
-//! | a session | `\x00beach\x00s`, id (8) | version (1); for a session with an owner, 2 and the user's name |
-//! | an outcome | `\x00beach\x00s`, id (8), sequence (8) | version, kind (1 each), window (2), 0 or the failed condition (4), index (8), first or the key's present (8), last sequence number (8); of a transaction also its result |
+//! Gaps in the sequence are pipelined writes that have not arrived yet.
 //!
-//! Normative: `proto-spec/batch.md`, *Rows under the reserved prefix*.
+//! Each session and each outcome has one row. `proto-spec/batch.md` has the layouts, in *Rows under
+//! the reserved prefix*.
 //!
 //! Invariants:
-//! - What is in memory is a function of the rows, and the rows change in the same apply as the data
-//!   ([`Sessions::take_row`] at open and after an installed snapshot). Therefore a duplicate
-//!   changes nothing at all, and *acked below* is the highest that an outcome's own write said: the
-//!   outcome that said it is only dropped for a later one that says more.
-//! - An id is known or it is not: an evicted one is never known again, since ids are log indexes.
+//! - The state in memory is a function of the rows, and the rows change in the same apply as the
+//!   data. [`Sessions::take_row`] rebuilds it at open, and after a snapshot is installed. So a
+//!   duplicate changes nothing, and *acked below* is the highest value in the session's outcomes.
+//!   The outcome with that value is dropped only for a later one with a higher value.
+//! - An evicted id never becomes valid again, because ids are log indexes.
 //! - Region n adds (n − 1) · 2^48 to the index. A split copies the sessions, so no two regions may
 //!   issue the same id.
-//! - At most `max_sessions`, each with at most [`MAX_SESSION_WINDOW`] outcomes. To make room the
-//!   session goes whose last use (its registration, or the last write applied in its name) has the
-//!   lowest log index. Two never have the same. Once users have
-//!   [shares](crate::replica::rows::session_shares), only the sessions of some owners are candidates.
+//! - There are at most `max_sessions` sessions, each with at most [`MAX_SESSION_WINDOW`] outcomes.
+//!   A new session evicts the one whose last use has the lowest log index. A use is the
+//!   registration or an applied write, so no two sessions have the same index. Once users have
+//!   [shares](crate::replica::rows::session_shares), only the sessions of some owners are
+//!   candidates.
 //!
-//! What it does not do: look at clocks (a session does not expire by time), or compare the
-//! operations of a retry with those of the write it repeats (a client that uses a sequence twice
-//! gets the first one's outcome).
+//! Sessions do not expire by time. The operations of a retry are not compared with the original
+//! ones: a client that uses a sequence twice gets the outcome of the first write.
 
 use crate::replica::rows::session_shares::SessionCounts;
 use crate::replica::rows::users::Users;
@@ -49,7 +47,7 @@ use byteorder::ByteOrder;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The byte behind [`RESERVED_KEY_PREFIX`] in the keys of sessions and outcomes.
+/// The byte after [`RESERVED_KEY_PREFIX`] in the keys of sessions and outcomes.
 pub(crate) const SESSION_ROWS: u8 = b's';
 const ROW_VERSION: u8 = 1;
 /// The first byte in the row of a session that has an owner.
@@ -68,8 +66,8 @@ const OUTCOME_BYTES: usize = 32;
 const INDEX_BITS: u32 = 48;
 const INDEX_MASK: u64 = (1 << INDEX_BITS) - 1;
 
-/// What a write of a session came to: the answer that every retry gets. When a condition failed
-/// there are no operations, and the first sequence number is one more than the last.
+/// The outcome of a session's write, which every retry gets too. If a condition failed, there are
+/// no operations, and the first sequence number is one more than the last.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SessionOutcome {
     /// The entry that was applied.
@@ -78,7 +76,7 @@ pub struct SessionOutcome {
     pub first_seq: SequenceNumber,
     /// The sequence number of its last operation.
     pub last_seq: SequenceNumber,
-    /// The condition because of which nothing was applied.
+    /// The condition that failed, so that nothing was applied.
     pub failed: Option<FailedCondition>,
 }
 
@@ -100,7 +98,7 @@ pub(crate) enum Refusal {
     NeverIssued,
     /// There is no such session (any more).
     Unknown,
-    /// The client said that it needs no outcome below this sequence.
+    /// The client has acknowledged all outcomes below this sequence.
     Stale { acked_below: u64 },
 }
 
@@ -124,8 +122,8 @@ impl SessionWrite {
     }
 }
 
-/// Why rows under the reserved prefix cannot be understood: they are of a newer version, or damaged
-/// beyond what checksums see.
+/// Why rows under the reserved prefix cannot be decoded. They are from a newer version, or have
+/// damage that the checksums missed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("internal row {key}: {problem}; open the directory with the version that wrote it")]
 pub struct RowError {
@@ -146,7 +144,7 @@ impl RowError {
 pub struct SessionStats {
     /// Sessions registered and not evicted.
     pub open: u64,
-    /// Most at once; one more evicts the one unused the longest.
+    /// The limit on sessions. One more evicts the least recently used session.
     pub max: u64,
     /// Outcomes kept for retries.
     pub outcomes: u64,
@@ -155,7 +153,7 @@ pub struct SessionStats {
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Kept {
     outcome: SessionOutcome,
-    /// What the write itself said.
+    /// The *acked below* in the write's own header.
     acked_below: u64,
     /// Of a transaction.
     txn: Option<KeptTxn>,
@@ -183,7 +181,7 @@ struct Session {
     outcomes: BTreeMap<u64, Kept>,
 }
 
-/// See the module.
+/// The open sessions, with the outcomes that they keep for retries.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Sessions {
     by_id: BTreeMap<u64, Session>,
@@ -203,7 +201,7 @@ impl Default for Sessions {
 }
 
 impl Sessions {
-    /// None. `max_sessions` is the same on every replica, or they would evict different ones.
+    /// No sessions. `max_sessions` must be equal on all replicas, so that they evict the same ones.
     pub fn new(max_sessions: usize) -> Self {
         assert!(max_sessions > 0, "a session that is registered must have room");
         Self {
@@ -402,7 +400,8 @@ impl Sessions {
         }
     }
 
-    /// An entry is of one session. (Two that claim the same one, and the rows are not ours.)
+    /// Refuses the rows if two sessions name the same entry as their last use. An entry belongs to
+    /// one session.
     pub fn check_uses(&mut self) -> Result<(), RowError> {
         self.by_use = self.by_id.iter().map(|(id, session)| (session.last_used, *id)).collect();
         match self.by_id.iter().find(|(id, s)| self.by_use.get(&s.last_used) != Some(*id)) {
@@ -494,7 +493,8 @@ fn encode_outcome(sequence: u64, outcome: SessionOutcome, acked_below: u64) -> V
     value
 }
 
-/// What a row has of a transaction, if its write was one, and the bytes that all outcomes have.
+/// Splits a row's value into the result of its transaction, if any, and the bytes that all outcomes
+/// have.
 fn decode_txn<'a>(key: &[u8], value: &'a [u8]) -> Result<(Option<KeptTxn>, &'a [u8]), RowError> {
     let Some((outcome, summary)) = value.split_at_checked(OUTCOME_BYTES) else {
         return Ok((None, value));

@@ -1,21 +1,17 @@
 //! [`Users`]: the users, their permissions, and whether the cluster requires authentication.
 //!
-//! | row | key | value |
-//! |---|---|---|
-//! | a user | `\x00beach\x00u`, name | index of the entry that last changed the token or certificate (8), the user as in an *add* |
-//! | authentication is required | `\x00beach\x00a` | `01`; no row: it is not |
-//! | roles | `\x00beach\x00o…` | see [`roles`](crate::replica::rows::roles) |
-//!
-//! Normative: `proto-spec/batch.md`, *Rows under the reserved prefix*.
+//! Each user has one row, and one more row exists while authentication is required.
+//! `proto-spec/batch.md` has the layouts, in *Rows under the reserved prefix*. The
+//! [`roles`](crate::replica::rows::roles) have their own rows.
 //!
 //! Invariants:
-//! - What is in memory is a function of the rows, and the rows change in the apply of the entry
-//!   that says so: every replica comes to the same, and a snapshot or checkpoint carries them.
+//! - The state in memory is a function of the rows, and the rows change when their entry is
+//!   applied. So all replicas agree, and a snapshot or checkpoint carries the users.
 //! - While the cluster requires authentication there is an admin, and an admin has a token or a
 //!   certificate.
-//! - A certificate's name is that of one user.
-//! - A connection that logged in before its user got another token, or was deleted and added again,
-//!   has no longer that user ([`Known::since`]).
+//! - A certificate's name belongs to one user.
+//! - A connection loses its login if its user gets a new token, or is deleted and added again
+//!   ([`Known::since`]).
 
 use crate::replica::rows::roles::{Permissions, ROLE_ROWS, Roles};
 use crate::replica::rows::sessions::RowError;
@@ -46,7 +42,7 @@ pub(crate) struct Known {
     pub since: LogIndex,
 }
 
-/// See the module.
+/// The users and their roles, and whether clients must log in.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Users {
     by_name: BTreeMap<String, Known>,
@@ -82,7 +78,7 @@ impl Users {
         }
     }
 
-    /// Makes the change of the entry at `index`, and adds the rows that say so to `rows`.
+    /// Applies the change in the entry at `index`, and adds the changed rows to `rows`.
     pub fn change(
         &mut self,
         index: LogIndex,
@@ -251,7 +247,7 @@ impl Users {
         self.by_name.get(name)
     }
 
-    /// The user with this token. It takes as long whether the name or the token is wrong.
+    /// The user with this name and token. A wrong name takes as long as a wrong token.
     pub fn log_in(&self, name: &str, token: &[u8]) -> Option<&Known> {
         let fits = self.verifier(name).fits(token);
         self.by_name.get(name).filter(|_| fits)

@@ -1,21 +1,24 @@
-//! What the log keeps.
+//! [`LogRetention`]: the entries that the log keeps for followers after a flush.
 //!
-//! The log is released up to the last flush, less a tail of entries for followers that are a little
-//! behind, less what a follower that is being streamed to does not have yet, and less what
-//! followers will need behind a snapshot that is on its way, or has arrived, until they have caught
-//! up. The latter two up to a byte limit, or as many bytes as another snapshot would have, while as
-//! many again are free: if less were kept, who takes long for a large database would need the next
-//! snapshot when one has come, for ever. A follower too slow for that gets a snapshot, but the
-//! leader's disk never fills up for its sake.
+//! The log is released up to the last flush, except for these entries:
+//! 1. A tail, for followers that lag a little.
+//! 2. The entries that a follower still lacks while the leader streams to it.
+//! 3. The entries after a snapshot that is being sent or has arrived, until its follower has caught
+//!    up.
+//!
+//! The last two kinds have a byte limit. It rises to the size of a snapshot while as many bytes are
+//! free. With less, a follower that takes long to receive a large database would need one snapshot
+//! after another. A follower that is too slow even for this limit gets a snapshot, so it never
+//! fills the leader's disk.
 //!
 //! While disk space is low and the log has several segments, the tail is kept only for followers
 //! that answer and need it. If that lasts for several seconds, nothing is kept for any follower. A
 //! log of one segment keeps its tail: a release would free nothing, and a full follower cannot take
 //! a snapshot.
 //!
-//! It is checked after every flush. A node that takes no puts may have nothing to flush, so it is
-//! also checked when the followers for which entries were kept have caught up, when another node
-//! becomes leader, and every second while space is low.
+//! The node tries to release the log after every flush. A node that accepts no puts may have
+//! nothing to flush. So it also tries when the lagging followers have caught up, when another node
+//! becomes the leader, and every second while space is low.
 
 use super::send::Sender;
 use crate::NodeConfig;
@@ -29,8 +32,8 @@ use beachdb_base::{LogIndex, Nanos, ReplicaId};
 use beachdb_raft::{LogStore, ProgressState};
 use std::collections::BTreeMap;
 
-/// Election timeouts for which the log is kept for a follower that has a snapshot and does not go
-/// on: its compaction may hold it up.
+/// Election timeouts for which the log is kept for a follower that makes no progress after its
+/// snapshot. Its compaction may delay it.
 const HOLD_TIMEOUTS: u64 = 60;
 
 /// The log entries that are kept for followers.
@@ -64,7 +67,7 @@ impl LogRetention {
         }
     }
 
-    /// `to` has everything up to `index`: if that is news, what is above is kept until then.
+    /// `to` has everything up to `index`. If that is progress, the later entries are kept `until`.
     pub fn advance(&mut self, to: ReplicaId, index: LogIndex, until: Nanos) {
         if let Some(held) = self.holds.get_mut(&to)
             && held.0 < index
@@ -73,14 +76,14 @@ impl LogRetention {
         }
     }
 
-    /// `to` has caught up: what was kept for it expires now.
+    /// `to` has caught up, so its hold expires now.
     pub fn end(&mut self, to: ReplicaId) {
         if let Some((_, until)) = self.holds.get_mut(&to) {
             *until = Nanos::ZERO;
         }
     }
 
-    /// Ends those whose time has passed; whether there were any.
+    /// Ends the holds that have expired. Returns whether there were any.
     pub fn expire(&mut self, now: Nanos) -> bool {
         self.holds.extract_if(.., |_, (_, until)| *until <= now).count() > 0
     }
@@ -95,7 +98,7 @@ impl LogRetention {
         self.holds.values().map(|(_, until)| *until).min()
     }
 
-    /// Gives up the log as far as the rules of the module allow.
+    /// Releases the log as far as the module's rules allow.
     pub fn release(
         &mut self,
         core: &mut Core<impl LogStore, impl Transferable>,
@@ -130,7 +133,8 @@ impl LogRetention {
         Self::release_through(core, step, held.unwrap_or(to));
     }
 
-    /// Whether all followers have by now what the log was kept for, or get it from another leader.
+    /// Whether the kept entries are no longer needed: all followers have them, or have a different
+    /// leader.
     pub fn keeps_log_for_nobody(&self, core: &Core<impl LogStore, impl Transferable>) -> bool {
         let Some(to) = self.kept_to else { return false };
         core.raft.leader().is_some()
@@ -138,7 +142,7 @@ impl LogRetention {
             && core.raft.status().followers.iter().all(|follower| follower.matched >= to)
     }
 
-    /// Whether the log is not too long to be kept for followers.
+    /// Whether the log is short enough to be kept for followers.
     fn may_hold_log(&self, core: &Core<impl LogStore, impl Transferable>, space: &Space) -> bool {
         let live = core.log.live_bytes();
         let has_room = || space.free_bytes().is_some_and(|free| free >= live);
@@ -146,7 +150,7 @@ impl LogRetention {
             || (live <= core.machine.snapshot_bytes() && has_room())
     }
 
-    /// Gives up the entries up to `to`, which the state machine holds durably.
+    /// Releases the entries up to `to`, which the state machine holds durably.
     pub fn release_through(
         core: &mut Core<impl LogStore, impl Transferable>,
         step: &mut Step<'_>,

@@ -1,23 +1,25 @@
-//! [`Receiver`]: a snapshot on its way in, and its installation.
+//! [`Receiver`]: receives a snapshot from the leader, and installs it.
 //!
 //! ```text
-//!  leader ─ chunk ─▶ raft ─ SnapshotChunk ─▶ check ─▶ queue ─▶ sink.write (Lane::Maintenance) ─▶ written
-//!                     ▲                        │ hole, duplicate, unknown                          │
-//!                     └─ ReplyToChunk{Next} ◀──┴───────────────────────────────────────────────────┘
-//!  all written ─▶ machine.install ─▶ log.installed: a reset, unless the log goes on behind it ─▶ raft SnapshotInstalled
+//!  leader ─ chunk ─▶ Raft ─ SnapshotChunk ─▶ check ─▶ queue ─▶ sink.write (Lane::Maintenance)
+//!                     ▲                        │ hole, duplicate, unknown   │ written
+//!                     └─ ReplyToChunk{Next} ◀──┴────────────────────────────┘
+//!  all written ─▶ machine.install ─▶ log.installed ─▶ Raft: SnapshotInstalled
 //! ```
 //!
+//! The log is reset, unless it continues after the snapshot.
+//!
 //! Invariants:
-//! - One transfer at a time. A newer one (of another leader, or begun again) replaces it; what is
-//!   left of the old one is removed by the machine. Nothing of it counts before the machine says
-//!   *installed*.
-//! - `written <= taken <= bytes`, and a piece is taken only at `taken`, with the CRC32C it came
-//!   with. *Next* is said only of what is written, so the sender's window bounds what waits here;
-//!   above `SNAPSHOT_QUEUE_BYTES` pieces are dropped.
-//! - While the machine installs, nothing is applied (appends are taken; reads are served from the
-//!   old state).
-//! - The log is changed only after the machine has durably installed the snapshot. A crash between
-//!   the two is found at open.
+//! - There is one transfer at a time. A newer one replaces it, if the leader changes or starts
+//!   over. The machine removes the files of the old one. A transfer has no effect before the
+//!   machine reports *installed*.
+//! - `written <= taken <= bytes`. A piece is accepted only at `taken`, and only if its CRC32C
+//!   matches. *Next* acknowledges only written bytes, so the sender's window bounds the queue.
+//!   Pieces beyond `SNAPSHOT_QUEUE_BYTES` are dropped.
+//! - Nothing is applied while the machine installs. Appends are accepted, and reads see the old
+//!   state.
+//! - The log is changed only after the machine has durably installed the snapshot. The next open
+//!   detects a crash between the two.
 
 use crate::replica::apply::split::Splitting;
 use crate::replica::core::Core;
@@ -60,7 +62,7 @@ pub struct SnapshotReceiveCounters {
     pub refused: u64,
     /// Replaced by another one, or forgotten.
     pub abandoned: u64,
-    /// Bytes written of all.
+    /// Bytes written, over all transfers.
     pub bytes: u64,
     /// Bytes that came once more, after something was lost.
     pub repeated_bytes: u64,
@@ -68,7 +70,7 @@ pub struct SnapshotReceiveCounters {
     pub dropped_chunks: u64,
 }
 
-/// Whose transfer it is. Incarnations make it unique.
+/// The sender of a transfer, and its number. The sender's incarnation makes it unique.
 type TransferId = (ReplicaId, u64);
 
 struct Incoming {
@@ -80,7 +82,7 @@ struct Incoming {
     taken: u64,
     written: u64,
     writing: Option<(JobId, u64)>,
-    /// A piece was lost: say so when the queue is written.
+    /// A piece was lost. This is reported when the queue is written.
     hole: bool,
     heard_at: Nanos,
     came: Meter,
@@ -102,7 +104,7 @@ pub(crate) struct Receiver {
     counters: SnapshotReceiveCounters,
 }
 
-/// What a reply to a chunk says, before it is addressed.
+/// The content of a reply to a chunk, without its address.
 enum ChunkReply {
     Next(u64),
     Refused(String),
@@ -129,12 +131,12 @@ impl Receiver {
         self.refusal.as_deref()
     }
 
-    /// When it is forgotten if no piece comes.
+    /// When the transfer is abandoned if no piece arrives.
     pub fn next_deadline(&self, election_timeout_ns: u64) -> Option<Nanos> {
         self.incoming.as_ref().map(|i| i.heard_at.plus(FORGET_TIMEOUTS * election_timeout_ns))
     }
 
-    /// Gives up what has come so far.
+    /// Discards the partial snapshot.
     pub fn abandon(&mut self) {
         if self.incoming.take().is_some() {
             self.counters.abandoned += 1;
@@ -203,7 +205,7 @@ impl Receiver {
         step.tell_raft(raft::Event::ReplyToChunk { to, reply });
     }
 
-    /// Takes a piece in; what to say at once, if anything.
+    /// Takes a piece. Returns the reply, if one is due at once.
     fn take_chunk(
         &mut self,
         core: &mut Core<impl LogStore, impl Transferable>,
@@ -247,7 +249,7 @@ impl Receiver {
             )));
         }
         if chunk.data.is_empty() && !incoming.is_complete() {
-            // A question. While something is being written, the word on it comes anyway.
+            // The sender asks for the progress. A write in flight sends a reply anyway.
             return incoming.writing.is_none().then_some(ChunkReply::Next(incoming.written));
         }
         let waiting = (incoming.taken - incoming.written) as usize;
@@ -263,11 +265,11 @@ impl Receiver {
         self.counters.dropped_chunks += 1;
         self.counters.repeated_bytes += incoming.taken.min(end) - incoming.taken.min(chunk.offset);
         incoming.hole |= chunk.offset >= incoming.taken;
-        // While something is being written, the word on it comes anyway.
+        // A write in flight sends a reply anyway.
         incoming.writing.is_none().then_some(ChunkReply::Next(incoming.written))
     }
 
-    /// A piece of a transfer that is not known here: the first one begins it.
+    /// Handles a piece of an unknown transfer. Only the first piece begins one.
     fn begin_receiving(
         &mut self,
         core: &mut Core<impl LogStore, impl Transferable>,
@@ -280,7 +282,7 @@ impl Receiver {
             return Err(ChunkReply::Next(0));
         };
         if !space.has_looked() {
-            // This node has just begun: asked again, it knows whether there is room.
+            // This node has just started. It will know its free space when the sender retries.
             return Err(ChunkReply::Next(0));
         }
         self.abandon();
@@ -305,7 +307,7 @@ impl Receiver {
         Ok(())
     }
 
-    /// What can be judged before anything is written.
+    /// The checks that are possible before anything is written.
     fn check(
         &self,
         core: &Core<impl LogStore, impl Transferable>,
@@ -369,7 +371,7 @@ impl Receiver {
             let (_, len) = i.writing.take_if(|(job, _)| *job == done.id)?;
             Some((i, len))
         });
-        // Of a transfer that was given up: it is taken, and that is all.
+        // The write of an abandoned transfer needs no further action.
         let Some((incoming, len)) = mine else { return };
         let id = incoming.id;
         let session = incoming.session;
@@ -408,7 +410,7 @@ impl Receiver {
         let Some(incoming) = self.incoming.take() else { return };
         let Incoming { id, session, meta, sink, .. } = incoming;
         if meta.index <= core.machine.applied().0 {
-            // The log brought it meanwhile.
+            // The log has brought these entries in the meantime.
             self.counters.abandoned += 1;
             self.report_installed(step, &meta, id, session);
             return;
@@ -450,7 +452,7 @@ impl Receiver {
         }
     }
 
-    /// Called every tick: a transfer that went silent gives its space back.
+    /// Called every tick: abandons a silent transfer, to free its space.
     pub fn tick(&mut self, core: &Core<impl LogStore, impl Transferable>, now: Nanos) {
         let deadline = self.next_deadline(core.config.raft.election_timeout_ns);
         if deadline.is_some_and(|at| at <= now) {

@@ -1,32 +1,34 @@
-//! [`Sender`]: snapshots on their way to followers whose log entries are gone.
+//! [`Sender`]: sends snapshots to followers whose log entries are gone.
 //!
 //! ```text
-//!  raft ─ SnapshotNeeded ─▶ start: machine.file_snapshot, pinned ─▶ read a piece (Lane::Replica) ─▶ SendChunk ─▶ follower
-//!                                                                     ▲   window: acked … next              │
-//!                                                                     └───── SnapshotAck{Next{offset}} ◀────┘
-//!  raft ◀─ SnapshotFailed ─ silence, Refused, unreadable      SnapshotOver / Installed ─▶ unpinned
+//!  Raft ─ SnapshotNeeded ─▶ machine.file_snapshot, pinned
+//!                             └─▶ read a piece (Lane::Replica) ─▶ SendChunk ─▶ follower
+//!                                   ▲   window: acked … next                      │
+//!                                   └───────── SnapshotAck{Next{offset}} ◀────────┘
+//!  silence, Refused, unreadable ─▶ Raft: SnapshotFailed
+//!  SnapshotOver, Installed ─▶ unpinned
 //! ```
 //!
 //! Invariants:
-//! - At most `MAX_SNAPSHOT_TRANSFERS` at a time, each with one pinned source and at most
-//!   [`SNAPSHOT_WINDOW_CHUNKS`] pieces between what the receiver has written and what was sent; the
-//!   other followers wait their turn.
+//! - At most `MAX_SNAPSHOT_TRANSFERS` transfers run at a time, and other followers wait. Each has
+//!   one pinned source, and at most [`SNAPSHOT_WINDOW_CHUNKS`] pieces that were sent but not
+//!   written by the receiver.
 //! - No more bytes are read than the [`Pace`] allows, for all transfers together. The follower that
 //!   has waited longest comes first.
-//! - `acked <= next <= bytes`. Pieces are sent in order. If nothing was heard for one election
-//!   timeout, or the connection broke, the receiver is *asked* for its progress (a piece without
-//!   bytes), and nothing is sent again: a slow receiver has every piece. If pieces were lost, the
-//!   transfer continues at the receiver's offset (go-back-N, once for each position).
-//! - The log keeps what is above a source's index (see
-//!   [`log_retention`](crate::replica::snapshots::log_retention)), and then what the follower still lacks.
-//! - A snapshot never forces a flush, with one exception: a follower needs a snapshot, and there is
-//!   none that it could take.
-//! - After a failure the follower rests for one election timeout, after the next for two, up to
-//!   [`MOST_REST_TIMEOUTS`]: one whose disk is full refuses each time before anything is written,
-//!   and is helped soon after it has space. STATUS says why.
-//! - The cause may be this node's own tables: at the second failure in a row, the fourth, the
-//!   eighth, … those that were being sent are checked. If they are damaged, leadership is offered
-//!   to another voter ([`leadership`](crate::cluster::leadership)), which may have undamaged ones.
+//! - `acked <= next <= bytes`. Pieces are sent in order. After one election timeout without a
+//!   reply, or a broken connection, an empty piece *asks* the receiver for its progress. Nothing is
+//!   resent yet, because a slow receiver has every piece. If pieces were lost, the transfer
+//!   continues at the receiver's offset (go-back-N, once for each position).
+//! - The log [keeps](crate::replica::snapshots::log_retention) the entries after a source's index,
+//!   and later those that the follower still lacks.
+//! - A snapshot forces a flush only if a follower needs one, and there is none that it could take.
+//! - After a failure, the sender backs off for one election timeout, after the next for two, and so
+//!   on up to [`MOST_REST_TIMEOUTS`]. A follower with a full disk refuses each time before it
+//!   writes anything, and gets its snapshot soon after it has space. STATUS shows the reason.
+//! - This node's own sstables may be the cause. So those that were being sent are checked at the
+//!   second failure in a row, the fourth, the eighth, and so on. If they are damaged, leadership is
+//!   offered to another voter ([`leadership`](crate::cluster::leadership)), whose sstables may be
+//!   intact.
 //!
 //! A transfer continues across replication sessions (the follower restarted, the connection broke):
 //! the next piece carries the description again, and the receiver returns the offset at which to
@@ -55,9 +57,9 @@ use std::io;
 /// for their turn.
 const MAX_SNAPSHOT_TRANSFERS: usize = 2;
 
-/// Election timeouts without a word from the receiver after which a transfer is given up.
+/// Election timeouts without a reply from the receiver after which a transfer is given up.
 const GIVE_UP_TIMEOUTS: u64 = 20;
-/// Most election timeouts for which a follower rests after transfers that failed.
+/// The longest backoff after failed transfers, in election timeouts.
 const MOST_REST_TIMEOUTS: u64 = 8;
 
 /// Transfers since start-up, for STATUS.
@@ -108,7 +110,7 @@ pub struct WaitingStatus {
 struct Transfer {
     session: u64,
     id: u64,
-    /// Most bytes between `acked` and `next` with which a piece is begun.
+    /// The next piece is read only if at most this many bytes are between `acked` and `next`.
     window: u64,
     source: Box<dyn SnapshotSource>,
     acked: u64,
@@ -117,9 +119,9 @@ struct Transfer {
     reading: Option<JobId>,
     /// The next piece carries the description.
     tell_meta: bool,
-    /// Where it last went back to.
+    /// The offset of the last rewind.
     rewound: Option<u64>,
-    /// Where the receiver says it is, though it was further once: true if it says so again.
+    /// A reported offset that is below an earlier one. It is accepted if the receiver repeats it.
     doubt: Option<u64>,
     heard_at: Nanos,
     moved_at: Nanos,
@@ -154,12 +156,12 @@ pub(crate) struct Sender {
     reads: BTreeMap<JobId, ReplicaId>,
     /// Followers whose last transfer failed, until one succeeds.
     rests: BTreeMap<ReplicaId, Rest>,
-    /// Checks of this node's own tables on their way.
+    /// The running checks of this node's own sstables.
     checks: BTreeSet<JobId>,
     /// One of them found damage, and no other node was asked to lead since.
     has_damage: bool,
     names: u64,
-    /// Somebody needs a snapshot and there is none: a flush would make one.
+    /// A follower needs a snapshot that only a flush can create.
     wants_flush: bool,
     counters: SnapshotSendCounters,
 }
@@ -170,7 +172,7 @@ impl Sender {
         Self { pace: Pace::new(bytes_per_s), ..Self::default() }
     }
 
-    /// Another bound from now on.
+    /// Changes the bound on bytes a second.
     pub fn set_rate(&mut self, now: Nanos, bytes_per_s: Option<u64>) {
         self.pace.set(now, bytes_per_s);
     }
@@ -213,14 +215,14 @@ impl Sender {
         idle.map(status).collect()
     }
 
-    /// A name for a transfer that no other one of this replica's has: terms in which it leads
-    /// differ from each other.
+    /// A transfer id that is unique on this replica, because each of its leaderships has a
+    /// different term.
     fn name(&mut self, term: Term) -> u64 {
         self.names += 1;
         (term.0 << 24) | (self.names & 0xff_ffff)
     }
 
-    /// When something is due if nothing is heard.
+    /// The next deadline, if no reply arrives.
     pub fn next_deadline(&self, election_timeout_ns: u64) -> Option<Nanos> {
         let asks = self.transfers.values().filter(|t| t.is_owed_a_word());
         let asks = asks.map(|t| t.moved_at.plus(election_timeout_ns));
@@ -231,8 +233,8 @@ impl Sender {
         asks.chain(begin.filter(|_| may_begin)).chain(paced).min()
     }
 
-    /// The follower cannot be helped now, and why. It rests, longer each time: until when, and how
-    /// often that was in a row.
+    /// Backs off from a follower, for longer after each failure, and records the reason. Returns
+    /// the end of the backoff, and the number of failures in a row.
     fn rest(
         &mut self,
         now: Nanos,
@@ -289,11 +291,11 @@ impl Sender {
         while self.transfers.len() < MAX_SNAPSHOT_TRANSFERS {
             let due = self.waiting.iter().find(|(_, w)| w.not_before <= step.now);
             let Some((&to, &Waiting { session, .. })) = due else { return };
-            // A node that joined knows of no members below the entry that added it. Every follower
-            // would refuse a snapshot from there; the next flush is after that entry. The same
-            // holds for the entry by which a restore or recover made this node a cluster of its
-            // own: with the members before it, the receiver would look for the leader at its old
-            // address.
+            // A node that joined knows no members before the entry that added it. Every follower
+            // would refuse a snapshot from there, so it waits for the next flush, which is after
+            // that entry. The same holds for the entry by which a restore or recover made this node
+            // a cluster of one. With the earlier members, the receiver would look for the leader at
+            // its old address.
             let me = core.id();
             let is_alone = core.raft.membership().voters().eq([me]);
             let membership = core
@@ -306,7 +308,7 @@ impl Sender {
                 return;
             };
             let Some(source) = core.machine.file_snapshot(membership) else {
-                // There is something, and it cannot be described: a flush would only add to it.
+                // The durable state is too large to describe, and a flush would only add to it.
                 let reason = "this node has too many tables for a snapshot: delete much data, or move it to another cluster";
                 let timeout = core.config.raft.election_timeout_ns;
                 let (not_before, _) = self.rest(step.now, to, reason.to_owned(), timeout);
@@ -329,7 +331,7 @@ impl Sender {
         }
     }
 
-    /// Goes on with a transfer: asks how it ended when all is sent, else reads what may be read.
+    /// Continues a transfer: reads the next pieces, or asks for the result if all were sent.
     fn pump(
         &mut self,
         core: &mut Core<impl LogStore, impl Transferable>,
@@ -351,7 +353,7 @@ impl Sender {
             let wanting = self.transfers.iter_mut().filter(|(_, t)| t.wants_piece());
             let Some((&to, transfer)) = wanting.min_by_key(|(_, t)| t.turn) else { return };
             if transfer.next == transfer.acked {
-                // Nobody owed us a word while it waited for the pace.
+                // No reply was due while the transfer waited for the pace.
                 transfer.heard_at = now;
                 transfer.moved_at = now;
             }
@@ -367,7 +369,7 @@ impl Sender {
         }
     }
 
-    /// A piece without bytes: the receiver says how far it is.
+    /// Sends an empty piece, to which the receiver replies with its progress.
     fn ask_receiver(&mut self, step: &mut Step<'_>, to: ReplicaId, question: SnapshotChunk) {
         let Some(transfer) = self.transfers.get_mut(&to) else { return };
         transfer.moved_at = step.now;
@@ -375,7 +377,7 @@ impl Sender {
         step.tell_raft(raft::Event::SendChunk { to, chunk: question });
     }
 
-    /// The connection for pieces broke: what was on its way is lost, or is not.
+    /// The connection for pieces broke. The pieces in flight may be lost.
     pub fn link_lost(&mut self, step: &mut Step<'_>, to: ReplicaId) {
         let Some(transfer) = self.transfers.get_mut(&to) else { return };
         if transfer.reading.is_none() && transfer.is_owed_a_word() {
@@ -402,7 +404,7 @@ impl Sender {
         let to = self.reads.remove(&done.id).expect("every read is kept");
         let transfer = self.transfers.get_mut(&to);
         let wanted = transfer.filter(|transfer| transfer.reading == Some(done.id));
-        // Nobody waits for it any more: it is taken, and that is all.
+        // The read of a transfer that has ended needs no further action.
         let Some(transfer) = wanted else { return };
         transfer.reading = None;
         let read = done.output.downcast::<io::Result<(Bytes, u32)>>().expect("a piece's output");
@@ -423,7 +425,7 @@ impl Sender {
         }
     }
 
-    /// The receiver spoke.
+    /// Takes a reply of the receiver.
     pub fn acked(
         &mut self,
         core: &mut Core<impl LogStore, impl Transferable>,
@@ -451,7 +453,8 @@ impl Sender {
         }
     }
 
-    /// Raft says that the follower needs no snapshot (any more), or the receiver that it has it.
+    /// Ends a transfer, because Raft reports that the follower needs no snapshot, or the receiver
+    /// has installed it.
     pub fn over(
         &mut self,
         core: &mut Core<impl LogStore, impl Transferable>,
@@ -498,8 +501,8 @@ impl Sender {
         self.start_transfers(core, step);
     }
 
-    /// Looks whether what a transfer failed at is damaged here: what was on its way, and the next
-    /// piece.
+    /// Checks the sstables of a failed transfer for damage: those of the pieces in flight, and of
+    /// the next piece.
     fn check_sstables(
         &mut self,
         core: &mut Core<impl LogStore, impl Transferable>,
@@ -598,7 +601,7 @@ impl Transfer {
         self.reading.is_none() && self.next < self.bytes() && self.next - self.acked < self.window
     }
 
-    /// Whether the receiver should say something: pieces are on their way, or all are.
+    /// Whether a reply is due: pieces are in flight, or all were sent.
     fn is_owed_a_word(&self) -> bool {
         self.reading.is_some() || self.next > self.acked || self.next == self.bytes()
     }
@@ -615,7 +618,8 @@ impl Transfer {
         self.reading = None;
     }
 
-    /// The receiver has everything before `offset`. Whether a piece was lost, so that it goes back.
+    /// The receiver has everything before `offset`. Returns whether the transfer rewinds, because a
+    /// piece was lost.
     fn receiver_wants(&mut self, now: Nanos, offset: u64) -> bool {
         if offset > self.acked && offset <= self.bytes() {
             self.acked = offset;
@@ -627,9 +631,9 @@ impl Transfer {
             }
             return false;
         }
-        // It may have restarted and begun again, and a late word from before that have been
-        // believed. One word may be late itself; a receiver that waits there says it again and
-        // again.
+        // The receiver may have restarted, and `acked` may come from a delayed reply of its earlier
+        // process. A single low offset may be delayed itself, but a receiver that waits there
+        // repeats it.
         let restarted = offset < self.acked && self.doubt == Some(offset);
         self.doubt = Some(offset);
         let lost = offset < self.next && (offset == self.acked || offset == 0 || restarted);

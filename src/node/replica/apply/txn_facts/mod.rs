@@ -1,9 +1,9 @@
-//! [`TxnFacts`]: what a transaction must know of the state before it, from memory or from jobs.
+//! [`TxnFacts`]: the facts about the state that a transaction needs, from memory or from jobs.
 //!
 //! ```text
 //!  plan ─▶ each question: known here? in memory? ─┬─ all answered ─▶ branches and changes
-//!    ▲                                           └─ some are not ─▶ one job reads all of them ─▶ known here
-//!    └─────────────────────────────────────────────────────────────────┘
+//!    ▲                                            └─ some are not ─▶ one job reads them all
+//!    └───────────────────── the answers are now known here ───────────────┘
 //! ```
 //!
 //! The caller keeps the state as it is while a job runs: apply waits, and a transaction that
@@ -34,10 +34,10 @@ use std::ops::RangeInclusive;
 pub mod links;
 pub mod stale_links;
 
-/// Keys of a range that are read without a job, if the tables with them are cached.
+/// Keys of a range that are read without a job, if their sstables are cached.
 const CACHED_KEYS: usize = 256;
 
-/// What a transaction does to keys, and to the links between leases and keys.
+/// A transaction's changes to keys, and to their attachments to leases.
 #[derive(Debug)]
 pub(crate) struct Decision {
     pub plan: Plan,
@@ -59,7 +59,7 @@ pub(crate) struct Before<'a, S> {
     pub oldest: SequenceNumber,
 }
 
-/// See the module.
+/// The answers that jobs have read for one transaction or lease entry.
 #[derive(Debug, Default)]
 pub(crate) struct TxnFacts {
     versions: BTreeMap<Vec<u8>, Option<KeyVersion>>,
@@ -79,10 +79,10 @@ enum RangeId {
     Delete(Vec<u8>, Vec<u8>),
 }
 
-/// What has been seen of a range.
+/// The part of a range that was read so far.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Seen {
-    /// Where to go on; `None`: it is complete.
+    /// The key at which to continue; `None` if the range is complete.
     next: Option<Vec<u8>>,
     size: RangeSize,
     /// Whether the compare holds for all of them.
@@ -91,7 +91,7 @@ struct Seen {
     keys: Vec<(Vec<u8>, LeaseId)>,
 }
 
-/// What ranges contain.
+/// The amount of data in ranges.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct RangeSize {
     /// Keys with a value.
@@ -128,7 +128,7 @@ type ReadAnswer = Box<dyn FnOnce() -> Result<Answer, ReadFault> + Send>;
 /// Reads all answers that are missing. Blocks on the disk.
 pub(crate) type ReadAnswers = Box<dyn FnOnce() -> Result<Answers, ReadFault> + Send>;
 
-/// What an attempt to judge came to.
+/// The result of an attempt to judge.
 pub(crate) enum Step<T> {
     Decided(T),
     /// Call [`TxnFacts::add`] with what this reads, and try again.
@@ -283,8 +283,8 @@ impl<S: Reader> Asked<'_, S> {
         Err(Missing)
     }
 
-    /// All that is to be known of a range, of which `id` names the question. With `compare`,
-    /// whether it holds for each key.
+    /// Reads a whole range for the question `id`. With `compare`, also finds whether it holds for
+    /// each key.
     fn range(
         &mut self,
         id: RangeId,
@@ -433,13 +433,14 @@ impl RangeId {
 }
 
 impl Seen {
-    /// Nothing yet of a range that begins at `start`.
+    /// A range that begins at `start`, before its first read.
     fn from(start: &[u8]) -> Self {
         let size = RangeSize::default();
         Self { next: Some(start.to_vec()), size, holds: true, keys: Vec::new() }
     }
 
-    /// Adds the next slice, and returns its size. After its end, the range goes on at `behind`.
+    /// Adds the next slice, and returns its size. After the end of this part, the range continues
+    /// at `behind`.
     fn add(
         &mut self,
         slice: VersionedSlice,
@@ -507,7 +508,7 @@ mod tests {
         let (env, sim) = sim::env(1);
         let options = EngineOptions { cache_bytes: 0, ..EngineOptions::new("db") };
         let mut machine = EngineMachine::new(Engine::open(&env, options).unwrap());
-        // One table for each key.
+        // One sstable for each key.
         for (index, key) in [(1, b"damaged"), (2, b"healthy")] {
             let mut batch = WriteBatch::new();
             batch.put(key, b"1").unwrap();

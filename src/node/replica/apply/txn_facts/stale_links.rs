@@ -3,10 +3,10 @@
 //! A transaction that adds a key to a full lease must find the lease's stale links. The search
 //! reads every key of the lease, while all other writes wait. So the node caches what it knows:
 //!
-//! | lease | what is known | until |
-//! |---|---|---|
-//! | granted since the last plain write | it has no stale link | the next plain write |
-//! | searched | its keys; a plain write to one of them makes its link stale | newer searches need the memory |
+//! - A lease that was granted after the last plain write has no stale link. This holds until the
+//!   next plain write.
+//! - The keys of a searched lease stay in memory, until newer searches need the space. A plain
+//!   write to one of them makes its link stale.
 //!
 //! A *plain write* is one outside of a transaction. Nothing else makes a link stale.
 //!

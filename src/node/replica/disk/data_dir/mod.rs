@@ -7,31 +7,34 @@
 //! would destroy data that only open files hold, and because a service manager would start it again
 //! on an empty directory.
 //!
-//! | what | without the data directory |
-//! |---|---|
-//! | leadership | a leader hands over first |
-//! | messages | after that the node neither sends nor takes any: it does not vote, and acknowledges nothing |
-//! | a finished sync | raft does not hear of it: an entry in a removed file counts for no majority |
-//! | a write | refused: `NOT_LEADER` from a member of a cluster, `INTERNAL` from a node that is alone |
-//! | a read | a node that is alone serves it, from memory and open files, if it had replayed its log; every other node answers `READ_ERROR`, and its client asks the next one |
-//! | a stale read | served |
-//! | SIGTERM | the process ends with the cause as its error |
+//! Without its data directory, a node behaves as follows:
+//! - A leader first hands over its leadership.
+//! - After that, the node neither sends nor accepts messages. It does not vote, and acknowledges
+//!   nothing.
+//! - Raft does not learn of a finished sync, because an entry in a removed file must not count in a
+//!   majority.
+//! - Writes are refused: with `NOT_LEADER` by a member of a cluster, and with `INTERNAL` by a node
+//!   that is alone.
+//! - A node that is alone and has replayed its log serves reads, from memory and open files. Every
+//!   other node replies `READ_ERROR`, and its client asks the next node.
+//! - Stale reads are served.
+//! - After SIGTERM, the process exits with the cause as its error.
 //!
 //! # Fatal errors
-//! A node whose directory is gone fails at the next file that it makes, maybe before the next look.
-//! An error that may have this cause waits for a look of its own, for [`SUSPECT_NS`] at most, and
-//! stops the process only if the directory is in its place. The log itself fails when the segment
-//! that it syncs was removed, so nothing is acknowledged that only a removed file has, not even
-//! before the next look.
+//! A node without its directory fails at the next file that it creates, which may be before the
+//! next check. An error that may have this cause starts a check, and waits for it for at most
+//! [`SUSPECT_NS`]. It stops the process only if the directory is in place. The log itself fails if
+//! it syncs a segment that was removed. So an entry that is only in a removed file is never
+//! acknowledged, even before the next check.
 //!
-//! # What a node that is alone reads
-//! Nothing is applied any more, so some committed entries may not be. Their writes are answered
-//! with an unknown effect, and a read sees the state without them. It holds every write that was
-//! acknowledged.
+//! # Reads on a node that is alone
+//! The node applies no more entries, so some committed ones may remain unapplied. Their writes get
+//! a reply with an unknown effect, and a read sees the state without them. This state has every
+//! acknowledged write.
 //!
-//! # What it does not do
-//! Take the directory back: raft and engine have missed too much. A start does that, after the
-//! directory is in its place again.
+//! # Returning to service
+//! The node never resumes the use of the directory, because Raft and the engine have missed too
+//! much. It must be restarted when the directory is in place again.
 
 use crate::FatalError;
 use crate::identity;
@@ -51,9 +54,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A fatal error waits so long at most for the look that may explain it.
+/// The longest time that a fatal error waits for the check that may explain it.
 const SUSPECT_NS: u64 = 2_000_000_000;
-/// Missing files that are named.
+/// Most missing files that a message names.
 const NAMED_FILES: usize = 3;
 /// What to do without `LOCK`, which every start creates.
 const START_AGAIN: &str = "if nothing else was removed, no data is lost: start the node again";
@@ -68,7 +71,7 @@ pub(crate) struct DataDir {
     /// check opens them.
     held: Option<HeldDirs>,
     state: State,
-    /// Why the last look failed, if it did.
+    /// Why the last check failed, if it did.
     look_error: Option<String>,
 }
 
@@ -77,7 +80,8 @@ enum State {
     /// As far as is known.
     #[default]
     InPlace,
-    /// This error may come from its loss. Until then at most it is looked for.
+    /// The loss of the directory may explain this error. The node waits for a check, at most
+    /// `until`.
     Suspect {
         fatal: FatalError,
         until: Nanos,
@@ -97,14 +101,14 @@ pub(crate) struct LiveFiles {
     pub tables: Vec<u64>,
 }
 
-/// The job that looks.
+/// The job that checks the directory.
 pub(crate) struct Look {
     dir: PathBuf,
     held: Option<HeldDirs>,
     live: LiveFiles,
 }
 
-/// What it found.
+/// The result of a [`DirCheck`].
 pub(crate) struct Looked {
     held: Option<HeldDirs>,
     found: IoResult<Finding>,
@@ -113,8 +117,8 @@ pub(crate) struct Looked {
 enum Finding {
     InPlace,
     Lost(String),
-    /// These have no name. Some may have been removed by the node itself since the job was
-    /// submitted.
+    /// These files are not in the directory. The node itself may have removed some of them since
+    /// the job was submitted.
     Missing(LiveFiles),
 }
 
@@ -237,7 +241,7 @@ impl LiveFiles {
     }
 }
 
-/// Whether a directory that is gone gives such an error.
+/// Whether the loss of the directory can cause such an error.
 pub(super) fn may_come_from_loss(fatal: &FatalError) -> bool {
     use io::ErrorKind::{NotADirectory, NotFound, ReadOnlyFilesystem, StaleNetworkFileHandle};
     let first: &(dyn Error + 'static) = &*fatal.source;
@@ -270,12 +274,13 @@ impl DataDir {
         !matches!(self.state, State::InPlace)
     }
 
-    /// A job that looks.
+    /// The job that checks the directory.
     pub fn look(&self, dir: &Path, live: LiveFiles) -> Look {
         Look { dir: dir.to_path_buf(), held: self.held.clone(), live }
     }
 
-    /// A look has failed with this error, or has not. Whether that is news.
+    /// Records the error of a check, or its success. Returns whether this differs from the last
+    /// check.
     fn look_ended(&mut self, error: Option<String>) -> bool {
         let is_news = self.look_error != error;
         self.look_error = error;
@@ -286,7 +291,7 @@ impl DataDir {
         matches!(self.state, State::Lost { hands_over: true, .. })
     }
 
-    /// Takes what a look has found.
+    /// Takes the result of a check.
     pub fn checked(&mut self, core: &Core<impl LogStore, impl Files>, looked: Looked) {
         let now_live = LiveFiles::of(core);
 
@@ -327,7 +332,8 @@ impl DataDir {
         self.state = State::Lost { reason, hands_over };
     }
 
-    /// The loss of the directory may explain this error. The node stops unless a check confirms that.
+    /// The loss of the directory may explain this error. The node stops unless a check confirms
+    /// that.
     pub fn suspect(&mut self, now: Nanos, fatal: FatalError) {
         self.state = State::Suspect { fatal, until: now.plus(SUSPECT_NS) };
     }

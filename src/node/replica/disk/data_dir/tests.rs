@@ -64,7 +64,7 @@ impl World {
     }
 }
 
-/// What a log says that finds no directory for its next segment.
+/// The error of a log that finds no directory for its next segment.
 fn no_such_file(world: &World) -> FatalError {
     let error = world.sim.disk.open("nowhere/a".as_ref(), OpenMode::CreateNew).unwrap_err();
     FatalError::new("the log", error)
@@ -143,7 +143,7 @@ fn removed_table_counts_only_while_it_is_live() {
         segments: segments.to_vec(),
         tables: tables.to_vec(),
     };
-    // The node released segment 1 and table 7 itself, while the job looked.
+    // The node itself released segment 1 and sstable 7 while the job ran.
     let missing = files(&[1, 2], &[7, 8]).still_in(&files(&[2, 3], &[8, 9]));
     assert_eq!((&missing.segments[..], &missing.tables[..]), (&[2][..], &[8][..]));
     let text = missing.explain(Path::new("data"));

@@ -1,8 +1,7 @@
 //! [`Roles`]: the roles of etcd's API, their permissions, and the users who have them.
 //!
-//! Each role, permission, and assignment is one row. Its key is `\x00beach\x00o` and the change
-//! that removes it. Its value is the flags of the change that has added it. Normative:
-//! `proto-spec/batch.md`.
+//! Each role, permission, and assignment is one row, whose key contains the change that removes it.
+//! `proto-spec/batch.md` has the layout.
 //!
 //! Invariants:
 //! - Permissions and assignments belong to a role that exists. The rows of the roles come first in
@@ -26,7 +25,7 @@ pub(crate) const ROLE_ROWS: u8 = b'o';
 /// The offset of the flags in a change.
 const FLAGS_AT: usize = 2;
 
-/// See the module.
+/// The permissions of each role, and the roles of each user.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Roles {
     by_name: BTreeMap<String, Permissions>,

@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 /// The first key, and the first key after the range. An empty end is after the last key.
 pub(crate) type Bounds = (Vec<u8>, Vec<u8>);
 
-/// See the module.
+/// The key ranges that one role may read or write.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Permissions {
     granted: BTreeMap<Bounds, Rights>,
