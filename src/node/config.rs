@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-/// Most requests that are admitted but not yet answered, over all connections; above it clients
-/// receive `BUSY`. Requests of an operator (ADMIN) may use the same amount again, here and of
-/// [`MAX_QUEUED_BYTES`].
+/// The default limit on requests that are admitted and not answered, over all connections. Above
+/// it, clients receive `BUSY`. ADMIN requests may use the same amount again, both of this limit and
+/// of the limit on queued bytes.
 const MAX_QUEUED_REQUESTS: usize = 65_536;
 /// Log bytes above the last flush that force a flush even when the memtable is small.
 const DEFAULT_LOG_BYTES_BEFORE_FLUSH: u64 = 512 << 20;
@@ -22,19 +22,20 @@ const DEFAULT_LOG_BYTES_BEFORE_FLUSH: u64 = 512 << 20;
 /// log is released, and a follower that was too slow needs another snapshot.
 const DEFAULT_MAX_HELD_LOG_BYTES: u64 = 1 << 30;
 
-/// Who belongs to the cluster before its log says so: read once, when the data directory is new.
+/// The members of the cluster before its log names any. It is read once, when the data directory is
+/// new.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Bootstrap {
     /// A cluster of this node alone.
     Alone,
-    /// These; every one of them starts with the same list.
+    /// These members. Each of them starts with the same list.
     Members(Membership),
-    /// Those of this list, with their peer addresses, as soon as all of them are there; see
-    /// `node::formation`. Each is started with the same list, this node is in it, and it has two or
-    /// more.
+    /// The nodes of this list, with their peer addresses. The cluster forms as soon as all of them
+    /// are connected. Each node starts with the same list, which has two or more nodes and includes
+    /// this one.
     Initial(BTreeMap<NodeId, String>),
-    /// A cluster exists: wait until its leader sends a log or a snapshot, and campaign never
-    /// before.
+    /// A cluster exists. The node waits until its leader sends a log or a snapshot, and never
+    /// campaigns before that.
     Join,
 }
 
@@ -52,17 +53,16 @@ pub struct NodeConfig {
     /// A random number: the node's incarnation if this open creates the data directory, ignored
     /// otherwise.
     pub new_incarnation: u64,
-    /// A random number: the uid of the cluster that this node forms, if it forms one; another
-    /// number for every start.
+    /// A random number that differs at every start: the uid of the cluster that this node forms, if
+    /// it forms one.
     pub new_cluster: ClusterUid,
     /// Size at which a memtable is flushed.
     pub memtable_bytes: usize,
-    /// Capacity of the block cache; index and filter of open tables count.
+    /// Capacity of the block cache, including the indexes and filters of open sstables.
     pub cache_bytes: u64,
-    /// How new tables are stored. Nodes of a version before compression refuse tables with another
-    /// one than none.
+    /// The compression of new sstables. Versions without compression refuse compressed sstables.
     pub compression: Compression,
-    /// Sizes of levels and tables: no setting of `beachd`, but tests make them small.
+    /// Sizes of levels and sstables. `beachd` has no setting for them, but tests make them small.
     pub compaction: CompactionOptions,
     /// Size of a log segment.
     pub segment_bytes: u64,
@@ -75,15 +75,16 @@ pub struct NodeConfig {
     pub idle_timeout_ms: u32,
     /// Most requests admitted and not yet answered.
     pub max_queued_requests: usize,
-    /// Most memory of requests, of what they find, and of entries that a follower cannot apply.
+    /// The memory limits of requests, of their results, and of entries that a follower cannot
+    /// apply.
     pub request_memory: RequestMemory,
     /// The longest list of compares or operations in a transaction; see [`DEFAULT_TXN_OPS`].
     pub max_txn_ops: usize,
-    /// Election timeouts are drawn from it: another number for every start.
+    /// The seed of the election timeouts. It must differ at every start.
     pub seed: u64,
     /// Who belongs to the cluster, if the data directory is new.
     pub bootstrap: Bootstrap,
-    /// Where other members reach this node, as it tells them; may be empty in a cluster of one.
+    /// The address that this node advertises to other members; may be empty in a cluster of one.
     pub peer_address: String,
     /// The address that clients use to reach this node; may be empty.
     pub client_address: String,
@@ -91,35 +92,37 @@ pub struct NodeConfig {
     pub raft: raft::Parameters,
     /// Log entries kept below the last flush, so that a follower a little behind needs no snapshot.
     pub log_tail_entries: u64,
-    /// Log bytes that are kept for followers and the snapshots on their way to them; above, see
-    /// `DEFAULT_MAX_HELD_LOG_BYTES`.
+    /// Log bytes that are kept for followers and for the snapshots that are sent to them. More are
+    /// kept, up to the size of a snapshot, if as much disk space is free.
     pub max_held_log_bytes: u64,
     /// Size of the pieces in which a snapshot is sent.
     pub snapshot_chunk_bytes: usize,
-    /// Most bytes a second of snapshots sent, all followers together; `None`: no bound.
+    /// The limit on snapshot bytes per second, for all followers together; `None`: no limit.
     pub snapshot_rate: Option<u64>,
     /// How long old versions stay readable, once a client has asked for history; 0: as short as
     /// possible.
     pub history_ns: u64,
-    /// Most bytes of recent changes in memory. Watches search the tables for older ones.
+    /// Most bytes of recent changes in memory. Watches search the sstables for older ones.
     pub change_buffer_bytes: usize,
-    /// Sessions at once; see [`limits::MAX_SESSIONS`]. The same on every node, or they would evict
-    /// different ones: no setting of `beachd`, but tests make it small.
+    /// The limit on sessions; see [`limits::MAX_SESSIONS`]. It must be the same on every node, or
+    /// they would evict different sessions. `beachd` has no setting for it, but tests make it
+    /// small.
     pub max_sessions: usize,
     /// Whether clients must log in.
     pub logins: Logins,
-    /// Which start of which system this is, for STATUS: nodes with the same one share a machine.
+    /// Identifies the boot of the operating system, for STATUS. Nodes with the same id share a
+    /// machine.
     pub boot_id: Option<String>,
-    /// Whether [`Action::Observed`](crate::Action::Observed) is wanted.
+    /// Whether the node emits [`Action::Observed`](crate::Action::Observed).
     pub observe: bool,
 }
 
-/// What may change while a node runs. See the fields of [`NodeConfig`] with these names.
+/// The settings that may change while a node runs. [`NodeConfig`] has fields with the same names.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Tuning {
-    /// Most bytes a second of snapshots sent, all followers together; `None`: no bound.
+    /// The limit on snapshot bytes per second, for all followers together; `None`: no limit.
     pub snapshot_rate: Option<u64>,
-    /// What HELLO tells clients of the idle timeout.
+    /// The idle timeout that HELLO reports to clients.
     pub idle_timeout_ms: u32,
     /// Capacity of the block cache.
     pub cache_bytes: u64,
@@ -135,9 +138,9 @@ pub struct Tuning {
 }
 
 impl NodeConfig {
-    /// The defaults of [`limits`] for a node in `dir`, with a uid for a new cluster that follows
-    /// from `new_incarnation`. The reserve is one segment and one memtable: what a restart may
-    /// need.
+    /// The defaults of [`limits`] for a node in `dir`. The uid of a new cluster is derived from
+    /// `new_incarnation`. The reserve is one segment and one memtable, because a restart may need
+    /// that much.
     #[must_use]
     pub fn new(
         dir: impl Into<PathBuf>,
@@ -181,9 +184,9 @@ impl NodeConfig {
         }
     }
 
-    /// What HELLO says of it between nodes: [`FEATURES`], and in the highest 16 bits for how many
-    /// milliseconds it keeps to a leader that reads by lease; 0: it may have forgotten that after a
-    /// restart.
+    /// The features that this node announces in the HELLO between nodes. The low bits are
+    /// [`FEATURES`]. The highest 16 bits are the milliseconds for which the node honors a leader's
+    /// read lease. They are 0 if it may forget that promise in a restart.
     #[must_use]
     pub fn features(&self) -> u64 {
         let raft = &self.raft;
@@ -205,18 +208,18 @@ impl NodeConfig {
 /// Whether clients must log in.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Logins {
-    /// As the cluster says: `beachctl auth enable`.
+    /// The cluster's setting decides: `beachctl auth enable`.
     #[default]
     Cluster,
-    /// Always, also before the cluster says so.
+    /// Always, even before the cluster enables authentication.
     Required,
-    /// Authentication is off, whatever the cluster's setting: the way back in for the owner of the
-    /// machine.
+    /// Authentication is off, whatever the cluster's setting. The owner of the machine can regain
+    /// access this way.
     Off,
 }
 
 impl Logins {
-    /// As a setting says it.
+    /// The name of this value in settings.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

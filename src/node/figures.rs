@@ -1,4 +1,5 @@
-//! [`Figures`]: what the driver's `/metrics` shows of a node. Plain numbers, taken without making the texts of STATUS and STATS.
+//! [`Figures`]: the numbers of a node for the driver's `/metrics`. They are collected without
+//! building the texts of STATUS and STATS.
 
 use crate::last_syncs::{LastSyncs, LogSync, SYNCS};
 use crate::requests::admission::{QueueStatus, RequestCounters};
@@ -17,25 +18,25 @@ pub struct Figures<'a> {
     pub ready: bool,
     /// Whether puts are refused for lack of space, or because of an alarm.
     pub read_only: bool,
-    /// Whether a table could not be read, and no check has found all files sound since.
+    /// Whether an sstable could not be read, and no check has found all files sound since.
     pub read_fault: bool,
-    /// Whether the files of the node are gone, or out of its reach.
+    /// Whether the files of the node are gone or inaccessible.
     pub data_dir_lost: bool,
     /// Free disk space as last measured.
     pub disk_free_bytes: Option<u64>,
-    /// Until when the ports show good certificates.
+    /// When the certificates of the ports expire.
     pub certificates: &'a CertificateExpiry,
-    /// The algorithm's state.
+    /// Raft's state.
     pub raft: RaftStatus,
     /// How many voters there are.
     pub voters: usize,
-    /// What the cluster did, as far as this node saw.
+    /// The events of the cluster that this node has observed.
     pub tally: Tally,
     /// The last applied entry.
     pub applied: LogIndex,
     /// The last sequence number given out.
     pub last_seq: SequenceNumber,
-    /// What waits.
+    /// The queue of requests.
     pub queue: QueueStatus,
     /// Requests since start-up.
     pub requests: RequestCounters,
@@ -43,9 +44,9 @@ pub struct Figures<'a> {
     pub outcomes: &'a Outcomes,
     /// The log.
     pub log: LogStats,
-    /// Snapshots on their way.
+    /// The snapshots that are being sent or received.
     pub snapshots: SnapshotStatus,
-    /// Snapshots held for the next page of a scan.
+    /// Read snapshots that are pinned for the next page of a scan.
     pub wire_snapshots: usize,
     /// Leases that have not ended.
     pub leases: u64,
@@ -66,7 +67,7 @@ pub struct Tally {
     pub proposals: u64,
     /// Bytes of the log groups that it synced.
     pub log_written_bytes: u64,
-    /// Times that the process or the machine stood still for half a second or more.
+    /// Times that the process or the machine paused for half a second or more.
     pub stood_still: u64,
     #[serde(skip)]
     last_leader: Option<(ReplicaId, Term)>,
@@ -81,8 +82,8 @@ pub struct Tally {
     syncing: Option<(u64, Nanos)>,
 }
 
-/// What [`Tally`] counted within `RECENT_NS`, of each at most `RECENT_EVENTS`: totals say little
-/// about now.
+/// The events of [`Tally`] in the last quarter of an hour, at most 16 of each kind. Totals say
+/// little about the present.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize)]
 pub struct Recent {
     /// As in [`Tally`].
@@ -99,7 +100,7 @@ pub struct Recent {
 const RECENT_NS: u64 = 15 * 60 * 1_000_000_000;
 const RECENT_EVENTS: usize = 16;
 
-/// When something happened the last [`RECENT_EVENTS`] times, in any order.
+/// The times of the last [`RECENT_EVENTS`] events of one kind, in any order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Latest([Option<Nanos>; RECENT_EVENTS]);
 
@@ -114,7 +115,7 @@ impl Latest {
 }
 
 impl Tally {
-    /// The process or the machine stood still.
+    /// Counts a pause of the process or the machine.
     pub(crate) fn note_stand_still(&mut self, now: Nanos) {
         self.stood_still += 1;
         self.stood_still_at.note(now);
@@ -126,13 +127,13 @@ impl Tally {
         self.syncs.note(now, ns, bytes);
     }
 
-    /// This group of the log is in flight now, if any.
+    /// Records which log group is in flight, if any.
     pub(crate) fn syncing(&mut self, now: Nanos, group: Option<u64>) {
         let same = self.syncing.filter(|(known, _)| Some(*known) == group);
         self.syncing = same.or(group.map(|group| (group, now)));
     }
 
-    /// This is the leader now, if there is one, and its term.
+    /// Records the present leader, if there is one, and its term.
     pub(crate) fn leader(&mut self, now: Nanos, leader: Option<ReplicaId>, term: Term) {
         let leader = leader.map(|leader| (leader, term));
         if leader.is_some() && leader != self.last_leader {
@@ -142,7 +143,7 @@ impl Tally {
         }
     }
 
-    /// What happened lately.
+    /// The recent events.
     pub(crate) fn recent(&self, now: Nanos) -> Recent {
         Recent {
             leader_changes: self.led_at.recent(now),
@@ -168,8 +169,8 @@ impl Outcomes {
         *self.0.entry((opcode, code)).or_default() += 1;
     }
 
-    /// An answer that was counted as a success is `BUSY` after all. Both in one turn of the loop,
-    /// so that no scrape sees a count go down.
+    /// Recounts a success as `BUSY`. Both counts happen in one turn of the loop, so that no scrape
+    /// sees a counter decrease.
     pub(crate) fn became_busy(&mut self, opcode: Opcode) {
         *self.0.entry((opcode, None)).or_default() -= 1;
         *self.0.entry((opcode, Some(ErrorCode::Busy))).or_default() += 1;

@@ -1,4 +1,5 @@
-//! [`LastSyncs`]: the last few syncs of the log. A very slow disk makes too few syncs for percentiles, and totals say little about now.
+//! [`LastSyncs`]: the last few syncs of the log. A very slow disk makes too few syncs for
+//! percentiles, and totals say little about now.
 
 use beachdb_base::Nanos;
 

@@ -9,9 +9,9 @@
 //! it:
 //!
 //! ```text
-//! directory/  opens the data directory, and checks, restores, or repairs that of a node that does not run
+//! directory/  opens the data directory; checks, restores, or repairs that of a stopped node
 //! node/       routes events to their owners
-//! cluster/    forming a cluster, its members, transfers of leadership, splits, checkpoints and checks
+//! cluster/    formation, members, transfers of leadership, splits, checkpoints, checks of files
 //! requests/   requests of clients: admission, throttling, reads, writes, deadlines, replies
 //! replica/    Raft, the log, the state machine, apply, sessions, snapshots, log retention, space
 //! ```
@@ -32,8 +32,8 @@
 //! ```text
 //! Peer ─► Raft ─┬─ Send ─► outbox (persist before respond) ─► Action::Send
 //!               ├─ Fetch ─► Lane::Replica ─► Fetched
-//!               ├─ SnapshotNeeded ─► sender: pinned files, piece by piece          (snapshot_send)
-//!               └─ SnapshotChunk ─► receiver: sink, then install in one step       (snapshot_receive)
+//!               ├─ SnapshotNeeded ─► sender: pinned files, piece by piece
+//!               └─ SnapshotChunk ─► receiver: sink, then install in one step
 //! ```
 //!
 //! # Invariants
@@ -46,10 +46,10 @@
 //!   connections.
 //! - Reads are linearizable, except for stale reads. They wait for a read index that was taken
 //!   after they arrived, and until its entries are applied. So after a restart no read is served
-//!   before the replay has reached a confirmed commit (pitfall 35).
+//!   before the replay has reached a confirmed commit.
 //! - Every queue is bounded; a full one answers `BUSY` with a time to retry.
-//! - After a fatal effect the node answers nothing.
-//! - The same events at the same times give the same effects.
+//! - After a fatal action the node answers nothing.
+//! - The same events at the same times give the same actions.
 //!
 //! # What it does not do
 //! The server owns bytes and connections, Raft decides what a quorum is, and the engine stores the

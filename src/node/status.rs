@@ -1,5 +1,5 @@
-//! What STATUS, STATS, and MEMBERS say. Their JSON is a stable interface: fields are added, never
-//! renamed or removed, and `schema` counts incompatible changes.
+//! The documents of STATUS, STATS, MEMBERS, and USERS. Their JSON is a stable interface: fields are
+//! added, never renamed or removed, and `schema` counts incompatible changes.
 
 use crate::replica::apply::ReplayStatus;
 use crate::replica::raft::outbox::PeerCounters;
@@ -55,7 +55,7 @@ pub struct Status {
     pub members: Vec<MemberStatus>,
     /// The node that leadership is being handed to; `null` when it is not.
     pub transfer_target: Option<u64>,
-    /// Snapshots on their way.
+    /// The snapshots that are being sent or received.
     pub snapshots: SnapshotStatus,
     /// Messages to and from other nodes.
     pub peers: PeerCounters,
@@ -68,7 +68,7 @@ pub struct Status {
     /// Milliseconds since the node last knew that it had applied everything that its leader had
     /// committed, as a stale read would tell; `null`: never since it started.
     pub age_ms: Option<u64>,
-    /// Everything up to here would be found by a restart without the log.
+    /// A restart would find everything up to here without the log.
     pub flushed: u64,
     /// The last sequence number given out.
     pub last_seq: u64,
@@ -91,23 +91,23 @@ pub struct Status {
     pub disk_free_bytes: Option<u64>,
     /// The size of the file system; `null` if it is not known.
     pub disk_total_bytes: Option<u64>,
-    /// Why the files of this node are gone, or out of its reach, and what to do; `null` while they
-    /// are in their place.
+    /// Why the files of this node are gone or inaccessible, and what to do; `null` while they are
+    /// in place.
     pub data_dir_lost: Option<String>,
     /// Milliseconds since the first event.
     pub uptime_ms: u64,
-    /// What the clock of the machine says, milliseconds since 1970, for people only; `null` where
-    /// the driver has none.
+    /// The machine's wall clock in milliseconds since 1970, for display only; `null` if the driver
+    /// has none.
     pub wall_ms: Option<u64>,
-    /// Which start of which system it runs on: nodes with the same one share a machine. `null`
-    /// where the system does not say.
+    /// Identifies the boot of the operating system. Nodes with the same id share a machine. `null`
+    /// if the system has no such id.
     pub boot_id: Option<String>,
-    /// Until when the ports show good certificates.
+    /// When the certificates of the ports expire.
     pub certificates_not_after_s: CertificateExpiry,
     /// The settings of the driver by name, `null` where it has none; see
     /// [`Node::set_settings`](crate::Node::set_settings).
     pub settings: serde_json::Value,
-    /// What waits.
+    /// The queue of requests.
     pub queue: QueueStatus,
     /// The log.
     pub log: LogStats,
@@ -121,7 +121,7 @@ pub struct Status {
     pub checkpoint: Option<CheckpointStatus>,
     /// The last check of all files, or the one that is under way; `null`: none since the start.
     pub verify: Option<VerifyStatus>,
-    /// The last read error of a table, for a client or for another node; `null`: there was none
+    /// The last read error of an sstable, for a client or for another node; `null`: there was none
     /// since the start, or a check of all files that began later found no damage.
     pub read_fault: Option<String>,
     /// Where the time goes.
@@ -137,15 +137,15 @@ pub struct MembersStatus {
     pub cluster: String,
     /// The cluster's uid, hexadecimal; `null` while the node belongs to none.
     pub cluster_uid: Option<String>,
-    /// The node that says so.
+    /// The node that answers.
     pub node: u64,
     /// The leader's number; `null` when none is known.
     pub leader: Option<u64>,
     /// The current term.
     pub term: u64,
-    /// The log entry from which on these are the members; 0 = since the cluster began.
+    /// The log entry that set these members; 0: they are the initial members.
     pub index: u64,
-    /// Whether that entry is committed; until then it may be taken back.
+    /// Whether that entry is committed. Until then, it may be undone.
     pub committed: bool,
     /// The node that leadership is being handed to; `null` when it is not.
     pub transfer_target: Option<u64>,
@@ -216,7 +216,7 @@ pub struct ProgressStatus {
     pub matched: u64,
     /// The next entry it is sent.
     pub next: u64,
-    /// Appends on their way to it.
+    /// The number of appends in flight to it.
     pub in_flight: u64,
     /// Whether it may be promoted.
     pub caught_up: bool,
@@ -224,14 +224,14 @@ pub struct ProgressStatus {
     pub recent: bool,
 }
 
-/// Snapshots on their way, for STATUS.
+/// The snapshots that are being sent or received, for STATUS.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct SnapshotStatus {
     /// To followers.
     pub sending: Vec<TransferStatus>,
     /// Followers that need one and are not being sent one now.
     pub waiting: Vec<WaitingStatus>,
-    /// Most bytes a second that are sent, all followers together; `null`: no bound.
+    /// The limit on bytes per second, for all followers together; `null`: no limit.
     pub rate_limit: Option<u64>,
     /// From the leader; `null` when none is.
     pub receiving: Option<ReceiveStatus>,
@@ -245,7 +245,7 @@ pub struct SnapshotStatus {
     pub received: SnapshotReceiveCounters,
 }
 
-/// A snapshot on its way in, for STATUS.
+/// A snapshot that is being received, for STATUS.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub struct ReceiveStatus {
     /// The last entry in it.
@@ -269,8 +269,8 @@ pub struct MemoryStatus {
     pub memtable_bytes: u64,
 }
 
-/// When the certificates that the ports show expire, in seconds since 1970: of `client` and `peer`
-/// those that speak TLS.
+/// When the certificates of the ports expire, in seconds since 1970. The keys are `client` and
+/// `peer`, for the ports that use TLS.
 pub type CertificateExpiry = BTreeMap<&'static str, u64>;
 
 /// One summary a stage, with their names.
@@ -297,7 +297,7 @@ pub struct Stats {
     pub requests: RequestCounters,
     /// The answers to them, by request and outcome.
     pub outcomes: Outcomes,
-    /// What waits.
+    /// The queue of requests.
     pub queue: QueueStatus,
     /// Reads now.
     pub reads: ReadStats,
@@ -311,7 +311,7 @@ pub struct Stats {
     pub log: LogStats,
     /// Elections, leaders, proposals, and pauses since start-up.
     pub tally: Tally,
-    /// Leaders and pauses of the last quarter of an hour, of each at most 16.
+    /// The leader changes and pauses of the last quarter of an hour, at most 16 of each.
     pub recent: Recent,
     /// Where the time goes.
     pub stages: BTreeMap<&'static str, StageDetail>,
@@ -326,7 +326,7 @@ pub struct ReadStats {
     pub on_disk: u64,
     /// Scans between two slices.
     pub scans: u64,
-    /// Snapshots held for the next page of a scan.
+    /// Read snapshots that are pinned for the next page of a scan.
     pub wire_snapshots: u64,
     /// The oldest of them; `null` when there is none.
     pub oldest_wire_snapshot: Option<u64>,
@@ -347,7 +347,7 @@ pub(crate) fn json(document: &impl Serialize) -> String {
 pub struct UsersStatus {
     /// 1.
     pub schema: u32,
-    /// The node that says so.
+    /// The node that answers.
     pub node: u64,
     /// Whether the cluster requires authentication.
     pub required: bool,
@@ -363,7 +363,7 @@ pub struct UsersStatus {
 /// One user, for USERS.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct UserStatus {
-    /// His name.
+    /// The user's name.
     pub name: String,
     /// Whether the user is an admin, who may do everything.
     pub admin: bool,

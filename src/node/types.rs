@@ -1,4 +1,4 @@
-//! What goes into a node and what comes out.
+//! The events that a node receives, the actions that it returns, and the feature bits of nodes.
 
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::conditions::FailedCondition;
@@ -38,7 +38,7 @@ pub enum Event<'a> {
     Request {
         /// The client that receives the reply.
         origin: Origin,
-        /// What is asked; what is kept of it is copied.
+        /// The request. The node copies the parts that it keeps.
         request: Request<'a>,
         /// When the client gives up.
         deadline: Nanos,
@@ -55,7 +55,7 @@ pub enum Event<'a> {
         /// In lower case.
         names: Vec<String>,
     },
-    /// A connection is gone: its requests need no answer. Its proposed writes go on.
+    /// A connection is closed, so its requests need no answer. Its proposed writes continue.
     ConnectionClosed {
         /// The connection.
         conn: u64,
@@ -69,56 +69,54 @@ pub enum Event<'a> {
     Peer {
         /// The message.
         message: Message,
-        /// The cluster that its sender said it belongs to, on the connection that it came on.
+        /// The cluster that the sender named on the message's connection.
         cluster: ClusterUid,
-        /// It arrived at this machine after this time, as far as the driver knows: not later than
-        /// now.
+        /// The message arrived at this machine after this time, as far as the driver knows. The
+        /// time is not later than now.
         after: Nanos,
     },
-    /// The connection to this replica broke: what was on its way may be lost.
+    /// The connection to this replica broke, so messages in flight may be lost.
     PeerUnreachable(ReplicaId),
-    /// The connection for pieces of snapshots to this replica broke: those on their way may be
-    /// lost.
+    /// The connection for snapshot chunks to this replica broke, so chunks in flight may be lost.
     BulkLinkLost(ReplicaId),
     /// A part of a large message from this replica has arrived.
     PartArrived(ReplicaId),
-    /// A connection to this replica is up: from now on messages to it may arrive. Also when it says
-    /// something else of itself than before.
+    /// A connection to this replica is up, so messages to it may arrive from now on. The event is
+    /// repeated when the replica reports different facts.
     PeerUp(PeerFacts),
-    /// A member that has begun its log says who the first members of the cluster are; see
-    /// `node::formation`.
+    /// A member that has begun its log sends the initial members of the cluster.
     Begin {
         /// The sender.
         from: ReplicaId,
-        /// Of which cluster.
+        /// The uid of the cluster.
         cluster: ClusterUid,
         /// The first members.
         members: Membership,
     },
-    /// The operator wants something of the cluster. Answered like a request, by one
-    /// [`Action::Reply`] with opcode
-    /// [`Opcode::Admin`]: [`Response::Written`] when it is done, or an error that says what became of it.
+    /// A command of an operator. It is answered like a request, by one [`Action::Reply`] with the
+    /// opcode [`Opcode::Admin`]. The reply is [`Response::Written`] when the command is done, or an
+    /// error that reports its effect.
     Admin {
         /// The client that receives the reply.
         origin: Origin,
-        /// What is wanted.
+        /// The command.
         command: Admin,
         /// When the operator gives up.
         deadline: Nanos,
     },
     /// The result of [`Action::Introduce`]. Dropped if it is no longer needed.
     Introduced {
-        /// The effect's.
+        /// The token of the action.
         token: u64,
-        /// Who answered at the address, with the addresses that it advertises; or why it cannot be
-        /// added, for people.
+        /// The node that answered at the address, with the addresses that it advertises. An error
+        /// explains to the operator why the node cannot be added.
         result: Result<Member, String>,
     },
-    /// Time passed; wanted at [`Node::next_wakeup`](crate::Node::next_wakeup), harmless at any
-    /// time.
+    /// Time has passed. The node needs a tick at [`Node::next_wakeup`](crate::Node::next_wakeup),
+    /// and accepts one at any time.
     Tick,
-    /// All events of this turn are in: propose its writes as one group, start the log's job, serve
-    /// its reads.
+    /// All events of this turn have arrived. The node proposes the turn's writes as one group,
+    /// starts the log's job, and serves the turn's reads.
     EndOfTurn,
     /// Refuse new requests, finish the admitted ones, close the log, then [`Action::Drained`].
     Drain,
@@ -153,7 +151,7 @@ pub const FEATURE_ROLES: u64 = 2_048;
 /// The feature of nodes that give users equal shares of the sessions.
 pub const FEATURE_SESSION_SHARES: u64 = 4_096;
 
-/// The features that entries of the log may need: who lacks one cannot be a member.
+/// The features that log entries may need. A node that lacks one cannot be a member.
 pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
     | FEATURE_CONDITIONS
     | FEATURE_RANGE_DELETES
@@ -165,24 +163,24 @@ pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
     | FEATURE_REGIONS
     | FEATURE_ROLES
     | FEATURE_SESSION_SHARES;
-/// All that this software can do; what HELLO says between nodes.
+/// All features of this software, as announced in the HELLO between nodes.
 pub const FEATURES: u64 = LOG_FEATURES | FEATURE_PRESSURE | FEATURE_PROPOSE;
 const _: () = assert!(FEATURES >> LEASE_SHIFT == 0, "a feature's bit is a part of that number");
 
-/// What a peer said of itself when a connection to it came up.
+/// The facts that a peer reported about itself when a connection to it came up.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerFacts {
-    /// Which life of which node it is.
+    /// The peer's node number and incarnation.
     pub replica: ReplicaId,
-    /// The cluster that it belongs to; none: no one yet.
+    /// The cluster that it belongs to; none if it belongs to no cluster yet.
     pub cluster: ClusterUid,
     /// Whether the node was blank: an empty log, term 0, no members known. It had not voted or
     /// acknowledged anything.
     pub blank: bool,
-    /// The incarnation by which its membership knows *this* node's number; 0: it is no member
-    /// there.
+    /// The incarnation that the peer's membership has for *this* node's number; 0: the number is
+    /// not a member there.
     pub known: u64,
-    /// What it can do: as in [`NodeConfig::features`](crate::NodeConfig::features).
+    /// Its features, as in [`NodeConfig::features`](crate::NodeConfig::features).
     pub features: u64,
     /// Where its peers reach it.
     pub peer_address: String,
@@ -190,17 +188,16 @@ pub struct PeerFacts {
     pub client_address: String,
 }
 
-/// What an operator may want of the cluster. The leader does it; another node refuses with
-/// `NOT_LEADER`.
+/// A command of an operator. The leader executes it, and other nodes refuse it with `NOT_LEADER`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Admin {
     /// A new replica that gets the log and does not vote. Its node number must not be a member's.
     AddLearner(Member),
     /// This learner votes from now on; refused while it has not caught up.
     Promote(NodeId),
-    /// Out with this member, the leader included.
+    /// Removes this member, which may be the leader.
     Remove(NodeId),
-    /// Another voter leads: this one, or (`None`) the one that has most of the log.
+    /// Transfers leadership to this voter, or (`None`) to the one with the longest log.
     Transfer(Option<NodeId>),
 }
 
@@ -218,29 +215,29 @@ pub enum Action {
         /// Where its time went up to now.
         path: Breakdown,
     },
-    /// An operator wants to add this node: connect to the address, shake hands, and tell who is
-    /// there by [`Event::Introduced`] with the same token. One at a time; the driver gives up by
-    /// itself after a while.
+    /// An operator wants to add this node. Connect to the address, do the handshake, and report the
+    /// node's identity by [`Event::Introduced`] with the same token. One introduction runs at a
+    /// time, and the driver gives up by itself after a while.
     Introduce {
-        /// Comes back.
+        /// The token that [`Event::Introduced`] returns.
         token: u64,
         /// The number that the node at the address must have.
         node: NodeId,
-        /// `HOST:PORT` for peers, as the operator said it.
+        /// `HOST:PORT` for peers, as the operator gave it.
         address: String,
     },
     /// Carry this to the replica it is addressed to. It may be lost, and need not stay in order.
     Send(Message),
-    /// This node belongs to a cluster from now on; once in a directory's life. Peers must hear of
-    /// it before they are sent anything that follows, and those of another cluster are not heard
-    /// any more.
+    /// This node belongs to a cluster from now on. This happens once in a directory's life. Peers
+    /// must learn of it before any later message, and peers of another cluster are ignored from now
+    /// on.
     Belongs(ClusterUid),
-    /// Tell this blank replica who the first members are ([`Event::Begin`] there), before anything
-    /// that follows.
+    /// Send the initial members to this blank replica, before any later message. They become
+    /// [`Event::Begin`] there.
     Begin {
         /// To whom.
         to: ReplicaId,
-        /// Of which cluster.
+        /// The uid of the cluster.
         cluster: ClusterUid,
         /// The first members.
         members: Membership,
@@ -275,7 +272,7 @@ pub enum Observed {
         term: Term,
         /// Its batch.
         payload: Bytes,
-        /// What applying it came to.
+        /// The outcome of applying it.
         outcome: EntryOutcome,
     },
     /// A snapshot replaced the state.
@@ -285,14 +282,14 @@ pub enum Observed {
         /// Its term.
         term: Term,
     },
-    /// The log gave up its entries up to this one.
+    /// The log has released its entries up to this one.
     Released {
         /// The last one that is gone.
         index: LogIndex,
     },
 }
 
-/// What applying an entry came to. The same on every replica.
+/// The outcome of applying an entry. It is the same on every replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EntryOutcome {
     /// Its operations were applied under these sequence numbers.
@@ -320,10 +317,10 @@ pub enum EntryOutcome {
     },
 }
 
-/// The part that says what must never happen between replicas.
+/// The `what` of a fatal error after replicas have contradicted each other.
 pub(crate) const RAFT: &str = "raft";
 
-/// The part that a node without its files names.
+/// The `what` of a fatal error after the node has lost its files.
 pub(crate) const DATA_DIR: &str = "the data directory is lost";
 
 /// Why the process must stop.
@@ -332,7 +329,7 @@ pub(crate) const DATA_DIR: &str = "the data directory is lost";
 pub struct FatalError {
     /// The part that failed.
     pub what: &'static str,
-    /// How.
+    /// The cause.
     pub source: Box<dyn std::error::Error + Send + Sync>,
 }
 
@@ -344,13 +341,13 @@ impl FatalError {
         Self { what, source: Box::new(source) }
     }
 
-    /// Whether replicas contradict each other: then no start again helps.
+    /// Whether replicas contradict each other. A restart does not help then.
     #[must_use]
     pub fn is_disagreement(&self) -> bool {
         self.what == RAFT
     }
 
-    /// Whether the files of the node are gone, or out of its reach.
+    /// Whether the files of the node are gone or inaccessible.
     #[must_use]
     pub fn is_lost_data_dir(&self) -> bool {
         self.what == DATA_DIR

@@ -1,37 +1,38 @@
-//! How a new cluster of several nodes begins, and what a node that does not belong to one waits
-//! for.
+//! [`Formation`]: forms a new cluster of several nodes, and explains why a node is not ready.
 //!
 //! ```text
-//!  lowest number of --initial-cluster, blank          the others of the list, blank
-//!    dials all ── every one linked and blank? ──no──▶ waits, and says for whom
+//!  the blank node with the lowest number in --initial-cluster
+//!    dials all ── is every one linked and blank? ──no──▶ waits, and reports for which nodes
 //!                        │yes
 //!          M0 := identities and addresses from the handshakes
 //!          uid := the number drawn at start
 //!          log.bootstrap(M0), a new Raft from it
-//!                        └── Begin(uid, M0) ────────▶ holds me as a voter? log.bootstrap(M0), a new Raft from it
-//!                                                      └── Begin(uid, M0) to whoever is linked and still blank
+//!                        └── Begin(uid, M0) ──▶ each other blank node that is a voter in M0
+//!                                                 log.bootstrap(M0), a new Raft from it
+//!                                                 └── Begin(uid, M0) to each linked blank member
 //!
-//!  waits to be added ◀── the first APPEND, SNAPSHOT, or vote of a cluster that counts it: uid := that cluster's
+//!  a node that waits to be added
+//!    the first APPEND, SNAPSHOT, or vote of a cluster that counts it ──▶ uid := that cluster's
 //! ```
 //!
 //! A node is *blank* while its log is empty, its term is 0, and it knows of no members. It has not
 //! voted or acknowledged anything, so it may join the cluster of any initial members.
 //!
 //! # Invariants
-//! - Only a blank node begins, and only with members that hold this very replica (node and
-//!   incarnation) as a voter. So a node whose disk was wiped never takes the place of the one it
-//!   was.
+//! - Only a blank node begins its log, and only if the members include this replica (node and
+//!   incarnation) as a voter. So a node whose disk was wiped never replaces its earlier
+//!   incarnation.
 //! - Only the node with the lowest number in the list forms the cluster, and only if *every* other
 //!   one is linked and blank. So a node that finds an existing cluster never forms a second one.
 //! - A node that has joined the cluster sends its initial members to each linked member that is
 //!   blank, *before* anything else on that link. So the order in which nodes start, and crashes in
 //!   between, do not matter.
 //! - The initial members precede everything else in the log of a node, and are durable before its
-//!   first vote. So is the uid of its cluster, however the node came to it: the uid is durable
-//!   before the node acknowledges anything.
-//! - A node belongs to one cluster for as long as it has its log. What comes from another one,
-//!   whatever its name, is dropped. Only a node that is still blank when it starts again belongs to
-//!   none.
+//!   first vote. The uid of its cluster is durable before the node acknowledges anything, however
+//!   the node has learned it.
+//! - A node belongs to one cluster for as long as it has its log. It drops the messages of any
+//!   other cluster, even one with the same name. Only a node that is still blank when it restarts
+//!   belongs to none.
 //!
 //! # What it does not do
 //! It does not add nodes to an existing cluster: that is a change of the membership
@@ -95,12 +96,12 @@ impl Formation {
         let other = facts.replica;
         cx.replica.peer_up(cx.now, facts);
         if blank {
-            tell_to_begin(cx, other);
+            send_begin(cx, other);
         }
         self.try_to_form(cx, requests);
     }
 
-    /// A member that has begun says with whom.
+    /// Handles the initial members that another member has sent.
     pub fn asked_to_begin(
         &mut self,
         cx: &mut Context<impl LogStore, impl StateMachine>,
@@ -156,12 +157,12 @@ impl Formation {
         else {
             return;
         };
-        // One that is blank and has a cluster's uid has heard from that cluster: it has begun
-        // without us, and will tell us.
+        // A blank node with a cluster's uid has heard from that cluster. The cluster has formed
+        // without this node, and will send its members.
         let is_new = |facts: &&PeerFacts| facts.blank && facts.cluster.is_none();
         let all_new = cx.replica.cluster_uid().is_none() && facts.iter().all(is_new);
         if !all_new && !beachdb_base::planted!(FormsBesideOthers) {
-            self.say_why_not(cx);
+            self.log_why_not_formed(cx);
             return;
         }
         let mut members = Membership::new();
@@ -191,7 +192,7 @@ impl Formation {
         }
     }
 
-    fn say_why_not(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>) {
+    fn log_why_not_formed(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>) {
         let reason = self.waits_to_belong(cx).unwrap_or_default();
         if self.logged_reason != reason {
             log::warn!("cluster: not formed by this node reason={reason:?}");
@@ -199,7 +200,7 @@ impl Formation {
         }
     }
 
-    /// Begins as one of these first members.
+    /// Begins the log with these initial members.
     fn begin(
         &mut self,
         cx: &mut Context<impl LogStore, impl StateMachine>,
@@ -208,7 +209,7 @@ impl Formation {
         members: Membership,
         why: &str,
     ) {
-        // Nodes that were started on the wrong directories get here, too.
+        // A node that was started on the wrong directory also gets here.
         log::warn!(
             "cluster: formed a new cluster without data, use --join and --advertise-peer instead of --initial-cluster from now on name={:?} \
              uid={cluster} dir={:?} reason={why:?} members={}",
@@ -219,7 +220,7 @@ impl Formation {
         cx.replica.begin_cluster(cx.now, cluster, members, &mut cx.out);
         let blank = cx.replica.peers().linked().values().filter(|f| f.blank).map(|f| f.replica);
         for to in blank.collect::<Vec<_>>() {
-            tell_to_begin(cx, to);
+            send_begin(cx, to);
         }
         compare_list(&cx.replica);
         requests.tell_raft(cx, raft::Event::Tick);
@@ -337,8 +338,8 @@ impl Formation {
         text + &self.why_not_reached(missing.iter().map(|m| m.replica.node))
     }
 
-    /// Why the leader does not hear this node, which hears it; empty while it is reached, or may be
-    /// in a moment.
+    /// Why this node cannot reach the leader from which it receives messages. The text is empty if
+    /// the link is up, or has not failed yet.
     fn why_leader_not_reached(&self, cx: &Context<impl LogStore, impl StateMachine>) -> String {
         let leader = cx.replica.raft().leader().map(|leader| leader.node);
         let leader = leader.filter(|node| !cx.replica.peers().linked().contains_key(node));
@@ -357,7 +358,7 @@ impl Formation {
         }
     }
 
-    /// What the driver met when it tried to reach these nodes: they may run, and refuse this one.
+    /// The driver's errors from dialing these nodes. A node may be running and refuse this one.
     fn why_not_reached(&self, nodes: impl Iterator<Item = NodeId>) -> String {
         let mut text = String::new();
         for node in nodes {
@@ -415,8 +416,8 @@ impl Formation {
 
 impl<L, S> Feature<L, S> for Formation {}
 
-/// Whom this node should reach, with the addresses it knows: the other members, or while it
-/// knows of none those of `--initial-cluster`.
+/// The nodes to connect to, with their addresses: the other members, or those of
+/// `--initial-cluster` while no members are known.
 pub(crate) fn wants_links(
     replica: &Replica<impl LogStore, impl MachineState>,
 ) -> impl Iterator<Item = (NodeId, &str)> {
@@ -431,8 +432,8 @@ pub(crate) fn wants_links(
     members.chain(list).filter(move |(node, _)| *node != me)
 }
 
-/// A check of the node numbers of `--initial-cluster`, while this node is blank and may form
-/// the cluster by it; else 0.
+/// A checksum of the node numbers in `--initial-cluster`, while this node is blank and may form the
+/// cluster from that list. Otherwise it is 0.
 
 pub(crate) fn list_check(replica: &Replica<impl LogStore, impl MachineState>) -> u32 {
     match &replica.config().bootstrap {
@@ -444,7 +445,7 @@ pub(crate) fn list_check(replica: &Replica<impl LogStore, impl MachineState>) ->
     }
 }
 
-/// A directory that belongs to a cluster does not look at the list any more.
+/// Logs that `--initial-cluster` is ignored, if it differs from the members in the directory.
 pub(crate) fn compare_list(replica: &Replica<impl LogStore, impl MachineState>) {
     let (Bootstrap::Initial(list), members) =
         (&replica.config().bootstrap, replica.raft().membership())
@@ -460,17 +461,17 @@ pub(crate) fn compare_list(replica: &Replica<impl LogStore, impl MachineState>) 
     }
 }
 
-/// The initial members, while they are known here, and if this replica is one of them. A
-/// replica that `recover` made a cluster of its own is not. They are sent even if the log does
-/// not begin there any more, because no entry of it names them.
+/// The initial members, if they are still known and this replica is one of them. A replica that
+/// `recover` has turned into a new cluster is not. They are sent even if the start of the log is
+/// gone, because no entry names them.
 fn first_members(replica: &Replica<impl LogStore, impl MachineState>) -> Option<&Membership> {
     let (set_at, members) = replica.raft().membership_at(LogIndex::ZERO)?;
     let mine = members.is_voter(replica.id()) || beachdb_base::planted!(BeginByRecovered);
     (*set_at == LogIndex::ZERO && mine).then_some(members)
 }
 
-/// Tells a blank replica that it is one of the first members, if it is, and is still a member.
-fn tell_to_begin(cx: &mut Context<impl LogStore, impl MachineState>, to: ReplicaId) {
+/// Sends the initial members to a blank replica, if it is one of them and is still a member.
+fn send_begin(cx: &mut Context<impl LogStore, impl MachineState>, to: ReplicaId) {
     let belongs = beachdb_base::planted!(BeginByRecovered)
         || cx.replica.raft().membership().replica(to).is_some();
     let first = first_members(&cx.replica).filter(|members| belongs && members.is_voter(to));

@@ -1,18 +1,22 @@
-//! [`LeadershipOffers`]: a leader that serves writes badly offers the lead to the other voters. Slow and hung disks are judged in
-//! `raft/disks.rs`.
+//! [`LeadershipOffers`]: a leader that serves badly offers leadership to the other voters.
+//! `raft/disks.rs` handles slow and hung disks.
 //!
-//! | while | a leader |
-//! |---|---|
-//! | it has no space ([`space`](crate::replica::disk::space)) | refuses the puts of a cluster whose other disks have room |
-//! | the key of a condition cannot be read ([`conditions`](crate::replica::apply::conditions)) | commits the writes of all clients, and applies and answers none |
-//! | it waits with the range deletes that it got as a follower ([`apply`](crate::replica::apply)) | the same |
-//! | its tables are damaged, and a follower needs them ([`snapshot_send`](crate::replica::snapshots::send)) | sends the same snapshot without end |
+//! A leader serves badly in four states:
 //!
-//! It asks them in turn, one every [`OFFER_EVERY_NS`], the first when it has led for as long: on a
-//! full disk it takes deletes before. A node in one of the first three states does not take the
-//! lead: it drops the request to campaign. So leadership goes to a voter that can serve, if there
-//! is one. If there is none, no term changes, and no log grows. In the last state a leader serves
-//! all clients, so it asks one voter each time that the damage is found.
+//! 1. It has no [space](crate::replica::disk::space). It refuses puts, although the other disks may
+//!    have room.
+//! 2. It cannot read the key of a [condition](crate::replica::apply::conditions). It commits the
+//!    writes of all clients, but applies and answers none.
+//! 3. Its [apply step](crate::replica::apply) waits because of range deletes that it received as a
+//!    follower. The effect is the same.
+//! 4. Its sstables are damaged, and a follower needs them. It
+//!    [sends](crate::replica::snapshots::send) the same snapshot again and again.
+//!
+//! The leader asks the voters in turn, one every [`OFFER_EVERY_NS`]. It first leads for that long,
+//! so that it accepts deletes on a full disk. A node in one of the first three states drops the
+//! request to campaign. So leadership passes to a voter that can serve, if there is one. If there
+//! is none, no term changes, and no log grows. In the last state a leader serves all clients, so it
+//! asks one voter each time that it finds the damage.
 
 use crate::replica::Phase;
 use crate::replica::state_machine::StateMachine;
@@ -23,22 +27,23 @@ use beachdb_base::{Nanos, NodeId};
 use beachdb_raft as raft;
 use beachdb_raft::{LogStore, ProgressState, Role};
 
-/// While an offer stands, at most an election timeout, the leader takes no writes at all.
+/// The time between offers. During an offer, which lasts at most an election timeout, the leader
+/// accepts no writes.
 const OFFER_EVERY_NS: u64 = 5_000_000_000;
 
-/// Whom this leader has offered leadership to, and when it may again.
+/// The last offer of leadership, and the time of the next one.
 #[derive(Debug, Default)]
 pub(crate) struct LeadershipOffers {
     /// The node that this leader asked last.
     last: Option<NodeId>,
     next_at: Nanos,
-    /// The begin of the leadership that these offers are of.
+    /// The start of the leadership to which these offers belong.
     leads_since: Nanos,
 }
 
 impl LeadershipOffers {
-    /// Called every tick: a leader that serves badly offers the lead to the next voter that follows
-    /// closely.
+    /// A leader that serves badly offers leadership to the next voter that keeps up with the log.
+    /// Called every tick.
     pub fn offer_lead(
         &mut self,
         cx: &mut Context<impl LogStore, impl StateMachine>,

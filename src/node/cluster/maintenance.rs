@@ -1,17 +1,18 @@
-//! [`Maintenance`]: what an operator has a node do with its own files while it serves: a checkpoint, a check of every block, and the
-//! compaction of a range.
+//! [`Maintenance`]: an operator's commands about the files of a running node: a checkpoint, a check
+//! of every block, and the compaction of a range.
 //!
 //! ```text
-//!  ADMIN checkpoint ─▶ freeze ─▶ (flushes) durable_applied >= the target ─▶ pin ─▶ step, step, … in Lane::Checkpoint ─▶ reply
-//!  ADMIN verify ─▶ reply; pin ─▶ step ─ pause as the rate wants ─▶ step … in Lane::Maintenance ─▶ STATUS says what was found
+//!  ADMIN checkpoint ─▶ freeze ─▶ flushes, until durable_applied >= the target
+//!                   ─▶ pin ─▶ step, step, … in Lane::Checkpoint ─▶ reply
+//!  ADMIN verify     ─▶ reply; pin ─▶ step, pause for the rate, step, … in Lane::Maintenance
+//!                   ─▶ STATUS shows the result
 //! ```
 //!
-//! All are about this node alone, leader or not. Of checkpoints and checks there is one at a time:
-//! another one gets `BUSY`. Every step of those is bounded, so that the log's spare segments, which
-//! the lane of checks makes, and everything else wait for a moment at most. A checkpoint has a lane
-//! of its own: where it goes may be a file system that is slow, or hangs. A compaction is the
-//! engine's own work: it is asked for here, one that is asked for while another runs is joined to
-//! it, and STATS says how it goes.
+//! Each command concerns this node alone, whether it leads or not. One checkpoint and one check run
+//! at a time, and a second one gets `BUSY`. Their steps are bounded, so other jobs wait only
+//! briefly, such as the creation of spare log segments in the lane of checks. A checkpoint has its
+//! own lane, because its target file system may be slow or hang. The engine runs compactions
+//! itself, and merges a new request into a running one. STATS shows their progress.
 //!
 //! Invariants:
 //! - A checkpoint holds everything that was applied when it was asked for. Its membership is the
@@ -19,10 +20,9 @@
 //! - A failure is reported to the client that asked, and in STATUS; the node continues. A
 //!   checkpoint is completed even if its client no longer waits (the deadline passed, or the
 //!   connection closed).
-//! - A check never stops at what it finds: damage is counted and named by file and offset, and
-//!   logged.
-//! - When the node stops, a step that runs ends, and no other one begins: a checkpoint leaves what
-//!   a crash would.
+//! - A check never stops at damage. It counts and logs the damage, with the file and the offset.
+//! - When the node stops, the running step finishes, and no other one begins. A checkpoint then
+//!   leaves the same files as after a crash.
 //!
 //! What it does not do: repair. A member whose copy is damaged gives it up (`beachd rejoin`).
 
@@ -48,15 +48,15 @@ use beachdb_raft::LogStore;
 use serde::Serialize;
 use std::path::{Component, Path, PathBuf};
 
-/// When an operator should try again who found another one's work under way.
+/// When an operator should retry while another checkpoint or check runs.
 const RETRY_MS: u32 = 1_000;
-/// The node's own files, which no checkpoint may be among.
+/// The names of the node's own files. A checkpoint must not be inside them.
 const OWN_NAMES: [&str; 5] = ["engine", "raft", REGIONS_DIR, identity::NAME, identity::LOCK_NAME];
 
 /// The last checkpoint, for STATUS.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct CheckpointStatus {
-    /// Where it is, or is to be.
+    /// The directory of the checkpoint.
     pub dir: String,
     /// `flushing`, `copying`, `done`, or `failed`.
     pub state: &'static str,
@@ -66,9 +66,9 @@ pub struct CheckpointStatus {
     pub applied: Option<u64>,
     /// The last sequence number in it, when it is done.
     pub last_seq: Option<u64>,
-    /// Bytes of the tables in it so far.
+    /// Bytes of the sstables in it so far.
     pub done_bytes: u64,
-    /// Bytes of all its tables; 0 before they are known.
+    /// Bytes of all its sstables; 0 before they are known.
     pub bytes: u64,
     /// Milliseconds it took, so far.
     pub ms: u64,
@@ -79,7 +79,7 @@ pub struct CheckpointStatus {
 pub struct VerifyStatus {
     /// Whether it is over.
     pub done: bool,
-    /// Bytes a second that it reads at most; `null`: no bound.
+    /// The limit on the bytes that it reads per second; `null`: no limit.
     pub rate: Option<u64>,
     /// Milliseconds it took, so far.
     pub ms: u64,
@@ -118,11 +118,11 @@ struct Verifying {
 
 enum Next {
     Step(JobId),
-    /// The rate wants a pause.
+    /// The check pauses until this time, to keep to its rate.
     Pause(Nanos, Box<Scrub>),
 }
 
-/// What a step of a check comes back with.
+/// The output of one step of a check.
 struct Scrubbed {
     scrub: Box<Scrub>,
     /// `None`: it was the last one.
@@ -170,7 +170,8 @@ impl Maintenance {
             let message = format!("another checkpoint is in progress: {}", other.dir.display());
             return Err(cx.admission.busy(not_applied, BusyReason::Turn, RETRY_MS, message));
         }
-        // As of what it will hold: a node that was added may have flushed nothing since.
+        // Use the members at the applied entry, because a node that was just added may have flushed
+        // nothing yet.
         let members = cx.replica.rows().members_at(cx.replica.machine().applied().0);
         if members.is_none_or(|(_, members)| members.is_empty()) {
             return Err(bad(
@@ -196,12 +197,13 @@ impl Maintenance {
         Ok(())
     }
 
-    /// Goes on with what waits; called every tick and after every flush.
+    /// Continues a paused check, or a checkpoint that waits for its flush. Called every tick and
+    /// after every flush.
     pub fn advance(&mut self, cx: &mut Context<impl LogStore, impl Files>) {
         if let Some(Verifying { next: Next::Pause(until, _), .. }) = &self.verify
             && *until <= cx.now
         {
-            self.go_on_verifying(cx);
+            self.continue_verify(cx);
         }
         let Some(checkpointing) = &self.checkpoint else { return };
         let Stage::Flushing(through) = checkpointing.stage else { return };
@@ -353,13 +355,13 @@ impl Maintenance {
         self.last_verify = Some(VerifyStatus { done: false, rate, ms: 0, report });
         let next = Next::Pause(cx.now, Box::new(scrub));
         self.verify = Some(Verifying { began: cx.now, rate, next });
-        self.go_on_verifying(cx);
+        self.continue_verify(cx);
         let index = cx.replica.machine().applied().0;
         let seq = cx.replica.machine().last_seq();
         Response::Written { index, first_seq: seq, last_seq: seq }
     }
 
-    fn go_on_verifying(&mut self, cx: &mut Context<impl LogStore, impl Files>) {
+    fn continue_verify(&mut self, cx: &mut Context<impl LogStore, impl Files>) {
         if cx.replica.phase() != Phase::Running {
             self.verify = None;
             return;
@@ -375,7 +377,7 @@ impl Maintenance {
     }
 }
 
-/// Where a checkpoint called `dir` goes.
+/// The path of the checkpoint that an operator calls `dir`.
 fn target(dir: &str, data_dir: &Path) -> Result<PathBuf, String> {
     let path: PathBuf =
         Path::new(dir).components().filter(|part| *part != Component::CurDir).collect();
@@ -395,7 +397,8 @@ fn target(dir: &str, data_dir: &Path) -> Result<PathBuf, String> {
     }
 }
 
-/// No code that clients retry: each try would fill a target that is too small.
+/// Returns a code that clients do not retry, because each attempt would fill a target that is too
+/// small.
 fn code_of(error: &CheckpointError) -> ErrorCode {
     match error {
         CheckpointError::Engine(_) if !error.is_disk_full() => ErrorCode::Internal,
@@ -470,7 +473,7 @@ impl<L: LogStore, S: Files> Feature<L, S> for Maintenance {
                 let next = Next::Pause(cx.now.plus(rest_ns), scrub);
                 self.verify = Some(Verifying { began, rate, next });
                 if rest_ns == 0 {
-                    self.go_on_verifying(cx);
+                    self.continue_verify(cx);
                 }
             } else {
                 match report.damaged {

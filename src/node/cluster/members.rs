@@ -1,29 +1,32 @@
-//! Changes of the cluster that an operator asks for: members, and who leads.
+//! [`Members`]: an operator's commands that change the members or the leader.
 //!
-//! A change of the membership is an entry like any other and is answered when it is applied. A
-//! transfer is answered when the node that was wanted is known to lead (any other one, if none was
-//! named), when another one does, or when this one has stopped waiting for that. It may still
-//! happen later: the word to the successor may be on its way, and makes it campaign when it
-//! arrives. So the effect is unknown then. If none was named, the voters are asked one after the
-//! other: the first one may be unable to lead, as without space.
+//! A change of the membership is a log entry, and is answered when it is applied. A transfer is
+//! answered when another node is known to lead, or when this node stops waiting. It succeeds if the
+//! new leader is the requested node, or if the operator named none. After a failure, the effect is
+//! unknown: the request to the successor may still arrive and make it campaign. If the operator
+//! named no node, the leader asks the voters in turn, because the first one may be unable to lead,
+//! for example without space.
 //!
-//! | refusal of raft | answer |
-//! |---|---|
-//! | does not lead | `NOT_LEADER`, not applied |
-//! | transferring, change in flight, nothing of this term committed, learner behind, too much uncommitted, no majority left | `BUSY` with a hint, not applied |
-//! | unknown member, is a member already, impossible | `BAD_REQUEST`, not applied |
+//! Raft's refusals become these replies, all with the effect *not applied*:
 //!
-//! A node is added by its address. Which life of it is there, and where clients reach it, it says
-//! itself, so the driver asks it first:
+//! - `NOT_LEADER`: this node does not lead.
+//! - `BUSY`, with a time to retry: a transfer or a change is in flight, nothing of this term is
+//!   committed, the learner lags, too much is uncommitted, or no majority would be left.
+//! - `BAD_REQUEST`: the member is unknown or exists already, or the change is impossible.
+//!
+//! An operator adds a node by its address. Only the node knows its incarnation and its client
+//! address, so the driver asks it first:
 //!
 //! ```text
-//! ADMIN add(2, "b:7401") ─► Action::Introduce ─► (the server shakes hands) ─► Event::Introduced ─► entry ─► applied ─► reply
-//!                                                   nothing of it came before the deadline: not applied
+//! ADMIN add(2, "b:7401") ─► Action::Introduce ─► the server's handshake ─► Event::Introduced
+//!                        ─► entry ─► applied ─► reply
+//!
+//! no Event::Introduced before the deadline ─► not applied
 //! ```
 //!
-//! So it is with the number of a member that is silent, which is refused last.
-//! `beachctl member replace` learns by that whether the new life of a node can be added, before it
-//! removes the old one.
+//! The driver asks even if the number belongs to a silent member, and the refusal comes afterwards.
+//! So `beachctl member replace` learns whether the new incarnation can be added before it removes
+//! the old one.
 
 use crate::replica::Phase;
 use crate::replica::machine::MachineState;
@@ -45,7 +48,7 @@ use beachdb_raft as raft;
 use beachdb_raft::Raft;
 use beachdb_raft::{Change, LogStore, Role};
 
-/// A transfer of leadership on its way.
+/// A transfer of leadership that is in progress.
 #[derive(Debug)]
 struct Handover {
     ticket: Ticket,
@@ -55,7 +58,7 @@ struct Handover {
     asked: Vec<NodeId>,
 }
 
-/// A node that is asked who it is, so that it can be added.
+/// A node that the driver asks for its identity, so that it can be added.
 #[derive(Debug)]
 struct Introduction {
     ticket: Ticket,
@@ -106,7 +109,7 @@ impl Members {
         cx.replica.kick_log(cx.now);
     }
 
-    /// Has the node at `address` asked who it is.
+    /// Makes the driver ask the node at `address` for its identity.
     pub fn introduce(
         &mut self,
         cx: &mut Context<impl LogStore, impl StateMachine>,
@@ -121,8 +124,8 @@ impl Members {
         let members = cx.replica.raft().membership();
         let is_member = members.member(node).is_some();
         if is_member && hears(cx.replica.raft(), node) {
-            // To ask it would end the connection on which it gets the log: it keeps one of each
-            // node.
+            // A handshake would close the link on which the member receives the log, because it
+            // keeps one link to each node.
             let message =
                 format!("node {node} is already a member, and it responds; remove it first");
             return Err(error_reply(ErrorCode::BadRequest, not_applied, message));
@@ -183,7 +186,7 @@ impl Members {
                     Err(refused) => cx.end(&ticket, refused),
                 }
             }
-            // Whoever wanted it has gone.
+            // The operator no longer waits.
             Ok(_) => cx.admission.finish(&ticket),
             Err(why) => {
                 let is_member = cx.replica.raft().membership().member(node).is_some();
@@ -270,7 +273,7 @@ impl Members {
         }
     }
 
-    /// If any node may lead, and the one that was asked did not take over: asks the next one.
+    /// Asks the next voter, if any node may lead and the last one did not take over.
     fn ask_next_successor(
         &mut self,
         cx: &mut Context<impl LogStore, impl StateMachine>,
@@ -291,7 +294,7 @@ impl Members {
         cx.replica.kick_log(cx.now);
     }
 
-    /// Answers a transfer that has come to its end; called after every event.
+    /// Answers a transfer that has ended. Called after every event.
     pub fn check_handover(
         &mut self,
         cx: &mut Context<impl LogStore, impl StateMachine>,
@@ -302,7 +305,7 @@ impl Members {
         let leads = cx.replica.raft().role() == Role::Leader;
         let other = cx.replica.raft().leader().filter(|_| !leads);
         let response = if let Some((other, to)) = other.zip(*to).filter(|(o, to)| o.node != *to) {
-            // The word to the one that was wanted may still be on its way.
+            // The request to the chosen successor may still arrive.
             let node = other.node;
             Response::Error(ErrorReply {
                 leader: cx.replica.client_address(node).unwrap_or("").to_owned(),
@@ -349,7 +352,7 @@ impl<L: LogStore, S: MachineState> Feature<L, S> for Members {
     }
 }
 
-/// Judges an admin's command again that has waited for another node, or for a job.
+/// Authorizes an admin's command again after it has waited for another node or for a job.
 pub(super) fn check_admin_again(
     cx: &mut Context<impl LogStore, impl MachineState>,
     requests: &Requests,

@@ -1,4 +1,5 @@
-//! The commands of ADMIN about regions. [`split`](super::split) has the split itself.
+//! [`Hosting`]: the ADMIN commands that create or remove a replica of a region on this node. Splits
+//! are in [`split`](super::split).
 //!
 //! A move is not one command. `beachctl` has the new node *host* the region, changes the members as
 //! usual, has the old replica *drop* itself, and has the other regions *locate* the new addresses.
@@ -100,7 +101,7 @@ fn busy(cx: &mut Context<impl LogStore, impl MachineState>, why: &str) -> Respon
 
 fn host(cx: &Context<impl LogStore, impl MachineState>, region: RegionId) -> Result<Job, Response> {
     let node_id = cx.replica.identity().node_id;
-    // Any other replica may not know the users, and so not who is an admin.
+    // Any other replica may not know the users, so it could not recognize an admin.
     let Some(own) =
         cx.replica.regions().own().filter(|_| cx.replica.is_member() && cx.replica.has_caught_up())
     else {
@@ -117,7 +118,7 @@ fn host(cx: &Context<impl LogStore, impl MachineState>, region: RegionId) -> Res
     {
         return Err(refusal(format!("node {node_id} has no room for another region: {why}")));
     }
-    // The seed is new with every start, and the time with every request.
+    // The seed differs at every start, and the time differs for every request.
     let incarnation = key_hash(
         [cx.replica.config().seed, cx.now.0, region.0].map(u64::to_be_bytes).as_flattened(),
     )
@@ -149,7 +150,7 @@ fn drop_replica(
     if cx.replica.config().root.is_none() && cx.replica.rows().regions().id().is_none() {
         return Err(refusal(format!("node {node} has no regions; stop the process instead")));
     }
-    // It does not know the users yet, and so not who is an admin.
+    // The replica does not know the users yet, so it cannot recognize an admin.
     if !cx.replica.regions().knows_own() {
         return Err(refusal(format!(
             "this replica of node {node} is new, and has no data to delete"

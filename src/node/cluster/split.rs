@@ -1,16 +1,18 @@
-//! [`Splits`]: the checks before a split, and its proposal. [`replica::apply::split`](crate::replica::apply::split) applies it.
+//! [`Splits`]: the checks before a split, and its proposal. The [apply
+//! step](crate::replica::apply::split) executes it.
 //!
 //! ```text
-//!  any node:    room in the process, free space ─▶ job: can tables be linked?
-//!  the leader:  the members ─▶ search the child's keys for those of transactions ─▶ flush ─▶ the members again ─▶ propose
+//!  any node:    room in the process, free space ─▶ job: can sstables get hard links?
+//!  the leader:  check the members ─▶ search the child's keys for those of transactions
+//!               ─▶ flush ─▶ check the members again ─▶ propose
 //! ```
 //!
 //! A check ends after the flush, also on a follower. Flushing in advance shortens the flush during
 //! the split, so writes pause for less time.
 //!
 //! Invariant: no key of the child was last written by a transaction, because versions, leases, and
-//! etcd's revisions stay with the parent. The search reads a snapshot. Apply reports the
-//! transactions after it, and the leader reads the rest of its log.
+//! etcd's revisions stay with the parent. The search reads a pinned snapshot. Apply reports the
+//! later transactions, and the leader reads the rest of its log.
 //!
 //! The search runs backwards, so that a refusal names the last such key. A split after that key
 //! passes this check. Naming the key is safe, because only admins can split and they may read all
@@ -45,7 +47,8 @@ use beachdb_proto::{Effect, ErrorCode, Opcode, Response, text};
 use beachdb_raft as raft;
 use beachdb_raft::{LogStore, Role};
 
-/// A refusal shows so many bytes of a key. Their escapes fit into an error message.
+/// A refusal shows at most this many bytes of a key, so that their escapes fit into an error
+/// message.
 const SHOWN_KEY_BYTES: usize = 180;
 
 /// A check or a split that an operator waits for.
@@ -55,7 +58,7 @@ struct SplitRequest {
     key: Vec<u8>,
     /// The child and its first leader; `None` for a check.
     child: Option<(RegionId, NodeId)>,
-    /// The term in which this node leads, and the snapshot that it searches.
+    /// The term in which this node leads, and the pinned snapshot that it searches.
     leads: Option<(Term, SequenceNumber)>,
     /// Most keys in the next slice of the search.
     slice_keys: usize,
@@ -74,7 +77,7 @@ enum Stage {
 }
 
 impl SplitRequest {
-    /// When the next turn is wanted.
+    /// When the request needs the next turn.
     const fn next_wakeup(&self) -> Nanos {
         match self.stage {
             Stage::Searching(_) => Nanos::ZERO,
@@ -101,8 +104,8 @@ impl SplitRequest {
         }
     }
 
-    /// Goes on with the search at `resume`, or with what follows it.
-    fn go_on(&mut self, machine: &mut impl Files, resume: Option<Vec<u8>>) {
+    /// Continues the search at `resume`. Without one, it starts the flush.
+    fn advance(&mut self, machine: &mut impl Files, resume: Option<Vec<u8>>) {
         self.stage = match resume {
             Some(key) => Stage::Searching(key),
             None => {
@@ -159,8 +162,8 @@ impl Splits {
         check_node(cx, key)?;
         if leads {
             check_members(cx, requests, maintenance)?;
-            // A check does not know the number yet. The next one shows most problems with
-            // addresses, too.
+            // A check does not know the child's number yet. The next free number reveals most
+            // problems with addresses, too.
             let highest = cx.replica.regions().map().iter().map(|region| region.id).max();
             let next = (highest.unwrap_or(RegionId::FIRST).next(), NodeId::ZERO);
             describe(cx, key, child.unwrap_or(next))?;
@@ -246,7 +249,7 @@ impl Splits {
                     Err(fault) => Err(fault),
                 };
                 let resume = split.searched(slice)?;
-                split.go_on(cx.replica.machine_mut(), resume);
+                split.advance(cx.replica.machine_mut(), resume);
                 if matches!(split.stage, Stage::Flushing(_)) {
                     // If there is nothing to flush, no job will cause another turn.
                     return self.step_split(cx, requests, maintenance);
@@ -332,7 +335,7 @@ impl<L: LogStore, S: Reader + Files> Feature<L, S> for Splits {
             _ => return,
         };
         match resume {
-            Ok(resume) => split.go_on(cx.replica.machine_mut(), resume),
+            Ok(resume) => split.advance(cx.replica.machine_mut(), resume),
             Err(refused) => self.end_split(cx, refused),
         }
     }
@@ -460,8 +463,8 @@ fn describe(
     })
 }
 
-/// A child whose addresses belong to the cluster already could never start, as with nodes on one
-/// host whose ports are 100 apart.
+/// Refuses a child whose addresses the cluster already uses, because it could never start. This
+/// happens to nodes on one host whose ports are 100 apart.
 fn check_addresses(
     cx: &Context<impl LogStore, impl MachineState>,
     child_members: &Membership,

@@ -1,18 +1,19 @@
-//! [`Message`] <-> [`PeerMessage`]: what raft says, as the peer protocol carries it.
+//! Converts between Raft's [`Message`] and the peer protocol's [`PeerMessage`].
 //!
 //! ```text
-//! Action::Send(message) ─► to_wire ─► peer::encode ─► bytes ─► peer::decode ─► from_wire ─► Event::Peer(message)
+//! Action::Send(message) ─► to_wire ─► peer::encode ─► bytes
+//! bytes ─► peer::decode ─► from_wire ─► Event::Peer(message)
 //! ```
 //!
-//! `raft` and `proto` do not know each other; this is the only place that knows both. The two
-//! shapes are the same but for names: no field is added, dropped, or computed. Sender and receiver
-//! are not on the wire (the handshake of the connection fixes them).
+//! `raft` and `proto` do not know each other, and only this module knows both. The two types differ
+//! only in names: no field is added, dropped, or computed. The sender and the receiver are not on
+//! the wire, because the handshake of the connection fixes them.
 //!
-//! Invariants: payloads are shared ([`bytes::Bytes`]), never copied; a message that raft made comes
-//! back equal.
+//! Invariants: payloads are shared ([`bytes::Bytes`]) and never copied. A message from Raft is
+//! equal after a round trip.
 //!
-//! What it does not do: judge a message. Raft asks [`Message::check`] about every message it is
-//! given, and drops what fails.
+//! This module does not validate messages. Raft calls [`Message::check`] on each one, and drops
+//! those that fail.
 
 use beachdb_base::{ReplicaId, Term};
 use beachdb_proto::peer::{

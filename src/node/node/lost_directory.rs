@@ -10,7 +10,7 @@ use beachdb_base::Nanos;
 use beachdb_proto::{Opcode, Request};
 use beachdb_raft::{self as raft, LogStore};
 
-/// The timers that still count.
+/// The timers that still run while the directory is in doubt.
 pub(super) fn wakeups(node: &Node<impl LogStore, impl StateMachine>) -> [Option<Nanos>; 4] {
     let cx = &node.cx;
     let data_dir = cx.replica.space().data_dir();
@@ -29,7 +29,7 @@ pub(super) fn step(node: &mut Node<impl LogStore, impl StateMachine>, event: Eve
     let Node { cx, requests, .. } = node;
     requests.drain_in_doubt(cx);
 
-    // Other nodes must not count on this one. Only the messages of a leader that hands over leave.
+    // Other nodes must not rely on this one. So only a leader that hands over sends messages.
     let leads = cx.replica.space().data_dir().hands_over() && cx.replica.leads();
     let is_promise = |action: &mut Action| matches!(action, Action::Send(message) if !(leads && message.body.is_from_leader()));
     cx.out.extract_if(first.., is_promise).for_each(drop);

@@ -53,13 +53,13 @@ pub struct Node<L, S> {
     wall_ms: Option<u64>,
     settings: serde_json::Value,
     certificates: CertificateExpiry,
-    /// The last field, so that it is dropped after every handle on the jobs: the last of those
-    /// waits for the helper threads. As long as these may change files, no other process may open
-    /// the directory.
+    /// This is the last field, so that it is dropped after every handle on the jobs. The last
+    /// handle waits for the helper threads. No other process may open the directory while they may
+    /// change files.
     _lock: Option<Box<dyn LockGuard>>,
 }
 
-/// What a node is built from; see [`Node::open`] for the real thing.
+/// The parts from which a node is built. [`Node::open`] builds one from a data directory.
 pub struct Parts<L, S> {
     /// The cluster's name, the node's number, and its incarnation.
     pub identity: Identity,
@@ -71,7 +71,7 @@ pub struct Parts<L, S> {
     pub memberships: Vec<(LogIndex, Membership)>,
     /// No log entry after this one changes users.
     pub users_changed: LogIndex,
-    /// The cluster that the log is of.
+    /// The cluster to which the log belongs.
     pub cluster: ClusterUid,
     /// The state machine, which has applied a prefix of the log.
     pub machine: S,
@@ -180,8 +180,8 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         }
     }
 
-    /// When [`Event::Tick`] is wanted at the latest; a time in the past means: now. `None` when
-    /// only events matter.
+    /// The latest time at which the node needs [`Event::Tick`]. A time in the past means now.
+    /// `None`: the node only waits for events.
     #[must_use]
     pub fn next_wakeup(&self) -> Option<Nanos> {
         let Self { cx, requests, cluster, .. } = self;
@@ -378,7 +378,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         cx.reply_unadmitted(arrival, response);
     }
 
-    /// A message has arrived, but not before `after`.
+    /// Handles a message from another node. It has arrived no earlier than `after`.
     fn peer(&mut self, message: Message, cluster: ClusterUid, after: Nanos) {
         let Self { cx, requests, .. } = self;
         if !cx.replica.accepts(cluster, &message, &mut cx.out) {
@@ -443,9 +443,8 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
 
 /// What the driver asks and reports between events.
 impl<L: LogStore, S: StateMachine> Node<L, S> {
-    /// Whether reads are served, here, and writes, here or by the leader: the node has applied
-    /// everything that was committed when it started, and no snapshot is about to replace its
-    /// state.
+    /// Whether the node serves reads, and serves or forwards writes. It has then applied everything
+    /// that was committed when it started, and no snapshot is about to replace its state.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.cx.replica.is_ready()
@@ -469,14 +468,14 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.cx.replica.is_blank()
     }
 
-    /// The nodes that this node should connect to, with their addresses: the other members, or
-    /// while it knows of none those of `--initial-cluster`.
+    /// The nodes to connect to, with their addresses: the other members, or those of
+    /// `--initial-cluster` while no members are known.
     pub fn wants_links(&self) -> impl Iterator<Item = (NodeId, &str)> {
         formation::wants_links(&self.cx.replica)
     }
 
-    /// A check of the node numbers of `--initial-cluster`, while this node is blank and may form
-    /// the cluster by it; else 0.
+    /// A checksum of the node numbers in `--initial-cluster`, while this node is blank and may form
+    /// the cluster from that list. Otherwise it is 0.
     #[must_use]
     pub fn list_check(&self) -> u32 {
         formation::list_check(&self.cx.replica)
@@ -505,7 +504,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     /// a driver asks about requests that it answers without the node.
     ///
     /// # Errors
-    /// The answer.
+    /// The reply that refuses the request.
     pub fn check_access(&mut self, conn: u64, request: &Request<'_>) -> Result<(), Response> {
         access::check(&mut self.cx, conn, request)
     }
@@ -548,12 +547,12 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.cx.admission.read_refused(opcode);
     }
 
-    /// The driver came so late that the process or the machine must have stood still.
+    /// Reports that the driver ran so late that the process or the machine must have paused.
     pub fn note_stand_still(&mut self, now: Nanos) {
         self.cx.replica.tally_mut().note_stand_still(now);
     }
 
-    /// Changes what may change while the node runs.
+    /// Changes the settings that may change while the node runs.
     pub fn tune(&mut self, now: Nanos, tuning: Tuning) {
         self.cx.replica.tune(now, tuning);
         self.cx.admission.set_max_bytes(tuning.request_memory.queued_bytes);
@@ -601,17 +600,18 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         *self.cx.replica.neighbors_mut() = neighbors;
     }
 
-    /// The numbers now.
+    /// The node's present numbers.
     #[must_use]
     pub fn figures(&self, now: Nanos) -> Figures<'_> {
         report::figures(self, now)
     }
 
-    /// The number of the log group that at most `FEW_REQUESTS` requests wait for; `None` when none
-    /// is in flight, many wait, or there are other members. The driver may wait for it awake:
-    /// putting a thread to sleep and waking it costs as much as a fast disk's sync. Among several a
-    /// write waits for the network anyway; and where they share two cores, waiting awake tripled
-    /// what a lone client waited (p50 0.33 ms without, 1.03 ms with).
+    /// The number of the log group for which at most four requests wait. `None`: no group is in
+    /// flight, more requests wait, or there are other members.
+    ///
+    /// The driver may busy-wait for this group, because a thread's sleep and wakeup cost as much as
+    /// a fast disk's sync. With other members, a write waits for the network anyway, and
+    /// busy-waiting slows down members that share cores.
     #[must_use]
     pub fn few_wait_for_log(&self) -> Option<u64> {
         let alone = self.cx.replica.raft().membership().members().nth(1).is_none();
@@ -634,7 +634,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.cx.replica.cluster_uid()
     }
 
-    /// Who it is.
+    /// The node's identity.
     #[must_use]
     pub const fn identity(&self) -> &Identity {
         self.cx.replica.identity()
@@ -676,7 +676,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.cx.replica.rows().users().verifier(user)
     }
 
-    /// How many batches with conditions were judged, and by what.
+    /// Counters of the batches with conditions.
     #[must_use]
     pub const fn condition_stats(&self) -> ConditionStats {
         self.cx.replica.apply().conditions().stats()
@@ -694,19 +694,19 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.cx.replica.trace_mut()
     }
 
-    /// The algorithm's state, to look at (checkers, STATUS).
+    /// Raft's state, for checkers and STATUS.
     #[must_use]
     pub const fn raft(&self) -> &Raft {
         self.cx.replica.raft()
     }
 
-    /// The log, to look at.
+    /// The log.
     #[must_use]
     pub const fn log(&self) -> &L {
         self.cx.replica.log()
     }
 
-    /// The state machine, to look at.
+    /// The state machine.
     #[must_use]
     pub const fn machine(&self) -> &S {
         self.cx.replica.machine()
@@ -724,21 +724,20 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         report::status(self, now)
     }
 
-    /// Says what STATUS is to show of the connections to other nodes and of the machine's clock,
-    /// which the driver has.
+    /// Sets the links to other nodes and the wall clock that STATUS shows. Only the driver knows
+    /// them.
     pub fn set_links(&mut self, links: Vec<LinkStatus>, wall_ms: u64) {
         self.cluster.formation_mut().set_links(links);
         self.wall_ms = Some(wall_ms);
     }
 
-    /// Says what STATUS is to show of the settings: nothing that is secret, for every client may
+    /// Sets the settings that STATUS shows. They must contain no secret, because every client may
     /// ask.
     pub fn set_settings(&mut self, settings: serde_json::Value) {
         self.settings = settings;
     }
 
-    /// Says what STATUS and [`Figures`](crate::Figures) are to show of the certificates, which the
-    /// driver has.
+    /// Sets the expiry of the driver's certificates, for STATUS and [`Figures`](crate::Figures).
     pub fn set_certificates(&mut self, certificates: CertificateExpiry) {
         self.certificates = certificates;
     }

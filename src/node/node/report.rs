@@ -81,7 +81,7 @@ pub(super) fn status(node: &Node<impl LogStore, impl StateMachine>, now: Nanos) 
 
 pub(super) fn stats(node: &Node<impl LogStore, impl StateMachine>, now: Nanos) -> Stats {
     let mut engine = node.cx.replica.machine().stats();
-    // Also for the followers, of which the engine knows nothing.
+    // The pressure includes that of the followers, which the engine does not know.
     engine["write_pressure"] =
         node.requests.writes().throttle().pressure(&node.cx.replica).value().into();
     Stats {
@@ -174,7 +174,7 @@ fn member_status(
         incarnation: format!("{:016x}", member.replica.incarnation),
         role: member.role,
         peer_address: member.peer_address.clone(),
-        // One that moved has said so itself.
+        // A member that has moved has announced its new address itself.
         client_address: replica
             .client_address(member.replica.node)
             .unwrap_or(&member.client_address)

@@ -1,4 +1,4 @@
-//! [`Context`]: what every feature of the node works with, and the refusals that they share.
+//! [`Context`]: the state with which every feature works, and the refusals that features share.
 
 use crate::replica::Replica;
 use crate::replica::apply::ReplayLack;
@@ -18,11 +18,12 @@ use beachdb_proto as proto;
 use beachdb_proto::{ErrorCode, ErrorReply, Opcode, Response};
 use beachdb_raft::LogStore;
 
-/// When a client should retry a request that needs a feature, while a member's features are unknown.
+/// When a client should retry a request that needs a feature, while a member's features are
+/// unknown.
 const UNKNOWN_RETRY_MS: u32 = 500;
 
-/// The time, the replica, admission, and the output. It holds no feature, so a feature that receives
-/// it cannot reach another one.
+/// The time, the replica, admission, and the output. It holds no feature, so a feature that
+/// receives it cannot reach another one.
 pub(crate) struct Context<L, S> {
     /// The time of the present event. Between events, it is that of the last one.
     pub now: Nanos,
@@ -127,8 +128,8 @@ impl<L: LogStore, S: MachineState> Context<L, S> {
         })
     }
 
-    /// The reply of a node that is about to stop: for a write the address of the leader, if another
-    /// node leads and has one.
+    /// The reply of a node that is about to stop. A write gets the leader's address, if another
+    /// node leads and its address is known.
     pub fn refuse_stopping(&self, opcode: Opcode) -> Response {
         if opcode.is_write()
             && let Response::Error(error) = self.no_leader(opcode)
@@ -157,7 +158,7 @@ impl<L: LogStore, S: MachineState> Context<L, S> {
         }
     }
 
-    /// Refuses what a member may not know.
+    /// Refuses a request that needs `feature`, unless every member is known to support it.
     pub fn check_feature(&mut self, what: &str, feature: u64) -> Result<(), Response> {
         let not_applied = proto::Effect::NotApplied;
         match self.replica.lacks(feature) {
@@ -198,7 +199,7 @@ impl<L: LogStore, S: MachineState> Context<L, S> {
         }
     }
 
-    /// The answer to a request for which `asked` had no answer.
+    /// The reply to a request that the leader `asked` has not answered.
     pub fn refuse_unanswered(&self, opcode: Opcode, asked: Option<ReplicaId>) -> Response {
         match asked.filter(|asked| {
             self.replica.raft().leader() == Some(*asked) && *asked != self.replica.id()

@@ -1,32 +1,32 @@
-//! How old the state is that a stale read sees: the time since this node last knew that it had
-//! applied everything that its leader had committed.
+//! [`Freshness`]: the age of the state that a stale read sees. The age is the time since this node
+//! last knew that it had applied everything that its leader had committed.
 //!
-//! A follower hears the leader's commit index with every append and heartbeat. It was up to date at
-//! that moment if it has applied that far now, and if the leader knew what is committed: the entry
-//! at that index is of the leader's own term. A leader was up to date when it sent the last round
-//! that a majority has confirmed; a lone voter always is.
+//! A follower receives the leader's commit index with every append and heartbeat. Once it has
+//! applied that far, it counts as up to date at the moment of that notice. This requires that the
+//! leader knew what was committed, so the entry at that index must be of the leader's own term. A
+//! leader was up to date when it sent the last round that a majority has confirmed. A lone voter is
+//! always up to date.
 //!
 //! ```text
-//!   heard (100, 5 s) ─► applied 100 ─► at 9 s the age is 4 s        heard (100), (130), (170)…, applied 110 ─► the age of the
-//!                                                                   oldest one that is reached
+//!   notice (100, at 5 s), applied 100           ─► at 9 s the age is 4 s
+//!   notices (100), (130), (170)…, applied 110   ─► the age of the oldest one that is reached
 //! ```
 //!
-//! Invariant: the state holds everything that was committed, as far as the leader of that moment
-//! knew, when the age began. The age counts from a moment when the word had not arrived yet: the
-//! driver's last look at the socket that found nothing more ([`Event::Peer`](crate::Event::Peer)),
-//! to when the answer is made. So a pause of this process is in the age, and so are the time
-//! between two looks and the time that the read takes.
+//! Invariant: the state holds everything that the leader knew to be committed when the age began.
+//! The age begins before the notice arrived, when the driver last found the socket empty
+//! ([`Event::Peer`](crate::Event::Peer)). It ends when the reply is made. So it includes a pause of
+//! this process, the time between two polls, and the time of the read.
 //!
 //! # After a restart
 //! The state is that of the last flush until the log is replayed, and may be empty. A stale read is
 //! refused until the node has applied what its log [recorded](LogStore::committed) as committed.
-//! Without such a record, or if nothing of a client is applied by then, it is refused until a
-//! leader has said how far the log is committed and that is applied.
+//! Without such a record, or if no client's write is applied by then, the read is refused until the
+//! node has received a leader's commit index and applied that far.
 //!
-//! What it does not do: the word's way through the network is not in the age. It says nothing of
-//! what another leader has committed that this node has not heard of: a leader that is cut off
-//! together with this node keeps the age small until it finds that it has no majority, an election
-//! timeout later.
+//! # What it does not do
+//! The age does not include the notice's time in the network. It also ignores the commits of
+//! another leader that this node has not heard of. A leader that is cut off together with this node
+//! keeps the age small for an election timeout, until it notices that it has no majority.
 
 use crate::replica::Replica;
 use crate::replica::machine::MachineState;
@@ -52,7 +52,7 @@ pub(crate) struct StaleView {
 }
 
 impl StaleView {
-    /// What an answer says of it that is made now.
+    /// The staleness in a reply that is made at `now`.
     pub fn staleness(self, now: Nanos) -> Staleness {
         let now = if beachdb_base::planted!(StaleReadsLookNew) { Nanos::ZERO } else { now };
         Staleness { applied_index: self.applied_index, age_ms: age_ms(self.fresh_at, now) }
@@ -66,7 +66,7 @@ fn age_ms(fresh_at: Option<Nanos>, now: Nanos) -> Option<u64> {
 /// When the state was last known to be complete.
 #[derive(Debug, Default)]
 pub(crate) struct Freshness {
-    /// The oldest word that was not reached when it came, and the newest one. One of both may be
+    /// The oldest notice that was not reached when it arrived, and the newest notice. Either may be
     /// missing.
     waiting: Option<CommitNotice>,
     newest: Option<CommitNotice>,
@@ -77,13 +77,14 @@ pub(crate) struct Freshness {
 impl Freshness {
     fn notice(&mut self, notice: CommitNotice) {
         self.newest = Some(notice);
-        // What a deposed leader said may never be reached.
+        // The commit index of a deposed leader may never be reached.
         if self.waiting.is_none_or(|waiting| waiting.term < notice.term) {
             self.waiting = Some(notice);
         }
     }
 
-    /// What is reached by now: `applied`; `term` is that of an entry, as far as the log has it.
+    /// Takes the notices that the `applied` index has reached. `term` returns the term of an entry,
+    /// if the log still has it.
     fn reach(&mut self, applied: LogIndex, term: impl Fn(LogIndex) -> Option<Term>) {
         let is_applied = |notice: &CommitNotice| notice.commit <= applied;
         let is_reached =
@@ -92,12 +93,12 @@ impl Freshness {
             self.fresh(notice.at);
             self.waiting = self.newest.take_if(|newest| newest.at > notice.at);
         }
-        // Of an earlier term, or gone from the log behind a flush or a snapshot: that entry will
-        // never tell.
+        // An applied notice that was not reached never will be. Its entry is of an earlier term, or
+        // has left the log after a flush or a snapshot.
         self.waiting = self.waiting.filter(|notice| !is_applied(notice));
     }
 
-    /// How long ago that was.
+    /// The time since the state was last known to be complete.
     pub fn age_ms(&self, now: Nanos) -> Option<u64> {
         age_ms(self.at, now)
     }
@@ -106,7 +107,8 @@ impl Freshness {
         self.at = self.at.max(Some(at));
     }
 
-    /// The leader of `term` has committed up to `commit`; its word arrived not before `after`.
+    /// The leader of `term` has committed up to `commit`. Its notice arrived no earlier than
+    /// `after`.
     pub fn leader_committed(
         &mut self,
         replica: &Replica<impl LogStore, impl MachineState>,
@@ -119,7 +121,7 @@ impl Freshness {
         self.update(replica, now);
     }
 
-    /// Looks whether what was heard is reached by now.
+    /// Advances the time at which the state was complete, as far as the applied index allows.
     pub fn update(&mut self, replica: &Replica<impl LogStore, impl MachineState>, now: Nanos) {
         let applied = replica.machine().applied().0;
         if replica.raft().role() == Role::Leader {
@@ -132,7 +134,7 @@ impl Freshness {
         self.reach(applied, |index| replica.log().term(index));
     }
 
-    /// What a stale read sees that is served now.
+    /// The view of a stale read that is served now.
     pub fn view(
         &mut self,
         replica: &Replica<impl LogStore, impl MachineState>,

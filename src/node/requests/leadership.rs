@@ -1,51 +1,53 @@
-//! How requests wait out a change of leaders, and how a node stops: SIGTERM and SIGINT become
-//! [`Event::Drain`](crate::Event::Drain).
+//! [`Leadership`]: how requests wait during a change of leaders, and while a node stops. SIGTERM
+//! and SIGINT become [`Event::Drain`](crate::Event::Drain).
 //!
-//! Leadership *moves* from when a leader begins to give it away, or a node loses sight of its
-//! leader, until a leader is known, and for one election timeout (and the heartbeat at which raft
-//! gives a transfer up) at most.
+//! A *move* of leadership begins when a leader starts a transfer, or when a node loses its leader.
+//! It ends when a leader is known. It lasts at most one election timeout, plus the heartbeat at
+//! which Raft abandons a transfer.
 //!
 //! ```text
-//!             Drain                          nobody waits for an answer,
-//!  RUNNING ───────────▶ DRAINING ──────────── and no move of leadership ────▶ CLOSING ──────▶ STOPPED
-//!                       │      ▲                                          the log writes    Action::Drained
-//!      leads, and there │      │ another one leads; or nobody took         its watermark
-//!      are other voters ▼      │ it within an election timeout
-//!                      (moving)
+//!           Drain              no client waits, and
+//!  RUNNING ────────▶ DRAINING ── leadership does not move ──▶ CLOSING ────────▶ STOPPED
+//!                    │      ▲                                 the log writes    Action::Drained
+//!   leads, and there │      │ another node leads, or none     its watermark
+//!   are other voters ▼      │ did within an election timeout
+//!                   (moving)
 //!
-//!  what arrives            RUNNING        moving                        DRAINING            CLOSING, STOPPED
-//!  ─────────────────────   ────────────   ───────────────────────────   ─────────────────   ─────────────────
-//!  write                   proposed, or   waits, then as in the state   NOT_LEADER with     the same, or
-//!                          forwarded      that follows                  the leader, or      not looked at
-//!                                                                       SHUTTING_DOWN
-//!  read                    served         waits if nobody leads;        SHUTTING_DOWN       the same
-//!                                         SHUTTING_DOWN when the
-//!                                         node drains
-//!  admitted before Drain                  answered as ever: a write by its entry, whoever commits it
+//!  state      a new write                              a new read
+//!  ────────   ──────────────────────────────────────   ─────────────────────────────────
+//!  RUNNING    is proposed or forwarded                 is served
+//!  moving     waits, then as in the next state         waits if no node leads;
+//!                                                      SHUTTING_DOWN if the node drains
+//!  DRAINING   NOT_LEADER with the leader's address,    SHUTTING_DOWN
+//!             or SHUTTING_DOWN
+//!  CLOSING,   as in DRAINING, or is ignored            as in DRAINING
+//!  STOPPED
 //! ```
 //!
+//! A request that was admitted before the drain is answered as usual. A write is answered by its
+//! entry, whichever leader commits it.
+//!
 //! # Invariants
-//! - Leadership moves first (pitfall 53): the successor is asked before anything else is waited
-//!   for, so the pause is as long as a requested election, and not as a timeout.
+//! - Leadership moves first: the node asks a successor before it waits for anything else. So the
+//!   pause lasts as long as a requested election, and not as long as a timeout.
 //! - Writes that were admitted before the drain are proposed before it, and the successor has them
 //!   before it is asked to lead. They are answered when their entries are applied here, even after
 //!   this node has stepped down (`writes`, *orphans*).
-//! - While leadership moves a request is neither served nor refused: a write is then proposed here
-//!   after all, or forwarded to the leader that is known by then, and a read is served. So a client
-//!   meets one pause, as long as the election is, and does not have to guess when to come back.
+//! - While leadership moves, a request is neither served nor refused. Afterwards, a write is
+//!   proposed here or forwarded to the new leader, and a read is served. So a client sees one pause
+//!   for the election, and does not have to guess when to retry.
 //! - A leader that is being removed proposes nothing after its removal: the next leader would
 //!   commit the entry, and this node would not learn of it.
-//! - Every request that came before [`Action::Drained`] has been answered then, unless its client
-//!   left; what comes later has no effect. The server's goodbye to its clients rests on this.
-//! - Of a draining leader every voter that it hears is asked to lead, one after the other, until
-//!   one does: the one with most of the log first. One that is asked may be unable to (it has no
-//!   space), or just dead. So does a node that becomes leader while it drains.
+//! - At [`Action::Drained`](crate::Action::Drained), every earlier request has been answered,
+//!   unless its client has left. Later requests have no effect. The server's goodbye to its clients
+//!   relies on this.
+//! - A draining leader offers leadership to each reachable voter in turn, until one leads. The
+//!   voter with the longest log comes first. A voter may be dead, or unable to lead because it has
+//!   no space. A node that becomes the leader while it drains does the same.
 //!
 //! # What it does not do
-//! Bound the drain as a whole: requests with long deadlines may keep it waiting. The server does
-//! ([`drain-timeout`]).
-//!
-//! [`drain-timeout`]: beachdb_server
+//! It does not limit the time of the whole drain, which requests with long deadlines may prolong.
+//! The server does, with its setting `drain-timeout`.
 
 use crate::NodeConfig;
 use crate::replica::machine::MachineState;
@@ -67,12 +69,12 @@ pub(crate) const PATIENCE_TIMEOUTS: u64 = 3;
 /// Whether leadership moves, as far as this node can tell.
 #[derive(Debug, Default)]
 pub(crate) struct Leadership {
-    /// Leadership is being transferred to another voter, or its holder is unknown, until then at
-    /// most.
+    /// The latest end of the present move. During a move, leadership is being transferred, or the
+    /// leader is unknown.
     until: Option<Nanos>,
     /// A leader was known after the last event.
     known: bool,
-    /// When this node last lost sight of a leader; `None`: never since it started.
+    /// When this node last lost its leader; `None`: never since it started.
     lost_at: Option<Nanos>,
     /// The nodes that this node has asked to lead while it drains, and in which term.
     asked: (Term, Vec<NodeId>),
@@ -164,7 +166,7 @@ pub(crate) fn waits_for_leader(
 
 /// Whether this node, which does not lead, can reach the leader with a proposal.
 pub(crate) fn path(cx: &Context<impl LogStore, impl MachineState>) -> Path {
-    // The answer comes from this node's own apply.
+    // A forwarded write is answered by this node's own apply step.
     let cannot_apply = cx.replica.is_read_only() || cx.replica.serves_badly();
     if cannot_apply || cx.replica.is_stopping() || !cx.replica.is_member() {
         return Path::Closed;

@@ -86,7 +86,8 @@ impl<K: Ord + Copy, Q: Default> Level<K, Q> {
     }
 }
 
-/// See the module.
+/// Items that wait, grouped by user, read size, and connection. The least charged group is served
+/// first.
 #[derive(Debug)]
 pub(crate) struct FairQueue<T> {
     users: Level<UserId, Level<ReadSize, Level<u64, VecDeque<T>>>>,
@@ -127,8 +128,8 @@ impl<T> FairQueue<T> {
         Some(item)
     }
 
-    /// An item has cost so many bytes. This delays the other items of its connection, size, and
-    /// user.
+    /// Charges the bytes that an item has cost. This delays the other items of its connection,
+    /// size, and user.
     pub fn charge(&mut self, (user, size, conn): Requester, bytes: usize) {
         let sizes = self.users.charge(user, bytes);
         if let Some(connections) = sizes.and_then(|sizes| sizes.charge(size, bytes)) {

@@ -59,7 +59,7 @@ fn check_cluster(
     {
         return Ok(());
     }
-    // Nor can a new replica of a further region know the name of region 1.
+    // A new replica of a further region cannot know the name of region 1 yet.
     let is_new_region = replica.config().root.is_some() && !replica.regions().knows_own();
     if is_new_region || expected_uid.is_some() && uid.is_none() && replica.is_blank() {
         // After `BUSY`, the client tries its next endpoint.

@@ -1,12 +1,12 @@
-//! [`Admission`]: the admission policy. It decides which requests are admitted, which ones wait, and when each one is answered.
+//! [`Admission`]: the admission policy. It decides which requests are admitted, which ones wait,
+//! and when each one is answered.
 //!
-//! | Rule | In |
-//! |---|---|
-//! | The queue has a limit on requests and bytes, and on the expected wait | here, [`service_rate`] |
-//! | A user with many requests is refused before one with few | [`shares`] |
-//! | Watches have a separate limit, which users share | [`watch_places`] |
-//! | Writes slow down while flush and compaction lag | [`throttle`](crate::requests::writes::throttle) |
-//! | A user begins a limited number of sessions per second | [`session_pace`] |
+//! - The queue has limits on requests, bytes, and the expected wait ([`service_rate`]).
+//! - A user with many requests is refused before one with few ([`shares`]).
+//! - Watches have a separate limit, which users share ([`watch_places`]).
+//! - Writes slow down while flush and compaction lag
+//!   ([`throttle`](crate::requests::writes::throttle)).
+//! - A user begins a limited number of sessions per second ([`session_pace`]).
 //!
 //! `docs/overload.md` describes what a client observes.
 //!
@@ -22,8 +22,7 @@
 //!   scans, writes, medium reads, and large reads have separate queues. The expected wait is the
 //!   longer one of two estimates:
 //!   - The length of the queue, divided by the rate at which a long queue was served recently
-//!     (Little's law). Without this estimate, the 99th percentile of admitted requests doubles
-//!     under ten times the capacity (`scripts/bench/overload.sh`).
+//!     (Little's law). This estimate keeps the tail latency low under heavy overload.
 //!   - The shortest recent response time, as in CoDel (Nichols and Jacobson, 2012). In a burst some
 //!     requests wait, and under overload all of them do. A request whose deadline passed counts as
 //!     a wait, too.
@@ -79,7 +78,8 @@ const STANDING_QUEUE_REQUESTS: usize = 1_024;
 /// imports a file on a slow disk does not block others.
 const STANDING_QUEUE_WRITES: usize = 2 * MAX_CONNECTION_IN_FLIGHT;
 
-/// Passed deadlines are noticed this late at most, so that looking for them costs nothing.
+/// The shortest time between two scans for passed deadlines. A request may expire this much too
+/// late, but the scans cost little.
 const EXPIRY_SCAN_NS: u64 = 5_000_000;
 
 /// The number of queues; see [`queue_of`].
@@ -98,15 +98,15 @@ pub(crate) struct Ticket {
     pub opcode: Opcode,
     /// The memory that it holds.
     bytes: usize,
-    /// Of a read that has had to wait.
+    /// The size of a read that has had to wait.
     size: Option<ReadSize>,
     pub deadline: Nanos,
     pub admitted_at: Nanos,
     /// Where its time went so far.
     pub path: Breakdown,
-    /// Of a write: its number of range deletes.
+    /// The number of range deletes in a write.
     range_deletes: usize,
-    /// Of a transaction with changes: what it does, without values.
+    /// A transaction with changes, without its values.
     pub txn: Option<Arc<Txn>>,
 }
 
@@ -147,24 +147,27 @@ impl Ticket {
     }
 }
 
-/// What a request that gets `BUSY` would have waited for. The message of the answer begins with its
-/// name.
+/// The reason for a `BUSY` reply: what the request would have waited for. The message of the reply
+/// begins with the name of the reason.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BusyReason {
-    /// The queue has its most requests or bytes.
+    /// The queue has reached its limit on requests or bytes.
     Queue,
     /// Too many bytes of writes wait for their commit.
     Commit,
-    /// Writes are slowed down by flush and compaction, and it would wait for too long.
+    /// Flush and compaction slow down writes, and this one would wait too long.
     Pace,
     /// Writes are stopped by flush or compaction.
     Stall,
-    /// Something that there is one of at a time: a checkpoint, a check of all files, a change of
-    /// members; or a member that has to be heard first; or one more session of who has begun very
-    /// many; or a snapshot that a stale read names and that is not applied here yet.
+    /// The request must wait for one of these:
+    ///
+    /// - another checkpoint, check of all files, or change of members;
+    /// - a member that this node has not heard from yet;
+    /// - the limit on new sessions;
+    /// - the sequence number that a stale read names, which is not applied here yet.
     Turn,
-    /// Clients have yet to take the replies before it, and what a read has found has no room beside
-    /// them.
+    /// Clients have not read their earlier replies yet, so there is no room for the result of a
+    /// read.
     Output,
 }
 
@@ -229,7 +232,7 @@ pub struct RequestCounters {
     pub abandoned: u64,
 }
 
-/// What waits now, for STATUS.
+/// The present state of the queue, for STATUS.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize)]
 pub struct QueueStatus {
     /// Requests admitted and not finished.
@@ -240,13 +243,13 @@ pub struct QueueStatus {
     pub max_requests: u64,
     /// Limit on bytes.
     pub max_bytes: u64,
-    /// Requests finished a second, lately.
+    /// Requests that were finished per second, recently.
     pub served_per_s: u64,
     /// What BUSY would advise now, in ms.
     pub retry_after_ms: u32,
 }
 
-/// What an admin command counts as in the queue.
+/// The bytes that an admin command counts as in the queue.
 const COMMAND_BYTES: usize = 256;
 
 /// A request that arrives.
@@ -273,7 +276,7 @@ impl Arrival {
         }
     }
 
-    /// Where its time went until now, when it is looked at.
+    /// The request's time from its arrival until `now`, by stage.
     fn path(&self, now: Nanos) -> Breakdown {
         let mut path = Breakdown::begun(self.received_at, self.bytes);
         path.until(Stage::Parse, now);
@@ -343,7 +346,7 @@ impl Admission {
         }
     }
 
-    /// Lets a request in, or says why not.
+    /// Admits a request, or returns its refusal.
     pub fn admit(&mut self, now: Nanos, arrival: &Arrival) -> Result<Ticket, Response> {
         self.admit_decoded(now, arrival, arrival.bytes, None)
     }
@@ -488,8 +491,8 @@ impl Admission {
         let share = if is_privileged(opcode) { 2 } else { 1 };
         let max_bytes = self.part_of(self.max_bytes, user);
         let reserved = if bytes > SHORT_REQUEST_BYTES { max_bytes / SHORT_FRACTION } else { 0 };
-        // A request larger than the whole limit is let in when it is alone: it is bounded by the
-        // frame.
+        // A request that exceeds the whole limit is admitted if it is alone. The size of a frame
+        // bounds it.
         if self.requests / share >= self.part_of(self.max_requests, user)
             || ((self.bytes + bytes) / share > max_bytes - reserved && self.requests > 0)
         {
@@ -511,7 +514,7 @@ impl Admission {
             let wait_ms = wait_ns / 1_000_000;
             let message =
                 format!("{queued} requests are queued, and the expected wait is {wait_ms} ms");
-            // The rate of all says little of a queue that is slower than the others.
+            // The overall rate says little about a queue that is slower than the others.
             let half_ms = (queued_ns / 2_000_000).min(RETRY_AFTER_MS_MAX) as u32;
             return Err(self.busy(refused, BusyReason::Queue, half_ms, message));
         }
@@ -528,7 +531,7 @@ impl Admission {
         self.shares.part_of(limit, user)
     }
 
-    /// Admits a write that holds so many range deletes.
+    /// Admits a write with this number of range deletes.
     pub fn admit_write(
         &mut self,
         now: Nanos,
@@ -540,8 +543,8 @@ impl Admission {
         Ok(Ticket { range_deletes, ..ticket })
     }
 
-    /// The `BUSY` answer. When to come back follows from the measured service rate, and is
-    /// `retry_after_ms_min` at least.
+    /// The `BUSY` reply. Its time to retry follows from the measured service rate, and is at least
+    /// `retry_after_ms_min`.
     pub fn busy(
         &mut self,
         effect: proto::Effect,
@@ -609,8 +612,8 @@ impl Admission {
         }
     }
 
-    /// The same for a request that cost next to nothing, because its client no longer waited for
-    /// it. Many of them do not show how fast others are served.
+    /// Like [`Admission::finish`], for a request that cost almost nothing because its client no
+    /// longer waited. It does not count towards the service rate.
     pub fn forget(&mut self, ticket: &Ticket) {
         if ticket.opcode == Opcode::Watch {
             return self.watches.remove(Holder::of(ticket.user, ticket.origin.conn), ticket.bytes);
@@ -718,7 +721,8 @@ impl Admission {
     }
 }
 
-/// An operator may need the queue to become shorter, and a lease ends if its renewal is refused.
+/// Whether a request may exceed the limits. An operator may have to relieve the overload, and a
+/// lease expires if its renewal is refused.
 const fn is_privileged(opcode: Opcode) -> bool {
     matches!(opcode, Opcode::Admin | Opcode::LeaseRenew)
 }
@@ -879,8 +883,7 @@ mod tests {
         // 1,900 more: a second is enough for the rest.
         tickets[100..2_100].iter().for_each(|ticket| admission.finish(ticket));
         admission.admit(at(201), &get(5_003)).expect("they will be served in time");
-        // In the next window the queue does not stand any more, so what was served says nothing of
-        // what could be.
+        // In the next window the queue is short, so the served requests do not show the capacity.
         admission.turn(at(300));
         admission.admit(at(300), &get(5_004)).unwrap();
     }
@@ -913,19 +916,19 @@ mod tests {
         admission.admit(at(2_900), &get(7_003, 2_900, 1_700)).unwrap();
         let operator = Arrival { opcode: Opcode::Admin, ..get(7_008, 2_900, 700) };
         admission.admit(at(2_900), &operator).expect("an operator is let in");
-        // What came too late waited, too.
+        // Requests that expired count as waits, too.
         let late = tickets[2].expired(at(3_000), proto::Effect::NotApplied);
         admission.reply(at(3_000), &tickets[2], late, &mut out);
         admission.turn(at(3_000));
         let refused = admission.admit(at(3_000), &get(7_004, 3_000, 9_000)).unwrap_err();
         assert_eq!(code(refused).0, ErrorCode::Busy, "longer than anybody should wait");
-        // Nobody is let in, so nothing is measured: that does not last.
+        // Nothing is admitted, so nothing is measured, and the old measurement fades.
         let mut forgets = admission.waits;
         (0..3).for_each(|_| forgets[0].turn(at(3_000), WINDOW_NS));
         assert!(forgets[0].quickest_ns < 500 * MS, "{forgets:?}");
         let write = Arrival { opcode: Opcode::Put, ..get(7_005, 3_000, 9_000) };
         admission.admit(at(3_000), &write).expect("writes wait for something else");
-        // What was slow has gone: nothing is refused, whatever was measured.
+        // The slow requests have left, so nothing is refused, whatever was measured.
         for ticket in &tickets {
             admission.finish(ticket);
         }
@@ -978,8 +981,8 @@ mod tests {
     #[test]
     fn what_was_slow_is_forgotten_while_nothing_happens() {
         let get = |id| Arrival { opcode: Opcode::Get, deadline: at(60_000), ..arrival(1, id) };
-        // It ends the window in which it is answered, or the loop falls asleep in the middle of
-        // that.
+        // The request ends the window in which it is answered, or the loop sleeps in the middle of
+        // that window.
         for window_begins in [0, 7_950] {
             let mut admission = Admission::new(100_000, 1 << 30);
             let slow = admission.admit(at(0), &get(0)).unwrap();
@@ -999,7 +1002,7 @@ mod tests {
         Arrival { deadline: at(60_000), ..arrival(1, id) }
     }
 
-    /// So many are queued when a window begins, at 100 ms.
+    /// This many requests are queued when a window begins, at 100 ms.
     fn with_4000_puts() -> (Admission, Vec<Ticket>) {
         let mut admission = Admission::new(100_000, 1 << 30);
         let admit = |id| admission.admit(at(100), &patient_put(id)).unwrap();
@@ -1013,7 +1016,7 @@ mod tests {
     #[test]
     fn one_slow_sync_is_not_taken_for_the_rate_of_the_disk() {
         let (mut admission, puts) = with_4000_puts();
-        // Two groups, so that not their number tells.
+        // Two groups, so that the number of groups does not decide the result.
         puts[..750].iter().for_each(|put| admission.finish(put));
         admission.turn(at(150));
         puts[750..1_500].iter().for_each(|put| admission.finish(put));

@@ -1,15 +1,17 @@
-//! Requests whose keys belong to another region.
+//! Refuses or redirects the requests whose keys belong to another region.
 //!
 //! A request is checked when it arrives, which saves a commit. A write is checked again when it is
 //! applied, and a read when it is executed, because a split may come in between. A range only
 //! shrinks, so a refusal is right even on a node that lags.
 //!
-//! | the connection | the request | the reply |
-//! |---|---|---|
-//! | has sent REGIONS | any | `MOVED`, with the owner's record |
-//! | has not | a get, scan, or write without a snapshot | `NOT_LEADER`, with the owner's address. Every client follows it |
-//! | has not | a transaction, watch, or lease at a region other than 1 | `NOT_LEADER`, with an address of region 1 |
-//! | has not | any other, or if the owner's address is unknown | `MOVED` |
+//! A connection that has sent REGIONS always gets `MOVED`, with the owner's record. For other
+//! connections, the reply depends on the request:
+//!
+//! - A get, scan, or write without a read snapshot gets `NOT_LEADER`, with the owner's address.
+//!   Every client follows it.
+//! - A transaction, watch, or lease request at a region other than 1 gets `NOT_LEADER`, with an
+//!   address of region 1.
+//! - Any other request gets `MOVED`. So does every request if the owner's address is unknown.
 //!
 //! Sequence numbers and leases belong to one region. A client that does not know regions must not
 //! carry them to another one.
@@ -33,7 +35,8 @@ use std::collections::BTreeSet;
 /// The connections that have sent REGIONS.
 pub(crate) type Routers = BTreeSet<u64>;
 
-/// The log does not have the reads of a transaction, so apply has not checked them.
+/// Checks the reads of an applied transaction. They are not in the log, so apply has not checked
+/// them.
 pub(crate) fn check_applied_txn(
     replica: &Replica<impl LogStore, impl MachineState>,
     ticket: &Ticket,
@@ -211,8 +214,8 @@ fn moved(
     })
 }
 
-/// A write is left to apply if its session decides it, as for a retry of a write from before the
-/// split.
+/// Checks the keys of a write. If its session already decides the outcome, as for a retry from
+/// before the split, the write is left to the apply step.
 fn check_write(rows: &Replicated, range: &KeyRange, batch: &BatchRef<'_>) -> Result<(), Misplaced> {
     match range.check_batch(batch) {
         Err(_) if !rows.takes(LogIndex::ZERO, batch) => Ok(()),

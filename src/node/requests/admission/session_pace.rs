@@ -3,59 +3,59 @@
 //! user's other clients. Other users are protected by their
 //! [shares](crate::replica::rows::session_shares).
 //!
-//! A bucket for each user, kept as the time at which it is full again: no user waits because of
-//! another one. All clients without a login share one bucket, and a connection may take as much of
-//! it as it leaves. (Each further connection takes a part of what is left. So the share protects
-//! against careless clients, not against one that connects again and again.)
+//! Each user has a token bucket, stored as the time at which it is full again. So no user waits
+//! because of another one. All clients without a login share one bucket, and a connection may take
+//! as much of it as it leaves. Each further connection takes a part of the rest. So this share
+//! protects against careless clients, but not against one that reconnects again and again.
 //!
-//! Looked at when REGISTER is admitted; what is in the log is applied everywhere, and no clock is
-//! asked.
+//! The limit is checked when REGISTER is admitted. Every node applies what is in the log, without
+//! reading a clock.
 
 use beachdb_base::Nanos;
 use beachdb_base::limits::{MAX_NEW_SESSIONS, NEW_SESSION_NS};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Who begins a session.
+/// The client that begins a session.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Beginner<'a> {
+pub(crate) enum Registrant<'a> {
     /// A user, by name.
     User(&'a str),
     /// The client of this connection, without a login.
     Connection(u64),
 }
 
-/// See the module.
+/// The token buckets that limit the rate of new sessions.
 #[derive(Debug, Default)]
 pub(crate) struct SessionPace {
-    /// By user, of those whose bucket is not full.
+    /// When each user's bucket is full again. Users with a full bucket may be absent.
     full_at: BTreeMap<String, Nanos>,
-    /// What is gone of the bucket of those who have not logged in: when it is back, the first one
-    /// first, and which connection took it.
+    /// The tokens that clients without a login have taken from their bucket: when each one returns,
+    /// and which connection took it. The earliest comes first.
     taken: VecDeque<(Nanos, u64)>,
 }
 
 impl SessionPace {
-    /// Whether a session may be begun now. `Err`: in so many nanoseconds.
-    pub fn check(&self, now: Nanos, who: Beginner<'_>) -> Result<(), u64> {
+    /// Whether a session may begin now. An error holds the nanoseconds to wait.
+    pub fn check(&self, now: Nanos, who: Registrant<'_>) -> Result<(), u64> {
         let wait_ns = match who {
-            Beginner::User(user) => {
+            Registrant::User(user) => {
                 let full_after = self.full_after(now, user).since(now);
                 full_after.saturating_sub(MAX_NEW_SESSIONS * NEW_SESSION_NS)
             }
-            Beginner::Connection(conn) => self.wait_of(now, conn),
+            Registrant::Connection(conn) => self.wait_of(now, conn),
         };
         if wait_ns == 0 { Ok(()) } else { Err(wait_ns) }
     }
 
-    /// He begins one.
-    pub fn begin(&mut self, now: Nanos, who: Beginner<'_>) {
+    /// Takes the token for a new session.
+    pub fn begin(&mut self, now: Nanos, who: Registrant<'_>) {
         match who {
-            Beginner::User(user) => {
+            Registrant::User(user) => {
                 let full_at = self.full_after(now, user);
                 self.full_at.retain(|_, at| *at > now);
                 self.full_at.insert(user.to_owned(), full_at);
             }
-            Beginner::Connection(conn) => {
+            Registrant::Connection(conn) => {
                 while self.taken.pop_front_if(|(back_at, _)| *back_at <= now).is_some() {}
                 let last = self.taken.back().map_or(now, |(back_at, _)| *back_at);
                 self.taken.push_back((last.plus(NEW_SESSION_NS), conn));
@@ -66,7 +66,8 @@ impl SessionPace {
     /// How long a connection waits until it has taken less than is left.
     fn wait_of(&self, now: Nanos, conn: u64) -> u64 {
         let taken = || self.taken.iter().filter(|(back_at, _)| *back_at > now);
-        // Its own count twice: for what is gone, and for what it leaves.
+        // The connection's own tokens count twice: once as taken, and once for those that it must
+        // leave.
         let weight = |by: u64| 1 + u64::from(by == conn);
         let mut sum: u64 = taken().map(|(_, by)| weight(*by)).sum();
         let mut wait_ns = 0;
@@ -92,8 +93,8 @@ mod tests {
     const START: Nanos = Nanos(7_000_000_000);
     const SECOND: u64 = 1_000_000_000;
 
-    /// How many sessions he can begin at this time.
-    fn begun(pace: &mut SessionPace, at: Nanos, who: Beginner<'_>) -> usize {
+    /// How many sessions the client can begin at this time.
+    fn begun(pace: &mut SessionPace, at: Nanos, who: Registrant<'_>) -> usize {
         (0..5_000).take_while(|_| pace.check(at, who).map(|()| pace.begin(at, who)).is_ok()).count()
     }
 
@@ -101,8 +102,8 @@ mod tests {
     #[test]
     fn a_user_begins_many_sessions_at_once_and_then_a_few_a_second() {
         let mut pace = SessionPace::default();
-        let bob = Beginner::User("bob");
-        let eve = Beginner::User("eve");
+        let bob = Registrant::User("bob");
+        let eve = Registrant::User("eve");
         assert_eq!(begun(&mut pace, START, bob), 1_024);
         assert_eq!(begun(&mut pace, START, eve), 1_024, "others are not kept waiting");
         assert_eq!(begun(&mut pace, START.plus(SECOND), bob), 16);
@@ -118,11 +119,11 @@ mod tests {
     #[test]
     fn a_connection_without_a_user_takes_as_many_sessions_as_it_leaves_to_others() {
         let mut pace = SessionPace::default();
-        let [one, two, three] = [1, 2, 3].map(Beginner::Connection);
+        let [one, two, three] = [1, 2, 3].map(Registrant::Connection);
         assert_eq!(begun(&mut pace, START, one), 512);
         assert_eq!(pace.check(START, one), Err(NEW_SESSION_NS));
         assert_eq!(begun(&mut pace, START, two), 256);
-        // However long the two go on, there is something left.
+        // Some tokens remain, however long the two connections continue.
         for second in 1..600 {
             begun(&mut pace, START.plus(second * SECOND), one);
             begun(&mut pace, START.plus(second * SECOND), two);

@@ -1,4 +1,5 @@
-//! [`Shares`]: how much of the queue each user holds, so that the requests of one user cannot keep the others out.
+//! [`Shares`]: how much of the queue each user holds, so that the requests of one user cannot keep
+//! the others out.
 
 use super::QUEUES;
 use crate::requests::admission::fair_queue::UserId;
@@ -9,25 +10,25 @@ use std::collections::BTreeMap;
 const HEAVY_FRACTION: usize = 16;
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Held {
+struct Usage {
     /// By the kind of request.
     queued: [usize; QUEUES],
     bytes: usize,
 }
 
-impl Held {
+impl Usage {
     fn requests(&self) -> usize {
         self.queued.iter().sum()
     }
 }
 
-/// See the module.
+/// The requests and bytes that each user has in the queue.
 #[derive(Debug)]
 pub(super) struct Shares {
     /// Users who are logged in and have requests in the queue.
-    by_user: BTreeMap<UserId, Held>,
+    by_user: BTreeMap<UserId, Usage>,
     /// Clients without a login.
-    anonymous: Held,
+    anonymous: Usage,
     heavy_above_requests: usize,
     heavy_above_bytes: usize,
 }
@@ -37,7 +38,7 @@ impl Shares {
     pub const fn new(requests: usize, bytes: usize) -> Self {
         Self {
             by_user: BTreeMap::new(),
-            anonymous: Held { queued: [0; QUEUES], bytes: 0 },
+            anonymous: Usage { queued: [0; QUEUES], bytes: 0 },
             heavy_above_requests: requests / HEAVY_FRACTION,
             heavy_above_bytes: bytes / HEAVY_FRACTION,
         }
@@ -47,7 +48,7 @@ impl Shares {
         self.heavy_above_bytes = bytes / HEAVY_FRACTION;
     }
 
-    fn held(&mut self, user: UserId) -> &mut Held {
+    fn usage(&mut self, user: UserId) -> &mut Usage {
         if user == UserId::default() {
             &mut self.anonymous
         } else {
@@ -56,16 +57,16 @@ impl Shares {
     }
 
     pub fn add(&mut self, user: UserId, queue: usize, bytes: usize) {
-        let held = self.held(user);
-        held.queued[queue] += 1;
-        held.bytes += bytes;
+        let usage = self.usage(user);
+        usage.queued[queue] += 1;
+        usage.bytes += bytes;
     }
 
     pub fn remove(&mut self, user: UserId, queue: usize, bytes: usize) {
-        let held = self.held(user);
-        held.queued[queue] -= 1;
-        held.bytes -= bytes;
-        if held.requests() == 0 {
+        let usage = self.usage(user);
+        usage.queued[queue] -= 1;
+        usage.bytes -= bytes;
+        if usage.requests() == 0 {
             self.by_user.remove(&user);
         }
     }
@@ -73,8 +74,8 @@ impl Shares {
     /// How much of a limit this user may fill. Without logins there is no other user for whom to
     /// keep a reserve.
     pub fn part_of(&self, limit: usize, user: UserId) -> usize {
-        let is_heavy = |held: &Held| {
-            held.requests() > self.heavy_above_requests || held.bytes > self.heavy_above_bytes
+        let is_heavy = |usage: &Usage| {
+            usage.requests() > self.heavy_above_requests || usage.bytes > self.heavy_above_bytes
         };
         match self.by_user.get(&user).is_some_and(is_heavy) {
             true => limit - limit / RESERVED_FRACTION,
@@ -89,7 +90,7 @@ impl Shares {
         let own =
             if user == UserId::default() { Some(&self.anonymous) } else { self.by_user.get(&user) };
         let users = self.by_user.len() + usize::from(self.anonymous.requests() > 0);
-        2 * own.map_or(0, |held| held.queued[queue]) * users < total
+        2 * own.map_or(0, |usage| usage.queued[queue]) * users < total
     }
 }
 

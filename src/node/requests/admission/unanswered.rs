@@ -13,7 +13,7 @@ const SPARE_REQUESTS: usize = 256;
 /// The ids of one connection's requests in ascending order, each with the number of its ticket.
 type Queue = VecDeque<(u64, u64)>;
 
-/// See the module.
+/// The ids of the unanswered requests, by connection.
 #[derive(Debug, Default)]
 pub(super) struct Unanswered {
     /// No queue here is empty.

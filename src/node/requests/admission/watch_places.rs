@@ -32,7 +32,7 @@ pub(super) struct Places {
     pub bytes: usize,
 }
 
-/// See the module.
+/// The unanswered watches and their memory, in total and by holder.
 #[derive(Debug, Default)]
 pub(super) struct WatchPlaces {
     total: Places,

@@ -1,7 +1,7 @@
 //! [`Listings`]: the long reads of leases: a lease with its keys, and a page of all leases.
 //!
-//! The keys of a lease are on the disk, and may have
-//! [`MAX_LEASE_KEY_BYTES`](beachdb_base::limits::MAX_LEASE_KEY_BYTES). A page may look at all
+//! The keys of a lease are on the disk, and may have up to
+//! [`MAX_LEASE_KEY_BYTES`](beachdb_base::limits::MAX_LEASE_KEY_BYTES). A page may examine all
 //! leases. So one such read runs at a time. It pins the state at which it begins, and the others
 //! wait without holding anything.
 
@@ -26,16 +26,16 @@ use beachdb_raft::LogStore;
 #[derive(Debug, Default)]
 pub(crate) struct Listings {
     waiting: FairQueue<(Ticket, LeaseQuery)>,
-    /// It waits for its job.
+    /// The read that waits for its job.
     running: Option<Listing>,
 }
 
 #[derive(Debug)]
 struct Listing {
     ticket: Ticket,
-    /// Without keys so far. Its sequence number is pinned.
+    /// The reply, still without keys. Its sequence number is pinned.
     reply: LeaseReply,
-    /// The lease whose keys are wanted.
+    /// The lease whose keys are requested.
     keys_of: Option<LeaseId>,
     facts: TxnFacts,
 }

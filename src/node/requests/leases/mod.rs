@@ -1,9 +1,9 @@
-//! The requests about leases.
+//! Admits the requests about leases, and checks their owners.
 //!
 //! ```text
 //!  LEASE_GRANT, LEASE_REVOKE ──▶ a write like any other
-//!  LEASE_RENEW ────────────────▶ a round ─▶ the leader's next entry ─▶ reply                  [`renewals`]
-//!  LEASE_GET, LEASE_LIST ──────▶ a read like any other; long ones take turns                  [`listings`]
+//!  LEASE_RENEW ────────────────▶ a round ─▶ the leader's next entry ─▶ reply   (renewals)
+//!  LEASE_GET, LEASE_LIST ──────▶ a read like any other; long ones take turns   (listings)
 //! ```
 //!
 //! A lease belongs to the user who was granted it. Only this user and admins may attach keys to it,

@@ -1,14 +1,14 @@
 //! [`Rounds`]: the renewals of this node's clients, from admission to the reply.
 //!
 //! ```text
-//!  LEASE_RENEW ─▶ next ─▶ the round, with a number ─▶ the leader's next entry ─▶ applied here ─▶ replies
-//!                                 ▲                        │
+//!  LEASE_RENEW ─▶ next ─▶ a numbered round ─▶ the leader's next entry ─▶ applied here ─▶ replies
+//!                                 ▲                      │
 //!                                 └─ again after a while, or to a new leader
 //! ```
 //!
-//! One round is in flight at a time, and what arrives meanwhile is the next one. A round may be in
-//! several entries, because a renewal only prolongs a lease. So a change of leaders is not visible
-//! to a client.
+//! One round is in flight at a time, and the requests that arrive meanwhile form the next one. A
+//! round may be in several entries, because a renewal only prolongs a lease. So a client does not
+//! notice a change of leaders.
 //!
 //! Invariants:
 //! - A renewal is acknowledged only after an entry with its round is applied. A leader that fails
@@ -57,9 +57,9 @@ struct Round {
     /// The number of the round, and all leases of its requests.
     renewals: Renewals,
     requests: Vec<Renewal>,
-    /// It is passed on again at this time, or when another term than this one has a leader.
+    /// The round is sent again at this time, or when a different term has a leader.
     repeat: (Nanos, Term),
-    /// When it was first passed on in that term.
+    /// When the round was first sent in that term.
     passed_at: Nanos,
 }
 
@@ -196,7 +196,8 @@ impl Rounds {
         }
     }
 
-    /// Sends the round to the leader, which passes it to [`Replica::take_renewals`](crate::replica::Replica::take_renewals).
+    /// Sends the round to the leader, which passes it to
+    /// [`Replica::take_renewals`](crate::replica::Replica::take_renewals).
     fn send_round(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
         let round = self.round.as_ref().expect("it has begun");
         let patience_ns = LEADERLESS_TIMEOUTS * cx.replica.config().raft.election_timeout_ns;
@@ -205,12 +206,12 @@ impl Rounds {
         }
         // This node may have applied grants, or changes of users, since it admitted the requests.
         let mut ids = Vec::new();
-        for Renewal { ticket, ids: wanted } in &round.requests {
+        for Renewal { ticket, ids: requested } in &round.requests {
             let user = cx.lease_user(ticket.origin.conn);
             let leases = cx.replica.rows().leases();
             let is_open =
                 |id: &&LeaseId| leases.get(**id).is_none_or(|lease| lease.is_open_to(user));
-            ids.extend(wanted.iter().filter(|id| **id != LeaseId::ZERO).filter(is_open));
+            ids.extend(requested.iter().filter(|id| **id != LeaseId::ZERO).filter(is_open));
         }
         ids.sort_unstable();
         ids.dedup();

@@ -54,17 +54,17 @@ impl Parked {
     }
 }
 
-/// Finds something on the disk, and returns it with the bytes of its values.
+/// A read of the disk. It returns its result and the bytes of the values in it.
 pub(super) type ReadJob = Box<dyn FnOnce() -> (JobOutput, usize) + Send>;
 
-/// What comes back from the disk lane.
+/// The output of a job in the read lane.
 enum ReadOutput {
     Read(JobOutput, usize),
-    /// Other jobs had found too much.
+    /// The job was skipped, because earlier results had reached the limit.
     Unread(ReadJob),
 }
 
-/// What a job finds on the disk.
+/// A result of a disk read.
 pub(super) trait Weighed: Send + 'static {
     /// Bytes of the values in it.
     fn weight(&self) -> usize;
@@ -91,7 +91,7 @@ impl Weighed for Slice {
 /// The reads that wait for the disk.
 pub(super) struct DiskReads {
     submitted: BTreeMap<JobId, Parked>,
-    /// Those that wait for a place in the window.
+    /// The reads that wait for a place in the window.
     queued: FairQueue<(Parked, ReadJob)>,
     window: usize,
     /// Bytes that jobs have found since the start, and those of them that the loop has taken.
@@ -123,7 +123,7 @@ impl DiskReads {
             .map(Parked::ticket)
     }
 
-    /// The read waits for what `job` finds.
+    /// Parks a read until `job` has returned its result.
     pub fn park<L, S, T: Weighed>(
         &mut self,
         replica: &mut Replica<L, S>,

@@ -1,21 +1,22 @@
-//! The path of a read: turn → read index → applied that far → memory, or a job on the disk lane →
-//! reply.
+//! [`Reads`]: the path of a read. It is turn → read index → applied that far → memory, or a job on
+//! the disk lane → reply.
 //!
-//! It is the same on every role: a follower's read index is the leader's word, which raft asks for.
-//! When the leader does not answer within an election timeout, or stops leading, the round's reads
-//! wait for the next leader ([`next_leader`]).
+//! The path is the same in every role, but a follower's Raft asks the leader for the read index. If
+//! the leader does not answer within an election timeout, or stops leading, the round's reads wait
+//! for the [next leader](next_leader).
 //!
-//! One round of read index is in flight at a time; what arrives meanwhile is the next round. Then
-//! [`scans`] go on in slices. A read of several keys that waits for the disk keeps the values that
-//! memory had: while such reads hold [`RequestMemory::multi_get_bytes`](beachdb_base::limits::RequestMemory::multi_get_bytes), no other one begins.
+//! One round of read index is in flight at a time, and the reads that arrive meanwhile form the
+//! next round. [`scans`] then proceed in slices. A read of several keys that waits for the disk
+//! keeps the values that it found in memory. No further one begins while such reads hold
+//! [`multi_get_bytes`](beachdb_base::limits::RequestMemory::multi_get_bytes).
 //!
 //! A turn answers about [`READ_TURN_BYTES`]. Reads that have to wait for a later turn, for memory,
 //! or for the [`disk`] are in [`FairQueue`]s, so large reads delay neither another user's reads nor
 //! [small](size) reads.
 //!
-//! A stale read takes the same path without the first two steps: it sees what is applied, and its
-//! answer says how old that is ([`freshness`](crate::requests::freshness)). After a restart it is
-//! refused until that is as much as the node knows to be committed.
+//! A stale read skips the read index and the wait for it. It sees the applied state, and its reply
+//! reports the [age](crate::requests::freshness) of that state. After a restart, it is refused
+//! until the node has applied everything that it knows to be committed.
 
 use self::disk::{DiskReads, Parked};
 use crate::Action;
@@ -54,15 +55,15 @@ mod scans;
 pub mod size;
 pub mod wire_snapshots;
 
-/// What a key of a MULTI_GET counts beside its value: a turn looks for as many keys as its scans
-/// look at, and a read that waits for the disk takes memory, too.
+/// The bytes that a key of a MULTI_GET counts as, in addition to its value. So a turn looks up as
+/// many keys as its scans examine. A read that waits for the disk also takes memory.
 const KEY_BYTES: usize = READ_TURN_BYTES / SCAN_TURN_STEPS;
 
 /// Scans, reads of several keys, and disk reads always pass through a queue. They are classified
 /// only if it has at least this many.
 const LONG_QUEUE: usize = 32;
 
-/// What a read wants.
+/// The operation of a read.
 #[derive(Debug)]
 pub(crate) enum ReadWork {
     Get {
@@ -74,7 +75,7 @@ pub(crate) enum ReadWork {
         snapshot: SequenceNumber,
     },
     Scan(Box<ScanPlan>),
-    /// It changes nothing.
+    /// A transaction without changes.
     Txn(Arc<Txn>),
     Leases(LeaseQuery),
 }
@@ -107,7 +108,7 @@ impl ReadWork {
 #[derive(Debug)]
 struct Round {
     id: ReadId,
-    /// Who led when it began, as far as that was known.
+    /// The leader when the round began, if one was known.
     leader: Option<ReplicaId>,
     begun_at: Nanos,
     answered_at: Nanos,
@@ -123,7 +124,7 @@ enum Answer {
 }
 
 impl Round {
-    /// Says where the time of one of its reads went up to now.
+    /// Attributes the time of one of the round's reads to stages, up to `now`.
     fn account(&self, now: Nanos, path: &mut Breakdown) {
         path.until(Stage::Queue, self.begun_at);
         if matches!(self.answer, Answer::Waiting) {
@@ -140,14 +141,14 @@ pub(super) struct Others<'a> {
     pub listings: &'a mut Listings,
 }
 
-/// Reads admitted and not yet answered, and the snapshots held for the next pages.
+/// The reads that are admitted and not answered, and the snapshots pinned for the next pages.
 #[derive(Default)]
 pub(crate) struct Reads {
-    /// Since the last round began.
+    /// The reads that have arrived since the last round began.
     turn: Vec<(Ticket, ReadWork)>,
     /// The stale reads of this turn.
     stale: Vec<(Ticket, ReadWork)>,
-    /// Those that wait only for a turn with bytes left, each with whether it is stale.
+    /// The reads that wait only for a turn with bytes left, each with whether it is stale.
     backlog: FairQueue<(Ticket, ReadWork, bool)>,
     /// Bytes of the values in the replies of this turn.
     turn_bytes: usize,
@@ -155,11 +156,11 @@ pub(crate) struct Reads {
     rounds: u64,
     /// The reads of `turn` had a leader that did not answer.
     next_leader: NextLeader,
-    /// For several keys, and not begun.
+    /// The reads of several keys that have not begun.
     multi_gets: FairQueue<(Ticket, ReadWork, Option<StaleView>)>,
-    /// Bytes that those of this turn have looked at.
-    looked_bytes: usize,
-    /// Bytes that those hold that wait for the disk.
+    /// The bytes that the reads of several keys have examined in this turn.
+    examined_bytes: usize,
+    /// The bytes held by the reads of several keys that wait for the disk.
     held_bytes: usize,
     scans: Scans,
     disk: DiskReads,
@@ -184,7 +185,7 @@ impl Reads {
         }
     }
 
-    /// Those that wait for the disk.
+    /// The number of reads that wait for the disk.
     pub fn parked(&self) -> usize {
         self.disk.len()
     }
@@ -258,8 +259,8 @@ impl Reads {
         self.scans.run(cx, &mut self.disk);
     }
 
-    /// The data directory is in doubt. After the handover, this node hears no leader any more, so it
-    /// refuses the reads that need one.
+    /// The data directory is in doubt. After the handover, this node hears no leader any more, so
+    /// it refuses the reads that need one.
     pub fn answer_in_doubt(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
         if !cx.replica.space().data_dir().has_left_cluster() || cx.replica.confirms_reads_alone() {
             return;
@@ -285,7 +286,7 @@ impl Reads {
         Ok(())
     }
 
-    /// Serves the reads that wait for nothing.
+    /// Serves the stale reads, which need no read index.
     fn serve_stale(
         &mut self,
         cx: &mut Context<impl LogStore, impl Reader>,
@@ -319,8 +320,8 @@ impl Reads {
     }
 
     /// Serves deferred reads while the turn has bytes left. So a thousand pipelined gets of large
-    /// values take many turns, between which the replies leave, slow readers are closed, and other
-    /// nodes are heard.
+    /// values take many turns. Between them, the driver sends replies, closes slow readers, and
+    /// receives messages from other nodes.
     fn serve_backlog(
         &mut self,
         cx: &mut Context<impl LogStore, impl Reader>,
@@ -367,21 +368,21 @@ impl Reads {
         bytes
     }
 
-    /// Serves reads of several keys: as far as the turn's share of bytes goes, and while those that
-    /// wait for the disk leave room.
+    /// Serves reads of several keys, until the turn has no bytes left or the parked ones hold too
+    /// much memory.
     fn run_multi_gets(
         &mut self,
         cx: &mut Context<impl LogStore, impl Reader>,
         others: &mut Others<'_>,
     ) {
-        self.looked_bytes = 0;
-        while self.looked_bytes < READ_TURN_BYTES && self.may_hold_more(cx.replica.config()) {
+        self.examined_bytes = 0;
+        while self.examined_bytes < READ_TURN_BYTES && self.may_hold_more(cx.replica.config()) {
             let Some((ticket, work, stale)) = self.multi_gets.pop() else { return };
             if cx.admission.is_open(&ticket) {
                 let requester = ticket.requester();
-                let before = self.looked_bytes;
+                let before = self.examined_bytes;
                 self.serve_now(cx, others, ticket, work, stale);
-                self.multi_gets.charge(requester, self.looked_bytes - before);
+                self.multi_gets.charge(requester, self.examined_bytes - before);
             } else {
                 cx.admission.finish(&ticket);
             }
@@ -460,8 +461,8 @@ impl Reads {
         }
     }
 
-    /// Submits the reads that wait for the disk. At the end of the turn, so that those which
-    /// returned unread are among them. A get whose client no longer waits is dropped.
+    /// Submits the reads that wait for the disk. It runs at the end of the turn, so that the
+    /// skipped reads are among them. A get whose client no longer waits is dropped.
     pub fn submit_queued(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
         while let Some((parked, job)) = self.disk.next_queued() {
             match parked {
@@ -472,9 +473,9 @@ impl Reads {
                     self.held_bytes -= bytes;
                     cx.admission.forget(&ticket);
                 }
-                // The job of a scan may be the last to hold a memtable, which takes milliseconds to
-                // free: not on the loop.
-                wanted => self.disk.submit(&mut cx.replica, wanted, job),
+                // The job of a scan is not dropped here. It may hold the last reference to a
+                // memtable, which would block the loop for milliseconds.
+                parked => self.disk.submit(&mut cx.replica, parked, job),
             }
         }
     }
@@ -507,7 +508,7 @@ impl Reads {
         }
     }
 
-    /// All keys at one sequence number: what memory has, and one job for the rest.
+    /// Reads all keys at one sequence number. One job reads those that are not in memory.
     fn multi_get(
         &mut self,
         cx: &mut Context<impl LogStore, impl Reader>,
@@ -521,9 +522,9 @@ impl Reads {
             Err(response) => return cx.end(&ticket, response),
         };
         let mut gathered = Gathered::default();
-        let looked = self.look_in_memory(cx, &ticket, keys, at, &mut gathered);
+        let looked = self.gather_from_memory(cx, &ticket, keys, at, &mut gathered);
         let bytes = gathered.bytes + keys.len() * KEY_BYTES;
-        self.looked_bytes += bytes;
+        self.examined_bytes += bytes;
         if let Err(response) = looked {
             return cx.end(&ticket, response);
         }
@@ -536,8 +537,9 @@ impl Reads {
         self.disk.park(&mut cx.replica, parked, move || gathered.finish());
     }
 
-    /// Gathers what memory has of `keys`, and the reads for the rest. An error is the answer.
-    fn look_in_memory(
+    /// Gathers the values of `keys` that are in memory, and the disk reads for the rest. An error
+    /// is the reply.
+    fn gather_from_memory(
         &self,
         cx: &Context<impl LogStore, impl Reader>,
         ticket: &Ticket,
@@ -581,12 +583,12 @@ pub(super) fn value_bytes(action: &Action) -> usize {
 /// The values of a MULTI_GET; `None`: they do not fit in a reply.
 type Values = Option<Vec<Option<Versioned>>>;
 
-/// Values on their way into one reply.
+/// The values that were gathered for one reply.
 #[derive(Default)]
 struct Gathered {
     values: Vec<Option<Versioned>>,
     bytes: usize,
-    /// Those that are on the disk, with their places.
+    /// The reads of the values on the disk, with their positions in `values`.
     reads: Vec<(usize, DiskRead<Option<Versioned>>)>,
 }
 
@@ -609,10 +611,10 @@ impl Gathered {
     }
 }
 
-/// The answer to a read, with the age of what it saw if that was asked for.
+/// Adds the age of the state to the reply of a stale read.
 pub(super) fn aged(now: Nanos, stale: Option<StaleView>, answer: Response) -> Response {
     match stale {
-        Some(seen) => Response::Stale { staleness: seen.staleness(now), answer: Box::new(answer) },
+        Some(view) => Response::Stale { staleness: view.staleness(now), answer: Box::new(answer) },
         None => answer,
     }
 }
@@ -656,8 +658,8 @@ impl<L: LogStore, S: Reader> Feature<L, S> for Reads {
         self.scans.release_expired(cx);
     }
 
-    /// Answers the reads whose deadline passed and returns the earliest deadline of the others.
-    /// Those with a job leave when it is done, running scans at their next slice.
+    /// Answers the reads whose deadline passed, and returns the earliest deadline of the others. A
+    /// read with a job leaves when the job is done, and a running scan leaves at its next slice.
     fn expire(&mut self, cx: &mut Context<L, S>) -> Nanos {
         let mut earliest = Nanos::MAX;
         let mut has_passed = |ticket: &Ticket| {
@@ -679,7 +681,7 @@ impl<L: LogStore, S: Reader> Feature<L, S> for Reads {
         gone.extend(
             turn.extract_if(.., |(ticket, _)| has_passed(ticket)).map(|(ticket, _)| ticket),
         );
-        // They are sent in the next turn, which begins at once.
+        // These reads leave their queues in a later turn.
         let scans = scans.tickets();
         let multi_gets = multi_gets.iter().map(|(ticket, ..)| ticket);
         let backlog = backlog.iter().map(|(ticket, ..)| ticket);
@@ -737,7 +739,7 @@ impl<L: LogStore, S: Reader> Feature<L, S> for Reads {
     }
 }
 
-/// The sequence number to read at, `None` = now; an error when it cannot be read.
+/// The sequence number to read at; `None` means the present. Fails if that state cannot be read.
 fn check_snapshot(
     cx: &mut Context<impl LogStore, impl Reader>,
     wire: &WireSnapshots,
@@ -755,7 +757,8 @@ fn check_snapshot(
     };
     let newest = cx.replica.machine().last_seq();
     if snapshot > newest && stale.is_some() {
-        // Another node may have named it: the others were not asked for their progress.
+        // The number may come from a node that is further ahead, and a stale read does not wait for
+        // that.
         let message = format!(
             "snapshot {snapshot} is not available on this node yet: its newest sequence number is {newest}"
         );

@@ -1,10 +1,10 @@
-//! Reads whose leader did not answer this node wait for the next leader.
+//! [`NextLeader`]: the wait of reads whose leader did not answer this node.
 //!
-//! A leader that is frozen or cut off leads for its followers until their election timeouts end. A
-//! client that was sent to it would wait for an answer in vain. So its reads stay here: the node
-//! asks the present leader again until one answers, the deadlines pass, or the node has
-//! [waited long enough](leadership::patience_ns). Reads that arrive meanwhile wait with them. When no read waits, a read that arrives
-//! while no leader is known is refused at once: the client may know a node that has a leader.
+//! Followers keep a frozen or unreachable leader until their election timeouts end. A client that
+//! was redirected to it would wait in vain, so its reads stay here. The node asks the present
+//! leader again until one answers, the deadlines pass, or its [patience](leadership::patience_ns)
+//! ends. Reads that arrive meanwhile wait with them. If no read waits and no leader is known, a new
+//! read is refused at once, because the client may know a node that has a leader.
 //!
 //! Invariant: an answer never names the address of a leader that was asked and did not answer.
 
@@ -56,7 +56,7 @@ impl NextLeader {
         !waits
     }
 
-    /// Whether the reads of a round that was refused are asked about again.
+    /// Whether the node requests a read index again for the reads of a refused round.
     pub fn asks_again(
         &mut self,
         cx: &Context<impl LogStore, impl MachineState>,

@@ -1,5 +1,5 @@
-//! Scans proceed in slices, round robin with each other and a bounded number a turn, so that a long
-//! one delays no other request.
+//! [`Scans`]: scans proceed in slices, round robin. A turn reads a bounded number of slices, so
+//! that a long scan delays no other request.
 //!
 //! Each reads one sequence number from its first slice to its last page. Only
 //! [`RequestMemory::scans`](beachdb_base::limits::RequestMemory::scans) of them hold entries or
@@ -29,15 +29,14 @@ use beachdb_proto::{Response, ScanEntry, ScanReply, ScanRequest};
 use beachdb_raft::LogStore;
 use std::collections::VecDeque;
 
-/// Most entries that the scans of one iteration read in the event loop where tables may contain
-/// some, if all of them are cached. This takes about 0.2 ms. Jobs outside the event loop read the
-/// other entries.
+/// The most entries that the scans of one turn read on the event loop from cached sstable blocks.
+/// Jobs read the other entries.
 const SCAN_CACHED_STEPS: usize = SCAN_SLICE_STEPS / 4;
 
 /// A range of keys: its start, and its end, `None` = past the last key.
 type KeyRange<'a> = (&'a [u8], Option<&'a [u8]>);
 
-/// What is left of a scan's page.
+/// The remaining part of a scan's page.
 #[derive(Debug)]
 pub(crate) struct ScanPlan {
     start: Vec<u8>,
@@ -107,7 +106,7 @@ impl ScanPlan {
         }
     }
 
-    /// What is left.
+    /// The remaining range.
     pub fn range(&self) -> KeyRange<'_> {
         (&self.start, self.end.as_deref())
     }
@@ -124,23 +123,22 @@ impl ScanPlan {
         ]
     }
 
-    /// The range of the next slice: the part of what is left that comes first. An empty one when
-    /// nothing is left.
+    /// The range of the next slice: the first remaining part. It is empty if nothing remains.
     fn bounds(&self) -> (&[u8], Option<&[u8]>) {
         let [before, behind] = self.parts();
         let first = if self.reverse { behind.or(before) } else { before.or(behind) };
         first.unwrap_or((RESERVED_KEY_END, Some(RESERVED_KEY_END)))
     }
 
-    /// Where to go on when everything of [`ScanPlan::bounds`] was looked at: on the other side of
-    /// the reserved keys, if something of the range is there.
+    /// Where to continue after all of [`ScanPlan::bounds`] was read: on the other side of the
+    /// reserved keys, if the range has a part there.
     fn across_reserved(&self) -> Option<Vec<u8>> {
         let [Some(_), Some(_)] = self.parts() else { return None };
         Some(if self.reverse { RESERVED_KEY_PREFIX } else { RESERVED_KEY_END }.to_vec())
     }
 
-    /// Goes on there.
-    fn go_on(&mut self, resume: Vec<u8>) {
+    /// Makes the scan continue at `resume`.
+    fn resume_at(&mut self, resume: Vec<u8>) {
         if self.reverse { self.end = Some(resume) } else { self.start = resume }
     }
 }
@@ -152,20 +150,20 @@ pub(super) struct Scan {
     plan: Box<ScanPlan>,
     pin: Pin,
     applied: SequenceNumber,
-    /// What it sees, if the client wants to know how old that is.
+    /// The view of a stale scan.
     stale: Option<StaleView>,
     entries: Vec<ScanEntry>,
 }
 
-/// Who keeps a scan's snapshot readable.
+/// The holder of the pin that keeps a scan's sequence number readable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Pin {
     /// The scan itself.
     Own,
-    /// The table of wire snapshots, in which the scan is counted as a user.
+    /// [`WireSnapshots`], which counts the scan as a user.
     Wire,
-    /// Nobody: the client named a sequence number that is readable by chance, and may become too
-    /// old.
+    /// There is no pin. The client named a sequence number that happens to be readable, and may
+    /// become too old.
     Nobody,
 }
 
@@ -189,22 +187,22 @@ impl Scan {
 /// The scans that have begun, and the states that are pinned for their next pages.
 #[derive(Default)]
 pub(super) struct Scans {
-    /// Those without a slice yet. The first of them runs as soon as there is room.
+    /// The scans without a slice yet. The first of them runs as soon as there is room.
     fresh: FairQueue<Scan>,
-    /// They take turns.
+    /// The scans that take turns.
     running: VecDeque<Scan>,
-    /// The number of those that wait for the disk. They count as running.
+    /// The number of scans that wait for the disk. They count as running.
     parked: usize,
     wire: WireSnapshots,
 }
 
 impl Scans {
-    /// The number of those that do not wait for the disk.
+    /// The number of scans that do not wait for the disk.
     pub fn len(&self) -> usize {
         self.fresh.len() + self.running.len()
     }
 
-    /// The number of those that wait for their first slice.
+    /// The number of scans that wait for their first slice.
     pub const fn queued(&self) -> usize {
         self.fresh.len()
     }
@@ -278,7 +276,7 @@ impl Scans {
         self.fresh.push(ticket.requester(), Scan { ticket, plan, pin, applied, stale, entries });
     }
 
-    /// This turn's share of slices, round robin.
+    /// Reads this turn's share of slices, round robin.
     pub fn run(&mut self, cx: &mut Context<impl LogStore, impl Reader>, disk: &mut DiskReads) {
         let mut steps = 0;
         while steps < SCAN_TURN_STEPS {
@@ -324,7 +322,7 @@ impl Scans {
         }
         match slice.resume.or_else(|| scan.plan.across_reserved()) {
             Some(next) if scan.plan.limit > 0 && scan.plan.max_bytes > 0 => {
-                scan.plan.go_on(next);
+                scan.plan.resume_at(next);
                 self.running.push_back(scan);
             }
             resume => {
@@ -355,7 +353,7 @@ impl Scans {
         self.end(cx, scan, false);
     }
 
-    /// The scan leaves; when there is `more`, its snapshot stays for the next page.
+    /// Ends a scan. If there is `more`, its snapshot stays pinned for the next page.
     fn end(&mut self, cx: &mut Context<impl LogStore, impl Reader>, scan: Scan, more: bool) {
         let seq = scan.plan.snapshot;
         let release = match scan.pin {

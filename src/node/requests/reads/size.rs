@@ -13,7 +13,7 @@ use beachdb_engine::ReadExtent;
 /// A read is large from this estimate on.
 const LARGE_BYTES: usize = 512 << 10;
 
-/// See the module.
+/// The class of a read, by the bytes that it is estimated to read.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) enum ReadSize {
     #[default]

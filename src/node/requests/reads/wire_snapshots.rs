@@ -1,4 +1,5 @@
-//! [`WireSnapshots`]: the snapshots held for scans that go on in another request.
+//! [`WireSnapshots`]: the read snapshots that are pinned for scans that continue in another
+//! request.
 //!
 //! Their number is bounded ([`MAX_WIRE_SNAPSHOTS`]). To make room, the user with the most snapshots
 //! loses the least recently used one. A snapshot expires [`WIRE_SNAPSHOT_TTL_MS`] after its last
@@ -17,8 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) const WIRE_SNAPSHOT_LIFE_MS: u64 = 3_600_000;
 
 #[derive(Debug)]
-struct Held {
-    /// No scan begins to read it from then on.
+struct PinnedSnapshot {
+    /// From this time on, no new scan may use the snapshot.
     until: Nanos,
     last_used: Nanos,
     /// Scans that read it now.
@@ -27,17 +28,17 @@ struct Held {
     owners: BTreeSet<String>,
 }
 
-impl Held {
-    /// When it is released, unless it is read until then.
+impl PinnedSnapshot {
+    /// When the snapshot is released, unless a scan reads it before then.
     fn expiry(&self) -> Nanos {
         self.until.min(self.last_used.plus(Nanos::from_millis(WIRE_SNAPSHOT_TTL_MS).0))
     }
 }
 
-/// The table. Methods that end holds return the sequence numbers to release.
+/// The pinned snapshots. A method that removes one returns the sequence number to release.
 #[derive(Debug, Default)]
 pub(crate) struct WireSnapshots {
-    held: BTreeMap<SequenceNumber, Held>,
+    held: BTreeMap<SequenceNumber, PinnedSnapshot>,
 }
 
 impl WireSnapshots {
@@ -56,7 +57,8 @@ impl WireSnapshots {
         self.held.contains_key(&seq)
     }
 
-    /// A scan begins to read `seq`; false when it is not held here, or not much longer.
+    /// A scan begins to read `seq`. Returns `false` if `seq` is not pinned here, or its lifetime
+    /// has ended.
     pub fn begin_use(&mut self, seq: SequenceNumber, now: Nanos) -> bool {
         let Some(held) = self.held.get_mut(&seq).filter(|held| held.until > now) else {
             return false;
@@ -73,9 +75,9 @@ impl WireSnapshots {
         held.last_used = now;
     }
 
-    /// Takes over one hold of `seq`, which was the newest state when the scan began, for its next
-    /// page. Returns a hold that is to be released: this one if `seq` is held already or there is
-    /// no room, else the one that was evicted, if any.
+    /// Takes over a scan's pin of `seq` for its next page. `seq` was the newest state when the scan
+    /// began. Returns a pin to release: this one if `seq` is already pinned or there is no room,
+    /// and otherwise the evicted one, if any.
     pub fn keep(&mut self, seq: SequenceNumber, now: Nanos, owner: &str) -> Option<SequenceNumber> {
         let until = now.plus(Nanos::from_millis(WIRE_SNAPSHOT_LIFE_MS).0);
         if let Some(held) = self.held.get_mut(&seq) {
@@ -92,7 +94,7 @@ impl WireSnapshots {
         }
         self.held.insert(
             seq,
-            Held { until, last_used: now, users: 0, owners: [owner.to_owned()].into() },
+            PinnedSnapshot { until, last_used: now, users: 0, owners: [owner.to_owned()].into() },
         );
         evicted
     }
@@ -104,7 +106,8 @@ impl WireSnapshots {
         for owner in self.held.values().flat_map(|held| &held.owners) {
             *counts.entry(owner).or_default() += 1;
         }
-        let share = |held: &Held| held.owners.iter().map(|owner| counts[&owner[..]]).min();
+        let share =
+            |held: &PinnedSnapshot| held.owners.iter().map(|owner| counts[&owner[..]]).min();
         let unused = self.held.iter().filter(|(_, held)| held.users == 0);
         unused
             .min_by_key(|(seq, held)| (Reverse(share(held)), held.last_used, **seq))
@@ -114,12 +117,12 @@ impl WireSnapshots {
     /// When the next one expires.
     pub fn next_expiry(&self) -> Option<Nanos> {
         let unused = self.held.values().filter(|h| h.users == 0);
-        unused.map(Held::expiry).min()
+        unused.map(PinnedSnapshot::expiry).min()
     }
 
-    /// Forgets those not used for too long; their holds are to be released.
+    /// Removes the expired snapshots. The caller releases their pins.
     pub fn expire(&mut self, now: Nanos) -> Vec<SequenceNumber> {
-        let expired = |h: &Held| h.users == 0 && h.expiry() <= now;
+        let expired = |h: &PinnedSnapshot| h.users == 0 && h.expiry() <= now;
         self.held.extract_if(.., |_, h| expired(h)).map(|(seq, _)| seq).collect()
     }
 }
@@ -160,14 +163,14 @@ mod tests {
         assert!((LIFE..LIFE + TTL).contains(&now.0), "{now:?}");
         assert_eq!(table.expire(now), [seq]);
 
-        // Scans that overlap do not renew it either, and those that read it end in peace.
+        // Overlapping scans do not renew it either, and the scans that read it finish normally.
         assert_eq!(table.keep(seq, Nanos(0), ""), None);
         assert!(table.begin_use(seq, Nanos(LIFE - 1)) && !table.begin_use(seq, Nanos(LIFE)));
         assert_eq!(table.expire(Nanos(LIFE)), []);
         table.end_use(seq, Nanos(LIFE + 1));
         assert_eq!(table.expire(Nanos(LIFE + 1)), [seq]);
 
-        // Nothing was written since: it is the present, also to who begins late.
+        // Nothing was written since, so it is also the present state for a scan that begins late.
         assert_eq!(table.keep(seq, Nanos(0), ""), None);
         assert_eq!(table.keep(seq, Nanos(LIFE - 1), ""), Some(seq));
         assert!(table.begin_use(seq, Nanos(LIFE)));

@@ -1,9 +1,11 @@
-//! The replies to transactions: what is decided at apply, and the reads, which only the node with
-//! the client executes.
+//! [`Txns`]: the replies to transactions. The apply step decides a transaction, but only the node
+//! with the client executes its reads.
 //!
 //! ```text
-//!  with changes      admission ─▶ log, without the reads ─▶ apply ─▶ summary ─▶ pins the states before and after ─▶ reads ─▶ reply
-//!  without changes   admission ─▶ read index ─▶ pins the present state ─▶ compares ────────────────────────────────▶ reads ─▶ reply
+//!  with changes      admission ─▶ log, without the reads ─▶ apply ─▶ summary
+//!                    ─▶ pin the states before and after ─▶ reads ─▶ reply
+//!  without changes   admission ─▶ read index ─▶ pin the present state
+//!                    ─▶ compares ─▶ reads ─▶ reply
 //! ```
 //!
 //! Reads of memory run on the loop, a slice at a time, and all others as jobs. At most
@@ -77,16 +79,16 @@ pub(crate) struct Txns {
     has_runnable: bool,
     /// The general queue, and that of small reads.
     queues: [ReplyQueue; 2],
-    /// Those that have a job.
+    /// The replies that wait for a job.
     parked: BTreeMap<JobId, TxnReply>,
 }
 
 /// The replies that share one set of limits.
 #[derive(Default)]
 struct ReplyQueue {
-    /// Those whose job is done. They hold entries, so they continue first.
+    /// The replies whose job is done. They hold entries, so they continue first.
     resumed: VecDeque<TxnReply>,
-    /// Those that have not begun to read.
+    /// The replies that have not begun to read.
     waiting: FairQueue<TxnReply>,
     /// Bytes of the entries in the replies of this turn.
     turn_bytes: usize,
@@ -94,7 +96,7 @@ struct ReplyQueue {
     parked: usize,
 }
 
-/// A reply on its way.
+/// A reply that is being built.
 struct TxnReply {
     ticket: Ticket,
     txn: Arc<Txn>,
@@ -104,7 +106,7 @@ struct TxnReply {
     /// same without a change.
     after: SequenceNumber,
     before: SequenceNumber,
-    /// Those of them that are pinned.
+    /// The sequence numbers that this reply has pinned.
     pins: Vec<SequenceNumber>,
     stage: ReplyStage,
     /// How old the state is, if the client accepts an old one.
@@ -114,14 +116,14 @@ struct TxnReply {
 }
 
 enum ReplyStage {
-    /// A transaction without changes is judged here.
+    /// The compares of a transaction without changes are evaluated here.
     Judge(TxnFacts),
     Read(Reading),
 }
 
 struct Reading {
     summary: Arc<TxnSummary>,
-    /// Of the reads that are complete.
+    /// The results of the complete reads.
     results: Vec<OpResult>,
     /// The read after these, once it has begun.
     read: Option<ExecutedRead>,
@@ -129,7 +131,7 @@ struct Reading {
     entries: Vec<Entry>,
     /// The keys of its range after `entries`, as far as they were seen.
     further: u64,
-    /// Of all entries so far.
+    /// The bytes of all entries so far.
     bytes: usize,
 }
 
@@ -278,7 +280,8 @@ impl ReplyQueue {
 }
 
 impl TxnReply {
-    /// Pins what the reads need. An error is the answer, also if there is nothing to read.
+    /// Pins the states that the reads need. An error is the final reply, which is a success if
+    /// there is nothing to read.
     fn begin(
         machine: &mut impl Reader,
         ticket: &Ticket,
@@ -327,7 +330,7 @@ impl TxnReply {
         Ok(Self { ticket, txn, changed, after, before, pins, stage, stale: None, is_small: false })
     }
 
-    /// Goes on by one slice.
+    /// Reads one more slice.
     fn step<L: LogStore, S: Reader>(&mut self, replica: &mut Replica<L, S>) -> Next {
         // A watch from the floor may need the state before its first change. A stale read cannot
         // rely on the latest floor anyway.
@@ -414,8 +417,7 @@ impl Reading {
         self.results.push(OpResult::Read { entries, more: further > 0, count });
     }
 
-    /// The next slice of the part that is read. One entry more than wanted shows whether there are
-    /// more.
+    /// The next slice of the present part. One entry above the limit shows whether there are more.
     fn read_slice<S: Reader>(
         &self,
         machine: &S,
@@ -442,7 +444,7 @@ impl Reading {
             limit: if only_counts {
                 MAX_SCAN_ENTRIES
             } else {
-                wanted(read) + 1 - self.entries.len()
+                entry_limit(read) + 1 - self.entries.len()
             },
             max_bytes: if only_counts {
                 MAX_SCAN_BYTES
@@ -468,7 +470,7 @@ impl Reading {
             if is_full && self.entries.is_empty() {
                 return false;
             }
-            if is_full || self.further > 0 || self.entries.len() == wanted(read) {
+            if is_full || self.further > 0 || self.entries.len() == entry_limit(read) {
                 self.further += 1;
                 if read.count {
                     continue;
@@ -488,7 +490,7 @@ impl Reading {
 }
 
 /// The largest number of entries of a read.
-fn wanted(read: &ExecutedRead) -> usize {
+fn entry_limit(read: &ExecutedRead) -> usize {
     match read.limit as usize {
         0 => MAX_SCAN_ENTRIES,
         limit => limit.min(MAX_SCAN_ENTRIES),

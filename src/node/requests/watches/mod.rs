@@ -1,8 +1,8 @@
-//! Watches: which changes does a range have from a sequence number on?
+//! [`Watches`]: the requests for the changes of a range, from a sequence number on.
 //!
 //! ```text
 //!  WATCH ─▶ ready ─┬─ older than the history ────────────────▶ SNAPSHOT_TOO_OLD
-//!            ▲  ▲  ├─ older than the buffer ─▶ search of the tables ─▶ ready, with what was found
+//!             ▲  ▲  ├─ older than the buffer ─▶ search of the sstables ─▶ ready, with its result
 //!            │  │  ├─ changes in the buffer ─▶ perhaps a delay ─▶ reply
 //!            │  │  └─ no change yet ─▶ waiting ─┬─ apply has one ──▶ ready
 //!            │  │                               └─ its time ends ──▶ reply: "no change up to M"
@@ -16,19 +16,20 @@
 //! | `pacing` | the watches whose reply is delayed, so that it carries more changes |
 //! | `searches` | the watches that wait for a search, and which search is next |
 //! | `search` | runs one search |
-//! | `results` | what the last searches have found |
+//! | `results` | the results of the last searches |
 //!
-//! A watch has no queue: the reply says up to where it is complete, and the client asks again from
-//! there, this node or another one. So a slow client costs nothing, and a reply without changes
-//! cannot overtake a change.
+//! A watch has no queue. Its reply names the sequence number up to which it is complete, and the
+//! client continues from there, at this node or another one. So a slow client costs nothing, and a
+//! reply without changes cannot overtake a change.
 //!
 //! Invariants:
-//! - `next` of a watch is the first sequence number whose changes it does not know. Everything
-//!   before it is in no reply twice, and is never left out.
+//! - `next` of a watch is the first sequence number whose changes it does not know. No earlier
+//!   change is reported twice, or left out.
 //! - Watches are counted apart from other requests
 //!   ([`Admission`](crate::requests::admission::Admission)), because they may wait for minutes.
 //!   They do not make others wait.
-//! - Rights are judged again before every reply with changes, and soon after users have changed.
+//! - Permissions are checked again before every reply with changes, and soon after users have
+//!   changed.
 //! - A node that is about to stop answers at once. Its clients continue at another node.
 
 use crate::Action;
@@ -72,10 +73,10 @@ mod search;
 mod searches;
 mod waiting;
 
-/// Waiting watches that are judged again in one turn after users have changed.
-const JUDGED_PER_TURN: usize = 1_024;
+/// The number of waiting watches that one turn authorizes again after users have changed.
+const AUTHORIZED_PER_TURN: usize = 1_024;
 
-/// A client that wants to know of changes.
+/// One admitted WATCH request.
 #[derive(Debug)]
 struct Watch {
     ticket: Ticket,
@@ -92,8 +93,8 @@ struct Watch {
 }
 
 impl Watch {
-    /// It was waiting, has no changes before `next`, and is looked at from now on. The time that it
-    /// waited is the client's.
+    /// Continues a watch that has waited, and has no changes before `next`. Its timing restarts,
+    /// because the client has asked for the wait.
     fn continued(mut self, now: Nanos, next: SequenceNumber) -> Self {
         self.next = self.next.max(next);
         self.ticket.path = Breakdown::begun(now, self.ticket.path.request_bytes());
@@ -121,25 +122,25 @@ impl Extend<Watch> for FairQueue<Watch> {
 #[derive(Debug, Default)]
 pub(crate) struct Watches {
     ready: FairQueue<Watch>,
-    /// They need changes that only the tables have.
+    /// The watches that need changes from the sstables.
     searches: Searches,
     results: SearchResults,
     waiting: Waiting,
     pacing: Pacing,
-    /// Those that do not wait yet, and shall not wait for a change.
+    /// The watches whose wait was ended before it began.
     impatient: BTreeSet<crate::Origin>,
-    /// There is no history yet.
+    /// The watches that wait for the history to begin.
     early: Vec<Watch>,
     /// When the leader is next asked to begin the history.
     ask_at: Nanos,
-    /// When users had last changed, as far as the waiting ones were judged by that.
-    judged_at: Nanos,
-    /// Those up to this one are judged; `None`: all, or none.
-    judged_to: Option<crate::Origin>,
+    /// The time of the last change of users for which the waiting watches were authorized again.
+    authorized_at: Nanos,
+    /// The last watch that the present pass has authorized; `None`: no pass is in progress.
+    authorized_to: Option<crate::Origin>,
 }
 
 impl Watches {
-    /// Those that wait for a change, or for the end of their delay.
+    /// The number of watches that wait for a change, or for the end of their delay.
     pub fn waiting(&self) -> usize {
         self.waiting.len() + self.pacing.len()
     }
@@ -151,7 +152,7 @@ impl Watches {
 
     /// Whether a turn would find something to do without any event.
     pub fn has_runnable(&self) -> bool {
-        !self.ready.is_empty() || self.judged_to.is_some() || self.waiting.is_behind()
+        !self.ready.is_empty() || self.authorized_to.is_some() || self.waiting.is_behind()
     }
 
     /// Ends the time for which a watch waits.
@@ -169,7 +170,8 @@ impl Watches {
         }
     }
 
-    /// Watches wait for the history to begin. On a follower, each heartbeat leads here.
+    /// Handles the watches that wait for the history to begin. On a follower, each heartbeat causes
+    /// a call.
     fn poll_early(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
         let has_begun = cx.replica.rows().floor().is_some();
         if has_begun || cx.replica.is_stopping() || !may_begin_history(cx) {
@@ -226,7 +228,7 @@ impl Watches {
         Ok(())
     }
 
-    /// Answers what can be answered, as far as the turn's share goes.
+    /// Serves the ready watches, up to the turn's share of steps and bytes.
     pub fn serve(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
         self.ready.extend(self.waiting.take_changed(cx.now, cx.replica.apply().recent_changes()));
         let is_stopping = cx.replica.is_stopping();
@@ -243,7 +245,7 @@ impl Watches {
         if !self.early.is_empty() {
             self.poll_early(cx);
         }
-        self.judge_waiting(cx);
+        self.reauthorize_waiting(cx);
         let mut steps = SCAN_TURN_STEPS;
         let mut turn_bytes = 0;
         while steps > 0 && turn_bytes < READ_TURN_BYTES {
@@ -359,7 +361,7 @@ impl Watches {
         }
     }
 
-    /// Answers a watch with what was found. If that is nothing, it continues after it.
+    /// Answers a watch with these changes. If there are none, the watch continues after them.
     fn changes_found(
         &mut self,
         cx: &mut Context<impl LogStore, impl Reader>,
@@ -374,17 +376,18 @@ impl Watches {
     }
 
     /// Answers the waiting watches of clients that may no longer read their range.
-    fn judge_waiting(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
+    fn reauthorize_waiting(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
         let changed_at = cx.replica.apply().user_changes().applied_at();
-        if self.judged_at == changed_at && self.judged_to.is_none() {
+        if self.authorized_at == changed_at && self.authorized_to.is_none() {
             return;
         }
-        let after = self.judged_to.filter(|_| self.judged_at == changed_at);
-        self.judged_at = changed_at;
+        let after = self.authorized_to.filter(|_| self.authorized_at == changed_at);
+        self.authorized_at = changed_at;
 
         let is_refused = |watch: &Watch| check_again(cx, watch).is_err();
-        let (refused, judged_to) = self.waiting.take_refused(after, JUDGED_PER_TURN, is_refused);
-        self.judged_to = judged_to;
+        let (refused, authorized_to) =
+            self.waiting.take_refused(after, AUTHORIZED_PER_TURN, is_refused);
+        self.authorized_to = authorized_to;
         for watch in refused {
             if let Err(denied) = check_again(cx, &watch) {
                 cx.end(&watch.ticket, denied);
@@ -392,8 +395,8 @@ impl Watches {
         }
     }
 
-    /// Keeps what a search has found. Its watches are looked at next, because newer results may
-    /// replace this one.
+    /// Keeps the result of a search. Its watches are served next, because newer results may replace
+    /// this one.
     fn search_ended(
         &mut self,
         cx: &mut Context<impl LogStore, impl Reader>,
@@ -463,8 +466,8 @@ impl<L: LogStore, S: Reader> Feature<L, S> for Watches {
     }
 
     /// Answers the watches whose deadline passed, and returns the earliest deadline of the others.
-    /// Those that wait for a change stop waiting before their deadline, and a turn looks at those
-    /// that are ready.
+    /// A watch that waits for a change stops waiting before its deadline. The next turn checks the
+    /// ready watches.
     fn expire(&mut self, cx: &mut Context<L, S>) -> Nanos {
         let mut late = self.searches.take_late(cx.now);
         late.iter_mut().for_each(|watch| watch.ticket.path.until(Stage::ReadJob, cx.now));

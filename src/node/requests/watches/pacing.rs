@@ -27,7 +27,7 @@ const REPLY_NS: u64 = 50_000;
 /// The longest delay, and the largest budget that can be saved.
 const MAX_DELAY_NS: u64 = 100_000_000;
 
-/// See the module.
+/// The budget of replies, and the watches that wait for it.
 #[derive(Debug, Default)]
 pub(super) struct Pacing {
     /// The budget is full again at this time.
@@ -104,7 +104,7 @@ impl Pacing {
         if self.spend(now) || latest <= now { self.take(now, owner) } else { None }
     }
 
-    /// Takes out one, if it is delayed.
+    /// Takes out this watch, if it is delayed.
     pub fn take(&mut self, now: Nanos, owner: Origin) -> Option<Watch> {
         let watch = self.delayed.remove(&owner)?;
         self.ends.remove(&(latest(&watch), owner));
@@ -112,7 +112,7 @@ impl Pacing {
         Some(watch.continued(now, SequenceNumber::ZERO))
     }
 
-    /// Takes out all.
+    /// Takes out all delayed watches.
     pub fn take_rest(&mut self) -> impl Iterator<Item = Watch> + use<> {
         self.ends.clear();
         std::mem::take(&mut self.delayed).into_values().map(|watch| *watch)

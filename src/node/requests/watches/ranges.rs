@@ -1,4 +1,5 @@
-//! [`Ranges`]: finds the ranges that contain a key among thousands, so that a write costs little while many clients wait.
+//! [`Ranges`]: finds the ranges that contain a key among thousands, so that a write costs little
+//! while many clients wait.
 //!
 //! ```text
 //!  sorted by start, in blocks:   [a–c, a–z, b–d] up to z │ [f–g, h–k] up to k │ [m–∞] up to ∞
@@ -66,7 +67,7 @@ impl Block {
     }
 }
 
-/// See the module.
+/// An index of the watched keys and ranges, each with the watch that owns it.
 #[derive(Debug, Default)]
 pub(crate) struct Ranges {
     keys: BTreeMap<Box<[u8]>, BTreeSet<Origin>>,

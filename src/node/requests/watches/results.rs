@@ -1,5 +1,6 @@
-//! [`SearchResults`]: what the last searches of the tables have found. A client with a short deadline repeats its question, and gets the answer from
-//! here. So does a client whose changes need several replies.
+//! [`SearchResults`]: the results of the last searches of the sstables. A client with a short
+//! deadline repeats its request, and is answered from here. So is a client whose changes need
+//! several replies.
 //!
 //! Invariants:
 //! - A result has all changes of its range from `from` up to `through`. They are committed, so they

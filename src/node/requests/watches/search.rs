@@ -14,8 +14,8 @@ use beachdb_env::JobId;
 use beachdb_env::{JobOutput, Lane};
 use beachdb_raft::LogStore;
 
-/// A search collects at most this fraction of what the buffer of recent changes holds. That is
-/// enough for several replies, because it may read whole tables for them.
+/// A search collects at most this fraction of the capacity of the buffer of recent changes. That is
+/// enough for several replies, because a search may have to read whole sstables.
 const SEARCH_SHARE: usize = 4;
 /// Most keys in the range of a small search.
 const SMALL_KEYS: usize = SCAN_SLICE_STEPS / 4;
@@ -24,7 +24,7 @@ const SMALL_KEYS: usize = SCAN_SLICE_STEPS / 4;
 pub(super) type Output = Option<Result<Changes, ReadFault>>;
 
 /// Whether the range has few keys.
-enum Look {
+enum Probe {
     IsSmall,
     IsLarge,
     Disk(DiskRead<Slice>),
@@ -60,23 +60,23 @@ pub(super) fn begin(
         Ok(Lookup::Ready(found)) => return Begun::Ended(Ok(found)),
         Err(fault) => return Begun::Ended(Err(fault)),
     };
-    let look = if size == Size::Small { look(machine, range) } else { Look::IsSmall };
-    let job: Box<dyn FnOnce() -> Output + Send> = match look {
-        Look::IsSmall => Box::new(|| Some(read())),
-        Look::Disk(look) => Box::new(|| match look() {
+    let probe = if size == Size::Small { probe(machine, range) } else { Probe::IsSmall };
+    let job: Box<dyn FnOnce() -> Output + Send> = match probe {
+        Probe::IsSmall => Box::new(|| Some(read())),
+        Probe::Disk(probe) => Box::new(|| match probe() {
             Ok(slice) if slice.resume.is_some() => None,
             Ok(_) => Some(read()),
             Err(fault) => Some(Err(fault)),
         }),
-        Look::IsLarge => return Begun::TooLarge,
+        Probe::IsLarge => return Begun::TooLarge,
     };
     let job = Box::new(move || Box::new(job()) as JobOutput);
     Begun::Job(cx.replica.jobs().submit(JobOwner::of::<Watches>(), Lane::Read, job))
 }
 
-fn look(machine: &impl Reader, range: &KeyRange) -> Look {
+fn probe(machine: &impl Reader, range: &KeyRange) -> Probe {
     if range.single_key().is_some() {
-        return Look::IsSmall;
+        return Probe::IsSmall;
     }
     let keys = SliceRange {
         start: &range.start,
@@ -89,9 +89,9 @@ fn look(machine: &impl Reader, range: &KeyRange) -> Look {
         cached: 0,
     };
     match machine.scan(&keys) {
-        Ok(Lookup::Ready(slice)) if slice.resume.is_some() => Look::IsLarge,
-        Ok(Lookup::Disk(read)) => Look::Disk(read),
+        Ok(Lookup::Ready(slice)) if slice.resume.is_some() => Probe::IsLarge,
+        Ok(Lookup::Disk(read)) => Probe::Disk(read),
         // The search meets the same fault.
-        Ok(Lookup::Ready(_)) | Err(_) => Look::IsSmall,
+        Ok(Lookup::Ready(_)) | Err(_) => Probe::IsSmall,
     }
 }

@@ -1,4 +1,4 @@
-//! [`Searches`]: the watches that wait for changes from the tables, and which search is next.
+//! [`Searches`]: the watches that wait for changes from the sstables, and which search is next.
 //!
 //! ```text
 //!  watch ─▶ search of its range ─▶ queue of small ones ─▶ one job ─┬─ result
@@ -7,8 +7,8 @@
 //!                                           └─▶ one job ─▶ result
 //! ```
 //!
-//! A search is small until a look at its range finds too many keys. So small ones never wait until
-//! a large one has read whole tables.
+//! A search is small until a probe finds too many keys in its range. So small searches never wait
+//! while a large one reads whole sstables.
 //!
 //! Invariants:
 //! - All watches of a range share one search.
@@ -39,7 +39,7 @@ struct Search {
     watches: BTreeSet<Origin>,
 }
 
-/// See the module.
+/// The queued and running searches, with their watches.
 #[derive(Debug, Default)]
 pub(super) struct Searches {
     searches: BTreeMap<KeyRange, Search>,
@@ -106,8 +106,8 @@ impl Searches {
         self.running.remove(&job).expect("each job has a search").1
     }
 
-    /// A search has more to read than a small one may. Its client may have left for a moment, so it
-    /// begins at once if no other is large.
+    /// Moves a search to the queue of large ones. Its client may have left only briefly, so a
+    /// search without watches is kept if no other one is large.
     pub fn is_large(&mut self, range: &KeyRange) {
         let is_next = self.queue.keys().all(|(size, _)| *size == Size::Small)
             && self.running.values().all(|(size, _)| *size == Size::Small);
@@ -132,7 +132,7 @@ impl Searches {
         (from, watches.collect())
     }
 
-    /// Takes out those whose deadline has passed.
+    /// Takes out the watches whose deadline has passed.
     pub fn take_late(&mut self, now: Nanos) -> Vec<Watch> {
         let late = self.deadlines.iter().take_while(|(at, _)| *at <= now);
         let late = late.map(|(_, owner)| *owner).collect();
@@ -144,13 +144,13 @@ impl Searches {
         self.deadlines.first().map(|(at, _)| *at)
     }
 
-    /// Takes out those of a connection.
+    /// Takes out the watches of a connection.
     pub fn take_closed(&mut self, conn: u64) -> Vec<Watch> {
         let own = self.watches.range(Origin::all_of(conn)).map(|(owner, _)| *owner).collect();
         self.take_all(own)
     }
 
-    /// Takes out all.
+    /// Takes out all watches.
     pub fn take_rest(&mut self) -> Vec<Watch> {
         let all = self.watches.keys().copied().collect();
         self.take_all(all)

@@ -1,4 +1,5 @@
-//! [`Waiting`]: the watches that know of no change yet, by the keys that they wait for and by when they stop waiting.
+//! [`Waiting`]: the watches that have no change yet, indexed by their keys and by the end of their
+//! wait.
 //!
 //! ```text
 //!  seen up to 40    next 41 ─▶ index by key and range ─ first change ─▶ continues there
@@ -7,8 +8,8 @@
 //!
 //! Invariants:
 //! - A watch in the index has seen every change of its range up to `seen`. It leaves the index at
-//!   its first match, so a large batch costs one look for each change and one for each watch.
-//! - A turn looks at a bounded number of changes. The rest has the next turn.
+//!   its first match, so a large batch costs one lookup for each change and one for each watch.
+//! - A turn examines a bounded number of changes, and leaves the rest to the next turn.
 //! - A watch leaves at the first change of its range, at the end of its time, or with its
 //!   connection.
 
@@ -22,16 +23,16 @@ use std::ops::ControlFlow;
 
 /// Changes that one turn looks up in the index.
 const CHANGES_PER_TURN: usize = 16_384;
-/// While many watches wait, each is answered after this time. Living clients ask again, and the
+/// While many watches wait, each is answered after this time. Live clients ask again, and the
 /// places of dead ones become free.
 const CROWDED_WAIT_NS: u64 = 30_000_000_000;
 
-/// See the module.
+/// The watches that wait for a change, and their indexes.
 #[derive(Debug, Default)]
 pub(super) struct Waiting {
     watches: BTreeMap<Origin, Watch>,
     ranges: Ranges,
-    /// Those that begin at a later number than the next one.
+    /// The watches that begin after the next sequence number.
     future: BTreeSet<(SequenceNumber, Origin)>,
     ends: BTreeSet<(Nanos, Origin)>,
     arrivals: BTreeSet<(Nanos, Origin)>,
@@ -75,14 +76,14 @@ impl Waiting {
         Some(watch)
     }
 
-    /// When the first one stops waiting.
+    /// When the first watch stops waiting.
     pub fn next_end(&self) -> Option<Nanos> {
         let end = self.ends.first().map(|(at, _)| *at);
         let oldest = self.arrivals.first().filter(|_| self.is_crowded);
         end.into_iter().chain(oldest.map(|(at, _)| at.plus(CROWDED_WAIT_NS))).min()
     }
 
-    /// Takes out those for which there are new changes. Each continues at the first of its changes.
+    /// Takes out the watches that have new changes. Each continues at the first of its changes.
     pub fn take_changed(&mut self, now: Nanos, recent: &ChangeBuffer) -> Vec<Watch> {
         let from = self.seen.next();
         let last = recent.through();
@@ -93,8 +94,8 @@ impl Waiting {
         }
         if from < recent.from() {
             self.seen = last;
-            // The tables have what is missing here, after an installed snapshot or a very large
-            // transaction.
+            // The buffer lacks some changes after an installed snapshot or a very large
+            // transaction. The sstables have them.
             let all = self.watches.keys().copied().collect();
             return self.take_all(now, all, from);
         }
@@ -131,8 +132,8 @@ impl Waiting {
         changed
     }
 
-    /// Those whose first number was given out are looked at again. Those that begin with the next
-    /// one wait in the index from now on.
+    /// Takes out the future watches whose first sequence number now exists. Those that begin at the
+    /// next number move to the index.
     fn take_begun(&mut self, now: Nanos) -> Vec<Watch> {
         let mut begun = Vec::new();
         let next = self.seen.next();
@@ -149,7 +150,7 @@ impl Waiting {
         begun
     }
 
-    /// Takes out those that stop waiting now.
+    /// Takes out the watches that stop waiting now.
     pub fn take_ended(&mut self, now: Nanos) -> Vec<Watch> {
         let ended = self.ends.iter().take_while(|(at, _)| *at <= now).map(|(_, owner)| *owner);
         let (mut ended, next): (Vec<_>, _) = (ended.collect(), self.seen.next());
@@ -163,27 +164,27 @@ impl Waiting {
         ended
     }
 
-    /// Takes out one, if it waits.
+    /// Takes out this watch, if it waits.
     pub fn take_now(&mut self, now: Nanos, owner: Origin) -> Option<Watch> {
         self.take_all(now, vec![owner], self.seen.next()).pop()
     }
 
-    /// Takes out all.
+    /// Takes out all watches.
     pub fn take_rest(&mut self, now: Nanos) -> Vec<Watch> {
         let all = self.watches.keys().copied().collect();
         let next = self.seen.next();
         self.take_all(now, all, next)
     }
 
-    /// Takes out those of a connection.
+    /// Takes out the watches of a connection.
     pub fn take_closed(&mut self, conn: u64) -> Vec<Watch> {
         let own = self.watches.range(Origin::all_of(conn));
         let own: Vec<Origin> = own.map(|(owner, _)| *owner).collect();
         own.into_iter().filter_map(|owner| self.take(owner)).collect()
     }
 
-    /// Takes out those that are refused, of at most `most` after `after`. Returns where to
-    /// continue; `None`: all were looked at.
+    /// Checks up to `most` watches after `after`, and takes out the refused ones. Also returns
+    /// where to continue; `None`: all were checked.
     pub fn take_refused(
         &mut self,
         after: Option<Origin>,

@@ -6,7 +6,7 @@ use super::throttle::{STALL_RETRY_MS_MIN, Throttle};
 use crate::replica::machine::MachineState;
 use crate::replica::rows::users::features_of;
 use crate::requests::admission::fair_queue::UserId;
-use crate::requests::admission::session_pace::Beginner;
+use crate::requests::admission::session_pace::Registrant;
 use crate::requests::admission::{Arrival, BusyReason};
 use crate::requests::context::Context;
 use crate::types::error_reply;
@@ -58,10 +58,10 @@ pub(super) fn check(
             }
             check_range_deletes(cx, backlog.forwarded, batch)
         }
-        Some(Op::Register) => check_new_session(cx, Beginner::Connection(arrival.origin.conn)),
+        Some(Op::Register) => check_new_session(cx, Registrant::Connection(arrival.origin.conn)),
         Some(Op::Access(change)) => match AccessChange::decode(change.0).expect("it was validated")
         {
-            AccessChange::Session(user) => check_new_session(cx, Beginner::User(&user)),
+            AccessChange::Session(user) => check_new_session(cx, Registrant::User(&user)),
             change => {
                 cx.check_feature("users", FEATURE_USERS)?;
                 match features_of(&change) & FEATURE_ROLES {
@@ -90,10 +90,10 @@ pub(super) fn count(
     batch: &BatchRef<'_>,
 ) {
     match batch.internal() {
-        Some(Op::Register) => cx.admission.session_pace.begin(cx.now, Beginner::Connection(conn)),
+        Some(Op::Register) => cx.admission.session_pace.begin(cx.now, Registrant::Connection(conn)),
         Some(Op::Access(change)) => {
             if let Ok(AccessChange::Session(user)) = AccessChange::decode(change.0) {
-                cx.admission.session_pace.begin(cx.now, Beginner::User(&user));
+                cx.admission.session_pace.begin(cx.now, Registrant::User(&user));
             }
         }
         _ => {}
@@ -102,7 +102,7 @@ pub(super) fn count(
 
 fn check_new_session(
     cx: &mut Context<impl LogStore, impl MachineState>,
-    who: Beginner<'_>,
+    who: Registrant<'_>,
 ) -> Result<(), Response> {
     cx.check_feature("sessions", FEATURE_SESSIONS)?;
     cx.admission.session_pace.check(cx.now, who).map_err(|wait_ns| {
@@ -115,8 +115,8 @@ pub(super) fn whole_ms(ns: u64) -> u32 {
     u32::try_from(ns.div_ceil(1_000_000)).unwrap_or(u32::MAX)
 }
 
-/// What waits for its commit is bounded (raft would refuse the whole turn). `ahead`: the bytes
-/// that are proposed before the batch.
+/// Limits the uncommitted bytes, because Raft would otherwise refuse the whole turn. `ahead` is the
+/// bytes that are proposed before the batch.
 fn check_uncommitted(
     cx: &mut Context<impl LogStore, impl MachineState>,
     user: UserId,
@@ -148,8 +148,8 @@ pub(super) fn check_space(
     }))
 }
 
-/// Range deletes need software that knows them on every member, and the live ones are bounded:
-/// apply cannot refuse.
+/// Every member must support range deletes. The limit on live ones is checked here, because the
+/// apply step cannot refuse them.
 fn check_range_deletes(
     cx: &mut Context<impl LogStore, impl MachineState>,
     forwarded: Load,

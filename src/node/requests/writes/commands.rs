@@ -46,8 +46,7 @@ pub(crate) fn change_users(
     Ok(())
 }
 
-/// The history is to begin at `floor`: a write like any other, which is answered when it is
-/// applied.
+/// Admits a write that makes the history begin at `floor`. It is answered when it is applied.
 pub(crate) fn trim_history(
     cx: &mut Context<impl LogStore, impl MachineState>,
     writes: &mut Writes,

@@ -1,16 +1,16 @@
-//! The path of a write: turn → one group → durable → committed → applied → *Written*.
+//! [`Writes`]: the path of a write. It is turn → one group → durable → committed → applied →
+//! *Written*.
 //!
 //! # When leadership is lost
-//! A write that was proposed waits on after a change of leaders, as an *orphan*: the next leader
-//! may still commit its entry. It is answered when its index is applied. If that is its own entry
-//! (same term), the reply is *Written*. If it is another one, the write will never be applied
-//! (`NOT_LEADER`, not applied: two different entries are never committed at one index). Before that
-//! the outcome is open: if the deadline passes, or a snapshot replaces the entries, the effect is
-//! unknown.
+//! A proposed write keeps waiting after a change of leaders, as an *orphan*, because the next
+//! leader may still commit its entry. It is answered when its index is applied. If the entry has
+//! the same term, it is the write's own, and the reply is *Written*. Otherwise the reply is
+//! `NOT_LEADER`, not applied, because two different entries are never committed at one index. If
+//! the deadline passes first, or a snapshot replaces the entries, the effect is unknown.
 //!
 //! Only the writes of operators, and of clients that asked to be redirected, become orphans. All
-//! others move to [`forwarding`](crate::requests::writes::forwarding), which proposes them again through
-//! the next leader.
+//! others move to [`forwarding`](crate::requests::writes::forwarding), which proposes them again
+//! through the next leader.
 
 use crate::replica::Phase;
 use crate::replica::apply::Applied;
@@ -293,8 +293,8 @@ impl Writes {
         }
     }
 
-    /// Takes out the proposed writes that can be forwarded, with their batches from `entries`, which
-    /// are consecutive.
+    /// Takes out the proposed writes that can be forwarded, with their batches from `entries`,
+    /// which are consecutive.
     fn take_proposed(&mut self, entries: &[Entry]) -> Vec<(LogIndex, Pending)> {
         let batch_at = |index: LogIndex| {
             let place = index.0.checked_sub(entries.first()?.index.0)?;
@@ -539,7 +539,7 @@ fn unshare_if_sparse(payloads: &mut [Bytes], shared_bytes: usize) {
     }
 }
 
-/// What raft's refusal means to the one who asked.
+/// Converts Raft's refusal into a reply to the client.
 pub(crate) fn propose_refused(
     cx: &mut Context<impl LogStore, impl MachineState>,
     opcode: Opcode,

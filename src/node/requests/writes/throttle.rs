@@ -1,33 +1,35 @@
-//! [`Throttle`]: writers are slowed down by what waits to be flushed and compacted, long before they have to be refused.
+//! [`Throttle`]: slows down writers while flush and compaction lag, long before writes have to be
+//! refused.
 //!
 //! ```text
-//!  write ─▶ would it wait for more than a second, ──no──▶ turn ─▶ is the pace open? ──yes──▶ raft
-//!           or past its deadline?                          ▲              │ no
-//!                     │ yes                                └──────────────┘ the node wakes up when it is
+//!  write ─▶ would it wait for more than a ──no──▶ turn ─▶ is the pace open? ──yes──▶ Raft
+//!           second, or past its deadline?          ▲              │ no
+//!                     │ yes                        └──────────────┘ wakes up when it is
 //!                     ▼
-//!             BUSY, and when to come back
+//!             BUSY, with a time to retry
 //! ```
 //!
-//! How many bytes a second may go is the [`Pressure`]: all while it is 0, then smoothly fewer, and
-//! at 1 new writes are refused. So a client sees its writes take a little longer, and never seconds
-//! of silence.
+//! The [`Pressure`] sets the rate of writes. At 0 there is no limit. The rate then falls smoothly,
+//! and at 1 new writes are refused. So a client sees slightly slower writes, and never seconds of
+//! silence.
 //!
 //! # Whose pressure
-//! The pressure is the leader's own, and that of its fastest quorum. Each reply to an APPEND says
-//! how much the follower wants writes slowed down. Of the voters that were heard within an election
-//! timeout, those count that are needed for a majority beside the leader, the least pressed first.
-//! So no majority of replicas falls behind without end, and a single slow replica (of five: two)
-//! slows no writes: it falls behind, and returns by a snapshot. Followers alone never stop writes:
-//! below the rate of a pressure of 1, the limit of uncommitted bytes refuses them.
+//! The pressure is the higher one of the leader's own and that of its fastest quorum. Each reply to
+//! an APPEND carries the follower's pressure. The quorum consists of the voters with the lowest
+//! pressure that make a majority with the leader. Only voters that replied within an election
+//! timeout count. So a majority never lags without limit. A single slow replica (two of five) slows
+//! no writes: it lags, and catches up by a snapshot. Followers alone never stop writes. If they are
+//! slower than the rate at a pressure of 1, the limit on uncommitted bytes refuses writes.
 //!
 //! # Invariants
-//! - Nothing sleeps: [`Node::next_wakeup`](crate::Node::next_wakeup) names the time. Writes leave in the order in which they
-//!   came, and one whose deadline passes meanwhile is answered: nothing was done for it.
-//! - Reads, heartbeats, replication, and changes of members do not pass here. Changes of users do,
-//!   in their order; for how long they may wait only their deadline says.
-//! - Only a leader holds writes for the pace, and a node that stops proposes all it has. The writes
-//!   of other nodes are not held here: they are charged to the pace at once, and their node pauses
-//!   until the writes that wait here have had their turn.
+//! - Nothing sleeps: [`Node::next_wakeup`](crate::Node::next_wakeup) names the time. Writes leave
+//!   in the order of their arrival. A write whose deadline passes meanwhile is answered as not
+//!   applied.
+//! - Reads, heartbeats, replication, and changes of members are not throttled. Changes of users
+//!   are, in their order, and only their deadline limits their wait.
+//! - Only a leader holds writes for the pace, and a node that stops proposes all of them. Forwarded
+//!   writes are not held here. They are charged to the pace at once, and their node pauses until
+//!   the local writes have had their turn.
 
 use crate::replica::Replica;
 use crate::replica::machine::MachineState;
@@ -42,10 +44,10 @@ use beachdb_proto::{Opcode, Response};
 use beachdb_raft::{LogStore, Role};
 use std::collections::BTreeMap;
 
-/// Held writes go on together with those of about this long after: a sync for each would cost more
-/// than it waits.
+/// Held writes wait this much longer, so that they form a group. A sync for each one would cost
+/// more than the wait.
 const GROUP_NS: u64 = 1_000_000;
-/// Least advice to a client when nothing is let in: what it waits for is a flush or a compaction.
+/// The shortest time to retry during a stall, when the client waits for a flush or a compaction.
 pub(crate) const STALL_RETRY_MS_MIN: u32 = 50;
 
 /// The pace of writes, and the followers' pressure.
@@ -56,7 +58,7 @@ pub(crate) struct Throttle {
     held: Option<(Nanos, StallReason)>,
     /// The last pressure of each follower, and when it was reported.
     reports: BTreeMap<ReplicaId, (Nanos, u8)>,
-    /// Of the fastest quorum without the leader.
+    /// The pressure of the fastest quorum without the leader.
     followers: Pressure,
 }
 
@@ -67,7 +69,8 @@ impl Throttle {
         self.followers = Pressure::default();
     }
 
-    /// Refuses a write of `bytes` that would wait too long, and says for how long. `ahead`: the bytes of the writes that wait before it.
+    /// Refuses a write of `bytes` that would wait too long, with a time to retry. `ahead` is the
+    /// bytes of the writes that wait before it.
     pub fn check(
         &self,
         cx: &mut Context<impl LogStore, impl MachineState>,
@@ -85,7 +88,7 @@ impl Throttle {
         if !is_stalled && (wait_ns == 0 || is_in_time) {
             return Ok(());
         }
-        // By then it could go, too.
+        // By then, the pace would admit this write, too.
         let ms = (wait_ns + self.pressure(&cx.replica).ns_for(bytes as u64)).div_ceil(1_000_000);
         let ms = u32::try_from(ms).unwrap_or(u32::MAX);
         let (reason, least, message) = if is_stalled {
@@ -120,7 +123,7 @@ impl Throttle {
         reports.retain(|of, (at, _)| members.is_voter(*of) && cx.now.since(*at) < timeout_ns);
         let mut pressures: Vec<u8> = reports.values().map(|(_, pressure)| *pressure).collect();
         pressures.sort_unstable();
-        // So many make a majority with the leader.
+        // This many followers make a majority with the leader.
         pressures.truncate(members.voter_count() / 2);
         self.followers = Pressure::of_followers(pressures.pop().unwrap_or(0));
     }
@@ -148,7 +151,7 @@ impl Throttle {
         self.pace.open_at().since(now).saturating_add(ahead)
     }
 
-    /// How many writes of the turn may go now, from the first on.
+    /// How many of the turn's first writes may be proposed now.
     pub fn let_in(
         &mut self,
         cx: &mut Context<impl LogStore, impl MachineState>,
@@ -177,7 +180,7 @@ impl Throttle {
         self.pace.take(cx.now, bytes as u64);
     }
 
-    /// No write is held any more, by the throttle.
+    /// Ends the throttle's hold on writes, and records its duration.
     pub fn release(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
         if let Some((since, reason)) = self.held.take() {
             cx.replica.machine().note_stall(reason, cx.now.since(since));

@@ -11,7 +11,8 @@ use std::ops::Range;
 /// The writes of this turn, and the held ones of earlier turns, in the order of admission.
 ///
 /// The throttle may hold tens of thousands, and release a few in each turn. So a write keeps its
-/// position among all bytes since the start, and the later ones are neither moved nor counted again.
+/// position among all bytes since the start, and the later ones are neither moved nor counted
+/// again.
 #[derive(Debug, Default)]
 pub(super) struct Turn {
     /// Each range lies within `bytes`, and they ascend.
@@ -66,7 +67,7 @@ impl Turn {
         !self.writes.is_empty()
     }
 
-    /// Their bytes, about: those that expired count until the last one is gone.
+    /// The bytes of the writes. Expired ones may still count until the last write has left.
     pub fn bytes(&self) -> usize {
         self.bytes.len()
     }
@@ -81,15 +82,15 @@ impl Turn {
         if count == self.writes.len() {
             let bytes = self.bytes.split().freeze();
             self.start += bytes.len();
-            // The next turn is about as large: its memory does not grow write by write.
+            // The next turn is probably as large, so its buffer need not grow write by write.
             self.bytes.reserve(bytes.len());
             return bytes;
         }
         let end = self.writes[count].1.start;
         let bytes = self.bytes.split_to(end - self.start).freeze();
         self.start = end;
-        // The log shares this memory now, so a write that does not fit behind the others copies
-        // them all: not one after the other.
+        // The log shares this memory now, so a write that does not fit would copy all the others.
+        // The reserve keeps that from happening for each write.
         let left = self.bytes.len();
         let room = self.bytes.capacity();
         if room - left < left / 2 {

@@ -1,10 +1,11 @@
-//! [`Account`]: the keys that a user may use, by the user's own grants and by those of the user's roles.
+//! [`Account`]: the keys that a user may use, by the user's own grants and by those of the user's
+//! roles.
 
 use crate::replica::rows::roles::{Permissions, Roles, ends_within};
 use beachdb_base::access::{Rights, User};
 use beachdb_base::batch::prefix_end;
 
-/// See the module. It does not consider whether the user is an admin.
+/// A user with the cluster's roles. Its checks ignore whether the user is an admin.
 #[derive(Clone, Copy)]
 pub(super) struct Account<'a> {
     pub user: &'a User,

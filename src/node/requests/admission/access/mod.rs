@@ -1,9 +1,10 @@
 //! Authorization: every request of a client is checked here before anything else is done with it.
 //!
 //! ```text
-//!  AUTH user token ──────────┐
-//!  a client's certificate ───┴─► who is on this connection ─► may he do this? ─► admission
-//!                                                             └ no: UNAUTHENTICATED, PERMISSION_DENIED; nothing was done
+//!  AUTH user token ────────┐
+//!  a client's certificate ─┴─► the connection's user ─► is it allowed? ─► admission
+//!                                                       └ no: UNAUTHENTICATED or
+//!                                                         PERMISSION_DENIED; nothing was done
 //! ```
 //!
 //! Invariants:
@@ -14,8 +15,9 @@
 //!   node has applied it, even on open connections, and for requests that still wait to be read or
 //!   proposed.
 //! - A request is never judged by an outdated state after a restart or an election: the node first
-//!   applies the changes of users that are in its log ([`Replica::knows_users`](crate::replica::Replica::knows_users)). Otherwise a
-//!   node that restarts would refuse every request until its log is replayed.
+//!   applies the changes of users that are in its log
+//!   ([`Replica::knows_users`](crate::replica::Replica::knows_users)). Otherwise a node that
+//!   restarts would refuse every request until its log is replayed.
 //! - A wrong name and a wrong token are refused with the same message after the same work, and the
 //!   connection is closed. Only a node that has caught up can know that they are wrong. Another one
 //!   answers `BUSY`, and clients ask the next.
@@ -61,7 +63,7 @@ struct Credentials {
 
 #[derive(Clone, Debug, Default)]
 enum Login {
-    /// Nothing.
+    /// The client has not sent AUTH.
     #[default]
     Nothing,
     /// The user has logged in with the token that this entry had set.
@@ -80,7 +82,7 @@ pub(crate) struct ConnectionAuth {
 }
 
 impl ConnectionAuth {
-    /// The client of this connection has shown a certificate.
+    /// Records the names in the certificate of this connection's client.
     pub fn certificate(&mut self, conn: u64, names: Vec<String>) {
         self.by_connection.entry(conn).or_default().certificate = names;
     }
@@ -89,7 +91,7 @@ impl ConnectionAuth {
         self.by_connection.remove(&conn);
     }
 
-    /// `is_sure`: who fails now would fail again.
+    /// Checks a token. `is_sure`: this node knows all users, so a failure is final.
     fn log_in(&mut self, conn: u64, users: &Users, auth: &AuthRequest<'_>, is_sure: bool) -> bool {
         let credentials = self.by_connection.entry(conn).or_default();
         if matches!(credentials.login, Login::Wrong) {
@@ -163,7 +165,7 @@ fn judge<'a>(user: Option<Account<'_>>, request: &Request<'a>) -> Result<(), Den
         | Request::Members
         // Every client must find the region of a key, so all users see the boundaries.
         | Request::Regions
-        // What one's own requests waited for.
+        // The trace of the client's own requests.
         | Request::Trace(TraceRequest::Request(_)) => Ok(()),
         Request::Get { key, .. } | Request::StaleGet { key, .. } => may(user, READ, key),
         Request::MultiGet(keys) | Request::StaleMultiGet(keys) => {
@@ -198,7 +200,7 @@ fn may_register<'a>(user: Account<'_>) -> Result<(), Denied<'a>> {
     user.may_write_anything().then_some(()).ok_or(Denied::NoWriter)
 }
 
-/// Conditions tell what is there, so they are reads.
+/// Conditions reveal the stored data, so they count as reads.
 fn may_write<'a>(user: Account<'_>, batch: &BatchRef<'a>) -> Result<(), Denied<'a>> {
     batch.conditions().try_for_each(|condition| may(user, READ, condition.key))?;
     batch.ops().try_for_each(|op| match op {
@@ -219,8 +221,8 @@ fn may_write<'a>(user: Account<'_>, batch: &BatchRef<'a>) -> Result<(), Denied<'
     })
 }
 
-/// The user must be allowed every operation of every branch. Compares show what is there, so they
-/// are reads.
+/// The user must be allowed every operation of every branch. Compares reveal the stored data, so
+/// they count as reads.
 fn may_txn<'a>(user: Account<'_>, txn: &'a Txn) -> Result<(), Denied<'a>> {
     let may_keys = |right, start: &'a [u8], end: Option<&[u8]>| match end {
         None => may(user, right, start),
@@ -239,8 +241,8 @@ fn may_txn<'a>(user: Account<'_>, txn: &'a Txn) -> Result<(), Denied<'a>> {
     })
 }
 
-/// Whether a request may come before it is known who may do what: it is judged again when it is
-/// read or proposed, or tells nothing that is in the database.
+/// Whether a request may be admitted before the node knows the permissions. Such a request is
+/// checked again when it is read or proposed, or it reveals nothing of the database.
 const fn can_wait(request: &Request<'_>) -> bool {
     matches!(
         request,
@@ -323,7 +325,7 @@ impl Denied<'_> {
 /// itself; a driver asks about requests that it answers without the node.
 ///
 /// # Errors
-/// The answer.
+/// The reply that refuses the request.
 pub(crate) fn check(
     cx: &mut Context<impl LogStore, impl MachineState>,
     conn: u64,
@@ -375,7 +377,7 @@ pub(crate) fn users_unknown(
     cx.admission.busy(proto::Effect::refused(opcode), BusyReason::Turn, 0, message)
 }
 
-/// Judges a read again whose turn has come, if users changed since it was let in.
+/// Authorizes a read again before it is executed, if users have changed since its admission.
 pub(crate) fn check_read_again(
     cx: &Context<impl LogStore, impl MachineState>,
     ticket: &Ticket,
@@ -393,7 +395,7 @@ pub(crate) fn check_read_again(
     })
 }
 
-/// Judges a watch of a range again, likewise.
+/// Authorizes a watch again, if users have changed since its admission.
 pub(crate) fn check_range_again(
     cx: &Context<impl LogStore, impl MachineState>,
     ticket: &Ticket,
@@ -403,7 +405,8 @@ pub(crate) fn check_range_again(
     check_again(cx, ticket, |user| may_range(user, READ, start, end))
 }
 
-/// Judges a write again that is about to be proposed, likewise. `place`: as for [`check_session`].
+/// Authorizes a write again before it is proposed, if users have changed since its admission.
+/// `place` is as in [`check_session`].
 pub(crate) fn check_write_again(
     cx: &mut Context<impl LogStore, impl MachineState>,
     ticket: &Ticket,
@@ -479,8 +482,9 @@ pub(crate) fn check_session(
     let begins_at = cx.replica.rows().session_begins_at(id);
     if begins_at > cx.replica.machine().applied().0 {
         if begins_at >= place {
-            // No entry up to this one can have begun it, so applying refuses it for good, here
-            // as on a cluster without users. Until it is proposed its place may be another one.
+            // No earlier entry can have begun the session, so apply refuses the write, as in a
+            // cluster without users. Its index may change until it is proposed, so it must be
+            // checked again then.
             cx.replica.apply_mut().user_changes_mut().applied(cx.now);
             return Ok(());
         }
@@ -533,7 +537,7 @@ pub(crate) fn log_in(
     error_reply(ErrorCode::AuthFailed, proto::Effect::None, message)
 }
 
-/// Judges an admin's command again that has waited, if users changed in the meantime.
+/// Authorizes an admin's command again after a wait, if users have changed in the meantime.
 pub(crate) fn check_admin_again(
     cx: &Context<impl LogStore, impl MachineState>,
     ticket: &Ticket,

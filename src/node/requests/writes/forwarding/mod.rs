@@ -1,12 +1,13 @@
-//! [`Forwarding`]: the writes of a node that does not lead. The node sends them to the leader, and answers each one when it has
-//! applied the entry itself. [`proposals`](crate::requests::writes::proposals) is the leader's side.
+//! [`Forwarding`]: the writes of a node that does not lead. The node sends them to the leader, and
+//! answers each one when it has applied the entry itself.
+//! [`proposals`](crate::requests::writes::proposals) is the leader's side.
 //!
 //! ```text
-//!  turn ─▶ waiting ── PROPOSE ──▶ sent ── reply with an index ──▶ placed ── its entry is applied ──▶ answered
-//!             ▲                    │                                │  ▲
-//!             ├── not appended ────┤                                │  └── writes that this node proposed while it led
-//!             └────────────────────┴─ a later term's entry is ──────┘
-//!                                     applied first
+//!  turn ─▶ waiting ── PROPOSE ─▶ sent ── reply with an index ─▶ placed ── applied ─▶ answered
+//!             ▲                   │                              │  ▲
+//!             ├── not appended ───┤                              │  └── writes that this node
+//!             └───────────────────┴─ a later term's entry is ────┘      proposed while it led
+//!                                    applied first
 //! ```
 //!
 //! The batches of a proposal are sent once. If no reply arrives, the node sends the number alone.
@@ -20,8 +21,9 @@
 //!   decided. So the writes of a connection are applied in order.
 //! - Every write keeps its place in the queue of [`admission`](crate::requests::admission), which
 //!   bounds the memory.
-//! - A write in `waiting` is refused as not applied after [a while](leadership::patience_ns) without progress,
-//!   so that its client can use another node. The other writes wait until their deadlines.
+//! - A write in `waiting` is refused as not applied after [a while](leadership::patience_ns)
+//!   without progress, so that its client can use another node. The other writes wait until their
+//!   deadlines.
 
 use super::turn::Turn;
 use super::{Pending, answer_write, expired_after_propose};
@@ -60,27 +62,27 @@ const ASK_AFTER_HEARTBEATS: u64 = 2;
 pub(crate) struct Forwarding {
     /// The connections whose clients have asked for `NOT_LEADER` instead.
     redirected: BTreeSet<u64>,
-    /// In no log.
+    /// The writes that are in no log.
     waiting: VecDeque<Pending>,
     /// The proposal without a reply.
     sent: Option<Sent>,
-    /// In the log of the leader of `term`, by index.
+    /// The writes in the log of the leader of `term`, by index.
     placed: VecDeque<(LogIndex, Pending)>,
     /// The term of `sent` and `placed`.
     term: Term,
     /// The run and the number of the last proposal; the number is 0 before the first one.
     last: (u64, u64),
-    /// The leader wants no proposal before this time, or before this entry is applied here.
+    /// The leader accepts no proposal before this time, or before this entry is applied here.
     paused_until: (Nanos, LogIndex),
     /// Since when `waiting` has made no progress.
     waits_since: Nanos,
 }
 
 impl Forwarding {
-    /// The client of a connection wants `NOT_LEADER` from a node that does not lead, or no longer
-    /// does.
-    pub fn redirect(&mut self, conn: u64, wanted: bool) {
-        if wanted {
+    /// Sets whether the client of a connection gets `NOT_LEADER` instead of having its writes
+    /// forwarded.
+    pub fn redirect(&mut self, conn: u64, is_redirected: bool) {
+        if is_redirected {
             self.redirected.insert(conn);
         } else {
             self.redirected.remove(&conn);
@@ -279,7 +281,7 @@ impl Forwarding {
         }
     }
 
-    /// To which leader the next proposal goes, and when; `None`: it waits for an event.
+    /// The receiver and the time of the next proposal; `None`: it waits for an event.
     fn next_proposal(
         &self,
         cx: &Context<impl LogStore, impl MachineState>,
@@ -418,7 +420,8 @@ impl Forwarding {
         }
     }
 
-    /// The leader of `term` has replied to a proposal. It may no longer lead. Returns the transactions that this node has already applied.
+    /// The leader of `term` has replied to a proposal. It may no longer lead. Returns the
+    /// transactions that this node has already applied.
     pub fn proposal_answered(
         &mut self,
         cx: &mut Context<impl LogStore, impl MachineState>,
@@ -472,8 +475,8 @@ impl Forwarding {
     }
 }
 
-/// The opcode by which a write is forwarded or not. Most commands of an admin are not, but etcd's
-/// clients send these two to any node.
+/// The opcode that decides whether a write is forwarded. Most commands of an admin are not, but
+/// etcd's clients send history floors and changes of users to any node.
 pub(super) fn forwarded_as(
     cx: &Context<impl LogStore, impl MachineState>,
     opcode: Opcode,

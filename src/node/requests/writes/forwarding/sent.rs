@@ -73,7 +73,7 @@ impl Sent {
         self.outcomes.remove(&index).flatten()
     }
 
-    /// Whether each write may have been applied, up to the last one that may.
+    /// For each write, whether it may have been applied. The list ends with the last one that may.
     pub fn doubts(&self) -> Vec<bool> {
         let doubt =
             |write: &Pending| self.has_gap || self.equalled.get(&write.batch) == Some(&true);

@@ -1,5 +1,6 @@
-//! [`RecentGrants`]: the leases that the leader has applied last. An origin checks the owner of a lease only if it knows the lease, so
-//! the leader must know which leases the origin has not applied yet.
+//! [`RecentGrants`]: the leases that the leader has applied last. An origin checks the owner of a
+//! lease only if it knows the lease, so the leader must know which leases the origin has not
+//! applied yet.
 
 use beachdb_base::{LeaseId, LogIndex};
 use std::collections::VecDeque;
@@ -7,7 +8,7 @@ use std::collections::VecDeque;
 /// Most grants that are kept. An origin that is further behind has to catch up.
 const MAX_GRANTS: usize = 4_096;
 
-/// See the module.
+/// The last applied grants of leases, with their log indices.
 #[derive(Debug, Default)]
 pub(crate) struct RecentGrants {
     /// In the order of the log.

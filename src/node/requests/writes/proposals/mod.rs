@@ -1,5 +1,6 @@
-//! [`Proposals`]: the leader's side of writes through followers. [`forwarding`](crate::requests::writes::forwarding) is the side of the *origin*,
-//! the node with the client.
+//! [`Proposals`]: the leader's side of writes through followers.
+//! [`forwarding`](crate::requests::writes::forwarding) is the side of the *origin*, the node with
+//! the client.
 //!
 //! The leader decides a proposal in the event in which it arrives. Each batch is appended, refused
 //! with an error for its client, or left to the origin, which proposes it again later. So no write
@@ -13,8 +14,8 @@
 //! - The origin has checked the rights of the writers. Its check counts only if it had applied
 //!   every change of users in this log, and the entries that began the session and the leases of
 //!   the write.
-//! - A batch passes the same [`checks`] as a write that arrives here. The appended batches that this node has not applied have the limits of
-//!   its queue.
+//! - A batch passes the same [`checks`] as a local write. The limits of the leader's queue also
+//!   bound the batches that are appended and not applied.
 //!
 //! A proposal with the number 0 is a request for an entry that only a leader makes: renewals of
 //! leases, or the first history floor. It has no reply, and its origin repeats it until it has
@@ -428,7 +429,7 @@ fn refuse_all(proposal: &Proposal, why: &str) -> ProposalReply {
     ProposalReply { decided, refusals, ..undecided(proposal.run, proposal.number) }
 }
 
-/// Refuses a batch that no client's request leads to. Returns its transaction, if it has one.
+/// Refuses a batch that no client's request could produce. Returns its transaction, if it has one.
 fn validate(batch: &BatchRef<'_>, max_txn_ops: usize) -> Result<Option<Txn>, BatchError> {
     match batch.internal() {
         Some(Op::Register | Op::Floor(_)) => Ok(None),
