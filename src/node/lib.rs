@@ -46,7 +46,7 @@
 //!   connections.
 //! - Reads are linearizable, except for stale reads. They wait for a read index that was taken
 //!   after they arrived, and until its entries are applied. So after a restart no read is served
-//!   before the replay has reached a confirmed commit.
+//!   before the replay has reached a confirmed commit (pitfall 35).
 //! - Every queue is bounded; a full one answers `BUSY` with a time to retry.
 //! - After a fatal action the node answers nothing.
 //! - The same events at the same times give the same actions.

@@ -28,8 +28,8 @@
 //! entry, whichever leader commits it.
 //!
 //! # Invariants
-//! - Leadership moves first: the node asks a successor before it waits for anything else. So the
-//!   pause lasts as long as a requested election, and not as long as a timeout.
+//! - Leadership moves first (pitfall 53): the node asks a successor before it waits for anything
+//!   else. So the pause lasts as long as a requested election, and not as long as a timeout.
 //! - Writes that were admitted before the drain are proposed before it, and the successor has them
 //!   before it is asked to lead. They are answered when their entries are applied here, even after
 //!   this node has stepped down (`writes`, *orphans*).

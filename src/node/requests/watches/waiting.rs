@@ -114,7 +114,7 @@ impl Waiting {
                 self.is_behind = true;
                 return ControlFlow::Break(());
             }
-            steps = steps + 1;
+            steps += 1;
             at = seq;
             match end {
                 None => self.ranges.with_key(key, |owner| owners.push(owner)),
@@ -198,7 +198,7 @@ impl Waiting {
         let mut count = 0;
         for (owner, watch) in looked {
             last = Some(*owner);
-            count = count + 1;
+            count += 1;
             if is_refused(watch) {
                 refused.push(*owner);
             }
