@@ -7,7 +7,7 @@
 //! Invariants:
 //! - The file is written before anything else in the directory.
 //! - Each write is atomic: temporary name, sync, rename, sync of the directory.
-//! - [`rejoin`](crate::directory::rejoin()), [`restore`](crate::directory::restore()),
+//! - [`rejoin`](crate::rejoin()), [`restore`](crate::restore()),
 //!   [`Recovery`](crate::Recovery), and a split each add their line before they change any data,
 //!   and remove it when they have finished. The line of a removed replica stays.
 //! - The only other change is made by the first start. It removes *beginning* before the node sends
@@ -215,11 +215,11 @@ pub enum IdentityError {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct IdentityFile {
     pub identity: Identity,
-    /// Where an unfinished [`rejoin`](crate::directory::rejoin()) moves the old data.
+    /// Where an unfinished [`rejoin`](crate::rejoin()) moves the old data.
     pub moving: Option<String>,
     /// The incarnation before an unfinished [`Recovery`](crate::Recovery).
     pub recovering: Option<u64>,
-    /// A [`restore`](crate::directory::restore()) has not finished.
+    /// A [`restore`](crate::restore()) has not finished.
     pub restoring: bool,
     /// No log was made yet.
     pub beginning: bool,

@@ -1,4 +1,5 @@
-//! [`Cluster`]: nodes over simulated disks, on one clock, with a network that delivers at once, loses every n-th message, or cuts links.
+//! [`Cluster`]: nodes over simulated disks, on one clock, with a network that delivers at once,
+//! loses every n-th message, or cuts links.
 
 use crate::OpenError;
 use crate::PeerFacts;
@@ -43,7 +44,7 @@ const fn scatter(n: u64) -> u64 {
     x ^ (x >> 31)
 }
 
-/// See the module.
+/// The nodes of a test, and the network between them.
 pub struct Cluster {
     slots: BTreeMap<u64, Slot>,
     now: Nanos,

@@ -5,7 +5,7 @@
 //! A torn write at the end of the log is cut off, because it was never acknowledged. Any other
 //! damaged data may be committed, and this replica may be part of the majority that holds it. So
 //! the node refuses to start, names the file and the offset, and reports that a member of a cluster
-//! can [`rejoin`](crate::directory::rejoin()).
+//! can [`rejoin`](crate::rejoin()).
 //!
 //! # Engine and log must fit
 //! The engine has applied a prefix of the log, and records its last index and term. A flush

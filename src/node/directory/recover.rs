@@ -1,4 +1,5 @@
-//! [`Recovery`]: turns one node of a cluster that has permanently lost its quorum into a new cluster of one.
+//! [`Recovery`]: turns one node of a cluster that has permanently lost its quorum into a new
+//! cluster of one.
 //!
 //! Without a majority, nothing can prove which entries are committed. The only option is to accept
 //! one log as the truth. The node keeps all its data and gets a new incarnation. Its log gets one
@@ -224,7 +225,7 @@ impl Recovery {
         env: &Env,
         dir: &Path,
         (new_incarnation, new_cluster): (u64, ClusterUid),
-        wishes: &NewCluster,
+        settings: &NewCluster,
     ) -> Result<Self, RecoverError> {
         let no_data = |problem: &str| RecoverError::NoData {
             dir: dir.to_path_buf(),
@@ -232,24 +233,24 @@ impl Recovery {
         };
         // 1. Refuse a foreign directory before the lock, which would create a file in it.
         let path = dir.join(NAME);
-        if wishes.node_id.is_none() && !env.disk.exists(&path)? {
+        if settings.node_id.is_none() && !env.disk.exists(&path)? {
             return Err(no_data(
                 "there is no IDENTITY file, so this is not a node's data directory. If the file is lost, use --node-id N and \
                  --new-cluster-id NAME",
             ));
         }
         let lock = identity::lock(&*env.disk, dir, |path| RecoverError::Locked { path })?;
-        // 2. Choose the new identity. An interrupted run's choice stands, because the log may name
+        // 2. Choose the new identity. An interrupted run's choice is kept, because the log may name
         //    it already.
-        let file = read_identity(&*env.disk, &path, wishes)?;
+        let file = read_identity(&*env.disk, &path, settings)?;
         let resumed = file.recovering.is_some() && file.moving.is_none();
         let mut before = ReplicaId {
             node: file.identity.node_id,
             incarnation: file.recovering.unwrap_or(file.identity.incarnation),
         };
         let identity = match resumed {
-            true => check_resumed(file.identity, wishes)?,
-            false => new_identity(file.into_settled(&path)?, dir, new_incarnation, wishes)?,
+            true => check_resumed(file.identity, settings)?,
+            false => new_identity(file.into_settled(&path)?, dir, new_incarnation, settings)?,
         };
         // 3. Read the engine and the log. A superseded log counts as already reset, because the new
         //    entry will follow the snapshot.
@@ -263,7 +264,7 @@ impl Recovery {
                 "there is no data in engine/ and raft/: they are not mounted, or this node has never been started{given_up}"
             )));
         }
-        let Found { image, applied, superseded } = Found::read(env, dir)?;
+        let StoredState { image, applied, superseded } = StoredState::read(env, dir)?;
         let mut memberships = image.recovery.memberships.clone();
         let mut first = image.first_index();
         let mut last = image.last();
@@ -298,7 +299,7 @@ impl Recovery {
             before = member.replica;
         }
         let known = newest.and_then(|members| members.replica(me).or(members.replica(before)));
-        let member = new_member(me, known, wishes)?;
+        let member = new_member(me, known, settings)?;
         let logged = newest == Some(&only(&member));
         let old = memberships.iter().rfind(|(_, members)| members.replica(me).is_none());
         let (members_at, mut members) = old.cloned().unwrap_or_default();
@@ -321,7 +322,7 @@ impl Recovery {
             highest,
             applied,
             member,
-            range_end: wishes.range_end.clone(),
+            range_end: settings.range_end.clone(),
         };
         let reset = superseded;
         Ok(Self { env: env.clone(), dir: dir.into(), plan, reset, logged, _lock: lock })
@@ -419,7 +420,7 @@ fn make_engine_durable(env: &Env, dir: &Path) -> Result<(), RecoverError> {
 }
 
 /// The state of the engine and the log, read without a change to either.
-struct Found {
+struct StoredState {
     image: LogImage,
     /// The last entry in the sstables.
     applied: (LogIndex, Term),
@@ -427,7 +428,7 @@ struct Found {
     superseded: Option<(LogIndex, Membership)>,
 }
 
-impl Found {
+impl StoredState {
     fn read(env: &Env, dir: &Path) -> Result<Self, RecoverError> {
         let unreadable = |part, fault| RecoverError::Unreadable { dir: dir.into(), part, fault };
         let engine = Engine::open_to_look(env, EngineOptions::new(dir.join("engine")))
@@ -451,19 +452,20 @@ impl Found {
 fn read_identity(
     disk: &dyn Disk,
     path: &Path,
-    wishes: &NewCluster,
+    settings: &NewCluster,
 ) -> Result<IdentityFile, RecoverError> {
     let error = match IdentityFile::read(disk, path) {
         Ok(file) => {
             let old = &file.identity;
-            let said = Identity { node_id: wishes.node_id.unwrap_or(old.node_id), ..old.clone() };
-            old.check_is(&said, path)?;
+            let stated =
+                Identity { node_id: settings.node_id.unwrap_or(old.node_id), ..old.clone() };
+            old.check_is(&stated, path)?;
             return Ok(file);
         }
         Err(error @ IdentityError::NewerVersion { .. }) => return Err(error.into()),
         Err(error) => error,
     };
-    let (Some(node_id), Some(cluster_id)) = (wishes.node_id, wishes.cluster_id.clone()) else {
+    let (Some(node_id), Some(cluster_id)) = (settings.node_id, settings.cluster_id.clone()) else {
         return Err(RecoverError::Unknown { problem: error.to_string() });
     };
     let identity = Identity { cluster_id, node_id, incarnation: UNKNOWN, joining: false };
@@ -474,20 +476,20 @@ fn new_identity(
     old: Identity,
     dir: &Path,
     incarnation: u64,
-    wishes: &NewCluster,
+    settings: &NewCluster,
 ) -> Result<Identity, RecoverError> {
     if old.incarnation == incarnation {
         return Err(RecoverError::SameIncarnation { dir: dir.into(), incarnation });
     }
-    let cluster_id = wishes.cluster_id.clone().unwrap_or_else(|| old.cluster_id.clone());
+    let cluster_id = settings.cluster_id.clone().unwrap_or_else(|| old.cluster_id.clone());
     let new = Identity { cluster_id, incarnation, joining: false, ..old };
     new.check_settings()?;
     Ok(new)
 }
 
 /// The identity that an interrupted run wrote, unless the operator now asks for a different name.
-fn check_resumed(identity: Identity, wishes: &NewCluster) -> Result<Identity, RecoverError> {
-    match &wishes.cluster_id {
+fn check_resumed(identity: Identity, settings: &NewCluster) -> Result<Identity, RecoverError> {
+    match &settings.cluster_id {
         Some(other) if *other != identity.cluster_id => {
             Err(RecoverError::OtherName { begun: identity.cluster_id, wanted: other.clone() })
         }
@@ -498,16 +500,16 @@ fn check_resumed(identity: Identity, wishes: &NewCluster) -> Result<Identity, Re
 fn new_member(
     replica: ReplicaId,
     known: Option<&Member>,
-    wishes: &NewCluster,
+    settings: &NewCluster,
 ) -> Result<Member, RecoverError> {
-    let address = |wish: &Option<String>, known: Option<&String>| {
-        wish.as_ref().or(known).cloned().unwrap_or_default()
+    let address = |given: &Option<String>, known: Option<&String>| {
+        given.as_ref().or(known).cloned().unwrap_or_default()
     };
     let member = Member {
         replica,
         role: MemberRole::Voter,
-        peer_address: address(&wishes.peer_address, known.map(|m| &m.peer_address)),
-        client_address: address(&wishes.client_address, known.map(|m| &m.client_address)),
+        peer_address: address(&settings.peer_address, known.map(|m| &m.peer_address)),
+        client_address: address(&settings.client_address, known.map(|m| &m.client_address)),
     };
     member.check()?;
     Ok(member)

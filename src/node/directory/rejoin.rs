@@ -1,4 +1,5 @@
-//! [`rejoin`]: a member of a cluster gives up its copy of the data, and becomes a new replica that waits to be added.
+//! [`rejoin`]: a member of a cluster gives up its copy of the data, and becomes a new replica that
+//! waits to be added.
 //!
 //! A node refuses to open if an entry that may be committed is damaged. Cutting the entry off would
 //! revoke this replica's acknowledgement, on which a majority may depend. So the node must stop
@@ -166,12 +167,12 @@ fn begin(
         Err(error @ IdentityError::NewerVersion { .. }) => return Err(error.into()),
         Err(error) => return begin_unknown(disk, dir, new_incarnation, stated, &error),
     };
-    let said = |old: &Identity| Identity {
+    let as_stated = |old: &Identity| Identity {
         cluster_id: stated.cluster_id.clone().unwrap_or_else(|| old.cluster_id.clone()),
         node_id: stated.node_id.unwrap_or(old.node_id),
         ..old.clone()
     };
-    found.identity.check_is(&said(&found.identity), &path)?;
+    found.identity.check_is(&as_stated(&found.identity), &path)?;
     let is_new = found.beginning && found.identity.joining;
     if found.moving.is_some() || is_new && !has_data(disk, dir)? {
         return Ok(found);

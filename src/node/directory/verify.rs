@@ -1,4 +1,5 @@
-//! [`verify_dir`]: checks every file of a data directory, or of a checkpoint, that no process uses. Changes nothing.
+//! [`verify_dir`]: checks every file of a data directory, or of a checkpoint, that no process uses.
+//! Changes nothing.
 
 use crate::identity::{IdentityFile, LOCK_NAME, NAME};
 use beachdb_engine::checkpoint::{DESCRIPTION_NAME, ENGINE_DIR};

@@ -1,4 +1,5 @@
-//! [`OwnedJobs`]: each job is submitted with its owner, so that its completion is passed to that owner at once.
+//! [`OwnedJobs`]: each job is submitted with its owner, so that its completion is passed to that
+//! owner at once.
 
 use beachdb_env::{Job, JobId, Jobs, Lane};
 use std::any::TypeId;

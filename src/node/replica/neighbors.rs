@@ -1,4 +1,5 @@
-//! [`Neighbors`]: the other regions in this process, and the map that follows from them and from this region's rows.
+//! [`Neighbors`]: the other regions in this process, and the map that follows from them and from
+//! this region's rows.
 
 use crate::replica::Replica;
 use crate::replica::machine::MachineState;

@@ -1,4 +1,6 @@
-//! [`StateMachine`]: the state to which the log is applied, and from which reads are served. [`EngineMachine`](crate::EngineMachine) is the real one, and [`MapMachine`](crate::MapMachine) is its model in a `BTreeMap`.
+//! [`StateMachine`]: the state to which the log is applied, and from which reads are served.
+//! [`EngineMachine`](crate::EngineMachine) is the real one, and
+//! [`MapMachine`](crate::testing::MapMachine) is its model in a `BTreeMap`.
 //!
 //! # Snapshots between replicas
 //! ```text

@@ -1,4 +1,5 @@
-//! [`SimDriver`]: drives a [`Node`] in a simulated world ([`beachdb_env::sim`]), on one thread. The test controls time and jobs.
+//! [`SimDriver`]: drives a [`Node`] in a simulated world ([`beachdb_env::sim`]), on one thread. The
+//! test controls time and jobs.
 //!
 //! The driver checks three rules in every run: no request is answered twice, nothing follows a
 //! fatal effect, and a drain answers every request.

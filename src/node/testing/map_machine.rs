@@ -1,4 +1,5 @@
-//! [`MapMachine`]: the state machine as a `BTreeMap`. It serves the node's tests that are not about the engine, and is the model with which the engine is compared.
+//! [`MapMachine`]: the state machine as a `BTreeMap`. It serves the node's tests that are not about
+//! the engine, and is the model with which the engine is compared.
 
 #[cfg(test)]
 mod tests;

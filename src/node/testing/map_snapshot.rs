@@ -1,5 +1,5 @@
-//! Snapshots of a [`MapMachine`](crate::MapMachine): all of its versions in one stream. Only tests
-//! use them, so the layout may change, and has no page in `proto-spec`.
+//! Snapshots of a [`MapMachine`](crate::testing::MapMachine): all of its versions in one stream.
+//! Only tests use them, so the layout may change, and has no page in `proto-spec`.
 //!
 //! ```text
 //! description  "BMAP" | applied index (8) | term (8) | last seq (8) | oldest readable seq (8)

@@ -1,4 +1,5 @@
-//! [`ConditionKeys`]: the newest versions of the keys that conditions in the log name, from the append of an entry until it is applied.
+//! [`ConditionKeys`]: the newest versions of the keys that conditions in the log name, from the
+//! append of an entry until it is applied.
 //!
 //! ```text
 //!  append 44 if a…    a: read by round 1, which sees the state after entry 42

@@ -1,4 +1,5 @@
-//! [`LeaseClock`]: the time of [leases](crate::replica::rows::leases) on this node, and the entries by which a leader advances it.
+//! [`LeaseClock`]: the time of [leases](crate::replica::rows::leases) on this node, and the entries
+//! by which a leader advances it.
 //!
 //! ```text
 //!  rounds of renewals, from this node and from others ─┐

@@ -19,7 +19,7 @@
 //! [`disk_wait`](super::disk_wait) describes what follows a failed read.
 
 use crate::ReadFault;
-use crate::replica::apply::txn_facts::stale_links::StaleLinks;
+use crate::replica::apply::txn_facts::stale_links::StaleAttachments;
 use crate::replica::apply::txn_facts::{Answers, Before, ReadAnswers, Step, TxnFacts, TxnVerdict};
 use crate::replica::core::Core;
 use crate::replica::jobs::JobOwner;
@@ -140,7 +140,7 @@ impl Txns {
         self.decided(step)
     }
 
-    /// Keeps the knowledge of stale links up to date with an entry that was applied.
+    /// Keeps the knowledge of stale attachments up to date with an entry that was applied.
     pub fn follow_attachments(
         &mut self,
         core: &Core<impl LogStore, impl Prefetcher>,
@@ -148,20 +148,22 @@ impl Txns {
         judged: &Judged,
         outcome: Outcome,
     ) {
-        let links = self.facts.stale_links();
+        let attachments = self.facts.stale_attachments();
         match (judged, outcome) {
-            // A split leaves links behind, which a new lease with the same id would inherit.
+            // A split leaves attachments behind, which a new lease with the same id would inherit.
             (_, Outcome::Granted { id, .. }) if core.replicated.regions().id().is_none() => {
-                links.granted(id);
+                attachments.granted(id);
             }
             (Judged::Leases(_, endings), _) => {
-                endings.iter().for_each(|lease| links.ended(lease.id))
+                endings.iter().for_each(|lease| attachments.ended(lease.id))
             }
-            (Judged::Txn(Ok(decision)), Outcome::Written(_)) => links.txn_applied(decision),
+            (Judged::Txn(Ok(decision)), Outcome::Written(_)) => attachments.txn_applied(decision),
             (Judged::Apply, Outcome::Written(_)) if batch.internal().is_none() => {
-                links.batch_applied(batch);
+                attachments.batch_applied(batch);
             }
-            _ if matches!(batch.internal(), Some(Op::Keys(_))) => *links = StaleLinks::default(),
+            _ if matches!(batch.internal(), Some(Op::Keys(_))) => {
+                *attachments = StaleAttachments::default()
+            }
             _ => {}
         }
     }

@@ -40,7 +40,7 @@
 use super::data_dir::{LiveFiles, may_come_from_loss};
 use crate::replica::Phase;
 use crate::replica::core::Core;
-use crate::replica::disk::data_dir::{DataDir, Looked};
+use crate::replica::disk::data_dir::{DataDir, DirReport};
 use crate::replica::jobs::JobOwner;
 use crate::replica::machine::{Files, MachineState};
 use crate::replica::state_machine::StateMachine;
@@ -65,7 +65,7 @@ pub(crate) struct Space {
     /// Whether the applied data should be flushed, because that may free space.
     flush: bool,
     /// Whether a measurement was ever attempted.
-    looked: bool,
+    was_checked: bool,
     log_full: bool,
     log_retry_at: Nanos,
     /// The newest persist with a term or a vote that is not durable yet.
@@ -113,7 +113,7 @@ impl Free {
 /// The result of the job that runs every second.
 struct Check {
     free: IoResult<Free>,
-    data_dir: Option<Looked>,
+    data_dir: Option<DirReport>,
 }
 
 impl Space {
@@ -125,7 +125,7 @@ impl Space {
         Self {
             reserve: Reserve::new(reserve_bytes),
             flush: false,
-            looked: false,
+            was_checked: false,
             log_full: false,
             log_retry_at: Nanos::ZERO,
             hard_state: None,
@@ -230,8 +230,8 @@ impl Space {
     }
 
     /// Whether a measurement was attempted, even if it failed.
-    pub const fn has_looked(&self) -> bool {
-        self.looked
+    pub const fn was_checked(&self) -> bool {
+        self.was_checked
     }
 
     /// The last measured size of the file system.
@@ -311,7 +311,7 @@ impl Space {
         let dir = core.config.dir.clone();
         let look = self.has_data_dir.then(|| {
             let live = LiveFiles::of(core);
-            self.data_dir.look(&dir, live)
+            self.data_dir.check_job(&dir, live)
         });
         let job = Box::new(move || -> JobOutput {
             let data_dir = look.map(|look| look.run(&*disk));
@@ -341,10 +341,10 @@ impl Space {
             return false;
         }
         self.next_check = now.plus(CHECK_EVERY_NS);
-        self.looked = true;
+        self.was_checked = true;
         let check = *done.output.downcast::<Check>().expect("the space job's output");
-        if let Some(looked) = check.data_dir {
-            self.data_dir.checked(core, looked);
+        if let Some(report) = check.data_dir {
+            self.data_dir.checked(core, report);
         }
         if self.data_dir.is_in_doubt() {
             self.note_read_only(core, now);

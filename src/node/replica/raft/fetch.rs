@@ -1,4 +1,5 @@
-//! [`Fetches`]: reads old entries for followers. [`raft::Action::Fetch`] becomes a job in [`Lane::Replica`], and its result becomes a [`raft::Event::Fetched`].
+//! [`Fetches`]: reads old entries for followers. [`raft::Action::Fetch`] becomes a job in
+//! [`Lane::Replica`], and its result becomes a [`raft::Event::Fetched`].
 //!
 //! The log can read back only durable entries. It does not distinguish entries that have left
 //! memory from those that are not durable yet. So [`Durable`] tracks the persists, and a job never

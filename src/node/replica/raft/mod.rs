@@ -57,7 +57,7 @@ impl RaftIo {
         now: Nanos,
         event: Event,
     ) -> Vec<Action> {
-        self.quorum_path.tells(&event);
+        self.quorum_path.note_event(&event);
         let mut actions = std::mem::take(&mut self.actions);
         core.raft.step(now, event, &core.log, &mut actions);
         actions
@@ -101,7 +101,7 @@ impl RaftIo {
         self.outbox.send(message, None, term, out);
     }
 
-    /// A log group is durable. Releases the messages that waited for it, and queues the event for
+    /// A log group is durable. Releases the messages that waited for it. The caller then steps
     /// Raft.
     pub fn group_durable(
         &mut self,

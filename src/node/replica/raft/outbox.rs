@@ -1,4 +1,5 @@
-//! [`Outbox`]: holds back the messages that must wait for a sync of the log, and counts all messages.
+//! [`Outbox`]: holds back the messages that must wait for a sync of the log, and counts all
+//! messages.
 //!
 //! ```text
 //!  Raft ─ Send{after: None} ─────────────────────────────────────────▶ Action::Send

@@ -1,4 +1,5 @@
-//! [`QuorumPath`]: what a leader's writes waited for. For each advance of the commit index, it records whose acknowledgement completed the quorum.
+//! [`QuorumPath`]: what a leader's writes waited for. For each advance of the commit index, it
+//! records whose acknowledgement completed the quorum.
 //!
 //! ```text
 //!  proposed ──► own log group: waits for the previous one ─► write + sync ─┐
@@ -60,7 +61,7 @@ impl QuorumPath {
     }
 
     /// Raft is about to receive this event.
-    pub fn tells(&mut self, event: &raft::Event) {
+    pub fn note_event(&mut self, event: &raft::Event) {
         self.last = match event {
             raft::Event::Persisted(_) => Last::Disk(self.synced.0, self.synced.1),
             raft::Event::Message(message) => Last::Peer(message.from.node),
@@ -123,7 +124,7 @@ mod tests {
     fn the_time_up_to_the_own_sync_is_split_at_the_start_of_its_job() {
         let mut quorum = QuorumPath::default();
         quorum.synced(Nanos(130), Nanos(230));
-        quorum.tells(&raft::Event::Persisted(IoId(1)));
+        quorum.note_event(&raft::Event::Persisted(IoId(1)));
         quorum.committed(Nanos(235), LogIndex(3), LogIndex(1));
         let expected = [(Stage::Append, 30), (Stage::Sync, 100), (Stage::Commit, 5)];
         assert_eq!(path(&mut quorum, 2), expected);

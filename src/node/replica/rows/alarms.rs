@@ -1,4 +1,5 @@
-//! [`Alarms`]: the alarms that clients have raised through etcd's API. While there is one, the cluster refuses new data.
+//! [`Alarms`]: the alarms that clients have raised through etcd's API. While there is one, the
+//! cluster refuses new data.
 //!
 //! Each alarm is one row. `proto-spec/batch.md` has the layout.
 

@@ -17,10 +17,10 @@
 //! - Nothing here reads a clock. [`lease_clock`](crate::replica::apply::lease_clock) decides what
 //!   the leader proposes.
 //! - Every lease ends under a sequence number of its own.
-//! - One entry ends at most [`MAX_ENDINGS`] leases, with at most as many links as one lease may
-//!   have. The others remain until the next entry.
+//! - One entry ends at most [`MAX_ENDINGS`] leases, with at most as many attachments as one lease
+//!   may have. The others remain until the next entry.
 
-use crate::replica::apply::txn_facts::links::LinkChange;
+use crate::replica::apply::txn_facts::links::AttachmentChange;
 use crate::replica::rows::sessions::RowError;
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::lease::{LeaseChange, link_name};
@@ -52,12 +52,13 @@ pub(crate) struct Lease {
     deadline_ms: u64,
     /// The user who was granted it.
     pub owner: Option<Box<str>>,
-    pub links: LinkCount,
+    /// Its attachments, including stale ones.
+    pub links: AttachmentCount,
 }
 
-/// The number of links, and the bytes of their keys.
+/// The number of attachments, and the bytes of their keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct LinkCount {
+pub(crate) struct AttachmentCount {
     keys: usize,
     bytes: usize,
 }
@@ -68,7 +69,7 @@ pub(crate) struct Ending {
     pub id: LeaseId,
     /// The keys that have the lease, in ascending order.
     pub keys: Vec<Bytes>,
-    /// The keys that have a link, but no longer the lease.
+    /// The keys that have an attachment, but no longer the lease.
     pub stale: Vec<Bytes>,
 }
 
@@ -119,11 +120,11 @@ impl LeaseRefusal {
     }
 }
 
-impl LinkCount {
-    pub fn change(&mut self, link: &LinkChange) {
-        let sign: isize = if link.is_added { 1 } else { -1 };
+impl AttachmentCount {
+    pub fn change(&mut self, attachment: &AttachmentChange) {
+        let sign: isize = if attachment.is_added { 1 } else { -1 };
         self.keys = self.keys.saturating_add_signed(sign);
-        self.bytes = self.bytes.saturating_add_signed(sign * link.key.len() as isize);
+        self.bytes = self.bytes.saturating_add_signed(sign * attachment.key.len() as isize);
     }
 
     pub const fn is_too_large(self) -> bool {
@@ -163,7 +164,7 @@ impl Lease {
             ttl_ms: BigEndian::read_u64(&fixed[1..]),
             deadline_ms: BigEndian::read_u64(&fixed[9..]),
             owner: (!owner.is_empty()).then(|| owner.into()),
-            links: LinkCount { keys, bytes },
+            links: AttachmentCount { keys, bytes },
         };
         (fixed[0] == ROW_VERSION && (1..=MAX_LEASE_TTL_MS).contains(&lease.ttl_ms)).then_some(lease)
     }
@@ -242,10 +243,10 @@ impl Leases {
         let now_ms =
             if beachdb_base::planted!(LeaseEndsByOwnClock) { own_clock_ms } else { now_ms };
         let due = self.passed(now_ms).filter(|id| renewed.binary_search(id).is_err());
-        let mut total = LinkCount::default();
+        let mut total = AttachmentCount::default();
         let fits = |(n, id): &(usize, LeaseId)| {
-            let LinkCount { keys, bytes } = self.by_id[id].links;
-            total = LinkCount { keys: total.keys + keys, bytes: total.bytes + bytes };
+            let AttachmentCount { keys, bytes } = self.by_id[id].links;
+            total = AttachmentCount { keys: total.keys + keys, bytes: total.bytes + bytes };
             *n == 0 || !total.is_too_large()
         };
         due.take(MAX_ENDINGS).enumerate().take_while(fits).map(|(_, id)| id).collect()
@@ -287,7 +288,7 @@ impl Leases {
             id => id,
         };
         let owner = owner.map(Box::from);
-        let links = LinkCount::default();
+        let links = AttachmentCount::default();
         let lease = Lease { ttl_ms, deadline_ms: NOT_STARTED, owner, links };
         rows.push(lease.row(id));
         self.insert(id, lease);
@@ -313,7 +314,8 @@ impl Leases {
         rows.push(lease.row(id));
     }
 
-    /// Removes a lease and its links. The caller deletes its keys under the same sequence number.
+    /// Removes a lease and its attachments. The caller deletes its keys under the same sequence
+    /// number.
     pub fn end(&mut self, ending: &Ending, rows: &mut Vec<InternalOp>) {
         let Ending { id, keys, stale } = ending;
         let lease = self.by_id.remove(id).expect("only a lease that exists ends");
@@ -328,8 +330,8 @@ impl Leases {
         rows.extend(keys.iter().chain(stale).map(|key| InternalOp::delete(&link_name(*id, key))));
     }
 
-    /// Removes all leases. Their links remain, but are only hints about keys that this region does
-    /// not have.
+    /// Removes all leases. Their attachments remain, but are only hints about keys that this region
+    /// does not have.
     pub fn clear(&mut self, rows: &mut Vec<InternalOp>) {
         let ids = std::mem::take(&mut self.by_id).into_keys();
         rows.extend(ids.map(|id| InternalOp::delete(&row_name(id))));
@@ -337,10 +339,10 @@ impl Leases {
         self.by_owner.clear();
     }
 
-    /// Adds and removes the links of a transaction.
-    pub fn link(&mut self, changes: &[LinkChange], rows: &mut Vec<InternalOp>) {
+    /// Adds and removes the attachments of a transaction.
+    pub fn change_attachments(&mut self, changes: &[AttachmentChange], rows: &mut Vec<InternalOp>) {
         let mut changed = BTreeSet::new();
-        for change @ LinkChange { lease: id, key, is_added } in changes {
+        for change @ AttachmentChange { lease: id, key, is_added } in changes {
             let Some(lease) = self.by_id.get_mut(id) else { continue };
             lease.links.change(change);
             changed.insert(*id);

@@ -15,7 +15,7 @@
 //!  entry                                   calls of the state machine
 //!  a write without a session ────────────▶ apply(batch, no rows)
 //!  a write of a session ─┬─ new ─────────▶ apply(batch, outcome row, deletes)
-//!                        └─ known, refused ▶ apply(nothing)
+//!                        └─ otherwise ───▶ apply(nothing): a duplicate, or refused
 //!  a transaction ────────────────────────▶ apply_txn(changes, outcome row, deletes)
 //!  a write whose condition failed ───────▶ apply(no batch, outcome row, deletes)
 //!  REGISTER: evict, begin ───────────────▶ apply(session row, deletes)
@@ -447,8 +447,8 @@ impl Replicated {
                 let (set_at, membership) = decode_members(&[MEMBERS_ROW], &row)?;
                 self.members.push(set_at, membership);
                 self.rows.push(InternalOp::put(&[MEMBERS_ROW], row));
-                // An election cannot cause this, because a leader's first entry in its term is a
-                // no-op.
+                // An election cannot cause a gap here, because a leader's first entry in its term
+                // is a no-op.
                 let gap = term.0.saturating_sub(machine.applied().1.0);
                 let begins = gap >= RECOVERED_TERM_STEP;
                 if begins {
@@ -572,9 +572,9 @@ impl Replicated {
             Judged::Txn(verdict) => {
                 self.need_history(machine);
                 let decision = verdict.as_ref().ok();
-                let (changes, links) =
-                    decision.map_or((&[][..], &[][..]), |d| (&d.plan.changes, &d.links));
-                self.leases.link(links, &mut self.rows);
+                let (changes, attachments) =
+                    decision.map_or((&[][..], &[][..]), |d| (&d.plan.changes, &d.attachments));
+                self.leases.change_attachments(attachments, &mut self.rows);
                 machine.apply_txn(index, term, changes, &self.rows)
             }
             Judged::Leases(..) | Judged::Misplaced(_) => {

@@ -1,4 +1,5 @@
-//! [`Sessions`]: records the applied writes of each client, so that a retry gets the same reply and is not applied again.
+//! [`Sessions`]: records the applied writes of each client, so that a retry gets the same reply and
+//! is not applied again.
 //!
 //! A client registers once, with a log entry whose index is its id. It then numbers its writes. For
 //! each session, every replica keeps the outcomes that the client may still ask for. This module

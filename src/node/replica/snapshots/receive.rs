@@ -281,7 +281,7 @@ impl Receiver {
         let Some(meta) = chunk.meta.as_ref().filter(|_| chunk.offset == 0) else {
             return Err(ChunkReply::Next(0));
         };
-        if !space.has_looked() {
+        if !space.was_checked() {
             // This node has just started. It will know its free space when the sender retries.
             return Err(ChunkReply::Next(0));
         }

@@ -110,7 +110,7 @@ pub struct WaitingStatus {
 struct Transfer {
     session: u64,
     id: u64,
-    /// The next piece is read only if at most this many bytes are between `acked` and `next`.
+    /// The next piece is read only if fewer bytes than this are between `acked` and `next`.
     window: u64,
     source: Box<dyn SnapshotSource>,
     acked: u64,
@@ -118,7 +118,7 @@ struct Transfer {
     /// The read of the piece at `next`.
     reading: Option<JobId>,
     /// The next piece carries the description.
-    tell_meta: bool,
+    sends_meta: bool,
     /// The offset of the last rewind.
     rewound: Option<u64>,
     /// A reported offset that is below an earlier one. It is accepted if the receiver repeats it.
@@ -224,7 +224,7 @@ impl Sender {
 
     /// The next deadline, if no reply arrives.
     pub fn next_deadline(&self, election_timeout_ns: u64) -> Option<Nanos> {
-        let asks = self.transfers.values().filter(|t| t.is_owed_a_word());
+        let asks = self.transfers.values().filter(|t| t.awaits_reply());
         let asks = asks.map(|t| t.moved_at.plus(election_timeout_ns));
         let paced = self.transfers.values().any(Transfer::wants_piece);
         let begin = self.waiting.values().map(|w| w.not_before);
@@ -339,7 +339,7 @@ impl Sender {
         to: ReplicaId,
     ) {
         let Some(transfer) = self.transfers.get_mut(&to) else { return };
-        if transfer.reading.is_none() && transfer.next == transfer.bytes() && transfer.tell_meta {
+        if transfer.reading.is_none() && transfer.next == transfer.bytes() && transfer.sends_meta {
             let question = transfer.chunk(Bytes::new(), crc32c(&[]));
             self.ask_receiver(step, to, question);
         }
@@ -380,7 +380,7 @@ impl Sender {
     /// The connection for pieces broke. The pieces in flight may be lost.
     pub fn link_lost(&mut self, step: &mut Step<'_>, to: ReplicaId) {
         let Some(transfer) = self.transfers.get_mut(&to) else { return };
-        if transfer.reading.is_none() && transfer.is_owed_a_word() {
+        if transfer.reading.is_none() && transfer.awaits_reply() {
             let question = transfer.question();
             self.ask_receiver(step, to, question);
         }
@@ -521,7 +521,7 @@ impl Sender {
         let due: Vec<ReplicaId> = self
             .transfers
             .iter()
-            .filter(|(_, t)| t.is_owed_a_word() && t.moved_at.plus(timeout) <= step.now)
+            .filter(|(_, t)| t.awaits_reply() && t.moved_at.plus(timeout) <= step.now)
             .map(|(to, _)| *to)
             .collect();
         for to in due {
@@ -586,7 +586,7 @@ impl Transfer {
             acked: 0,
             next: 0,
             reading: None,
-            tell_meta: true,
+            sends_meta: true,
             rewound: None,
             doubt: None,
             heard_at: now,
@@ -602,7 +602,7 @@ impl Transfer {
     }
 
     /// Whether a reply is due: pieces are in flight, or all were sent.
-    fn is_owed_a_word(&self) -> bool {
+    fn awaits_reply(&self) -> bool {
         self.reading.is_some() || self.next > self.acked || self.next == self.bytes()
     }
 
@@ -614,7 +614,7 @@ impl Transfer {
     fn rewind(&mut self, to: u64) {
         self.acked = to;
         self.next = to;
-        self.tell_meta = true;
+        self.sends_meta = true;
         self.reading = None;
     }
 
@@ -646,7 +646,7 @@ impl Transfer {
     }
 
     fn chunk(&mut self, data: Bytes, crc: u32) -> SnapshotChunk {
-        let meta = std::mem::take(&mut self.tell_meta).then(|| self.source.meta().clone());
+        let meta = std::mem::take(&mut self.sends_meta).then(|| self.source.meta().clone());
         let offset = self.next;
         self.next += data.len() as u64;
         SnapshotChunk { session: self.session, transfer: self.id, meta, offset, data, crc }

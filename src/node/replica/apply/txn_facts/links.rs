@@ -1,19 +1,19 @@
 //! Which keys a lease has: for a transaction that attaches keys, for the end of a lease, and for a
 //! client that lists them.
 //!
-//! A *link* is a row that names a lease and a key. The links are on the disk only, and a link is a
-//! hint: the newest version of the key says which lease it has. A plain write therefore needs no
-//! lookup, and leaves a *stale* link behind.
+//! An *attachment* is a row that names a lease and a key. The attachments are on the disk only, and
+//! an attachment is a hint: the newest version of the key determines which lease it has. A plain
+//! write therefore needs no lookup, and leaves a *stale* attachment behind.
 //!
 //! Invariants:
-//! - Every key with a lease has its link.
-//! - A lease has at most [`MAX_LEASE_KEYS`] links with [`MAX_LEASE_KEY_BYTES`]. The transaction
-//!   that would exceed this removes the stale links first, so only keys that have the lease count
-//!   against a client. The search for them is [not repeated](super::stale_links).
+//! - Every key with a lease has its attachment.
+//! - A lease has at most [`MAX_LEASE_KEYS`] attachments with [`MAX_LEASE_KEY_BYTES`]. The
+//!   transaction that would exceed this removes the stale attachments first, so only keys that have
+//!   the lease count against a client. The search for them is [not repeated](super::stale_links).
 
-use super::{Answer, Asked, Before, CACHED_KEYS, Missing, Step, TxnFacts, read_all};
+use super::{Answer, Attempt, Before, CACHED_KEYS, Missing, Step, TxnFacts, read_all};
 use crate::replica::machine::Reader;
-use crate::replica::rows::leases::{Ending, LinkCount};
+use crate::replica::rows::leases::{AttachmentCount, Ending};
 use crate::replica::state_machine::{Lookup, SliceRange, StateMachine, VersionedSlice};
 use beachdb_base::LeaseId;
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
@@ -25,33 +25,35 @@ use beachdb_base::txn::{Plan, State, TxnRefusal};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A link that a transaction adds or removes.
+/// An attachment that a transaction adds or removes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct LinkChange {
+pub(crate) struct AttachmentChange {
     pub lease: LeaseId,
     pub key: Vec<u8>,
     pub is_added: bool,
 }
 
-/// The links of a lease, as far as they have been read.
+/// The attachments of a lease, as far as they have been read.
 #[derive(Clone, Debug)]
-pub(super) struct Listed {
+pub(super) struct AttachmentList {
     /// The row at which to continue; `None`: the list is complete.
     next: Option<Vec<u8>>,
     keys: Vec<Bytes>,
 }
 
-impl Listed {
+impl AttachmentList {
     fn with(mut self, slice: VersionedSlice) -> Self {
         self.next = slice.resume;
         // A copy, because a slice of a block would keep the whole block in memory.
-        self.keys.extend(slice.entries.iter().map(|link| Bytes::copy_from_slice(&link.value)));
+        self.keys.extend(
+            slice.entries.iter().map(|attachment| Bytes::copy_from_slice(&attachment.value)),
+        );
         self
     }
 }
 
 impl TxnFacts {
-    /// The links and keys of these leases.
+    /// The attachments and keys of these leases.
     pub fn keys_of<S: Reader>(&self, ids: &[LeaseId], before: &Before<'_, S>) -> Step<Vec<Ending>> {
         let mut state = self.ask(before);
         // All leases are asked, so that one job reads everything that is missing.
@@ -66,21 +68,21 @@ impl TxnFacts {
     }
 }
 
-impl<S: Reader> Asked<'_, S> {
-    /// The links that `plan` adds and removes.
-    pub(super) fn link_changes(
+impl<S: Reader> Attempt<'_, S> {
+    /// The attachments that `plan` adds and removes.
+    pub(super) fn attachment_changes(
         &mut self,
         plan: &Plan,
-    ) -> Result<Result<Vec<LinkChange>, TxnRefusal>, Missing> {
+    ) -> Result<Result<Vec<AttachmentChange>, TxnRefusal>, Missing> {
         let change =
-            |lease, key: &[u8], is_added| LinkChange { lease, key: key.to_vec(), is_added };
+            |lease, key: &[u8], is_added| AttachmentChange { lease, key: key.to_vec(), is_added };
         let mut changes: Vec<_> =
             plan.detached.iter().map(|(key, lease)| change(*lease, key, false)).collect();
         let mut attached = BTreeMap::<LeaseId, BTreeSet<&[u8]>>::new();
         let mut all = Ok(());
         for (key, lease) in plan.attached() {
             attached.entry(lease).or_default().insert(key);
-            // A stale link is valid again.
+            // A stale attachment is valid again.
             match self.version(&[RESERVED_KEY_PREFIX, &link_name(lease, key)].concat()) {
                 Ok(None) => changes.push(change(lease, key, true)),
                 Ok(Some(_)) => {}
@@ -88,7 +90,7 @@ impl<S: Reader> Asked<'_, S> {
             }
         }
         all?;
-        let mut counts: BTreeMap<LeaseId, LinkCount> =
+        let mut counts: BTreeMap<LeaseId, AttachmentCount> =
             attached.keys().filter_map(|id| Some((*id, self.leases.get(*id)?.links))).collect();
         for change in &changes {
             counts.entry(change.lease).and_modify(|count| count.change(change));
@@ -97,7 +99,7 @@ impl<S: Reader> Asked<'_, S> {
         // one is searched by a later transaction.
         let mut full = counts.into_iter().filter(|(_, count)| count.is_too_large());
         if let Some((lease, mut count)) = full.next() {
-            let stale = self.stale_links(lease)?;
+            let stale = self.stale_attachments(lease)?;
             for key in stale.iter().filter(|key| !attached[&lease].contains(&key[..])) {
                 let removed = change(lease, key, false);
                 count.change(&removed);
@@ -110,9 +112,9 @@ impl<S: Reader> Asked<'_, S> {
         Ok(full.next().map_or(Ok(changes), |(lease, _)| Err(TxnRefusal::LeaseFull(lease))))
     }
 
-    /// The keys of the stale links of a lease, from memory or from a search.
-    fn stale_links(&mut self, id: LeaseId) -> Result<Vec<Bytes>, Missing> {
-        if let Some(stale) = self.facts.stale_links.of(id) {
+    /// The keys of the stale attachments of a lease, from memory or from a search.
+    fn stale_attachments(&mut self, id: LeaseId) -> Result<Vec<Bytes>, Missing> {
+        if let Some(stale) = self.facts.stale_attachments.of(id) {
             return Ok(stale);
         }
         let ending = self.ending(id)?;
@@ -122,7 +124,7 @@ impl<S: Reader> Asked<'_, S> {
     fn ending(&mut self, id: LeaseId) -> Result<Ending, Missing> {
         let mut ending = Ending { id, keys: Vec::new(), stale: Vec::new() };
         let mut all = Ok(());
-        for key in self.links(id)? {
+        for key in self.attachments(id)? {
             match self.version(&key) {
                 Ok(Some(version))
                     if version.lease == id || beachdb_base::planted!(LeaseEndDeletesMovedKey) =>
@@ -137,12 +139,12 @@ impl<S: Reader> Asked<'_, S> {
         all.map(|()| ending)
     }
 
-    /// The keys that the links of a lease name.
-    fn links(&mut self, id: LeaseId) -> Result<Vec<Bytes>, Missing> {
+    /// The keys that the attachments of a lease name.
+    fn attachments(&mut self, id: LeaseId) -> Result<Vec<Bytes>, Missing> {
         let (start, end) = links_of(id);
-        let listed = self.facts.links.get(&id).cloned();
-        let listed = listed.unwrap_or(Listed { next: Some(start), keys: Vec::new() });
-        let Some(start) = &listed.next else { return Ok(listed.keys) };
+        let list = self.facts.attachments.get(&id).cloned();
+        let list = list.unwrap_or(AttachmentList { next: Some(start), keys: Vec::new() });
+        let Some(start) = &list.next else { return Ok(list.keys) };
         let range = SliceRange {
             start,
             end: Some(&end),
@@ -154,12 +156,14 @@ impl<S: Reader> Asked<'_, S> {
             cached: CACHED_KEYS,
         };
         let read: super::ReadAnswer = match self.machine.scan_versioned(&range) {
-            Ok(Lookup::Ready(slice)) => match listed.with(slice) {
-                Listed { next: None, keys } => return Ok(keys),
+            Ok(Lookup::Ready(slice)) => match list.with(slice) {
+                AttachmentList { next: None, keys } => return Ok(keys),
                 // Other work has its turn before the next slice.
-                listed => Box::new(move || Ok(Answer::Links(id, listed))),
+                list => Box::new(move || Ok(Answer::Attachments(id, list))),
             },
-            Ok(Lookup::Disk(read)) => Box::new(move || Ok(Answer::Links(id, listed.with(read()?)))),
+            Ok(Lookup::Disk(read)) => {
+                Box::new(move || Ok(Answer::Attachments(id, list.with(read()?))))
+            }
             Err(fault) => Box::new(|| Err(fault)),
         };
         self.reads.push(read);

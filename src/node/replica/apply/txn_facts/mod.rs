@@ -26,8 +26,8 @@ use beachdb_base::limits::{MAX_BATCH_BYTES, MAX_SCAN_BYTES, MAX_SCAN_ENTRIES, MA
 use beachdb_base::txn::{Compare, CompareTarget, Plan, State, Txn, TxnOp, TxnRefusal};
 use beachdb_base::{KeyVersion, LeaseId, SequenceNumber};
 use beachdb_engine::VersionedValue;
-use links::LinkChange;
-use stale_links::StaleLinks;
+use links::AttachmentChange;
+use stale_links::StaleAttachments;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
@@ -41,7 +41,7 @@ const CACHED_KEYS: usize = 256;
 #[derive(Debug)]
 pub(crate) struct Decision {
     pub plan: Plan,
-    pub links: Vec<LinkChange>,
+    pub attachments: Vec<AttachmentChange>,
     /// See [`Txn::uses_leases`].
     pub uses_leases: bool,
 }
@@ -65,10 +65,10 @@ pub(crate) struct TxnFacts {
     versions: BTreeMap<Vec<u8>, Option<KeyVersion>>,
     /// The values that updates keep.
     values: BTreeMap<Vec<u8>, Vec<u8>>,
-    ranges: BTreeMap<RangeId, Seen>,
-    links: BTreeMap<LeaseId, links::Listed>,
+    ranges: BTreeMap<RangeId, RangeProgress>,
+    attachments: BTreeMap<LeaseId, links::AttachmentList>,
     /// The only facts that outlast an entry. The apply step keeps them up to date.
-    stale_links: StaleLinks,
+    stale_attachments: StaleAttachments,
 }
 
 /// A question about all keys of a range, or about the value of a key: a compare in its encoding, or
@@ -81,7 +81,7 @@ enum RangeId {
 
 /// The part of a range that was read so far.
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Seen {
+struct RangeProgress {
     /// The key at which to continue; `None` if the range is complete.
     next: Option<Vec<u8>>,
     size: RangeSize,
@@ -118,8 +118,8 @@ pub(crate) struct Answers(Vec<Answer>);
 enum Answer {
     Version(Vec<u8>, Option<KeyVersion>),
     Value(Vec<u8>, Vec<u8>),
-    Range(RangeId, Seen),
-    Links(LeaseId, links::Listed),
+    Range(RangeId, RangeProgress),
+    Attachments(LeaseId, links::AttachmentList),
 }
 
 /// Reads the answer to one question. Blocks on the disk.
@@ -141,9 +141,11 @@ impl TxnFacts {
         let mut state = self.ask(before);
         let uses_leases = txn.uses_leases();
         let verdict = Plan::new(txn, &mut state).and_then(|plan| match plan {
-            Ok(plan) => {
-                Ok(state.link_changes(&plan)?.map(|links| Decision { plan, links, uses_leases }))
-            }
+            Ok(plan) => Ok(state.attachment_changes(&plan)?.map(|attachments| Decision {
+                plan,
+                attachments,
+                uses_leases,
+            })),
             Err(refusal) => Ok(Err(refusal)),
         });
         let searched = state.searched.take();
@@ -159,23 +161,26 @@ impl TxnFacts {
             }
         };
         if let Some(lease) = searched {
-            self.stale_links.searched(lease);
+            self.stale_attachments.searched(lease);
         }
         step
     }
 
     /// Drops the answers for an entry that is decided.
     pub fn forget_answers(&mut self) {
-        *self = Self { stale_links: std::mem::take(&mut self.stale_links), ..Self::default() };
+        *self = Self {
+            stale_attachments: std::mem::take(&mut self.stale_attachments),
+            ..Self::default()
+        };
     }
 
-    pub const fn stale_links(&mut self) -> &mut StaleLinks {
-        &mut self.stale_links
+    pub const fn stale_attachments(&mut self) -> &mut StaleAttachments {
+        &mut self.stale_attachments
     }
 
-    fn ask<'a, S>(&'a self, before: &Before<'a, S>) -> Asked<'a, S> {
+    fn ask<'a, S>(&'a self, before: &Before<'a, S>) -> Attempt<'a, S> {
         let Before { machine, leases, at, oldest } = *before;
-        Asked {
+        Attempt {
             facts: self,
             machine,
             leases,
@@ -192,9 +197,9 @@ impl TxnFacts {
         for answer in answers.0 {
             match answer {
                 Answer::Version(key, version) => drop(self.versions.insert(key, version)),
-                Answer::Range(id, seen) => drop(self.ranges.insert(id, seen)),
+                Answer::Range(id, progress) => drop(self.ranges.insert(id, progress)),
                 Answer::Value(key, value) => drop(self.values.insert(key, value)),
-                Answer::Links(id, listed) => drop(self.links.insert(id, listed)),
+                Answer::Attachments(id, list) => drop(self.attachments.insert(id, list)),
             }
         }
     }
@@ -212,9 +217,9 @@ fn read_all(reads: Vec<ReadAnswer>, needed: usize) -> Result<Answers, ReadFault>
             Err(_) => continue,
         };
         match &answer {
-            Answer::Range(_, seen) => size.add(seen.size),
+            Answer::Range(_, progress) => size.add(progress.size),
             Answer::Value(_, value) => size.bytes += value.len(),
-            Answer::Version(..) | Answer::Links(..) => {}
+            Answer::Version(..) | Answer::Attachments(..) => {}
         }
         answers.push(answer);
         if size.is_too_large() {
@@ -229,7 +234,7 @@ fn read_all(reads: Vec<ReadAnswer>, needed: usize) -> Result<Answers, ReadFault>
 struct Missing;
 
 /// The questions of one attempt to judge.
-struct Asked<'a, S> {
+struct Attempt<'a, S> {
     facts: &'a TxnFacts,
     machine: &'a S,
     leases: &'a Leases,
@@ -241,11 +246,11 @@ struct Asked<'a, S> {
     reads: Vec<ReadAnswer>,
     /// Of all ranges so far.
     size: RangeSize,
-    /// The full lease whose links were searched.
+    /// The full lease whose attachments were searched.
     searched: Option<Ending>,
 }
 
-impl<S: Reader> Asked<'_, S> {
+impl<S: Reader> Attempt<'_, S> {
     /// Asks for the version of each key that an operation of any branch names.
     fn ask_versions(&mut self, txn: &Txn) {
         for op in txn.then_ops.iter().chain(&txn.else_ops) {
@@ -261,8 +266,8 @@ impl<S: Reader> Asked<'_, S> {
 
     fn value_holds(&mut self, compare: &Compare) -> Result<bool, Missing> {
         let id = RangeId::of(compare);
-        if let Some(seen) = self.facts.ranges.get(&id) {
-            return Ok(seen.holds);
+        if let Some(progress) = self.facts.ranges.get(&id) {
+            return Ok(progress.holds);
         }
         // A longer value compares like its first bytes, if they are one more than the operand has.
         let most = match &compare.target {
@@ -275,7 +280,10 @@ impl<S: Reader> Asked<'_, S> {
                 let compare = compare.clone();
                 self.reads.push(Box::new(move || {
                     let holds = holds_for(&compare, read()?.as_ref());
-                    Ok(Answer::Range(id, Seen { next: None, holds, ..Seen::from(b"") }))
+                    Ok(Answer::Range(
+                        id,
+                        RangeProgress { next: None, holds, ..RangeProgress::from(b"") },
+                    ))
                 }));
             }
             Err(fault) => self.reads.push(Box::new(|| Err(fault))),
@@ -290,15 +298,15 @@ impl<S: Reader> Asked<'_, S> {
         id: RangeId,
         (start, end): (&[u8], &[u8]),
         compare: Option<&Compare>,
-    ) -> Result<Seen, Missing> {
+    ) -> Result<RangeProgress, Missing> {
         let known = self.facts.ranges.get(&id).cloned();
-        let mut seen = known.unwrap_or_else(|| Seen::from(start));
-        self.size.add(seen.size);
+        let mut progress = known.unwrap_or_else(|| RangeProgress::from(start));
+        self.size.add(progress.size);
         if self.size.is_too_large() {
             // The transaction is refused, whatever else the range contains.
             return Err(Missing);
         }
-        if let Some(next) = seen.next.take() {
+        if let Some(next) = progress.next.take() {
             let (start, end, behind) = outside_reserved(&next, end);
             let range = SliceRange {
                 start,
@@ -311,12 +319,12 @@ impl<S: Reader> Asked<'_, S> {
                 cached: CACHED_KEYS,
             };
             match self.machine.scan_versioned(&range) {
-                Ok(Lookup::Ready(slice)) => self.size.add(seen.add(slice, behind, compare)),
+                Ok(Lookup::Ready(slice)) => self.size.add(progress.add(slice, behind, compare)),
                 Ok(Lookup::Disk(read)) => {
                     let compare = compare.cloned();
                     self.reads.push(Box::new(move || {
-                        seen.add(read()?, behind, compare.as_ref());
-                        Ok(Answer::Range(id, seen))
+                        progress.add(read()?, behind, compare.as_ref());
+                        Ok(Answer::Range(id, progress))
                     }));
                     return Err(Missing);
                 }
@@ -326,16 +334,16 @@ impl<S: Reader> Asked<'_, S> {
                 }
             }
         }
-        if seen.next.is_none() {
-            return Ok(seen);
+        if progress.next.is_none() {
+            return Ok(progress);
         }
         // Other work has its turn before the next slice.
-        self.reads.push(Box::new(move || Ok(Answer::Range(id, seen))));
+        self.reads.push(Box::new(move || Ok(Answer::Range(id, progress))));
         Err(Missing)
     }
 }
 
-impl<S: Reader> State for Asked<'_, S> {
+impl<S: Reader> State for Attempt<'_, S> {
     type Missing = Missing;
 
     fn holds(&mut self, compare: &Compare) -> Result<bool, Missing> {
@@ -346,8 +354,8 @@ impl<S: Reader> State for Asked<'_, S> {
             let version = self.version(&compare.start)?;
             return Ok(compare.holds(version.map(|version| (version, &b""[..]))));
         };
-        let seen = self.range(RangeId::of(compare), (&compare.start, end), Some(compare))?;
-        Ok(if seen.size.keys == 0 { compare.holds(None) } else { seen.holds })
+        let progress = self.range(RangeId::of(compare), (&compare.start, end), Some(compare))?;
+        Ok(if progress.size.keys == 0 { compare.holds(None) } else { progress.holds })
     }
 
     fn version(&mut self, key: &[u8]) -> Result<Option<KeyVersion>, Missing> {
@@ -412,7 +420,7 @@ impl<S: Reader> State for Asked<'_, S> {
 
     fn keys(&mut self, start: &[u8], end: &[u8]) -> Result<Vec<(Vec<u8>, LeaseId)>, Missing> {
         let id = RangeId::Delete(start.to_vec(), end.to_vec());
-        self.range(id, (start, end), None).map(|seen| seen.keys)
+        self.range(id, (start, end), None).map(|progress| progress.keys)
     }
 }
 
@@ -432,7 +440,7 @@ impl RangeId {
     }
 }
 
-impl Seen {
+impl RangeProgress {
     /// A range that begins at `start`, before its first read.
     fn from(start: &[u8]) -> Self {
         let size = RangeSize::default();

@@ -1,14 +1,16 @@
-//! [`StaleLinks`]: an in-memory record of which [links](super::links) of a lease are stale.
+//! [`StaleAttachments`]: an in-memory record of which [attachments](super::links) of a lease are
+//! stale.
 //!
-//! A transaction that adds a key to a full lease must find the lease's stale links. The search
-//! reads every key of the lease, while all other writes wait. So the node caches what it knows:
+//! A transaction that adds a key to a full lease must find the lease's stale attachments. The
+//! search reads every key of the lease, while all other writes wait. So the node caches what it
+//! knows:
 //!
-//! - A lease that was granted after the last plain write has no stale link. This holds until the
-//!   next plain write.
+//! - A lease that was granted after the last plain write has no stale attachment. This holds until
+//!   the next plain write.
 //! - The keys of a searched lease stay in memory, until newer searches need the space. A plain
-//!   write to one of them makes its link stale.
+//!   write to one of them makes its attachment stale.
 //!
-//! A *plain write* is one outside of a transaction. Nothing else makes a link stale.
+//! A *plain write* is one outside of a transaction. Nothing else makes an attachment stale.
 //!
 //! Invariant: a cached answer equals the result of a search. So a node that has just started makes
 //! the same decisions as the others.
@@ -28,16 +30,16 @@ const MAX_SEARCHED: usize = 16;
 /// The memory of a key in a set, in addition to its bytes.
 const KEY_OVERHEAD_BYTES: usize = 40;
 
-/// What this node knows of stale links, as of the last applied entry.
+/// What this node knows of stale attachments, as of the last applied entry.
 #[derive(Debug, Default)]
-pub(crate) struct StaleLinks {
-    /// Leases without a stale link, whose keys are not in memory.
+pub(crate) struct StaleAttachments {
+    /// Leases without a stale attachment, whose keys are not in memory.
     clean: BTreeSet<LeaseId>,
     /// The oldest search first.
     searched: VecDeque<SearchedLease>,
 }
 
-/// The key of each link of a lease is in one of the two sets.
+/// The key of each attachment of a lease is in one of the two sets.
 #[derive(Debug)]
 struct SearchedLease {
     id: LeaseId,
@@ -47,8 +49,8 @@ struct SearchedLease {
     bytes: usize,
 }
 
-impl StaleLinks {
-    /// The keys of the stale links of a lease; `None` if it must be searched.
+impl StaleAttachments {
+    /// The keys of the stale attachments of a lease; `None` if it must be searched.
     pub fn of(&self, id: LeaseId) -> Option<Vec<Bytes>> {
         match self.searched.iter().find(|lease| lease.id == id) {
             Some(lease) => {
@@ -77,7 +79,7 @@ impl StaleLinks {
         }
     }
 
-    /// A lease without links has begun.
+    /// A lease without attachments has begun.
     pub fn granted(&mut self, id: LeaseId) {
         self.clean.insert(id);
     }
@@ -91,8 +93,10 @@ impl StaleLinks {
     pub fn txn_applied(&mut self, decision: &Decision) {
         for lease in &mut self.searched {
             let id = lease.id;
-            for link in decision.links.iter().filter(|link| link.lease == id) {
-                lease.remove(&link.key);
+            for attachment in
+                decision.attachments.iter().filter(|attachment| attachment.lease == id)
+            {
+                lease.remove(&attachment.key);
             }
             for (key, _) in decision.plan.attached().filter(|(_, of)| *of == id) {
                 lease.attach(key);
@@ -151,30 +155,32 @@ mod tests {
 
     #[test]
     fn keys_after_a_search_count_as_memory() {
-        let mut links = StaleLinks::default();
+        let mut attachments = StaleAttachments::default();
         let key = Bytes::from(vec![b'k'; MAX_BYTES / 2]);
         for id in [1, 2].map(LeaseId) {
-            links.searched(Ending { id, keys: Vec::new(), stale: Vec::new() });
+            attachments.searched(Ending { id, keys: Vec::new(), stale: Vec::new() });
         }
         for _ in 0..2 {
-            links.searched.iter_mut().for_each(|lease| lease.attach(&key));
-            links.evict();
-            assert_eq!(links.searched.len(), 1);
+            attachments.searched.iter_mut().for_each(|lease| lease.attach(&key));
+            attachments.evict();
+            assert_eq!(attachments.searched.len(), 1);
         }
     }
 
     #[test]
     fn old_searches_make_room() {
-        let mut links = StaleLinks::default();
+        let mut attachments = StaleAttachments::default();
         let key = Bytes::from(vec![b'k'; MAX_BYTES / 3]);
         for id in [1, 2, 3].map(LeaseId) {
-            links.searched(Ending { id, keys: vec![key.clone()], stale: Vec::new() });
+            attachments.searched(Ending { id, keys: vec![key.clone()], stale: Vec::new() });
         }
-        let are_known = |links: &StaleLinks| [1, 2, 3].map(|id| links.of(LeaseId(id)).is_some());
-        assert_eq!((links.searched.len(), are_known(&links)), (2, [true; 3]));
+        let are_known = |attachments: &StaleAttachments| {
+            [1, 2, 3].map(|id| attachments.of(LeaseId(id)).is_some())
+        };
+        assert_eq!((attachments.searched.len(), are_known(&attachments)), (2, [true; 3]));
         let mut batch = WriteBatch::new();
         batch.delete(b"any").unwrap();
-        links.batch_applied(&BatchRef::parse(batch.as_bytes()).unwrap());
-        assert_eq!(are_known(&links), [false, true, true]);
+        attachments.batch_applied(&BatchRef::parse(batch.as_bytes()).unwrap());
+        assert_eq!(are_known(&attachments), [false, true, true]);
     }
 }

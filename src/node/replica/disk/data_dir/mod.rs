@@ -72,7 +72,7 @@ pub(crate) struct DataDir {
     held: Option<HeldDirs>,
     state: State,
     /// Why the last check failed, if it did.
-    look_error: Option<String>,
+    check_error: Option<String>,
 }
 
 #[derive(Debug, Default)]
@@ -102,16 +102,16 @@ pub(crate) struct LiveFiles {
 }
 
 /// The job that checks the directory.
-pub(crate) struct Look {
+pub(crate) struct DirCheck {
     dir: PathBuf,
     held: Option<HeldDirs>,
     live: LiveFiles,
 }
 
 /// The result of a [`DirCheck`].
-pub(crate) struct Looked {
+pub(crate) struct DirReport {
     held: Option<HeldDirs>,
-    found: IoResult<Finding>,
+    finding: IoResult<Finding>,
 }
 
 enum Finding {
@@ -122,22 +122,22 @@ enum Finding {
     Missing(LiveFiles),
 }
 
-impl Look {
+impl DirCheck {
     /// Blocks.
-    pub fn run(self, disk: &dyn Disk) -> Looked {
+    pub fn run(self, disk: &dyn Disk) -> DirReport {
         let held = match self.held.clone().map_or_else(|| hold(disk, &self.dir), Ok) {
             Ok(held) => held,
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
-                let found = Ok(Finding::Lost(explain(&e.path, &DirFate::Removed)));
-                return Looked { held: None, found };
+                let finding = Ok(Finding::Lost(explain(&e.path, &DirFate::Removed)));
+                return DirReport { held: None, finding };
             }
-            Err(e) => return Looked { held: None, found: Err(e) },
+            Err(e) => return DirReport { held: None, finding: Err(e) },
         };
-        let found = self.look(disk, &held);
-        Looked { held: Some(held), found }
+        let finding = self.examine(disk, &held);
+        DirReport { held: Some(held), finding }
     }
 
-    fn look(self, disk: &dyn Disk, held: &HeldDirs) -> IoResult<Finding> {
+    fn examine(self, disk: &dyn Disk, held: &HeldDirs) -> IoResult<Finding> {
         // The directories come last. Otherwise, an unmount between the two checks would be reported
         // as a removal of files.
         let files = self.check_files(disk);
@@ -275,15 +275,15 @@ impl DataDir {
     }
 
     /// The job that checks the directory.
-    pub fn look(&self, dir: &Path, live: LiveFiles) -> Look {
-        Look { dir: dir.to_path_buf(), held: self.held.clone(), live }
+    pub fn check_job(&self, dir: &Path, live: LiveFiles) -> DirCheck {
+        DirCheck { dir: dir.to_path_buf(), held: self.held.clone(), live }
     }
 
     /// Records the error of a check, or its success. Returns whether this differs from the last
     /// check.
-    fn look_ended(&mut self, error: Option<String>) -> bool {
-        let is_news = self.look_error != error;
-        self.look_error = error;
+    fn check_ended(&mut self, error: Option<String>) -> bool {
+        let is_news = self.check_error != error;
+        self.check_error = error;
         is_news
     }
 
@@ -292,18 +292,18 @@ impl DataDir {
     }
 
     /// Takes the result of a check.
-    pub fn checked(&mut self, core: &Core<impl LogStore, impl Files>, looked: Looked) {
+    pub fn checked(&mut self, core: &Core<impl LogStore, impl Files>, report: DirReport) {
         let now_live = LiveFiles::of(core);
 
-        self.held = looked.held.or_else(|| self.held.take());
-        let error = looked.found.as_ref().err().map(ToString::to_string);
-        if self.look_ended(error.clone()) {
+        self.held = report.held.or_else(|| self.held.take());
+        let error = report.finding.as_ref().err().map(ToString::to_string);
+        if self.check_ended(error.clone()) {
             match error {
                 Some(error) => log::warn!("directory: cannot be examined error={error:?}"),
                 None => log::info!("directory: can be examined again"),
             }
         }
-        let reason = match looked.found {
+        let reason = match report.finding {
             Ok(Finding::InPlace) => return,
             Ok(Finding::Lost(reason)) => reason,
             Ok(Finding::Missing(files)) => {

@@ -170,7 +170,7 @@ fn removed_file_without_data_has_its_own_message() {
 fn failed_look_is_news_once() {
     let mut data_dir = DataDir::default();
     let looks = [None, Some("a"), Some("a"), Some("b"), None, None];
-    let news = looks.map(|error| data_dir.look_ended(error.map(str::to_owned)));
+    let news = looks.map(|error| data_dir.check_ended(error.map(str::to_owned)));
     assert_eq!(news, [false, true, false, true, true, false]);
 }
 

@@ -1,4 +1,5 @@
-//! [`Permissions`]: the rights of one role. A check takes logarithmic time, because a request may have 100,000 keys.
+//! [`Permissions`]: the rights of one role. A check takes logarithmic time, because a request may
+//! have 100,000 keys.
 
 use beachdb_base::access::Rights;
 use std::collections::BTreeMap;
