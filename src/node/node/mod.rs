@@ -737,7 +737,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.settings = settings;
     }
 
-    /// Sets the expiry of the driver's certificates, for STATUS and [`Figures`](crate::Figures).
+    /// Sets the expiry of the driver's certificates, for STATUS and [`Figures`].
     pub fn set_certificates(&mut self, certificates: CertificateExpiry) {
         self.certificates = certificates;
     }

@@ -9,8 +9,7 @@
 //! the deadline passes first, or a snapshot replaces the entries, the effect is unknown.
 //!
 //! Only the writes of operators, and of clients that asked to be redirected, become orphans. All
-//! others move to [`forwarding`](crate::requests::writes::forwarding), which proposes them again
-//! through the next leader.
+//! others move to [`forwarding`], which proposes them again through the next leader.
 
 use crate::replica::Phase;
 use crate::replica::apply::Applied;
