@@ -229,7 +229,7 @@ fn a_crash_at_any_step_of_a_recovery_leaves_the_old_node_or_one_that_a_second_ru
                 found.remove("IDENTITY.tmp");
                 assert_eq!(found, before, "{context}: the old node");
                 drop(open(&disk.fork(9)).unwrap_or_else(|e| panic!("{context}: {e}")));
-                old = old + 1;
+                old += 1;
                 incarnation = 99;
             } else if text.contains("recovering 0000000000000007") {
                 assert!(!finished, "{context}: it said that it was done");

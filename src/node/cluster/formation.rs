@@ -434,7 +434,6 @@ pub(crate) fn wants_links(
 
 /// A checksum of the node numbers in `--initial-cluster`, while this node is blank and may form the
 /// cluster from that list. Otherwise it is 0.
-
 pub(crate) fn list_check(replica: &Replica<impl LogStore, impl MachineState>) -> u32 {
     match &replica.config().bootstrap {
         Bootstrap::Initial(list) if replica.is_blank() && !replica.identity().joining => {

@@ -31,7 +31,6 @@ use crate::replica::Phase;
 use crate::replica::disk::region_dirs::REGIONS_DIR;
 use crate::replica::jobs::JobOwner;
 use crate::replica::machine::Files;
-use crate::replica::state_machine::StateMachine;
 use crate::requests::admission::{Arrival, BusyReason, Ticket};
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;

@@ -10,7 +10,6 @@ use crate::replica::disk::region_dirs::{self, HomeError};
 use crate::replica::jobs::JobOwner;
 use crate::replica::machine::MachineState;
 use crate::replica::raft::peers::NO_LEADER_RETRY_MS;
-use crate::replica::state_machine::StateMachine;
 use crate::requests::admission::{Arrival, BusyReason, Ticket};
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;

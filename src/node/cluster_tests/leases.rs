@@ -354,8 +354,9 @@ fn full_lease_is_judged_alike_after_restarts() {
     cluster.send_delete(leader, &long_key(21));
     fill(&mut cluster, 1);
     cluster.same_state();
-    let links = |node| cluster.node(node).cx.replica.rows().leases().get(id).unwrap().links;
-    assert_eq!(links(follower), links(leader));
+    let attachments =
+        |node| cluster.node(node).cx.replica.rows().leases().get(id).unwrap().attachments;
+    assert_eq!(attachments(follower), attachments(leader));
 }
 
 #[test]

@@ -15,6 +15,7 @@ use beachdb_proto as proto;
 use beachdb_proto::ErrorCode;
 use beachdb_proto::Request;
 use beachdb_proto::Response;
+use beachdb_raft::LogView;
 use beachdb_raft::Role;
 
 pub fn token(of: &str) -> Token {
@@ -165,7 +166,7 @@ fn a_session_that_nobody_has_yet_is_refused_for_good_and_one_that_is_being_given
     );
     // Root's session will be the next entry, which bob has guessed. Both are in one turn.
     let node = cluster.node(leader);
-    let next = beachdb_raft::LogStore::last(node.log()).0.next().0;
+    let next = node.log().last().0.next().0;
     let guess = write(next);
     let batch = BatchRef::parse(guess.as_bytes()).unwrap();
     let [roots, bobs] = [ROOT, BOB].map(|conn| Origin { conn, request_id: cluster.next_request() });

@@ -308,8 +308,8 @@ fn every_change_is_heard_once_and_in_order_over_restarts_snapshots_and_leaders()
             let differ = expected.iter().zip(found).position(|(a, b)| a != b);
             let at = differ.map(|n| (&expected[n], &found[n]));
             assert!(at.is_none() && expected.len() == found.len(), "{range}: {at:?}");
-            replies = replies + count;
-            heard = heard + found.len();
+            replies += count;
+            heard += found.len();
         }
         let count = |node| cluster.node(node).cx.replica.receiver().counters().installed;
         installed += (1..=3).map(count).sum::<u64>();

@@ -137,7 +137,6 @@ pub(super) fn figures(node: &Node<impl LogStore, impl StateMachine>, now: Nanos)
 }
 
 /// Who belongs to the cluster.
-
 pub(super) fn members(replica: &Replica<impl LogStore, impl MachineState>) -> MembersStatus {
     let raft = replica.raft().status();
     MembersStatus {

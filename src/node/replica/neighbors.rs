@@ -3,7 +3,6 @@
 
 use crate::replica::Replica;
 use crate::replica::machine::MachineState;
-use crate::replica::state_machine::StateMachine;
 use beachdb_base::limits::RECOVERED_TERM_STEP;
 use beachdb_base::region::{Region, RegionMap};
 use beachdb_base::{LogIndex, NodeId, RegionId};

@@ -30,7 +30,6 @@
 
 use crate::replica::Replica;
 use crate::replica::machine::MachineState;
-use crate::replica::state_machine::StateMachine;
 use beachdb_base::{LogIndex, Nanos, Term};
 use beachdb_proto::response::Staleness;
 use beachdb_raft::{LogStore, Role};

@@ -56,7 +56,6 @@ use beachdb_base::ReplicaId;
 use beachdb_raft::{FollowerStatus, Raft};
 use std::cmp::Reverse;
 
-use crate::replica::state_machine::StateMachine;
 use crate::replica::{Phase, Replica};
 use beachdb_base::{Nanos, NodeId, Term};
 use beachdb_proto::Opcode;

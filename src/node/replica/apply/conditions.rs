@@ -36,7 +36,7 @@ use crate::replica::jobs::JobOwner;
 use crate::replica::machine::Prefetcher;
 use crate::replica::rows::Outcome;
 use crate::replica::rows::sessions::SessionOutcome;
-use crate::replica::state_machine::{SeqLookup, SeqRead, StateMachine};
+use crate::replica::state_machine::{SeqLookup, SeqRead};
 use beachdb_base::batch::{BatchRef, FLAG_CONDITIONS};
 use beachdb_base::conditions::{FailedCondition, first_failed};
 use beachdb_base::txn::Change;

@@ -37,7 +37,6 @@ use crate::replica::core::Core;
 use crate::replica::disk::space::Space;
 use crate::replica::machine::Writer;
 use crate::replica::raft::peers::Peers;
-use crate::replica::state_machine::StateMachine;
 use crate::types::FEATURE_HISTORY;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::MAX_RANGE_DELETES;

@@ -21,7 +21,6 @@
 use crate::replica::Phase;
 use crate::replica::core::Core;
 use crate::replica::machine::MachineState;
-use crate::replica::state_machine::StateMachine;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::lease::{LeaseChange, Renewals};
 use beachdb_base::limits::{MAX_RENEWAL_ROUNDS, MAX_RENEWED_LEASES};

@@ -23,7 +23,6 @@ use crate::replica::core::Core;
 use crate::replica::disk::region_dirs::{self, HomeError, NewChild};
 use crate::replica::jobs::JobOwner;
 use crate::replica::machine::Files;
-use crate::replica::state_machine::StateMachine;
 use crate::replica::step::Step;
 use crate::{Action, FatalError, Identity};
 use beachdb_base::limits::RECOVERED_TERM_STEP;

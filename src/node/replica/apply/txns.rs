@@ -19,7 +19,7 @@
 //! [`disk_wait`](super::disk_wait) describes what follows a failed read.
 
 use crate::ReadFault;
-use crate::replica::apply::txn_facts::stale_links::StaleAttachments;
+use crate::replica::apply::txn_facts::stale_attachments::StaleAttachments;
 use crate::replica::apply::txn_facts::{Answers, Before, ReadAnswers, Step, TxnFacts, TxnVerdict};
 use crate::replica::core::Core;
 use crate::replica::jobs::JobOwner;
@@ -27,7 +27,6 @@ use crate::replica::jobs::OwnedJobs;
 use crate::replica::machine::Prefetcher;
 use crate::replica::rows::leases::Ending;
 use crate::replica::rows::{Judged, Outcome};
-use crate::replica::state_machine::StateMachine;
 use beachdb_base::LogIndex;
 use beachdb_base::batch::{BATCH_HEADER_BYTES, BatchRef, Op, kind};
 use beachdb_base::lease::LeaseChange;

@@ -43,7 +43,6 @@ use crate::replica::core::Core;
 use crate::replica::disk::data_dir::{DataDir, DirReport};
 use crate::replica::jobs::JobOwner;
 use crate::replica::machine::{Files, MachineState};
-use crate::replica::state_machine::StateMachine;
 use crate::{Action, FatalError};
 use beachdb_base::Nanos;
 use beachdb_base::recorder::TraceEvent;

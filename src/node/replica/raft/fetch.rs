@@ -13,7 +13,6 @@ use crate::replica::jobs::JobOwner;
 use crate::replica::machine::Transferable;
 use crate::replica::snapshots::log_retention::LogRetention;
 use crate::replica::snapshots::send::Sender;
-use crate::replica::state_machine::StateMachine;
 use crate::replica::step::Step;
 use beachdb_base::{LogIndex, ReplicaId};
 use beachdb_env::{Completion, JobId, Lane};

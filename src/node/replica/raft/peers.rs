@@ -2,7 +2,6 @@
 
 use crate::replica::core::Core;
 use crate::replica::machine::MachineState;
-use crate::replica::state_machine::StateMachine;
 use crate::types::{FEATURE_PRESSURE, FEATURE_PROPOSE, FEATURE_SESSIONS, PeerFacts};
 use beachdb_base::limits::NEW_CLUSTER_MS;
 use beachdb_base::{Member, Membership, Nanos, NodeId, ReplicaId};

@@ -8,7 +8,7 @@
 //!    └─ REVOKE ─────────────────────────────▶ ended, with its keys
 //! ```
 //!
-//! The clock, each lease, and each [attachment](crate::replica::apply::txn_facts::links) of a key
+//! The clock, each lease, and each [attachment](crate::replica::apply::txn_facts::attachments) of a key
 //! have one row. `proto-spec/leases.md` has the layouts.
 //!
 //! Invariants:
@@ -20,7 +20,7 @@
 //! - One entry ends at most [`MAX_ENDINGS`] leases, with at most as many attachments as one lease
 //!   may have. The others remain until the next entry.
 
-use crate::replica::apply::txn_facts::links::AttachmentChange;
+use crate::replica::apply::txn_facts::attachments::AttachmentChange;
 use crate::replica::rows::sessions::RowError;
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::lease::{LeaseChange, link_name};
@@ -53,7 +53,7 @@ pub(crate) struct Lease {
     /// The user who was granted it.
     pub owner: Option<Box<str>>,
     /// Its attachments, including stale ones.
-    pub links: AttachmentCount,
+    pub attachments: AttachmentCount,
 }
 
 /// The number of attachments, and the bytes of their keys.
@@ -150,8 +150,8 @@ impl Lease {
         let mut value = vec![ROW_VERSION; ROW_FIXED_BYTES];
         BigEndian::write_u64(&mut value[1..], self.ttl_ms);
         BigEndian::write_u64(&mut value[9..], self.deadline_ms);
-        BigEndian::write_u32(&mut value[17..], self.links.keys as u32);
-        BigEndian::write_u32(&mut value[21..], self.links.bytes as u32);
+        BigEndian::write_u32(&mut value[17..], self.attachments.keys as u32);
+        BigEndian::write_u32(&mut value[21..], self.attachments.bytes as u32);
         value.extend_from_slice(self.owner.as_deref().unwrap_or_default().as_bytes());
         InternalOp::put(&row_name(id), value)
     }
@@ -164,7 +164,7 @@ impl Lease {
             ttl_ms: BigEndian::read_u64(&fixed[1..]),
             deadline_ms: BigEndian::read_u64(&fixed[9..]),
             owner: (!owner.is_empty()).then(|| owner.into()),
-            links: AttachmentCount { keys, bytes },
+            attachments: AttachmentCount { keys, bytes },
         };
         (fixed[0] == ROW_VERSION && (1..=MAX_LEASE_TTL_MS).contains(&lease.ttl_ms)).then_some(lease)
     }
@@ -245,7 +245,7 @@ impl Leases {
         let due = self.passed(now_ms).filter(|id| renewed.binary_search(id).is_err());
         let mut total = AttachmentCount::default();
         let fits = |(n, id): &(usize, LeaseId)| {
-            let AttachmentCount { keys, bytes } = self.by_id[id].links;
+            let AttachmentCount { keys, bytes } = self.by_id[id].attachments;
             total = AttachmentCount { keys: total.keys + keys, bytes: total.bytes + bytes };
             *n == 0 || !total.is_too_large()
         };
@@ -288,8 +288,8 @@ impl Leases {
             id => id,
         };
         let owner = owner.map(Box::from);
-        let links = AttachmentCount::default();
-        let lease = Lease { ttl_ms, deadline_ms: NOT_STARTED, owner, links };
+        let attachments = AttachmentCount::default();
+        let lease = Lease { ttl_ms, deadline_ms: NOT_STARTED, owner, attachments };
         rows.push(lease.row(id));
         self.insert(id, lease);
         Ok(id)
@@ -344,7 +344,7 @@ impl Leases {
         let mut changed = BTreeSet::new();
         for change @ AttachmentChange { lease: id, key, is_added } in changes {
             let Some(lease) = self.by_id.get_mut(id) else { continue };
-            lease.links.change(change);
+            lease.attachments.change(change);
             changed.insert(*id);
             let name = link_name(*id, key);
             rows.push(if *is_added {

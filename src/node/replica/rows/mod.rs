@@ -42,7 +42,6 @@ use crate::replica::rows::sessions::{
     Verdict,
 };
 use crate::replica::rows::users::{REQUIRED_ROW, Users, features_of};
-use crate::replica::state_machine::StateMachine;
 use crate::types::{
     EntryOutcome, FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_RANGE_DELETES,
     FEATURE_SEQ_STEP, FEATURE_SESSION_SHARES, FEATURE_TXNS, LOG_FEATURES, error_reply,

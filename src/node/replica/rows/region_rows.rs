@@ -154,7 +154,7 @@ impl RegionRows {
         }
         let lost = KeyRange::new(end, &self.range().end);
         self.own.range.end = end.to_vec();
-        self.own.epoch = self.own.epoch + 1;
+        self.own.epoch += 1;
         self.store_own(rows);
         Ok(lost)
     }

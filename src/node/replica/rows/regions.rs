@@ -4,7 +4,6 @@
 use super::{Outcome, Replicated};
 use crate::replica::machine::Writer;
 use crate::replica::rows::region_rows::RegionRefusal;
-use crate::replica::state_machine::StateMachine;
 use crate::types::{FEATURE_RANGE_DELETES, FEATURE_REGIONS};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::region::{Birth, KeyRange, KeysChange, Misplaced, Region};

@@ -15,7 +15,6 @@
 
 use crate::replica::rows::roles::{Permissions, ROLE_ROWS, Roles};
 use crate::replica::rows::sessions::RowError;
-use crate::replica::state_machine::StateMachine;
 use crate::status::{GrantStatus, PermissionStatus, RoleStatus, UserStatus, UsersStatus};
 use crate::types::{FEATURE_ROLES, FEATURE_USERS};
 use beachdb_base::NodeId;

@@ -25,7 +25,6 @@ use crate::NodeConfig;
 use crate::replica::core::Core;
 use crate::replica::disk::space::Space;
 use crate::replica::machine::Transferable;
-use crate::replica::state_machine::StateMachine;
 use crate::replica::step::Step;
 use crate::{Action, Observed};
 use beachdb_base::{LogIndex, Nanos, ReplicaId};

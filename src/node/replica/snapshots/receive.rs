@@ -27,7 +27,7 @@ use crate::replica::disk::space::Space;
 use crate::replica::jobs::JobOwner;
 use crate::replica::machine::Transferable;
 use crate::replica::pace::Meter;
-use crate::replica::state_machine::{SinkFault, SnapshotSink, StateMachine};
+use crate::replica::state_machine::{SinkFault, SnapshotSink};
 use crate::replica::step::Step;
 use crate::status::ReceiveStatus;
 use crate::{Action, FatalError, Observed};

@@ -39,7 +39,7 @@ use crate::replica::core::Core;
 use crate::replica::jobs::JobOwner;
 use crate::replica::machine::Transferable;
 use crate::replica::pace::{Meter, Pace};
-use crate::replica::state_machine::{SnapshotSource, StateMachine};
+use crate::replica::state_machine::SnapshotSource;
 use crate::replica::step::Step;
 use beachdb_base::checksum::crc32c;
 use beachdb_base::limits::SNAPSHOT_WINDOW_CHUNKS;

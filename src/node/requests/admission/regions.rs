@@ -21,7 +21,6 @@ use crate::replica::Replica;
 use crate::replica::machine::MachineState;
 use crate::replica::rows::Replicated;
 use crate::replica::rows::regions::cross_region;
-use crate::replica::state_machine::StateMachine;
 use crate::requests::admission::{Arrival, Ticket};
 use crate::requests::context::Context;
 use crate::requests::reads::ReadWork;

@@ -9,7 +9,7 @@ use super::{LeaseQuery, lease_info};
 use crate::replica::apply::txn_facts::{Answers, Step, TxnFacts};
 use crate::replica::jobs::JobOwner;
 use crate::replica::machine::Reader;
-use crate::replica::state_machine::{ReadFault, StateMachine};
+use crate::replica::state_machine::ReadFault;
 use crate::requests::admission::Ticket;
 use crate::requests::admission::access;
 use crate::requests::admission::fair_queue::FairQueue;

@@ -14,7 +14,6 @@ use crate::NodeConfig;
 use crate::replica::machine::MachineState;
 use crate::replica::machine::Reader;
 use crate::replica::rows::leases::{Lease, LeaseRefusal};
-use crate::replica::state_machine::StateMachine;
 use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
 use crate::requests::reads::ReadWork;

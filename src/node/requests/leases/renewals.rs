@@ -20,7 +20,6 @@ use super::{check_owners, lease_info};
 use crate::FEATURE_LEASES;
 use crate::replica::apply::Applied;
 use crate::replica::machine::MachineState;
-use crate::replica::state_machine::StateMachine;
 use crate::requests::admission::{Arrival, Ticket};
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;

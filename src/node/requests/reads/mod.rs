@@ -22,7 +22,7 @@ use self::disk::{DiskReads, Parked};
 use crate::Action;
 use crate::NodeConfig;
 use crate::replica::machine::Reader;
-use crate::replica::state_machine::{DiskRead, Lookup, ReadFault, StateMachine, Versioned};
+use crate::replica::state_machine::{DiskRead, Lookup, ReadFault, Versioned};
 use crate::requests::admission::fair_queue::FairQueue;
 use crate::requests::admission::{Arrival, BusyReason, Ticket};
 use crate::requests::admission::{access, regions};

@@ -14,7 +14,7 @@ use super::wire_snapshots::WireSnapshots;
 use super::{aged, check_snapshot, read_failed};
 use crate::NodeConfig;
 use crate::replica::machine::Reader;
-use crate::replica::state_machine::{Lookup, ReadFault, Slice, SliceRange, StateMachine};
+use crate::replica::state_machine::{Lookup, ReadFault, Slice, SliceRange};
 use crate::requests::admission::Ticket;
 use crate::requests::admission::fair_queue::FairQueue;
 use crate::requests::context::Context;

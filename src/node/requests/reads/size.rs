@@ -4,7 +4,6 @@
 
 use super::ReadWork;
 use crate::replica::machine::Reader;
-use crate::replica::state_machine::StateMachine;
 use beachdb_base::SequenceNumber;
 use beachdb_base::limits::SMALL_READ_BYTES;
 use beachdb_base::txn::{Txn, TxnOp};

@@ -28,9 +28,7 @@ use crate::replica::jobs::JobOwner;
 use crate::replica::machine::Reader;
 use crate::replica::rows::Outcome;
 use crate::replica::rows::sessions::{KeptTxn, SessionOutcome};
-use crate::replica::state_machine::{
-    DiskRead, Lookup, ReadFault, SliceRange, StateMachine, VersionedSlice,
-};
+use crate::replica::state_machine::{DiskRead, Lookup, ReadFault, SliceRange, VersionedSlice};
 use crate::requests::admission::fair_queue::FairQueue;
 use crate::requests::admission::regions;
 use crate::requests::admission::{Arrival, Ticket};

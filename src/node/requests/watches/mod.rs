@@ -36,7 +36,7 @@ use crate::Action;
 use crate::FEATURE_HISTORY;
 use crate::replica::Phase;
 use crate::replica::machine::Reader;
-use crate::replica::state_machine::{Lookup, ReadFault, StateMachine};
+use crate::replica::state_machine::{Lookup, ReadFault};
 use crate::requests::admission::fair_queue::FairQueue;
 use crate::requests::admission::{Arrival, Ticket};
 use crate::requests::admission::{access, regions};

@@ -5,7 +5,7 @@ use super::ranges::KeyRange;
 use super::searches::Size;
 use crate::replica::jobs::JobOwner;
 use crate::replica::machine::Reader;
-use crate::replica::state_machine::{DiskRead, Lookup, ReadFault, Slice, SliceRange, StateMachine};
+use crate::replica::state_machine::{DiskRead, Lookup, ReadFault, Slice, SliceRange};
 use crate::requests::context::Context;
 use beachdb_base::SequenceNumber;
 use beachdb_base::change::{Changes, ChangesOf};

@@ -59,10 +59,11 @@ pub(super) fn check(
             check_range_deletes(cx, backlog.forwarded, batch)
         }
         Some(Op::Register) => check_new_session(cx, Registrant::Connection(arrival.origin.conn)),
-        Some(Op::Access(change)) => match AccessChange::decode(change.0).expect("it was validated")
-        {
-            AccessChange::Session(user) => check_new_session(cx, Registrant::User(&user)),
-            change => {
+        Some(Op::Access(change)) => match AccessChange::decode(change.0) {
+            Ok(AccessChange::Session(user)) => check_new_session(cx, Registrant::User(&user)),
+            // The callers have decoded it already.
+            Err(_) => Ok(()),
+            Ok(change) => {
                 cx.check_feature("users", FEATURE_USERS)?;
                 match features_of(&change) & FEATURE_ROLES {
                     0 => Ok(()),

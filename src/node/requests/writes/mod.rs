@@ -15,7 +15,6 @@ use crate::replica::Phase;
 use crate::replica::apply::Applied;
 use crate::replica::machine::MachineState;
 use crate::replica::rows::Outcome;
-use crate::replica::state_machine::StateMachine;
 use crate::replica::step::{Placement, RaftAnswer, RoleChange};
 use crate::requests::admission::{Arrival, BusyReason, Ticket};
 use crate::requests::admission::{QueueStatus, access};

@@ -34,7 +34,6 @@
 use crate::replica::Replica;
 use crate::replica::machine::MachineState;
 use crate::replica::pace::Pace;
-use crate::replica::state_machine::StateMachine;
 use crate::requests::admission::{Arrival, BusyReason};
 use crate::requests::context::Context;
 use beachdb_base::{Nanos, ReplicaId, Term};

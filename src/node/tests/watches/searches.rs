@@ -76,8 +76,8 @@ fn search_outlives_its_question_and_answers_the_next_ones() {
         let question = world.send(jobs(next, 20_000), 1_000);
         let (found, through) = changes(Some(world.answer(question)));
         next = through;
-        heard = heard + found.len();
-        replies = replies + 1;
+        heard += found.len();
+        replies += 1;
         assert_eq!(world.sim.jobs.queued(Lane::Read), 0, "one search has found all of them");
     }
     assert!(heard == 2_000 && replies > 2, "{heard} {replies}");

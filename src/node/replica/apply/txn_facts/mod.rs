@@ -9,7 +9,7 @@
 //! The caller keeps the state as it is while a job runs: apply waits, and a transaction that
 //! changes nothing reads a snapshot.
 //!
-//! [`links`] asks in the same way which keys a lease has.
+//! [`attachments`] asks in the same way which keys a lease has.
 //!
 //! Invariants:
 //! - The result depends on the transaction and on the state before it, not on what is in memory. So
@@ -20,19 +20,19 @@
 
 use crate::replica::machine::Reader;
 use crate::replica::rows::leases::{Ending, Leases};
-use crate::replica::state_machine::{Lookup, ReadFault, SliceRange, StateMachine, VersionedSlice};
+use crate::replica::state_machine::{Lookup, ReadFault, SliceRange, VersionedSlice};
+use attachments::AttachmentChange;
 use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use beachdb_base::limits::{MAX_BATCH_BYTES, MAX_SCAN_BYTES, MAX_SCAN_ENTRIES, MAX_TXN_RANGE_KEYS};
 use beachdb_base::txn::{Compare, CompareTarget, Plan, State, Txn, TxnOp, TxnRefusal};
 use beachdb_base::{KeyVersion, LeaseId, SequenceNumber};
 use beachdb_engine::VersionedValue;
-use links::AttachmentChange;
-use stale_links::StaleAttachments;
+use stale_attachments::StaleAttachments;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-pub mod links;
-pub mod stale_links;
+pub mod attachments;
+pub mod stale_attachments;
 
 /// Keys of a range that are read without a job, if their sstables are cached.
 const CACHED_KEYS: usize = 256;
@@ -66,7 +66,7 @@ pub(crate) struct TxnFacts {
     /// The values that updates keep.
     values: BTreeMap<Vec<u8>, Vec<u8>>,
     ranges: BTreeMap<RangeId, RangeProgress>,
-    attachments: BTreeMap<LeaseId, links::AttachmentList>,
+    attachments: BTreeMap<LeaseId, attachments::AttachmentList>,
     /// The only facts that outlast an entry. The apply step keeps them up to date.
     stale_attachments: StaleAttachments,
 }
@@ -119,7 +119,7 @@ enum Answer {
     Version(Vec<u8>, Option<KeyVersion>),
     Value(Vec<u8>, Vec<u8>),
     Range(RangeId, RangeProgress),
-    Attachments(LeaseId, links::AttachmentList),
+    Attachments(LeaseId, attachments::AttachmentList),
 }
 
 /// Reads the answer to one question. Blocks on the disk.

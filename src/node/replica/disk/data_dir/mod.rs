@@ -41,7 +41,6 @@ use crate::identity;
 use crate::replica::Phase;
 use crate::replica::core::Core;
 use crate::replica::machine::Files;
-use crate::replica::state_machine::StateMachine;
 use beachdb_base::Nanos;
 use beachdb_engine::manifest::{parse_table_file_name, table_file_name};
 use beachdb_env::{DirFate, Disk, HeldDir, IoError, IoResult};

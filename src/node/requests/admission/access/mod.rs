@@ -28,7 +28,6 @@
 
 use crate::replica::machine::MachineState;
 use crate::replica::rows::users::{Known, Users};
-use crate::replica::state_machine::StateMachine;
 use crate::requests::admission::fair_queue::UserId;
 use crate::requests::admission::{BusyReason, Ticket};
 use crate::requests::context::Context;

@@ -30,7 +30,6 @@ use super::{Pending, answer_write, expired_after_propose};
 use crate::replica::Phase;
 use crate::replica::apply::Applied;
 use crate::replica::machine::MachineState;
-use crate::replica::state_machine::StateMachine;
 use crate::requests::admission::access;
 use crate::requests::admission::{Admission, Ticket};
 use crate::requests::context::Context;

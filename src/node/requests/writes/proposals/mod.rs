@@ -28,7 +28,6 @@ use crate::replica::Replica;
 use crate::replica::apply::Applied;
 use crate::replica::machine::MachineState;
 use crate::replica::rows::Outcome;
-use crate::replica::state_machine::StateMachine;
 use crate::replica::step::Placement;
 use crate::requests::admission::fair_queue::UserId;
 use crate::requests::admission::{Arrival, BusyReason};

@@ -1,4 +1,4 @@
-//! [`StaleAttachments`]: an in-memory record of which [attachments](super::links) of a lease are
+//! [`StaleAttachments`]: an in-memory record of which [attachments](super::attachments) of a lease are
 //! stale.
 //!
 //! A transaction that adds a key to a full lease must find the lease's stale attachments. The

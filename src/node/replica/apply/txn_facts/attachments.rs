@@ -9,12 +9,12 @@
 //! - Every key with a lease has its attachment.
 //! - A lease has at most [`MAX_LEASE_KEYS`] attachments with [`MAX_LEASE_KEY_BYTES`]. The
 //!   transaction that would exceed this removes the stale attachments first, so only keys that have
-//!   the lease count against a client. The search for them is [not repeated](super::stale_links).
+//!   the lease count against a client. The search for them is [not repeated](super::stale_attachments).
 
 use super::{Answer, Attempt, Before, CACHED_KEYS, Missing, Step, TxnFacts, read_all};
 use crate::replica::machine::Reader;
 use crate::replica::rows::leases::{AttachmentCount, Ending};
-use crate::replica::state_machine::{Lookup, SliceRange, StateMachine, VersionedSlice};
+use crate::replica::state_machine::{Lookup, SliceRange, VersionedSlice};
 use beachdb_base::LeaseId;
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::lease::{link_name, links_of};
@@ -90,8 +90,10 @@ impl<S: Reader> Attempt<'_, S> {
             }
         }
         all?;
-        let mut counts: BTreeMap<LeaseId, AttachmentCount> =
-            attached.keys().filter_map(|id| Some((*id, self.leases.get(*id)?.links))).collect();
+        let mut counts: BTreeMap<LeaseId, AttachmentCount> = attached
+            .keys()
+            .filter_map(|id| Some((*id, self.leases.get(*id)?.attachments)))
+            .collect();
         for change in &changes {
             counts.entry(change.lease).and_modify(|count| count.change(change));
         }
