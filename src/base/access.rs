@@ -37,6 +37,7 @@ use crate::limits::{
     MAX_CERTIFICATE_NAME_BYTES, MAX_GRANT_PREFIX_BYTES, MAX_GRANTS, MAX_TOKEN_BYTES,
     MAX_USER_NAME_BYTES,
 };
+use crate::reader::Reader;
 use byteorder::{BigEndian, ByteOrder};
 use ring::hmac;
 use std::collections::BTreeMap;
@@ -273,44 +274,30 @@ fn short(len: usize) -> [u8; 2] {
     u16::try_from(len).unwrap_or(u16::MAX).to_be_bytes()
 }
 
-struct Reader<'a>(&'a [u8]);
+fn take<'a>(r: &mut Reader<'a>, len: usize, field: &'static str) -> Result<&'a [u8], AccessError> {
+    r.take(len).map_err(|_| bad(field, "more bytes", r.remaining()))
+}
 
-impl<'a> Reader<'a> {
-    fn take(&mut self, len: usize, field: &'static str) -> Result<&'a [u8], AccessError> {
-        let (taken, rest) =
-            self.0.split_at_checked(len).ok_or(bad(field, "more bytes", self.0.len()))?;
-        self.0 = rest;
-        Ok(taken)
-    }
+fn array<const N: usize>(r: &mut Reader<'_>, field: &'static str) -> Result<[u8; N], AccessError> {
+    Ok(take(r, N, field)?.try_into().expect("it has this length"))
+}
 
-    fn array<const N: usize>(&mut self, field: &'static str) -> Result<[u8; N], AccessError> {
-        Ok(self.take(N, field)?.try_into().expect("it has this length"))
+fn text(r: &mut Reader<'_>, len: usize, field: &'static str) -> Result<String, AccessError> {
+    let bytes = take(r, len, field)?;
+    match bytes.iter().position(|byte| !byte.is_ascii_graphic()) {
+        None => Ok(bytes.iter().copied().map(char::from).collect()),
+        Some(at) => Err(bad(field, "printable ASCII without spaces", bytes[at].into())),
     }
+}
 
-    fn text(&mut self, len: usize, field: &'static str) -> Result<String, AccessError> {
-        let bytes = self.take(len, field)?;
-        match bytes.iter().position(|byte| !byte.is_ascii_graphic()) {
-            None => Ok(bytes.iter().copied().map(char::from).collect()),
-            Some(at) => Err(bad(field, "printable ASCII without spaces", bytes[at].into())),
-        }
+fn read_grant(r: &mut Reader<'_>) -> Result<(Vec<u8>, Rights), AccessError> {
+    let [rights, high, low] = array(r, "grant")?;
+    let rights = Rights::of_byte(rights).ok_or(bad("rights", "0 to 3", rights.into()))?;
+    let len = usize::from(u16::from_be_bytes([high, low]));
+    if len > MAX_GRANT_PREFIX_BYTES {
+        return Err(bad("prefix length", "at most 256", len));
     }
-
-    fn verifier(&mut self) -> Result<Verifier, AccessError> {
-        let mut verifier = Verifier::NOBODY;
-        verifier.salt.copy_from_slice(self.take(SALT_BYTES, "token")?);
-        verifier.hash.copy_from_slice(self.take(HASH_BYTES, "token")?);
-        Ok(verifier)
-    }
-
-    fn grant(&mut self) -> Result<(Vec<u8>, Rights), AccessError> {
-        let fixed = self.take(3, "grant")?;
-        let rights = Rights::of_byte(fixed[0]).ok_or(bad("rights", "0 to 3", fixed[0].into()))?;
-        let len = usize::from(BigEndian::read_u16(&fixed[1..]));
-        if len > MAX_GRANT_PREFIX_BYTES {
-            return Err(bad("prefix length", "at most 256", len));
-        }
-        Ok((self.take(len, "prefix")?.to_vec(), rights))
-    }
+    Ok((take(r, len, "prefix")?.to_vec(), rights))
 }
 
 impl AccessChange {
@@ -396,8 +383,8 @@ impl AccessChange {
     /// # Errors
     /// What is not as the module says, and bytes after the end.
     pub fn decode(bytes: &[u8]) -> Result<Self, AccessError> {
-        let mut r = Reader(bytes);
-        let fixed: [u8; FIXED_BYTES] = r.array("header")?;
+        let mut r = Reader::new(bytes);
+        let fixed: [u8; FIXED_BYTES] = array(&mut r, "header")?;
         let change = match fixed {
             [VERSION, role::ROLE..=role::ASSIGN, ..] => {
                 Self::Role(RoleChange::read(fixed, &mut r)?)
@@ -405,7 +392,7 @@ impl AccessChange {
             [VERSION, ..] => Self::read(fixed, &mut r)?,
             [version, ..] => return Err(bad("version", "1", version.into())),
         };
-        match r.0.len() {
+        match r.remaining() {
             0 => Ok(change),
             extra => Err(bad("length", "nothing after the end", extra)),
         }
@@ -447,16 +434,20 @@ impl AccessChange {
                 count,
             ));
         }
-        let user = r.text(name_len.into(), "name")?;
+        let user = text(r, name_len.into(), "name")?;
         let has_token = kind == TOKEN || kind == ADD && flags & FLAG_TOKEN != 0;
-        let token = if has_token { Some(r.verifier()?) } else { None };
-        let certificate = r.text(certificate_len, "certificate")?;
+        let token = if has_token {
+            Some(Verifier { salt: array(r, "token")?, hash: array(r, "token")? })
+        } else {
+            None
+        };
+        let certificate = text(r, certificate_len, "certificate")?;
         if let Some(byte) = certificate.bytes().find(u8::is_ascii_uppercase) {
             return Err(bad("certificate", "a name in lower case", byte.into()));
         }
         let mut grants = BTreeMap::new();
         for _ in 0..count {
-            let (prefix, rights) = r.grant()?;
+            let (prefix, rights) = read_grant(r)?;
             if kind == ADD && rights == Rights::default() {
                 return Err(bad("rights", "1 to 3 of a new user", 0));
             }
@@ -479,7 +470,7 @@ impl AccessChange {
             (SESSION, ..) => Self::Session(user),
             (REQUIRE_FOR, ..) => Self::RequireFor(user),
             (ALARM, ..) => Self::Alarm {
-                member: u64::from_be_bytes(r.array("member")?),
+                member: u64::from_be_bytes(array(r, "member")?),
                 on: flags & FLAG_ON != 0,
             },
             (_, Some(token), _) => Self::Token { user, token },

@@ -35,7 +35,6 @@
 mod decode;
 
 pub use decode::{BatchRef, Op, Ops};
-pub(super) use decode::{bad_length, decode_slice};
 
 use super::access::Secret;
 use super::conditions::{self, Expect};

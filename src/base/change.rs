@@ -20,6 +20,7 @@
 
 use super::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use super::limits::{CHANGE_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES};
+use super::reader::Reader;
 use super::{KeyVersion, LeaseId, SequenceNumber, varint};
 use bytes::Bytes;
 
@@ -178,26 +179,27 @@ pub fn encode(changes: &[Change], out: &mut Vec<u8>) {
 
 /// Decodes a list of changes that fills `bytes`. Keys and values are slices of `bytes`, not copies.
 pub fn decode(bytes: &Bytes) -> Result<Vec<Change>, ChangeError> {
-    let mut reader = Reader { bytes, at: 0 };
+    let reader = &mut Reader::new(bytes);
     let (mut changes, mut seq) = (Vec::new(), 0_u64);
-    while reader.at < bytes.len() {
-        let offset = reader.at;
+    while reader.remaining() > 0 {
+        let offset = reader.offset();
         let fail = |problem| Err(ChangeError { offset, problem });
-        seq = seq.saturating_add(reader.number()?);
+        seq = seq.saturating_add(read_number(reader)?);
         if seq == 0 || seq > SequenceNumber::MAX.0 {
             return fail("sequence number not from 1 to 2^56 - 1");
         }
-        let kind = reader.byte()?;
+        let kind = reader.byte().map_err(|_| error_at(reader, ENDS_EARLY))?;
         let is_range = kind == kind::DELETE_RANGE;
-        let key = reader.slice(if is_range { MAX_BOUND_BYTES } else { MAX_KEY_BYTES })?;
+        let max_key_bytes = if is_range { MAX_BOUND_BYTES } else { MAX_KEY_BYTES };
+        let key = bytes.slice_ref(read_slice(reader, max_key_bytes)?);
         if key.is_empty() && !is_range {
             return fail("empty key");
         }
         let kind = match kind {
             kind::PUT => {
-                let value = reader.slice(MAX_VALUE_BYTES)?;
-                let (version, age) = (reader.number()?, reader.number()?);
-                let lease = LeaseId(reader.number()?);
+                let value = bytes.slice_ref(read_slice(reader, MAX_VALUE_BYTES)?);
+                let (version, age) = (read_number(reader)?, read_number(reader)?);
+                let lease = LeaseId(read_number(reader)?);
                 match seq.checked_sub(age) {
                     Some(created) if version > 0 => {
                         ChangeKind::Put { value, version, created: SequenceNumber(created), lease }
@@ -207,7 +209,7 @@ pub fn decode(bytes: &Bytes) -> Result<Vec<Change>, ChangeError> {
             }
             kind::DELETE => ChangeKind::Delete,
             kind::DELETE_RANGE => {
-                let end = reader.slice(MAX_BOUND_BYTES)?;
+                let end = bytes.slice_ref(read_slice(reader, MAX_BOUND_BYTES)?);
                 if !end.is_empty() && end <= key {
                     return fail("empty range");
                 }
@@ -220,40 +222,20 @@ pub fn decode(bytes: &Bytes) -> Result<Vec<Change>, ChangeError> {
     Ok(changes)
 }
 
-struct Reader<'a> {
-    bytes: &'a Bytes,
-    at: usize,
+const ENDS_EARLY: &str = "the bytes end early";
+
+const fn error_at(reader: &Reader<'_>, problem: &'static str) -> ChangeError {
+    ChangeError { offset: reader.offset(), problem }
 }
 
-impl Reader<'_> {
-    fn fail<T>(&self, problem: &'static str) -> Result<T, ChangeError> {
-        Err(ChangeError { offset: self.at, problem })
-    }
+fn read_number(reader: &mut Reader<'_>) -> Result<u64, ChangeError> {
+    reader.number().map_err(|_| error_at(reader, "not a number"))
+}
 
-    fn byte(&mut self) -> Result<u8, ChangeError> {
-        let Some(byte) = self.bytes.get(self.at) else { return self.fail("the bytes end early") };
-        self.at += 1;
-        Ok(*byte)
-    }
-
-    fn number(&mut self) -> Result<u64, ChangeError> {
-        let Some((number, n)) = varint::get_u64(&self.bytes[self.at..]) else {
-            return self.fail("not a number");
-        };
-        self.at += n;
-        Ok(number)
-    }
-
-    fn slice(&mut self, most: usize) -> Result<Bytes, ChangeError> {
-        let len = self.number()?;
-        let Some(len) = usize::try_from(len).ok().filter(|len| *len <= most) else {
-            return self.fail("key or value over its limit");
-        };
-        if self.bytes.len() - self.at < len {
-            return self.fail("the bytes end early");
-        }
-        self.at += len;
-        Ok(self.bytes.slice(self.at - len..self.at))
+fn read_slice<'a>(reader: &mut Reader<'a>, max: usize) -> Result<&'a [u8], ChangeError> {
+    match usize::try_from(read_number(reader)?) {
+        Ok(len) if len <= max => reader.take(len).map_err(|_| error_at(reader, ENDS_EARLY)),
+        _ => Err(error_at(reader, "key or value over its limit")),
     }
 }
 

@@ -30,7 +30,8 @@
 //! This module reads no data itself and does not know sessions.
 
 use super::SequenceNumber;
-use super::batch::{BatchError, BatchRef, Op, check_key_len, decode_slice};
+use super::batch::{BatchError, BatchRef, Op, check_key_len};
+use super::reader::Reader;
 use super::txn::Change;
 use super::varint;
 use crate::limits::MAX_BATCH_CONDITIONS;
@@ -225,23 +226,22 @@ pub(super) fn encode(key: &[u8], expect: Expect) -> Result<Vec<u8>, BatchError> 
 
 /// The condition at `at`, and where it ends.
 pub(super) fn decode(bytes: &[u8], at: usize) -> Result<(Condition<'_>, usize), BatchError> {
-    let Some(&kind) = bytes.get(at) else { return Err(BatchError::Truncated { offset: at }) };
+    let mut reader = Reader::starting_at(bytes, at);
+    let kind = reader.byte()?;
     if !matches!(kind, kind::ABSENT | kind::EXISTS | kind::SEQ) {
         return Err(BatchError::UnknownCondition { kind, offset: at });
     }
-    let (key, next) = decode_slice(bytes, at + 1, check_key_len)?;
-    let (expect, next) = match kind {
-        kind::ABSENT => (Expect::Absent, next),
-        kind::EXISTS => (Expect::Exists, next),
+    let key = reader.slice(check_key_len)?;
+    let expect = match kind {
+        kind::ABSENT => Expect::Absent,
+        kind::EXISTS => Expect::Exists,
         _ => {
-            let Some((seq, n)) = varint::get_u64(&bytes[next..]) else {
-                return Err(super::batch::bad_length(bytes, next));
-            };
+            let seq = reader.number()?;
             check_seq(seq)?;
-            (Expect::Seq(SequenceNumber(seq)), next + n)
+            Expect::Seq(SequenceNumber(seq))
         }
     };
-    Ok((Condition { key, expect }, next))
+    Ok((Condition { key, expect }, reader.offset()))
 }
 
 fn check_seq(seq: u64) -> Result<(), BatchError> {

@@ -16,13 +16,15 @@
 //! Invariant: each change has exactly one encoding. Decoding refuses any other, and allocates in
 //! proportion to the bytes that it has read.
 
-use crate::batch::{BatchError, RESERVED_KEY_PREFIX, bad_length, decode_slice};
+use crate::batch::{BatchError, RESERVED_KEY_PREFIX};
 use crate::limits::{
     MAX_LEASE_TTL_MS, MAX_RENEWAL_ROUNDS, MAX_RENEWED_LEASES, MAX_USER_NAME_BYTES,
 };
+use crate::reader::Reader;
 use crate::{LeaseId, varint};
 use ring::digest;
 use std::fmt;
+use std::ops::RangeInclusive;
 
 const GRANT: u8 = 1;
 const REVOKE: u8 = 2;
@@ -112,29 +114,22 @@ impl LeaseChange {
 
     /// Decodes a change that fills `bytes`.
     pub fn decode(bytes: &[u8]) -> Result<Self, BatchError> {
-        let mut reader = Reader { bytes, at: 1 };
-        let change = match bytes.first() {
-            None => return Err(BatchError::Truncated { offset: 0 }),
-            Some(&GRANT) => Self::Grant {
-                id: LeaseId(reader.number("id", 0, u64::MAX)?),
-                ttl_ms: reader.number("TTL", 1, MAX_LEASE_TTL_MS)?,
-                owner: reader.name()?,
+        let reader = &mut Reader::new(bytes);
+        let change = match reader.byte()? {
+            GRANT => Self::Grant {
+                id: LeaseId(reader.number()?),
+                ttl_ms: read_number(reader, "TTL", 1..=MAX_LEASE_TTL_MS)?,
+                owner: read_name(reader)?,
             },
-            Some(&REVOKE) => Self::Revoke {
-                id: LeaseId(reader.number("id", 0, u64::MAX)?),
-                user: reader.name()?,
-            },
-            Some(&CLOCK) => Self::Clock {
+            REVOKE => Self::Revoke { id: LeaseId(reader.number()?), user: read_name(reader)? },
+            CLOCK => Self::Clock {
                 // A deadline, which is this time and a TTL, must not overflow.
-                now_ms: reader.number("clock", 0, u64::MAX / 2)?,
-                renewals: reader.renewals()?,
+                now_ms: read_number(reader, "clock", 0..=u64::MAX / 2)?,
+                renewals: read_renewals(reader)?,
             },
-            Some(&kind) => return Err(BatchError::UnknownKind { kind, offset: 0 }),
+            kind => return Err(BatchError::UnknownKind { kind, offset: 0 }),
         };
-        match bytes.len() - reader.at {
-            0 => Ok(change),
-            extra => Err(BatchError::TrailingBytes { extra }),
-        }
+        reader.end().map(|()| change)
     }
 
     /// Whether a node without disk space accepts it: it can only delete.
@@ -192,46 +187,36 @@ pub fn links_of(id: LeaseId) -> (Vec<u8>, Vec<u8>) {
     (start, end)
 }
 
-struct Reader<'a> {
-    bytes: &'a [u8],
-    at: usize,
+fn read_number(
+    reader: &mut Reader<'_>,
+    field: &'static str,
+    valid: RangeInclusive<u64>,
+) -> Result<u64, BatchError> {
+    let offset = reader.offset();
+    let number = reader.number()?;
+    if valid.contains(&number) { Ok(number) } else { Err(BatchError::LeaseField { field, offset }) }
 }
 
-impl Reader<'_> {
-    fn number(&mut self, field: &'static str, min: u64, max: u64) -> Result<u64, BatchError> {
-        let offset = self.at;
-        let (number, n) =
-            varint::get_u64(&self.bytes[offset..]).ok_or_else(|| bad_length(self.bytes, offset))?;
-        self.at += n;
-        if (min..=max).contains(&number) {
-            Ok(number)
-        } else {
-            Err(BatchError::LeaseField { field, offset })
-        }
+fn read_name(reader: &mut Reader<'_>) -> Result<Option<String>, BatchError> {
+    let offset = reader.offset();
+    let name = reader.slice(|_| Ok(()))?;
+    if name.len() > MAX_USER_NAME_BYTES || !name.iter().all(u8::is_ascii_graphic) {
+        return Err(BatchError::LeaseField { field: "user", offset });
     }
+    Ok((!name.is_empty()).then(|| name.iter().copied().map(char::from).collect()))
+}
 
-    fn name(&mut self) -> Result<Option<String>, BatchError> {
-        let offset = self.at;
-        let (name, next) = decode_slice(self.bytes, offset, |_| Ok(()))?;
-        self.at = next;
-        if name.len() > MAX_USER_NAME_BYTES || !name.iter().all(u8::is_ascii_graphic) {
-            return Err(BatchError::LeaseField { field: "user", offset });
-        }
-        Ok((!name.is_empty()).then(|| name.iter().copied().map(char::from).collect()))
+fn read_renewals(reader: &mut Reader<'_>) -> Result<Renewals, BatchError> {
+    let mut renewals = Renewals::default();
+    for _ in 0..read_number(reader, "number of rounds", 0..=MAX_RENEWAL_ROUNDS as u64)? {
+        renewals.rounds.push(reader.number()?);
     }
-
-    fn renewals(&mut self) -> Result<Renewals, BatchError> {
-        let mut renewals = Renewals::default();
-        for _ in 0..self.number("number of rounds", 0, MAX_RENEWAL_ROUNDS as u64)? {
-            renewals.rounds.push(self.number("round", 0, u64::MAX)?);
-        }
-        let mut id = 0;
-        for _ in 0..self.number("number of leases", 0, MAX_RENEWED_LEASES as u64)? {
-            id += self.number("id", 1, u64::MAX - id)?;
-            renewals.ids.push(LeaseId(id));
-        }
-        Ok(renewals)
+    let mut id = 0;
+    for _ in 0..read_number(reader, "number of leases", 0..=MAX_RENEWED_LEASES as u64)? {
+        id += read_number(reader, "id", 1..=u64::MAX - id)?;
+        renewals.ids.push(LeaseId(id));
     }
+    Ok(renewals)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! - [`address`]: `HOST:PORT` as people write it. [`character`]: how an error shows a wrong
 //!   character.
 //! - [`ids`]: newtypes for numbers that must not mix.
-//! - [`varint`]: LEB128 integers.
+//! - [`varint`]: LEB128 integers. `reader`: the bounds-checked reads of all decoders.
 //! - [`change`]: what happened to the keys of a range.
 //! - [`checksum`]: CRC32C, plain and seeded.
 //! - [`hash`]: the one 64-bit key hash that every filter and hash index uses.
@@ -61,6 +61,7 @@ mod membership_history;
 pub mod memory;
 mod nearest;
 pub mod planted;
+mod reader;
 pub mod recorder;
 pub mod region;
 pub mod text_reader;

@@ -25,6 +25,7 @@ pub use range::{KeyRange, Misplaced, Span, first_key};
 use crate::batch::BatchError;
 use crate::ids::RegionId;
 use crate::limits::{MAX_ADDRESS_BYTES, MAX_MEMBERS, MAX_REGION, MAX_SPLIT_KEY_BYTES};
+use crate::reader::Reader;
 use crate::{LogIndex, varint};
 
 /// The distance between the ports of two consecutive regions on one machine.
@@ -139,35 +140,28 @@ impl RegionId {
 
 /// Reads the fields of a record or a change, and checks their limits.
 #[derive(Debug)]
-pub struct Fields<'a> {
-    bytes: &'a [u8],
-    at: usize,
-}
+pub struct Fields<'a>(Reader<'a>);
 
 impl<'a> Fields<'a> {
     /// Starts at the first byte.
     #[must_use]
     pub const fn new(bytes: &'a [u8]) -> Self {
-        Self { bytes, at: 0 }
+        Self(Reader::new(bytes))
     }
 
     const fn bad(&self, field: &'static str) -> BatchError {
-        BatchError::RegionField { field, offset: self.at }
+        BatchError::RegionField { field, offset: self.0.offset() }
     }
 
     /// A varint of at most `max`.
     pub fn number(&mut self, field: &'static str, max: u64) -> Result<u64, BatchError> {
-        let found = varint::get_u64(&self.bytes[self.at..]).filter(|(number, _)| *number <= max);
-        let (number, len) = found.ok_or(self.bad(field))?;
-        self.at += len;
-        Ok(number)
+        let bad = self.bad(field);
+        self.0.number().ok().filter(|number| *number <= max).ok_or(bad)
     }
 
     fn slice(&mut self, field: &'static str, max: usize) -> Result<&'a [u8], BatchError> {
         let len = self.number(field, max as u64)? as usize;
-        let slice = self.bytes.get(self.at..self.at + len).ok_or(self.bad(field))?;
-        self.at += len;
-        Ok(slice)
+        self.0.take(len).map_err(|_| self.bad(field))
     }
 
     fn key(&mut self, field: &'static str) -> Result<Vec<u8>, BatchError> {
@@ -201,9 +195,6 @@ impl<'a> Fields<'a> {
 
     /// Fails if bytes remain.
     pub const fn end(&self) -> Result<(), BatchError> {
-        match self.bytes.len() - self.at {
-            0 => Ok(()),
-            extra => Err(BatchError::TrailingBytes { extra }),
-        }
+        self.0.end()
     }
 }

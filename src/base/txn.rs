@@ -45,10 +45,11 @@ pub use refusal::TxnRefusal;
 pub use result::{Entry, OpResult, TxnResult};
 
 use super::batch::{
-    BatchError, RESERVED_KEY_PREFIX, bad_length, check_bound_len, check_key_len, check_range,
-    check_value_len, decode_slice, kind,
+    BatchError, RESERVED_KEY_PREFIX, check_bound_len, check_key_len, check_range, check_value_len,
+    kind,
 };
 use super::conditions::Expect;
+use super::reader::Reader;
 use super::varint;
 use super::{LeaseId, SequenceNumber};
 use crate::limits::{
@@ -223,7 +224,7 @@ impl Txn {
 
     /// Decodes a transaction that fills `bytes`.
     pub fn decode(bytes: &[u8]) -> Result<Self, BatchError> {
-        Reader::<true> { bytes, at: 0, items: 0 }.read()
+        Decoder::<true>::decode(bytes)
     }
 
     /// Whether an operation of any branch can change data.
@@ -418,7 +419,7 @@ fn check_keys(start: &[u8], end: Option<&[u8]>) -> Result<(), BatchError> {
 
 /// Checks that `bytes` are one transaction. Allocates nothing.
 pub(super) fn check_bytes(bytes: &[u8]) -> Result<(), BatchError> {
-    Reader::<false> { bytes, at: 0, items: 0 }.read().map(|_| ())
+    Decoder::<false>::decode(bytes).map(|_| ())
 }
 
 impl TxnOp {
@@ -533,20 +534,18 @@ fn put_keys(out: &mut Vec<u8>, start: &[u8], end: Option<&[u8]>) {
 
 /// Reads a transaction. Without `KEEP` it is only checked: the result is empty, and nothing is
 /// allocated.
-struct Reader<'a, const KEEP: bool> {
-    bytes: &'a [u8],
-    at: usize,
+struct Decoder<'a, const KEEP: bool> {
+    reader: Reader<'a>,
     /// Compares and operations so far.
     items: usize,
 }
 
-impl<'a, const KEEP: bool> Reader<'a, KEEP> {
-    fn read(mut self) -> Result<Txn, BatchError> {
-        let txn = self.txn(1)?;
-        match self.bytes.len() - self.at {
-            0 => Ok(txn),
-            extra => Err(BatchError::TrailingBytes { extra }),
-        }
+impl<'a, const KEEP: bool> Decoder<'a, KEEP> {
+    fn decode(bytes: &'a [u8]) -> Result<Txn, BatchError> {
+        let mut decoder = Self { reader: Reader::new(bytes), items: 0 };
+        let txn = decoder.txn(1)?;
+        decoder.reader.end()?;
+        Ok(txn)
     }
 
     fn txn(&mut self, depth: usize) -> Result<Txn, BatchError> {
@@ -555,8 +554,8 @@ impl<'a, const KEEP: bool> Reader<'a, KEEP> {
         }
         Ok(Txn {
             compares: self.list(Self::compare)?,
-            then_ops: self.list(|reader| reader.op(depth))?,
-            else_ops: self.list(|reader| reader.op(depth))?,
+            then_ops: self.list(|decoder| decoder.op(depth))?,
+            else_ops: self.list(|decoder| decoder.op(depth))?,
         })
     }
 
@@ -564,7 +563,7 @@ impl<'a, const KEEP: bool> Reader<'a, KEEP> {
         &mut self,
         mut item: impl FnMut(&mut Self) -> Result<T, BatchError>,
     ) -> Result<Vec<T>, BatchError> {
-        let count = self.number()?;
+        let count = self.reader.number()?;
         // The count is not checked yet.
         let mut items = Vec::with_capacity(if KEEP { count.min(16) as usize } else { 0 });
         for _ in 0..count {
@@ -591,42 +590,44 @@ impl<'a, const KEEP: bool> Reader<'a, KEEP> {
         let (start, end) = self.keys()?;
         let target = match target {
             1 => CompareTarget::Value(self.bytes(check_value_len)?),
-            2 => CompareTarget::Version(self.number()?),
-            3 => CompareTarget::Created(SequenceNumber(self.number()?)),
-            4 => CompareTarget::Modified(SequenceNumber(self.number()?)),
-            _ => CompareTarget::Lease(LeaseId(self.number()?)),
+            2 => CompareTarget::Version(self.reader.number()?),
+            3 => CompareTarget::Created(SequenceNumber(self.reader.number()?)),
+            4 => CompareTarget::Modified(SequenceNumber(self.reader.number()?)),
+            _ => CompareTarget::Lease(LeaseId(self.reader.number()?)),
         };
         Ok(Compare { start, end, target, is })
     }
 
     #[inline(always)]
     fn op(&mut self, depth: usize) -> Result<TxnOp, BatchError> {
-        let offset = self.at;
-        Ok(match self.byte()? {
+        let offset = self.reader.offset();
+        Ok(match self.reader.byte()? {
             kind::PUT => TxnOp::put(self.bytes(check_key_len)?, self.bytes(check_value_len)?),
             kind::PUT_LEASED => {
                 let (key, value) = (self.bytes(check_key_len)?, self.bytes(check_value_len)?);
-                let offset = self.at;
-                match LeaseId(self.number()?) {
+                let offset = self.reader.offset();
+                match LeaseId(self.reader.number()?) {
                     LeaseId::ZERO => return Err(BatchError::LeaseField { field: "id", offset }),
                     lease => TxnOp::Put { key, value, lease },
                 }
             }
             kind::DELETE => TxnOp::Delete { key: self.bytes(check_key_len)? },
             kind::DELETE_EACH => {
-                let (start, end) = (self.slice(check_bound_len)?, self.slice(check_bound_len)?);
+                let (start, end) =
+                    (self.reader.slice(check_bound_len)?, self.reader.slice(check_bound_len)?);
                 check_range(start, end)?;
                 TxnOp::DeleteEach { start: self.own(start), end: self.own(end) }
             }
             kind::READ => {
                 let (start, end) = self.keys()?;
-                let at = self.at;
-                let limit = u32::try_from(self.number()?)
+                let at = self.reader.offset();
+                let limit = u32::try_from(self.reader.number()?)
                     .map_err(|_| BatchError::BadLength { offset: at })?;
                 let flags = self.byte_below("read flags", 0, 2 * READ_SNAPSHOT)?;
                 let (keys_only, count) = (flags & READ_KEYS_ONLY != 0, flags & READ_COUNT != 0);
-                let (offset, has_snapshot) = (self.at, flags & READ_SNAPSHOT != 0);
-                let snapshot = SequenceNumber(if has_snapshot { self.number()? } else { 0 });
+                let (offset, has_snapshot) = (self.reader.offset(), flags & READ_SNAPSHOT != 0);
+                let snapshot =
+                    SequenceNumber(if has_snapshot { self.reader.number()? } else { 0 });
                 if has_snapshot && snapshot == SequenceNumber::ZERO {
                     return Err(BatchError::TxnField { field: "snapshot", found: 0, offset });
                 }
@@ -637,7 +638,8 @@ impl<'a, const KEEP: bool> Reader<'a, KEEP> {
                 let flags = self.byte_below("update flags", 0, 2 * UPDATE_LEASE)?;
                 let value =
                     (flags & UPDATE_VALUE != 0).then(|| self.bytes(check_value_len)).transpose()?;
-                let lease = (flags & UPDATE_LEASE != 0).then(|| self.number()).transpose()?;
+                let lease =
+                    (flags & UPDATE_LEASE != 0).then(|| self.reader.number()).transpose()?;
                 TxnOp::Update { key, value, lease: lease.map(LeaseId) }
             }
             kind::TXN => TxnOp::Txn(self.txn(depth + 1)?),
@@ -646,12 +648,12 @@ impl<'a, const KEEP: bool> Reader<'a, KEEP> {
     }
 
     fn keys(&mut self) -> Result<(Vec<u8>, Option<Vec<u8>>), BatchError> {
-        let start = self.slice(check_bound_len)?;
+        let start = self.reader.slice(check_bound_len)?;
         if self.byte_below("range", ONE_KEY, RANGE + 1)? == ONE_KEY {
             check_key_len(start.len() as u64)?;
             return Ok((self.own(start), None));
         }
-        let end = self.slice(check_bound_len)?;
+        let end = self.reader.slice(check_bound_len)?;
         check_range(start, end)?;
         Ok((self.own(start), Some(self.own(end))))
     }
@@ -663,36 +665,13 @@ impl<'a, const KEEP: bool> Reader<'a, KEEP> {
 
     #[inline(always)]
     fn bytes(&mut self, check: fn(u64) -> Result<(), BatchError>) -> Result<Vec<u8>, BatchError> {
-        let slice = self.slice(check)?;
+        let slice = self.reader.slice(check)?;
         Ok(self.own(slice))
     }
 
-    #[inline(always)]
-    fn slice(&mut self, check: fn(u64) -> Result<(), BatchError>) -> Result<&'a [u8], BatchError> {
-        let (slice, next) = decode_slice(self.bytes, self.at, check)?;
-        self.at = next;
-        Ok(slice)
-    }
-
-    #[inline(always)]
-    fn number(&mut self) -> Result<u64, BatchError> {
-        let Some((number, n)) = varint::get_u64(&self.bytes[self.at..]) else {
-            return Err(bad_length(self.bytes, self.at));
-        };
-        self.at += n;
-        Ok(number)
-    }
-
-    #[inline(always)]
-    fn byte(&mut self) -> Result<u8, BatchError> {
-        let byte = self.bytes.get(self.at).ok_or(BatchError::Truncated { offset: self.at })?;
-        self.at += 1;
-        Ok(*byte)
-    }
-
     fn byte_below(&mut self, field: &'static str, min: u8, end: u8) -> Result<u8, BatchError> {
-        let offset = self.at;
-        match self.byte()? {
+        let offset = self.reader.offset();
+        match self.reader.byte()? {
             byte if (min..end).contains(&byte) => Ok(byte),
             found => Err(BatchError::TxnField { field, found, offset }),
         }

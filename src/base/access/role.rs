@@ -14,8 +14,9 @@
 //!
 //! Normative: `proto-spec/batch.md`. In every kind, a flags byte of 0 means a removal.
 
-use super::{AccessError, FIXED_BYTES, Reader, Rights, VERSION, bad, short};
+use super::{AccessError, FIXED_BYTES, Rights, VERSION, array, bad, short, take, text};
 use crate::limits::{MAX_PERMISSION_BOUND_BYTES, MAX_USER_NAME_BYTES};
+use crate::reader::Reader;
 use crate::region::KeyRange;
 use std::fmt;
 
@@ -95,7 +96,7 @@ impl RoleChange {
         if zero != [0, 0] {
             return Err(bad("reserved bytes", "0", u16::from_be_bytes(zero).into()));
         }
-        let (user, role) = (r.text(user_len, "name")?, r.text(role_len, "role")?);
+        let (user, role) = (text(r, user_len, "name")?, text(r, role_len, "role")?);
         let step = match (kind, flags, Rights::of_byte(flags)) {
             (ROLE, 0, _) => RoleStep::Delete,
             (ROLE, 1, _) => RoleStep::Add,
@@ -109,8 +110,8 @@ impl RoleChange {
 }
 
 fn read_range(r: &mut Reader<'_>) -> Result<KeyRange, AccessError> {
-    let mut bound = || match usize::from(u16::from_be_bytes(r.array("length of a key")?)) {
-        len @ ..=MAX_PERMISSION_BOUND_BYTES => r.take(len, "key").map(<[u8]>::to_vec),
+    let mut bound = || match usize::from(u16::from_be_bytes(array(r, "length of a key")?)) {
+        len @ ..=MAX_PERMISSION_BOUND_BYTES => take(r, len, "key").map(<[u8]>::to_vec),
         len => Err(bad("length of a key", "at most 257", len)),
     };
     let (start, end) = (bound()?, bound()?);

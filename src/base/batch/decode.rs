@@ -14,9 +14,9 @@ use crate::limits::{
     MAX_ACCESS_CHANGE_BYTES, MAX_BATCH_BYTES, MAX_BATCH_OPS, MAX_BATCH_RANGE_DELETES,
     MAX_MEMBERSHIP_BYTES,
 };
+use crate::reader::decode_slice;
 use crate::region::KeysChange;
 use crate::txn::{self, Txn};
-use crate::varint;
 use byteorder::{BigEndian, ByteOrder};
 
 /// One operation, borrowed from the bytes of its batch.
@@ -434,32 +434,5 @@ fn decode_op(bytes: &[u8], at: usize) -> Result<(Op<'_>, usize), BatchError> {
             Ok((Op::Keys(encoded), next))
         }
         other => Err(BatchError::UnknownKind { kind: other, offset: at }),
-    }
-}
-
-#[inline]
-pub(crate) fn decode_slice(
-    bytes: &[u8],
-    at: usize,
-    check: impl Fn(u64) -> Result<(), BatchError>,
-) -> Result<(&[u8], usize), BatchError> {
-    let rest = &bytes[at..];
-    let Some((len, n)) = varint::get_u64(rest) else { return Err(bad_length(bytes, at)) };
-    check(len)?;
-    let len = usize::try_from(len).map_err(|_| BatchError::BadLength { offset: at })?;
-    match len.checked_add(n).and_then(|end| rest.get(n..end)) {
-        Some(slice) => Ok((slice, at + n + len)),
-        None => Err(BatchError::Truncated { offset: bytes.len() }),
-    }
-}
-
-#[cold]
-pub(crate) fn bad_length(bytes: &[u8], at: usize) -> BatchError {
-    let rest = &bytes[at..];
-    let cut_short = rest.len() < varint::MAX_VARINT_BYTES && rest.iter().all(|b| b & 0x80 != 0);
-    if cut_short {
-        BatchError::Truncated { offset: bytes.len() }
-    } else {
-        BatchError::BadLength { offset: at }
     }
 }

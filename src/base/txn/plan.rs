@@ -1,6 +1,7 @@
 //! Judges a transaction: which branches are executed, and what they change.
 
 use super::{Compare, CompareIs, CompareTarget, Txn, TxnOp, TxnRefusal};
+use crate::reader::Reader;
 use crate::{KeyVersion, LeaseId, SequenceNumber, varint};
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -81,14 +82,13 @@ impl TxnSummary {
     /// Decodes a summary that fills `bytes`; `None` if they are not one.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let (executed, n) = varint::get_u64(bytes)?;
-        let (succeeded, mut rest) = bytes[n..].split_at_checked(executed.try_into().ok()?)?;
+        let mut reader = Reader::new(bytes);
+        let executed = reader.number().ok()?.try_into().ok()?;
+        let succeeded = reader.take(executed).ok()?;
         let is_known = !succeeded.is_empty() && succeeded.iter().all(|byte| *byte <= 1);
         let mut deleted = Vec::new();
-        while !rest.is_empty() {
-            let (count, n) = varint::get_u64(rest)?;
-            deleted.push(count);
-            rest = &rest[n..];
+        while reader.remaining() > 0 {
+            deleted.push(reader.number().ok()?);
         }
         let succeeded = succeeded.iter().map(|byte| *byte == 1).collect();
         is_known.then_some(Self { succeeded, deleted })

@@ -7,8 +7,9 @@
 //! entry    key bytes, value bytes, version, created, modified, lease (varints)
 //! ```
 
-use crate::batch::{BatchError, bad_length, check_key_len, check_value_len, decode_slice, kind};
+use crate::batch::{BatchError, check_key_len, check_value_len, kind};
 use crate::limits::{MAX_BATCH_OPS, MAX_TXN_DEPTH};
+use crate::reader::Reader;
 use crate::varint;
 use crate::{KeyVersion, LeaseId, SequenceNumber};
 use bytes::Bytes;
@@ -122,13 +123,10 @@ impl TxnResult {
 
     /// Decodes a result that fills `bytes`. The keys and values share their memory.
     pub fn decode(bytes: &Bytes) -> Result<Self, BatchError> {
-        let mut reader = Reader { bytes, at: 0, ops: 0 };
-        let result = reader.result(1)?;
-        if reader.at == bytes.len() {
-            Ok(result)
-        } else {
-            Err(BatchError::TrailingBytes { extra: bytes.len() - reader.at })
-        }
+        let mut decoder = Decoder { bytes, reader: Reader::new(bytes), ops: 0 };
+        let result = decoder.result(1)?;
+        decoder.reader.end()?;
+        Ok(result)
     }
 }
 
@@ -162,22 +160,23 @@ impl OpResult {
     }
 }
 
-struct Reader<'a> {
+struct Decoder<'a> {
+    /// The input of `reader`. Keys and values share its memory.
     bytes: &'a Bytes,
-    at: usize,
+    reader: Reader<'a>,
     /// Operations so far.
     ops: usize,
 }
 
-impl Reader<'_> {
+impl Decoder<'_> {
     fn result(&mut self, depth: usize) -> Result<TxnResult, BatchError> {
         if depth > MAX_TXN_DEPTH {
             return Err(BatchError::TxnTooDeep);
         }
-        let seq = SequenceNumber(self.number()?);
+        let seq = SequenceNumber(self.reader.number()?);
         let succeeded = self.flags("succeeded", 1)? == 1;
         let mut ops = Vec::new();
-        for _ in 0..self.number()? {
+        for _ in 0..self.reader.number()? {
             self.ops += 1;
             if self.ops > MAX_BATCH_OPS {
                 return Err(BatchError::TooManyTxnOps { limit: MAX_BATCH_OPS });
@@ -188,15 +187,15 @@ impl Reader<'_> {
     }
 
     fn op(&mut self, depth: usize) -> Result<OpResult, BatchError> {
-        let offset = self.at;
-        Ok(match self.byte()? {
+        let offset = self.reader.offset();
+        Ok(match self.reader.byte()? {
             kind::PUT => OpResult::Put,
-            kind::DELETE => OpResult::Deleted { count: self.number()? },
+            kind::DELETE => OpResult::Deleted { count: self.reader.number()? },
             kind::READ => {
                 let flags = self.flags("read flags", 2)?;
-                let count = (flags & 2 != 0).then(|| self.number()).transpose()?;
+                let count = (flags & 2 != 0).then(|| self.reader.number()).transpose()?;
                 let mut entries = Vec::new();
-                for _ in 0..self.number()? {
+                for _ in 0..self.reader.number()? {
                     entries.push(self.entry()?);
                 }
                 OpResult::Read { entries, more: flags & 1 != 0, count }
@@ -210,37 +209,21 @@ impl Reader<'_> {
         Ok(Entry {
             key: self.slice(check_key_len)?,
             value: self.slice(check_value_len)?,
-            version: self.number()?,
-            created: SequenceNumber(self.number()?),
-            modified: SequenceNumber(self.number()?),
-            lease: LeaseId(self.number()?),
+            version: self.reader.number()?,
+            created: SequenceNumber(self.reader.number()?),
+            modified: SequenceNumber(self.reader.number()?),
+            lease: LeaseId(self.reader.number()?),
         })
     }
 
     fn slice(&mut self, check: fn(u64) -> Result<(), BatchError>) -> Result<Bytes, BatchError> {
-        let (slice, next) = decode_slice(self.bytes, self.at, check)?;
-        self.at = next;
-        Ok(self.bytes.slice_ref(slice))
-    }
-
-    fn number(&mut self) -> Result<u64, BatchError> {
-        let Some((number, n)) = varint::get_u64(&self.bytes[self.at..]) else {
-            return Err(bad_length(self.bytes, self.at));
-        };
-        self.at += n;
-        Ok(number)
-    }
-
-    fn byte(&mut self) -> Result<u8, BatchError> {
-        let byte = self.bytes.get(self.at).ok_or(BatchError::Truncated { offset: self.at })?;
-        self.at += 1;
-        Ok(*byte)
+        Ok(self.bytes.slice_ref(self.reader.slice(check)?))
     }
 
     /// A byte of which only the lowest `bits` may be set.
     fn flags(&mut self, field: &'static str, bits: u8) -> Result<u8, BatchError> {
-        let offset = self.at;
-        match self.byte()? {
+        let offset = self.reader.offset();
+        match self.reader.byte()? {
             byte if byte >> bits == 0 => Ok(byte),
             found => Err(BatchError::TxnField { field, found, offset }),
         }
