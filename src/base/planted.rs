@@ -21,7 +21,8 @@
 //!
 //! # To add a bug
 //! 1. Add its name and what it does wrong to the list below, and plant it with
-//!    `beachdb_base::planted!(Name)`.
+//!    `beachdb_base::planted!(Name)`. A bug is one expression. It has no statements, state, or
+//!    function of its own, so that the code around it reads as if it were not there.
 //! 2. Hunt it: `bash scripts/planted.sh --only Name`. If no seed finds it, a judge of the simulator
 //!    lacks a rule, or no fault leads to it.
 //! 3. Name the faults that show it to clients, or why they cannot see it, in

@@ -327,13 +327,10 @@ impl Engine {
         let first_seq = self.last_seq.next();
         for op in user.iter().flat_map(BatchRef::ops) {
             self.last_seq = self.last_seq.next();
-            if beachdb_base::planted!(TornBatch)
-                && self.last_seq > first_seq
-                && self.active_is_full()
-            {
-                continue;
-            }
             match op {
+                _ if beachdb_base::planted!(TornBatch)
+                    && self.last_seq > first_seq
+                    && self.active_is_full() => {}
                 Op::Put { key, value } => {
                     self.counters.user_bytes += (key.len() + value.len()) as u64;
                     self.active.insert(key, self.last_seq, ValueKind::Put, value);
@@ -360,9 +357,7 @@ impl Engine {
             self.set_row(op);
         }
         self.applied = (index, term);
-        if beachdb_base::planted!(SequenceGap) && self.active_is_full() {
-            self.last_seq = self.last_seq.next();
-        }
+        self.last_seq.0 += u64::from(beachdb_base::planted!(SequenceGap) && self.active_is_full());
         applied
     }
 

@@ -207,10 +207,8 @@ impl Engine {
     /// One slice of a scan. Never blocks: what memtables and, if the options say so, the block
     /// cache do not have of it is a job.
     pub fn scan(&self, options: &ScanOptions) -> Result<Scan, EngineError> {
-        let mut seq = self.check_seq(options.seq)?;
-        if beachdb_base::planted!(ScanSeesNewer) {
-            seq = self.last_seq;
-        }
+        let seq = self.check_seq(options.seq)?;
+        let seq = if beachdb_base::planted!(ScanSeesNewer) { self.last_seq } else { seq };
         let frozen = self.frozen.iter().map(|frozen| &frozen.memtable);
         scan::start(&self.active, frozen, &self.version, &self.range_deletes, options, seq)
     }

@@ -1,5 +1,5 @@
-//! [`Raft`]: a replica's state and its step function. The module above has the contract and the invariants; the
-//! sections of the algorithm are in the files beside this one.
+//! [`Raft`]: a replica's state and its step function. The module above has the contract and the
+//! invariants; the sections of the algorithm are in the files beside this one.
 
 use super::context::Context;
 use super::membership::Memberships;
@@ -384,13 +384,10 @@ impl Raft {
         entries: Vec<Entry>,
         ctx: &mut Context<'_>,
     ) -> IoId {
-        let written = match self.hard_state {
-            HardState { term, vote } if beachdb_base::planted!(VoteNotPersisted) => {
-                HardState { term, vote: vote.filter(|v| *v == self.id()) }
-            }
-            hard_state => hard_state,
-        };
-        let hard_state = std::mem::take(&mut self.hard_state_dirty).then_some(written);
+        let HardState { term, vote } = self.hard_state;
+        let vote = vote.filter(|v| !beachdb_base::planted!(VoteNotPersisted) || *v == self.id());
+        let hard_state =
+            std::mem::take(&mut self.hard_state_dirty).then_some(HardState { term, vote });
         if let Some(from) = truncate_from {
             self.persisting.truncated(from.prev());
             self.durable = self.durable.min(from.prev());

@@ -111,10 +111,9 @@ impl Memberships {
     /// A snapshot at `index` has this one. What the log holds above it stays in force when the log
     /// was kept.
     pub fn install(&mut self, index: LogIndex, membership: (LogIndex, Membership), log_kept: bool) {
-        if beachdb_base::planted!(MembershipNotInstalled) {
-            return;
+        if !beachdb_base::planted!(MembershipNotInstalled) {
+            self.history.install(index, membership, log_kept);
         }
-        self.history.install(index, membership, log_kept);
         self.changed();
     }
 }

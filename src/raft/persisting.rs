@@ -75,11 +75,10 @@ impl Persisting {
 
     /// The log now ends at `last`: nothing above it is proved by what is in flight.
     pub fn truncated(&mut self, last: LogIndex) {
-        if beachdb_base::planted!(OldWriteProvesNew) {
-            return;
-        }
         for InFlight { proof, .. } in &mut self.in_flight {
-            proof.last = proof.last.min(last);
+            if !beachdb_base::planted!(OldWriteProvesNew) {
+                proof.last = proof.last.min(last);
+            }
         }
     }
 

@@ -2,10 +2,7 @@
 
 /// How many of `voters` are a majority.
 pub(super) fn majority(voters: usize) -> usize {
-    if beachdb_base::planted!(EvenQuorum) {
-        return voters.div_ceil(2);
-    }
-    voters / 2 + 1
+    if beachdb_base::planted!(EvenQuorum) { voters.div_ceil(2) } else { voters / 2 + 1 }
 }
 
 /// The highest value that a majority has reached, given every voter's; the lowest there is without

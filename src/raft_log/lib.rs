@@ -542,9 +542,8 @@ impl LogStore for RaftLog {
         assert!(baseline.0 >= now, "a reset to {} in a log from {now}", baseline.0);
         self.writer.append(RecordKind::Truncate, 0, 0, &[]);
         self.append_membership(&membership);
-        if beachdb_base::planted!(ResetLosesHardState) {
-            self.append_state(SLOT_HARD_STATE, &encode_hard_state(HardState::default()));
-        }
+        beachdb_base::planted!(ResetLosesHardState)
+            .then(|| self.append_state(SLOT_HARD_STATE, &encode_hard_state(HardState::default())));
         let id = self.append_state(SLOT_BASELINE, &encode_baseline(baseline));
         self.truncations.push_back((id, LogIndex::ZERO));
         self.durable_below = LogIndex::ZERO;

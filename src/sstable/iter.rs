@@ -215,9 +215,9 @@ impl TableIter {
         }
         let stepped = self.within(Cursor::advance)?;
         debug_assert!(stepped, "a block has at least one entry");
-        if beachdb_base::planted!(BlockEdgeSkipped) && i > 0 {
-            self.within(Cursor::advance)?;
-        }
+        (beachdb_base::planted!(BlockEdgeSkipped) && i > 0)
+            .then(|| self.within(Cursor::advance))
+            .transpose()?;
         self.settle()
     }
 
@@ -227,9 +227,7 @@ impl TableIter {
         let Some(i) = i.checked_sub(1) else { return Ok(()) };
         self.open(i)?;
         self.within(|cursor| cursor.last().map(|()| true))?;
-        if beachdb_base::planted!(BlockEdgeSkipped) {
-            self.within(Cursor::back)?;
-        }
+        beachdb_base::planted!(BlockEdgeSkipped).then(|| self.within(Cursor::back)).transpose()?;
         self.settle()
     }
 

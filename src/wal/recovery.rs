@@ -399,14 +399,11 @@ impl<'a, 'v> Recovery<'a, 'v> {
             has_data |= matches!(record.kind, RecordKind::Data | RecordKind::Truncate);
             Ok(())
         })?;
-        if beachdb_base::planted!(DamageIsCut) {
-            let found = LogPos::new(newest.header.id, end.end);
-            end.watermark.durable_to = end.watermark.durable_to.min(found);
-        }
+        self.report.end = LogPos::new(newest.header.id, end.end);
+        beachdb_base::planted!(DamageIsCut)
+            .then(|| end.watermark.durable_to = end.watermark.durable_to.min(self.report.end));
         end.check(&newest.path)?;
-        let id = newest.header.id;
         self.report.durable_to = end.watermark.durable_to;
-        self.report.end = LogPos::new(id, end.end);
         if !reader.rest_is_zero()? {
             self.report.cut = Some(Cut {
                 path: newest.path.clone(),

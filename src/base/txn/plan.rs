@@ -108,10 +108,13 @@ impl Plan {
     fn execute<S: State>(&mut self, txn: &Txn, state: &mut S) -> Result<(), S::Missing> {
         let mut succeeded = Ok(true);
         for compare in &txn.compares {
-            let own = || self.changes.iter().find(|(key, _)| *key == compare.start);
-            let holds = match crate::planted!(CompareSeesOwnChanges).then(own).flatten() {
-                Some((_, change)) => Ok(compare.holds_after(change)),
-                None => state.holds(compare),
+            let holds = match crate::planted!(CompareSeesOwnChanges)
+                .then(|| self.changes.iter().find(|(key, _)| *key == compare.start))
+            {
+                Some(Some((_, Change::Put { value, before, lease }))) => Ok(compare
+                    .holds(Some((KeyVersion::next(*before, SequenceNumber::MAX, *lease), value)))),
+                Some(Some((_, Change::Delete))) => Ok(compare.holds(None)),
+                _ => state.holds(compare),
             };
             match (holds, &mut succeeded) {
                 (Ok(holds), Ok(all)) => *all &= holds,
@@ -216,17 +219,6 @@ impl Plan {
 }
 
 impl Compare {
-    /// Whether it would hold after a change of the same transaction: what a planted bug asks.
-    fn holds_after(&self, change: &Change) -> bool {
-        match change {
-            Change::Put { value, before, lease } => {
-                let version = KeyVersion::next(*before, SequenceNumber::MAX, *lease);
-                self.holds(Some((version, value)))
-            }
-            Change::Delete => self.holds(None),
-        }
-    }
-
     /// Whether it holds for a key with this version and value. A compare of a key without a value
     /// gets `None`.
     #[must_use]

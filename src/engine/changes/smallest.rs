@@ -1,4 +1,5 @@
-//! [`Smallest`]: of all changes that it is shown, in any order, the ones with the smallest sequence numbers, as many as fit.
+//! [`Smallest`]: of all changes that it is shown, in any order, the ones with the smallest sequence
+//! numbers, as many as fit.
 //!
 //! ```text
 //!  room for 4      shown: 70 20 50 20 90      kept: 20 20 50 70        90 is not wanted any more
@@ -155,12 +156,12 @@ impl Smallest {
             && let Some(largest) = self.largest()
             && self.kept.first_key_value().is_some_and(|((smallest, ..), _)| *smallest < largest)
         {
-            if beachdb_base::planted!(SequenceNumberSplit) {
-                self.drop_last();
-                self.until = self.largest().map_or(largest.0, |left| left.0 + 1);
-            } else {
-                self.end_before(largest);
-            }
+            self.drop_last();
+            // The other changes with this sequence number are dropped too.
+            self.end_before(match self.largest() {
+                Some(left) if beachdb_base::planted!(SequenceNumberSplit) => left.next(),
+                _ => largest,
+            });
         }
     }
 

@@ -232,9 +232,7 @@ impl Engine {
     #[must_use]
     pub fn checkpoint(&self, dir: PathBuf, origin: Option<Origin>) -> CheckpointWork {
         let mut state = State::clone(&self.durable);
-        if beachdb_base::planted!(CheckpointMissesFlush) {
-            state.tables.pop_last();
-        }
+        beachdb_base::planted!(CheckpointMissesFlush).then(|| state.tables.pop_last());
         let tables = state.tables.values().cloned().collect();
         // Without a slash at the end, because the temporary directory is called DIR.tmp.
         let dir: PathBuf = dir.components().collect();

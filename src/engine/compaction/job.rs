@@ -140,16 +140,12 @@ impl CompactJob {
             Err(Fault::Output(e)) => !e.may_build_again(),
             Err(Fault::Input(_) | Fault::Cancelled | Fault::NoRoom { .. }) => false,
         };
-        if !keep {
-            for number in written {
-                remove_or_warn(&*self.disk, &self.dir.join(table_file_name(number)));
-            }
-        }
-        if result.is_ok() && beachdb_base::planted!(InputsRemovedEarly) {
-            for input in self.pick.inputs() {
-                let path = self.dir.join(table_file_name(input.meta.number));
-                remove_or_warn(&*self.disk, &path);
-            }
+        let inputs = self
+            .pick
+            .inputs()
+            .filter(|_| beachdb_base::planted!(InputsRemovedEarly) && result.is_ok());
+        for number in written.filter(|_| !keep).chain(inputs.map(|input| input.meta.number)) {
+            remove_or_warn(&*self.disk, &self.dir.join(table_file_name(number)));
         }
         result
     }
@@ -206,7 +202,9 @@ fn merge(
         let verdict = if newer.hides(key).map_err(Fault::Input)? {
             Verdict::Hidden
         } else {
-            keep.judge(key, trailer, || below.may_hold(key))
+            keep.judge(key, trailer, || {
+                !beachdb_base::planted!(TombstoneDroppedEarly) && below.may_hold(key)
+            })
         };
         match verdict {
             Verdict::Hidden => hidden += 1,
@@ -306,9 +304,6 @@ impl<'a> Below<'a> {
     }
 
     fn may_hold(&mut self, key: &[u8]) -> bool {
-        if beachdb_base::planted!(TombstoneDroppedEarly) {
-            return false;
-        }
         if self.is_in_level_0 {
             return true;
         }

@@ -392,10 +392,7 @@ impl Engine {
     /// durable last one.
     pub(super) fn compaction_horizon(&self) -> SequenceNumber {
         let last = self.durable.last_seq;
-        if beachdb_base::planted!(CompactionIgnoresPins) {
-            return last;
-        }
-        self.horizon(last)
+        if beachdb_base::planted!(CompactionIgnoresPins) { last } else { self.horizon(last) }
     }
 
     /// The space that must remain free in addition to a compaction's outputs; smaller if space is

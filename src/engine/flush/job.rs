@@ -92,11 +92,11 @@ fn add_visible(job: &BuildJob, builder: &mut TableBuilder) -> Result<u64, Engine
     while let Some(entry) = iter.entry() {
         ahead.prefetch();
         ahead.next();
-        let lost = beachdb_base::planted!(TombstonesDropped)
-            && entry.trailer & 0xff == ValueKind::Delete as u64;
         match keep.judge(entry.key, entry.trailer, || true) {
             Verdict::Hidden | Verdict::Spent => dropped += 1,
-            Verdict::Keep if lost => {}
+            Verdict::Keep
+                if beachdb_base::planted!(TombstonesDropped)
+                    && entry.trailer & 0xff == ValueKind::Delete as u64 => {}
             Verdict::Keep => builder.add(entry.key, entry.trailer, entry.value)?,
         }
         iter.next();
