@@ -232,20 +232,26 @@ impl FirstFailure {
     }
 }
 
-/// See the module.
+/// An LSM tree: its memtables, its live tables, and the progress of its background work.
 pub struct Engine {
     env: Env,
     options: EngineOptions,
+    /// The memtable that receives the applied entries.
     active: Memtable,
-    /// Oldest first.
+    /// The memtables that wait for their flush, oldest first. Each contains whole entries.
     frozen: VecDeque<Frozen>,
+    /// The live tables. They are exactly those of `durable`.
     version: Arc<Version>,
     tables: Arc<TableCache>,
+    /// The last applied entry. It is never before `durable.applied`.
     applied: (LogIndex, Term),
+    /// The last assigned sequence number. It is never below `durable.last_seq`.
     last_seq: SequenceNumber,
-    /// The state in the manifest.
+    /// The state in the manifest. It changes only after an edit is synced.
     durable: Arc<State>,
+    /// The lowest unused file number. It is never below `durable.next_file`.
     next_file: u64,
+    /// The pinned snapshots: for each sequence number, the count of its pins, which is at least 1.
     snapshots: BTreeMap<SequenceNumber, usize>,
     /// A flush or a compaction of this process may have dropped versions that are hidden at this
     /// sequence number, or lower ones.
@@ -255,7 +261,7 @@ pub struct Engine {
     /// The last edit kept all range deletes above this number, because there was a history. `None`:
     /// it kept none for that reason.
     range_deletes_kept_above: Option<SequenceNumber>,
-    /// `None` while a job has it.
+    /// `None` while a job writes it, so only one edit is written at a time.
     manifest: Option<Manifest>,
     /// Whether a manifest that this process created is durable. The end of the previous manifest
     /// may exist only in the page cache.
@@ -265,8 +271,11 @@ pub struct Engine {
     orphans: Vec<PathBuf>,
     flush: Flush,
     compaction: Compaction,
+    /// The snapshot that is being installed. Meanwhile no entry is applied, and no flush or
+    /// compaction starts.
     incoming: Option<snapshot::Incoming>,
     holds: snapshot::SnapshotRetention,
+    /// The reason to refuse writes, such as a full disk.
     read_only: Option<String>,
     counters: stats::Counters,
     lookups: Arc<Lookups>,
@@ -545,9 +554,19 @@ impl Engine {
             },
         };
         self.has_manifest |= self.manifest.as_ref().is_some_and(|m| m.number().is_some());
+        // The job may have returned the manifest, and may have retired tables.
         self.go_on();
         self.sweep();
+        self.debug_check();
         Ok(outcome)
+    }
+
+    /// Asserts the invariants between memory and the manifest.
+    fn debug_check(&self) {
+        debug_assert!(self.durable.applied.0 <= self.applied.0);
+        debug_assert!(self.durable.last_seq <= self.last_seq);
+        debug_assert!(self.durable.next_file <= self.next_file);
+        debug_assert_eq!(self.durable.tables.len(), self.version.len());
     }
 
     /// Whether an edit may be written: no job has the manifest, and no earlier edit waits for disk

@@ -1,23 +1,20 @@
 //! Opening an engine's directory.
 //!
-//! 1. `CURRENT` names the manifest; without one the directory is new, unless it holds tables.
-//! 2. The manifest's edits add up to the state. A torn last edit was never counted on, and is
-//!    dropped.
-//! 3. Every table of the state has to be there, with the length that the manifest says; a missing
-//!    or longer or shorter one is fatal: nothing has been changed so far. None is opened: other
-//!    damage is an error of the read that meets it.
-//! 4. A new manifest with the whole state is written and `CURRENT` made to name it.
-//! 5. Files that the state does not name are removed: unfinished tables, old manifests, temporary
-//!    files.
+//! 1. Read `CURRENT`, which names the manifest. Without it the directory is new, unless it contains
+//!    tables.
+//! 2. Replay the manifest's edits. A torn last edit was never acknowledged, and is dropped.
+//! 3. Check that every table of the state exists and has the recorded length. A difference is
+//!    fatal, and nothing has been changed so far. No table is opened, so other damage fails the
+//!    read that meets it.
+//! 4. Write a new manifest with the whole state, and make `CURRENT` name it.
+//! 5. Remove the files that the state does not name: unfinished tables, old manifests, and
+//!    temporary files.
 //!
-//! On a full disk 5 comes first, for these files may be what fills it; only what a power loss might
-//! ask for once more stays. When there is no room even so, 4 waits: the engine opens read-only and
-//! retries from [`Engine::tick`], before it flushes anything. Until then no log is released: the
-//! end of the manifest that was found may be in the page cache only. What is left of 5 comes behind
-//! it.
+//! Step 4 precedes step 5 because the end of the old manifest may be only in the page cache. A
+//! power loss could undo its last edit, and the tables that this edit removed would be needed
+//! again.
 //!
-//! Time and memory grow with the number of tables (its lines in the manifest and in the directory),
-//! not with the data.
+//! Time and memory grow with the number of tables, not with the data.
 
 use super::compaction::{Compaction, Leveled};
 use super::edit::State;
@@ -45,11 +42,13 @@ impl Engine {
     /// changed, or only what the next open repeats.
     pub fn open(env: &Env, options: EngineOptions) -> Result<Self, EngineError> {
         env.disk.create_dir_all(&options.dir)?;
-        let Found { files, current, mut state, may_return, tables, version } =
-            Found::read(env, &options)?;
+        // Steps 1 to 3.
+        let DirContents { files, current, mut state, may_return, tables, version } =
+            DirContents::read(env, &options)?;
         // Never reuse a number, not even one of a file that no edit names.
         let highest = files.iter().filter_map(|f| file_number(&f.name)).max().unwrap_or(0);
         state.next_file = state.next_file.max(highest + 1).max(1);
+        // Step 4.
         let mut manifest = Manifest::new(Arc::clone(&env.disk), options.dir.clone());
         let mut rotate = |state: &mut State| {
             let number = state.next_file;
@@ -57,6 +56,8 @@ impl Engine {
             manifest.rotate(number, state).map(|()| number)
         };
         let mut rotated = rotate(&mut state);
+        // Unreferenced files may be what fills the disk. Remove those that no power loss can make
+        // necessary again, and retry.
         if let (Err(e), Some(current)) = (&rotated, current)
             && e.is_disk_full()
             // If a second manifest exists, a power loss could leave either of them.
@@ -70,9 +71,12 @@ impl Engine {
         let mut left = Vec::new();
         match rotated {
             Ok(number) => {
+                // Step 5.
                 remove_orphans(env, &options, &files, &state, (number, &BTreeSet::new()));
             }
             Err(e) if e.is_disk_full() && current.is_some() => {
+                // `Engine::tick` retries step 4 before any flush, and step 5 follows it. Until
+                // then, the owner may not release its log (`Engine::releasable`).
                 log::warn!("open: starting read-only error={:?}", e.to_string());
                 read_only = Some(format!("the disk is full: {e}"));
                 flush = Flush::Waiting { until: env.clock.now(), then: None };
@@ -92,7 +96,7 @@ impl Engine {
     /// # Errors
     /// Those of [`Engine::open`] about what is in the directory.
     pub fn open_to_look(env: &Env, options: EngineOptions) -> Result<Self, EngineError> {
-        let Found { state, tables, version, .. } = Found::read(env, &options)?;
+        let DirContents { state, tables, version, .. } = DirContents::read(env, &options)?;
         let manifest = Manifest::new(Arc::clone(&env.disk), options.dir.clone());
         let read_only = Some("the database was opened read-only".to_owned());
         let engine = Self::of(env, options, state, (tables, version), manifest);
@@ -153,8 +157,8 @@ impl Engine {
     }
 }
 
-/// Steps 1 to 3, which change nothing.
-struct Found {
+/// The result of steps 1 to 3, which change nothing.
+struct DirContents {
     files: Vec<DirEntry>,
     current: Option<u64>,
     state: State,
@@ -164,7 +168,7 @@ struct Found {
     version: Version,
 }
 
-impl Found {
+impl DirContents {
     fn read(env: &Env, options: &EngineOptions) -> Result<Self, EngineError> {
         let (disk, dir) = (&*env.disk, options.dir.as_path());
         let files = disk.list(dir)?;

@@ -66,10 +66,12 @@ pub struct Raft {
     pub(super) pre_votes: BTreeMap<ReplicaId, bool>,
     /// The end of the log, including what was just handed out in an [`Action::Persist`].
     pub(super) last: (LogIndex, Term),
-    /// The log is durable up to here.
+    /// The log is durable up to this index. It never exceeds `last`; a truncation lowers it.
     pub(super) durable: LogIndex,
+    /// The highest index that is known to be committed. It never decreases or exceeds `last`.
     pub(super) commit: LogIndex,
-    /// The newest [`Action::Apply`]: committed, and durable here.
+    /// The index of the newest [`Action::Apply`]. It never exceeds `commit`, and the entries up to
+    /// it are durable here.
     pub(super) handed_out: LogIndex,
     pub(super) persisting: Persisting,
     pub(super) memberships: Memberships,
@@ -192,6 +194,8 @@ impl Raft {
         if first {
             self.come_up(now);
         }
+        // The event comes first. A leader then acts on its effects, and a hard state that no
+        // persist of this step contains is written last.
         self.dispatch(event, &mut ctx);
         if self.role == Role::Leader && !self.failed {
             self.lead_on(&mut ctx);

@@ -146,13 +146,17 @@ impl CatchUp {
 /// See the module.
 #[derive(Debug)]
 pub(super) struct Progress {
+    /// The replication session. Replies from other sessions are ignored.
     pub session: u64,
     pub state: ProgressState,
+    /// The follower's log is durable and equal to the leader's up to this index.
     pub matched: LogIndex,
     /// The newest round when that became known: what is sent in later ones finds the follower with
     /// all of it.
     matched_in: u64,
+    /// The first entry of the next append.
     pub next: LogIndex,
+    /// The appends in flight.
     pub window: Window,
     /// When `matched` last moved on, or a part of an append arrived: such a stream is not lost,
     /// however long each answer takes.

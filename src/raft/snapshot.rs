@@ -155,6 +155,7 @@ impl Raft {
         ctx: &mut Context<'_>,
     ) {
         let index = snapshot.0;
+        // 1. Follow the log, which the owner has already reset or kept.
         let end = ctx.last_before();
         let log_kept = end.0 > index;
         if !log_kept {
@@ -163,9 +164,12 @@ impl Raft {
             self.last = end;
         }
         self.durable = if log_kept { self.durable.max(index) } else { index };
+        // 2. Adopt the snapshot's membership. Memberships in later entries of a kept log remain.
         self.memberships.install(index, membership, log_kept);
         self.membership_in_force("installed", ctx);
         ctx.trace(|| Trace::Installed { index, term: snapshot.1 });
+        // 3. Mark the snapshot as applied before the commit index rises. Otherwise `commit_to`
+        //    would ask the owner to apply entries that the snapshot has replaced.
         self.handed_out = index;
         self.commit_to(index.max(self.commit), ctx);
     }

@@ -111,7 +111,7 @@ pub struct RaftLogRecovery {
     pub report: RecoveryReport,
 }
 
-/// The Raft log. See the module.
+/// The Raft log on disk, with its newest entries in memory.
 pub struct RaftLog {
     env: Env,
     dir: PathBuf,
@@ -119,9 +119,12 @@ pub struct RaftLog {
     shape: Shape,
     hard_state: HardState,
     memberships: MembershipHistory,
-    /// The newest entries, up to the last one.
+    /// The newest entries, without gaps, up to the last one. An entry is evicted only after it is
+    /// durable and applied.
     tail: VecDeque<Entry>,
+    /// The sum of the payload lengths in `tail`.
     tail_bytes: usize,
+    /// The last entry that the owner has applied.
     applied: LogIndex,
     committed: Committed,
     /// The append that recorded last how far the log is committed.
@@ -132,7 +135,9 @@ pub struct RaftLog {
     truncations: VecDeque<(AppendId, LogIndex)>,
     /// Submitted and not completed, in order.
     unfinished: VecDeque<(IoId, AppendId)>,
+    /// The job in the log lane. The next group waits for its completion.
     in_flight: Option<InFlight>,
+    /// The maintenance jobs that have not completed.
     housekeeping: Vec<JobId>,
     /// A baseline that is not durable yet, or whose segments are still being given up.
     release: Option<(LogIndex, AppendId)>,
@@ -262,6 +267,7 @@ impl RaftLog {
 
     /// Lets entries leave memory that are applied, durable, and over the budget.
     fn trim_tail(&mut self) {
+        debug_assert!(self.tail_bytes == 0 || !self.tail.is_empty());
         let keep_from = self.durable_below.min(self.applied.next());
         while self.tail_bytes > RAFT_LOG_MEMORY_BYTES {
             let Some(entry) = self.tail.pop_front_if(|entry| entry.index < keep_from) else {
@@ -540,6 +546,8 @@ impl LogStore for RaftLog {
     fn reset(&mut self, baseline: (LogIndex, Term), membership: (LogIndex, Membership)) {
         let now = self.shape.baseline().0;
         assert!(baseline.0 >= now, "a reset to {} in a log from {now}", baseline.0);
+        // A crash keeps a prefix of these records. The baseline is last, so that old entries or
+        // the old membership never appear with the new baseline.
         self.writer.append(RecordKind::Truncate, 0, 0, &[]);
         self.append_membership(&membership);
         beachdb_base::planted!(ResetLosesHardState)

@@ -1,23 +1,25 @@
-//! Opening a log: which segments count, where the log ends, and making sure that what is shown to
-//! the owner is on the disk and not only in the page cache.
+//! Opening a log. Recovery finds the segments that count and the end of the log. It passes a record
+//! to the owner only after the record is on the disk, and not only in the page cache.
 //!
 //! ```text
-//!   chain: newest segment ─continues▶ older ─continues▶ … ─▶ oldest that is there
+//!   chain: newest segment ─continues▶ older ─continues▶ … ─▶ oldest that exists
 //!
 //!   newest segment:  header ▒▒▒▒▒▒▒▒▒▒▒▒▒▒▒▒▒│ records, valid │ fault …
 //!                           durable by mark  D                B
-//!
-//!   B <  D   damage: refuse to open, change nothing
-//!   B >= D   torn (or clean): copy D..B into a new segment that continues at D, sync, rename, sync the directory;
-//!            what is behind D in the old segment no longer counts and is cut off
-//!            no room for the copy: D..B is written once more where it is, and synced, what is behind B is cut off to make
-//!            room, and the new segment continues at B
 //! ```
 //!
-//! D is the highest watermark in any valid group of the newest segment, before or behind the fault,
-//! and at least its birth mark. In every older segment all records below the position where the
-//! next one takes over must be valid. A newest segment without data is replaced as a whole, so that
-//! restarts without writes pile up none.
+//! D is the highest watermark in any valid group of the newest segment, before or after the fault,
+//! and at least its birth mark. B is the end of the valid records.
+//!
+//! - If B < D, durable records are damaged. Recovery refuses to open the log, and changes nothing.
+//! - Otherwise the log is clean or its last write is torn. Recovery copies D..B into a new segment
+//!   that continues at D, and then truncates the old segment at D.
+//! - If the disk has no room for the copy, recovery writes D..B again in place and syncs it. It
+//!   truncates the segment at B to free space, and the new segment continues at B.
+//!
+//! In every older segment, all records before the position where the next one continues must be
+//! valid. A newest segment without data is replaced as a whole, so that restarts without writes do
+//! not accumulate segments.
 
 use super::Options;
 use super::error::{ADVICE, RecordFault, WalError};
@@ -249,13 +251,23 @@ pub fn open(
         // Segments of before hold no space back, so they are not used again.
         options.max_spares = 0;
     }
+    // 1. Read everything that is known to be durable. This comes before any change, so that a
+    //    damaged log remains as it was found.
     let chain = Chain::read(&**disk, options.kind, &options.dir)?;
     let mut recovery = Recovery::new(disk, &options, visit, &chain);
     let mut tail = recovery.read_durable(&chain)?;
+    // 2. Remove temporary files and spares. The new segment may need their space, or the name of
+    //    one of them.
     recovery.remove(chain.leftovers.clone())?;
-    // The newest segment's name may be in the page cache only, and the new one continues it.
+    // 3. Sync the directory. The new segment refers to the newest one, whose name may be only in
+    //    the page cache.
     disk.sync_dir(&options.dir)?;
+    // 4. Copy the records after the watermark into a new segment, and replay them from there. A
+    //    sync of the old segment would not suffice: after a failed sync, the kernel may consider
+    //    its unwritten pages clean.
     let (file, end) = recovery.start_new_segment(&mut tail)?;
+    // 5. Remove what the new segment supersedes. This is last, because these bytes were the only
+    //    copy until step 4 was durable.
     recovery.cut_old_tail(&tail)?;
     let superseded = chain.superseded.into_iter().chain(tail.replaced()).collect();
     recovery.remove(superseded)?;
@@ -334,25 +346,25 @@ impl Tail {
     }
 }
 
-/// Says now and then how far a long log has been read (pitfall 46).
+/// Decides when to log how far a long log has been read (pitfall 46).
 struct Progress {
     total: u64,
     done: u64,
-    said: u64,
+    logged: u64,
 }
 
 impl Progress {
     const fn new(total: u64) -> Self {
-        Self { total, done: 0, said: 0 }
+        Self { total, done: 0, logged: 0 }
     }
 
     /// Records that `bytes` more were read. Returns the percentage when it is time to log it.
     fn read(&mut self, bytes: u64) -> Option<u64> {
         self.done += bytes;
-        if self.done - self.said < RECOVERY_PROGRESS_BYTES {
+        if self.done - self.logged < RECOVERY_PROGRESS_BYTES {
             return None;
         }
-        self.said = self.done;
+        self.logged = self.done;
         Some(self.done * 100 / self.total.max(1))
     }
 }
@@ -387,12 +399,14 @@ impl<'a, 'v> Recovery<'a, 'v> {
         }
     }
 
-    /// Judges the newest segment, then shows everything below its watermark.
+    /// Checks the newest segment, and then replays all records below its watermark.
     fn read_durable(&mut self, chain: &Chain) -> Result<Tail, WalError> {
         let Some((newest, older)) = chain.segments.split_last() else { return Ok(Tail::None) };
         // What came before the oldest segment was given up, or is missing: the owner can tell by
         // the index.
         self.next_index = chain.segments[0].header.first_index;
+        // Scan the newest segment first. Its watermark may be in any group, even after a fault,
+        // and decides whether the fault is damage or a torn write.
         let mut reader = newest.reader(&**self.disk)?;
         let mut has_data = false;
         let mut end = scan(&mut reader, &mut |record| {
@@ -414,6 +428,7 @@ impl<'a, 'v> Recovery<'a, 'v> {
                 recycled: newest.header.recycled_from != 0,
             });
         }
+        // Replay the older segments, each up to the position where its successor continues.
         let mut progress = Progress::new(chain.segments.iter().map(|s| s.file_bytes).sum());
         for segment in older {
             let limit = segment.limit.unwrap_or(0);
@@ -424,6 +439,7 @@ impl<'a, 'v> Recovery<'a, 'v> {
                 log::info!("log: replaying dir={dir:?} percent={percent} records={records}");
             }
         }
+        // The records after the watermark may not be durable, so they wait for the new segment.
         let limit = end.watermark.durable_to.offset();
         reader.seek(SEGMENT_HEADER_BYTES as u64);
         let max_data = self.show_until(&mut reader, limit)?;
@@ -487,11 +503,12 @@ impl<'a, 'v> Recovery<'a, 'v> {
         Ok(())
     }
 
-    /// Makes the segment that is written to from now on, with everything in it that was not known
-    /// to be durable, and then shows it.
+    /// Creates the segment for new writes. It begins with the records that were not known to be
+    /// durable, which are then replayed.
     fn start_new_segment(&mut self, tail: &mut Tail) -> Result<(Arc<dyn File>, LogPos), WalError> {
         let id = tail.newest_id() + 1;
         let mut made = self.make_segment(tail, id, self.options.preallocate);
+        // On a full disk, free the reserve, and retry without preallocation.
         if let Err(MakeError::Write(Failure { retryable: true, error, .. })) = &made {
             log::warn!(
                 "log: the disk is full, using the reserve dir={:?} error={:?}",
@@ -503,6 +520,7 @@ impl<'a, 'v> Recovery<'a, 'v> {
             self.has_reserve = false;
             made = self.make_segment(tail, id, false);
         }
+        // If the copy still does not fit, make the records durable in place, and copy nothing.
         if let Err(MakeError::Write(Failure { retryable: true, .. })) = &made {
             discard(&**self.disk, &temporary_path(self.options, id));
             self.write_tail_again(tail)?;
@@ -513,6 +531,7 @@ impl<'a, 'v> Recovery<'a, 'v> {
             MakeError::Write(failure) => WalError::Io(failure.error),
             MakeError::Read(error) => error,
         })?;
+        // The segment is complete and synced. After the rename it is the newest one of the log.
         let path = publish(&**self.disk, self.options, &temporary_path(self.options, id), id)
             .map_err(|failure| failure.error)?;
         // The handle was opened under the temporary name; errors should name the segment.
@@ -700,8 +719,8 @@ mod tests {
     fn a_long_log_says_how_far_it_is_and_a_short_one_nothing() {
         let mut progress = Progress::new(4 * RECOVERY_PROGRESS_BYTES);
         let half = RECOVERY_PROGRESS_BYTES / 2;
-        let said: Vec<_> = (0..8).map(|_| progress.read(half)).collect();
-        assert_eq!(said, [None, Some(25), None, Some(50), None, Some(75), None, Some(100)]);
+        let logged: Vec<_> = (0..8).map(|_| progress.read(half)).collect();
+        assert_eq!(logged, [None, Some(25), None, Some(50), None, Some(75), None, Some(100)]);
         assert_eq!(Progress::new(half).read(half), None);
     }
 }

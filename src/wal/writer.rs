@@ -65,30 +65,37 @@ pub(super) struct Parts {
     pub has_reserve: bool,
 }
 
-/// Appends to a log. See the module's page for the life of a group.
+/// Appends records to a log in groups. At most one group is in flight.
 pub struct Writer {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) options: Options,
-    /// Oldest first; the last one is written to.
+    /// Oldest first, and never empty. The last one is written to.
     pub(super) segments: VecDeque<Segment>,
+    /// The file of the last segment.
     pub(super) file: Arc<dyn File>,
-    /// Where the next group goes.
+    /// The position of the next group, in the last segment.
     pub(super) written_to: LogPos,
+    /// The end of the synced groups. It never exceeds `written_to`.
     pub(super) durable_to: LogPos,
     /// Whether a watermark in the log covers everything that is durable.
     watermarked: bool,
+    /// Greater than the id of every segment, even of one whose creation failed.
     next_segment: u64,
+    /// One past the index of the newest data, after truncations.
     next_index: u64,
     pub(super) states: States,
     /// What becomes of the oldest group that is not written.
     state: State,
     /// Closed groups, oldest first.
     queue: VecDeque<Box<Group>>,
+    /// The open group, which receives new records.
     pending: Box<Group>,
+    /// The bytes of the records that are neither written nor in flight.
     queued_bytes: usize,
     /// A buffer to be used again.
     pub(super) free: Option<Box<Group>>,
     last_append: AppendId,
+    /// The last append of the newest written group. It never exceeds `last_append`.
     last_written: AppendId,
     last_group: Option<LogPos>,
     /// Where data of the last written group is.
@@ -427,8 +434,9 @@ impl Writer {
     /// durable (or, after [`Writer::next_group_unsynced`], written).
     ///
     /// # Errors
-    /// [`WalError::DiskFull`]: nothing is lost, the group waits to be written again. Any other error stops the writer
-    /// permanently, and only what was reported before is known to be durable.
+    /// [`WalError::DiskFull`]: nothing is lost, the group waits to be written again. Any other
+    /// error stops the writer permanently, and only what was reported before is known to be
+    /// durable.
     pub fn group_done(&mut self, done: GroupDone) -> Result<AppendId, WalError> {
         match self.state {
             State::InFlight => self.state = State::Idle,
@@ -438,6 +446,8 @@ impl Writer {
         if done.reserve_used {
             self.spares.reserve_is_gone();
         }
+        debug_assert!(self.durable_to <= self.written_to);
+        debug_assert!(self.last_written <= self.last_append);
         match done.outcome {
             Ok(written) => Ok(self.advance(done.group, written, done.sync)),
             Err(failure) if failure.retryable => {

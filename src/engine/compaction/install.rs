@@ -1,6 +1,5 @@
-//! What becomes of a compaction whose job is done: its edit is written and its inputs retired, or
-//! it failed and is tried again, made smaller, or left alone. The invariants are those of the
-//! module above.
+//! The end of a compaction. After a successful job, the edit is written and the inputs are retired.
+//! A failed one is retried, replaced by a smaller one, or its inputs are excluded.
 
 use super::policy::{Pick, Reason};
 use super::{AVOID_NS, Avoided, Compacted, Fault, Ready, Stage};
@@ -254,6 +253,7 @@ impl Engine {
                 return Err(e);
             }
         }
+        // The edit is durable, so memory may now follow it.
         let Change { edit, state, .. } = change;
         self.durable = state;
         self.range_deletes_settled();
@@ -280,6 +280,8 @@ impl Engine {
         };
         self.counters.note(work);
         self.compaction.reclaim.forget_room();
+        // New reads use the outputs. Reads in progress keep the inputs, so these are only retired
+        // here. A moved table keeps its file.
         self.put_version(self.version.with(&edit.removed, tables));
         if !pick.moves {
             for table in pick.inputs() {

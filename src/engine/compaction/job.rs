@@ -109,6 +109,7 @@ pub(crate) enum Fault {
 impl CompactJob {
     /// Does it. Blocks on the disk.
     pub fn run(self) -> Result<Compacted, Fault> {
+        // 1. Refuse to start if the outputs would take the space that the log needs.
         self.check_room(self.output_bytes)?;
         let mut outputs = Outputs {
             job: &self,
@@ -120,9 +121,11 @@ impl CompactJob {
             last_key: Vec::new(),
             grandparents: Grandparents::new(&self),
         };
+        // 2. Merge. Each output is synced when it ends.
         let merged = merge(&self, |key, trailer, value| outputs.add(key, trailer, value));
         let written = self.numbers.start..outputs.next;
         self.progress.numbers_used.store(written.end - written.start, Ordering::Relaxed);
+        // 3. End the last output, sync the directory once for all of them, and open them.
         let result = match merged {
             Ok((hidden, spent)) => match outputs.finish() {
                 Ok(tables) => Ok(Compacted { tables, hidden, spent }),
@@ -133,6 +136,8 @@ impl CompactJob {
                 Err(fault)
             }
         };
+        // 4. After a failure, remove the outputs. The inputs remain in any case, because the
+        //    manifest still names them.
         let keep = match &result {
             Ok(_) => true,
             // The process stops. The files remain for an analysis until the next open.

@@ -1,12 +1,13 @@
 //! Compaction: tables are merged into the next level, so that a read has to search few tables, and
 //! the space of old versions becomes free.
 //!
-//! ```text
-//!  Engine::start_compaction ─ policy: pick ─┬─ moves, drops ───────────────────────┐
-//!                                           └─ Lane::Compact: merge, sync, open ───┴─▶ built ─ the manifest is free?
-//!      ─▶ Lane::Manifest: one edit (- inputs, + outputs, oldest readable) ─▶ on the loop: new Version, inputs retired
-//!      ─▶ their files are removed when the last reader lets go (`snapshot::SnapshotRetention`)
-//! ```
+//! 1. [`Engine::start_compaction`] lets the policy pick the inputs.
+//! 2. A job in `Lane::Compact` merges them into new tables, which it syncs and opens. A pick that
+//!    only moves or drops tables skips this step.
+//! 3. When the manifest is free, a job in `Lane::Manifest` writes one edit. It removes the inputs,
+//!    adds the outputs, and raises the oldest readable sequence number.
+//! 4. The loop switches to the new version, and retires the inputs.
+//! 5. Their files are removed after their last reader has ended (`snapshot::SnapshotRetention`).
 //!
 //! | file | what |
 //! |---|---|
@@ -125,11 +126,13 @@ pub(super) struct Ready {
     ns: u64,
 }
 
-/// See the module.
+/// The stage of the present compaction, and what the next pick needs to know.
 pub(super) struct Compaction {
     policy: Box<dyn CompactionPolicy>,
     pub stage: Stage,
+    /// The shape of the present version. `put_version` keeps it current.
     pub shape: Shape,
+    /// The tables that are excluded from compaction, by file number.
     pub avoided: BTreeMap<u64, Avoided>,
     manual: Option<Manual>,
     /// The last pick was one for `manual`.
@@ -148,8 +151,8 @@ pub(super) struct Compaction {
     /// The last task was one of `reclaim`.
     reclaim_was_last: bool,
     writers: Writers,
-    /// Tables of level 0 and debt that were there at the start, or when nothing could be done about
-    /// them, beyond what would be felt: writers are not held up for them.
+    /// The tables of level 0 and the debt that do not delay writers: they existed at the start, or
+    /// could not be compacted. Neither part exceeds its value in `shape`.
     old: (usize, u64),
 }
 
@@ -276,6 +279,7 @@ impl Engine {
         if !open || self.compaction.settled {
             return false;
         }
+        // The pick and the job use the same horizon, because it decides which versions are dropped.
         let horizon = self.compaction_horizon();
         let Some(task) = self.next_task(horizon, waits) else {
             self.compaction.settled = true;
@@ -290,9 +294,11 @@ impl Engine {
             Task::Compact(pick) | Task::Survey(pick) => (pick, None),
             Task::Rewrite { pick, live_bytes } => (pick, Some(live_bytes)),
         };
+        // From now on no reader may pin a version that the job can drop.
         if !is_survey {
             self.dropped_at = self.dropped_at.max(horizon);
         }
+        // A move or a drop writes no table, so it is ready for its edit at once.
         if pick.is_edit() {
             let tables = pick.upper.iter().filter(|_| pick.moves);
             let tables = tables.map(|t| Arc::new(t.moved_to(pick.output))).collect();
@@ -310,7 +316,8 @@ impl Engine {
         };
         let reads_newer = is_survey || live_bytes.is_some();
         let newer = if reads_newer { self.view(horizon).newer_than(&pick) } else { Vec::new() };
-        // More than come about when outputs end at the borders of grandparents as well.
+        // The job cannot ask the loop for file numbers, so they are reserved first. These suffice
+        // even if outputs also end at the borders of grandparents.
         let most = 16 + 4 * (pick.bytes() / table_bytes + pick.inputs().count() as u64);
         let numbers = self.take_numbers(most);
         let progress = Arc::<Progress>::default();

@@ -67,6 +67,7 @@ impl BuildJob {
             remove_or_warn(&*self.disk, path);
             return Ok(Built { table: None, dropped });
         }
+        // The contents and the name must both be durable before an edit names the table.
         let summary = builder.finish()?;
         if !beachdb_base::planted!(TableDirNotSynced) {
             self.disk.sync_dir(&self.dir)?;

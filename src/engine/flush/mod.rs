@@ -1,9 +1,12 @@
-//! Flush: the oldest frozen memtable becomes a table of level 0, and the log up to it can go.
+//! Flush: the oldest frozen memtable becomes a table of level 0, so that the log up to it can be
+//! released.
 //!
-//! ```text
-//!  freeze ─▶ Lane::Flush: build(<n>.sst), sync, sync dir, open ─▶ Lane::Manifest: edit, sync ─▶ install on the loop
-//!            (memtable stays readable all the while)              (table + applied + sequence numbers, atomically)
-//! ```
+//! 1. The loop freezes the memtable. It remains readable until step 4.
+//! 2. A job in `Lane::Flush` writes the table, syncs it and the directory, and opens it.
+//! 3. A job in `Lane::Manifest` writes one edit with the table, the applied entry, and the sequence
+//!    numbers. The edit follows the syncs, so it never names a table that a crash can lose.
+//! 4. The loop replaces the memtable with the table, and reports the flush. Only then may the owner
+//!    release the log.
 //!
 //! | file | what |
 //! |---|---|
@@ -147,11 +150,14 @@ impl Engine {
             self.freeze();
         }
         let Some(oldest) = self.frozen.front() else { return false };
+        // Entries that changed no key need no table, but the edit must record them as flushed.
         if oldest.memtable.is_empty() {
             self.flush = Flush::Built { table: None, dropped: 0, horizon: SequenceNumber::ZERO };
             self.go_on();
             return true;
         }
+        // The job may drop versions that are hidden at the horizon. `dropped_at` rises before the
+        // job starts, so that no reader pins such a version in the meantime.
         let horizon = self.horizon(oldest.last_seq);
         self.dropped_at = self.dropped_at.max(horizon);
         let number = self.next_file;
@@ -239,6 +245,7 @@ impl Engine {
     ) -> Install {
         let oldest = self.frozen.front().expect("a flush has a frozen memtable");
         let mut edit = VersionEdit {
+            // The memtable ends at its own entry. Later entries are still only in the log.
             applied: Some(if beachdb_base::planted!(FlushClaimsTooMuch) {
                 self.applied
             } else {
@@ -277,6 +284,8 @@ impl Engine {
         if let Err(e) = result {
             return self.flush_failed(e, Some(install), now);
         }
+        // The edit is durable. The table is added and the memtable removed within this call, so
+        // no read can miss their data.
         self.durable = install.change.state;
         self.flush = Flush::Idle;
         self.read_only = None;

@@ -1,4 +1,4 @@
-//! Taking a snapshot in: its files, their check, and the edit that makes them the state.
+//! Receiving a snapshot: its files, their checks, and the edit that makes them the state.
 
 use super::{Received, SnapshotBody};
 use crate::edit::{State, TableMeta};
@@ -242,6 +242,8 @@ struct CheckJob {
 impl CheckJob {
     fn run(self) -> Result<Box<Staged>, InstallFault> {
         let SnapshotFiles { place, body, written, checked, alive } = self.files;
+        // 1. Make every check before the first rename, so that a refused snapshot leaves only
+        //    temporary files.
         if written != body.stream_bytes() {
             let total = body.stream_bytes();
             let fault =
@@ -257,13 +259,15 @@ impl CheckJob {
         // Tables whose keys were not described may turn out to overlap.
         let next_file = place.first_number + of as u64;
         let state = body.state(next_file, metas).map_err(InstallFault::Refused)?;
+        // 2. Give the files their names. No manifest lists them yet, so after a crash the next
+        //    open removes them.
         for i in 0..of {
             let path = place.path(i);
             place.disk.rename(&tmp(&path), &path).map_err(EngineError::from)?;
         }
-        // The new manifest syncs this directory again before `CURRENT` names it. That its names are
-        // durable by then must not hang on how a manifest is made.
+        // Writing the new manifest syncs this directory too, but the names must not depend on that.
         place.disk.sync_dir(&place.dir).map_err(EngineError::from)?;
+        // 3. Read the internal rows in this job, because the loop needs them and must not block.
         let live =
             |meta: &Arc<TableMeta>| Arc::new(LiveTable::new(&place.tables, &place.dir, meta));
         let version = Version::new(state.tables.values().map(live));
@@ -370,9 +374,11 @@ impl Engine {
     /// nothing.
     pub fn install(&mut self, files: SnapshotFiles) {
         assert!(self.incoming.is_none(), "one install at a time");
+        // The snapshot replaces the inputs of a running compaction.
         self.cancel_compaction();
+        // Check again, because entries may have been applied while the files arrived.
         let refusal = self.refuses(&files.body);
-        // In the lane of table builds: a build that runs ends first, and none begins meanwhile.
+        // The job uses the lane of flushes, so a running flush job ends first.
         let job = self.submit(Lane::Flush, move || {
             let checked = match refusal {
                 Some(reason) => Err(InstallFault::Refused(reason)),
@@ -446,6 +452,7 @@ impl Engine {
         self.next_file += 1;
         let mut state = std::mem::take(&mut staged.state);
         state.next_file = self.next_file;
+        // The oldest readable sequence number never decreases, even if the sender kept more.
         state.oldest_readable = state.oldest_readable.max(self.durable.oldest_readable);
         let first_failure = self.first_failure.clone();
         let job = self.submit(Lane::Manifest, move || {
@@ -455,25 +462,30 @@ impl Engine {
         self.incoming = Some(Incoming::Installing { job, staged });
     }
 
-    /// The snapshot is durably the state: so it is in memory from here on.
+    /// Replaces the state in memory, after the manifest of the snapshot has become durable.
     fn replace_all(&mut self, staged: Staged, state: State) -> JobOutcome {
         let Staged { version, rows, .. } = staged;
+        // 1. Switch to the new tables. Reads in progress keep the old ones, so these are only
+        //    retired.
         let old_version = Arc::clone(&self.version);
         self.put_version(version);
         self.retire(old_version.tables().cloned().collect::<Vec<_>>());
+        // 2. Discard unfinished work. Its tables belong to the old state, and must never be added
+        //    to the new one.
         match std::mem::replace(&mut self.flush, Flush::Idle) {
-            // Built for the old state, and never installed.
             Flush::Waiting { then: Some(install), .. } => self.retire(install.table),
             Flush::Built { table, .. } => self.retire(table),
             _ => {}
         }
         self.forget_compaction();
         drop(old_version);
+        // 3. Drop the memtables in a job, because freeing them takes milliseconds.
         let memtables = (std::mem::take(&mut self.active), std::mem::take(&mut self.frozen));
         self.submit(Lane::Maintenance, move || {
             drop(memtables);
             EngineOutput::Dropped
         });
+        // 4. Continue after the snapshot. The range deletes are loaded last, from `durable`.
         self.read_only = None;
         self.applied = state.applied;
         self.last_seq = state.last_seq;

@@ -1,14 +1,15 @@
 //! Snapshots that are files: the tables of a version, pinned, described, and sent as they are; and
 //! their install.
 //!
-//! ```text
-//!  sender     Engine::file_snapshot ─▶ FileSnapshot: pins the Version of the last flush ─ read(offset, len) ─▶ stream
-//!                                                                                                              │
-//!  receiver   Engine::begin_install ─▶ SnapshotFiles: write(offset, data) ─▶ <n>.sst.tmp, <n+1>.sst.tmp, … ◀────┘
-//!             Engine::install ─▶ Lane::Flush: check every table, sync it, rename, sync the directory, open
-//!                             ─▶ (a flush that was running ends) ─▶ Lane::Manifest: one full edit in a new manifest
-//!                             ─▶ on the loop: tables, applied, sequence numbers replaced; memtables dropped
-//! ```
+//! 1. The sender pins the version of its last flush ([`Engine::file_snapshot`]), and reads the
+//!    stream from the resulting [`FileSnapshot`].
+//! 2. The receiver writes the stream to temporary files ([`Engine::begin_install`]). It checks and
+//!    syncs each table when it is complete.
+//! 3. [`Engine::install`] renames the files and syncs the directory, in a job in `Lane::Flush`.
+//! 4. After a running flush has ended, a job in `Lane::Manifest` writes a new manifest with one
+//!    full edit. The snapshot takes effect when `CURRENT` names this manifest.
+//! 5. The loop replaces the tables, the applied entry, and the sequence numbers, and drops the
+//!    memtables.
 //!
 //! A snapshot contains the state of the last flush, and the log contains the rest. So no data is
 //! copied key by key, and no flush is necessary. The stream consists of the tables' files, by
