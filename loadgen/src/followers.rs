@@ -2,8 +2,10 @@
 //! its own log, syncs once per read, and acknowledges the last synced group.
 //!
 //! ```text
-//!   leader ──▶ 4 B length of the rest, 8 B number of the group, its bytes (numbers increase by one)   ──▶ follower
-//!   leader ◀── 8 B number of the last group on the follower's disk (all earlier groups are there too) ◀── follower
+//!   to a follower   4 B length of the rest, 8 B number of the group, its bytes
+//!                   (the numbers increase by one)
+//!   to the leader   8 B number of the last group on the follower's disk
+//!                   (all earlier groups are there too)
 //! ```
 //!
 //! Followers are threads of the leader's process and are connected with TCP over loopback. On two

@@ -2,8 +2,8 @@
 //! several.
 //!
 //! ```text
-//!   epoll ──▶ read every ready socket ─┬─▶ append the frames to a zero-filled log ──▶ fdatasync, once per wake-up ─┬─▶ reply
-//!                                      └─▶ with followers: send them ──▶ append, fdatasync, acknowledge ──▶ ───────┘
+//!   epoll ─▶ read every ─┬─▶ append to a zero-filled log ─▶ one fdatasync per wake-up ─┬─▶ reply
+//!           ready socket └─▶ send to followers ─▶ they append, fdatasync, acknowledge ─┘
 //! ```
 //!
 //! With followers, it replies after it and enough followers for a majority have synced the request
@@ -14,11 +14,11 @@
 //! applies nothing, and has no limits. So the ratio between a real server and the ideal shows how
 //! close the real server is to the limit of the machine.
 //!
-//! | [`SyncMode`] | |
-//! |---|---|
-//! | `Inline` | the event loop writes and syncs the log, without a second thread |
-//! | `Helper` | a helper thread writes and syncs, one group at a time, as in `beachd`; the event loop continues to read |
-//! | `None` | no log: an echo server, which shows the limit of the network and the client |
+//! The values of [`SyncMode`]:
+//! - `Inline`: the event loop writes and syncs the log, without a second thread.
+//! - `Helper`: a helper thread writes and syncs, one group at a time, as in `beachd`; the event
+//!   loop continues to read.
+//! - `None`: no log: an echo server, which shows the limit of the network and the client.
 #![expect(clippy::disallowed_methods, reason = "a raw probe of the machine, outside the library")]
 
 use crate::files::LogFile;

@@ -2,11 +2,13 @@
 //! (benchmarks of the embedded engine and of the machine's limits).
 //!
 //! ```text
-//!   args ──▶ main ─┬─▶ driver ──▶ target (frames, sessions | RESP) ──▶ workload ──▶ spec (files), draw (distributions)
-//!                  ├─▶ report (environment), html (plot), hlog ──▶ outputs;  report ◀── stats ◀── driver
+//!   args ──▶ main ─┬─▶ driver ──▶ target (frames, sessions | RESP) ──▶ workload
+//!                  ├─▶ report (environment), html (plot), hlog ──▶ outputs
 //!                  ├─▶ check (--check), sweep (--sweep) ◀─▶ driver
 //!                  ├─▶ others: protects foreign keys, deletes its own after the run
-//!                  └─▶ watch (told, server_process): the servers during the run
+//!                  └─▶ watch (node_stats, server_process): the servers during the run
+//!   workload ──▶ spec (files), draw (distributions)
+//!   driver ──▶ stats ──▶ report
 //!   main ──▶ compare ◀── JSON reports
 //!   bin/beach-bench ─┬─▶ probe (exactness) ──▶ files, ideal (followers), driver
 //!                    └─▶ embedded ──▶ beachdb_engine::Db

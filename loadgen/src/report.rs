@@ -93,7 +93,7 @@ pub struct Asked {
     pub duration_s: f64,
 }
 
-/// One report; see the module's schema.
+/// The report of one run. `report.schema.json` describes its JSON form.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
     schema: u32,

@@ -23,7 +23,7 @@ struct Open {
     batch: WriteBatch,
 }
 
-/// See the module.
+/// The sessions that make the writes of read-modify-writes safe to retry.
 #[derive(Debug)]
 pub struct Sessions {
     sessions: Vec<SessionState>,

@@ -5,8 +5,8 @@
 //! name = sessions            letters, digits, and -
 //! version = 1                increase it with each change of the file
 //! get = 90                   share of each operation in percent, 100 in total:
-//! put = 8                      get, get-missing, put, insert, scan, read-modify-write, batch, update
-//! batch = 2
+//! put = 8                      get, get-missing, put, insert, scan, read-modify-write,
+//! batch = 2                    batch, update
 //! distribution = zipfian     how keys are chosen; default uniform
 //! value-size = 100:80, 4096:20   bytes, or bytes:percent for several sizes; default 256
 //! scan-length = 1..100       entries that a scan requests, all lengths equally likely; default 100

@@ -1,23 +1,7 @@
 //! Access control: users, their rights to read and write keys, and the changes of both.
 //!
-//! ```text
-//! OFFSET SIZE DESCRIPTION of a change (integers big-endian)
-//! 0      1    format version, 1
-//! 1      1    kind: 1 = add, 2 = delete, 3 = grant, 4 = token, 5 = require, 6 = session, 7 to 9 = see `role`,
-//!             10 = require for, 11 = alarm
-//! 2      1    flags: with add bit 0 = admin and bit 1 = has a token; with require and alarm bit 0 = on; else 0
-//! 3      1    length of the user's name; 0 with require and alarm
-//! 4      2    length of the name in his certificate; 0 = none; only with add
-//! 6      2    number of grants: with add 0 to 64, with grant 1, else 0
-//! 8      …    the user's name
-//!        48   with a token (add, token): salt (16), HMAC-SHA-256 of the token under the salt (32)
-//!        …    the name in his certificate
-//!        …    grants by prefix: rights (1: bit 0 = read, bit 1 = write), length of the prefix (2), prefix
-//!        8    with alarm: a member's number
-//! ```
-//!
-//! Normative: `proto-spec/batch.md`. A client sends the same bytes that the log contains. An *add*
-//! is also the value of the user's row.
+//! Layout: `proto-spec/batch.md`, *Users*. A client sends the same bytes that the log contains. An
+//! *add* is also the value of the user's row.
 //!
 //! Invariants:
 //! - Tokens are never stored, only the data that verifies them ([`Verifier`]). One fast hash is
@@ -381,7 +365,7 @@ impl AccessChange {
     /// From its bytes.
     ///
     /// # Errors
-    /// What is not as the module says, and bytes after the end.
+    /// A field is not valid, or bytes follow the end.
     pub fn decode(bytes: &[u8]) -> Result<Self, AccessError> {
         let mut r = Reader::new(bytes);
         let fixed: [u8; FIXED_BYTES] = array(&mut r, "header")?;

@@ -4,19 +4,6 @@
 //! log, and at apply; they are never encoded again. `proto-spec/batch.md` has the normative layout
 //! and an example.
 //!
-//! ```text
-//! OFFSET SIZE DESCRIPTION (integers big-endian)
-//! 0      1    format version, 1
-//! 1      1    flags: bit 0 = conditions, bit 1 = holds a range delete, others 0
-//! 2      2    session window: client sequence - acked below; 0 without a client id
-//! 4      4    number of operations
-//! 8      8    client id, 0 = none
-//! 16     8    client sequence, 0 without a client id, else from 1
-//! 24     …    with conditions: their number (2), and them (`conditions` draws them)
-//!        …    operations: kind (1) | varint key length | key | for Put: varint value length | value;
-//!             for DeleteRange: varint end length | end; for Txn: varint length | transaction (`txn` draws it)
-//! ```
-//!
 //! A write of a session contains the outcomes that the client still waits for: those from *acked
 //! below* on, which is the client sequence minus the window. The replicas forget earlier outcomes.
 //!

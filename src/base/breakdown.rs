@@ -19,7 +19,7 @@ use super::{Nanos, NodeId};
 /// How many stages a request can spend time in: all but the total.
 const PARTS: usize = Stage::ALL.len() - 1;
 
-/// See the module.
+/// The time that one request spent in each stage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Breakdown {
     begun: Nanos,

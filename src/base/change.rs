@@ -1,13 +1,6 @@
 //! [`Change`]: what happened to a key or to a range, for those who watch it.
 //!
-//! ```text
-//! one change:  sequence number - that of the change before it, 0 before the first (varint) | kind (1) | length (varint) | key | fields
-//! Put:         length (varint) | value | version (varint) | sequence number - created (varint) | lease (varint)
-//! Delete:      nothing
-//! DeleteRange: length (varint) | end
-//! ```
-//!
-//! A list of changes has no count and fills its bytes.
+//! Layout: `proto-spec/client.md`, *WATCH*. A list of changes has no count and fills its bytes.
 //!
 //! Invariants:
 //! - The changes of a list are sorted by sequence number. Those of one transaction are in the order

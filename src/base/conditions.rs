@@ -1,8 +1,8 @@
 //! Conditions of a batch (compare-and-set). The batch is applied only if all of them hold.
 //!
 //! ```text
-//!  batch ─▶ entry of the log ─▶ apply: each condition against the state at that entry ─┬─ all hold ─▶ its operations
-//!                                                                                     └─ one fails ▶ nothing, and which
+//!  batch ─▶ log entry ─▶ apply: each condition against ─┬─ all hold ──▶ its operations
+//!                        the state at that entry        └─ one fails ─▶ nothing, and which one
 //! ```
 //!
 //! A condition names a key and requires that it is absent, that it exists, or that its present
@@ -10,13 +10,7 @@
 //! compare-and-set without the A-B-A problem. A deleted key is absent and has no sequence number.
 //! So the result does not depend on whether compaction has removed the tombstone.
 //!
-//! Layout, after the batch's header if its flag bit 0 is set (normative: `proto-spec/batch.md`):
-//!
-//! ```text
-//! OFFSET SIZE DESCRIPTION (integers big-endian)
-//! 24     2    number of conditions, 1 to MAX_BATCH_CONDITIONS
-//! 26     …    conditions: kind (1) | varint key length | key | for SEQ: varint sequence number, not 0
-//! ```
+//! Layout: `proto-spec/batch.md`, *Conditions*.
 //!
 //! Invariants:
 //! - The result depends only on the log up to the entry: [`first_failed`] reads each key's newest

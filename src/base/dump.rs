@@ -1,12 +1,7 @@
 //! The flight recorder's events as bytes: what a node writes to `trace-NODE-N.btrace`, and answers
 //! to TRACE.
 //!
-//! Normative: `proto-spec/trace.md`. All integers are big-endian.
-//!
-//! ```text
-//! header  0 BEACHTRC | 8 version, CRC32C | 16 node | 24 incarnation | 32 its clock | 40 time of day | 48 records, reason | 56 recorded
-//! record  0 number | 8 time | 16 kind, CRC32C | 24 … three numbers                                                     48 bytes each
-//! ```
+//! Layout: `proto-spec/trace.md`.
 //!
 //! Each record has a checksum of its own, so that of a file that was cut short (the disk was full,
 //! the machine stopped) all that is there can be read.

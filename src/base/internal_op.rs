@@ -8,7 +8,7 @@
 use super::batch::RESERVED_KEY_PREFIX;
 use bytes::Bytes;
 
-/// See the module.
+/// A put or delete of one row under the reserved prefix.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InternalOp {
     key: Vec<u8>,

@@ -2,11 +2,8 @@
 //!
 //! A value that a plain write has set is stored as it is, and has version 1. Only a transaction
 //! continues the versions of a key. It stores a header before the value, and the kind of the entry
-//! is [`Versioned`](crate::internal_key::ValueKind::Versioned):
-//!
-//! ```text
-//! length n of the fields (1) | fields (n): version, sequence number - created, lease, position (varints) | value
-//! ```
+//! is [`Versioned`](crate::internal_key::ValueKind::Versioned). Layout: `proto-spec/sstable.md`,
+//! *Versioned puts*.
 //!
 //! The *position* orders the changes of one transaction for watches. It is 0 for all of them if the
 //! transaction changes its keys in ascending order. A tombstone stores a position other than 0 in
@@ -21,7 +18,7 @@ use super::{LeaseId, SequenceNumber};
 /// The longest header that this version writes.
 pub const MAX_HEADER_BYTES: usize = 1 + 4 * varint::MAX_VARINT_BYTES;
 
-/// See the module.
+/// A key's version, its lease, and the sequence numbers of its creation and its last put.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KeyVersion {
     /// The number of puts since the key was last deleted; from 1.

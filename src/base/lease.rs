@@ -4,14 +4,7 @@
 //! keys that were put with it are then deleted. The time is that of the *lease clock*, which only
 //! entries of the log advance. So all nodes end a lease at the same entry.
 //!
-//! Layout (normative: `proto-spec/batch.md`; numbers are varints, and `bytes` are a length and that
-//! many bytes):
-//!
-//! ```text
-//! 01 grant   id, 0 = choose one | TTL in ms | owner bytes
-//! 02 revoke  id | user bytes
-//! 03 clock   ms | number of rounds, rounds | number of leases, their ids in ascending order, each minus the one before it
-//! ```
+//! Layout: `proto-spec/leases.md`, *The entry*.
 //!
 //! Invariant: each change has exactly one encoding. Decoding refuses any other, and allocates in
 //! proportion to the bytes that it has read.

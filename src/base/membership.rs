@@ -8,18 +8,7 @@
 //! Invariants:
 //! - At most one replica per node number; a voter is a (node, incarnation), never a node number
 //!   alone.
-//! - One encoding for each membership, the same in all four places:
-//!
-//! ```text
-//! OFFSET SIZE DESCRIPTION (integers big-endian)        a member, by rising node number
-//! 0      1    format version, 1                        0   8  node number, not 0
-//! 1      1    number of members                        8   8  incarnation
-//! 2      …    members                                  16  1  role: 1 voter, 2 learner
-//!                                                      17  2  length p of the peer address
-//!                                                      19  2  length c of the client address
-//!                                                      21  p  peer address, printable ASCII without spaces
-//!                                                      …   c  client address, likewise
-//! ```
+//! - One encoding for each membership, the same in all four places (`proto-spec/batch.md`).
 //!
 //! What it does not do: it does not know which changes are safe (raft does), nor whether an address
 //! leads anywhere.
@@ -263,7 +252,7 @@ impl Membership {
         self.members.values().try_for_each(Member::check)
     }
 
-    /// The bytes of the module's table.
+    /// The encoded membership.
     ///
     /// # Panics
     /// When [`Membership::check`] fails: what comes from outside is checked before it is proposed.

@@ -1,5 +1,5 @@
-//! [`MembershipHistory`]: the memberships in force from some log index on. The log keeps one for its restart, raft one for
-//! what is in force, and the node one for what is applied.
+//! [`MembershipHistory`]: the memberships in force from some log index on. The log keeps one for
+//! its restart, raft one for what is in force, and the node one for what is applied.
 //!
 //! Invariant: indexes rise. The first membership is in force where the history begins, at or above
 //! its index; the others begin with their entries.

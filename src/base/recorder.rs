@@ -1,8 +1,8 @@
 //! The flight recorder: the last events of a node in a fixed amount of memory, always on.
 //!
 //! ```text
-//!  the loop ── TraceRing::record ──► [slot][slot][slot]… ──► TraceReader::records ── any thread, also one that panics
-//!                one writer              6 words each             takes nothing and waits for nobody
+//!  the loop ── TraceRing::record ──► [slot][slot]… ──► TraceReader::records ── any thread, even
+//!                one writer          6 words each        no lock, no wait      one that panics
 //! ```
 //!
 //! Invariants:
@@ -242,7 +242,7 @@ struct Slots {
     recorded: AtomicU64,
 }
 
-/// The last events; see the module.
+/// A ring buffer of the last events. It has one writer.
 #[derive(Debug)]
 pub struct TraceRing(Arc<Slots>);
 

@@ -2,9 +2,9 @@
 //! has the encodings.
 //!
 //! ```text
-//!  before   1, epoch 0   [ first ........................................ last )
-//!  split    1, epoch 1   [ first ........ m )   2, epoch 1   [ m ........ last )
-//!  split                                        2, epoch 2   [ m .. t )   3, epoch 2   [ t .. last )
+//!  before   1, epoch 0  [ first ................................................... last )
+//!  split    1, epoch 1  [ first .. m )  2, epoch 1  [ m ........................... last )
+//!  split                                2, epoch 2  [ m .. t )  3, epoch 2  [ t .. last )
 //! ```
 //!
 //! Invariants:

@@ -1,8 +1,8 @@
 //! Transactions: compares that select one of two lists of operations, and the result.
 //!
 //! ```text
-//!  request ─▶ entry of the log ─▶ apply: all compares against the state before the entry ─┬─ all hold ─▶ then_ops
-//!                                                                                       └─ one fails ▶ else_ops
+//!  request ─▶ log entry ─▶ apply: all compares against ─┬─ all hold ──▶ then_ops
+//!                          the state before the entry   └─ one fails ─▶ else_ops
 //! ```
 //!
 //! The transaction is the only operation of its [`WriteBatch`](crate::batch::WriteBatch), which is
@@ -12,18 +12,7 @@
 //! An operation can be a transaction itself. All changes of the outermost transaction have one
 //! sequence number.
 //!
-//! Layout (normative: `proto-spec/client.md`; integers are varints, and `bytes` are a length and
-//! that many bytes):
-//!
-//! ```text
-//! transaction  number of compares, compares | number of then-operations, operations | number of else-operations, operations
-//! compare      target (1) | operator (1) | keys | for VALUE: bytes; else: number
-//! operation    kind (1) | PUT: key bytes, value bytes | DELETE: key bytes | DELETE_EACH: start bytes, end bytes
-//!                       | READ: keys, limit, flags (1: 01 keys only, 02 count, 04 snapshot), snapshot if flagged | TXN: transaction
-//!                       | PUT_LEASED: key bytes, value bytes, lease
-//!                       | UPDATE: key bytes, flags (1: 01 value, 02 lease), value bytes if flagged, lease if flagged
-//! keys         key bytes, 00 | start bytes, 01, end bytes
-//! ```
+//! Layout: `proto-spec/client.md`, *TXN*.
 //!
 //! Invariants:
 //! - Each transaction has exactly one encoding. Decoding refuses any other, never panics, and

@@ -1,26 +1,6 @@
 //! Version edits: what a record of the manifest says. `proto-spec/manifest.md` is the home of the
 //! layout.
 //!
-//! ```text
-//! OFFSET SIZE DESCRIPTION (integers big-endian; varint = LEB128)
-//! 0      1    format version, 1
-//! 1      1    flags: bit 0 = full (the edit is the whole state; what came before does not count)
-//! 2      …    fields, in ascending order of tag: tag (1) | varint length | body
-//!
-//! TAG  BODY
-//! 01   applied: log index (8) | term (8)
-//! 02   last sequence number (8)
-//! 03   oldest readable sequence number (8)
-//! 04   next file number (8)
-//! 05   installed: log index (8) | term (8) of the snapshot that the state came from
-//! 10   add table: level (1) | number (8) | file bytes (8) | entries (8) | deletes (8) | smallest seq (8) |
-//!      largest seq (8) | varint length, smallest user key | varint length, largest user key
-//! 11   remove table: level (1) | number (8)
-//! 12   add table whose `cleared_to` is not 0: as 10, then cleared_to (8); takes its place among those of tag 10
-//! 13   add range delete: seq (8) | varint length, first key | varint length, end key
-//! 14   remove range delete: seq (8)
-//! ```
-//!
 //! Invariants: one spelling for each edit (fields ordered by tag, each of 01 to 05 at most once,
 //! canonical varints); an unknown tag is a newer format and refused; decoding never panics and
 //! allocates no more than the record holds. What edits add up to is [`State`]'s, in `state`.

@@ -1,8 +1,8 @@
 //! History: the versions that stay readable although newer ones exist.
 //!
 //! ```text
-//!  versions of a key      90  70  50  30  10        floor 60: the horizon of flushes and compactions is 59
-//!                         └── stay ─┘  └ go ┘       reads at 60 and above, and all changes from 60 on
+//!  versions of a key   90  70  50  30  10    floor 60: the horizon of flush and compaction is 59
+//!                      └─ stay ─┘  └ go ─┘   for reads at 60 and above, and changes from 60 on
 //! ```
 //!
 //! The owner sets the *floor*, and raises it as time passes. Flushes and compactions may drop only

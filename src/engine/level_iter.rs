@@ -1,5 +1,6 @@
-//! [`LevelIter`]: the tables of one level below 0 as one sorted source. They are disjoint, so they are read one after the
-//! other, and only one is looked into at a time: a scan costs one source a level, not one a table.
+//! [`LevelIter`]: the tables of one level below 0 as one sorted source. They are disjoint, so they
+//! are read one after the other, and only one is looked into at a time: a scan costs one source a
+//! level, not one a table.
 
 use super::error::EngineError;
 use super::version::Tables;

@@ -1,10 +1,9 @@
 //! L3: the LSM engine. Batches go into a memtable; full memtables become tables; reads merge both.
 //!
 //! ```text
-//!  apply(index, term, ops) ──▶ active memtable ──freeze──▶ frozen memtables ──flush (jobs)──▶ tables, level 0
-//!                                     │                          │                               │
-//!  get / scan at a sequence number ◀──┴────────── newest first ──┴───────────────────────────────┤
-//!                                                                   tables, levels 1 to 6 ◀── compaction (jobs)
+//!  apply ─▶ active memtable ─freeze─▶ frozen memtables ─flush─▶ level 0 ─compaction─▶ levels 1-6
+//!                  │                         │                     │                      │
+//!  get, scan ◀─────┴────── newest first ─────┴─────────────────────┴──────────────────────┘
 //! ```
 //!
 //! | file | what |
@@ -17,7 +16,7 @@
 //! | `state` | what edits add up to |
 //! | [`version`] | the set of live tables, by levels |
 //! | `flush` | how a frozen memtable becomes an installed table |
-//! | [`compaction`] | merging tables into deeper levels: policy, job, install, and the pressure on writers |
+//! | [`compaction`] | merging tables into deeper levels, and the pressure on writers |
 //! | `gc` | which versions may go: the one rule of flush and compaction |
 //! | `history` | which versions stay readable although newer ones exist |
 //! | `level_iter` | the tables of a level as one source |

@@ -45,7 +45,7 @@ struct Line {
     false_positives: AtomicU64,
 }
 
-/// See the module.
+/// Counters of the gets that searched tables. Any thread can update them.
 #[derive(Debug, Default)]
 pub(super) struct Lookups([Line; LINES]);
 

@@ -2,8 +2,8 @@
 //! bytes.
 //!
 //! ```text
-//! CURRENT ──names──▶ 0000000000000007.manifest
-//!                    segment header "BEACHMAN" (wal::segment) │ group: full edit │ group: edit │ group │ group: edit │ group │ …
+//! CURRENT ──names──▶ 0000000000000007.manifest, a segment of a record log (wal::segment):
+//!                    header "BEACHMAN" │ group: full edit │ group: edit │ group │ group: edit │ …
 //! ```
 //!
 //! Invariants (pitfalls 37 and 38):

@@ -157,7 +157,7 @@ struct Place {
     source: usize,
 }
 
-/// See the module.
+/// An iterator that merges sorted sources in the order of internal keys.
 pub struct Merge<'a> {
     sources: Vec<Source<'a>>,
     /// Those that are at an entry, in order.

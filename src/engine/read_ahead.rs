@@ -1,4 +1,5 @@
-//! [`ReadAhead`]: looks up keys in the tables before they are needed, so that the owner's thread need not search the tables for them.
+//! [`ReadAhead`]: looks up keys in the tables before they are needed, so that the owner's thread
+//! need not search the tables for them.
 //!
 //! ```text
 //!  Engine::read_ahead ─▶ job: filters, indexes, blocks ─▶ TableVersions ─▶ Engine::keep_read_ahead
@@ -31,7 +32,7 @@ pub struct AheadKey {
     pub with_value: bool,
 }
 
-/// See the module.
+/// A job that looks up the versions of keys in the tables.
 #[derive(Debug)]
 pub struct ReadAhead {
     tables: Arc<Version>,

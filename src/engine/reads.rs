@@ -1,10 +1,10 @@
 //! Reading: gets, slices of scans, and the pins that keep a moment readable.
 //!
 //! ```text
-//!  get ─▶ active memtable ─▶ frozen ones, newest first ─▶ tables around the key, newest first, in memory ─▶ found or missing
-//!                                                               │ not open, or a block is not cached
-//!                                                               ▼
-//!                                                        [`GetJob`]: that table and the ones below, in Lane::Read
+//!  get ─▶ active memtable ─▶ frozen ones, newest first ─▶ sstables around the key, newest first
+//!                                                            │ not open, or a block is not cached
+//!                                                            ▼
+//!                                     GetJob: that sstable and the ones below, in Lane::Read
 //! ```
 //!
 //! Invariants:

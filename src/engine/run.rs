@@ -23,8 +23,8 @@ pub struct RunLimits {
     pub reverse: bool,
 }
 
-/// See the module. The newest version at or before the reader's sequence number of each key,
-/// tombstones included.
+/// A copy of a bounded part of the active memtable. The newest version at or before the reader's
+/// sequence number of each key, tombstones included.
 #[derive(Debug, Default)]
 pub struct Run {
     bytes: Vec<u8>,

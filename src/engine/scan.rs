@@ -4,10 +4,10 @@
 //! full; it then says at which key the next slice resumes. Every slice moves on by at least one
 //! key, so a scan always ends.
 //!
-//! | | forward | in reverse |
-//! |---|---|---|
-//! | order | ascending keys from the start of the range | descending keys from its end |
-//! | [`ScanSlice::resume`] | a key at or after which everything left lies: the next slice's start | one *before* which it lies: the next slice's end |
+//! - A forward scan returns ascending keys from the start of the range. [`ScanSlice::resume`] is
+//!   the start of the next slice: all remaining keys are at or after it.
+//! - A reverse scan returns descending keys from the end of the range. [`ScanSlice::resume`] is the
+//!   end of the next slice: all remaining keys are *before* it.
 //!
 //! What memory has is read at once: all of a slice for which no table may hold a key, else a few
 //! entries ([`ScanOptions::cached`]) for as long as their blocks are cached. The rest of the slice

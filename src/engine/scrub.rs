@@ -1,9 +1,9 @@
-//! [`Scrub`]: verifies every block of every table, the manifest, and the log, in bounded steps. The files may be in use. It
-//! reads the files, not the cache, and changes nothing.
+//! [`Scrub`]: verifies every block of every table, the manifest, and the log, in bounded steps. The
+//! files may be in use. It reads the files, not the cache, and changes nothing.
 //!
-//! ```text
-//!  manifest: every edit, and that they add up  ─▶  tables: existence, length, every block, every claim  ─▶  log: every record
-//! ```
+//! 1. The manifest: every edit, and that the edits add up to a valid state.
+//! 2. Each table: its existence, its length, every block, and every property.
+//! 3. The log: every record.
 //!
 //! A damaged file does not end the verification: the error is recorded, and the next file follows.
 //! It covers the tables that were live at its start. It keeps only the file that it is reading. A
@@ -54,7 +54,7 @@ pub struct ScrubReport {
     pub faults: Vec<String>,
 }
 
-/// See the module.
+/// A verification of an engine's files that proceeds in bounded steps.
 pub struct Scrub {
     disk: Arc<dyn Disk>,
     dir: PathBuf,

@@ -28,7 +28,7 @@ use std::sync::Arc;
 /// may be live.
 const TABLE_BYTES_IN_EDIT: usize = MAX_RECORD_BYTES / 3;
 
-/// See the module.
+/// The state that results from all edits of a manifest.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct State {
     /// The last log entry whose effects the tables hold.

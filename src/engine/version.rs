@@ -209,7 +209,7 @@ pub(super) fn check_properties(meta: &TableMeta, table: &Table) -> Result<(), Di
 /// Tables of one level.
 pub type Tables = Arc<[Arc<LiveTable>]>;
 
-/// See the module.
+/// An immutable set of live tables, by level.
 #[derive(Debug, Default)]
 pub struct Version {
     levels: [Tables; MAX_LEVELS as usize],

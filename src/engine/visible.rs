@@ -35,7 +35,8 @@ pub enum Found {
     Limit,
 }
 
-/// See the module. Starts at no position: seek first, then [`Visible::find`].
+/// An iterator over the entries of a merge that one reader sees. Starts at no position: seek first,
+/// then [`Visible::find`].
 pub struct Visible<'a> {
     merge: Merge<'a>,
     cover: Cover,

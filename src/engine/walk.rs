@@ -41,7 +41,7 @@ pub enum Stand {
     Limit,
 }
 
-/// See the module.
+/// A reader's position in the engine, which moves forwards or backwards by one key.
 pub struct Walk {
     seq: SequenceNumber,
     /// The first key that it may show.

@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | [`Clock`] | `CLOCK_BOOTTIME`: a suspended machine ages | virtual time |
 //! | [`Random`] | seeded from the OS | seeded from the run |
-//! | [`Disk`], [`File`] | the file system | a crash model: un-synced data is lost, torn, or reordered |
+//! | [`Disk`], [`File`] | the file system | a crash loses, tears, or reorders un-synced data |
 //! | [`Jobs`] | a helper thread or two for each lane | run at a chosen moment by the test |
 //!
 //! Architecture invariant: `std::fs`, `Instant::now`, `SystemTime::now`, threads, and random

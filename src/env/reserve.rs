@@ -1,12 +1,12 @@
-//! [`Reserve`]: disk space that is reserved for the operations that a full node must still be able to do (pitfall 44):
-//! restart, accept deletes, flush, and compact.
+//! [`Reserve`]: disk space that is reserved for the operations that a full node must still be able
+//! to do (pitfall 44): restart, accept deletes, flush, and compact.
 //!
 //! The owner measures the free space regularly, and accepts only deletes while it is *low*. This
 //! ends automatically when the reserve plus one eighth is free; the additional eighth prevents
 //! frequent changes. Space that the owner itself frees in the meantime is added to the reserve, so
 //! that flushes and compactions can use it, but puts cannot.
 
-/// See the module.
+/// Decides from measurements of the free space whether the disk counts as full.
 #[derive(Clone, Copy, Debug)]
 pub struct Reserve {
     bytes: u64,

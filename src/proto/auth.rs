@@ -8,7 +8,7 @@ use byteorder::{BigEndian, ByteOrder};
 
 const FIXED_BYTES: usize = 8;
 
-/// See the module.
+/// A request to log in with a user name and a token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AuthRequest<'a> {
     /// The user's name.

@@ -1,16 +1,6 @@
 //! Frames: where one begins and ends, and whether its bytes are what was sent.
 //!
-//! ```text
-//! OFFSET SIZE DESCRIPTION (integers big-endian)
-//! 0      4    length of the whole frame, 24 ..= MAX_FRAME_BYTES; so byte 0 is always 00
-//! 4      1    version, 1
-//! 5      1    opcode; replies have bit 0x80
-//! 6      2    flags: bit 0 = NO_CRC, bit 1 = STALE, bit 2 = EXPLAIN; the others 0
-//! 8      8    request id
-//! 16     4    request: deadline in ms, 0 = the server's default. reply: status, 0 = OK, else an error code
-//! 20     4    CRC32C of the whole frame with this field zero; 0 with NO_CRC
-//! 24     …    body
-//! ```
+//! Layout: `proto-spec/client.md`, *The frame*.
 
 use super::PROTOCOL_VERSION;
 use super::error::{Effect, ErrorCode, ErrorReply};

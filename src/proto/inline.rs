@@ -4,16 +4,20 @@
 //! PING                          PONG
 //! GET key                       VALUE value seq=N   |  NOT_FOUND
 //! GET key STALE                 the same, and applied_index=N age_ms=N
-//! MGET key…                     VALUE value seq=N  |  NOT_FOUND, a line for each key, then END count=N snapshot=N
+//! MGET key…                     VALUE value seq=N  |  NOT_FOUND, a line for each key,
+//!                               then END count=N snapshot=N
 //! PUT key value [IF…]           OK seq=N index=N
 //! DEL key [IF…]                 OK seq=N index=N
 //! DELRANGE start end            OK seq=N index=N
 //! SCAN [start [end]] [LIMIT n] [REVERSE]
-//!                               ENTRY key value seq=N …   then   END count=N snapshot=N [more=key] [hint=text]
+//!                               ENTRY key value seq=N …
+//!                               then END count=N snapshot=N [more=key] [hint=text]
 //! TXN if key = value; put key value; else; get key
-//!                               a line for each executed operation, then END then|else seq=N (`inline/txn.rs`)
+//!                               a line for each executed operation,
+//!                               then END then|else seq=N (`inline/txn.rs`)
 //! WATCH key | prefix* | start end [FROM n]
-//!                               a line for each change, then END count=N next=N (`inline/watch.rs`)
+//!                               a line for each change,
+//!                               then END count=N next=N (`inline/watch.rs`)
 //! PUT key value LEASE id        as TXN; the key is deleted when the lease ends
 //! LEASE GRANT ttl | RENEW id… | GET id | LIST [AFTER id]
 //!                               a line for each lease, then END count=N seq=N (`inline/lease.rs`)
@@ -22,7 +26,8 @@
 //! REGIONS                       the same
 //! AUTH user token               OK; HEX does not show the token
 //! HELP [command]                what may be typed, or one command with an example, then END
-//! HEX ON | OFF                  OK hex=on; then each command and its reply come as frames too, in lines that begin with `#`
+//! HEX ON | OFF                  OK hex=on; then each command and its reply come as frames too,
+//!                               in lines that begin with `#`
 //! QUIT                          BYE, and the connection is closed
 //! anything that fails           ERR CODE effect=… [retry_after_ms=N] message
 //! ```

@@ -25,14 +25,6 @@
 //! Normative: `proto-spec/client.md`, `proto-spec/peer.md`, and `proto-spec/errors.md`; worked
 //! frames: `proto-spec/vectors/`.
 //!
-//! ```text
-//!  byte  0        4         5         6         8
-//! row 0  length   version   opcode    flags            whole frame in bytes; 1; request's, or | 0x80
-//! row 1  request id                                    chosen by the client, echoed in the reply
-//! row 2  deadline ms | status         CRC32C           over the whole frame with this field zero
-//! body   …
-//! ```
-//!
 //! Invariants:
 //! - A decoder never panics, never allocates, and never reads past the length it checked. Requests
 //!   borrow from the receive buffer; replies are slices of it ([`bytes::Bytes`]).

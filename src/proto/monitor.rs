@@ -13,7 +13,7 @@ const KEYS: u8 = 1;
 const ANY_ERROR: u32 = u32::MAX - 1;
 const ANY: u32 = u32::MAX;
 
-/// See the module.
+/// A request to see other clients' requests that match a filter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MonitorRequest<'a> {
     /// Bit n = opcode n; 0 = all.

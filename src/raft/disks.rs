@@ -5,10 +5,10 @@
 //! for it. The time counts from the last completion, because a write that arrives during a sync
 //! waits for two.
 //!
-//! | who | what it does while its disk hangs |
-//! |---|---|
-//! | leader | it steps down if a majority of the voters, itself not counted, makes appends durable in less than a quarter of that time |
-//! | follower | it neither campaigns nor grants a pre-vote: its vote would not become durable |
+//! - A leader whose disk hangs steps down if a majority of the voters, itself not counted, makes
+//!   appends durable in less than a quarter of that time.
+//! - A follower whose disk hangs neither campaigns nor grants a pre-vote, because its vote would
+//!   not become durable.
 //!
 //! So a leader notices a hung disk after one election timeout, or after four times as long as the
 //! appends of the others take. Where the others are as slow, or a majority of them cannot be

@@ -6,26 +6,27 @@
 //! extended Raft paper (Ongaro and Ousterhout, 2014), "thesis n" one of Ongaro's dissertation.
 //!
 //! ```text
-//!            Tick, Propose, Read, Persisted(io)              Persist ──► LogStore ──► Lane::Log ──► Persisted(io)
-//!  driver ────────────────────────────────────► Raft::step ─► Send{after} ─► when durable ─► the other replicas
-//!         ◄──────────────────────────────────── effects       Apply ───► state machine
-//!  other replicas ── Message ─────────────────►               ReadReady ► answer the waiting reads
+//!  Tick, Propose, Read ──►┌────────────┐──► Persist ───► LogStore ─► Lane::Log ─► Persisted(io)
+//!  Persisted(io) ────────►│ Raft::step │──► Send{after} ► when durable ─► the other replicas
+//!  Message ──────────────►│            │──► Apply ─────► state machine
+//!                         └────────────┘──► ReadReady ─► answer the waiting reads
 //! ```
 //!
 //! # Roles
 //! ```text
-//!                     no leader heard                  a majority would         a majority voted, and the
-//!                     for a timeout                    vote for it              own vote is durable
-//!      ┌──────────┐ ───────────────► ┌──────────────┐ ─────────────► ┌───────────┐ ──────────► ┌────────┐
-//! ───► │ Follower │                  │ PreCandidate │                │ Candidate │             │ Leader │
-//!      └──────────┘ ◄─────────────── └──────────────┘ ◄───────────── └───────────┘             └────────┘
-//!       ▲    │  ▲       a leader, a higher term,        a timeout:      ▲    │                      │
-//!       │    │  │       or a majority refuses           ask again       │    │                      │
-//!       │    │  └───────────────────────────────────────────────────────┼────┘                      │
-//!       │    └──────────────────────────────────────────────────────────┘                           │
-//!       │       the leader hands over (TransferNow), or it is the only voter                        │
-//!       └───────────────────────────────────────────────────────────────────────────────────────────┘
-//!          a higher term; no majority heard (check-quorum); removed; its disk hangs, and another can lead
+//!               no leader heard             a majority would       a majority voted, and
+//!               for a timeout               vote for it            the own vote is durable
+//!     ┌──────────┐ ─────────► ┌──────────────┐ ─────────► ┌───────────┐ ─────► ┌────────┐
+//! ──► │ Follower │            │ PreCandidate │            │ Candidate │        │ Leader │
+//!     └──────────┘ ◄───────── └──────────────┘ ◄───────── └───────────┘        └────────┘
+//!      ▲   │  ▲    a leader, a higher term,    a timeout:    │    ▲                 │
+//!      │   │  │    or a majority refuses       ask again     │    │                 │
+//!      │   │  └──────────────────────────────────────────────┘    │                 │
+//!      │   └──────────────────────────────────────────────────────┘                 │
+//!      │      the leader hands over (TransferNow), or it is the only voter          │
+//!      └────────────────────────────────────────────────────────────────────────────┘
+//!         a higher term; no majority heard (check-quorum); removed;
+//!         its disk hangs, and another can lead
 //! ```
 //! A candidate's votes count until its term ends. On slow disks they may come after its timeout,
 //! when it is a follower or pre-candidate again.
@@ -39,7 +40,7 @@
 //! |---|---|---|
 //! | `core` | the state, dispatch, terms, persisting, committing | §5.1 |
 //! | `election` | votes, pre-vote, stickiness, transfer | §5.2, §5.4.1, thesis 3.10, 4.2.3, 9.6 |
-//! | `replication` | appends and their answers, the commit index, check-quorum | §5.3, §5.4.2, thesis 6.2, 10.2 |
+//! | `replication` | appends, the commit index, check-quorum | §5.3, §5.4.2, thesis 6.2, 10.2 |
 //! | `disks` | slow disks, and hung ones | |
 //! | `progress` | one follower as its leader sees it | thesis 4.2.1, 10.2.1 |
 //! | `reads` | ReadIndex, lease, reads on followers | §8, thesis 6.4 |

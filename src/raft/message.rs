@@ -3,14 +3,15 @@
 //!
 //! | message | from → to | answer | §  |
 //! |---|---|---|---|
-//! | [`Body::PreVote`] | would-be candidate → voters | [`Body::PreVoteReply`] | 9.6 of the thesis |
+//! | [`Body::PreVote`] | would-be candidate → voters | [`Body::PreVoteReply`] | thesis 9.6 |
 //! | [`Body::Vote`] | candidate → voters | [`Body::VoteReply`] | 5.2, 5.4.1 |
-//! | [`Body::Append`] | leader → everybody; without entries it is the heartbeat | [`Body::AppendReply`] | 5.3 |
-//! | [`Body::ReadIndex`] | follower → leader | [`Body::ReadIndexReply`] | 8; 6.4 of the thesis |
+//! | [`Body::Append`] | leader → everybody | [`Body::AppendReply`] | 5.3 |
+//! | [`Body::ReadIndex`] | follower → leader | [`Body::ReadIndexReply`] | 8; thesis 6.4 |
 //! | [`Body::Snapshot`] | leader → follower, chunk by chunk | [`Body::SnapshotReply`] | 7 |
-//! | [`Body::TransferNow`] | leader → its successor | a [`Body::Vote`] to all | 3.10 of the thesis |
+//! | [`Body::TransferNow`] | leader → its successor | a [`Body::Vote`] to all | thesis 3.10 |
 //! | [`Body::Propose`] | follower → leader | [`Body::ProposeReply`] | – |
 //!
+//! An append without entries is the heartbeat.
 //! The last pair is between the owners of two replicas, who decide what is proposed. Raft drops it.
 //!
 //! Every message carries the sender's term, except the pre-vote pair: a [`Body::PreVote`] carries
@@ -33,7 +34,7 @@ pub struct Message {
     pub from: ReplicaId,
     /// The receiver.
     pub to: ReplicaId,
-    /// The sender's term (see the module for the pre-vote).
+    /// The sender's term. A pre-vote and its grant have the term of the proposed election.
     pub term: Term,
     /// What it says.
     pub body: Body,

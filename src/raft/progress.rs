@@ -143,7 +143,7 @@ impl CatchUp {
     }
 }
 
-/// See the module.
+/// The leader's view of the replication to one follower.
 #[derive(Debug)]
 pub(super) struct Progress {
     /// The replication session. Replies from other sessions are ignored.

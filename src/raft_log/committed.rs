@@ -7,7 +7,7 @@
 //!
 //! ```text
 //!   group │ entries 8 … 10 │ commit 7, the log ends at 10 │   written and synced together
-//!   group │ commit 10, the log ends at 10 │                  a moment after the last group, written and not synced
+//!   group │ commit 10, the log ends at 10 │                  written a moment later, not synced
 //! ```
 //!
 //! Invariants:
@@ -29,7 +29,7 @@ pub struct CommitRecord {
     pub last: (LogIndex, Term),
 }
 
-/// See the module.
+/// The commit index that the log records for a restart.
 #[derive(Debug)]
 pub(super) struct Committed {
     /// Everything up to here is committed.

@@ -2,10 +2,9 @@
 //! once.
 //!
 //! ```text
-//!   Raft ─ Persist{io} ─▶ submit ─▶ wal pending group ─ kick ─▶ Lane::Log: write + one sync ─▶ job_done ─▶ Durable(io)
-//!                            │
-//!                            ├─▶ tail: entries in memory, until applied, durable, and over the budget
-//!                            └─▶ shape: terms and sparse positions, for what left memory (read_job, Lane::Replica)
+//! Persist{io} ─▶ submit ─▶ pending group ─kick─▶ Lane::Log: write, sync ─▶ job_done ─▶ Durable(io)
+//!                  ├─▶ tail: entries in memory, until applied, durable, and over the budget
+//!                  └─▶ shape: terms and sparse positions of older entries, for read_job
 //! ```
 //!
 //! | in the log | record |
@@ -14,9 +13,11 @@
 //! | truncation | truncate: first dropped index |
 //! | hard state | state, slot [`SLOT_HARD_STATE`] |
 //! | baseline: the last released entry | state, slot [`SLOT_BASELINE`] |
-//! | membership in force at the baseline | state, slot [`SLOT_MEMBERSHIP`]; those after it are entries |
+//! | membership in force at the baseline | state, slot [`SLOT_MEMBERSHIP`] |
 //! | cluster | state, slot [`SLOT_CLUSTER`]; none before the node belongs to one |
 //! | how far the log is committed | state, slot [`SLOT_COMMIT`], at the end of a group |
+//!
+//! Memberships after the baseline are entries.
 //!
 //! Invariants:
 //! - `baseline <= released to <= applied`, and `baseline < first <= last + 1`; entries are

@@ -1,5 +1,6 @@
-//! [`Shape`]: what the Raft log looks like, in little memory whatever its length: where it begins and ends, which
-//! term wrote which stretch, and sparse positions by which entries are found on the disk.
+//! [`Shape`]: what the Raft log looks like, in little memory whatever its length: where it begins
+//! and ends, which term wrote which stretch, and sparse positions by which entries are found on the
+//! disk.
 //!
 //! ```text
 //!   baseline   first                                   last
@@ -23,7 +24,7 @@ pub(super) struct Mark {
     pub pos: LogPos,
 }
 
-/// See the module.
+/// The bounds and terms of the Raft log, and a sparse index of its positions on disk.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Shape {
     baseline: (LogIndex, Term),

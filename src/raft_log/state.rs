@@ -1,22 +1,6 @@
 //! The five state slots of the Raft log, and its errors.
 //!
-//! ```text
-//! slot 1, hard state, 32 bytes        slot 2, baseline, 16 bytes                 slot 3, membership at the baseline
-//!  0  term                             0  index of the last released entry        0  index of the entry that set it
-//!  8  has voted: 0 or 1                8  its term                                8  the membership (batch.md)
-//! 16  voted for: node (0 when it has not)
-//! 24  voted for: incarnation
-//!
-//! slot 4, cluster, 8 bytes
-//!  0  the cluster's uid, not 0
-//!
-//! slot 5, how far the log is committed, 24 bytes
-//!  0  everything up to this entry is committed
-//!  8  index and term of the log's last entry: the record counts while the log ends there
-//! ```
-//!
-//! Big-endian, eight bytes each but for the membership; `aux` is the format of the slot, 1.
-//! `proto-spec/wal.md` has an example.
+//! Layout: `proto-spec/wal.md`, *Contents of each log*.
 
 use super::CommitRecord;
 use beachdb_base::{ClusterUid, LogIndex, Membership, NodeId, ReplicaId, Term};

@@ -1,9 +1,6 @@
 //! The entries inside a data or index block.
 //!
-//! ```text
-//! payload:  entry … entry | restart offset (4) … | number of restarts (4)
-//! entry:    varint shared | varint unshared | varint value length | key suffix (unshared) | trailer (8) | value
-//! ```
+//! Layout: `proto-spec/sstable.md`, *Data block and index block*.
 //!
 //! `shared` is the *whole* common prefix of the user key with the one before it, and 0 at a restart
 //! point; restart points are every `restart_interval`-th entry, and their offsets (from the start

@@ -1,9 +1,9 @@
 //! The block cache: data blocks of all tables of an engine, within a bound of bytes.
 //!
 //! ```text
-//!              ┌ not asked for again: out, its key goes to the ghosts
-//!  new ──▶ small queue (a tenth) ── asked for again ──▶ main queue ── asked for since the last round: once more round
-//!  new, and known to the ghosts ─────────────────────▶            └─ not asked for: out
+//!            ┌ not used again: evicted, and its key becomes a ghost
+//!  new ──▶ small queue (a tenth) ── used again ──▶ main queue ─┬ used since its last round: stays
+//!  new, and known as a ghost ────────────────────▶             └ not used: evicted
 //! ```
 //!
 //! That is S3-FIFO (Yang et al., *FIFO queues are all you need for cache eviction*, SOSP 2023): two
@@ -98,7 +98,7 @@ pub struct CacheStats {
     pub evicted: u64,
 }
 
-/// See the module.
+/// A cache of data blocks with a capacity in bytes, which all tables of an engine share.
 #[derive(Debug)]
 pub struct BlockCache {
     capacity: AtomicU64,

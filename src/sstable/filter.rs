@@ -7,22 +7,11 @@
 //! | id | filter |
 //! |---|---|
 //! | 0 | [`NoFilter`]: none, every key may be there |
-//! | 1 | [`BloomPolicy`]: crate `bloomfilter` 3 with [`BLOOM_SEED`], our own header and its bitmap |
+//! | 1 | [`BloomPolicy`]: crate `bloomfilter` 3 with [`BLOOM_SEED`] |
 //!
-//! ```text
-//! BLOOM PAYLOAD
-//! 0   4  number of probes (k), 1 … 30
-//! 4   4  reserved, 0
-//! 8   8  distinct user keys
-//! 16  8  bitmap length in bytes, a multiple of 8, at least 8
-//! 24  …  bitmap: bit i is byte i / 8, mask 1 << (i % 8)
-//! ```
-//!
-//! The probes of a hash, exactly: `x` = its 8 bytes little-endian; `h0`, `h1` = SipHash-1-3 of `x`
-//! under the first and second half of the seed; probe 0 = h0, probe 1 = h1, probe i = (h0 + i·h1
-//! mod 2^64) mod (2^64 − 59); each mod the number of bits. The crate would take any `Hash`, but
-//! std's slice `Hash` adds a native-endian length, so [`HashedKey`] feeds it those 8 bytes and
-//! nothing else.
+//! Layout and probes: `proto-spec/sstable.md`, *Filter block*. The crate would take any `Hash`, but
+//! std's slice `Hash` adds a native-endian length, so [`HashedKey`] feeds it the 8 bytes of the
+//! hash and nothing else.
 //!
 //! The crate builds the bitmap. Questions are answered here, from the bytes of the block as they
 //! are: the crate would copy them, and hash the key again for every table. A test asks both

@@ -1,27 +1,6 @@
 //! The constants and fixed parts of a table file, shared by builder and reader
 //! (`proto-spec/sstable.md`).
 //!
-//! ```text
-//! FILE HEADER (16)                        BLOCK HEADER (12)
-//! 0  8  magic "BEACHSST"                  0  4  CRC32C: the block's offset as 8 bytes,
-//! 8  1  format version, 1                       then bytes 4.. of this header, then the payload
-//! 9  7  reserved, 0                       4  1  type: 1 data, 2 filter, 3 index, 4 properties
-//!                                         5  1  compression: 0 none, 1 lz4 (data blocks)
-//! FOOTER (64)                             6  2  reserved, 0
-//! 0   8  index block: offset              8  4  payload length
-//! 8   8  index block: payload length
-//! 16  8  filter block: offset (0: none)   A block is named by its handle: the offset of its header
-//! 24  8  filter block: payload length     and the length of its payload.
-//! 32  8  properties block: offset
-//! 40  8  properties block: payload length
-//! 48  1  format version: 2 if an entry has kind 3, else 1
-//! 49  1  filter id: 0 none, 1 bloom
-//! 50  1  compression id: 0 none, 1 lz4
-//! 51  1  reserved, 0
-//! 52  4  CRC32C: the footer's offset as 8 bytes, then bytes 0..52 and 56..64
-//! 56  8  magic "BEACHSST"
-//! ```
-//!
 //! All integers are big-endian. A checksum that begins with the offset of what it sums rejects a
 //! block that is intact but at the wrong place, and a footer of a file that lost or gained bytes.
 

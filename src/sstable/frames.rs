@@ -29,7 +29,7 @@ const FRAME_BYTES: usize = 4 << 10;
 pub(super) const CHUNK_BYTES: usize = 2 << 20;
 const FRAMES: usize = CHUNK_BYTES / FRAME_BYTES;
 
-/// See the module.
+/// An allocator of memory for cached blocks.
 #[derive(Debug, Default)]
 pub(super) struct Frames(Mutex<Chunks>);
 

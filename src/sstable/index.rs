@@ -1,9 +1,10 @@
 //! The index of an open table, laid out for few cache misses.
 //!
 //! ```text
-//!  index block: "user1" | "user2" | … separators, restart points                 (as in the file; ties look here)
-//!  prefixes:    8 bytes of each separator behind what all have in common, as numbers
-//!               [16] ─▶ [16][16]… ─▶ [16][16][16][16]…   one node a level; the last level has one number a block
+//!  index block: "user1" | "user2" | … separators and restart points, as in the file; for ties
+//!  prefixes:    8 bytes of each separator after the common prefix of all, as numbers
+//!               [16] ─▶ [16][16]… ─▶ [16][16][16][16]…
+//!               a search reads one node of each level; the last level has one number a block
 //!  handles:     offset, length, place in the index block
 //! ```
 //!
@@ -45,7 +46,7 @@ struct Place {
     at: u32,
 }
 
-/// See the module.
+/// The index of an open table, which maps a key to its data block.
 #[derive(Debug)]
 pub(super) struct Index {
     block: Block,

@@ -1,21 +1,11 @@
 //! Sorted tables: immutable files of (user key, sequence number, kind) → value, newest version of a
 //! key first.
 //!
-//! Normative byte layout, worked example, and vectors: `proto-spec/sstable.md`. In short:
-//!
-//! ```text
-//! file header  16 bytes    "BEACHSST" | version | reserved
-//! data block   …           entries with prefix compression | restart offsets      ┐ each behind a 12-byte
-//! …                                                                               │ header: CRC32C seeded with
-//! filter block …           filter header | bitmap                                 │ the block's own offset |
-//! index block  …           separator → (offset, length) of one data block         │ type | compression |
-//! properties   …           name → value, sorted                                   ┘ length
-//! footer       64 bytes    where index, filter, properties are | ids | CRC32C | "BEACHSST"
-//! ```
+//! Normative byte layout, worked example, and vectors: `proto-spec/sstable.md`.
 //!
 //! | file | what |
 //! |---|---|
-//! | [`format`](mod@format) | constants, block header, footer, properties; shared by builder and reader |
+//! | [`format`](mod@format) | constants, block header, footer, and properties |
 //! | `block` | entries inside a block: writing, binary search, stepping |
 //! | [`filter`] | [`filter::FilterPolicy`] and [`filter::FilterReader`]; the default bloom filter |
 //! | [`builder`] | [`TableBuilder`] |
@@ -27,7 +17,7 @@
 //! | [`tables`] | [`TableCache`]: tables that are opened when they are first read, within a bound |
 //! | [`iter`] | [`TableIter`] |
 //! | `read_ahead` | several blocks with one read, for who walks |
-//! | [`verify`] | reads everything and checks every claim a table makes; walks damaged files for `sst_dump` |
+//! | [`verify`] | checks a whole table; walks damaged files for `sst_dump` |
 //!
 //! Invariants:
 //! - Same input, same bytes: nothing in a file depends on its name, number, time, or process.

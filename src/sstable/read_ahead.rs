@@ -23,7 +23,7 @@ const MOST_BYTES: usize = 64 << 10;
 /// Who read more than this since the walk began is on a long one.
 const SHORT_BYTES: usize = 48 << 10;
 
-/// See the module.
+/// A buffer of consecutive blocks that one system call has read.
 #[derive(Debug, Default)]
 pub(super) struct ReadAhead {
     /// What was read last, and where in the file it begins.

@@ -1,9 +1,10 @@
 //! Tables that are opened when they are first read, and closed when others need their place.
 //!
 //! ```text
-//!  LazyTable ──▶ slot: number, path, open table or nothing
+//!  LazyTable ──▶ slot: number, path, open sstable or nothing
 //!                  ▲ weak
-//!  TableCache: ring of open slots, oldest first ── one too many: the first that was not used since the last look is closed
+//!  TableCache: ring of open slots, oldest first
+//!              with one too many, it closes the first that was not used since the last look
 //! ```
 //!
 //! So the time to open an engine does not depend on the number of tables, and a directory may
@@ -34,7 +35,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, TryLockError, Weak};
 /// What open tables may hold in memory whatever the capacity of the cache is.
 const TABLE_BYTES_MIN: u64 = 16 << 20;
 
-/// The tables of an engine that are open. See the module.
+/// The tables of an engine that are open. It closes unused ones to stay within a limit.
 pub struct TableCache {
     disk: Arc<dyn Disk>,
     blocks: Arc<BlockCache>,

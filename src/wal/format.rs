@@ -1,17 +1,5 @@
 //! The bytes of a segment: its header, and records. `proto-spec/wal.md` is their home.
 //!
-//! ```text
-//! segment header, 64 bytes                          record header, 32 bytes
-//!  0  magic "BEACHWAL" | "BEACHRLG" | "BEACHMAN"     0  crc32c u32      │ payload length u32
-//!  8  crc32c u32      │ version u32                  8  marker "BREC"   │ kind u8 │ zero × 3
-//! 16  segment id                                    16  index
-//! 24  first index                                   24  aux
-//! 32  continues: position in an older segment       32  payload, then zeros up to a multiple of 8
-//! 40  born durable to: position in this segment
-//! 48  recycled from: segment id, 0 = fresh file
-//! 56  reserved, zero
-//! ```
-//!
 //! Integers are big-endian. A record's checksum is seeded with its position and covers the header
 //! after the checksum field and the payload.
 //!

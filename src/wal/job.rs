@@ -1,5 +1,5 @@
-//! [`GroupJob`]: the blocking half of a write to the log. It writes one group, syncs it, and begins a new segment when the present one
-//! is full.
+//! [`GroupJob`]: the blocking half of a write to the log. It writes one group, syncs it, and begins
+//! a new segment when the present one is full.
 //!
 //! Nothing here is known to the [`Writer`](super::Writer) before
 //! [`Writer::group_done`](super::Writer::group_done).

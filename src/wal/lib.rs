@@ -3,12 +3,13 @@
 //! byte layout.
 //!
 //! ```text
-//!   append ─▶ pending group ─▶ next_group() ─▶ GroupJob::run: seal (CRC), write, sync ─▶ group_done() ─▶ durable
-//!            (memory, memcpy)   one in flight    (helper lane, blocking)                  (ids <= n)
+//!  append ─▶ pending group ─▶ next_group() ─▶ GroupJob::run ─────────▶ group_done() ─▶ durable
+//!           (memory, memcpy)  one in flight   seal (CRC), write, sync   (ids <= n)
+//!                                             (helper lane, blocking)
 //!
-//!   0000000000000006.wal   header │ group: preamble │ group │ group │ group │ (what is here does not count)
-//!                                                                           ▲
-//!   0000000000000007.wal   header(continues = here) ────────────────────────┘ │ group │ group │ 00 00 00 …
+//!  0000000000000006.wal  header │ group: preamble │ group │ group │ (this part does not count)
+//!                                                                 ▲
+//!  0000000000000007.wal  header(continues = here) ────────────────┘ │ group │ group │ 00 00 …
 //! ```
 //!
 //! Invariants:

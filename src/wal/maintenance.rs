@@ -2,9 +2,9 @@
 //! [`beachdb_env::Lane::Maintenance`].
 //!
 //! ```text
-//!   (fresh) ── zero-fill, sync ──▶ spare ── rotation: write, sync, rename ──▶ segment ── release ──▶ removed
-//!                                    ▲                                                     │
-//!                                    └──────────── rename, sync directory ─────────────────┘ (recycled)
+//!  (fresh) ─ zero-fill, ─▶ spare ─ rotation: write, ─▶ segment ─ release ─▶ removed
+//!            sync            ▲     sync, rename           │
+//!                            └─ rename, sync directory ───┘ (recycled)
 //! ```
 //!
 //! The next segment is always there, unless the owner has noticed that nobody writes and has all
@@ -396,9 +396,9 @@ impl Writer {
     /// Takes the outcome of maintenance.
     ///
     /// # Errors
-    /// [`WalError::DiskFull`]: no spare for now; [`Writer::maintenance`] waits for [`Writer::retry_maintenance`] or a
-    /// release. Other failures to remove leave the segment in the log, to be released again later.
-    /// A failed sync stops the writer.
+    /// [`WalError::DiskFull`]: no spare for now; [`Writer::maintenance`] waits for
+    /// [`Writer::retry_maintenance`] or a release. Other failures to remove leave the segment in
+    /// the log, to be released again later. A failed sync stops the writer.
     pub fn maintenance_done(&mut self, done: MaintenanceDone) -> Result<(), WalError> {
         match done.work {
             Done::Fill { path, reserve } => {

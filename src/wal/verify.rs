@@ -18,7 +18,7 @@ use std::sync::Arc;
 /// How often a segment, or the list of them, is read before what is found in it is believed.
 const READINGS: u32 = 3;
 
-/// See the module.
+/// A verification of a log that proceeds in bounded steps.
 pub struct LogCheck {
     disk: Arc<dyn Disk>,
     kind: LogKind,

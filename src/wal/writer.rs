@@ -3,10 +3,10 @@
 //! sync), and [`Writer::group_done`] makes it count.
 //!
 //! ```text
-//!             append            next_group              GroupJob::run              group_done
-//!   ┌───────┐  ──▶  ┌─────────┐   ──▶   ┌───────────┐  seal, write, sync  ┌──────┐  ──▶  durable_to moves
-//!   │ owner │       │ pending │         │ in flight │  ────────────────▶  │ done │  ──▶  disk full: the group waits
-//!   └───────┘       └─────────┘         └───────────┘                     └──────┘  ──▶  other failure: stopped
+//!       append        next_group          GroupJob::run       group_done
+//!  owner ───▶ pending ─────────▶ in flight ───────────▶ done ─┬─▶ durable_to moves
+//!                                        seal, write, sync    ├─▶ disk full: the group waits
+//!                                                             └─▶ other failure: stopped
 //! ```
 //!
 //! A group without a sync is written in the same way, but not synced, so `durable_to` does not

@@ -6,12 +6,12 @@
 //! ([`EngineOptions`]). Everything else is the default of the engine, in particular the number of
 //! background threads.
 //!
-//! | | without a sync, a write is | a settled engine |
-//! |---|---|---|
-//! | BeachDB | in the operating system | has flushed and compacts nothing |
-//! | RocksDB | in the operating system | `wait_for_compact` with a flush |
-//! | fjall | in the operating system | `rotate_memtable_and_wait`, then no flush or compaction for a while |
-//! | redb | **in memory** (`Durability::None`): lost with the process | has committed durably |
+//! For each engine, where a write is without a sync, and what makes the engine settled:
+//! - BeachDB: in the operating system; it has flushed and compacts nothing.
+//! - RocksDB: in the operating system; `wait_for_compact` with a flush.
+//! - fjall: in the operating system; `rotate_memtable_and_wait`, then no flush or compaction for a
+//!   while.
+//! - redb: **in memory** (`Durability::None`): lost with the process; it has committed durably.
 //!
 //! [`EngineOptions`]: beach_loadgen::embedded::EngineOptions
 

@@ -2,16 +2,18 @@
 //! that its memory does not include that of other steps. All file systems are synced before each
 //! child.
 //!
-//! | step | workloads of the child | starts from | leaves |
-//! |---|---|---|---|
-//! | `fillseq` | fillseq, settled | nothing | nothing |
-//! | `sync` | fillsync | nothing | nothing |
-//! | `batches` | fillbatchsync | nothing | nothing |
-//! | `fill` | fillrandom, settled | nothing | all keys, closed |
-//! | `reads` | readrandom, readmissing, readseq, seekrandom (and filteronly, once) | all keys | all keys, closed |
-//! | `overwrite` | overwrite, settled; only in a large run | all keys | all keys, closed |
-//! | `exit` | overwrite of a quarter of the keys, at most 250,000; a sync; then the process ends without closing | all keys | all keys, not closed |
-//! | `reopen` | reopen | all keys | nothing |
+//! The steps, and the workloads of their children:
+//! - `fillseq`: fillseq, settled. It starts from nothing, and leaves nothing.
+//! - `sync`: fillsync. It starts from nothing, and leaves nothing.
+//! - `batches`: fillbatchsync. It starts from nothing, and leaves nothing.
+//! - `fill`: fillrandom, settled. It starts from nothing, and leaves all keys, closed.
+//! - `reads`: readrandom, readmissing, readseq, seekrandom (and filteronly, once). It starts from
+//!   all keys, and leaves all keys, closed.
+//! - `overwrite`: overwrite, settled; only in a large run. It starts from all keys, and leaves all
+//!   keys, closed.
+//! - `exit`: overwrite of a quarter of the keys, at most 250,000; a sync; then the process ends
+//!   without closing. It starts from all keys, and leaves all keys, not closed.
+//! - `reopen`: reopen. It starts from all keys, and leaves nothing.
 //!
 //! So a reopen finds the same unflushed writes in every engine. The order of the engines changes
 //! with each round.

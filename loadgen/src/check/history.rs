@@ -86,7 +86,7 @@ struct Open {
     repeats: bool,
 }
 
-/// See the module.
+/// The requests and replies of a run, with their times.
 #[derive(Debug)]
 pub struct History {
     run: u64,

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   driver ──▶ Checked (frames as they leave and arrive) ──▶ Beachd
-//!                 └─▶ History: requests and replies with their times ──▶ judge ──▶ Verdict, in the report
-//!                                                                   └──▶ --history FILE
+//!                └─▶ History: timed requests and replies ─┬─▶ judge ──▶ Verdict, in the report
+//!                                                         └─▶ --history FILE
 //! ```
 //!
 //! Every write has a unique value ([`crate::stamp`]). So the value that a read returns identifies
@@ -27,12 +27,16 @@
 //!
 //! ```text
 //! {"op":"put"|"batch"|"get"|"scan",
-//!  "call":ns, "return":ns|null,      all different, by one clock; null: no successful reply
-//!  "outcome":"ok"|"unknown"|"refused",          refused: it never takes effect
-//!  "seq":N|null,                     writes: the sequence number of the last key; reads: that of the state they saw
-//!  "entries":[[key, value, seq],…],  the entries written or found, in order; seq: the sequence number of the write (0: unknown);
-//!                                    value: the number of the write, from 1; 0: a value from before the run; null: no value
-//!  "from":key, "to":key|null}        scans: the entries are all keys from `from` (included) to `to` (excluded); null: to the last key
+//!  "call":ns, "return":ns|null,         all different, by one clock; null: no successful reply
+//!  "outcome":"ok"|"unknown"|"refused",  refused: it never takes effect
+//!  "seq":N|null,                        writes: the sequence number of the last key;
+//!                                       reads: that of the state they saw
+//!  "entries":[[key, value, seq],…],     the entries written or found, in order;
+//!                                       value: the number of the write, from 1;
+//!                                         0: a value from before the run; null: no value
+//!                                       seq: the sequence number of the write; 0: unknown
+//!  "from":key, "to":key|null}           scans: the entries are all keys from `from` (included)
+//!                                       to `to` (excluded); null: to the last key
 //! ```
 
 pub mod history;

@@ -47,7 +47,7 @@ const FREE: Slot = Slot {
     write_follows: false,
 };
 
-/// See the module.
+/// A connection to a server, with its requests in flight and its buffers.
 pub(super) struct Connection {
     pub(super) course: Course,
     pub(super) stream: Option<Socket>,

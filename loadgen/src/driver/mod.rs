@@ -2,8 +2,10 @@
 //! `pipeline` requests in flight.
 //!
 //! ```text
-//!   closed loop   reply ──▶ record(now - sent) ──▶ next operation on the same connection, one write per wake-up
-//!   open loop     schedule ──▶ any free slot ──▶ reply ──▶ record(now - *intended*), and separately now - sent
+//!   closed loop   reply ──▶ record(now - sent) ──▶ next operation on the same connection,
+//!                                                  one write per wake-up
+//!   open loop     schedule ──▶ any free slot ──▶ reply ──▶ record(now - *intended*),
+//!                                                          and separately now - sent
 //! ```
 //!
 //! Invariants:

@@ -6,7 +6,7 @@ use mio::net::TcpStream;
 use std::io::{self, IoSlice, Read, Write};
 use std::net::SocketAddr;
 
-/// See the module.
+/// A non-blocking TCP connection, with or without TLS.
 pub(super) struct Socket {
     tcp: TcpStream,
     tls: Option<Box<Session>>,

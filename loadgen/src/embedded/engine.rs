@@ -1,6 +1,6 @@
-//! [`Engine`]: the operations that the workloads need from an embedded key-value store, and [`Beachdb`]. The implementations for
-//! other stores are in a separate build (`loadgen/engines`). Errors are text, because a benchmark
-//! only prints them.
+//! [`Engine`]: the operations that the workloads need from an embedded key-value store, and
+//! [`Beachdb`]. The implementations for other stores are in a separate build (`loadgen/engines`).
+//! Errors are text, because a benchmark only prints them.
 #![expect(clippy::disallowed_methods, reason = "waits until a database is settled")]
 
 use beachdb_base::batch::WriteBatch;

@@ -1,17 +1,20 @@
 //! `beach-bench`: the usual workloads on an embedded engine, with one calling thread.
 //!
-//! | workload | starts from | one operation |
-//! |---|---|---|
-//! | `fillseq` `fillrandom` | an empty directory | put, each key once, in order or shuffled, no sync |
-//! | `fillsync` | an empty directory | put with a sync; a hundredth of `--num` |
-//! | `fillbatchsync` | an empty directory | a batch of 100 puts with one sync; counted as 100 puts, timed as one |
-//! | `overwrite` | existing data | put of a random existing key, no sync |
-//! | `readrandom` `readmissing` | existing data | get of a random existing key, or of its missing neighbour |
-//! | `readseq` | existing data | one key of a full scan; timed in groups of 1,000 keys |
-//! | `seekrandom` | existing data | scan of 100 keys from a random one |
-//! | `deleterandom` | existing data | delete of a random key, no sync |
-//! | `reopen` | existing data, closed | open and get one key |
-//! | `filteronly` | nothing | the part of `readmissing` that BeachDB's bloom filter takes: hash a missing key and check one filter |
+//! Each workload, what it starts from, and one of its operations:
+//! - `fillseq` `fillrandom`, from an empty directory: put, each key once, in order or shuffled, no
+//!   sync.
+//! - `fillsync`, from an empty directory: put with a sync; a hundredth of `--num`.
+//! - `fillbatchsync`, from an empty directory: a batch of 100 puts with one sync; counted as 100
+//!   puts, timed as one.
+//! - `overwrite`, from existing data: put of a random existing key, no sync.
+//! - `readrandom` `readmissing`, from existing data: get of a random existing key, or of its
+//!   missing neighbour.
+//! - `readseq`, from existing data: one key of a full scan; timed in groups of 1,000 keys.
+//! - `seekrandom`, from existing data: scan of 100 keys from a random one.
+//! - `deleterandom`, from existing data: delete of a random key, no sync.
+//! - `reopen`, from existing data, closed: open and get one key.
+//! - `filteronly`, from nothing: the part of `readmissing` that BeachDB's bloom filter takes: hash
+//!   a missing key and check one filter.
 //!
 //! "Existing data" is the data of the workload before. If there is none, all keys are written in
 //! shuffled order and settled first, without being measured. Results are checked: a read with a
@@ -162,13 +165,13 @@ pub struct BenchResult {
     pub cpu_us: f64,
     /// How long settling took.
     pub settle_ms: f64,
-    /// See the module's documentation.
+    /// Bytes written to storage per byte of keys and values written.
     pub write_amp: Option<f64>,
-    /// See the module's documentation.
+    /// The part of `write_amp` that flushes and compactions wrote.
     pub table_write_amp: Option<f64>,
-    /// See the module's documentation.
+    /// Bytes read through system calls per byte of keys and values returned.
     pub read_amp: Option<f64>,
-    /// See the module's documentation.
+    /// Bytes in the directory per byte of live keys and values.
     pub space_amp: Option<f64>,
     /// Bytes in the directory at the end.
     pub disk_bytes: u64,

@@ -4,7 +4,7 @@ use crate::limits::{
     MAX_ALARMS, MAX_GRANTS, MAX_PERMISSIONS, MAX_ROLES, MAX_USER_ROLES, MAX_USERS,
 };
 
-/// See the module. No part of the change is applied.
+/// The reason why a change of access is refused. No part of the change is applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "each variant has its message")]
 pub enum AccessRefusal {

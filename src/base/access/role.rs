@@ -1,18 +1,7 @@
-//! [`RoleChange`]: a change of roles. A *role* is a named set of permissions on key ranges, which users can share.
+//! [`RoleChange`]: a change of roles. A *role* is a named set of permissions on key ranges, which
+//! users can share.
 //!
-//! ```text
-//! OFFSET SIZE DESCRIPTION (integers big-endian)
-//! 0      1    format version, 1
-//! 1      1    kind: 7 = role, 8 = permit, 9 = assign
-//! 2      1    flags: with permit the rights, else 1 = add and 0 = remove
-//! 3      1    length of the user's name; only with assign
-//! 4      2    length of the role's name
-//! 6      2    0
-//! 8      …    the user's name, the role's name
-//!        …    with permit: length (2), first key; length (2), the first key after the range
-//! ```
-//!
-//! Normative: `proto-spec/batch.md`. In every kind, a flags byte of 0 means a removal.
+//! Layout: `proto-spec/batch.md`, *Roles*. In every kind, a flags byte of 0 means a removal.
 
 use super::{AccessError, FIXED_BYTES, Rights, VERSION, array, bad, short, take, text};
 use crate::limits::{MAX_PERMISSION_BOUND_BYTES, MAX_USER_NAME_BYTES};
@@ -26,7 +15,7 @@ pub(super) const ASSIGN: u8 = 9;
 /// The role of the admins. It can be assigned even if it was never added.
 pub const ADMIN_ROLE: &str = "root";
 
-/// See the module.
+/// A change of one role: its existence, a permission, or an assignment to a user.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RoleChange {
     /// The name of the role: 1 to [`MAX_USER_NAME_BYTES`] bytes of printable ASCII without spaces.

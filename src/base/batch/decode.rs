@@ -1,5 +1,5 @@
 //! Reading a batch: [`BatchRef::parse`] checks all of its bytes once, so that walking it cannot
-//! fail. The layout is in the module above.
+//! fail. Layout: `proto-spec/batch.md`.
 
 use super::{
     BATCH_HEADER_BYTES, BATCH_VERSION, BatchError, FLAG_CONDITIONS, FLAG_RANGE_DELETES,

@@ -1,4 +1,5 @@
-//! [`KeysChange`]: the body of a KEYS entry, which changes the range of a region or what it knows about other regions.
+//! [`KeysChange`]: the body of a KEYS entry, which changes the range of a region or what it knows
+//! about other regions.
 
 use super::{Fields, Region};
 use crate::batch::BatchError;
@@ -14,7 +15,7 @@ const BEGIN: u8 = 3;
 const LOCATE: u8 = 4;
 const SHRINK: u8 = 5;
 
-/// See the module.
+/// A change of a region's range, or of what it knows about other regions.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum KeysChange {
     /// Region 1 issues the next region number, which is also greater than this one.

@@ -1,4 +1,5 @@
-//! [`RegionMap`]: which region has a key. Nodes, the client's router, and the simulator's clients all route by it.
+//! [`RegionMap`]: which region has a key. Nodes, the client's router, and the simulator's clients
+//! all route by it.
 
 use super::Region;
 use crate::ids::RegionId;

@@ -1,11 +1,6 @@
 //! The result of a transaction.
 //!
-//! ```text
-//! result   sequence number (varint) | 01 = then_ops were executed, 00 = else_ops | number of operations (varint), their results
-//! of one   kind (1) | PUT: nothing | DELETE: number of deleted keys (varint)
-//!                   | READ: flags (1: 01 more, 02 count), count if flagged, number of entries (varint), entries | TXN: result
-//! entry    key bytes, value bytes, version, created, modified, lease (varints)
-//! ```
+//! Layout: `proto-spec/client.md`, *TXN*.
 
 use crate::batch::{BatchError, check_key_len, check_value_len, kind};
 use crate::limits::{MAX_BATCH_OPS, MAX_TXN_DEPTH};

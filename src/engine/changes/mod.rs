@@ -1,4 +1,5 @@
-//! [`Engine::changes`]: every change of a range since a sequence number, for watches and change feeds.
+//! [`Engine::changes`]: every change of a range since a sequence number, for watches and change
+//! feeds.
 //!
 //! ```text
 //!  from ──────────────────────────────────────────────▶ through       sequence numbers
@@ -110,7 +111,8 @@ impl Engine {
     /// job.
     ///
     /// # Errors
-    /// [`EngineError::SnapshotTooOld`]: the history does not reach back to the first sequence number ([`Engine::keep_history`]).
+    /// [`EngineError::SnapshotTooOld`]: the history does not reach back to the first sequence
+    /// number ([`Engine::keep_history`]).
     pub fn changes(&self, of: &ChangesOf<'_>) -> Result<ChangesRead, EngineError> {
         let oldest = self.oldest_change();
         if of.from < oldest {

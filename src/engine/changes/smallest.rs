@@ -23,7 +23,7 @@ use std::ops::Range;
 /// all other keys.
 const FEW: usize = 256;
 
-/// See the module.
+/// Collects the changes with the smallest sequence numbers, up to a size limit.
 #[derive(Debug)]
 pub struct Smallest {
     start: Vec<u8>,

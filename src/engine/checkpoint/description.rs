@@ -1,20 +1,5 @@
-//! [`Description`]: `DIR/CHECKPOINT`, what a checkpoint is of. A small text file, readable with `cat`;
-//! `proto-spec/checkpoint.md` is the home of the layout.
-//!
-//! ```text
-//! beachdb-checkpoint 1
-//! created-by beachdb 0.1.0
-//! applied 1234 5                       log index and term of the last entry in it
-//! last-seq 5678
-//! oldest-readable-seq 5000
-//! tables 12 34567890                   how many, and their bytes
-//! cluster-id NAME                      from here to the members: only of a node, not of an embedded database
-//! cluster-uid 0123456789abcdef
-//! node 1 9f3c62a1d04e77b8              number and incarnation
-//! members-at 3                         the entry that made them members
-//! member 1 9f3c62a1d04e77b8 voter 10.0.0.1:7401 10.0.0.1:7400
-//! crc32c 5d1e0f2a
-//! ```
+//! [`Description`]: `DIR/CHECKPOINT`, what a checkpoint is of. A small text file, readable with
+//! `cat`; `proto-spec/checkpoint.md` is the home of the layout.
 //!
 //! Invariants: one spelling for each description, so that what decodes encodes to the same bytes;
 //! the last line is the CRC32C of all bytes before it; decoding never panics and reads no more than
@@ -54,7 +39,7 @@ pub struct Origin {
     pub members: (LogIndex, Membership),
 }
 
-/// See the module.
+/// The contents of a checkpoint's `CHECKPOINT` file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Description {
     /// The program that made it.

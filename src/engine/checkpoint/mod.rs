@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  Engine::checkpoint ─▶ CheckpointWork: pins the version of the last flush
-//!     step, step, …   DIR.tmp/engine/<n>.sst      a link each; a copy where the file systems differ
+//!     step, step, …   DIR.tmp/engine/<n>.sst      a hard link each; a copy across file systems
 //!     last step       DIR.tmp/engine/<m>.manifest, CURRENT      one full edit: the pinned state
 //!                     DIR.tmp/CHECKPOINT          what it is of ([`Description`]), with a CRC
 //!                     sync DIR.tmp, rename it to DIR, sync the directory of DIR

@@ -1,4 +1,5 @@
-//! [`PinnedTables`]: the flushed state of an engine, which becomes the state of another engine. A split starts its child from it.
+//! [`PinnedTables`]: the flushed state of an engine, which becomes the state of another engine. A
+//! split starts its child from it.
 
 use super::{Transfer, write_manifest};
 use crate::edit::State;
@@ -8,7 +9,7 @@ use beachdb_env::Disk;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// See the module. The engine removes none of the tables while this value exists.
+/// The flushed state of an engine. The engine removes none of the tables while this value exists.
 pub struct PinnedTables {
     disk: Arc<dyn Disk>,
     from: PathBuf,

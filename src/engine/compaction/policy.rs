@@ -227,7 +227,7 @@ pub struct Shape {
     pub entries: u64,
 }
 
-/// Leveled compaction. See the module.
+/// Leveled compaction: each level has a target size, and passes its excess to a deeper level.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Leveled;
 

@@ -50,7 +50,7 @@ pub enum StallReason {
     Followers,
 }
 
-/// See the module.
+/// A measure of the flushes and compactions that wait, which decides how much writers are delayed.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub struct Pressure {
     value: f64,

@@ -27,8 +27,9 @@
 //! ```
 //!
 //! ```text
-//!   writers ─▶ queue ─▶ one of them leads: log group (one write, one sync) ─▶ memtable ─▶ all of them return
-//!   readers ─▶ memtables ─▶ tables                                              └▶ flush jobs ─▶ log released
+//!   writers ─▶ queue ─▶ one of them leads: log group ─▶ memtable ─▶ all of them return
+//!                       (one write, one sync)              └▶ flush jobs ─▶ log released
+//!   readers ─▶ memtables ─▶ sstables
 //! ```
 //!
 //! # What is durable when
@@ -66,7 +67,9 @@
 //! keep the memtables that they read, even after a flush (`held_memtable_bytes` of [`Db::stats`]).
 //!
 //! ```text
-//! PATH/LOCK   PATH/wal/<segment>.wal (+ spares, reserve)   PATH/engine/{CURRENT,<n>.manifest,<n>.sst}
+//! PATH/LOCK
+//! PATH/wal/<segment>.wal (+ spares, reserve)
+//! PATH/engine/{CURRENT,<n>.manifest,<n>.sst}
 //! ```
 //!
 //! `Db` has no transactions and no column families.

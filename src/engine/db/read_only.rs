@@ -1,5 +1,5 @@
-//! [`ReadOnlyDb`]: a database that is opened for reading only, while another process may write to it. It takes no lock and
-//! changes no file, and needs no write permission.
+//! [`ReadOnlyDb`]: a database that is opened for reading only, while another process may write to
+//! it. It takes no lock and changes no file, and needs no write permission.
 //!
 //! ```text
 //!  open, refresh:  CURRENT ─▶ manifest ─▶ tables (opened when they are read)
@@ -35,7 +35,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 /// open; after that it returns an error.
 const READ_ONLY_ATTEMPTS: u32 = 50;
 
-/// See the module.
+/// A read-only view of a database that another process may be writing to.
 pub struct ReadOnlyDb {
     env: Env,
     path: PathBuf,

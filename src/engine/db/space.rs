@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 const LOOK_EVERY_NS: u64 = 1_000_000_000;
 
-/// See the module.
+/// Tracks whether an embedded database is short of disk space.
 pub(super) struct Space {
     dir: PathBuf,
     reserve: Reserve,

@@ -52,7 +52,7 @@ pub struct EntryRef<'a> {
     pub value: &'a [u8],
 }
 
-/// See the module.
+/// Append-only memory for the entries of one memtable.
 #[derive(Default)]
 pub struct Arena {
     chunks: Vec<Vec<u8>>,

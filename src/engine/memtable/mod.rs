@@ -55,7 +55,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use tree::{Cursor, Tree};
 
-/// See the module.
+/// A sorted set of key versions in memory.
 #[derive(Default)]
 pub struct Memtable {
     arena: Arena,

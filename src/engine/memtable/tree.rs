@@ -149,7 +149,7 @@ impl Cursor {
     pub const END: Self = Self { leaf: NONE, at: 0 };
 }
 
-/// See the module.
+/// A B+ tree that orders the entries of an arena by internal key.
 pub struct Tree {
     leaves: Slabs<Leaf>,
     inners: Slabs<Inner>,

@@ -122,7 +122,8 @@ impl Engine {
     /// let in and are not applied.
     ///
     /// # Errors
-    /// [`EngineError::TooManyRangeDeletes`]: it may be tried again when compaction has applied some.
+    /// [`EngineError::TooManyRangeDeletes`]: it may be tried again when compaction has applied
+    /// some.
     pub fn check_range_deletes(
         &self,
         batch: &BatchRef<'_>,

@@ -7,8 +7,10 @@
 //! [`RangeDeletes`].
 //!
 //! ```text
-//!  applied:    [a ─────── 9 ─────── p)          fragments:  [a: 9][d: 7 9][k: 9][p: ·][s: 4][x
-//!                  [d ─ 7 ─ k)      [s ─ 4 ─ x)             covering(f, at 8) = 7, (f, at 9) = 9, (b, at 8) = nothing
+//!   applied:    [a ─────────── 9 ─────────── p)
+//!                     [d ─ 7 ─ k)                 [s ─ 4 ─ x)
+//!   fragments:  [a: 9][d: 7 9 ][k: 9        ][p: ][s: 4   ][x
+//!   covering(f, at 8) = 7, covering(f, at 9) = 9, covering(b, at 8) = nothing
 //! ```
 //!
 //! Life of one:
@@ -42,8 +44,8 @@ use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX, range_delete_co
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// See the module. Cheap to share; changed with [`Arc::make_mut`], which copies it only when a
-/// reader holds it.
+/// A set of range deletes, indexed by the keys that they cover. Cheap to share; changed with
+/// [`Arc::make_mut`], which copies it only when a reader holds it.
 #[derive(Clone, Debug, Default)]
 pub struct RangeDeletes {
     /// By sequence number.

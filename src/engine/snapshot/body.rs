@@ -1,23 +1,5 @@
-//! [`SnapshotBody`]: the engine's description of a snapshot. `proto-spec/snapshot.md` is the home of the layout.
-//!
-//! ```text
-//! OFFSET SIZE DESCRIPTION (integers big-endian; varint = LEB128)
-//! 0      4    magic "BSNP"
-//! 4      1    format version: 1, 2 for what 1 cannot say, or 3 without the tables' keys
-//! 5      3    reserved, 0
-//! 8      8    applied: log index
-//! 16     8    applied: term
-//! 24     8    last sequence number
-//! 32     8    oldest readable sequence number
-//! 40     8    bytes of the stream: the tables' files, one after the other
-//! 48     4    number of tables
-//! 52     …    for each table, by ascending number: varint length | body as in the manifest's "add table" (tag 10);
-//!             from version 2 on: cleared_to (8) after it
-//! …      4    from version 2 on: number of range deletes
-//! …      …    from version 2 on: for each one, by ascending sequence number: varint length | body as in the manifest's
-//!             "add range delete" (tag 13)
-//! end-4  4    CRC32C of all bytes before
-//! ```
+//! [`SnapshotBody`]: the engine's description of a snapshot. `proto-spec/snapshot.md` is the home
+//! of the layout.
 //!
 //! Version 1 has tables of level 0 only, all of them disjoint in time, and nothing to clear: it is
 //! written whenever it can say everything, so that an older follower understands a leader that has
@@ -49,7 +31,7 @@ const CRC_BYTES: usize = 4;
 /// No stream is longer; sums of offsets in it cannot overflow.
 const MAX_STREAM_BYTES: u64 = 1 << 62;
 
-/// See the module.
+/// The description of a snapshot: its last entry, its tables, and its range deletes.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Serialize)]
 pub struct SnapshotBody {
     /// The last log entry in it.

@@ -1,4 +1,5 @@
-//! [`CachingAllocator`]: the system's allocator, with a cache of small blocks for the thread of the event loop.
+//! [`CachingAllocator`]: the system's allocator, with a cache of small blocks for the thread of the
+//! event loop.
 //!
 //! The loop handles requests in batches: it allocates for hundreds of them, and then frees
 //! everything. glibc caches only seven blocks of each size, so most of these calls would take its
@@ -18,7 +19,7 @@ const STEP: usize = 16;
 const CLASSES: usize = 64;
 const CLASS_BYTES: usize = 32 << 10;
 
-/// See the module.
+/// The system's allocator, with a cache of small free blocks for the event loop.
 #[derive(Clone, Copy, Debug)]
 pub struct CachingAllocator;
 

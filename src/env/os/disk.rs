@@ -1,19 +1,20 @@
 //! [`OsDisk`]: the file system, with every error carrying its operation, path, and offset.
 //!
-//! | call | system calls |
-//! |---|---|
-//! | `open` | `open(O_CLOEXEC)`; `CreateNew` adds `O_CREAT \| O_EXCL` |
-//! | `read_at`, `write_at` | `pread`, `pwrite`, repeated until done; `EINTR` is retried |
-//! | `write_back` | on Linux `sync_file_range(WRITE)` |
-//! | `read_soon` | on Linux `posix_fadvise(WILLNEED)` |
-//! | `sync_data` | `fdatasync` (macOS: `F_FULLFSYNC`); it covers the length, not the directory entry |
-//! | `is_removed` | on Linux `statx(STATX_NLINK)` |
-//! | `sync_dir` | `fsync` of the directory |
-//! | `hard_link`, `remove_dir` | `link`, `rmdir` |
-//! | `lock` | `flock(LOCK_EX \| LOCK_NB)`: dies with the process, whatever kills it. A name is locked once in a process, whatever becomes of the file |
-//! | `real_path` | `realpath` |
-//! | `overwrite_in_place` | on btrfs the flag of `chattr +C` (`in_place`) |
-//! | `hold_dir` | `open` of the directory, and later `fstat` of it and `stat` of its path |
+//! The system calls of each method:
+//! - `open`: `open(O_CLOEXEC)`; `CreateNew` adds `O_CREAT | O_EXCL`.
+//! - `read_at`, `write_at`: `pread`, `pwrite`, repeated until done; `EINTR` is retried.
+//! - `write_back`: on Linux `sync_file_range(WRITE)`.
+//! - `read_soon`: on Linux `posix_fadvise(WILLNEED)`.
+//! - `sync_data`: `fdatasync` (macOS: `F_FULLFSYNC`); it covers the length, not the directory
+//!   entry.
+//! - `is_removed`: on Linux `statx(STATX_NLINK)`.
+//! - `sync_dir`: `fsync` of the directory.
+//! - `hard_link`, `remove_dir`: `link`, `rmdir`.
+//! - `lock`: `flock(LOCK_EX | LOCK_NB)`: dies with the process, whatever kills it. A name is locked
+//!   once in a process, whatever becomes of the file.
+//! - `real_path`: `realpath`.
+//! - `overwrite_in_place`: on btrfs the flag of `chattr +C` (`in_place`).
+//! - `hold_dir`: `open` of the directory, and later `fstat` of it and `stat` of its path.
 //!
 //! Who opens a file to write to it, or a directory to sync it, waits up to [`DESCRIPTOR_WAIT`]
 //! where there is no descriptor left.

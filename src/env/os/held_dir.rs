@@ -1,4 +1,5 @@
-//! [`OsHeldDir`]: a directory that stays open, so that its inode number is not given to another one.
+//! [`OsHeldDir`]: a directory that stays open, so that its inode number is not given to another
+//! one.
 //!
 //! The directory and what its path leads to are compared at one moment: some file systems give an
 //! inode another number after a while.
@@ -11,7 +12,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// See the module.
+/// An open directory, which can check whether its path still leads to it.
 #[derive(Debug)]
 pub(super) struct OsHeldDir {
     path: PathBuf,

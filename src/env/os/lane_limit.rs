@@ -1,10 +1,12 @@
-//! [`LaneLimit`]: a bound on the jobs of one lane that run at the same time in a process with several event loops.
+//! [`LaneLimit`]: a bound on the jobs of one lane that run at the same time in a process with
+//! several event loops.
 
 use crate::{Completion, Job, JobId, Jobs, Lane};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-/// See the module. Jobs start in the order in which they began to wait.
+/// A limit on the jobs of one lane that run at the same time. Jobs start in the order in which they
+/// began to wait.
 #[derive(Debug)]
 pub struct LaneLimit {
     lane: Lane,

@@ -1,9 +1,9 @@
 //! [`SimDisk`]: a file system in memory that crashes the way real ones do.
 //!
-//! | event | open handles, locks | un-synced data | un-synced names |
-//! |---|---|---|---|
-//! | process crash | dead, released | stay in the page cache, still un-synced | stay, still un-synced |
-//! | power loss | dead, released | any subset of 512-byte sectors survives | any subset survives that keeps each name's order |
+//! - Every crash invalidates the open handles and releases the locks.
+//! - After a process crash, un-synced data and names remain in the page cache, still un-synced.
+//! - After a power loss, any subset of the un-synced 512-byte sectors survives. So does any subset
+//!   of the un-synced changes of names that keeps the order for each name.
 //!
 //! **Covered.** Lost, kept, torn, and reordered writes; lengths and truncations that survive or
 //! not; entries, renames, and removals that survive or not until the directory is synced; a failed

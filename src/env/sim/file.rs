@@ -2,9 +2,9 @@
 //! between.
 //!
 //! ```text
-//!  write_at, set_len ──► view (page cache)          what reads return
-//!                   └──► pending [op, op, op …]     not synced: each sector of each op may or may not survive
-//!  sync_data ──────────► durable (medium)           what a power loss leaves for certain
+//!  write_at, set_len ──► view (page cache)        what reads return
+//!                   └──► pending [op, op, op …]   each sector of each op may or may not survive
+//!  sync_data ──────────► durable (medium)         what a power loss leaves for certain
 //! ```
 //!
 //! A pending write keeps whole 512-byte sectors, as the page cache would write them: the content of

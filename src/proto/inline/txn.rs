@@ -4,7 +4,8 @@
 //! TXN if tide = high; put tide low; scan surf/*; else; get tide
 //!
 //! PUT                                       a line for each executed operation
-//! READ count=1                              more=true: the range has further entries; total=N: all its keys, if counted
+//! READ count=1                              more=true: the range has further entries;
+//!                                           total=N: all its keys, if counted
 //!   ENTRY surf/1 up seq=4 version=1 created=4
 //! END then seq=12                           then or else: what was executed; seq: of all changes
 //! ```

@@ -2,7 +2,8 @@
 //! `beachctl txn`.
 //!
 //! ```text
-//! if tide = high              the operations after then are executed if every if holds, those after else if one does not
+//! if tide = high              if every if holds, the operations after then are executed;
+//!                             otherwise those after else
 //! if surf exists
 //! then                        may be left out
 //!   put tide low

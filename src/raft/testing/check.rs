@@ -1,21 +1,28 @@
 //! [`Checker`]: what must hold in every cluster at every step, whatever the schedule.
 //!
-//! | invariant | how it is checked |
-//! |---|---|
-//! | election safety (§5.2) | one leader per term, for ever |
-//! | leader append-only (§5.3) | a leader's persist never truncates |
-//! | log matching (§5.3) | an (index, term) has one payload and one predecessor in all logs that ever were |
-//! | leader completeness (§5.4) | a leader holds all that was committed in lower terms, when it is elected and later |
-//! | state machine safety (§5.4.3) | one committed entry per index; one digest of the state per applied index |
-//! | commit needs a durable majority | a leader's commit index stands on the disks of a majority of its voters |
-//! | monotonic | no replica's term or commit index goes back; `commit <= last` |
-//! | one vote per term | of each replica, over all its restarts |
-//! | persist before send | a vote or an acknowledgement leaves after what it says is on its sender's disk |
-//! | persist before apply | a replica applies what is on its own disk, so that its state is never newer than its log |
-//! | membership in force (§6) | it is the newest one in the log |
-//! | an acknowledgement is true | what a follower calls matched equals the log of the leader of that term |
-//! | one change at a time (§6) | a change is appended when all before it, and something of the term, are committed |
-//! | linearizable reads (§8) | a read's index covers all that any replica called committed before it began |
+//! - Election safety (§5.2): one leader per term, for ever.
+//! - Leader append-only (§5.3): a leader's persist never truncates.
+//! - Log matching (§5.3): an (index, term) has one payload and one predecessor in all logs that
+//!   ever were.
+//! - Leader completeness (§5.4): a leader holds all that was committed in lower terms, when it is
+//!   elected and later.
+//! - State machine safety (§5.4.3): one committed entry per index; one digest of the state per
+//!   applied index.
+//! - Commit needs a durable majority: a leader's commit index stands on the disks of a majority of
+//!   its voters.
+//! - Monotonic: no replica's term or commit index goes back; `commit <= last`.
+//! - One vote per term: of each replica, over all its restarts.
+//! - Persist before send: a vote or an acknowledgement leaves after what it says is on its sender's
+//!   disk.
+//! - Persist before apply: a replica applies what is on its own disk, so that its state is never
+//!   newer than its log.
+//! - Membership in force (§6): it is the newest one in the log.
+//! - An acknowledgement is true: what a follower calls matched equals the log of the leader of that
+//!   term.
+//! - One change at a time (§6): a change is appended when all before it, and something of the term,
+//!   are committed.
+//! - Linearizable reads (§8): a read's index covers all that any replica called committed before it
+//!   began.
 //!
 //! The checker never looks inside [`Raft`](crate::Raft): it sees the public state, the effects, the
 //! logs, and the disks. Every violation is a panic that names the invariant; `check_tests.rs` shows
@@ -66,7 +73,7 @@ struct Committed {
     by: Term,
 }
 
-/// See the module.
+/// Checks Raft's invariants after each step of a test cluster.
 #[derive(Default)]
 pub struct Checker {
     leaders: BTreeMap<Term, ReplicaId>,

@@ -104,7 +104,7 @@ impl Replica {
     }
 }
 
-/// See the module.
+/// A test cluster whose clocks, disks, and messages the test controls.
 pub struct Cluster {
     pub replicas: BTreeMap<NodeId, Replica>,
     pub checker: Checker,

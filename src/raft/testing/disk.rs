@@ -1,5 +1,5 @@
-//! [`DiskLog`]: a replica's log with a disk under it: what was submitted is visible at once, and durable only when the
-//! test says so.
+//! [`DiskLog`]: a replica's log with a disk under it: what was submitted is visible at once, and
+//! durable only when the test says so.
 //!
 //! ```text
 //! submit(Persist) ──► view (what raft sees)
@@ -108,7 +108,7 @@ pub fn membership_in(entry: &Entry) -> Option<Membership> {
     Some(membership.expect("a membership entry in a log was checked on its way in"))
 }
 
-/// See the module.
+/// A log in memory whose writes become durable when the test completes them.
 #[derive(Clone, Debug, Default)]
 pub struct DiskLog {
     /// Everything that was submitted.

@@ -1,5 +1,5 @@
-//! [`Machine`]: a state machine that is one number, and [`Transfer`] and [`Receiving`], the driver's two ends of a
-//! snapshot.
+//! [`Machine`]: a state machine that is one number, and [`Transfer`] and [`Receiving`], the
+//! driver's two ends of a snapshot.
 
 use crate::Entry;
 use crate::message::SnapshotMeta;

@@ -10,7 +10,7 @@
 //! | `check.rs`, `check_tests.rs` | what must hold at every step; that each check can fail |
 //! | `show.rs`, `script.rs` | the scripts of `../testscripts` and how they read |
 //! | `paper.rs`, `pitfalls.rs` | the rules of the Raft paper and the pitfalls, a named test each |
-//! | `elections.rs`, `replication.rs`, `reads.rs` | more of the same: edges, and what is lost or late |
+//! | `elections.rs`, `replication.rs`, `reads.rs` | edge cases, and lost or late messages |
 //! | `disks.rs` | slow and hung disks, in time |
 //! | `told.rs` | status and traces |
 //! | `random.rs`, `garbage.rs` | random schedules; messages that make no sense |
