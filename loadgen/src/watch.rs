@@ -12,9 +12,9 @@
 
 use crate::clock;
 use crate::driver::Until;
+use crate::node_stats::{self, Event, Look, StageWindow, Told};
 use crate::server_process::{ServerProcess, build_of};
 use crate::timeline::Second;
-use crate::told::{self, Event, Look, StageWindow, Told};
 use beachdb_client::{Client, ClientOptions};
 use serde::Serialize;
 use serde_json::Value;
@@ -151,7 +151,7 @@ fn watch(
     }
     let looks: Vec<Vec<Look>> =
         watched.iter_mut().map(|server| std::mem::take(&mut server.looks)).collect();
-    let events = told::events(from, &looks);
+    let events = node_stats::events(from, &looks);
     let servers = watched.iter().zip(&looks).map(|(s, looks)| s.report(looks, elapsed_ns));
     Seen { servers: servers.collect(), events }
 }
@@ -211,7 +211,7 @@ impl Watched {
             role: last.map(|(_, role, _)| role.to_owned()),
             version: last.map(|(_, _, version)| version.to_owned()),
             settings: told.map(Told::settings).cloned().unwrap_or_default(),
-            stages: told::stages(looks),
+            stages: node_stats::stages(looks),
         }
     }
 }

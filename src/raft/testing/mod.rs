@@ -12,7 +12,7 @@
 //! | `paper.rs`, `pitfalls.rs` | the rules of the Raft paper and the pitfalls, a named test each |
 //! | `elections.rs`, `replication.rs`, `reads.rs` | edge cases, and lost or late messages |
 //! | `disks.rs` | slow and hung disks, in time |
-//! | `told.rs` | status and traces |
+//! | `status.rs` | status and traces |
 //! | `random.rs`, `garbage.rs` | random schedules; messages that make no sense |
 
 mod check;
@@ -31,4 +31,4 @@ mod reads;
 mod replication;
 mod script;
 mod show;
-mod told;
+mod status;
