@@ -5,6 +5,7 @@
 //! - Every number of the JSON is a marked point in a plot, with the number in its tooltip
 //!   ([`crate::plot`]).
 
+use crate::node_stats::{Event, StageWindow, What};
 use crate::plot::{
     self, Axis, COLORS, Line, Point, Span, escaped, latency_axis, linear_axis, log_us,
 };
@@ -12,7 +13,6 @@ use crate::report::Report;
 use crate::stats::{Percentiles, Recorder};
 use crate::sweep::Sweep;
 use crate::timeline::Second;
-use crate::told::{Event, StageWindow, What};
 use crate::workload::OpKind;
 use std::fmt::Write;
 

@@ -15,7 +15,7 @@ const SECOND_NS: u64 = 1_000_000_000;
 
 /// The replies of a node at one moment.
 #[derive(Clone, Debug)]
-pub struct Told {
+pub struct NodeStats {
     status: Status,
     stats: Stats,
 }
@@ -37,7 +37,7 @@ struct Status {
 struct Stats {
     engine: Engine,
     requests: Requests,
-    stages: BTreeMap<String, StageTold>,
+    stages: BTreeMap<String, StageStats>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -56,7 +56,7 @@ struct Requests {
 }
 
 #[derive(Clone, Debug, Deserialize)]
-struct StageTold {
+struct StageStats {
     sum_us: f64,
     /// The upper bound of each bucket, and its number of samples.
     buckets: Vec<(u64, u64)>,
@@ -68,7 +68,7 @@ pub struct Look {
     /// Its time, by [`crate::clock::now`].
     pub at: u64,
     /// The reply; `None` if there was none in time.
-    pub told: Option<Told>,
+    pub replies: Option<NodeStats>,
 }
 
 /// A kind of [`Event`].
@@ -83,9 +83,9 @@ pub enum What {
     Stall,
     /// Requests were refused because too many were waiting.
     Busy,
-    /// A memtable was flushed to a table.
+    /// A memtable was flushed to an sstable.
     Flush,
-    /// Tables were merged.
+    /// Sstables were merged.
     Compaction,
 }
 
@@ -136,7 +136,7 @@ pub struct StageWindow {
     pub p99_us: f64,
 }
 
-impl Told {
+impl NodeStats {
     /// Reads the answers to STATUS and STATS.
     pub fn parse(status: &str, stats: &str) -> serde_json::Result<Self> {
         Ok(Self { status: serde_json::from_str(status)?, stats: serde_json::from_str(stats)? })
@@ -200,19 +200,19 @@ pub fn events(from: u64, nodes: &[Vec<Look>]) -> Vec<Event> {
     let second = |before: &Look| before.at.saturating_sub(from) / SECOND_NS;
     let mut events = Vec::new();
     for looks in nodes {
-        let Some(first) = looks.iter().find_map(|look| look.told.as_ref()) else { continue };
+        let Some(first) = looks.iter().find_map(|look| look.replies.as_ref()) else { continue };
         let mut last = first;
         for pair in looks.windows(2) {
             let mut add = |event, text| {
                 let node = first.status.node;
                 events.push(Event { second: second(&pair[0]), node, event, text });
             };
-            match (&pair[0].told, &pair[1].told) {
+            match (&pair[0].replies, &pair[1].replies) {
                 (Some(_), None) => add(What::Silence, "does not reply".into()),
                 (None, Some(_)) => add(What::Silence, "replies again".into()),
                 _ => {}
             }
-            if let Some(now) = &pair[1].told {
+            if let Some(now) = &pair[1].replies {
                 now.since(last).into_iter().for_each(|(event, text)| add(event, text));
                 last = now;
             }
@@ -229,7 +229,7 @@ fn leaders(from: u64, nodes: &[Vec<Look>]) -> Vec<Event> {
         .iter()
         .flatten()
         .filter_map(|look| {
-            let status = &look.told.as_ref()?.status;
+            let status = &look.replies.as_ref()?.status;
             Some((look.at, status.term, status.leader?))
         })
         .collect();
@@ -255,13 +255,14 @@ fn leaders(from: u64, nodes: &[Vec<Look>]) -> Vec<Event> {
 /// The time of a node's requests by stage, between its first and its last reply.
 #[must_use]
 pub fn stages(looks: &[Look]) -> Vec<StageWindow> {
-    let told: Vec<&Told> = looks.iter().filter_map(|look| look.told.as_ref()).collect();
+    let replies: Vec<&NodeStats> = looks.iter().filter_map(|look| look.replies.as_ref()).collect();
     let window = |stage: Stage| {
         let (mut sum_us, mut buckets) = (0.0, BTreeMap::new());
-        for pair in told.windows(2) {
-            let [before, now] = [pair[0], pair[1]].map(|told| told.stats.stages.get(stage.name()));
+        for pair in replies.windows(2) {
+            let [before, now] =
+                [pair[0], pair[1]].map(|replies| replies.stats.stages.get(stage.name()));
             let Some(now) = now else { continue };
-            let count = |stage: &StageTold| stage.buckets.iter().map(|(_, n)| n).sum::<u64>();
+            let count = |stage: &StageStats| stage.buckets.iter().map(|(_, n)| n).sum::<u64>();
             let before = before.filter(|before| count(before) <= count(now));
             sum_us += now.sum_us - before.map_or(0.0, |before| before.sum_us);
             for (to, samples) in &now.buckets {
@@ -312,8 +313,8 @@ mod tests {
             "stages": {"sync": {"count": 4, "sum_us": 100.0, "buckets": [[1000, 3], [64000, 1]]}},
         });
         change(&mut status, &mut stats);
-        let told = Told::parse(&status.to_string(), &stats.to_string()).unwrap();
-        Look { at: at * SECOND_NS + 1_000_000, told: Some(told) }
+        let replies = NodeStats::parse(&status.to_string(), &stats.to_string()).unwrap();
+        Look { at: at * SECOND_NS + 1_000_000, replies: Some(replies) }
     }
 
     fn texts(nodes: &[Vec<Look>]) -> Vec<String> {
@@ -364,7 +365,7 @@ mod tests {
                 status["leader"] = leader;
             }
         };
-        let silent = |at: u64| Look { at: at * SECOND_NS, told: None };
+        let silent = |at: u64| Look { at: at * SECOND_NS, replies: None };
         let first = vec![
             look(10, says(1, 3, json!(1))),
             silent(11),

@@ -24,16 +24,16 @@ const PATIENCE: Duration = Duration::from_secs(2);
 
 /// The existing keys, from the view of a run.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Found {
+pub enum ForeignKeys {
     /// There are no keys, or only those of earlier runs.
-    Nobody,
+    Absent,
     /// There are foreign keys such as this one, but the run does not write them.
     Beside(Vec<u8>),
     /// The run would overwrite foreign keys such as this one.
     InTheWay(Vec<u8>),
 }
 
-impl Found {
+impl ForeignKeys {
     /// A note to print before the run; an error if the run must not begin.
     pub fn advice(&self, cleans_up: bool) -> Result<Option<String>, String> {
         match self {
@@ -41,7 +41,7 @@ impl Found {
                 "note: this database is in use: it has keys such as {}. The run adds its own keys; use --clean-up to delete them afterwards",
                 quote(key)
             ))),
-            Self::Nobody | Self::Beside(_) => Ok(None),
+            Self::Absent | Self::Beside(_) => Ok(None),
             Self::InTheWay(key) => Err(format!(
                 "this run would overwrite keys that beach-loadgen did not write, such as {}; nothing was written. \
                  Use --key-prefix for different keys, or --overwrite to overwrite them",
@@ -52,7 +52,10 @@ impl Found {
 }
 
 /// Looks for keys that the load generator did not write.
-pub fn look(mut options: ClientOptions, workload: &mut Workload) -> Result<Found, ClientError> {
+pub fn look(
+    mut options: ClientOptions,
+    workload: &mut Workload,
+) -> Result<ForeignKeys, ClientError> {
     options.timeout = options.timeout.min(PATIENCE);
     let mut client = Client::with_options(options)?;
     let entries = (SAMPLE_BYTES / workload.mean_value_size().max(1)).clamp(1, SAMPLE_ENTRIES);
@@ -63,7 +66,7 @@ pub fn look(mut options: ClientOptions, workload: &mut Workload) -> Result<Found
         for entry in client.scan(ScanOptions { limit, ..ScanOptions::range(&start, &end) }) {
             let entry = entry?;
             if workload.writes(&entry.key) && !workload.wrote(&entry.key, &entry.value) {
-                return Ok(Found::InTheWay(entry.key.to_vec()));
+                return Ok(ForeignKeys::InTheWay(entry.key.to_vec()));
             }
         }
     }
@@ -71,10 +74,10 @@ pub fn look(mut options: ClientOptions, workload: &mut Workload) -> Result<Found
     for (start, end) in [(&b""[..], &first[..]), (&end, b"")] {
         let one = ScanOptions { limit: Some(1), keys_only: true, ..ScanOptions::range(start, end) };
         if let Some(entry) = client.scan(one).next() {
-            return Ok(Found::Beside(entry?.key.to_vec()));
+            return Ok(ForeignKeys::Beside(entry?.key.to_vec()));
         }
     }
-    Ok(Found::Nobody)
+    Ok(ForeignKeys::Absent)
 }
 
 /// Deletes the keys of this run, and of earlier runs with the same prefix and key size. Returns

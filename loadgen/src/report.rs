@@ -11,7 +11,7 @@ use crate::schedule::Arrivals;
 use crate::stats::{Errors, Percentiles, Recorder};
 use crate::sweep::Sweep;
 use crate::timeline::Second;
-use crate::watch::Seen;
+use crate::watch::Observations;
 use crate::workload::{Distribution, OpKind};
 use hdrhistogram::Histogram;
 use serde::Serialize;
@@ -120,7 +120,7 @@ pub struct Report {
     reconnects: u64,
     write_backs: Option<WriteBacks>,
     #[serde(flatten)]
-    seen: Seen,
+    seen: Observations,
     probe: Option<Beside>,
     probe_left_out: Option<String>,
     probe_row: Option<Row>,
@@ -329,7 +329,7 @@ impl Report {
 
     /// Observations of the servers.
     #[must_use]
-    pub const fn seen(&self) -> &Seen {
+    pub const fn seen(&self) -> &Observations {
         &self.seen
     }
 

@@ -12,7 +12,7 @@
 
 use crate::clock;
 use crate::driver::Until;
-use crate::node_stats::{self, Event, Look, StageWindow, Told};
+use crate::node_stats::{self, Event, Look, NodeStats, StageWindow};
 use crate::server_process::{ServerProcess, build_of};
 use crate::timeline::Second;
 use beachdb_client::{Client, ClientOptions};
@@ -60,7 +60,7 @@ pub struct Server {
 
 /// All observations of the servers.
 #[derive(Clone, PartialEq, Debug, Default, Serialize)]
-pub struct Seen {
+pub struct Observations {
     /// The servers, in the order of `--endpoints`.
     pub servers: Vec<Server>,
     /// Events on the nodes of beachd, by second.
@@ -82,7 +82,7 @@ struct Watched {
 #[derive(Debug)]
 pub struct Watch {
     stop: Sender<()>,
-    thread: JoinHandle<Seen>,
+    thread: JoinHandle<Observations>,
 }
 
 /// The servers to watch.
@@ -114,7 +114,7 @@ impl Servers {
 impl Watch {
     /// Looks for the last time, unless the window is over, and returns all observations.
     #[must_use]
-    pub fn finish(self) -> Seen {
+    pub fn finish(self) -> Observations {
         drop(self.stop);
         self.thread.join().unwrap_or_default()
     }
@@ -128,7 +128,7 @@ fn watch(
     from: u64,
     to: u64,
     stopped: &Receiver<()>,
-) -> Seen {
+) -> Observations {
     if let Some(options) = client {
         watched.iter_mut().for_each(|server| server.connect(options));
     }
@@ -153,7 +153,7 @@ fn watch(
         watched.iter_mut().map(|server| std::mem::take(&mut server.looks)).collect();
     let events = node_stats::events(from, &looks);
     let servers = watched.iter().zip(&looks).map(|(s, looks)| s.report(looks, elapsed_ns));
-    Seen { servers: servers.collect(), events }
+    Observations { servers: servers.collect(), events }
 }
 
 impl Watched {
@@ -175,10 +175,10 @@ impl Watched {
         }
     }
 
-    fn ask(&mut self) -> Option<Told> {
+    fn ask(&mut self) -> Option<NodeStats> {
         let client = self.client.as_mut()?;
         let (status, stats) = (client.status().ok()?, client.stats().ok()?);
-        Told::parse(&status, &stats).ok()
+        NodeStats::parse(&status, &stats).ok()
     }
 
     fn look(&mut self, at: u64, first: bool) {
@@ -186,16 +186,16 @@ impl Watched {
             self.cpu_ns = self.process.as_ref().and_then(ServerProcess::cpu_ns);
         }
         if self.client.is_some() {
-            let told = self.ask();
-            self.looks.push(Look { at, told });
+            let replies = self.ask();
+            self.looks.push(Look { at, replies });
         }
     }
 
     fn report(&self, looks: &[Look], elapsed_ns: u64) -> Server {
         let process = self.process.as_ref();
         let used = process.and_then(ServerProcess::cpu_ns).zip(self.cpu_ns);
-        let told = looks.iter().rev().find_map(|look| look.told.as_ref());
-        let last = told.map(Told::who);
+        let replies = looks.iter().rev().find_map(|look| look.replies.as_ref());
+        let last = replies.map(NodeStats::who);
         Server {
             endpoint: self.endpoint.to_string(),
             command: process.map(|process| process.command.clone()),
@@ -210,13 +210,13 @@ impl Watched {
             node: last.map(|(node, _, _)| node),
             role: last.map(|(_, role, _)| role.to_owned()),
             version: last.map(|(_, _, version)| version.to_owned()),
-            settings: told.map(Told::settings).cloned().unwrap_or_default(),
+            settings: replies.map(NodeStats::settings).cloned().unwrap_or_default(),
             stages: node_stats::stages(looks),
         }
     }
 }
 
-impl Seen {
+impl Observations {
     /// The server that answered the most requests, among those that report the stages of requests.
     #[must_use]
     pub fn busiest(&self) -> Option<&Server> {

@@ -1,6 +1,6 @@
 //! The one 64-bit hash of a user key.
 //!
-//! A lookup hashes its key once and probes every table's filter with the result, so the algorithm
+//! A lookup hashes its key once and probes every sstable's filter with the result, so the algorithm
 //! and its seed are part of the on-disk format (`proto-spec/sstable.md`): XXH3-64, seed 0, over the
 //! raw key bytes.
 

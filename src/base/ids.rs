@@ -72,7 +72,7 @@ id! {
 
 /// One life of a member: the operator's number for it, and the incarnation that its data directory
 /// was made with. *This* is what votes and is counted: a node whose disk was wiped comes back under
-/// a new incarnation and is a stranger until the log says otherwise.
+/// a new incarnation and is not a member until the log says otherwise.
 #[derive(
     Clone,
     Copy,

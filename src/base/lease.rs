@@ -1,4 +1,4 @@
-//! Leases in the log: [`LeaseChange`], and the names of the rows that link a lease to its keys.
+//! Leases in the log: [`LeaseChange`], and the names of the rows that attach keys to leases.
 //!
 //! A *lease* has a time to live (TTL). It ends when no client has renewed it for this time, and the
 //! keys that were put with it are then deleted. The time is that of the *lease clock*, which only
@@ -23,15 +23,15 @@ const GRANT: u8 = 1;
 const REVOKE: u8 = 2;
 const CLOCK: u8 = 3;
 
-/// The byte after [`RESERVED_KEY_PREFIX`] in the rows that link a lease to a key.
+/// The byte after [`RESERVED_KEY_PREFIX`] in the rows that attach a key to a lease.
 const LINK_ROWS: u8 = b'k';
-/// The first key of all links. A node does not keep these rows in memory, because there may be more
-/// of them than fit.
+/// The first key of all attachments. A node does not keep these rows in memory, because there may
+/// be more of them than fit.
 pub const LINKS_START: &[u8] = b"\x00beach\x00k";
-/// The first key after all links.
+/// The first key after all attachments.
 pub const LINKS_END: &[u8] = b"\x00beach\x00l";
-/// Bytes of a key's SHA-256 in the name of its link. The key itself may be as long as the longest
-/// name of a row.
+/// Bytes of a key's SHA-256 in the name of its attachment. The key itself may be as long as the
+/// longest name of a row.
 const LINK_HASH_BYTES: usize = 16;
 
 /// An entry of the log that concerns leases.
@@ -164,15 +164,15 @@ impl fmt::Display for LeaseChange {
     }
 }
 
-/// The name of the row that links `key` to a lease, without [`RESERVED_KEY_PREFIX`]. The value of
-/// the row is the key.
+/// The name of the row that attaches `key` to a lease, without [`RESERVED_KEY_PREFIX`]. The value
+/// of the row is the key.
 #[must_use]
 pub fn link_name(id: LeaseId, key: &[u8]) -> Vec<u8> {
     let hash = digest::digest(&digest::SHA256, key);
     [&[LINK_ROWS], &id.0.to_be_bytes()[..], &hash.as_ref()[..LINK_HASH_BYTES]].concat()
 }
 
-/// The first key of the links of a lease, and the first key after them.
+/// The first key of the attachments of a lease, and the first key after them.
 #[must_use]
 pub fn links_of(id: LeaseId) -> (Vec<u8>, Vec<u8>) {
     let start = [RESERVED_KEY_PREFIX, &[LINK_ROWS], &id.0.to_be_bytes()].concat();

@@ -13,12 +13,12 @@ pub const MAX_VALUE_BYTES: usize = 8 << 20;
 pub const MAX_BATCH_OPS: usize = 100_000;
 /// Most range deletes in one batch. More are refused with `BATCH_TOO_LARGE`; nothing is applied.
 pub const MAX_BATCH_RANGE_DELETES: usize = 32;
-/// Live range deletes, in memtables and in the manifest: those that may still hide data in a table.
-/// Each counts as one, plus one for every [`RANGE_DELETE_UNIT_BYTES`] of its bounds, because all of
-/// them are in memory and in one record of the manifest. At the limit a write with a range delete
-/// returns `BUSY` (in `Db`: an error that can be retried) until compaction has applied some. Reads
-/// search one structure that contains all of them. Its size grows with the square of the number
-/// that overlap.
+/// Live range deletes, in memtables and in the manifest: those that may still hide data in an
+/// sstable. Each counts as one, plus one for every [`RANGE_DELETE_UNIT_BYTES`] of its bounds,
+/// because all of them are in memory and in one record of the manifest. At the limit a write with a
+/// range delete returns `BUSY` (in `Db`: an error that can be retried) until compaction has applied
+/// some. Reads search one structure that contains all of them. Its size grows with the square of
+/// the number that overlap.
 pub const MAX_RANGE_DELETES: usize = 1_024;
 /// The same limit on a replica that applies writes which the leader has admitted. Above it the
 /// replica applies no more entries until its own compaction, which may be slower than the leader's,
@@ -215,11 +215,11 @@ pub const LEASE_DRIFT_PPM: u32 = 200_000;
 /// Default size at which the active memtable is frozen and flushed (all of its memory, not only
 /// payload).
 pub const DEFAULT_MEMTABLE_BYTES: usize = 64 << 20;
-/// Default capacity of the block cache, which includes the indexes and filters of open tables. When
-/// it is full, blocks that were read only once are evicted first. 0 = no data block is cached.
+/// Default capacity of the block cache, which includes the indexes and filters of open sstables.
+/// When it is full, blocks that were read only once are evicted first. 0 = no data block is cached.
 pub const DEFAULT_CACHE_BYTES: u64 = 64 << 20;
-/// Most open tables, each with an open file. One more closes the table that was not read for the
-/// longest time. If all are being read, a further table is opened for one read only.
+/// Most open sstables, each with an open file. One more closes the sstable that was not read for
+/// the longest time. If all are being read, a further sstable is opened for one read only.
 pub const MAX_OPEN_TABLES: usize = 256;
 /// Most open snapshots of an embedded database, including those of iterators and cursors. A further
 /// one returns an error at its first read, and pins nothing. Each snapshot may keep old versions on
@@ -263,9 +263,9 @@ pub const SCAN_TURN_STEPS: usize = 2 * SCAN_SLICE_STEPS;
 /// A log group that takes this long, from its submission to the end of its sync, is a trace event.
 pub const SLOW_SYNC_NS: u64 = 20_000_000;
 /// The largest description of a snapshot's files, which is sent in one frame with the first chunk
-/// of the stream. A larger one is refused. To stay below the limit, a description omits the tables'
-/// keys. With more than about 139,000 tables even that is too long: the engine then offers no
-/// snapshot, and reports this in its log and in STATUS.
+/// of the stream. A larger one is refused. To stay below the limit, a description omits the
+/// sstables' keys. With more than about 139,000 sstables even that is too long: the engine then
+/// offers no snapshot, and reports this in its log and in STATUS.
 pub const MAX_SNAPSHOT_BODY_BYTES: usize = 8 << 20;
 /// Most range deletes that are accepted from a manifest or a snapshot description. Normal operation
 /// creates far fewer.
@@ -280,7 +280,7 @@ pub const MAX_STORED_RANGE_DELETES: usize = 4 * MAX_RANGE_DELETES;
 pub const RECOVERED_TERM_STEP: u64 = 1 << 24;
 /// How many sequence numbers a recovered cluster skips at its start, because lost writes may have
 /// used some of them. A million writes a second need twelve days for as many. [`MAX_STORED_SEQ`]
-/// allows 32,000 such steps. After a step, tables with tombstones count as old and are compacted
+/// allows 32,000 such steps. After a step, sstables with tombstones count as old and are compacted
 /// once.
 pub const RECOVERED_SEQ_STEP: u64 = 1 << 40;
 /// The largest log index and term that is accepted from a file, so that the next one fits. A larger
@@ -289,7 +289,7 @@ pub const MAX_STORED_INDEX: u64 = 1 << 62;
 /// The largest sequence number that is accepted from a manifest: half of the 2^56 possible ones.
 pub const MAX_STORED_SEQ: u64 = 1 << 55;
 /// The largest file number and log segment id that is accepted from a file. Positions store them
-/// with offsets in 64 bits, and the next ones must fit. A database needs four billion tables to
+/// with offsets in 64 bits, and the next ones must fit. A database needs four billion sstables to
 /// reach it.
 pub const MAX_FILE_NUMBER: u64 = (1 << 32) - (1 << 24);
 

@@ -52,9 +52,9 @@ pub enum TraceEvent {
         /// Its memory.
         bytes: u64,
     },
-    /// A flush finished and its table is in the manifest.
+    /// A flush finished and its sstable is in the manifest.
     Flush {
-        /// The table's number.
+        /// The sstable's number.
         table: u64,
         /// Bytes in it.
         bytes: u64,
@@ -80,11 +80,11 @@ pub enum TraceEvent {
         /// Whether it began.
         on: bool,
     },
-    /// A compaction finished and its tables are in the manifest.
+    /// A compaction finished and its sstables are in the manifest.
     Compaction {
         /// The level that it wrote to.
         level: u64,
-        /// Bytes of the tables that it read.
+        /// Bytes of the sstables that it read.
         bytes: u64,
         /// Nanoseconds, without the manifest.
         ns: u64,

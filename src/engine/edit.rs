@@ -13,7 +13,7 @@ pub use super::state::State;
 
 /// The format version this code writes and reads.
 pub const EDIT_VERSION: u8 = 1;
-/// Levels that this version knows, 0 to 6. New tables are in level 0, compaction moves them down.
+/// Levels that this version knows, 0 to 6. New sstables are in level 0, compaction moves them down.
 pub const MAX_LEVELS: u8 = 7;
 const FLAG_FULL: u8 = 1;
 
@@ -29,13 +29,13 @@ mod tag {
     pub const ADD_RANGE_DELETE: u8 = 0x13;
     pub const REMOVE_RANGE_DELETE: u8 = 0x14;
 
-    /// Where a field with this tag stands among the others: tables are added in one list.
+    /// Where a field with this tag stands among the others: sstables are added in one list.
     pub const fn place(tag: u8) -> u8 {
         if tag == ADD_CLEARED_TABLE { ADD_TABLE } else { tag }
     }
 }
 
-/// What the manifest says about a table.
+/// What the manifest says about an sstable.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Serialize)]
 pub struct TableMeta {
     /// Its level.
@@ -58,7 +58,7 @@ pub struct TableMeta {
     /// Its last user key.
     #[serde(serialize_with = "as_escaped_text")]
     pub largest_key: Vec<u8>,
-    /// All range deletes up to this sequence number were applied when the table was built; it
+    /// All range deletes up to this sequence number were applied when the sstable was built; it
     /// contains nothing that they hide.
     #[serde(skip_serializing_if = "is_zero")]
     pub cleared_to: u64,
@@ -72,9 +72,9 @@ impl TableMeta {
             && end.is_none_or(|end| self.smallest_key.as_slice() < end)
     }
 
-    /// Whether it was built when snapshots kept versions in it, or what a newer range delete hides,
-    /// and nobody reads below `horizon`, which is past all of it: written anew, it has one version
-    /// of each key.
+    /// Whether it was built when pinned snapshots kept versions in it, or what a newer range delete
+    /// hides, and nobody reads below `horizon`, which is past all of it: written anew, it has one
+    /// version of each key.
     #[must_use]
     pub const fn has_outlived_snapshots(&self, horizon: u64) -> bool {
         0 < self.cleared_to && self.cleared_to < self.largest_seq && self.largest_seq <= horizon
@@ -82,7 +82,7 @@ impl TableMeta {
 }
 
 /// A range delete that is flushed: it hides every version of a key in `start..end` that is older
-/// than `seq`. It lives in the manifest, not in a table, until every table that it may hide
+/// than `seq`. It lives in the manifest, not in an sstable, until every sstable that it may hide
 /// something in was rewritten or is gone.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Serialize)]
 pub struct RangeDelete {
@@ -110,9 +110,9 @@ fn as_escaped_text<S: serde::Serializer>(key: &[u8], s: S) -> Result<S::Ok, S::E
 pub struct VersionEdit {
     /// Whether this is the whole state.
     pub full: bool,
-    /// The last log entry whose effects the tables hold.
+    /// The last log entry whose effects the sstables hold.
     pub applied: Option<(LogIndex, Term)>,
-    /// The last sequence number that the tables hold.
+    /// The last sequence number that the sstables hold.
     pub last_seq: Option<SequenceNumber>,
     /// The oldest sequence number that can be read.
     pub oldest_readable: Option<SequenceNumber>,
@@ -120,9 +120,9 @@ pub struct VersionEdit {
     pub next_file: Option<u64>,
     /// The state is a snapshot of another replica at this entry, which is `applied`.
     pub installed: Option<(LogIndex, Term)>,
-    /// Tables that are new.
+    /// Sstables that are new.
     pub added: Vec<TableMeta>,
-    /// Tables that are no longer part of the state: (level, number).
+    /// Sstables that are no longer part of the state: (level, number).
     pub removed: Vec<(u8, u64)>,
     /// Range deletes that are new.
     pub range_deletes: Vec<RangeDelete>,
@@ -288,7 +288,7 @@ pub(super) fn decode_table(field: &mut Input<'_>) -> Result<TableMeta, EditFault
     decode_table_with(field, Input::key)
 }
 
-/// The same of a table whose keys are left out: both have no bytes.
+/// The same of an sstable whose keys are left out: both have no bytes.
 pub(super) fn decode_keyless_table(field: &mut Input<'_>) -> Result<TableMeta, EditFault> {
     decode_table_with(field, Input::no_key)
 }

@@ -15,7 +15,7 @@ pub enum EngineError {
     /// An operation of the file system failed.
     #[error(transparent)]
     Io(#[from] IoError),
-    /// A table cannot be built or read.
+    /// An sstable cannot be built or read.
     #[error(transparent)]
     Table(#[from] TableError),
     /// The manifest cannot be written or read.
@@ -50,7 +50,7 @@ pub enum EngineError {
         /// How many are live.
         live: usize,
     },
-    /// A table that the manifest lists is missing. Nothing was changed.
+    /// An sstable that the manifest lists is missing. Nothing was changed.
     #[error(
         "{}: the table is missing, but the manifest lists it; restore the file from a backup, or the whole directory \
          from a checkpoint", path.display()
@@ -59,13 +59,13 @@ pub enum EngineError {
         /// Where it should be.
         path: PathBuf,
     },
-    /// A table differs from its description in the manifest. Nothing was changed.
+    /// An sstable differs from its description in the manifest. Nothing was changed.
     #[error(
         "{}: {what} is {found}, but {expected} in the manifest; the file was replaced or truncated; restore it from \
          a backup, or the whole directory from a checkpoint", path.display()
     )]
     WrongTable {
-        /// The table.
+        /// The sstable.
         path: PathBuf,
         /// What differs.
         what: &'static str,
@@ -74,7 +74,7 @@ pub enum EngineError {
         /// In the file.
         found: String,
     },
-    /// The directory contains tables, but no `CURRENT` file. Nothing was changed.
+    /// The directory contains sstables, but no `CURRENT` file. Nothing was changed.
     #[error(
         "{}: the file is missing, but the directory contains tables ({example}, …); if the file was lost, create it \
          again with the name of the newest manifest (see proto-spec/manifest.md); otherwise the directory does not \
@@ -83,7 +83,7 @@ pub enum EngineError {
     CurrentMissing {
         /// Where `CURRENT` should be.
         path: PathBuf,
-        /// One of the tables.
+        /// One of the sstables.
         example: String,
     },
     /// The file is damaged. Nothing was changed.
@@ -182,9 +182,9 @@ impl EngineError {
         self.io().is_some_and(|e| e.is_disk_full() && !matches!(e.op, "fdatasync" | "fsync"))
     }
 
-    /// Whether a table may be built again: it did not fit on the disk, or could not be created or
-    /// read back, and its file is removed. After any other failed write, and after a failed sync,
-    /// it must not be built again.
+    /// Whether an sstable may be built again: it did not fit on the disk, or could not be created
+    /// or read back, and its file is removed. After any other failed write, and after a failed
+    /// sync, it must not be built again.
     pub(super) fn may_build_again(&self) -> bool {
         let is_harmless = |e: &IoError| matches!(e.op, "open" | "read" | "stat");
         self.is_disk_full() || (self.io().is_some_and(is_harmless) && !self.is_simulated_crash())

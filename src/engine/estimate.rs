@@ -1,4 +1,5 @@
-//! Estimates the bytes that a read would touch, from the memtables and the indexes of open tables.
+//! Estimates the bytes that a read would touch, from the memtables and the indexes of open
+//! sstables.
 //!
 //! An estimate neither blocks nor copies a value. It ignores range deletes and compression, so
 //! callers must use it only to order reads.
@@ -13,7 +14,7 @@ use beachdb_sstable::{Probe, Table};
 
 /// Most entries of a memtable that an estimate visits. More count like this many.
 const MAX_STEPS: usize = 64;
-/// Most tables of a level that an estimate visits.
+/// Most sstables of a level that an estimate visits.
 const MAX_TABLES: usize = 3;
 
 /// The keys that a read asks for.
@@ -109,7 +110,7 @@ fn in_table(live: &LiveTable, start: &[u8], end: Option<&[u8]>, limit: usize) ->
         let for_limit = (limit as u64).saturating_mul(properties.data_blocks) / live_keys;
         let further = (last.saturating_sub(first) as u64).min(for_limit);
         let entries = further * properties.entries / properties.data_blocks.max(1);
-        // Even the smallest range reads one block of each table.
+        // Even the smallest range reads one block of each sstable.
         let bytes = table.stored_bytes(first..first + further as usize + 1);
         let bytes = bytes.saturating_sub(properties.block_bytes as usize);
         bytes + entries.min(limit as u64) as usize * ReadExtent::ENTRY_BYTES
@@ -117,7 +118,7 @@ fn in_table(live: &LiveTable, start: &[u8], end: Option<&[u8]>, limit: usize) ->
     live.if_open(of_blocks).unwrap_or_else(|| in_closed_table(live, limit))
 }
 
-/// The average bytes of this many entries of a table whose index is not in memory.
+/// The average bytes of this many entries of an sstable whose index is not in memory.
 fn in_closed_table(live: &LiveTable, entries: usize) -> usize {
     let all = live.meta.entries.max(1);
     (live.meta.bytes / all * all.min(entries as u64)) as usize

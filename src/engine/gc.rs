@@ -2,8 +2,8 @@
 //!
 //! Of each key, all versions above the *horizon* stay, and the newest at or below it; the horizon
 //! is the oldest pinned snapshot, or the last sequence number. When one is left out,
-//! `oldest_readable_seq` rises to the horizon in the very edit that names the table without it, so
-//! there is no moment at which a read below it could get an incomplete answer.
+//! `oldest_readable_seq` rises to the horizon in the very edit that names the sstable without it,
+//! so there is no moment at which a read below it could get an incomplete answer.
 //!
 //! ```text
 //!  versions of a key     90  70  50  30  10        horizon 60
@@ -49,7 +49,7 @@ impl Keep {
     }
 
     /// What becomes of the next version. `elsewhere` says whether an older version of its key may
-    /// be in a table that is not merged here; it is asked about tombstones only.
+    /// be in an sstable that is not merged here; it is asked about tombstones only.
     pub fn judge(&mut self, key: &[u8], trailer: u64, elsewhere: impl FnOnce() -> bool) -> Verdict {
         let seq = trailer >> 8;
         if seq > self.horizon.0 {

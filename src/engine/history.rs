@@ -16,7 +16,7 @@
 //! Invariants:
 //! - A read at the floor or above finds its versions without a pin, and [`Engine::changes`] finds
 //!   every change from the floor on.
-//! - A range delete at the floor or above is live, even if no table needs it any more.
+//! - A range delete at the floor or above is live, even if no sstable needs it any more.
 //! - Without a floor, versions and range deletes are dropped as if this file did not exist.
 
 use super::Engine;

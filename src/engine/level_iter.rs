@@ -1,13 +1,13 @@
-//! [`LevelIter`]: the tables of one level below 0 as one sorted source. They are disjoint, so they
-//! are read one after the other, and only one is looked into at a time: a scan costs one source a
-//! level, not one a table.
+//! [`LevelIter`]: the sstables of one level below 0 as one sorted source. They are disjoint, so
+//! they are read one after the other, and only one is looked into at a time: a scan costs one
+//! source a level, not one an sstable.
 
 use super::error::EngineError;
 use super::version::Tables;
 use beachdb_sstable::{Fetch, TableIter};
 use std::ops::Range;
 
-/// Walks tables that are disjoint and sorted by key, in internal-key order, both ways.
+/// Walks sstables that are disjoint and sorted by key, in internal-key order, both ways.
 ///
 /// After an error it is at no position; seek again to use it.
 pub struct LevelIter {
@@ -73,8 +73,8 @@ impl LevelIter {
         if iter.valid() { Ok(()) } else { self.last_before(self.at) }
     }
 
-    /// Passes over what lies below `end` (`None` = everything) in the *present table*: the tables
-    /// behind it may hold newer versions.
+    /// Passes over what lies below `end` (`None` = everything) in the *present sstable*: the
+    /// sstables behind it may hold newer versions.
     pub fn pass(&mut self, end: Option<&[u8]>) -> Result<(), EngineError> {
         let largest = self.tables[self.at].meta.largest_key.as_slice();
         match end.filter(|end| largest >= *end) {
@@ -83,7 +83,7 @@ impl LevelIter {
         }
     }
 
-    /// Backwards: passes over what lies at or after `start` in the *present table*.
+    /// Backwards: passes over what lies at or after `start` in the *present sstable*.
     pub fn pass_back(&mut self, start: &[u8]) -> Result<(), EngineError> {
         if self.tables[self.at].meta.smallest_key.as_slice() < start {
             self.seek_for_prev(start, u64::MAX)
@@ -103,7 +103,7 @@ impl LevelIter {
         if iter.valid() { Ok(()) } else { self.first_of(self.at + 1) }
     }
 
-    /// The table iterator at the position, valid; `None` at the end.
+    /// The sstable iterator at the position, valid; `None` at the end.
     #[must_use]
     #[inline]
     pub const fn current(&self) -> Option<&TableIter> {
@@ -115,13 +115,13 @@ impl LevelIter {
         let Some(iter) = &mut self.iter else { return Ok(()) };
         let found = iter.seek_to_first();
         if found.is_err() || !iter.valid() {
-            // Every table has an entry; an end here would be one of an error.
+            // Every sstable has an entry; an end here would be one of an error.
             self.iter = None;
         }
         found.map_err(EngineError::from)
     }
 
-    /// Moves to the last entry before table `at`.
+    /// Moves to the last entry before sstable `at`.
     fn last_before(&mut self, at: usize) -> Result<(), EngineError> {
         if at <= self.range.start {
             self.iter = None;
@@ -136,7 +136,7 @@ impl LevelIter {
         found.map_err(EngineError::from)
     }
 
-    /// Looks into table `at`, anywhere in it; into none past the range.
+    /// Looks into sstable `at`, anywhere in it; into none past the range.
     fn open(&mut self, at: usize) -> Result<(), EngineError> {
         let at = at.min(self.range.end);
         if at == self.range.end {

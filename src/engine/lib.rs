@@ -1,4 +1,5 @@
-//! L3: the LSM engine. Batches go into a memtable; full memtables become tables; reads merge both.
+//! L3: the LSM engine. Batches go into a memtable; full memtables become sstables; reads merge
+//! both.
 //!
 //! ```text
 //!  apply ─▶ active memtable ─freeze─▶ frozen memtables ─flush─▶ level 0 ─compaction─▶ levels 1-6
@@ -14,12 +15,12 @@
 //! | [`edit`] | version edits and the state they add up to: bytes ↔ types |
 //! | [`manifest`] | edits on the disk, `CURRENT` |
 //! | `state` | what edits add up to |
-//! | [`version`] | the set of live tables, by levels |
-//! | `flush` | how a frozen memtable becomes an installed table |
-//! | [`compaction`] | merging tables into deeper levels, and the pressure on writers |
+//! | [`version`] | the set of live sstables, by levels |
+//! | `flush` | how a frozen memtable becomes an installed sstable |
+//! | [`compaction`] | merging sstables into deeper levels, and the pressure on writers |
 //! | `gc` | which versions may go: the one rule of flush and compaction |
 //! | `history` | which versions stay readable although newer ones exist |
-//! | `level_iter` | the tables of a level as one source |
+//! | `level_iter` | the sstables of a level as one source |
 //! | `lookups` | counts how gets went |
 //! | `merge`, `run`, `visible` | what a reader sees of all sources, forwards and backwards |
 //! | `options` | how it is laid out |
@@ -29,7 +30,7 @@
 //! | `scan`, `walk` | that in bounded slices, and key by key |
 //! | [`range_delete`] | range deletes: what they hide, and when they are forgotten |
 //! | `recovery` | opening a directory |
-//! | [`snapshot`] | sending the tables to another replica, installing those of another |
+//! | [`snapshot`] | sending the sstables to another replica, installing those of another |
 //! | `scrub` | checks every block, while it is in use |
 //! | [`checkpoint`] | a copy of what is flushed, by hard links |
 //! | [`db`] | [`Db`]: the engine as a library, with its own log |
@@ -45,9 +46,9 @@
 //!   decreases.
 //! - Sequence numbers are assigned at apply, one per operation or transaction, in log order, and
 //!   depend on nothing else.
-//! - All data in tables is older than all data in frozen memtables, which is older than all data in
-//!   the active memtable. Tables are ordered as [`version`] describes. So the first version found
-//!   is the newest.
+//! - All data in sstables is older than all data in frozen memtables, which is older than all data
+//!   in the active memtable. Sstables are ordered as [`version`] describes. So the first version
+//!   found is the newest.
 //! - A read at a sequence number returns exactly the versions at or before it, or `SnapshotTooOld`.
 //! - `apply` never refuses an entry; [`Engine::write_room`] tells the owner when to stop accepting
 //!   writes.
@@ -163,7 +164,7 @@ pub enum JobOutcome {
         index: LogIndex,
         /// Its term.
         term: Term,
-        /// The new table and its bytes; `None` when there was nothing but no-ops to flush.
+        /// The new sstable and its bytes; `None` when there was nothing but no-ops to flush.
         table: Option<(u64, u64)>,
     },
     /// A snapshot was installed durably and replaced all data of the engine.
@@ -231,7 +232,7 @@ impl FirstFailure {
     }
 }
 
-/// An LSM tree: its memtables, its live tables, and the progress of its background work.
+/// An LSM tree: its memtables, its live sstables, and the progress of its background work.
 pub struct Engine {
     env: Env,
     options: EngineOptions,
@@ -239,7 +240,7 @@ pub struct Engine {
     active: Memtable,
     /// The memtables that wait for their flush, oldest first. Each contains whole entries.
     frozen: VecDeque<Frozen>,
-    /// The live tables. They are exactly those of `durable`.
+    /// The live sstables. They are exactly those of `durable`.
     version: Arc<Version>,
     tables: Arc<TableCache>,
     /// The last applied entry. It is never before `durable.applied`.
@@ -292,7 +293,7 @@ impl Engine {
         self.applied
     }
 
-    /// The last entry whose effects are in tables. The owner replays the log from the next entry
+    /// The last entry whose effects are in sstables. The owner replays the log from the next entry
     /// on.
     #[must_use]
     pub fn flushed_applied(&self) -> (LogIndex, Term) {
@@ -507,7 +508,7 @@ impl Engine {
     /// Processes a completed job.
     ///
     /// # Errors
-    /// A table or the manifest could not be written or synced, and the cause is not a full disk.
+    /// An sstable or the manifest could not be written or synced, and the cause is not a full disk.
     /// The engine no longer flushes, compacts, or installs, and the process should stop. Reads
     /// still work.
     pub fn job_done(&mut self, completion: Completion) -> Result<JobOutcome, EngineError> {
@@ -553,7 +554,7 @@ impl Engine {
             },
         };
         self.has_manifest |= self.manifest.as_ref().is_some_and(|m| m.number().is_some());
-        // The job may have returned the manifest, and may have retired tables.
+        // The job may have returned the manifest, and may have retired sstables.
         self.go_on();
         self.sweep();
         self.debug_check();

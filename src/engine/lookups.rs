@@ -12,22 +12,22 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 /// The number of threads that can count without contention.
 const LINES: usize = 16;
 
-/// Counts, since the start, of the gets that had to search tables.
+/// Counts, since the start, of the gets that had to search sstables.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize)]
 pub struct LookupStats {
-    /// Gets for which a table contained the key, even if it was deleted.
+    /// Gets for which an sstable contained the key, even if it was deleted.
     pub found: u64,
-    /// Gets for which no table contained the key.
+    /// Gets for which no sstable contained the key.
     pub missing: u64,
-    /// Tables that the gets skipped because of a bloom filter.
+    /// Sstables that the gets skipped because of a bloom filter.
     pub filtered: u64,
-    /// Tables that the gets searched although they did not contain the key: false positives of a
+    /// Sstables that the gets searched although they did not contain the key: false positives of a
     /// filter.
     pub false_positives: u64,
 }
 
 impl LookupStats {
-    /// The average number of tables that a get searched, with one block each. 0 without a get.
+    /// The average number of sstables that a get searched, with one block each. 0 without a get.
     #[must_use]
     pub fn tables_read(&self) -> f64 {
         (self.found + self.false_positives) as f64 / (self.found + self.missing).max(1) as f64
@@ -45,7 +45,7 @@ struct Line {
     false_positives: AtomicU64,
 }
 
-/// Counters of the gets that searched tables. Any thread can update them.
+/// Counters of the gets that searched sstables. Any thread can update them.
 #[derive(Debug, Default)]
 pub(super) struct Lookups([Line; LINES]);
 
@@ -63,7 +63,7 @@ fn line() -> usize {
 }
 
 impl Lookups {
-    /// Counts a finished get that searched tables with `probe`.
+    /// Counts a finished get that searched sstables with `probe`.
     #[inline]
     pub fn note(&self, probe: &Probe, found: bool) {
         let line = &self.0[line()];

@@ -1,5 +1,5 @@
-//! The manifest: which tables are live, and since when. `proto-spec/manifest.md` is the home of its
-//! bytes.
+//! The manifest: which sstables are live, and since when. `proto-spec/manifest.md` is the home of
+//! its bytes.
 //!
 //! ```text
 //! CURRENT ──names──▶ 0000000000000007.manifest, a segment of a record log (wal::segment):
@@ -7,11 +7,11 @@
 //! ```
 //!
 //! Invariants (pitfalls 37 and 38):
-//! - A table is written, synced, and its name is durable before an edit names it; the edit is
+//! - An sstable is written, synced, and its name is durable before an edit names it; the edit is
 //!   durable before the engine counts on it, releases log, or deletes what the edit replaces.
 //! - A manifest is created under a temporary name with the whole state (a full edit, and more where
-//!   one record cannot hold all tables), synced, renamed, and its directory synced; then `CURRENT`
-//!   is replaced the same way. So `CURRENT` always names a manifest that is whole.
+//!   one record cannot hold all sstables), synced, renamed, and its directory synced; then
+//!   `CURRENT` is replaced the same way. So `CURRENT` always names a manifest that is whole.
 //! - A manifest that was found is never appended to: opening starts a new one. So nothing that only
 //!   a page cache held is ever built upon.
 //! - A watermark follows every acknowledged edit. So damage to such an edit is an error, and never
@@ -20,7 +20,7 @@
 //!   final.
 //!
 //! It does not decide when to rotate, unless an edit is larger than a record, and it knows nothing
-//! about the tables beyond their [`TableMeta`].
+//! about the sstables beyond their [`TableMeta`].
 //!
 //! [`TableMeta`]: super::edit::TableMeta
 
@@ -44,13 +44,13 @@ const CURRENT_BYTES_MAX: u64 = 256;
 pub(super) const TMP_SUFFIX: &str = ".tmp";
 const TABLE_SUFFIX: &str = ".sst";
 
-/// The file name of table `number`.
+/// The file name of sstable `number`.
 #[must_use]
 pub fn table_file_name(number: u64) -> String {
     format!("{number:016x}{TABLE_SUFFIX}")
 }
 
-/// The number in the file name of a table.
+/// The number in the file name of an sstable.
 #[must_use]
 pub fn parse_table_file_name(name: &str) -> Option<u64> {
     let stem = name.strip_suffix(TABLE_SUFFIX)?;
@@ -152,7 +152,7 @@ pub struct Replay {
     pub edits: u64,
     /// Why and where a torn tail was cut, when there was one.
     pub torn_tail: Option<String>,
-    /// Tables that were removed by edits without a following watermark. A power loss may revert
+    /// Sstables that were removed by edits without a following watermark. A power loss may revert
     /// these edits.
     pub may_return: BTreeSet<u64>,
 }
@@ -281,7 +281,7 @@ struct OpenManifest {
     first_bytes: u64,
     /// An edit is in the writer's group and not durable: the disk was full. It waits until a block
     /// is free, and every other edit waits after it. It is not cut off: after a power loss its
-    /// bytes could return, and name tables that have been removed.
+    /// bytes could return, and name sstables that have been removed.
     pending: bool,
 }
 

@@ -1,12 +1,12 @@
 //! Merging sources into one run of internal keys, forwards or backwards.
 //!
 //! [`Merge`] keeps its sources in the order of their current keys. A source is a memtable, a copied
-//! run of one, a table, or all tables of a level below 0; each is already in internal-key order.
-//! Beside the number of each source stands the [`Head`] of its key, so that most comparisons look
-//! at that list alone. The source that has moved is put where it belongs from the front on: one
-//! comparison for as long as it stays at the top, and none when it is the only one. In an LSM tree
-//! nearly all entries are in one or two sources, so that it seldom goes far; a heap was measured to
-//! be slower from two sources to six.
+//! run of one, an sstable, or all sstables of a level below 0; each is already in internal-key
+//! order. Beside the number of each source stands the [`Head`] of its key, so that most comparisons
+//! look at that list alone. The source that has moved is put where it belongs from the front on:
+//! one comparison for as long as it stays at the top, and none when it is the only one. In an LSM
+//! tree nearly all entries are in one or two sources, so that it seldom goes far; a heap was
+//! measured to be slower from two sources to six.
 //!
 //! Backwards is the reverse of internal-key order: keys descend, and of each key the oldest version
 //! comes first.
@@ -29,9 +29,9 @@ pub enum Source<'a> {
     Frozen(MemIter<Arc<Memtable>>),
     /// A copied part of the active memtable.
     Run(RunIter),
-    /// A table.
+    /// An sstable.
     Table(TableIter),
-    /// Tables of a level below 0.
+    /// Sstables of a level below 0.
     Level(LevelIter),
 }
 
@@ -275,16 +275,17 @@ impl<'a> Merge<'a> {
         self.order.first().map_or(&[], |top| self.sources[top.source].value_slice())
     }
 
-    /// Every version in the table at the top is older than `seq`, so that all of them can be passed
-    /// over where a range delete of that number covers them.
+    /// Every version in the sstable at the top is older than `seq`, so that all of them can be
+    /// passed over where a range delete of that number covers them.
     #[must_use]
     pub fn top_is_older(&self, seq: u64) -> bool {
         self.order.first().is_some_and(|top| self.sources[top.source].newest_seq() < seq)
     }
 
-    /// Moves only the table at the top, over `start..end`: forwards to its first entry at or after
-    /// `end` (`None`: there is none), backwards to its last one before `start`. Of a level only the
-    /// present table is passed over: what [`Merge::top_is_older`] says is about that one.
+    /// Moves only the sstable at the top, over `start..end`: forwards to its first entry at or
+    /// after `end` (`None`: there is none), backwards to its last one before `start`. Of a level
+    /// only the present sstable is passed over: what [`Merge::top_is_older`] says is about that
+    /// one.
     pub fn pass_top(&mut self, start: &[u8], end: Option<&[u8]>) -> Result<(), EngineError> {
         let Some(top) = self.order.first() else { return Ok(()) };
         match (&mut self.sources[top.source], self.back) {

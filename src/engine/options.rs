@@ -1,4 +1,4 @@
-//! [`EngineOptions`]: the directory, the sizes, and the table format of an engine.
+//! [`EngineOptions`]: the directory, the sizes, and the sstable format of an engine.
 
 use super::CompactionOptions;
 use beachdb_base::limits::{DEFAULT_CACHE_BYTES, DEFAULT_MEMTABLE_BYTES, MAX_OPEN_TABLES};
@@ -25,20 +25,21 @@ pub struct EngineOptions {
     /// The memory size at which the active memtable is frozen and flushed. Values below 64 KiB are
     /// not useful.
     pub memtable_bytes: usize,
-    /// Size of a table's data blocks, from 64 bytes to 1 MiB; other values are changed to the
+    /// Size of an sstable's data blocks, from 64 bytes to 1 MiB; other values are changed to the
     /// nearest of these.
     pub block_bytes: usize,
-    /// Bits per key of a table's bloom filter, at most 64; 0 = no filter.
+    /// Bits per key of an sstable's bloom filter, at most 64; 0 = no filter.
     pub bits_per_key: u32,
-    /// Compression of the data blocks of new tables. Existing tables are readable with any value.
+    /// Compression of the data blocks of new sstables. Existing sstables are readable with any
+    /// value.
     pub compression: Compression,
-    /// Capacity of the block cache, which includes the indexes and filters of open tables.
+    /// Capacity of the block cache, which includes the indexes and filters of open sstables.
     pub cache_bytes: u64,
-    /// The largest number of tables that are open at the same time.
+    /// The largest number of sstables that are open at the same time.
     pub max_open_tables: usize,
     /// After the manifest has grown by this many bytes, a new one replaces it.
     pub manifest_rotate_bytes: u64,
-    /// Sizes of levels and tables.
+    /// Sizes of levels and sstables.
     pub compaction: CompactionOptions,
 }
 

@@ -1,12 +1,12 @@
-//! [`ReadAhead`]: looks up keys in the tables before they are needed, so that the owner's thread
-//! need not search the tables for them.
+//! [`ReadAhead`]: looks up keys in the sstables before they are needed, so that the owner's thread
+//! need not search the sstables for them.
 //!
 //! ```text
 //!  Engine::read_ahead ─▶ job: filters, indexes, blocks ─▶ TableVersions ─▶ Engine::keep_read_ahead
 //!  a later lookup of a version ─▶ memtables ─▶ the kept TableVersions ─▶ tables
 //! ```
 //!
-//! Invariant: a result counts only while the set of tables is the one that was searched. Every
+//! Invariant: a result counts only while the set of sstables is the one that was searched. Every
 //! later change of a key is then in a memtable or is a live range delete, and a lookup checks both
 //! first.
 
@@ -32,7 +32,7 @@ pub struct AheadKey {
     pub with_value: bool,
 }
 
-/// A job that looks up the versions of keys in the tables.
+/// A job that looks up the versions of keys in the sstables.
 #[derive(Debug)]
 pub struct ReadAhead {
     tables: Arc<Version>,
@@ -41,11 +41,11 @@ pub struct ReadAhead {
     lookups: Arc<Lookups>,
 }
 
-/// The newest versions that a set of tables has of some keys.
+/// The newest versions that a set of sstables has of some keys.
 #[derive(Debug)]
 pub struct TableVersions {
     tables: Weak<Version>,
-    /// No table has a later sequence number.
+    /// No sstable has a later sequence number.
     seq: SequenceNumber,
     /// By ascending key.
     versions: Vec<(Vec<u8>, Option<KeyVersion>)>,
@@ -103,7 +103,7 @@ impl KeptVersions {
 }
 
 impl Engine {
-    /// Whether there are any tables.
+    /// Whether there are any sstables.
     #[must_use]
     pub fn has_tables(&self) -> bool {
         !self.version.is_empty()

@@ -37,7 +37,7 @@ pub type VersionedValue = (KeyVersion, Bytes);
 pub enum GetVersioned {
     /// The value, if the key has one.
     Ready(Option<VersionedValue>),
-    /// A table may hold it.
+    /// An sstable may hold it.
     NeedsDisk(GetJob),
 }
 
@@ -53,7 +53,7 @@ pub enum Get {
     },
     /// There is none.
     Missing,
-    /// A table may hold it.
+    /// An sstable may hold it.
     NeedsDisk(GetJob),
 }
 
@@ -68,7 +68,7 @@ impl Get {
     }
 }
 
-/// The rest of a get: pure, over immutable tables, for [`Lane::Read`](beachdb_env::Lane::Read).
+/// The rest of a get: pure, over immutable sstables, for [`Lane::Read`](beachdb_env::Lane::Read).
 #[derive(Debug)]
 pub struct GetJob {
     key: Vec<u8>,
@@ -77,7 +77,7 @@ pub struct GetJob {
     seq: SequenceNumber,
     /// Older versions are hidden by a range delete.
     hidden_below: SequenceNumber,
-    /// Tables that may hold the key, newest first.
+    /// Sstables that may hold the key, newest first.
     tables: Vec<Arc<LiveTable>>,
     lookups: Arc<Lookups>,
 }
@@ -127,8 +127,8 @@ impl GetJob {
 
 impl Engine {
     /// The rows under the reserved prefix as they are now, by ascending key, without the
-    /// [links](LINKS_START) of leases. Blocks on the disk: for the time before the owner's loop
-    /// begins.
+    /// [attachments](LINKS_START) of leases. Blocks on the disk: for the time before the owner's
+    /// loop begins.
     pub fn internal_rows(&self) -> Result<InternalRows, EngineError> {
         self.each_internal_row().collect()
     }
@@ -140,7 +140,7 @@ impl Engine {
         read_internal_rows(&self.active, frozen, &self.version, self.last_seq)
     }
 
-    /// Whether a table may hold rows under the reserved prefix, for all that is known without
+    /// Whether an sstable may hold rows under the reserved prefix, for all that is known without
     /// reading it.
     #[must_use]
     pub fn may_have_internal_rows(&self) -> bool {
@@ -148,13 +148,13 @@ impl Engine {
     }
 
     /// The newest version of `key` at `seq` (`None` = the last sequence number). Never blocks: what
-    /// memtables, the filters of open tables, and the block cache cannot answer is a job.
+    /// memtables, the filters of open sstables, and the block cache cannot answer is a job.
     pub fn get(&self, key: &[u8], seq: Option<SequenceNumber>) -> Result<Get, EngineError> {
         Ok(self.find(key, seq, Wanted::Value, Bytes::copy_from_slice)?.into())
     }
 
     /// The same, with the version of the key. A value in a memtable is copied, but at most its
-    /// first `most` bytes. What a table has is returned whole, unless `most` is 0.
+    /// first `most` bytes. What an sstable has is returned whole, unless `most` is 0.
     pub fn get_versioned(
         &self,
         key: &[u8],
@@ -258,7 +258,7 @@ impl Engine {
             Some(1) => {
                 let horizon = self.compaction_horizon();
                 self.snapshots.remove(&seq);
-                // The look goes through all tables, and each scan ends here.
+                // The look goes through all sstables, and each scan ends here.
                 if self.compaction_horizon() != horizon {
                     self.look_for_compactions();
                     self.forget_range_deletes();
@@ -270,7 +270,8 @@ impl Engine {
     }
 }
 
-/// The newest version of `key` in the tables, if its sequence number is among `seqs`. Never blocks.
+/// The newest version of `key` in the sstables, if its sequence number is among `seqs`. Never
+/// blocks.
 pub(super) fn find_in_tables(
     version: &Version,
     lookups: &Arc<Lookups>,
@@ -308,7 +309,7 @@ pub(super) fn find_in_tables(
     Ok(GetVersioned::Ready(None))
 }
 
-/// The value of a table's entry, if it has one.
+/// The value of an sstable's entry, if it has one.
 fn from_table((seq, kind, stored): (SequenceNumber, ValueKind, Bytes)) -> Option<VersionedValue> {
     let (version, value) = KeyVersion::decode(pack_trailer(seq, kind), &stored)?;
     let header = stored.len() - value.len();
@@ -327,7 +328,8 @@ impl From<GetVersioned> for Get {
     }
 }
 
-/// The rows under the reserved prefix at `seq`, without the links of leases. Blocks on the disk.
+/// The rows under the reserved prefix at `seq`, without the attachments of leases. Blocks on the
+/// disk.
 pub(super) fn read_internal_rows<'a>(
     active: &'a Memtable,
     frozen: Vec<Arc<Memtable>>,

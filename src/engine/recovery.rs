@@ -1,20 +1,20 @@
 //! Opening an engine's directory.
 //!
 //! 1. Read `CURRENT`, which names the manifest. Without it the directory is new, unless it contains
-//!    tables.
+//!    sstables.
 //! 2. Replay the manifest's edits. A torn last edit was never acknowledged, and is dropped.
-//! 3. Check that every table of the state exists and has the recorded length. A difference is
-//!    fatal, and nothing has been changed so far. No table is opened, so other damage fails the
+//! 3. Check that every sstable of the state exists and has the recorded length. A difference is
+//!    fatal, and nothing has been changed so far. No sstable is opened, so other damage fails the
 //!    read that meets it.
 //! 4. Write a new manifest with the whole state, and make `CURRENT` name it.
-//! 5. Remove the files that the state does not name: unfinished tables, old manifests, and
+//! 5. Remove the files that the state does not name: unfinished sstables, old manifests, and
 //!    temporary files.
 //!
 //! Step 4 precedes step 5 because the end of the old manifest may be only in the page cache. A
-//! power loss could undo its last edit, and the tables that this edit removed would be needed
+//! power loss could undo its last edit, and the sstables that this edit removed would be needed
 //! again.
 //!
-//! Time and memory grow with the number of tables, not with the data.
+//! Time and memory grow with the number of sstables, not with the data.
 
 use super::compaction::{Compaction, Leveled};
 use super::edit::State;
@@ -103,12 +103,12 @@ impl Engine {
         Ok(Self { flush: Flush::Failed, read_only, ..engine })
     }
 
-    /// Opens every table once, and checks that it matches the manifest and that its index, filter,
-    /// and properties are valid. Data blocks are not read. Blocks on the disk. For callers that
-    /// must not continue with a damaged table.
+    /// Opens every sstable once, and checks that it matches the manifest and that its index,
+    /// filter, and properties are valid. Data blocks are not read. Blocks on the disk. For callers
+    /// that must not continue with a damaged sstable.
     ///
     /// # Errors
-    /// What is wrong with the first table with which something is.
+    /// What is wrong with the first sstable with which something is.
     pub fn check_tables(&self) -> Result<(), EngineError> {
         self.version.tables().try_for_each(|table| table.open().map(drop))
     }
@@ -184,7 +184,7 @@ impl DirContents {
     }
 }
 
-/// The state in the manifest, and the tables that a power loss could make necessary again.
+/// The state in the manifest, and the sstables that a power loss could make necessary again.
 fn read_manifest(
     disk: &dyn Disk,
     dir: &Path,
@@ -249,7 +249,7 @@ fn is_manifest(name: &str) -> bool {
     LogKind::Manifest.parse_file_name(name).is_some()
 }
 
-/// What `state` does not name, but for the manifest and tables with these numbers. Files that are
+/// What `state` does not name, but for the manifest and sstables with these numbers. Files that are
 /// not ours are none of it, and `CURRENT.tmp` is removed by who makes a manifest.
 fn orphans(
     options: &EngineOptions,

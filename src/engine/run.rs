@@ -1,5 +1,5 @@
 //! A run: a bounded part of the active memtable as one reader sees it, copied, so that a job can
-//! merge it with tables while the memtable goes on changing.
+//! merge it with sstables while the memtable goes on changing.
 
 use super::memtable::{EntryRef, MemIter, Memtable};
 use beachdb_base::SequenceNumber;

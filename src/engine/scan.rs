@@ -9,10 +9,10 @@
 //! - A reverse scan returns descending keys from the end of the range. [`ScanSlice::resume`] is the
 //!   end of the next slice: all remaining keys are *before* it.
 //!
-//! What memory has is read at once: all of a slice for which no table may hold a key, else a few
+//! What memory has is read at once: all of a slice for which no sstable may hold a key, else a few
 //! entries ([`ScanOptions::cached`]) for as long as their blocks are cached. The rest of the slice
 //! becomes a [`ScanJob`]: what was found, a copied [`Run`] of the active memtable, the frozen
-//! memtables, and the tables, all immutable.
+//! memtables, and the sstables, all immutable.
 
 use super::edit::MAX_LEVELS;
 use super::error::EngineError;
@@ -22,7 +22,7 @@ use super::merge::{Merge, Source};
 use super::range_delete::RangeDeletes;
 use super::run::{Run, RunIter, RunLimits};
 use super::version::{LiveTable, Tables, Version};
-use super::visible::{Found, Visible};
+use super::visible::{SearchEnd, Visible};
 use beachdb_base::limits::{MAX_SCAN_BYTES, MAX_SCAN_ENTRIES, SCAN_SLICE_STEPS};
 use beachdb_base::{KeyVersion, SequenceNumber};
 use beachdb_sstable::Fetch;
@@ -54,7 +54,7 @@ pub struct ScanOptions {
     pub reverse: bool,
     /// The sequence number to read at; `None` = the last one.
     pub seq: Option<SequenceNumber>,
-    /// Where tables may hold keys of the range: how many keys are looked at without a job, as far
+    /// Where sstables may hold keys of the range: how many keys are looked at without a job, as far
     /// as all of it is in memory.
     pub cached: usize,
 }
@@ -119,7 +119,7 @@ pub struct ScanSlice {
 pub enum Scan {
     /// Answered from memory.
     Done(ScanSlice),
-    /// A table may hold more keys of the range.
+    /// An sstable may hold more keys of the range.
     NeedsDisk(Box<ScanJob>),
 }
 
@@ -191,7 +191,7 @@ impl ScanJob {
             keys => (keys, SCAN_CACHED_BYTES),
         };
         match self.read(Source::Active(MemIter::new(active)), Fetch::MemoryOnly, most) {
-            Ok(Found::Limit) if in_tables => {}
+            Ok(SearchEnd::Limit) if in_tables => {}
             Ok(_) => return Ok(true),
             Err(EngineError::Table(e)) if e.needs_disk() => {
                 let behind: &[u8] = if self.options.reverse { b"" } else { b"\0" };
@@ -213,8 +213,8 @@ impl ScanJob {
         active: Source<'_>,
         fetch: Fetch,
         most: (usize, usize),
-    ) -> Result<Found, EngineError> {
-        // Tables first: one that is not in memory ends it before anything is sought.
+    ) -> Result<SearchEnd, EngineError> {
+        // Sstables first: one that is not in memory ends it before anything is sought.
         let mut sources = Vec::new();
         for table in &self.tables {
             sources.push(Source::Table(table.iter(fetch)?));
@@ -283,14 +283,14 @@ pub(super) fn start<'a>(
 }
 
 /// Adds what is visible in the options' range to `out`, until that is full or, with
-/// [`Found::Limit`], the steps are used up or the bytes exceeded.
+/// [`SearchEnd::Limit`], the steps are used up or the bytes exceeded.
 fn add_entries(
     out: &mut ScanSlice,
     mut visible: Visible<'_>,
     options: &ScanOptions,
     steps: &mut usize,
     most_bytes: usize,
-) -> Result<Found, EngineError> {
+) -> Result<SearchEnd, EngineError> {
     let (start, end) = (options.start.as_slice(), options.end.as_deref());
     let mut bytes: usize = out.entries.iter().map(|e| e.key.len() + e.value.len()).sum();
     if options.reverse {
@@ -300,12 +300,12 @@ fn add_entries(
     }
     loop {
         match visible.find(start, end, steps)? {
-            Found::End => return Ok(Found::End),
-            Found::Limit => {
+            SearchEnd::End => return Ok(SearchEnd::End),
+            SearchEnd::Limit => {
                 out.resume = Some(visible.resume());
-                return Ok(Found::Limit);
+                return Ok(SearchEnd::Limit);
             }
-            Found::Entry => {}
+            SearchEnd::Entry => {}
         }
         let key = visible.key();
         let size = key.len() + if options.keys_only { 0 } else { visible.value().len() };
@@ -314,7 +314,7 @@ fn add_entries(
         {
             let resume = if options.reverse { &last.key } else { key };
             out.resume = Some(resume.to_vec());
-            return Ok(Found::Entry);
+            return Ok(SearchEnd::Entry);
         }
         bytes += size;
         if bytes > most_bytes {

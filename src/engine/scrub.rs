@@ -1,14 +1,14 @@
-//! [`Scrub`]: verifies every block of every table, the manifest, and the log, in bounded steps. The
-//! files may be in use. It reads the files, not the cache, and changes nothing.
+//! [`Scrub`]: verifies every block of every sstable, the manifest, and the log, in bounded steps.
+//! The files may be in use. It reads the files, not the cache, and changes nothing.
 //!
 //! 1. The manifest: every edit, and that the edits add up to a valid state.
-//! 2. Each table: its existence, its length, every block, and every property.
+//! 2. Each sstable: its existence, its length, every block, and every property.
 //! 3. The log: every record.
 //!
 //! A damaged file does not end the verification: the error is recorded, and the next file follows.
-//! It covers the tables that were live at its start. It keeps only the file that it is reading. A
-//! table that compaction has replaced in the meantime is skipped, because compaction has checked
-//! all of its blocks and has read its outputs back.
+//! It covers the sstables that were live at its start. It keeps only the file that it is reading.
+//! An sstable that compaction has replaced in the meantime is skipped, because compaction has
+//! checked all of its blocks and has read its outputs back.
 
 use super::edit::TableMeta;
 use super::error::EngineError;
@@ -37,11 +37,11 @@ const READINGS: u32 = 3;
 pub struct ScrubReport {
     /// Bytes read so far.
     pub bytes: u64,
-    /// Bytes of all tables, without the manifest and the log.
+    /// Bytes of all sstables, without the manifest and the log.
     pub total_bytes: u64,
-    /// Tables checked.
+    /// Sstables checked.
     pub tables: u64,
-    /// Tables that were replaced before their turn came.
+    /// Sstables that were replaced before their turn came.
     pub replaced: u64,
     /// Manifests checked.
     pub manifests: u64,
@@ -59,20 +59,20 @@ pub struct Scrub {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     manifest_left: bool,
-    tables: VecDeque<Wanted>,
+    tables: VecDeque<PendingSstable>,
     current: Option<Current>,
     log: Log,
     report: ScrubReport,
 }
 
-/// A table to be checked.
-struct Wanted {
+/// An sstable to be checked.
+struct PendingSstable {
     meta: TableMeta,
     /// `None` if the directory is not in use.
     hold: Option<Weak<Hold>>,
 }
 
-/// The table that is being checked.
+/// The sstable that is being checked.
 struct Current {
     table: Table,
     verification: Verification,
@@ -80,12 +80,12 @@ struct Current {
     hold: Option<Arc<Hold>>,
 }
 
-/// What came of a table's turn.
+/// What came of an sstable's turn.
 enum Turn {
     Checked,
     /// There is more of it.
     GoesOn,
-    /// Compaction has replaced the table.
+    /// Compaction has replaced the sstable.
     Replaced,
 }
 
@@ -97,11 +97,13 @@ enum Log {
 }
 
 impl Engine {
-    /// The work that checks the manifest, the tables, and `log`, of this kind in this directory.
+    /// The work that checks the manifest, the sstables, and `log`, of this kind in this directory.
     #[must_use]
     pub fn scrub(&self, log: Option<(LogKind, PathBuf)>) -> Scrub {
-        let wanted =
-            self.version.tables().map(|t| Wanted { meta: t.meta.clone(), hold: Some(t.hold()) });
+        let wanted = self
+            .version
+            .tables()
+            .map(|t| PendingSstable { meta: t.meta.clone(), hold: Some(t.hold()) });
         let disk = Arc::clone(&self.env.disk);
         Scrub::new(disk, self.options.dir.clone(), wanted, log)
     }
@@ -111,7 +113,7 @@ impl Scrub {
     /// The verification of a directory that is not in use.
     ///
     /// # Errors
-    /// The manifest cannot be read, so it is not known which tables count.
+    /// The manifest cannot be read, so it is not known which sstables count.
     pub fn of_dir(
         disk: Arc<dyn Disk>,
         dir: PathBuf,
@@ -119,14 +121,14 @@ impl Scrub {
     ) -> Result<Self, EngineError> {
         let state = recovery::read_state(&*disk, &dir)?;
         let tables = state.tables.into_values().map(Arc::unwrap_or_clone);
-        let wanted = tables.map(|meta| Wanted { meta, hold: None });
+        let wanted = tables.map(|meta| PendingSstable { meta, hold: None });
         Ok(Self::new(disk, dir, wanted, log))
     }
 
     fn new(
         disk: Arc<dyn Disk>,
         dir: PathBuf,
-        tables: impl Iterator<Item = Wanted>,
+        tables: impl Iterator<Item = PendingSstable>,
         log: Option<(LogKind, PathBuf)>,
     ) -> Self {
         let mut tables: VecDeque<_> = tables.collect();
@@ -225,7 +227,11 @@ impl Scrub {
         Ok(self.disk.open(&path, OpenMode::Read)?.len()?)
     }
 
-    fn check_table(&mut self, wanted: &Wanted, max_bytes: u64) -> Result<Turn, EngineError> {
+    fn check_table(
+        &mut self,
+        wanted: &PendingSstable,
+        max_bytes: u64,
+    ) -> Result<Turn, EngineError> {
         let current = match self.current.take() {
             Some(current) => current,
             None => match self.open(wanted)? {
@@ -246,7 +252,10 @@ impl Scrub {
     }
 
     /// `None`: its file is gone, or about to go.
-    fn open(&mut self, Wanted { meta, hold }: &Wanted) -> Result<Option<Current>, EngineError> {
+    fn open(
+        &mut self,
+        PendingSstable { meta, hold }: &PendingSstable,
+    ) -> Result<Option<Current>, EngineError> {
         let path = self.dir.join(table_file_name(meta.number));
         let hold = match hold.as_ref().map(Weak::upgrade) {
             Some(None) => return Ok(None),
@@ -289,7 +298,8 @@ impl Scrub {
     }
 }
 
-/// Opens a table by itself, past every cache, and checks that it is the one that `meta` describes.
+/// Opens an sstable by itself, past every cache, and checks that it is the one that `meta`
+/// describes.
 fn open_table(disk: &dyn Disk, path: PathBuf, meta: &TableMeta) -> Result<Table, EngineError> {
     if !disk.exists(&path)? {
         return Err(EngineError::MissingTable { path });

@@ -2,17 +2,17 @@
 //!
 //! Invariants, each checked by [`State::apply`] and refused as an error (a damaged or foreign
 //! manifest must not panic):
-//! - numbers never go back; a table's file number is below the next one, its sequence numbers at or
-//!   below the last one;
-//! - tables of level 0 overlap as they like, a higher number is newer; below, the tables of one
+//! - numbers never go back; an sstable's file number is below the next one, its sequence numbers at
+//!   or below the last one;
+//! - sstables of level 0 overlap as they like, a higher number is newer; below, the sstables of one
 //!   level are disjoint;
 //! - an edit removes what is there and adds what is not; removals come first, so that one edit
-//!   moves a table;
+//!   moves an sstable;
 //! - a range delete is there at most once, and there are at most [`MAX_STORED_RANGE_DELETES`].
 //!
-//! An edit costs what it changes, not what there is: a manifest with many edits over many tables
-//! opens in their sum. And what is said of a table is shared: the loop copies the state for each
-//! edit that it makes, 0.3 ms for 10,000 tables (3 ms if they were copied, too).
+//! An edit costs what it changes, not what there is: a manifest with many edits over many sstables
+//! opens in their sum. And what is said of an sstable is shared: the loop copies the state for each
+//! edit that it makes, 0.3 ms for 10,000 sstables (3 ms if they were copied, too).
 
 use super::edit::{MAX_LEVELS, RangeDelete, TableMeta, VersionEdit};
 use beachdb_base::limits::{
@@ -24,16 +24,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// About how much of a record tables may take: beside them it has room for all range deletes that
+/// About how much of a record sstables may take: beside them it has room for all range deletes that
 /// may be live.
 const TABLE_BYTES_IN_EDIT: usize = MAX_RECORD_BYTES / 3;
 
 /// The state that results from all edits of a manifest.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct State {
-    /// The last log entry whose effects the tables hold.
+    /// The last log entry whose effects the sstables hold.
     pub applied: (LogIndex, Term),
-    /// The last sequence number that the tables hold.
+    /// The last sequence number that the sstables hold.
     pub last_seq: SequenceNumber,
     /// The oldest sequence number that can be read.
     pub oldest_readable: SequenceNumber,
@@ -43,15 +43,15 @@ pub struct State {
     /// does not hold it is legitimately behind. Gone with the first flush that moves `applied` past
     /// it.
     pub installed: Option<(LogIndex, Term)>,
-    /// The live tables by number. Changed by [`State::apply`] only.
+    /// The live sstables by number. Changed by [`State::apply`] only.
     pub tables: BTreeMap<u64, Arc<TableMeta>>,
-    /// The range deletes that may still hide something in a table, by sequence number.
+    /// The range deletes that may still hide something in an sstable, by sequence number.
     pub range_deletes: BTreeMap<u64, RangeDelete>,
-    /// The tables of each level below 0.
+    /// The sstables of each level below 0.
     pub(crate) sorted: [BTreeSet<ByFirstKey>; MAX_LEVELS as usize],
 }
 
-/// A table of a level in which no two hold the same key.
+/// An sstable of a level in which no two hold the same key.
 #[derive(Clone, Debug)]
 pub(crate) struct ByFirstKey(Arc<TableMeta>);
 
@@ -184,7 +184,7 @@ impl State {
         Ok(())
     }
 
-    /// Below level 0 no two tables of a level may hold the same key.
+    /// Below level 0 no two sstables of a level may hold the same key.
     fn add_sorted(&mut self, table: &Arc<TableMeta>) -> Result<(), String> {
         let TableMeta { level, number, .. } = **table;
         let Some(tables) = self.sorted.get_mut(usize::from(level)) else {
@@ -225,7 +225,7 @@ impl State {
         Ok(())
     }
 
-    /// The tables of a level below 0 by ascending key; those of level 0 by number, oldest first.
+    /// The sstables of a level below 0 by ascending key; those of level 0 by number, oldest first.
     pub fn level(&self, level: u8) -> impl Iterator<Item = &TableMeta> {
         let newest = if level == 0 { Some(self.tables.values()) } else { None };
         let newest = newest.into_iter().flatten().filter(|t| t.level == 0);
@@ -251,7 +251,7 @@ impl State {
     }
 
     /// The same in edits of which each fits a record of the manifest: a full one, and as many as it
-    /// takes for the other tables.
+    /// takes for the other sstables.
     #[must_use]
     pub fn to_edits(&self) -> Vec<VersionEdit> {
         let mut first = self.to_edit();

@@ -32,7 +32,7 @@ pub(super) struct Counters {
     pub drops: u64,
     pub tombstones_dropped: u64,
     pub history: VecDeque<Work>,
-    /// Key and value bytes of the operations applied, those of the replay too: their tables are
+    /// Key and value bytes of the operations applied, those of the replay too: their sstables are
     /// written once more.
     pub user_bytes: u64,
     pub stalls: Stalls,
@@ -78,7 +78,7 @@ impl Stalls {
 pub struct StallStats {
     /// Memtables that waited for their flush.
     pub memtables_ms: u64,
-    /// Too many tables in level 0.
+    /// Too many sstables in level 0.
     pub level0_ms: u64,
     /// Too much to compact further down.
     pub debt_ms: u64,
@@ -101,24 +101,24 @@ pub(super) struct LevelCounters {
 pub struct Work {
     /// Why it was compacted; `None` for a flush.
     pub reason: Option<Reason>,
-    /// Whether the tables were moved to another level without being rewritten.
+    /// Whether the sstables were moved to another level without being rewritten.
     pub moved: bool,
-    /// Whether the tables were dropped without being read, because range deletes hid all of their
+    /// Whether the sstables were dropped without being read, because range deletes hid all of their
     /// entries.
     pub dropped: bool,
     /// From this level (a flush: 0) …
     pub level: u8,
     /// … into this one.
     pub output: u8,
-    /// Input tables (a flush: 0).
+    /// Input sstables (a flush: 0).
     pub inputs: u64,
-    /// Output tables.
+    /// Output sstables.
     pub outputs: u64,
-    /// Bytes of the tables that were read.
+    /// Bytes of the sstables that were read.
     pub read_bytes: u64,
-    /// Bytes of the tables that were written.
+    /// Bytes of the sstables that were written.
     pub written_bytes: u64,
-    /// Bytes of the tables that were moved.
+    /// Bytes of the sstables that were moved.
     pub moved_bytes: u64,
     /// Versions that were left out because no reader can want them.
     pub versions_dropped: u64,
@@ -147,7 +147,7 @@ impl Counters {
         self.remember(work);
     }
 
-    /// The table of a flush was installed.
+    /// The sstable of a flush was installed.
     pub fn note_flush(&mut self, table: &TableMeta) {
         self.levels[0].written_bytes += table.bytes;
         self.remember(Work {
@@ -180,7 +180,7 @@ impl Counters {
 pub struct LevelStats {
     /// Its number.
     pub level: u8,
-    /// Tables in it.
+    /// Sstables in it.
     pub tables: u64,
     /// Their bytes.
     pub bytes: u64,
@@ -196,18 +196,18 @@ pub struct LevelStats {
     pub read_bytes: u64,
     /// Bytes that compactions into it wrote; for level 0, flushes.
     pub written_bytes: u64,
-    /// Bytes of the tables that were moved into it.
+    /// Bytes of the sstables that were moved into it.
     pub moved_bytes: u64,
 }
 
-/// A snapshot of the engine's numbers; `STATS` shows it as JSON. Sizes in bytes.
+/// The engine's numbers at one moment; `STATS` shows it as JSON. Sizes in bytes.
 #[derive(Clone, PartialEq, Debug, Default, serde::Serialize)]
 pub struct EngineStats {
     /// Index of the last log entry applied.
     pub applied_index: u64,
     /// Its term.
     pub applied_term: u64,
-    /// Index of the last log entry whose effects are in tables.
+    /// Index of the last log entry whose effects are in sstables.
     pub flushed_index: u64,
     /// The last sequence number.
     pub last_seq: u64,
@@ -225,19 +225,19 @@ pub struct EngineStats {
     pub held_memtables: u64,
     /// All memory of those.
     pub held_memtable_bytes: u64,
-    /// Live tables.
+    /// Live sstables.
     pub tables: u64,
-    /// Bytes of live tables.
+    /// Bytes of live sstables.
     pub table_bytes: u64,
-    /// Versions in live tables, tombstones included.
+    /// Versions in live sstables, tombstones included.
     pub table_entries: u64,
-    /// Tombstones in live tables.
+    /// Tombstones in live sstables.
     pub table_tombstones: u64,
     /// The block cache.
     pub cache: CacheStats,
-    /// Tables that are open.
+    /// Sstables that are open.
     pub open_tables: TableCacheStats,
-    /// Range deletes that are live: in a memtable, or needed by a table.
+    /// Range deletes that are live: in a memtable, or needed by an sstable.
     pub range_deletes: u64,
     /// Of these, those in the manifest.
     pub flushed_range_deletes: u64,
@@ -247,7 +247,7 @@ pub struct EngineStats {
     pub oldest_snapshot: Option<u64>,
     /// Flushes since the start.
     pub flushes: u64,
-    /// Table bytes they wrote.
+    /// Sstable bytes they wrote.
     pub flushed_bytes: u64,
     /// Milliseconds they took to build.
     pub flush_ms: u64,
@@ -260,9 +260,9 @@ pub struct EngineStats {
     pub file_snapshots: u64,
     /// The last log entry in the oldest of them.
     pub oldest_file_snapshot: Option<u64>,
-    /// Bytes of the tables that they hold.
+    /// Bytes of the sstables that they hold.
     pub file_snapshot_bytes: u64,
-    /// Tables that are replaced and not yet removed: a snapshot or a read holds them.
+    /// Sstables that are replaced and not yet removed: a snapshot or a read holds them.
     pub obsolete_tables: u64,
     /// Their bytes.
     pub obsolete_bytes: u64,
@@ -282,39 +282,40 @@ pub struct EngineStats {
     pub compaction: Option<RunningCompaction>,
     /// Whether a requested compaction is not finished.
     pub compaction_asked_for: bool,
-    /// Compactions since the start, without those that moved or dropped tables as they were.
+    /// Compactions since the start, without those that moved or dropped sstables as they were.
     pub compactions: u64,
-    /// Tables that were moved to another level as they were.
+    /// Sstables that were moved to another level as they were.
     pub tables_moved: u64,
-    /// Tables that were dropped without being read, because range deletes hid all of their entries.
+    /// Sstables that were dropped without being read, because range deletes hid all of their
+    /// entries.
     pub tables_dropped: u64,
     /// About how many bytes compactions still have to read and write.
     pub compaction_debt_bytes: u64,
     /// Tombstones that compactions left out because they hid nothing any more.
     pub tombstones_dropped: u64,
-    /// Tables that are excluded from compaction because they cannot be read: number and reason.
+    /// Sstables that are excluded from compaction because they cannot be read: number and reason.
     pub unreadable_tables: Vec<(u64, String)>,
     /// How much writers are slowed down, from 0 (not at all) to 1 (writes are refused).
     pub write_pressure: f64,
     /// How long writes were delayed for this reason since the start.
     pub stalls: StallStats,
-    /// Gets that had to search tables, and the effect of the bloom filters.
+    /// Gets that had to search sstables, and the effect of the bloom filters.
     pub lookups: LookupStats,
     /// Key and value bytes that were written since the start, or replayed.
     pub user_bytes: u64,
-    /// Write amplification: table bytes that flushes and compactions have written since the start,
-    /// over the user's bytes. The log adds 1, and data in memtables is not included yet. `None`
-    /// before the first write.
+    /// Write amplification: sstable bytes that flushes and compactions have written since the
+    /// start, over the user's bytes. The log adds 1, and data in memtables is not included yet.
+    /// `None` before the first write.
     pub write_amp: Option<f64>,
-    /// Read amplification of gets: the average number of tables that a get searches, with one block
-    /// each. `None` before the first get.
+    /// Read amplification of gets: the average number of sstables that a get searches, with one
+    /// block each. `None` before the first get.
     pub read_amp: Option<f64>,
     /// Read amplification of scans: the number of sorted runs that a scan merges in addition to the
-    /// memtables. These are the tables of level 0 and each deeper level with data.
+    /// memtables. These are the sstables of level 0 and each deeper level with data.
     pub sorted_runs: u64,
-    /// Space amplification: the size of all tables over the size of the deepest level with data,
-    /// which is about the size of the live data, including data that snapshots keep there. `None`
-    /// while all tables are in level 0, because the size of the live data is then unknown.
+    /// Space amplification: the size of all sstables over the size of the deepest level with data,
+    /// which is about the size of the live data, including data that pinned snapshots keep there.
+    /// `None` while all sstables are in level 0, because the size of the live data is then unknown.
     pub space_amp: Option<f64>,
     /// The last flushes and compactions, oldest first.
     pub history: Vec<Work>,
@@ -363,7 +364,7 @@ impl Engine {
         self.frozen.iter().map(|f| f.memtable.memory_bytes() as u64).sum()
     }
 
-    /// The numbers of the live tables: each has a file.
+    /// The numbers of the live sstables: each has a file.
     #[must_use]
     pub fn table_numbers(&self) -> Vec<u64> {
         self.version.tables().map(|table| table.meta.number).collect()
@@ -451,7 +452,7 @@ impl Engine {
     fn level_stats(&self, level: u8) -> LevelStats {
         let at = usize::from(level);
         let (shape, counters) = (&self.compaction.shape.levels[at], &self.counters.levels[at]);
-        // Once over the tables: there may be thousands.
+        // Once over the sstables: there may be thousands.
         let tables = self.version.level(level).iter().map(|table| &table.meta);
         let (entries, tombstones) = tables.fold((0, 0), |(entries, tombstones), table| {
             (entries + table.entries, tombstones + table.deletes)

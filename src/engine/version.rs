@@ -1,4 +1,4 @@
-//! A version: the set of live tables at one moment, immutable and shared.
+//! A version: the set of live sstables at one moment, immutable and shared.
 //!
 //! ```text
 //!  level 0   [7: a…z] [6: c…k] [4: b…y]         newest first; they overlap
@@ -7,17 +7,17 @@
 //!  level 6   [1: a…c] [8: d…h] …
 //! ```
 //!
-//! A read pins the `Arc<Version>` of its moment (or the tables it needs from it); installing a
+//! A read pins the `Arc<Version>` of its moment (or the sstables it needs from it); installing a
 //! flush or a compaction makes a new version and leaves the old one to its readers.
 //!
 //! Invariants:
-//! - For any key, every version of it in a table is newer than every version of it in a table
-//!   further down, and among tables of level 0 the one with the higher number has the newer ones.
-//!   So the first table that knows a key, asked from the top, has its newest version.
-//! - Below level 0 all versions of a key are in one table of the level: at most one table of it is
-//!   asked for a key, and a scan reads the level's tables one after the other (`LevelIter`).
-//! - A table that moved to another level is another [`LiveTable`] of the same file; `hold` counts
-//!   both.
+//! - For any key, every version of it in an sstable is newer than every version of it in an sstable
+//!   further down, and among sstables of level 0 the one with the higher number has the newer ones.
+//!   So the first sstable that knows a key, asked from the top, has its newest version.
+//! - Below level 0 all versions of a key are in one sstable of the level: at most one sstable of it
+//!   is asked for a key, and a scan reads the level's sstables one after the other (`LevelIter`).
+//! - An sstable that moved to another level is another [`LiveTable`] of the same file; `hold`
+//!   counts both.
 
 use super::edit::{MAX_LEVELS, State, TableMeta};
 use super::error::EngineError;
@@ -32,7 +32,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-/// A live table. Its file is opened by the first read.
+/// A live sstable. Its file is opened by the first read.
 #[derive(Debug)]
 pub struct LiveTable {
     /// What the manifest says about it.
@@ -42,7 +42,7 @@ pub struct LiveTable {
     hold: Arc<Hold>,
 }
 
-/// Keeps the file of a table that was live.
+/// Keeps the file of an sstable that was live.
 #[derive(Debug, Default)]
 pub struct Hold {
     /// The file is about to be removed and can no longer be kept.
@@ -57,15 +57,15 @@ impl Hold {
 }
 
 impl LiveTable {
-    /// The table that `meta` describes, in `dir`. The disk is not touched.
+    /// The sstable that `meta` describes, in `dir`. The disk is not touched.
     #[must_use]
     pub fn new(tables: &Arc<TableCache>, dir: &Path, meta: &TableMeta) -> Self {
         let table = tables.table(meta.number, dir.join(table_file_name(meta.number)));
         Self { meta: meta.clone(), table, hold: Arc::default() }
     }
 
-    /// The open table, which is checked to be the one of the manifest when it is opened. Blocks on
-    /// the disk.
+    /// The open sstable, which is checked to be the one of the manifest when it is opened. Blocks
+    /// on the disk.
     ///
     /// # Errors
     /// The file is damaged, another one, or unreadable. They concern this read: the next one tries
@@ -85,7 +85,7 @@ impl LiveTable {
     }
 
     /// An iterator over its entries, without a position until a seek. Blocks on the disk. With
-    /// [`Fetch::MemoryOnly`] it returns [`TableError::NotInMemory`] if the table is not open.
+    /// [`Fetch::MemoryOnly`] it returns [`TableError::NotInMemory`] if the sstable is not open.
     pub fn iter(&self, fetch: Fetch) -> Result<TableIter, EngineError> {
         if fetch != Fetch::MemoryOnly {
             return Ok(self.open()?.iter_with(fetch));
@@ -108,12 +108,12 @@ impl LiveTable {
     }
 
     /// Starts to read the block that may hold `key`, without waiting for the disk; does nothing if
-    /// the table is not open.
+    /// the sstable is not open.
     pub fn prefetch(&self, key: &[u8], seq: SequenceNumber) {
         self.table.if_open(|table| table.prefetch(key, seq));
     }
 
-    /// What `look` finds in the table, if it is open. Never blocks.
+    /// What `look` finds in the sstable, if it is open. Never blocks.
     pub(super) fn if_open<R>(&self, look: impl FnOnce(&Table) -> R) -> Option<R> {
         self.table.if_open(|table| look(table))
     }
@@ -123,7 +123,7 @@ impl LiveTable {
         self.table.forget_blocks();
     }
 
-    /// The same table in another level.
+    /// The same sstable in another level.
     #[must_use]
     pub fn moved_to(&self, level: u8) -> Self {
         let meta = TableMeta { level, ..self.meta.clone() };
@@ -136,8 +136,8 @@ impl LiveTable {
         Arc::strong_count(table) == 1 && Arc::strong_count(&table.hold) == 1
     }
 
-    /// Whether it may hold the key of `probe`, which is in its range. Memory only; a table that is
-    /// not open may.
+    /// Whether it may hold the key of `probe`, which is in its range. Memory only; an sstable that
+    /// is not open may.
     #[must_use]
     pub fn may_hold(&self, probe: &mut Probe) -> bool {
         self.table.if_open(|table| table.admits(probe)).unwrap_or(true)
@@ -161,7 +161,7 @@ impl LiveTable {
     }
 }
 
-/// What a table is said to be, and is not.
+/// What an sstable is said to be, and is not.
 #[derive(Debug)]
 pub(super) struct Difference {
     pub what: &'static str,
@@ -206,23 +206,23 @@ pub(super) fn check_properties(meta: &TableMeta, table: &Table) -> Result<(), Di
     Ok(())
 }
 
-/// Tables of one level.
+/// Sstables of one level.
 pub type Tables = Arc<[Arc<LiveTable>]>;
 
-/// An immutable set of live tables, by level.
+/// An immutable set of live sstables, by level.
 #[derive(Debug, Default)]
 pub struct Version {
     levels: [Tables; MAX_LEVELS as usize],
 }
 
 impl Version {
-    /// Of these tables, in any order. They fit together as [`State`] checks.
+    /// Of these sstables, in any order. They fit together as [`State`] checks.
     #[must_use]
     pub fn new(tables: impl IntoIterator<Item = Arc<LiveTable>>) -> Self {
         Self::default().with(&[], tables.into_iter().collect())
     }
 
-    /// The tables of `state`, whose files are in `dir` and are `files`, by name. None is opened:
+    /// The sstables of `state`, whose files are in `dir` and are `files`, by name. None is opened:
     /// each has to be there, with the length that the manifest says.
     pub fn of_state(
         tables: &Arc<TableCache>,
@@ -247,8 +247,8 @@ impl Version {
         Ok(Self::new(state.tables.values().map(live)))
     }
 
-    /// This version after an edit that removes these tables (level, number) and adds those. Levels
-    /// that it does not touch are shared.
+    /// This version after an edit that removes these sstables (level, number) and adds those.
+    /// Levels that it does not touch are shared.
     #[must_use]
     pub fn with(&self, removed: &[(u8, u64)], added: Vec<Arc<LiveTable>>) -> Self {
         let mut touched: [Option<Vec<Arc<LiveTable>>>; MAX_LEVELS as usize] = Default::default();
@@ -278,19 +278,19 @@ impl Version {
         Self { levels }
     }
 
-    /// All tables, newest first: level 0, then those below by level and key.
+    /// All sstables, newest first: level 0, then those below by level and key.
     pub fn tables(&self) -> impl Iterator<Item = &Arc<LiveTable>> {
         self.levels.iter().flat_map(|level| level.iter())
     }
 
-    /// The tables of one level: 0 newest first, the others by ascending key.
+    /// The sstables of one level: 0 newest first, the others by ascending key.
     #[must_use]
     pub fn level(&self, level: u8) -> &Tables {
         &self.levels[usize::from(level)]
     }
 
-    /// The tables whose key range holds `key`, newest first: those of level 0, then at most one of
-    /// each level.
+    /// The sstables whose key range holds `key`, newest first: those of level 0, then at most one
+    /// of each level.
     pub fn around<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = &'a Arc<LiveTable>> {
         let top = self.levels[0].iter().filter(move |t| {
             t.meta.smallest_key.as_slice() <= key && key <= t.meta.largest_key.as_slice()
@@ -302,7 +302,7 @@ impl Version {
         top.chain(below)
     }
 
-    /// The tables of a level below 0 whose key range meets `start..end`: a part of
+    /// The sstables of a level below 0 whose key range meets `start..end`: a part of
     /// [`Version::level`].
     #[must_use]
     pub fn overlapping(&self, level: u8, start: &[u8], end: Option<&[u8]>) -> Range<usize> {
@@ -314,7 +314,7 @@ impl Version {
         from..from + len
     }
 
-    /// How many tables.
+    /// How many sstables.
     #[must_use]
     pub fn len(&self) -> usize {
         self.levels.iter().map(|level| level.len()).sum()
@@ -326,7 +326,7 @@ impl Version {
         self.len() == 0
     }
 
-    /// Bytes of all tables.
+    /// Bytes of all sstables.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.tables().map(|t| t.meta.bytes).sum()

@@ -6,9 +6,9 @@
 //! them; backwards the newest version of a key comes last, so key and value are kept in buffers
 //! that are used again and again, and a large value as a share of its block.
 //!
-//! A table in which a range delete covers everything older is not read through: it goes to the end
-//! of what is covered. So a range delete costs a scan one seek in each table, however much lies
-//! under it.
+//! An sstable in which a range delete covers everything older is not read through: it goes to the
+//! end of what is covered. So a range delete costs a scan one seek in each sstable, however much
+//! lies under it.
 
 use super::error::EngineError;
 use super::merge::{Merge, Source};
@@ -26,7 +26,7 @@ const COPIED_VALUE_BYTES: usize = 1 << 10;
 
 /// Where a search ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Found {
+pub enum SearchEnd {
     /// At an entry that the reader sees.
     Entry,
     /// Nothing is left between the bounds.
@@ -153,7 +153,7 @@ impl<'a> Visible<'a> {
         start: &[u8],
         end: Option<&[u8]>,
         steps: &mut usize,
-    ) -> Result<Found, EngineError> {
+    ) -> Result<SearchEnd, EngineError> {
         if self.back { self.find_back(start, steps) } else { self.find_forward(end, steps) }
     }
 
@@ -162,12 +162,12 @@ impl<'a> Visible<'a> {
         &mut self,
         end: Option<&[u8]>,
         steps: &mut usize,
-    ) -> Result<Found, EngineError> {
+    ) -> Result<SearchEnd, EngineError> {
         // How many more entries in a row are stepped over that are of the key that is passed over,
         // or too new. Then it seeks.
         let mut few = FEW_VERSIONS;
         loop {
-            let Some((key, trailer)) = self.merge.key() else { return Ok(Found::End) };
+            let Some((key, trailer)) = self.merge.key() else { return Ok(SearchEnd::End) };
             if let Some(Passing { head, len }) = self.passing
                 && head == self.merge.head()
                 && len == key.len()
@@ -184,10 +184,10 @@ impl<'a> Visible<'a> {
                 continue;
             }
             if end.is_some_and(|end| key >= end) {
-                return Ok(Found::End);
+                return Ok(SearchEnd::End);
             }
             if *steps == 0 {
-                return Ok(Found::Limit);
+                return Ok(SearchEnd::Limit);
             }
             *steps -= 1;
             if trailer > self.newest {
@@ -209,23 +209,23 @@ impl<'a> Visible<'a> {
                 self.merge.pass_top(start, end)?;
                 continue;
             }
-            // A kind that is not known cannot pass a memtable or a table's reader.
+            // A kind that is not known cannot pass a memtable or an sstable's reader.
             let is_put = trailer as u8 != ValueKind::Delete as u8;
             if is_put && SequenceNumber(trailer >> 8) >= covering {
-                return Ok(Found::Entry);
+                return Ok(SearchEnd::Entry);
             }
             self.pass();
             few = FEW_VERSIONS;
         }
     }
 
-    fn find_back(&mut self, start: &[u8], steps: &mut usize) -> Result<Found, EngineError> {
+    fn find_back(&mut self, start: &[u8], steps: &mut usize) -> Result<SearchEnd, EngineError> {
         loop {
             let Some((key, _)) = self.merge.key().filter(|(key, _)| *key >= start) else {
-                return Ok(Found::End);
+                return Ok(SearchEnd::End);
             };
             if *steps == 0 {
-                return Ok(Found::Limit);
+                return Ok(SearchEnd::Limit);
             }
             *steps -= 1;
             let covering = self.cover.covering(key);
@@ -240,7 +240,7 @@ impl<'a> Visible<'a> {
             let is_put = trailer as u8 != ValueKind::Delete as u8;
             if is_put && SequenceNumber(trailer >> 8) >= covering {
                 self.trailer = trailer;
-                return Ok(Found::Entry);
+                return Ok(SearchEnd::Entry);
             }
         }
     }
@@ -295,7 +295,7 @@ impl<'a> Visible<'a> {
     #[must_use]
     pub fn version(&self) -> KeyVersion {
         let decoded = KeyVersion::decode(self.trailer(), self.stored());
-        // Both memtables and tables check it.
+        // Both memtables and sstables check it.
         decoded.map_or_else(|| KeyVersion::first(self.seq()), |(version, _)| version)
     }
 
@@ -326,8 +326,9 @@ impl<'a> Visible<'a> {
         stored
     }
 
-    /// After [`Found::Limit`]: where to go on. The first key not looked at, or not in every source;
-    /// backwards, what is left lies before what this returns, which is the key after that one.
+    /// After [`SearchEnd::Limit`]: where to go on. The first key not looked at, or not in every
+    /// source; backwards, what is left lies before what this returns, which is the key after that
+    /// one.
     #[must_use]
     pub fn resume(&self) -> Vec<u8> {
         let mut key = self.merge.key().map(|(key, _)| key.to_vec()).unwrap_or_default();

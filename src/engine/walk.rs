@@ -1,6 +1,6 @@
 //! [`Walk`]: what one reader sees of the engine, from key to key, either way.
 //!
-//! It holds what is immutable (frozen memtables, tables, range deletes) for as long as it lives,
+//! It holds what is immutable (frozen memtables, sstables, range deletes) for as long as it lives,
 //! and of the active memtable a bounded copy, a [`Run`]. At the run's end it asks for the engine
 //! again, for the next run; when the active memtable was frozen meanwhile, it takes all its sources
 //! anew. Its reader has pinned its sequence number, so that both show the same.
@@ -15,7 +15,7 @@ use super::level_iter::LevelIter;
 use super::memtable::{MemIter, Memtable};
 use super::merge::{Merge, Source};
 use super::run::{Run, RunIter, RunLimits};
-use super::visible::{Found, Visible};
+use super::visible::{SearchEnd, Visible};
 use beachdb_base::SequenceNumber;
 use beachdb_base::limits::SCAN_SLICE_STEPS;
 use beachdb_sstable::Fetch;
@@ -229,12 +229,12 @@ impl Walk {
             true => (bound.unwrap_or(&self.start), self.end.as_deref()),
         };
         let found = self.visible.find(start, end, &mut steps)?;
-        if found == Found::Entry {
+        if found == SearchEnd::Entry {
             return Ok(Stand::Entry);
         }
         self.steps = steps;
         Ok(match found {
-            Found::End if self.run_bound.is_none() => Stand::End,
+            SearchEnd::End if self.run_bound.is_none() => Stand::End,
             _ if steps == 0 => Stand::Limit,
             _ => Stand::Renew,
         })

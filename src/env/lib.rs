@@ -130,7 +130,7 @@ pub trait Disk: Send + Sync {
     fn remove(&self, path: &Path) -> IoResult<()>;
     /// Gives the file `from` a second name, which must not exist yet. The name is durable after
     /// [`Disk::sync_dir`] of its directory. Fails with `CrossesDevices` if the name is on another
-    /// file system, and with an error of the file system if it does not support links
+    /// file system, and with an error of the file system if it does not support hard links
     /// ([`IoError::needs_copy`]).
     fn hard_link(&self, from: &Path, to: &Path) -> IoResult<()>;
     /// Removes an empty directory. Durable after [`Disk::sync_dir`] of its parent.
@@ -281,11 +281,11 @@ pub trait LockGuard: Send + Sync + fmt::Debug {
 pub enum Lane {
     /// Log write + sync. At most one group in flight.
     Log,
-    /// Manifest append + sync, installation of tables.
+    /// Manifest append + sync, installation of sstables.
     Manifest,
-    /// Building a table from a memtable.
+    /// Building an sstable from a memtable.
     Flush,
-    /// Merging tables.
+    /// Merging sstables.
     Compact,
     /// Reads that need the disk: gets and scan slices.
     Read,
@@ -296,8 +296,8 @@ pub enum Lane {
     Replica,
     /// Name resolution, which may take many seconds.
     Names,
-    /// Linking or copying tables for a checkpoint. The target may be another file system, which may
-    /// be slow or hang.
+    /// Hard-linking or copying sstables for a checkpoint. The target may be another file system,
+    /// which may be slow or hang.
     Checkpoint,
     /// Reloading the config file and certificates, which may also be on a slow file system.
     Settings,

@@ -25,8 +25,8 @@ pub enum RegionRequest<'a> {
     /// last sequence number.
     Reserve(RegionId),
     /// The node checks whether it could take part in a split at this key. It flushes its memtables.
-    /// The two sequence numbers of the reply are the bytes of its tables before the key, and of all
-    /// its tables.
+    /// The two sequence numbers of the reply are the bytes of its sstables before the key, and of
+    /// all its sstables.
     CheckSplit(&'a [u8]),
     /// The region gives its keys from `key` on to a new region.
     Split {

@@ -36,8 +36,8 @@ pub struct Parameters {
     pub max_append_bytes: usize,
     /// Most payload bytes above the commit index; more are refused at propose.
     pub max_uncommitted_bytes: usize,
-    /// Reads without a round while a lease holds, given how much faster than real time one clock
-    /// may run against another, in millionths; `None` (the default) always asks a quorum. See
+    /// Reads without a round while a read lease holds, given how much faster than real time one
+    /// clock may run against another, in millionths; `None` (the default) always asks a quorum. See
     /// [`Raft::trust_leases`](super::Raft::trust_leases).
     pub lease_drift_ppm: Option<u32>,
 }

@@ -287,9 +287,9 @@ fn terms_are_compared_before_anything_else() {
     let mut cluster = Cluster::new(3);
     cluster.run(3000);
     let leader = cluster.leader();
-    let stranger = replica(77);
+    let non_member = replica(77);
     let body = Body::VoteReply { granted: true };
-    let message = Message { from: stranger, to: replica(leader), term: Term(99), body };
+    let message = Message { from: non_member, to: replica(leader), term: Term(99), body };
     cluster.step(leader, Event::Message(message));
     assert_eq!(cluster.raft(leader).term(), Term(99));
     cluster.run(3000);

@@ -254,7 +254,7 @@ impl Raft {
                 let deadline = ctx.now.plus(self.settings.election_timeout_ns);
                 self.lead.transfer = Some(Transfer { to, deadline, sent: false });
                 // The successor's election bypasses stickiness, now or when a delayed message
-                // arrives, so the lease is over for this term (pitfall 34).
+                // arrives, so the read lease is over for this term (pitfall 34).
                 self.lead.reads.void_lease();
                 ctx.trace(|| Trace::Transfer { to, what: "begins" });
                 ctx.out.push(Action::TransferStarted { to });

@@ -43,7 +43,7 @@
 //! | `replication` | appends, the commit index, check-quorum | §5.3, §5.4.2, thesis 6.2, 10.2 |
 //! | `disks` | slow disks, and hung ones | |
 //! | `progress` | one follower as its leader sees it | thesis 4.2.1, 10.2.1 |
-//! | `reads` | ReadIndex, lease, reads on followers | §8, thesis 6.4 |
+//! | `reads` | ReadIndex, read lease, reads on followers | §8, thesis 6.4 |
 //! | `membership` | one change at a time, learners first | §6, thesis 4 |
 //! | `snapshot` | what raft has to do with them | §7 |
 //! | `persisting` | what is on its way to the disk, and what it proves | thesis 10.2.1 |
@@ -98,11 +98,11 @@
 //!   Entries are nevertheless applied only when they are durable *here*, so that a state machine
 //!   never has more than its log after a crash.
 //! - *Stickiness is measured from the last message of a leader*, whatever other messages arrived
-//!   since; leases depend on it.
-//! - *A lease needs the answer of every voter*, not of a majority, and a committed membership: see
-//!   `reads`.
-//! - *After a transfer began there is no lease for the rest of the term*: the successor's election
-//!   bypasses stickiness, and the word to it may arrive late.
+//!   since; read leases depend on it.
+//! - *A read lease needs the answer of every voter*, not of a majority, and a committed membership:
+//!   see `reads`.
+//! - *After a transfer began there is no read lease for the rest of the term*: the successor's
+//!   election bypasses stickiness, and the word to it may arrive late.
 //! - *A removed leader, and one whose disk hangs while another can lead* (pitfall 20), name a
 //!   successor like a transfer does, instead of leaving everybody to a timeout. A replica whose
 //!   disk hangs neither campaigns nor grants a pre-vote.
@@ -113,10 +113,10 @@
 //!   for a sync, so a slow disk delays neither reads nor check-quorum.
 //! - *A part of a large entry counts as a heartbeat* ([`Event::PartArrived`]), because heartbeats
 //!   wait until the entry has been sent. The follower keeps its leader, and informs it. This
-//!   confirms neither a read nor a lease. Sent bytes are no such sign for the leader: they may fill
-//!   the buffers of a dead peer, or reach a peer whose replies do not arrive.
-//! - *A stranger's request is answered* as the paper says (the receiver's membership may be old);
-//!   nothing is sent to a stranger unasked, and its answers count for nothing.
+//!   confirms neither a read nor a read lease. Sent bytes are no such sign for the leader: they may
+//!   fill the buffers of a dead peer, or reach a peer whose replies do not arrive.
+//! - *A non-member's request is answered* as the paper says (the receiver's membership may be old);
+//!   nothing is sent to a non-member unasked, and its answers count for nothing.
 
 mod api;
 mod context;

@@ -7,9 +7,9 @@
 //! Before the leader has committed in its own term it does not know what is committed, and reads
 //! wait for that (pitfall 32). A lone voter is its own majority.
 //!
-//! *Lease* (an option): after a round that every voter has answered, no other leader can be elected
-//! for one election timeout from when the round was *sent*, because they stick to this leader for
-//! that long. It assumes that no clock runs faster than another by more than
+//! *Read lease* (an option): after a round that every voter has answered, no other leader can be
+//! elected for one election timeout from when the round was *sent*, because they stick to this
+//! leader for that long. It assumes that no clock runs faster than another by more than
 //! [`Parameters::lease_drift_ppm`](super::Parameters), that every replica has it set, with no
 //! shorter an election timeout ([`Raft::trust_leases`]), and that the time of a step is taken after
 //! what it is about was received. It ends with the term, and for the rest of the term when a
@@ -57,10 +57,10 @@ pub(super) struct LeaderReads {
     waiting: VecDeque<(u64, Reader, LogIndex)>,
     /// When the newest confirmed round was sent.
     confirmed_at: Option<Nanos>,
-    /// A round that gives a lease when every voter has answered it, and when it was sent. Then it
-    /// is the next one's turn.
+    /// A round that gives a read lease when every voter has answered it, and when it was sent. Then
+    /// it is the next one's turn.
     offered: Option<(u64, Nanos)>,
-    /// When the newest round was sent that gave a lease.
+    /// When the newest round was sent that gave a read lease.
     leased_at: Option<Nanos>,
     /// There was a transfer in this term.
     lease_void: bool,
@@ -106,7 +106,7 @@ impl LeaderReads {
         }
     }
 
-    /// Whether the lease holds: the timeout, as a slow clock measures it against a fast one.
+    /// Whether the read lease holds: the timeout, as a slow clock measures it against a fast one.
     fn has_lease(&self, now: Nanos, timeout_ns: u64, drift_ppm: u32) -> bool {
         let safe = u128::from(timeout_ns) * 1_000_000 / (1_000_000 + u128::from(drift_ppm));
         let void = self.lease_void && !beachdb_base::planted!(LeaseAfterTransfer);
@@ -188,7 +188,7 @@ impl Raft {
         }
     }
 
-    /// Whether all other members are known to keep to a lease of this replica. As long as the
+    /// Whether all other members are known to keep to a read lease of this replica. As long as the
     /// driver does not say, they are.
     pub const fn trust_leases(&mut self, trusted: bool) {
         self.trusts_leases = trusted;

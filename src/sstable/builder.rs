@@ -1,4 +1,4 @@
-//! Builds a table from entries in order.
+//! Builds an sstable from entries in order.
 //!
 //! Memory: one write chunk, the block being built, the index (one key per data block), and 8 bytes
 //! per distinct user key for the filter. The file is written front to back in chunks of
@@ -29,7 +29,7 @@ pub const DEFAULT_RESTART_INTERVAL: usize = 16;
 /// Bounds of [`BuildOptions::block_bytes`].
 pub const BLOCK_BYTES_RANGE: std::ops::RangeInclusive<usize> = 64..=1 << 20;
 
-/// How a table is built. Readers need none of it.
+/// How an sstable is built. Readers need none of it.
 #[derive(Clone, Debug)]
 pub struct BuildOptions {
     /// Payload size at which a data block is ended, 64 bytes … 1 MiB. Only a block with a single
@@ -69,7 +69,7 @@ struct Unindexed {
     last_trailer: u64,
 }
 
-/// Builds one table into an empty file.
+/// Builds one sstable into an empty file.
 ///
 /// After an error the builder is poisoned and the file is rubbish: remove it.
 /// [`TableBuilder::finish`] makes the file's *bytes* durable; its directory entry is the caller's
@@ -177,7 +177,7 @@ impl TableBuilder {
         Ok(())
     }
 
-    /// Refuses what must not be in a table.
+    /// Refuses what must not be in an sstable.
     fn check(
         &mut self,
         user_key: &[u8],

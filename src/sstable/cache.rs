@@ -1,4 +1,4 @@
-//! The block cache: data blocks of all tables of an engine, within a bound of bytes.
+//! The block cache: data blocks of all sstables of an engine, within a bound of bytes.
 //!
 //! ```text
 //!            ┌ not used again: evicted, and its key becomes a ghost
@@ -19,8 +19,8 @@
 //! ghosts. Not while a few were: a read that goes to the disk for it costs more than many copies.
 //!
 //! Invariants:
-//! - Bytes of blocks, what each costs beside its payload, and what open tables hold in memory
-//!   ([`BlockCache::charge`]) stay within the capacity; only open tables may exceed it, and who
+//! - Bytes of blocks, what each costs beside its payload, and what open sstables hold in memory
+//!   ([`BlockCache::charge`]) stay within the capacity; only open sstables may exceed it, and who
 //!   opens them bounds those ([`super::tables`]).
 //! - Blocks read for a scan ([`Fetch::Scan`]) live in the small queue and leave no ghosts, so that
 //!   scans have a tenth of the capacity at most of what would else hold blocks that were asked for
@@ -30,8 +30,8 @@
 //!   locked counts as not in memory.
 //! - Same calls, same contents: hashes are fixed, and there is no clock.
 //!
-//! What it does not do: read (that is `Table::fetch_data_block`), or know which tables are live.
-//! Numbers of tables are never used twice, so a block of a table that is gone is no danger;
+//! What it does not do: read (that is `Table::fetch_data_block`), or know which sstables are live.
+//! Numbers of sstables are never used twice, so a block of an sstable that is gone is no danger;
 //! [`BlockCache::forget`] frees its memory at once.
 
 use super::block::Block;
@@ -86,7 +86,7 @@ pub struct CacheStats {
     pub bytes: u64,
     /// Blocks.
     pub blocks: u64,
-    /// Bytes that open tables hold in memory: index and filter.
+    /// Bytes that open sstables hold in memory: index and filter.
     pub charged: u64,
     /// Blocks asked for that were there.
     pub hits: u64,
@@ -98,7 +98,7 @@ pub struct CacheStats {
     pub evicted: u64,
 }
 
-/// A cache of data blocks with a capacity in bytes, which all tables of an engine share.
+/// A cache of data blocks with a capacity in bytes, which all sstables of an engine share.
 #[derive(Debug)]
 pub struct BlockCache {
     capacity: AtomicU64,
@@ -142,7 +142,7 @@ impl BlockCache {
         }
     }
 
-    /// Counts `bytes` of an open table against the capacity for as long as the result lives.
+    /// Counts `bytes` of an open sstable against the capacity for as long as the result lives.
     #[must_use]
     pub fn charge(self: &Arc<Self>, bytes: u64) -> Charge {
         self.charged.fetch_add(bytes, Ordering::Relaxed);
@@ -150,7 +150,7 @@ impl BlockCache {
         Charge { cache: Arc::clone(self), bytes }
     }
 
-    /// Bytes that open tables hold.
+    /// Bytes that open sstables hold.
     #[must_use]
     pub fn charged(&self) -> u64 {
         self.charged.load(Ordering::Relaxed)
@@ -164,7 +164,7 @@ impl BlockCache {
         free as u64 >= bytes / self.shards.len() as u64
     }
 
-    /// Divides what open tables leave among the shards.
+    /// Divides what open sstables leave among the shards.
     fn rebound(&self) {
         for shard in &self.shards {
             let mut shard = lock(shard);
@@ -180,13 +180,13 @@ impl BlockCache {
         &self.shards[(hash >> 59) as usize & (self.shards.len() - 1)]
     }
 
-    /// The block at `offset` of table `number`.
+    /// The block at `offset` of sstable `number`.
     #[inline]
     pub(super) fn get(&self, number: u64, offset: u64, fetch: Fetch) -> Option<Block> {
         self.with(number, offset, fetch, Block::clone)
     }
 
-    /// Looks at the block at `offset` of table `number`, under the lock of its shard: `look` is
+    /// Looks at the block at `offset` of sstable `number`, under the lock of its shard: `look` is
     /// short, waits for nothing, and does not use the cache. To clone the block instead would wait
     /// for the line of memory that its count of users is in.
     #[inline]
@@ -263,7 +263,7 @@ impl BlockCache {
         (self.capacity() >= CHUNK_BYTES as u64).then_some(&self.frames)
     }
 
-    /// Frees what is cached of a table that is gone. Looks at every block: not for the loop.
+    /// Frees what is cached of an sstable that is gone. Looks at every block: not for the loop.
     pub fn forget(&self, number: u64) {
         for shard in &self.shards {
             lock(shard).forget(number);
@@ -291,7 +291,7 @@ impl BlockCache {
     }
 }
 
-/// Bytes of an open table that count against the capacity.
+/// Bytes of an open sstable that count against the capacity.
 #[derive(Debug)]
 pub struct Charge {
     cache: Arc<BlockCache>,
@@ -317,7 +317,7 @@ fn lock(shard: &Mutex<Shard>) -> MutexGuard<'_, Shard> {
     shard.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Mixes table number and offset; fixed, so that runs repeat. The high bits choose the shard, the
+/// Mixes sstable number and offset; fixed, so that runs repeat. The high bits choose the shard, the
 /// low ones the place.
 #[inline]
 fn hash(number: u64, offset: u64) -> u64 {

@@ -1,4 +1,4 @@
-//! What can go wrong with a table, classified by what the caller must do.
+//! What can go wrong with an sstable, classified by what the caller must do.
 
 use beachdb_base::limits::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use beachdb_env::IoError;
@@ -42,14 +42,14 @@ impl fmt::Display for Fault {
     }
 }
 
-/// Why a table cannot be built or read.
+/// Why an sstable cannot be built or read.
 #[derive(Debug, thiserror::Error)]
 pub enum TableError {
     /// The disk failed. A failed read is an error of that one request; a full disk may be retried
     /// with a new file once there is space; a failed sync must stop the process.
     #[error(transparent)]
     Io(#[from] IoError),
-    /// The file is not a table at all.
+    /// The file is not an sstable at all.
     #[error(
         "{}: not a table: expected the magic \"BEACHSST\" at offset 0, found {found}; check the path (for logs use \
          wal_dump, for manifests manifest_dump)",
@@ -139,7 +139,7 @@ pub enum TableError {
     /// have to: repeat it in a job. Not a failure.
     #[error("a block of the table is not in memory, and this read may not touch the disk")]
     NotInMemory,
-    /// The builder was finished without an entry: a table holds at least one.
+    /// The builder was finished without an entry: an sstable holds at least one.
     #[error("{}: a table needs at least one entry", path.display())]
     Empty {
         /// The file being built.

@@ -1,8 +1,8 @@
 //! Filters: a few bits per key that answer "surely not here" without reading a block.
 //!
 //! A filter sees only the 64-bit [`key_hash`] of user keys, so that a lookup hashes its key once
-//! (that, and what a bloom filter makes of it, is a [`Probe`]) and asks every table's filter with
-//! the result. The footer names which filter a table has:
+//! (that, and what a bloom filter makes of it, is a [`Probe`]) and asks every sstable's filter with
+//! the result. The footer names which filter an sstable has:
 //!
 //! | id | filter |
 //! |---|---|
@@ -14,7 +14,7 @@
 //! hash and nothing else.
 //!
 //! The crate builds the bitmap. Questions are answered here, from the bytes of the block as they
-//! are: the crate would copy them, and hash the key again for every table. A test asks both
+//! are: the crate would copy them, and hash the key again for every sstable. A test asks both
 //! (`the_crate_and_the_reader_agree`).
 
 use super::error::Fault;
@@ -43,7 +43,7 @@ pub const MAX_BITS_PER_KEY: u32 = 64;
 /// Default bits per key: under 1 % false positives with 7 probes.
 pub const DEFAULT_BITS_PER_KEY: u32 = 10;
 
-/// How filters are built. One value serves many tables.
+/// How filters are built. One value serves many sstables.
 pub trait FilterPolicy: Send + Sync + fmt::Debug {
     /// The id that goes into the footer.
     fn id(&self) -> u8;
@@ -59,9 +59,9 @@ pub struct Probe {
     hash: u64,
     /// What the first two probes of a bloom filter and the steps to the others are made of.
     sips: [u64; 2],
-    /// Tables that were not looked into because their filter knew better.
+    /// Sstables that were not looked into because their filter knew better.
     pub filtered: u32,
-    /// Tables that were looked into and had nothing.
+    /// Sstables that were looked into and had nothing.
     pub in_vain: u32,
 }
 

@@ -1,4 +1,4 @@
-//! The constants and fixed parts of a table file, shared by builder and reader
+//! The constants and fixed parts of an sstable file, shared by builder and reader
 //! (`proto-spec/sstable.md`).
 //!
 //! All integers are big-endian. A checksum that begins with the offset of what it sums rejects a
@@ -12,12 +12,12 @@ use beachdb_base::{checksum, varint};
 use byteorder::{BigEndian, ByteOrder};
 use std::collections::BTreeMap;
 
-/// First and last bytes of every table.
+/// First and last bytes of every sstable.
 pub const MAGIC: [u8; 8] = *b"BEACHSST";
 /// The format version of the file header, and of a footer without [`FORMAT_VERSION_VERSIONED`].
 pub const FORMAT_VERSION: u8 = 1;
-/// The format version in the footer of a table that has entries of kind
-/// [`Versioned`](ValueKind::Versioned). Programs that do not know them refuse such a table, and
+/// The format version in the footer of an sstable that has entries of kind
+/// [`Versioned`](ValueKind::Versioned). Programs that do not know them refuse such an sstable, and
 /// report its version.
 pub const FORMAT_VERSION_VERSIONED: u8 = 2;
 /// Bytes before the first block.
@@ -26,7 +26,7 @@ pub const FILE_HEADER_BYTES: usize = 16;
 pub const BLOCK_HEADER_BYTES: usize = 12;
 /// Bytes at the end of the file.
 pub const FOOTER_BYTES: usize = 64;
-/// The smallest length a table can have, for a quick answer about short files.
+/// The smallest length an sstable can have, for a quick answer about short files.
 pub const MIN_FILE_BYTES: u64 = (FILE_HEADER_BYTES + FOOTER_BYTES + 3 * BLOCK_HEADER_BYTES) as u64;
 /// The compression id of blocks stored as they are.
 pub const COMPRESSION_NONE: u8 = 0;
@@ -43,8 +43,8 @@ pub const MAX_DATA_BYTES: usize = {
 /// every version.
 pub const SEPARATOR_TRAILER: u64 = u64::MAX;
 
-/// How the data blocks of a table are stored. Readers need no setting: footer and block headers say
-/// it.
+/// How the data blocks of an sstable are stored. Readers need no setting: footer and block headers
+/// say it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[repr(u8)]
 pub enum Compression {
@@ -426,7 +426,7 @@ impl Footer {
     }
 }
 
-/// What the builder knows about a table, in its properties block.
+/// What the builder knows about an sstable, in its properties block.
 ///
 /// ```text
 /// 0  4  number of properties

@@ -1,4 +1,4 @@
-//! The index of an open table, laid out for few cache misses.
+//! The index of an open sstable, laid out for few cache misses.
 //!
 //! ```text
 //!  index block: "user1" | "user2" | … separators and restart points, as in the file; for ties
@@ -12,9 +12,9 @@
 //! each (restart point, key). Here a search reads one node of two lines on each of four levels.
 //! Numbers that are equal say nothing, and only then the separators are compared.
 //!
-//! Memory: about 27 bytes a data block beside the index block itself. A table of 64 MiB has 16,000
-//! blocks of 4 KiB: one level of index stays below a megabyte, which is why the format needs no
-//! second one.
+//! Memory: about 27 bytes a data block beside the index block itself. An sstable of 64 MiB has
+//! 16,000 blocks of 4 KiB: one level of index stays below a megabyte, which is why the format needs
+//! no second one.
 
 use super::block::Block;
 use super::error::Fault;
@@ -46,7 +46,7 @@ struct Place {
     at: u32,
 }
 
-/// The index of an open table, which maps a key to its data block.
+/// The index of an open sstable, which maps a key to its data block.
 #[derive(Debug)]
 pub(super) struct Index {
     block: Block,

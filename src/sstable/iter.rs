@@ -1,4 +1,4 @@
-//! Walks a table forwards and backwards, block by block.
+//! Walks an sstable forwards and backwards, block by block.
 
 use super::block::{Block, Cursor};
 use super::cache::Fetch;
@@ -14,8 +14,8 @@ use std::sync::Arc;
 /// time.
 const WALK_STEPS: u32 = 8;
 
-/// A position in a table, or none. Holds one data block, on a longer walk the next one as well if
-/// the cache has it, and one key buffer.
+/// A position in an sstable, or none. Holds one data block, on a longer walk the next one as well
+/// if the cache has it, and one key buffer.
 ///
 /// Over either end, and after an error, the iterator is at no position; seek again to use it.
 pub struct TableIter {
@@ -46,7 +46,7 @@ impl TableIter {
         Self { table, fetch, block: 0, cursor: None, valid: false, steps: 0, ahead, read_ahead }
     }
 
-    /// The table.
+    /// The sstable.
     #[must_use]
     pub const fn table(&self) -> &Arc<Table> {
         &self.table

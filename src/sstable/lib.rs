@@ -1,5 +1,5 @@
-//! Sorted tables: immutable files of (user key, sequence number, kind) → value, newest version of a
-//! key first.
+//! Sstables: sorted, immutable files of (user key, sequence number, kind) → value, newest version
+//! of a key first.
 //!
 //! Normative byte layout, worked example, and vectors: `proto-spec/sstable.md`.
 //!
@@ -10,14 +10,14 @@
 //! | [`filter`] | [`filter::FilterPolicy`] and [`filter::FilterReader`]; the default bloom filter |
 //! | [`builder`] | [`TableBuilder`] |
 //! | [`table`] | [`Table`]: open, get; the one place where data blocks are fetched |
-//! | `index` | the index of an open table, laid out for few cache misses |
-//! | [`cache`] | [`BlockCache`]: data blocks of all tables within a bound |
+//! | `index` | the index of an open sstable, laid out for few cache misses |
+//! | [`cache`] | [`BlockCache`]: data blocks of all sstables within a bound |
 //! | `key_block` | a data block without its values, for lookups of versions |
 //! | `frames` | the memory of cached blocks |
-//! | [`tables`] | [`TableCache`]: tables that are opened when they are first read, within a bound |
+//! | [`tables`] | [`TableCache`]: sstables that are opened when they are first read, within a bound |
 //! | [`iter`] | [`TableIter`] |
 //! | `read_ahead` | several blocks with one read, for who walks |
-//! | [`verify`] | checks a whole table; walks damaged files for `sst_dump` |
+//! | [`verify`] | checks a whole sstable; walks damaged files for `sst_dump` |
 //!
 //! Invariants:
 //! - Same input, same bytes: nothing in a file depends on its name, number, time, or process.
@@ -28,7 +28,7 @@
 //! - A decoder never panics and never allocates by a length it has not checked against the file's.
 //! - A data block is larger than `block_bytes` only when it holds a single entry.
 //!
-//! What this room does not do: it does not name files, sync directories, or know which tables are
+//! What this room does not do: it does not name files, sync directories, or know which sstables are
 //! live (`engine`); it does not decide what a tombstone hides (the engine's merge does).
 
 mod block;

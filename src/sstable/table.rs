@@ -1,4 +1,4 @@
-//! Opens a table and reads from it.
+//! Opens an sstable and reads from it.
 //!
 //! Index, filter, and properties are read once, checked, and held in memory; data blocks are taken
 //! from the block cache, or read when they are needed, by positional reads, so that one [`Table`]
@@ -31,7 +31,7 @@ const MAX_PREFETCH_BYTES: u64 = 64 << 10;
 /// Blocks that are read together to warm the cache. So many of the usual size fit into one read of
 /// a [`ReadAhead`].
 const NEIGHBORS: usize = 15;
-/// A smaller table is warm soon anyway.
+/// A smaller sstable is warm soon anyway.
 const MIN_BLOCKS_FOR_NEIGHBORS: usize = 128;
 
 /// Called with the user key, trailer, and value of an entry.
@@ -46,7 +46,7 @@ pub enum Wanted {
     Version,
 }
 
-/// An open table. Immutable; share it by `Arc`.
+/// An open sstable. Immutable; share it by `Arc`.
 pub struct Table {
     file: Arc<dyn File>,
     number: u64,
@@ -67,7 +67,7 @@ impl fmt::Debug for Table {
 }
 
 impl Table {
-    /// Opens the table in `file`. `number` is the engine's name for it; it is not in the file.
+    /// Opens the sstable in `file`. `number` is the engine's name for it; it is not in the file.
     ///
     /// Reads and checks everything but the data blocks. Memory: the index and the filter, about 2 %
     /// of the file.
@@ -75,7 +75,8 @@ impl Table {
         Self::open_with(file, number, None)
     }
 
-    /// The same, with a cache for its data blocks, which no other table may use under this number.
+    /// The same, with a cache for its data blocks, which no other sstable may use under this
+    /// number.
     pub fn open_with(
         file: Arc<dyn File>,
         number: u64,
@@ -136,7 +137,7 @@ impl Table {
         Compression::from_u8(self.footer.compression_id).unwrap_or_default()
     }
 
-    /// The engine's name for the table.
+    /// The engine's name for the sstable.
     #[must_use]
     pub const fn number(&self) -> u64 {
         self.number
@@ -148,7 +149,7 @@ impl Table {
         self.bytes
     }
 
-    /// What the table says about itself.
+    /// What the sstable says about itself.
     #[must_use]
     pub const fn properties(&self) -> &Properties {
         &self.properties
@@ -192,7 +193,7 @@ impl Table {
     }
 
     /// The newest version of `user_key` at or below `seq`, tombstones included. `probe` is made of
-    /// that key, once for a lookup in many tables. Reads at most one block, perhaps with its
+    /// that key, once for a lookup in many sstables. Reads at most one block, perhaps with its
     /// neighbors; a value above a quarter of it shares its memory.
     ///
     /// # Errors
@@ -246,9 +247,9 @@ impl Table {
         Ok(found)
     }
 
-    /// Reads data block `i` with its neighbors, while the cache has free room for the whole table.
-    /// After a start or a compaction, the cache is then warm after far fewer misses. The neighbors
-    /// are cached like the blocks of a scan.
+    /// Reads data block `i` with its neighbors, while the cache has free room for the whole
+    /// sstable. After a start or a compaction, the cache is then warm after far fewer misses. The
+    /// neighbors are cached like the blocks of a scan.
     ///
     /// `None` means that the caller reads the block alone, so that a damaged neighbor fails no
     /// lookup.
@@ -343,8 +344,8 @@ impl Table {
         (key, trailer, self.index.handle(i))
     }
 
-    /// Shows the entries of data block `i` (user key, trailer, value) in order. For dumps of tables
-    /// of which some blocks are damaged; readers use [`Self::iter`].
+    /// Shows the entries of data block `i` (user key, trailer, value) in order. For dumps of
+    /// sstables of which some blocks are damaged; readers use [`Self::iter`].
     pub fn for_each_in_block(
         &self,
         i: usize,

@@ -1,4 +1,4 @@
-//! Tables that are opened when they are first read, and closed when others need their place.
+//! Sstables that are opened when they are first read, and closed when others need their place.
 //!
 //! ```text
 //!  LazyTable ──▶ slot: number, path, open sstable or nothing
@@ -7,20 +7,21 @@
 //!              with one too many, it closes the first that was not used since the last look
 //! ```
 //!
-//! So the time to open an engine does not depend on the number of tables, and a directory may
-//! contain more tables than a process may have open files. The eviction policy is CLOCK: a use sets
-//! a flag, and a check clears it.
+//! So the time to open an engine does not depend on the number of sstables, and a directory may
+//! contain more sstables than a process may have open files. The eviction policy is CLOCK: a use
+//! sets a flag, and a check clears it.
 //!
 //! Invariants:
-//! - At most `max_open` tables are kept open, and they use at most three quarters of the block
-//!   cache's capacity (at least 16 MiB) in memory. If all of them are in use, a further table is
+//! - At most `max_open` sstables are kept open, and they use at most three quarters of the block
+//!   cache's capacity (at least 16 MiB) in memory. If all of them are in use, a further sstable is
 //!   opened for one reader only, and closed afterwards.
-//! - A table that is not open costs its name. Nothing is remembered of a failed opening: the next
-//!   read tries again.
+//! - An sstable that is not open costs its name. Nothing is remembered of a failed opening: the
+//!   next read tries again.
 //! - [`LazyTable::if_open`] neither blocks nor touches the disk.
 //!
-//! What it does not do: keep files from being removed. Whoever holds a `LazyTable` of a table that
-//! no version names any more keeps the engine from removing it, so that it can still be opened.
+//! What it does not do: keep files from being removed. Whoever holds a `LazyTable` of an sstable
+//! that no version names any more keeps the engine from removing it, so that it can still be
+//! opened.
 
 use super::cache::BlockCache;
 use super::error::TableError;
@@ -32,10 +33,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, TryLockError, Weak};
 
-/// What open tables may hold in memory whatever the capacity of the cache is.
+/// What open sstables may hold in memory whatever the capacity of the cache is.
 const TABLE_BYTES_MIN: u64 = 16 << 20;
 
-/// The tables of an engine that are open. It closes unused ones to stay within a limit.
+/// The sstables of an engine that are open. It closes unused ones to stay within a limit.
 pub struct TableCache {
     disk: Arc<dyn Disk>,
     blocks: Arc<BlockCache>,
@@ -73,18 +74,18 @@ impl Slot {
 /// Counts since the start, and what is open now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct TableCacheStats {
-    /// Tables that are open.
+    /// Sstables that are open.
     pub open: u64,
     /// Most that may be.
     pub max_open: u64,
-    /// Tables opened.
+    /// Sstables opened.
     pub opened: u64,
-    /// Tables closed to make room.
+    /// Sstables closed to make room.
     pub closed: u64,
 }
 
 impl TableCache {
-    /// No table is open. Data blocks go through `blocks`.
+    /// No sstable is open. Data blocks go through `blocks`.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, blocks: Arc<BlockCache>, max_open: usize) -> Arc<Self> {
         Arc::new(Self {
@@ -97,7 +98,7 @@ impl TableCache {
         })
     }
 
-    /// The table `number` in the file at `path`, which is opened when it is needed.
+    /// The sstable `number` in the file at `path`, which is opened when it is needed.
     #[must_use]
     pub fn table(self: &Arc<Self>, number: u64, path: PathBuf) -> LazyTable {
         let (table, used) = (RwLock::new(None), AtomicBool::new(false));
@@ -122,7 +123,7 @@ impl TableCache {
         }
     }
 
-    /// Whether `open` open tables are too many, or too large.
+    /// Whether `open` open sstables are too many, or too large.
     fn is_over(&self, open: usize) -> bool {
         let bytes_max = (self.blocks.capacity() / 4 * 3).max(TABLE_BYTES_MIN);
         open > self.max_open || self.blocks.charged() > bytes_max
@@ -167,7 +168,7 @@ impl TableCache {
     }
 }
 
-/// A table that is opened when it is needed. Copies stand for the same one.
+/// An sstable that is opened when it is needed. Copies stand for the same one.
 #[derive(Clone, Debug)]
 pub struct LazyTable {
     slot: Arc<Slot>,
@@ -175,13 +176,13 @@ pub struct LazyTable {
 }
 
 impl LazyTable {
-    /// Where the table is.
+    /// Where the sstable is.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.slot.path
     }
 
-    /// What `look` says about the table if it is open. Never blocks.
+    /// What `look` says about the sstable if it is open. Never blocks.
     #[inline]
     pub fn if_open<R>(&self, look: impl FnOnce(&Arc<Table>) -> R) -> Option<R> {
         let table = match self.slot.table.try_read() {
@@ -194,8 +195,8 @@ impl LazyTable {
         Some(look(table))
     }
 
-    /// The table; opened, and shown to `check` first, when it is not open. Blocks on the disk. Hold
-    /// it only for one read: it stays open for as long.
+    /// The sstable; opened, and shown to `check` first, when it is not open. Blocks on the disk.
+    /// Hold it only for one read: it stays open for as long.
     pub fn open<E: From<TableError>>(
         &self,
         check: impl FnOnce(&Table) -> Result<(), E>,

@@ -838,7 +838,7 @@ fn a_read_from_memory_only_says_what_needs_the_disk_and_never_touches_it() {
     assert_eq!((bytes, blocks), (0, 0));
 }
 
-/// A table that is larger than one shard of a cache, and its number of keys.
+/// An sstable that is larger than one shard of a cache, and its number of keys.
 fn large_table() -> (Vec<u8>, u32) {
     let mut model = Model::new();
     for i in 0..24_000u32 {
@@ -909,7 +909,7 @@ fn damage_is_never_put_into_the_cache() {
 
 const DIR: &str = "/t";
 
-/// `count` tables of ten keys each in files of their own, not open.
+/// `count` sstables of ten keys each in files of their own, not open.
 fn lazy_tables(
     disk: &Arc<SimDisk>,
     count: u64,

@@ -1,4 +1,4 @@
-//! Checks every claim a table makes, and walks the blocks of one that is damaged.
+//! Checks every claim an sstable makes, and walks the blocks of one that is damaged.
 //!
 //! Errors appear in logs and on pages without access control, so they contain no keys. `sst_dump`
 //! shows the data at an offset.
@@ -18,8 +18,8 @@ use beachdb_env::File;
 use bytes::Bytes;
 use std::cmp::Ordering;
 
-/// What has been seen so far.
-struct Seen {
+/// What the entries that were read so far add up to.
+struct Totals {
     properties: Properties,
     last: Option<(Vec<u8>, u64)>,
     has_versioned: bool,
@@ -32,9 +32,9 @@ pub(super) fn verify(table: &Table) -> Result<(), TableError> {
     Ok(())
 }
 
-/// A [`Table::verify`] in steps, for a lane with other work. All steps must use the same table.
+/// A [`Table::verify`] in steps, for a lane with other work. All steps must use the same sstable.
 pub struct Verification {
-    seen: Seen,
+    seen: Totals,
     next_block: usize,
     expected_offset: u64,
     separator: Option<(Vec<u8>, u64)>,
@@ -46,7 +46,7 @@ impl Verification {
     #[must_use]
     pub fn new(table: &Table) -> Self {
         let claimed = table.properties();
-        let seen = Seen {
+        let seen = Totals {
             properties: Properties {
                 block_bytes: claimed.block_bytes,
                 restart_interval: claimed.restart_interval,
@@ -69,7 +69,7 @@ impl Verification {
     }
 
     /// Checks the next blocks, at least one and about `max_bytes`; whether all were, and what the
-    /// table says about all of them.
+    /// sstable says about all of them.
     ///
     /// # Errors
     /// The first fault, or a failed read. Then the verification is over.
@@ -126,7 +126,7 @@ fn verify_block(
     table: &Table,
     block: Block,
     separator: Option<&(Vec<u8>, u64)>,
-    seen: &mut Seen,
+    seen: &mut Totals,
 ) -> Result<(), Fault> {
     let interval = table.properties().restart_interval;
     let mut cursor = Cursor::new(block);
@@ -175,7 +175,7 @@ fn verify_block(
     Ok(())
 }
 
-impl Seen {
+impl Totals {
     fn count(&mut self, key: &[u8], trailer: u64, seq: u64, kind: ValueKind, value_len: usize) {
         let p = &mut self.properties;
         p.entries += 1;
@@ -209,7 +209,7 @@ impl Seen {
 }
 
 /// The data area is full, and the properties say what was seen.
-fn verify_totals(table: &Table, seen: Seen, data_end: u64) -> Result<(), TableError> {
+fn verify_totals(table: &Table, seen: Totals, data_end: u64) -> Result<(), TableError> {
     let in_file = |fault: Fault| fault.in_file(table.file().path());
     if data_end != table.footer().data_end() {
         let expected = format!("data blocks up to {}", table.footer().data_end());

@@ -189,7 +189,7 @@ fn judge_keys(history: &History, findings: &mut Findings) -> KeysJudged {
             judged.read_back += u64::from(of(false).any(|read| read.call > written));
         }
         for pair in versions.windows(2).filter(|pair| pair[0].seq == pair[1].seq) {
-            let [a, b] = [pair[0], pair[1]].map(|version| Told(version.value, version.seq));
+            let [a, b] = [pair[0], pair[1]].map(|version| DisplayValue(version.value, version.seq));
             findings
                 .add(|| format!("key {}: two values have one sequence number: {a}, {b}", key()));
         }
@@ -202,8 +202,8 @@ fn judge_keys(history: &History, findings: &mut Findings) -> KeysJudged {
                     format!(
                         "key {}: a read at sequence number {seen} found {}, but the last write until then was {}",
                         key(),
-                        Told(found.value, found.seq),
-                        Told(expected.value, expected.seq)
+                        DisplayValue(found.value, found.seq),
+                        DisplayValue(expected.value, expected.seq)
                     )
                 });
             }
@@ -224,9 +224,9 @@ fn judge_keys(history: &History, findings: &mut Findings) -> KeysJudged {
 }
 
 /// A value and its sequence number, for messages.
-struct Told(u64, u64);
+struct DisplayValue(u64, u64);
 
-impl fmt::Display for Told {
+impl fmt::Display for DisplayValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             NOTHING => write!(f, "nothing"),

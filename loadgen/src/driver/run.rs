@@ -7,7 +7,7 @@ use crate::clock;
 use crate::schedule::{Arrivals, Schedule};
 use crate::stats::{ErrorKind, Recorder};
 use crate::sweep::Sweep;
-use crate::watch::Seen;
+use crate::watch::Observations;
 use crate::workload::{Op, OpKind, Workload};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -133,7 +133,7 @@ pub struct RunSummary {
     /// The results of `--sweep`. All other fields describe the run at the knee.
     pub sweep: Option<Sweep>,
     /// Observations of the servers during the run.
-    pub seen: Seen,
+    pub seen: Observations,
 }
 
 impl RunSummary {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::time::Duration;
 
-/// How table blocks are stored.
+/// How sstable blocks are stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[value(rename_all = "lower")]
@@ -31,7 +31,7 @@ pub struct EngineOptions {
     pub block_bytes: usize,
     /// Bits of the filter for each key.
     pub bits_per_key: u32,
-    /// Compression of tables.
+    /// Compression of sstables.
     pub compression: Compression,
 }
 
@@ -112,8 +112,8 @@ pub trait Engine: Sized {
     ) -> Result<(), String>;
     /// Flushes the memtables and waits until the engine has no background work left.
     fn settle(&self) -> Result<(), String>;
-    /// Bytes of tables that flushes and compactions have written since the store was opened, if the
-    /// engine counts them.
+    /// Bytes of sstables that flushes and compactions have written since the store was opened, if
+    /// the engine counts them.
     fn table_bytes_written(&self) -> Option<u64>;
     /// Closes the store cleanly.
     fn close(self) -> Result<(), String>;

@@ -21,10 +21,10 @@
 //! wrong result fails the run.
 //!
 //! After every workload that writes, the engine is settled ([`Engine::settle`]). This does not
-//! count in `ops_s` and the latencies, but in all costs. The workloads that follow read tables.
+//! count in `ops_s` and the latencies, but in all costs. The workloads that follow read sstables.
 //!
 //! - `write_amp`: bytes the process wrote to storage (`/proc/self/io`, log, its zero-filled
-//!   segments, and tables together) per byte of keys and values written. `table_write_amp`: the
+//!   segments, and sstables together) per byte of keys and values written. `table_write_amp`: the
 //!   part that flushes and compactions wrote, as the engine counts it.
 //! - `read_amp`: bytes read through system calls, cached by the kernel or not, per byte of keys and
 //!   values returned.

@@ -9,18 +9,19 @@
 //!          [`Smallest`] keeps the smallest numbers that fit into the answer
 //! ```
 //!
-//! A question that begins in the tables ends with them, and the next one reads the active memtable.
-//! So nothing of it is copied for jobs.
+//! A question that begins in the sstables ends with them, and the next one reads the active
+//! memtable. So nothing of it is copied for jobs.
 //!
 //! | file | what |
 //! |---|---|
 //! | `smallest` | the bounded answer |
 //! | here | which sources are read, in which order |
 //!
-//! Tables are in key order, and the answer is in the order of sequence numbers. So a job reads the
-//! range in every table that may have such numbers. It begins with the oldest table, because the
-//! answer may be full before the newer ones have their turn. A block does not say which numbers it
-//! has, so every block of the range is read. Keys and values of other numbers are not decoded.
+//! Sstables are in key order, and the answer is in the order of sequence numbers. So a job reads
+//! the range in every sstable that may have such numbers. It begins with the oldest sstable,
+//! because the answer may be full before the newer ones have their turn. A block does not say which
+//! numbers it has, so every block of the range is read. Keys and values of other numbers are not
+//! decoded.
 //!
 //! Invariants:
 //! - A version is in one source only, and is one change. So is a range delete.
@@ -47,7 +48,7 @@ use std::sync::Arc;
 pub enum ChangesRead {
     /// Answered from memory.
     Ready(Changes),
-    /// Tables or frozen memtables may have some.
+    /// Sstables or frozen memtables may have some.
     NeedsDisk(ChangesJob),
 }
 
@@ -62,12 +63,12 @@ impl ChangesRead {
 }
 
 /// The search for changes: pure, over immutable inputs, for
-/// [`Lane::Read`](beachdb_env::Lane::Read). It may read whole tables, so the owner runs one at a
+/// [`Lane::Read`](beachdb_env::Lane::Read). It may read whole sstables, so the owner runs one at a
 /// time, and other reads keep a thread.
 #[derive(Debug)]
 pub struct ChangesJob {
     found: Smallest,
-    /// The table with the smallest sequence number first.
+    /// The sstable with the smallest sequence number first.
     tables: Vec<Arc<LiveTable>>,
     /// Oldest first.
     frozen: Vec<Arc<Memtable>>,
@@ -107,8 +108,8 @@ fn add_table(found: &mut Smallest, table: &LiveTable) -> Result<(), EngineError>
 }
 
 impl Engine {
-    /// The changes of a range. Never blocks: what tables and frozen memtables may have of them is a
-    /// job.
+    /// The changes of a range. Never blocks: what sstables and frozen memtables may have of them is
+    /// a job.
     ///
     /// # Errors
     /// [`EngineError::SnapshotTooOld`]: the history does not reach back to the first sequence
@@ -146,7 +147,7 @@ impl Engine {
         Ok(ChangesRead::NeedsDisk(ChangesJob { found, tables, frozen }))
     }
 
-    /// What is older is in tables or in frozen memtables.
+    /// What is older is in sstables or in frozen memtables.
     fn first_active_seq(&self) -> SequenceNumber {
         self.frozen.back().map_or(self.durable.last_seq, |frozen| frozen.last_seq).next()
     }

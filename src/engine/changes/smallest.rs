@@ -80,7 +80,7 @@ impl Smallest {
         }
     }
 
-    /// Shows a version as a memtable or a table stores it.
+    /// Shows a version as a memtable or an sstable stores it.
     pub fn add(&mut self, key: &[u8], trailer: u64, stored: &[u8]) {
         let seq = trailer >> 8;
         let is_wanted = self.wanted().contains(&seq)

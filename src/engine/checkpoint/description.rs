@@ -50,7 +50,7 @@ pub struct Description {
     pub last_seq: SequenceNumber,
     /// The oldest sequence number that can be read from it.
     pub oldest_readable: SequenceNumber,
-    /// How many tables it has.
+    /// How many sstables it has.
     pub tables: u64,
     /// Their bytes.
     pub bytes: u64,

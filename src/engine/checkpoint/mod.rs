@@ -1,4 +1,4 @@
-//! Checkpoints: consistent copies of all data at one sequence number. Tables are hard links if
+//! Checkpoints: consistent copies of all data at one sequence number. Sstables are hard links if
 //! possible.
 //!
 //! ```text
@@ -19,10 +19,10 @@
 //! - Nothing is overwritten. A DIR that exists is refused. So is a DIR.tmp that contains other
 //!   files, or that another checkpoint in this or another process has locked. A checkpoint is also
 //!   refused in a directory with files of an engine or a log, even through a symbolic link, because
-//!   its name could be that of the next table.
-//! - Pinned tables are not removed while the work holds their version. Tables never change, so the
-//!   copy and the original share their bytes until one of them removes its name.
-//! - Copying starts only if there is enough space for all tables.
+//!   its name could be that of the next sstable.
+//! - Pinned sstables are not removed while the work holds their version. Sstables never change, so
+//!   the copy and the original share their bytes until one of them removes its name.
+//! - Copying starts only if there is enough space for all sstables.
 //! - A failed checkpoint has no other effect, and its files are removed. One exception: if only the
 //!   last sync fails, DIR exists, but a power loss may remove it.
 //! - The directory can be opened as an embedded database ([`Db`](super::Db)) or as an engine.
@@ -46,8 +46,8 @@ use std::io;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
-/// Tables linked in one step of a checkpoint, and bytes copied if links are not possible. A node
-/// that stops waits for at most one step.
+/// Sstables hard-linked in one step of a checkpoint, and bytes copied if hard links are not
+/// possible. A node that stops waits for at most one step.
 const CHECKPOINT_STEP_LINKS: usize = 64;
 /// See `CHECKPOINT_STEP_LINKS`.
 const CHECKPOINT_COPY_BYTES: u64 = 8 << 20;
@@ -65,7 +65,7 @@ pub enum CheckpointError {
     /// An operation of the file system failed.
     #[error(transparent)]
     Io(#[from] IoError),
-    /// Its manifest or tables cannot be written or read.
+    /// Its manifest or sstables cannot be written or read.
     #[error(transparent)]
     Engine(#[from] EngineError),
     /// The target exists.
@@ -198,9 +198,9 @@ pub struct Checkpoint {
     pub dir: PathBuf,
     /// Its contents.
     pub description: Description,
-    /// The number of tables that are hard links.
+    /// The number of sstables that are hard links.
     pub linked: u64,
-    /// Bytes of the tables that were copied.
+    /// Bytes of the sstables that were copied.
     pub copied_bytes: u64,
 }
 
@@ -223,7 +223,7 @@ pub struct CheckpointWork {
     files: Transfer,
     /// The lock of DIR.tmp, from the first step on.
     lock: Option<Box<dyn LockGuard>>,
-    /// Keeps the tables.
+    /// Keeps the sstables.
     _pin: Arc<Version>,
 }
 
@@ -250,7 +250,7 @@ impl Engine {
 }
 
 impl CheckpointWork {
-    /// The bytes of the finished tables, and of all tables.
+    /// The bytes of the finished sstables, and of all sstables.
     #[must_use]
     pub const fn progress(&self) -> (u64, u64) {
         (self.files.done_bytes, self.description.bytes)
@@ -339,7 +339,7 @@ fn parent_of(path: &Path) -> &Path {
     }
 }
 
-/// Makes the manifest and `CURRENT` of the engine in `dir`, which has the tables of `state`
+/// Makes the manifest and `CURRENT` of the engine in `dir`, which has the sstables of `state`
 /// already. All of it is durable then.
 pub fn write_manifest(disk: &Arc<dyn Disk>, dir: &Path, state: &State) -> Result<(), EngineError> {
     let mut state = state.clone();
@@ -457,15 +457,16 @@ fn clear(disk: &dyn Disk, temp: &Path, itself: bool) -> Result<(), CheckpointErr
     Ok(())
 }
 
-/// Brings tables from one directory into another: links where that can be, else copies, which are
-/// synced. The names are durable when the directory is synced; that is [`write_manifest`]'s.
+/// Brings sstables from one directory into another: hard links where that can be, else copies,
+/// which are synced. The names are durable when the directory is synced; that is
+/// [`write_manifest`]'s.
 pub struct Transfer {
     disk: Arc<dyn Disk>,
     from: PathBuf,
     to: PathBuf,
     tables: Vec<Arc<TableMeta>>,
     next: usize,
-    /// Links cannot be made here.
+    /// Hard links cannot be made here.
     copies: bool,
     copy: Option<Copy>,
     linked: u64,
@@ -473,7 +474,7 @@ pub struct Transfer {
     done_bytes: u64,
 }
 
-/// A table that is being copied.
+/// An sstable that is being copied.
 #[derive(Debug)]
 struct Copy {
     from: Arc<dyn File>,
@@ -483,7 +484,7 @@ struct Copy {
 }
 
 impl Transfer {
-    /// Of these tables.
+    /// Of these sstables.
     #[must_use]
     pub const fn new(
         disk: Arc<dyn Disk>,
@@ -505,7 +506,7 @@ impl Transfer {
         }
     }
 
-    /// Tables that are links, and bytes that were copied.
+    /// Sstables that are hard links, and bytes that were copied.
     #[must_use]
     pub const fn counts(&self) -> (u64, u64) {
         (self.linked, self.copied_bytes)
@@ -588,7 +589,7 @@ impl Copy {
     }
 }
 
-/// What `dir` holds by its description and its manifest, which must agree. Reads no table.
+/// What `dir` holds by its description and its manifest, which must agree. Reads no sstable.
 pub fn read(disk: &dyn Disk, dir: &Path) -> Result<(Description, State), CheckpointError> {
     let description = Description::read(disk, dir)?;
     let engine = dir.join(ENGINE_DIR);

@@ -9,7 +9,7 @@ use beachdb_env::Disk;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The flushed state of an engine. The engine removes none of the tables while this value exists.
+/// The flushed state of an engine. The engine removes none of the sstables while this value exists.
 pub struct PinnedTables {
     disk: Arc<dyn Disk>,
     from: PathBuf,
@@ -18,7 +18,7 @@ pub struct PinnedTables {
 }
 
 impl Engine {
-    /// Pins the tables of the last flush.
+    /// Pins the sstables of the last flush.
     #[must_use]
     pub fn pin_tables(&self) -> PinnedTables {
         PinnedTables {
@@ -31,8 +31,8 @@ impl Engine {
 }
 
 impl PinnedTables {
-    /// The bytes of the tables before `key`, and of all tables. A table with keys on both sides
-    /// counts half.
+    /// The bytes of the sstables before `key`, and of all sstables. An sstable with keys on both
+    /// sides counts half.
     #[must_use]
     pub fn bytes_before(&self, key: &[u8]) -> (u64, u64) {
         self.state.tables.values().fold((0, 0), |(before, all), table| {
@@ -42,8 +42,8 @@ impl PinnedTables {
         })
     }
 
-    /// Makes the empty or missing `dir` a durable engine directory with these tables. They are
-    /// copied only if they cannot be linked. Blocks.
+    /// Makes the empty or missing `dir` a durable engine directory with these sstables. They are
+    /// copied only if they cannot be hard-linked. Blocks.
     pub fn link_into(&self, dir: &Path) -> Result<(), EngineError> {
         self.disk.create_dir_all(dir)?;
         let tables = self.state.tables.values().cloned().collect();

@@ -147,7 +147,7 @@ impl Engine {
         }
     }
 
-    /// A compaction that was asked for has passed the tables of this pick already: it begins with
+    /// A compaction that was asked for has passed the sstables of this pick already: it begins with
     /// them again.
     fn not_done(&mut self, pick: &Pick) {
         if pick.reason == Reason::Manual
@@ -164,7 +164,7 @@ impl Engine {
         let named =
             error.path().and_then(|path| parse_table_file_name(path.file_name()?.to_str()?));
         let numbers = match named {
-            // It may be one of the newer tables that a rewrite reads.
+            // It may be one of the newer sstables that a rewrite reads.
             Some(number) if self.durable.tables.contains_key(&number) => vec![number],
             // The inputs contradict each other.
             _ => pick.inputs().map(|t| t.meta.number).collect(),
@@ -281,7 +281,7 @@ impl Engine {
         self.counters.note(work);
         self.compaction.reclaim.forget_room();
         // New reads use the outputs. Reads in progress keep the inputs, so these are only retired
-        // here. A moved table keeps its file.
+        // here. A moved sstable keeps its file.
         self.put_version(self.version.with(&edit.removed, tables));
         if !pick.moves {
             for table in pick.inputs() {

@@ -1,9 +1,9 @@
-//! The work of a compaction: pure but for the disk, over immutable tables, for
+//! The work of a compaction: pure but for the disk, over immutable sstables, for
 //! [`Lane::Compact`](beachdb_env::Lane::Compact).
 //!
-//! It merges its inputs, leaves out what [`Keep`] says, and writes tables of the output level. An
-//! output ends, always between two user keys, when it is large enough; at the border of a table of
-//! the level below (a *grandparent*) once it is half as large; or when it overlaps with too many
+//! It merges its inputs, leaves out what [`Keep`] says, and writes sstables of the output level. An
+//! output ends, always between two user keys, when it is large enough; at the border of an sstable
+//! of the level below (a *grandparent*) once it is half as large; or when it overlaps with too many
 //! grandparents: then its own compaction would be too large.
 //!
 //! The job begins only if the disk has room for its outputs. It stops if other writers take this
@@ -37,7 +37,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 const STEP: u64 = 1_024;
 /// The free space is measured after at least this many bytes of output.
 const MEASURE_BYTES_MIN: u64 = 4_096;
-/// The newer tables are read entry by entry for this long before they are searched for a key.
+/// The newer sstables are read entry by entry for this long before they are searched for a key.
 const STEPS_BEFORE_SEEK: usize = 8;
 
 /// What owner and job tell each other while it runs.
@@ -59,7 +59,7 @@ pub(crate) struct CompactJob {
     pub dir: PathBuf,
     pub build: BuildOptions,
     pub pick: Pick,
-    /// What the tables were when it was picked: what is below, and what is beside.
+    /// What the sstables were when it was picked: what is below, and what is beside.
     pub version: Arc<Version>,
     pub horizon: SequenceNumber,
     /// The range deletes that were live: those up to the horizon are applied.
@@ -71,14 +71,14 @@ pub(crate) struct CompactJob {
     pub spare_bytes: u64,
     /// The expected size of its outputs.
     pub output_bytes: u64,
-    /// Sorted runs of tables that are newer than the inputs. Versions that they hide are omitted.
+    /// Sorted runs of sstables that are newer than the inputs. Versions that they hide are omitted.
     pub newer: Vec<Tables>,
     /// Outputs end when they overlap with more bytes of the level below than this.
     pub most_overlap: u64,
     pub progress: Arc<Progress>,
 }
 
-/// Tables that are on the disk and in no manifest yet.
+/// Sstables that are on the disk and in no manifest yet.
 #[derive(Debug)]
 pub(crate) struct Compacted {
     pub tables: Vec<Arc<LiveTable>>,
@@ -88,7 +88,7 @@ pub(crate) struct Compacted {
     pub spent: u64,
 }
 
-/// Why there are no tables.
+/// Why there are no sstables.
 #[derive(Debug)]
 pub(crate) enum Fault {
     /// An input cannot be read.
@@ -222,7 +222,7 @@ fn merge(
     Ok((hidden, spent))
 }
 
-/// The tables that are newer than the inputs. Keys are asked for in ascending order.
+/// The sstables that are newer than the inputs. Keys are asked for in ascending order.
 struct Newer {
     merge: Merge<'static>,
     /// The greatest trailer of a version at the horizon.
@@ -268,8 +268,8 @@ fn fault_of_output(error: EngineError) -> Fault {
     }
 }
 
-/// Tables of level 0 overlap and are merged one by one; those of other levels are walked one after
-/// the other.
+/// Sstables of level 0 overlap and are merged one by one; those of other levels are walked one
+/// after the other.
 fn sources(pick: &Pick) -> Vec<Source<'static>> {
     let mut sources = Vec::new();
     let mut level = |tables: &[Arc<LiveTable>]| {
@@ -288,16 +288,16 @@ fn sources(pick: &Pick) -> Vec<Source<'static>> {
     sources
 }
 
-/// Reads tables that are sorted by key.
+/// Reads sstables that are sorted by key.
 fn source(run: &[Arc<LiveTable>]) -> Source<'static> {
     Source::Level(LevelIter::new(run.into(), 0..run.len(), Fetch::Once))
 }
 
 /// Whether a key may have a version below the output level. Keys are asked for in ascending order.
 struct Below<'a> {
-    /// The levels below, each with the first table that may hold what comes.
+    /// The levels below, each with the first sstable that may hold what comes.
     levels: Vec<(&'a Tables, usize)>,
-    /// It is the survey of a table in level 0, where older tables may have any key.
+    /// It is the survey of an sstable in level 0, where older sstables may have any key.
     is_in_level_0: bool,
 }
 
@@ -321,7 +321,7 @@ impl<'a> Below<'a> {
     }
 }
 
-/// The tables that the outputs will be merged with one day.
+/// The sstables that the outputs will be merged with one day.
 struct Grandparents<'a> {
     tables: &'a [Arc<LiveTable>],
     at: usize,
@@ -350,7 +350,7 @@ impl<'a> Grandparents<'a> {
     }
 }
 
-/// Writes the tables.
+/// Writes the sstables.
 struct Outputs<'a> {
     job: &'a CompactJob,
     /// The next file number.
@@ -367,7 +367,7 @@ struct Outputs<'a> {
 impl Outputs<'_> {
     fn add(&mut self, key: &[u8], trailer: u64, value: &[u8]) -> Result<(), Fault> {
         if self.bytes() >= self.measure_at {
-            // The end of the open table is still in the builder's buffer.
+            // The end of the open sstable is still in the builder's buffer.
             let buffered = (self.bytes() - self.done_bytes).min(WRITE_CHUNK_BYTES as u64);
             self.job.check_room(buffered)?;
             self.measure_at = self.bytes() + (self.job.spare_bytes / 8).max(MEASURE_BYTES_MIN);
@@ -404,7 +404,7 @@ impl Outputs<'_> {
 
     fn is_full(&self) -> bool {
         let Some((number, builder)) = &self.open else { return false };
-        // The last number takes all the rest. There are numbers for far more tables than should
+        // The last number takes all the rest. There are numbers for far more sstables than should
         // come about.
         if number + 1 >= self.job.numbers.end {
             return false;

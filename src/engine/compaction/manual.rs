@@ -2,8 +2,8 @@
 //! that no reader needs are removed.
 //!
 //! Invariants:
-//! - It begins when what was applied before the request is flushed, and takes tables that are older
-//!   than it: what is written meanwhile does not make it longer.
+//! - It begins when what was applied before the request is flushed, and takes sstables that are
+//!   older than it: what is written meanwhile does not make it longer.
 //! - There is one at a time; a request that meets another one is joined to it.
 //! - What is due by itself has every other turn, so that writers go on.
 
@@ -20,7 +20,7 @@ pub(super) struct Manual {
     end: Option<Vec<u8>>,
     /// What is applied up to here must be flushed first.
     after: LogIndex,
-    /// Tables from here on are younger than the request; known once the flush is done.
+    /// Sstables from here on are younger than the request; known once the flush is done.
     first_number: Option<u64>,
     level: u8,
     /// Keys of `level` before this one are done.
@@ -71,7 +71,7 @@ impl Engine {
     }
 
     /// The next step of the manual compaction. Level by level, the data of the range moves down. In
-    /// the last level that contains data, the tables that were there before are rewritten.
+    /// the last level that contains data, the sstables that were there before are rewritten.
     pub(super) fn pick_manual(&mut self, horizon: SequenceNumber) -> Option<Pick> {
         let mut manual = self.compaction.manual.take()?;
         if self.durable.applied.0 < manual.after {
@@ -79,7 +79,7 @@ impl Engine {
             return None;
         }
         if manual.first_number.is_none() {
-            // So that all tables from here on have numbers above those that are there.
+            // So that all sstables from here on have numbers above those that are there.
             self.compaction.spare_numbers = 0..0;
         }
         let first_number = *manual.first_number.get_or_insert(self.next_file);
@@ -92,7 +92,7 @@ impl Engine {
                     t.meta.number < first_number
                         && t.meta.overlaps(&manual.start, manual.end.as_deref())
                 };
-                // It takes the oldest tables first, be they in the range or not.
+                // It takes the oldest sstables first, be they in the range or not.
                 if view.version.level(0).iter().any(old)
                     && let Some(pick) = view.level_0(Reason::Manual, true)
                 {

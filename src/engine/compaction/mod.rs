@@ -1,9 +1,9 @@
-//! Compaction: tables are merged into the next level, so that a read has to search few tables, and
-//! the space of old versions becomes free.
+//! Compaction: sstables are merged into the next level, so that a read has to search few sstables,
+//! and the space of old versions becomes free.
 //!
 //! 1. [`Engine::start_compaction`] lets the policy pick the inputs.
-//! 2. A job in `Lane::Compact` merges them into new tables, which it syncs and opens. A pick that
-//!    only moves or drops tables skips this step.
+//! 2. A job in `Lane::Compact` merges them into new sstables, which it syncs and opens. A pick that
+//!    only moves or drops sstables skips this step.
 //! 3. When the manifest is free, a job in `Lane::Manifest` writes one edit. It removes the inputs,
 //!    adds the outputs, and raises the oldest readable sequence number.
 //! 4. The loop switches to the new version, and retires the inputs.
@@ -15,7 +15,7 @@
 //! | `job` | the merge |
 //! | `install` | what becomes of a merge that is done, or failed |
 //! | `manual` | the compaction of a range that somebody asked for |
-//! | `reclaim` | what to rewrite on a nearly full disk, by the live data of each table |
+//! | `reclaim` | what to rewrite on a nearly full disk, by the live data of each sstable |
 //! | `pressure` | how much writers are slowed down by what waits to be done |
 //! | here | one compaction at a time: where it is, and when the next one starts |
 //!
@@ -27,15 +27,15 @@
 //!   edit is retried before any other.
 //! - Replicated state does not change: sequence numbers remain the same. Only `oldest_readable_seq`
 //!   increases, which each replica has for itself.
-//! - A table that cannot be read remains in its level, together with every table that must not pass
-//!   it. The log and the stats list it, and other compactions continue. A read error is retried
-//!   after a minute, damage after the next open.
+//! - An sstable that cannot be read remains in its level, together with every sstable that must not
+//!   pass it. The log and the stats list it, and other compactions continue. A read error is
+//!   retried after a minute, damage after the next open.
 //! - If the disk has too little space for a compaction, a smaller one is selected ([`policy`],
 //!   `reclaim`). If none fits, compaction waits as it does after the disk has filled up.
 //! - After a full disk, or if an output cannot be created or read back, the outputs are removed,
 //!   and the compaction is retried after 1 s, 2 s, … 64 s. Any other failed write, and any failed
 //!   sync of an output or of the manifest, is final.
-//! - The install of another replica's snapshot replaces all tables. A running compaction is then
+//! - The install of another replica's snapshot replaces all sstables. A running compaction is then
 //!   cancelled, and its outputs are not installed.
 
 mod install;
@@ -62,7 +62,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// How long a table is excluded from compaction after a read error that is not damage.
+/// How long an sstable is excluded from compaction after a read error that is not damage.
 const AVOID_NS: u64 = 60_000_000_000;
 /// How long no entry must be applied until the database counts as idle.
 const QUIET_NS: u64 = 1_000_000_000;
@@ -73,7 +73,7 @@ const EDIT_BYTES: u64 = 4_096;
 /// How often the wait after a full disk is doubled at most.
 const RETRY_DOUBLINGS: u32 = 6;
 
-/// A table that is excluded from compaction.
+/// An sstable that is excluded from compaction.
 #[derive(Clone, Debug)]
 pub struct Avoided {
     /// The end of the exclusion; `None` = the next open.
@@ -85,19 +85,19 @@ pub struct Avoided {
 /// The stage of the present compaction. Only one runs at a time.
 pub(super) enum Stage {
     Idle,
-    /// Its job runs. `wanted` is cleared when the tables were replaced meanwhile.
+    /// Its job runs. `wanted` is cleared when the sstables were replaced meanwhile.
     Running {
         job: JobId,
         pick: Box<Pick>,
         horizon: SequenceNumber,
-        /// For its tables.
+        /// For its sstables.
         numbers: Range<u64>,
         progress: Arc<Progress>,
         wanted: bool,
         /// What a rewrite that frees space is expected to write.
         live_bytes: Option<u64>,
     },
-    /// Its tables are complete, and another job holds the manifest.
+    /// Its sstables are complete, and another job holds the manifest.
     Built(Box<Ready>),
     /// The manifest is being written.
     Installing {
@@ -132,7 +132,7 @@ pub(super) struct Compaction {
     pub stage: Stage,
     /// The shape of the present version. `put_version` keeps it current.
     pub shape: Shape,
-    /// The tables that are excluded from compaction, by file number.
+    /// The sstables that are excluded from compaction, by file number.
     pub avoided: BTreeMap<u64, Avoided>,
     manual: Option<Manual>,
     /// The last pick was one for `manual`.
@@ -151,8 +151,8 @@ pub(super) struct Compaction {
     /// The last task was one of `reclaim`.
     reclaim_was_last: bool,
     writers: Writers,
-    /// The tables of level 0 and the debt that do not delay writers: they existed at the start, or
-    /// could not be compacted. Neither part exceeds its value in `shape`.
+    /// The sstables of level 0 and the debt that do not delay writers: they existed at the start,
+    /// or could not be compacted. Neither part exceeds its value in `shape`.
     old: (usize, u64),
 }
 
@@ -187,7 +187,7 @@ impl Compaction {
         }
     }
 
-    /// What there is of tables in level 0 and debt, beyond what would be felt.
+    /// What there is of sstables in level 0 and debt, beyond what would be felt.
     fn felt(&self, options: &CompactionOptions) -> (usize, u64) {
         pressure::felt(&self.shape, options)
     }
@@ -238,8 +238,8 @@ impl Engine {
     }
 
     /// Reports whether the owner refuses writes for lack of disk space. The owner calls it after
-    /// each measurement. While space is short, tables are rewritten without their hidden versions,
-    /// even if no compaction is due.
+    /// each measurement. While space is short, sstables are rewritten without their hidden
+    /// versions, even if no compaction is due.
     pub const fn set_short_of_space(&mut self, is_short: bool) {
         self.compaction.is_short = is_short;
         if is_short {
@@ -298,7 +298,7 @@ impl Engine {
         if !is_survey {
             self.dropped_at = self.dropped_at.max(horizon);
         }
-        // A move or a drop writes no table, so it is ready for its edit at once.
+        // A move or a drop writes no sstable, so it is ready for its edit at once.
         if pick.is_edit() {
             let tables = pick.upper.iter().filter(|_| pick.moves);
             let tables = tables.map(|t| Arc::new(t.moved_to(pick.output))).collect();
@@ -395,7 +395,7 @@ impl Engine {
         first..self.next_file
     }
 
-    /// What is hidden at this sequence number no reader can want. Tables hold nothing above the
+    /// What is hidden at this sequence number no reader can want. Sstables hold nothing above the
     /// durable last one.
     pub(super) fn compaction_horizon(&self) -> SequenceNumber {
         let last = self.durable.last_seq;
@@ -430,7 +430,7 @@ impl Engine {
         wait / 1_000_000
     }
 
-    /// Tables that go without being read, if there is to be any compaction.
+    /// Sstables that go without being read, if there is to be any compaction.
     fn pick_covered(&self, horizon: SequenceNumber) -> Option<Pick> {
         self.may_compact().then(|| self.view(horizon).covered())?
     }
@@ -542,8 +542,8 @@ impl Engine {
         }
     }
 
-    /// All tables were replaced by those of another replica. The results of compactions of the old
-    /// tables are discarded.
+    /// All sstables were replaced by those of another replica. The results of compactions of the
+    /// old sstables are discarded.
     pub(super) fn forget_compaction(&mut self) {
         self.forgive_debt();
         self.compaction.manual = None;
@@ -582,7 +582,7 @@ pub struct RunningCompaction {
     pub level: u8,
     /// … into this one.
     pub output: u8,
-    /// Input tables.
+    /// Input sstables.
     pub inputs: u64,
     /// Their bytes.
     pub input_bytes: u64,

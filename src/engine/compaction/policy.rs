@@ -5,7 +5,7 @@
 //! the first whose target is at most [`CompactionOptions::base_bytes`]: that is the *base level*,
 //! into which level 0 is compacted, and the levels between 0 and it are empty. So a small database
 //! has levels 0 and 6 only, about 90 % of all data is in the bottom level at any size, and what is
-//! not live is at most about a tenth, beside what snapshots keep.
+//! not live is at most about a tenth, beside what pinned snapshots keep.
 //!
 //! ```text
 //!   bottom 800 MiB     0 ──────────────────────────▶ 6
@@ -13,44 +13,45 @@
 //!   bottom 100 GiB     0 ────────▶ 4 (1 GiB) ▶ 5 (10 GiB) ▶ 6
 //! ```
 //!
-//! A compaction of level 0 reads and writes the whole base level, because the tables of level 0
+//! A compaction of level 0 reads and writes the whole base level, because the sstables of level 0
 //! contain keys from the whole range. So level 0 waits until it is as large as the base level, but
 //! never for more than twice [`CompactionOptions::l0_tables`]. 10 M random puts are then written 3
 //! times instead of 4.
 //!
 //! # What is picked, in this order
 //! 1. The level with the highest *score* of 1 or more. The score is the level's size over its
-//!    target; for level 0 it is the number of tables over the number that it waits for. Within a
-//!    level, the table that overlaps least with the next level, relative to its size, is picked.
-//! 2. A table with many tombstones, wherever it is; in the bottom level it is rewritten in place.
-//! 3. A table with any tombstone, after as many sequence numbers as there are versions in all
-//!    tables have passed since its newest version. So every tombstone reaches the bottom level and
-//!    is removed there, at a bounded cost and without a clock.
-//! 4. A table of the bottom level in which snapshots kept a tenth of the versions or more, once
-//!    they are gone: it is rewritten in place.
-//! 5. A table in which a range delete at or below the horizon may hide something, so that the range
-//!    delete can be forgotten.
-//! 6. Level 0 with two or more tables, while the database is idle and the next level is not much
-//!    larger. Reads then search one table instead of several.
+//!    target; for level 0 it is the number of sstables over the number that it waits for. Within a
+//!    level, the sstable that overlaps least with the next level, relative to its size, is picked.
+//! 2. An sstable with many tombstones, wherever it is; in the bottom level it is rewritten in
+//!    place.
+//! 3. An sstable with any tombstone, after as many sequence numbers as there are versions in all
+//!    sstables have passed since its newest version. So every tombstone reaches the bottom level
+//!    and is removed there, at a bounded cost and without a clock.
+//! 4. An sstable of the bottom level in which pinned snapshots kept a tenth of the versions or
+//!    more, once they are gone: it is rewritten in place.
+//! 5. An sstable in which a range delete at or below the horizon may hide something, so that the
+//!    range delete can be forgotten.
+//! 6. Level 0 with two or more sstables, while the database is idle and the next level is not much
+//!    larger. Reads then search one sstable instead of several.
 //!
-//! A compaction of level 0 takes its oldest tables, at most [`MAX_L0_TABLES`] times the number that
-//! starts one: a directory with hundreds of them is worked off in bounded steps.
+//! A compaction of level 0 takes its oldest sstables, at most [`MAX_L0_TABLES`] times the number
+//! that starts one: a directory with hundreds of them is worked off in bounded steps.
 //!
 //! # Short of space
 //! When the disk has no room for what is picked, picks are bounded by the room there is: rewrites
 //! that drop something first, then what fits of the levels that are due. A compaction of level 0
 //! that does not fit, because it overlaps with too much below, goes into the level above, when that
-//! is empty: it costs only the room of level 0, and its outputs end where a few tables below end,
+//! is empty: it costs only the room of level 0, and its outputs end where a few sstables below end,
 //! so that each can go down on its own.
 //!
 //! If the inputs of every compaction exceed the free space, the engine measures the live data of
-//! each table. It then rewrites only this data (`reclaim`).
+//! each sstable. It then rewrites only this data (`reclaim`).
 //!
-//! Tables that overlap with no table of the next level are *moved* with an edit, and without I/O.
-//! Tables in which range deletes hide all entries from all readers are *dropped* in the same way.
-//! This comes before all other picks, and needs almost no space.
+//! Sstables that overlap with no sstable of the next level are *moved* with an edit, and without
+//! I/O. Sstables in which range deletes hide all entries from all readers are *dropped* in the same
+//! way. This comes before all other picks, and needs almost no space.
 //!
-//! A policy is a function of what it is shown: the same tables, the same pick.
+//! A policy is a function of what it is shown: the same sstables, the same pick.
 
 use super::super::edit::MAX_LEVELS;
 use super::super::range_delete::RangeDeletes;
@@ -65,20 +66,20 @@ use std::sync::Arc;
 pub const FAN_OUT: u64 = 10;
 /// The level at the bottom.
 pub const BOTTOM: u8 = MAX_LEVELS - 1;
-/// A table of the next level but one may not be overlapped by more than this many tables' worth, or
-/// the compaction of the output would become too large later.
+/// An sstable of the next level but one may not be overlapped by more than this many sstables'
+/// worth, or the compaction of the output would become too large later.
 pub const MAX_GRANDPARENT_TABLES: u64 = 10;
-/// Most tables of level 0 in one compaction, in units of those that start one.
+/// Most sstables of level 0 in one compaction, in units of those that start one.
 pub const MAX_L0_TABLES: usize = 4;
-/// Most tables that one edit takes away because range deletes hide all of them. On a disk that is
+/// Most sstables that one edit takes away because range deletes hide all of them. On a disk that is
 /// full to the last block the edit has to fit behind the others in the manifest's, and the loop
-/// looks for each of them among all tables.
+/// looks for each of them among all sstables.
 pub const MAX_COVERED_TABLES: usize = 64;
-/// Share of tombstones, one of so many, at which a table above the bottom is picked for them.
+/// Share of tombstones, one of so many, at which an sstable above the bottom is picked for them.
 const TOMBSTONE_SHARE: u64 = 2;
 /// The same in the bottom level, where it is rewritten.
 const BOTTOM_TOMBSTONE_SHARE: u64 = 5;
-/// The same in the bottom level once the table is old.
+/// The same in the bottom level once the sstable is old.
 const OLD_BOTTOM_TOMBSTONE_SHARE: u64 = 32;
 
 /// Sizes. The defaults are for use; tests take small ones, so that all levels come about.
@@ -86,14 +87,14 @@ const OLD_BOTTOM_TOMBSTONE_SHARE: u64 = 32;
 pub struct CompactionOptions {
     /// Whether compaction starts automatically. Manual compaction works with either value.
     pub automatic: bool,
-    /// The size at which an output table is finished and the next one begins.
+    /// The size at which an output sstable is finished and the next one begins.
     pub table_bytes: u64,
     /// The largest target size of the base level.
     pub base_bytes: u64,
-    /// The number of tables at which level 0 is compacted. If the base level is larger than they
+    /// The number of sstables at which level 0 is compacted. If the base level is larger than they
     /// are, it is twice this number.
     pub l0_tables: usize,
-    /// The smallest number of sequence numbers after which a table counts as old.
+    /// The smallest number of sequence numbers after which an sstable counts as old.
     pub min_age: u64,
 }
 
@@ -119,11 +120,11 @@ pub enum Reason {
     Tombstones,
     /// Old tombstones.
     Age,
-    /// Versions that no snapshot and no history needs any more.
+    /// Versions that no pinned snapshot and no history needs any more.
     Released,
     /// A range delete may hide something in it.
     RangeDelete,
-    /// The database is idle, and reads have to search several tables of level 0.
+    /// The database is idle, and reads have to search several sstables of level 0.
     Quiet,
     /// It was asked for.
     Manual,
@@ -138,10 +139,10 @@ pub struct Pick {
     pub level: u8,
     /// The level of `lower` and of the output; `level` itself for a rewrite.
     pub output: u8,
-    /// Tables of `level`: all of level 0 that are at or before the newest of them, newest first;
+    /// Sstables of `level`: all of level 0 that are at or before the newest of them, newest first;
     /// neighbours otherwise.
     pub upper: Vec<Arc<LiveTable>>,
-    /// All tables of `output` that share keys with `upper`, by key; none for a rewrite.
+    /// All sstables of `output` that share keys with `upper`, by key; none for a rewrite.
     pub lower: Vec<Arc<LiveTable>>,
     /// Whether `upper` can go to `output` as it is.
     pub moves: bool,
@@ -150,7 +151,7 @@ pub struct Pick {
 }
 
 impl Pick {
-    /// All tables that it takes.
+    /// All sstables that it takes.
     pub fn inputs(&self) -> impl Iterator<Item = &Arc<LiveTable>> {
         self.upper.iter().chain(&self.lower)
     }
@@ -161,7 +162,7 @@ impl Pick {
         self.inputs().map(|t| t.meta.bytes).sum()
     }
 
-    /// Whether an edit is all that it takes: no table is read or written.
+    /// Whether an edit is all that it takes: no sstable is read or written.
     #[must_use]
     pub const fn is_edit(&self) -> bool {
         self.moves || self.drops
@@ -171,7 +172,7 @@ impl Pick {
 /// What a policy is shown.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
-    /// The tables.
+    /// The sstables.
     pub version: &'a Version,
     /// Their sizes and targets.
     pub shape: &'a Shape,
@@ -179,11 +180,11 @@ pub struct View<'a> {
     pub options: &'a CompactionOptions,
     /// What is hidden at this sequence number may go.
     pub horizon: SequenceNumber,
-    /// The last sequence number in a table.
+    /// The last sequence number in an sstable.
     pub last_seq: SequenceNumber,
     /// The range deletes that are live.
     pub range_deletes: &'a RangeDeletes,
-    /// Tables that cannot be read, by number: they are left alone.
+    /// Sstables that cannot be read, by number: they are left alone.
     pub avoided: &'a BTreeMap<u64, super::Avoided>,
     /// Most bytes that a compaction may write; `None` = the disk has room for all of them.
     pub room: Option<u64>,
@@ -204,7 +205,7 @@ pub trait CompactionPolicy: Send + Sync + fmt::Debug {
 /// One level as a policy sees it.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub struct LevelShape {
-    /// Tables.
+    /// Sstables.
     pub tables: usize,
     /// Their bytes.
     pub bytes: u64,
@@ -223,7 +224,7 @@ pub struct Shape {
     pub base: u8,
     /// Bytes that compactions have yet to read and write, about, until every score is below 1.
     pub debt: u64,
-    /// Versions in all tables.
+    /// Versions in all sstables.
     pub entries: u64,
 }
 
@@ -261,7 +262,7 @@ impl CompactionPolicy for Leveled {
                     let least = options.l0_tables.max(1) as f64;
                     let as_large = below as f64 * of.tables as f64 / of.bytes.max(1) as f64;
                     let by_tables = of.tables as f64 / as_large.clamp(least, 2.0 * least);
-                    // Few large tables wait until there are two: one alone is often moved for
+                    // Few large sstables wait until there are two: one alone is often moved for
                     // nothing.
                     if of.tables > 1 { by_tables.max(by_bytes) } else { by_tables }
                 }
@@ -343,7 +344,7 @@ impl View<'_> {
         self.avoided.contains_key(&table.meta.number)
     }
 
-    /// The tables of `level` (below 0) that share keys with `from..=to`.
+    /// The sstables of `level` (below 0) that share keys with `from..=to`.
     fn sharing(&self, level: u8, from: &[u8], to: &[u8]) -> Range<usize> {
         let tables = self.version.level(level);
         let start = tables.partition_point(|t| t.meta.largest_key.as_slice() < from);
@@ -351,7 +352,7 @@ impl View<'_> {
         start..start + len
     }
 
-    /// The oldest of level 0, up to the first table that cannot be read: a newer one may not pass
+    /// The oldest of level 0, up to the first sstable that cannot be read: a newer one may not pass
     /// it.
     pub(super) fn level_0(&self, reason: Reason, may_move: bool) -> Option<Pick> {
         let most = MAX_L0_TABLES * self.options.l0_tables.max(1);
@@ -379,8 +380,8 @@ impl View<'_> {
         if self.has_room(&pick) { Some(pick) } else { self.level_0_above(pick) }
     }
 
-    /// Instead of `pick`, which the disk has no room for: as many of the oldest tables as there is
-    /// room for, into the empty level above.
+    /// Instead of `pick`, which the disk has no room for: as many of the oldest sstables as there
+    /// is room for, into the empty level above.
     fn level_0_above(&self, pick: Pick) -> Option<Pick> {
         let output = pick.output.checked_sub(1).filter(|&level| level > 0)?;
         debug_assert!(
@@ -404,7 +405,7 @@ impl View<'_> {
         pick.moves || self.room.is_none_or(|room| pick.bytes() <= room)
     }
 
-    /// Of a level above its target, the tables whose compaction into the next one costs least for
+    /// Of a level above its target, the sstables whose compaction into the next one costs least for
     /// what it brings.
     fn least_overlap(&self, level: u8) -> Option<Pick> {
         let of = &self.shape.levels[usize::from(level)];
@@ -448,7 +449,8 @@ impl View<'_> {
         best.map(|(_, at)| self.down(level, at, Reason::Score))
     }
 
-    /// Table `at` of `level` (1 to 5) into the next level, with neighbours that cost nothing more.
+    /// Sstable `at` of `level` (1 to 5) into the next level, with neighbours that cost nothing
+    /// more.
     pub(super) fn down(&self, level: u8, at: usize, reason: Reason) -> Pick {
         let tables = self.version.level(level);
         let meta = &tables[at].meta;
@@ -481,13 +483,13 @@ impl View<'_> {
         }
     }
 
-    /// Rewrites table `at` of the bottom level.
+    /// Rewrites sstable `at` of the bottom level.
     pub(super) fn rewrite(&self, level: u8, at: usize, reason: Reason) -> Pick {
         let upper = vec![Arc::clone(&self.version.level(level)[at])];
         Pick { reason, level, output: level, upper, lower: Vec::new(), moves: false, drops: false }
     }
 
-    /// Whether the table would not overlap with too much below `output`.
+    /// Whether the sstable would not overlap with too much below `output`.
     fn may_move(&self, table: &LiveTable, output: u8) -> bool {
         if output >= BOTTOM {
             return true;
@@ -497,7 +499,7 @@ impl View<'_> {
         overlap <= MAX_GRANDPARENT_TABLES * self.options.table_bytes.max(table.meta.bytes)
     }
 
-    /// The table with the most to gain from losing its tombstones.
+    /// The sstable with the most to gain from losing its tombstones.
     fn tombstones(&self) -> Option<Pick> {
         let age = self.options.min_age.max(self.shape.entries);
         let mut best: Option<(u64, Reason, u8, usize)> = None;
@@ -534,13 +536,13 @@ impl View<'_> {
             BOTTOM => self.rewrite(level, at, reason),
             _ => self.down(level, at, reason),
         };
-        // At the bottom they vanish, if the table is written anew. (`down` has one table then:
+        // At the bottom they vanish, if the sstable is written anew. (`down` has one sstable then:
         // nothing lies between.)
         Some(Pick { moves: pick.moves && pick.output < BOTTOM, ..pick })
     }
 
-    /// A table of the bottom level with many versions that stayed for snapshots, of which none is
-    /// left. Above it they go on their way down.
+    /// An sstable of the bottom level with many versions that stayed for pinned snapshots, of which
+    /// none is left. Above it they go on their way down.
     fn released(&self) -> Option<Pick> {
         let tables = self.version.level(BOTTOM).iter().enumerate();
         let outlived = tables.filter(|(_, table)| {
@@ -550,8 +552,8 @@ impl View<'_> {
         picks.find(|pick| self.has_room(pick))
     }
 
-    /// The next tables, all of one level, in which range deletes hide all entries from all readers.
-    /// They need not be readable.
+    /// The next sstables, all of one level, in which range deletes hide all entries from all
+    /// readers. They need not be readable.
     pub(super) fn covered(&self) -> Option<Pick> {
         if self.range_deletes.is_empty() {
             return None;
@@ -568,7 +570,7 @@ impl View<'_> {
         })
     }
 
-    /// A table in which a range delete may hide entries that no reader can see.
+    /// An sstable in which a range delete may hide entries that no reader can see.
     fn clearing(&self) -> Option<Pick> {
         if self.range_deletes.is_empty() {
             return None;
@@ -604,7 +606,7 @@ impl View<'_> {
         (bytes(&pick.lower) <= FAN_OUT * bytes(&pick.upper)).then_some(pick)
     }
 
-    /// Whether the disk has enough space to rewrite this table.
+    /// Whether the disk has enough space to rewrite this sstable.
     fn fits(&self, level: u8, at: usize, reason: Reason) -> bool {
         if self.room.is_none() {
             return true;
@@ -617,7 +619,7 @@ impl View<'_> {
         self.has_room(&pick)
     }
 
-    /// The readable tables that may hide versions in the inputs of `pick`, as runs sorted by key.
+    /// The readable sstables that may hide versions in the inputs of `pick`, as runs sorted by key.
     pub(super) fn newer_than(&self, pick: &Pick) -> Vec<Tables> {
         let from = pick.inputs().map(|t| &t.meta.smallest_key).min().expect("a pick has tables");
         let to = pick.inputs().map(|t| &t.meta.largest_key).max().expect("a pick has tables");

@@ -5,7 +5,7 @@
 //! | what waits | from | to |
 //! |---|---|---|
 //! | memtables that wait for their flush, the active one as far as it is full | 2 | 5 |
-//! | tables of level 0 | 3 × `l0_tables` | 9 × |
+//! | sstables of level 0 | 3 × `l0_tables` | 9 × |
 //! | debt of compaction, in bytes | 8 × the largest base level | 32 × |
 //!
 //! At pressure `p` writes are let in at [`RATE_AT_FULL`] / p² bytes per second: so the first steps
@@ -14,7 +14,7 @@
 //!
 //! What waited when the process started does not count as long as it is there: a directory with
 //! much to compact, of an older version for one, takes writes at once. Nor does what cannot be
-//! compacted, such as a level 0 above a damaged table.
+//! compacted, such as a level 0 above a damaged sstable.
 //!
 //! ```text
 //!  p       0.1       0.2       0.3      0.5      0.7      1
@@ -27,7 +27,7 @@ use super::policy::{CompactionOptions, Shape};
 pub const RATE_AT_FULL: u64 = 8 << 20;
 /// Memtables that may wait before it is felt, and at which writes stop.
 const MEMTABLES: (f64, f64) = (2.0, 5.0);
-/// Tables of level 0, in units of those that start a compaction.
+/// Sstables of level 0, in units of those that start a compaction.
 const L0: (f64, f64) = (3.0, 9.0);
 /// Debt, in units of the base level.
 const DEBT: (f64, f64) = (8.0, 32.0);
@@ -40,7 +40,7 @@ pub enum StallReason {
     /// Memtables that wait for their flush.
     #[default]
     Memtables,
-    /// Tables of level 0.
+    /// Sstables of level 0.
     Level0,
     /// Debt of compaction.
     Debt,
@@ -69,7 +69,7 @@ impl Pressure {
         )
     }
 
-    /// The same, of the tables in level 0 and the debt that count.
+    /// The same, of the sstables in level 0 and the debt that count.
     pub(super) fn of_backlog(
         memtables: f64,
         backlog: Option<(usize, u64)>,

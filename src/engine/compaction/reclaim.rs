@@ -1,6 +1,6 @@
 //! [`Reclaim`]: frees the space of hidden versions when the disk is nearly full.
 //!
-//! The [policy](super::policy) knows only the sizes of tables. It needs room for all inputs of a
+//! The [policy](super::policy) knows only the sizes of sstables. It needs room for all inputs of a
 //! compaction, and does not know which of their versions are hidden. So the engine measures them:
 //!
 //! ```text
@@ -9,15 +9,15 @@
 //!                                              └─ nearly all is live ▶ it stays
 //! ```
 //!
-//! A rewrite needs room only for the live part of one table. A table of level 0 cannot be
-//! rewritten in place, because its file number determines its age. The oldest tables of level 0
+//! A rewrite needs room only for the live part of one sstable. An sstable of level 0 cannot be
+//! rewritten in place, because its file number determines its age. The oldest sstables of level 0
 //! move down instead.
 //!
 //! Invariants:
 //! - A version that is hidden at a horizon is hidden at every later one. So a survey stays valid
-//!   while other tables change, and never reports too little live data.
-//! - A *round* surveys each table once. The next round begins only after the horizon has risen, so
-//!   a full database that receives no writes does not repeat its surveys.
+//!   while other sstables change, and never reports too little live data.
+//! - A *round* surveys each sstable once. The next round begins only after the horizon has risen,
+//!   so a full database that receives no writes does not repeat its surveys.
 
 use super::policy::{Pick, Reason, View};
 use crate::version::LiveTable;
@@ -28,11 +28,11 @@ use std::sync::Arc;
 /// A rewrite must free at least one byte of this many.
 const GAIN_SHARE: u64 = 16;
 
-/// The result of reading one table beside the newer ones.
+/// The result of reading one sstable beside the newer ones.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Survey {
     pub horizon: SequenceNumber,
-    /// The estimated size of the table without its hidden versions; 0 only if all are hidden.
+    /// The estimated size of the sstable without its hidden versions; 0 only if all are hidden.
     pub live_bytes: u64,
 }
 
@@ -40,13 +40,13 @@ pub(crate) struct Survey {
 pub(super) enum Task {
     /// A compaction that may write as much as it reads.
     Compact(Pick),
-    /// The survey of the pick's only table.
+    /// The survey of the pick's only sstable.
     Survey(Pick),
-    /// A compaction that also omits what newer tables hide, and writes about `live_bytes`.
+    /// A compaction that also omits what newer sstables hide, and writes about `live_bytes`.
     Rewrite { pick: Pick, live_bytes: u64 },
 }
 
-/// The surveys of the tables, and the choice of the next task that frees space.
+/// The surveys of the sstables, and the choice of the next task that frees space.
 #[derive(Debug, Default)]
 pub(super) struct Reclaim {
     /// By file number.
@@ -77,7 +77,7 @@ impl Reclaim {
         if let Some(task) = self.in_place(view) {
             return Some(task);
         }
-        // Level 0 waits for all of its surveys, so that one step takes many tables.
+        // Level 0 waits for all of its surveys, so that one step takes many sstables.
         let due = self.due(view);
         if due.is_none_or(|table| table.meta.level > 0)
             && let Some(task) = self.level_0(view)
@@ -97,7 +97,7 @@ impl Reclaim {
         self.surveys = numbers.filter_map(|n| Some((n, *self.surveys.get(&n)?))).collect();
     }
 
-    /// The next table to survey in this round, newest first.
+    /// The next sstable to survey in this round, newest first.
     fn due<'a>(&self, view: &View<'a>) -> Option<&'a Arc<LiveTable>> {
         let round = self.round.min(view.horizon);
         view.version.tables().find(|table| {
@@ -107,7 +107,8 @@ impl Reclaim {
         })
     }
 
-    /// The last survey of a table, unless a new snapshot has lowered the horizon since then.
+    /// The last survey of an sstable, unless a newly pinned snapshot has lowered the horizon since
+    /// then.
     fn survey(&self, view: &View<'_>, table: &LiveTable) -> Option<&Survey> {
         self.surveys.get(&table.meta.number).filter(|survey| survey.horizon <= view.horizon)
     }
@@ -120,7 +121,7 @@ impl Reclaim {
         self.room.is_none_or(|room| bytes <= room)
     }
 
-    /// Drops a table, or rewrites it in its level: the one with the least live data.
+    /// Drops an sstable, or rewrites it in its level: the one with the least live data.
     fn in_place(&self, view: &View<'_>) -> Option<Task> {
         let readable = view.version.tables().filter(|table| !view.is_avoided(table));
         let sized = readable.map(|table| (self.live_bytes(view, table), table));
@@ -135,13 +136,13 @@ impl Reclaim {
         }
     }
 
-    /// Moves the oldest tables of level 0 down, as many as there is room for.
+    /// Moves the oldest sstables of level 0 down, as many as there is room for.
     fn level_0(&self, view: &View<'_>) -> Option<Task> {
         let live_of = |tables: &[Arc<LiveTable>]| -> u64 {
             tables.iter().map(|table| self.live_bytes(view, table)).sum()
         };
         let (bytes, live) = (view.shape.levels[0].bytes, live_of(view.version.level(0)));
-        // A few small tables are not worth a rewrite of the level below.
+        // A few small sstables are not worth a rewrite of the level below.
         if !is_gain(bytes, live) || bytes - live < view.options.table_bytes / GAIN_SHARE {
             return None;
         }
@@ -166,7 +167,7 @@ const fn is_gain(bytes: u64, live_bytes: u64) -> bool {
     (bytes - live_bytes) * GAIN_SHARE >= bytes
 }
 
-/// The pick of one table that stays in its level.
+/// The pick of one sstable that stays in its level.
 fn alone(table: &Arc<LiveTable>) -> Pick {
     let level = table.meta.level;
     Pick {

@@ -298,8 +298,8 @@ impl Inner {
         }
     }
 
-    /// Waits until all frozen memtables are in tables, or wait for disk space. The wait is limited
-    /// in case the disk hangs.
+    /// Waits until all frozen memtables are in sstables, or wait for disk space. The wait is
+    /// limited in case the disk hangs.
     ///
     /// # Errors
     /// What stopped the database. It can still be read.
@@ -314,7 +314,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Writes everything into tables.
+    /// Writes everything into sstables.
     pub(super) fn flush(&self) -> Result<(), DbError> {
         self.check_open()?;
         let target = {
@@ -396,8 +396,8 @@ impl Inner {
         }
         if self.leave_lock_to_parent() {
             self.closed.store(true, Ordering::Release);
-            // The parent's threads do not exist here, and their locks remain locked. Dropping a
-            // table or the jobs could therefore wait permanently.
+            // The parent's threads do not exist here, and their locks remain locked. Dropping an
+            // sstable or the jobs could therefore wait permanently.
             std::mem::forget(Arc::clone(self));
             return Ok(());
         }
@@ -494,7 +494,8 @@ impl Lead<'_> {
         let job = log.writer.maintenance();
         drop(log);
         self.submit_maintenance(job);
-        // Room for range deletes may have come without a completion, when a snapshot was dropped.
+        // Room for range deletes may have come without a completion, when a pinned snapshot was
+        // dropped.
         if let Err(e) = if crowded { self.pump() } else { self.take_completions() } {
             // The group is durable and applied; the next writer receives the error.
             log::error!("db: background work failed error={:?}", e.to_string());

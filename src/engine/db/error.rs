@@ -57,7 +57,7 @@ pub enum DbError {
     /// An operation of the file system failed.
     #[error(transparent)]
     Io(#[from] IoError),
-    /// A read failed, or the tables or the manifest are damaged.
+    /// A read failed, or the sstables or the manifest are damaged.
     #[error(transparent)]
     Engine(#[from] EngineError),
     /// The log cannot be opened or written.
@@ -76,8 +76,8 @@ pub enum DbError {
     /// The checkpoint failed. The database did not change.
     #[error("checkpoint: {0}")]
     Checkpoint(#[from] CheckpointError),
-    /// The disk is full, or no table can be written. Reads continue, and writes are accepted again
-    /// when the cause is gone.
+    /// The disk is full, or no sstable can be written. Reads continue, and writes are accepted
+    /// again when the cause is gone.
     #[error(
         "{reason}; {effect}; reads continue, deletes may still work, and other writes are accepted again when the cause is gone"
     )]

@@ -1,4 +1,4 @@
-//! Snapshots, cursors, and iterators.
+//! Pinned snapshots, cursors, and iterators.
 
 use super::{DbError, Inner};
 use crate::ScanEntry;

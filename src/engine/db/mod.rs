@@ -61,10 +61,11 @@
 //! and it accepts puts again after enough data was deleted.
 //!
 //! Memory is used by the active and the frozen memtables, a copy of the largest log group, and the
-//! block cache ([`DbOptions::cache_bytes`]), which includes the indexes and filters of open tables.
-//! Opening replays the log since the last flush. The replay flushes full memtables and waits for
-//! that. After an open, less than a quarter of a memtable remains in memory. Iterators and cursors
-//! keep the memtables that they read, even after a flush (`held_memtable_bytes` of [`Db::stats`]).
+//! block cache ([`DbOptions::cache_bytes`]), which includes the indexes and filters of open
+//! sstables. Opening replays the log since the last flush. The replay flushes full memtables and
+//! waits for that. After an open, less than a quarter of a memtable remains in memory. Iterators
+//! and cursors keep the memtables that they read, even after a flush (`held_memtable_bytes` of
+//! [`Db::stats`]).
 //!
 //! ```text
 //! PATH/LOCK
@@ -116,7 +117,7 @@ const DEFAULT_DB_SEGMENT_BYTES: u64 = 4 << 20;
 /// An open flushes the replayed data before it returns if the data fills at least this part of a
 /// memtable. The next open then has less to replay, and the memory is free.
 const FLUSHED_AT_OPEN: usize = 4;
-/// The largest reserve for a memtable or a table, whatever their configured size. With a larger
+/// The largest reserve for a memtable or an sstable, whatever their configured size. With a larger
 /// one, a disk that never has that much free space would refuse all puts.
 const RESERVE_BYTES_MAX: u64 = 4 << 30;
 /// The file that makes a directory that of a node (`node::identity`).
@@ -136,22 +137,23 @@ pub struct DbOptions {
     /// Whether log segments are filled with zeros before they are used. This makes syncs faster and
     /// small databases larger.
     pub preallocate: bool,
-    /// Size of a table's data blocks, from 64 bytes to 1 MiB; other values are changed to the
+    /// Size of an sstable's data blocks, from 64 bytes to 1 MiB; other values are changed to the
     /// nearest of these.
     pub block_bytes: usize,
-    /// Bits per key of a table's bloom filter, at most 64; 0 = no filter.
+    /// Bits per key of an sstable's bloom filter, at most 64; 0 = no filter.
     pub bits_per_key: u32,
-    /// Compression of the data blocks of new tables. Existing tables are readable with any value.
+    /// Compression of the data blocks of new sstables. Existing sstables are readable with any
+    /// value.
     pub compression: Compression,
-    /// Capacity of the block cache, which includes the indexes and filters of open tables.
+    /// Capacity of the block cache, which includes the indexes and filters of open sstables.
     pub cache_bytes: u64,
-    /// The largest number of tables that are open at the same time.
+    /// The largest number of sstables that are open at the same time.
     pub max_open_tables: usize,
-    /// Sizes of levels and tables. Use the defaults; nothing needs to be tuned.
+    /// Sizes of levels and sstables. Use the defaults; nothing needs to be tuned.
     pub compaction: CompactionOptions,
     /// If less disk space than this is free, only deletes are accepted, so that a full database can
     /// still be opened and compacted; 0 = no reserve. `None` = the size of a log segment, a
-    /// memtable, and a table, of at most 4 GiB each: 132 MiB with the defaults.
+    /// memtable, and an sstable, of at most 4 GiB each: 132 MiB with the defaults.
     pub reserve_bytes: Option<u64>,
 }
 
@@ -237,8 +239,8 @@ struct Inner {
 impl Db {
     /// Opens the database at `path` and replays its log; creates the database if it does not exist.
     /// After a long log, or a log with many segments, `open` waits until most of the data is in
-    /// tables. If the disk hangs, it waits for at most two minutes. If a write or sync of a table
-    /// fails during the replay, the database still opens: reads work, and writes return
+    /// sstables. If the disk hangs, it waits for at most two minutes. If a write or sync of an
+    /// sstable fails during the replay, the database still opens: reads work, and writes return
     /// [`DbError::Stopped`].
     ///
     /// The path is resolved once. The database keeps its directory even if the process changes its
@@ -400,7 +402,7 @@ impl Db {
         self.inner.write(bytes, options.sync)
     }
 
-    /// The present value of `key`. A value from a table may keep up to four times its size in
+    /// The present value of `key`. A value from an sstable may keep up to four times its size in
     /// memory, because it shares the buffer that it was read into.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, DbError> {
         Ok(self.inner.get(key, None)?.map(|(_, value)| value))
@@ -458,8 +460,8 @@ impl Db {
         self.snapshot().into_cursor(start, end)
     }
 
-    /// Writes all data in memory to tables, and waits until they are durable. This includes writes
-    /// without a sync. The log that held the data is then released.
+    /// Writes all data in memory to sstables, and waits until they are durable. This includes
+    /// writes without a sync. The log that held the data is then released.
     pub fn flush(&self) -> Result<(), DbError> {
         self.inner.flush()
     }
@@ -473,8 +475,8 @@ impl Db {
     }
 
     /// Creates a checkpoint: a copy of all earlier writes, at one sequence number, in the new
-    /// directory `dir`. It flushes first. Tables are hard links if possible, and then use no extra
-    /// space until they are replaced. The checkpoint is durable when this returns, and can be
+    /// directory `dir`. It flushes first. Sstables are hard links if possible, and then use no
+    /// extra space until they are replaced. The checkpoint is durable when this returns, and can be
     /// opened like any database. Other threads can read and write in the meantime. See
     /// [`checkpoint`](super::checkpoint).
     ///
@@ -489,9 +491,9 @@ impl Db {
         Ok(work.run()?)
     }
 
-    /// Reads every block of every table, the manifest, and the log, and reports all damage by file
-    /// and offset. `rate` limits the bytes per second. It reads from the disk, not from the cache,
-    /// on the calling thread. Other threads can read and write in the meantime.
+    /// Reads every block of every sstable, the manifest, and the log, and reports all damage by
+    /// file and offset. `rate` limits the bytes per second. It reads from the disk, not from the
+    /// cache, on the calling thread. Other threads can read and write in the meantime.
     #[must_use]
     pub fn verify(&self, rate: Option<u64>) -> ScrubReport {
         let mut scrub = {
@@ -574,8 +576,8 @@ fn refuse_node(env: &Env, path: &Path) -> Result<(), DbError> {
     }
 }
 
-/// Opens the log and applies the records that are not in tables yet. If a flush fails during a long
-/// replay, the error is returned too, and the rest of the data is in memory.
+/// Opens the log and applies the records that are not in sstables yet. If a flush fails during a
+/// long replay, the error is returned too, and the rest of the data is in memory.
 fn replay(
     env: &Env,
     options: wal::Options,

@@ -8,15 +8,15 @@
 //!
 //! It shows one consistent state: all writes up to one batch, including writes that are not flushed
 //! and writes that are not durable yet. A power loss may still remove the latter. The state changes
-//! only with [`ReadOnlyDb::refresh`], or when a read finds that the writer has removed a table,
+//! only with [`ReadOnlyDb::refresh`], or when a read finds that the writer has removed an sstable,
 //! which refreshes the state too.
 //!
 //! The writer continues in the meantime. It may replace the manifest, release log segments, and
-//! remove tables. During an open this looks like a missing file or like files that contradict each
-//! other. The open then starts again, up to `READ_ONLY_ATTEMPTS` times. It returns an error early
-//! if the next attempts find the same error and no file has another name or length. (One such
+//! remove sstables. During an open this looks like a missing file or like files that contradict
+//! each other. The open then starts again, up to `READ_ONLY_ATTEMPTS` times. It returns an error
+//! early if the next attempts find the same error and no file has another name or length. (One such
 //! attempt proves little, because a log also grows within a file of constant length.) After the
-//! open only a table can be missing; the read then opens the present state and continues there.
+//! open only an sstable can be missing; the read then opens the present state and continues there.
 //! [`ReadOnlyDb::get`] returns the value in that state. [`ReadOnlyDb::get_at`] and iterators keep
 //! their sequence number, and return `SnapshotTooOld` if the writer has dropped versions that they
 //! need.
@@ -141,7 +141,8 @@ impl ReadOnlyDb {
         self.scan(prefix, prefix_end(prefix).as_deref())
     }
 
-    /// Reads from `engine`. If a table is missing, it opens the present state and reads from that.
+    /// Reads from `engine`. If an sstable is missing, it opens the present state and reads from
+    /// that.
     fn patiently<T>(
         &self,
         engine: &mut Arc<Engine>,
@@ -236,7 +237,7 @@ impl Iterator for ReadOnlyIter<'_> {
     }
 }
 
-/// Whether a table has been removed.
+/// Whether an sstable has been removed.
 fn is_gone(error: &EngineError) -> bool {
     matches!(error, EngineError::MissingTable { .. })
         || error.io().is_some_and(|e| e.kind() == std::io::ErrorKind::NotFound)

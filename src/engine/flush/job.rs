@@ -1,8 +1,8 @@
-//! The two jobs of a flush, as pure functions: the table is built, and the edit that installs it
+//! The two jobs of a flush, as pure functions: the sstable is built, and the edit that installs it
 //! made durable.
 //!
 //! Versions of a key that no reader can want any more are left out ([`Keep`]). Tombstones stay: a
-//! flush does not know what older tables hold.
+//! flush does not know what older sstables hold.
 
 use crate::FirstFailure;
 use crate::edit::TableMeta;
@@ -19,14 +19,14 @@ use beachdb_sstable::{BuildOptions, TableBuilder, TableCache, TableSummary};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Share of versions, one of so many, that stay for snapshots only, from which on a table is marked
-/// for it.
+/// Share of versions, one of so many, that stay for pinned snapshots only, from which on an sstable
+/// is marked for it.
 const KEPT_SHARE: u64 = 10;
 /// So many entries before its turn the memory of one is asked for: they lie in the order in which
 /// they were written, and each would be waited for.
 const PREFETCHED: usize = 8;
 
-/// The input of a table build.
+/// The input of an sstable build.
 pub(crate) struct BuildJob {
     pub disk: Arc<dyn Disk>,
     pub tables: Arc<TableCache>,
@@ -39,7 +39,7 @@ pub(crate) struct BuildJob {
     pub options: BuildOptions,
 }
 
-/// A table that is on the disk and in no manifest yet.
+/// An sstable that is on the disk and in no manifest yet.
 pub(crate) struct Built {
     /// `None`: everything was left out.
     pub table: Option<Arc<LiveTable>>,
@@ -48,7 +48,7 @@ pub(crate) struct Built {
 }
 
 impl BuildJob {
-    /// Builds, syncs, and opens the table. Leaves no file behind when it may be built again.
+    /// Builds, syncs, and opens the sstable. Leaves no file behind when it may be built again.
     pub fn run(self) -> Result<Built, EngineError> {
         let path = self.dir.join(table_file_name(self.number));
         let built = self.build(&path);
@@ -67,7 +67,7 @@ impl BuildJob {
             remove_or_warn(&*self.disk, path);
             return Ok(Built { table: None, dropped });
         }
-        // The contents and the name must both be durable before an edit names the table.
+        // The contents and the name must both be durable before an edit names the sstable.
         let summary = builder.finish()?;
         if !beachdb_base::planted!(TableDirNotSynced) {
             self.disk.sync_dir(&self.dir)?;
@@ -105,8 +105,8 @@ fn add_visible(job: &BuildJob, builder: &mut TableBuilder) -> Result<u64, Engine
     Ok(dropped)
 }
 
-/// What the manifest says about a new table of level 0, from which all was left out that no reader
-/// at or above `horizon` can see.
+/// What the manifest says about a new sstable of level 0, from which all was left out that no
+/// reader at or above `horizon` can see.
 pub(crate) fn meta_of(
     number: u64,
     summary: &TableSummary,

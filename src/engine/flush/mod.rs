@@ -1,12 +1,13 @@
-//! Flush: the oldest frozen memtable becomes a table of level 0, so that the log up to it can be
+//! Flush: the oldest frozen memtable becomes an sstable of level 0, so that the log up to it can be
 //! released.
 //!
 //! 1. The loop freezes the memtable. It remains readable until step 4.
-//! 2. A job in `Lane::Flush` writes the table, syncs it and the directory, and opens it.
-//! 3. A job in `Lane::Manifest` writes one edit with the table, the applied entry, and the sequence
-//!    numbers. The edit follows the syncs, so it never names a table that a crash can lose.
-//! 4. The loop replaces the memtable with the table, and reports the flush. Only then may the owner
-//!    release the log.
+//! 2. A job in `Lane::Flush` writes the sstable, syncs it and the directory, and opens it.
+//! 3. A job in `Lane::Manifest` writes one edit with the sstable, the applied entry, and the
+//!    sequence numbers. The edit follows the syncs, so it never names an sstable that a crash can
+//!    lose.
+//! 4. The loop replaces the memtable with the sstable, and reports the flush. Only then may the
+//!    owner release the log.
 //!
 //! | file | what |
 //! |---|---|
@@ -16,8 +17,9 @@
 //! Invariants:
 //! - Memtables are flushed in the order in which they were frozen. Each is removed when its edit is
 //!   durable.
-//! - A full disk, or a table that cannot be created or read back: the data stays in memory and in
-//!   the log, and it is tried again after a second; an edit that was begun, that one and no other.
+//! - A full disk, or an sstable that cannot be created or read back: the data stays in memory and
+//!   in the log, and it is tried again after a second; an edit that was begun, that one and no
+//!   other.
 //! - Any other failure is final, of a flush as of a compaction: nothing is installed after it.
 
 mod job;
@@ -59,7 +61,7 @@ pub(super) enum Flush {
         number: u64,
         horizon: SequenceNumber,
     },
-    /// The table is complete, and another job holds the manifest.
+    /// The sstable is complete, and another job holds the manifest.
     Built {
         table: Option<Arc<LiveTable>>,
         dropped: u64,
@@ -106,7 +108,7 @@ impl Engine {
         }
     }
 
-    /// Whether everything applied is in tables.
+    /// Whether everything applied is in sstables.
     #[must_use]
     pub fn is_flushed(&self) -> bool {
         self.durable.applied == self.applied && self.frozen.is_empty() && self.active.is_empty()
@@ -150,7 +152,7 @@ impl Engine {
             self.freeze();
         }
         let Some(oldest) = self.frozen.front() else { return false };
-        // Entries that changed no key need no table, but the edit must record them as flushed.
+        // Entries that changed no key need no sstable, but the edit must record them as flushed.
         if oldest.memtable.is_empty() {
             self.flush = Flush::Built { table: None, dropped: 0, horizon: SequenceNumber::ZERO };
             self.go_on();
@@ -236,7 +238,7 @@ impl Engine {
         }
     }
 
-    /// The edit that installs the oldest frozen memtable's table.
+    /// The edit that installs the oldest frozen memtable's sstable.
     fn prepare_install(
         &mut self,
         table: Option<Arc<LiveTable>>,
@@ -284,7 +286,7 @@ impl Engine {
         if let Err(e) = result {
             return self.flush_failed(e, Some(install), now);
         }
-        // The edit is durable. The table is added and the memtable removed within this call, so
+        // The edit is durable. The sstable is added and the memtable removed within this call, so
         // no read can miss their data.
         self.durable = install.change.state;
         self.flush = Flush::Idle;
@@ -352,8 +354,8 @@ impl Engine {
             }
             Flush::Waiting { then: None, .. } => {
                 if !self.has_manifest {
-                    // The disk was full when the engine was opened. A manifest fits where no table
-                    // does, and lets tables go.
+                    // The disk was full when the engine was opened. A manifest fits where no
+                    // sstable does, and lets sstables go.
                     let install = self.change_for(VersionEdit::default(), None, false);
                     self.submit_install(install);
                 } else if !self.start_flush() {

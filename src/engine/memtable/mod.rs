@@ -9,13 +9,13 @@
 //!   removed or changed.
 //! - A tombstone is an entry like any other: a lookup that finds one stops there.
 //! - [`Memtable::memory_bytes`] counts everything it has reserved: arena chunks, tree nodes, and
-//!   their tables.
+//!   their sstables.
 //!
 //! Range deletes lie beside the entries, in a list: they hide nothing here and are counted, and a
 //! flush takes them on. What they hide is [`RangeDeletes`](super::range_delete::RangeDeletes)'
 //! matter.
 //!
-//! It does not decide when it is full, which versions are visible, or where tables go: the engine
+//! It does not decide when it is full, which versions are visible, or where sstables go: the engine
 //! does.
 //!
 //! # Why this structure
@@ -38,8 +38,8 @@
 //! same run (2.1 and 0.8 before).
 //! Against the alternatives (a spike on the same machine when the tree inserted 1.7 and found
 //! 0.74): an arena skiplist inserts 0.39, `crossbeam`'s 0.20; a log with a hash index inserts 3.0
-//! and finds 11 but has no order before it is sorted, and scans and snapshots need order at all
-//! times. A hash index *beside* the tree finds 8.8 for 17 bytes an entry and a quarter of the
+//! and finds 11 but has no order before it is sorted, and scans and read snapshots need order at
+//! all times. A hash index *beside* the tree finds 8.8 for 17 bytes an entry and a quarter of the
 //! insert rate: worth having when gets of memory-resident keys bound the engine, which they do not
 //! yet. Fan-out 32, 64, and 128 tie within the noise. The second row is the prefix trap: with
 //! inline prefixes taken from the front of the key it inserted 0.59.
@@ -188,60 +188,60 @@ impl std::fmt::Debug for Memtable {
 /// at no position: seek first.
 #[derive(Debug)]
 pub struct MemIter<M> {
-    table: M,
+    memtable: M,
     cursor: Cursor,
 }
 
 impl<M: Deref<Target = Memtable>> MemIter<M> {
-    /// An iterator over `table`, at the end.
-    pub const fn new(table: M) -> Self {
-        Self { table, cursor: Cursor::END }
+    /// An iterator over `memtable`, at the end.
+    pub const fn new(memtable: M) -> Self {
+        Self { memtable, cursor: Cursor::END }
     }
 
     /// Moves to the first entry.
     pub fn seek_to_first(&mut self) {
-        self.cursor = self.table.tree.first();
+        self.cursor = self.memtable.tree.first();
     }
 
     /// Moves to the first entry at or after (`key`, `trailer`).
     pub fn seek(&mut self, key: &[u8], trailer: u64) {
-        self.cursor = self.table.tree.seek(&self.table.arena, key, trailer);
+        self.cursor = self.memtable.tree.seek(&self.memtable.arena, key, trailer);
     }
 
     /// Moves to the last entry.
     pub fn seek_to_last(&mut self) {
-        self.cursor = self.table.tree.last();
+        self.cursor = self.memtable.tree.last();
     }
 
     /// Moves to the last entry at or before (`key`, `trailer`).
     pub fn seek_for_prev(&mut self, key: &[u8], trailer: u64) {
-        self.cursor = self.table.tree.seek_for_prev(&self.table.arena, key, trailer);
+        self.cursor = self.memtable.tree.seek_for_prev(&self.memtable.arena, key, trailer);
     }
 
     /// Moves to the previous entry; from the first one to no position. No-op when there is none.
     pub fn prev(&mut self) {
         if self.cursor != Cursor::END {
-            self.cursor = self.table.tree.prev(self.cursor);
+            self.cursor = self.memtable.tree.prev(self.cursor);
         }
     }
 
     /// Moves to the next entry. Does nothing at the end.
     pub fn next(&mut self) {
         if self.cursor != Cursor::END {
-            self.cursor = self.table.tree.next(self.cursor);
+            self.cursor = self.memtable.tree.next(self.cursor);
         }
     }
 
     /// The entry here, `None` at the end.
     #[must_use]
     pub fn entry(&self) -> Option<EntryRef<'_>> {
-        self.table.entry(self.cursor)
+        self.memtable.entry(self.cursor)
     }
 
     /// Asks for the memory of the entry here, which will be read soon.
     pub fn prefetch(&self) {
-        if let Some(loc) = self.table.tree.loc(self.cursor) {
-            self.table.arena.prefetch(loc);
+        if let Some(loc) = self.memtable.tree.loc(self.cursor) {
+            self.memtable.arena.prefetch(loc);
         }
     }
 }
@@ -250,8 +250,8 @@ impl<'a> MemIter<&'a Memtable> {
     /// The entry here, for as long as the memtable is borrowed.
     #[must_use]
     pub fn entry_ref(&self) -> Option<EntryRef<'a>> {
-        let table: &'a Memtable = self.table;
-        table.entry(self.cursor)
+        let memtable: &'a Memtable = self.memtable;
+        memtable.entry(self.cursor)
     }
 }
 
@@ -264,8 +264,8 @@ mod tests {
 
     type Model = BTreeMap<(Vec<u8>, Reverse<u64>), (ValueKind, Vec<u8>)>;
 
-    fn check_against(table: &Memtable, model: &Model, probes: &[(Vec<u8>, u64)]) {
-        let mut iter = MemIter::new(table);
+    fn check_against(memtable: &Memtable, model: &Model, probes: &[(Vec<u8>, u64)]) {
+        let mut iter = MemIter::new(memtable);
         iter.seek_to_first();
         for ((key, Reverse(seq)), (kind, value)) in model {
             let entry = iter.entry().expect("as many entries as the model");
@@ -274,7 +274,7 @@ mod tests {
             iter.next();
         }
         assert_eq!(iter.entry(), None);
-        assert_eq!(table.len(), model.len());
+        assert_eq!(memtable.len(), model.len());
         iter.seek_to_last();
         for ((key, Reverse(seq)), _) in model.iter().rev() {
             let entry = iter.entry().expect("as many entries as the model");
@@ -306,20 +306,20 @@ mod tests {
                 }
                 Some(((_, Reverse(s)), _)) => Lookup::Deleted(SequenceNumber(*s)),
             };
-            assert_eq!(table.get(key, SequenceNumber(*seq)), want, "{key:?}@{seq}");
+            assert_eq!(memtable.get(key, SequenceNumber(*seq)), want, "{key:?}@{seq}");
         }
     }
 
     fn fill(keys: impl Iterator<Item = Vec<u8>>) -> (Memtable, Model) {
-        let (mut table, mut model) = (Memtable::new(), Model::new());
+        let (mut memtable, mut model) = (Memtable::new(), Model::new());
         for (i, key) in keys.enumerate() {
             let seq = i as u64 + 1;
             let kind = if i % 7 == 3 { ValueKind::Delete } else { ValueKind::Put };
             let value = if kind == ValueKind::Put { vec![i as u8; i % 40] } else { Vec::new() };
-            table.insert(&key, SequenceNumber(seq), kind, &value);
+            memtable.insert(&key, SequenceNumber(seq), kind, &value);
             model.insert((key, Reverse(seq)), (kind, value));
         }
-        (table, model)
+        (memtable, model)
     }
 
     proptest! {
@@ -339,10 +339,10 @@ mod tests {
                 if key.is_empty() { key.push(0) }
                 key
             };
-            let (table, model) = fill(tails.iter().map(key));
+            let (memtable, model) = fill(tails.iter().map(key));
             let mut probes = probes;
             probes.extend(tails.iter().take(100).map(|t| (key(t), 1_000)));
-            check_against(&table, &model, &probes);
+            check_against(&memtable, &model, &probes);
         }
     }
 
@@ -358,15 +358,15 @@ mod tests {
         ];
         for (name, order) in orders {
             for stem in ["", "a-common-prefix-of-all-keys:"] {
-                let (table, model) =
+                let (memtable, model) =
                     fill((0..n).map(|i| format!("{stem}{:016x}", order(i)).into_bytes()));
                 let probes: Vec<_> = (0..n)
                     .step_by(501)
                     .map(|i| (format!("{stem}{:016x}", order(i)).into_bytes(), i))
                     .chain([(b"0".to_vec(), n), (b"b".to_vec(), n), (b"\xff".to_vec(), n)])
                     .collect();
-                check_against(&table, &model, &probes);
-                assert!(table.memory_bytes() > table.payload_bytes(), "{name}");
+                check_against(&memtable, &model, &probes);
+                assert!(memtable.memory_bytes() > memtable.payload_bytes(), "{name}");
             }
         }
     }
@@ -382,11 +382,11 @@ mod tests {
                 _ => format!("user:0000:{scattered:08}"),
             }
         };
-        let (table, model) = fill((0..30_000).map(|i| key(i).into_bytes()));
+        let (memtable, model) = fill((0..30_000).map(|i| key(i).into_bytes()));
         let others = ["", "b", "user", "user:0000", "user:0000:", "user:1", "zone:0", "zz"];
         let probes = (0..30_000).step_by(97).map(key).chain(others.map(String::from));
         let probes: Vec<_> = probes.map(|key| (key.into_bytes(), 30_000)).collect();
-        check_against(&table, &model, &probes);
+        check_against(&memtable, &model, &probes);
     }
 
     #[test]
@@ -398,9 +398,9 @@ mod tests {
                 key
             })
         });
-        let (table, model) = fill(keys);
+        let (memtable, model) = fill(keys);
         check_against(
-            &table,
+            &memtable,
             &model,
             &[(vec![b'p'; 100], 9_999), (b"q".to_vec(), 1), (b"a".to_vec(), 1)],
         );

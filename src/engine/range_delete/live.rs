@@ -17,8 +17,8 @@ impl RangeDelete {
         Some(self.end.as_slice()).filter(|end| !end.is_empty())
     }
 
-    /// Whether the table may hold a version that this hides, for all that is known without reading
-    /// it.
+    /// Whether the sstable may hold a version that this hides, for all that is known without
+    /// reading it.
     #[must_use]
     pub fn may_hide_in(&self, table: &TableMeta) -> bool {
         table.smallest_seq < self.seq
@@ -26,7 +26,8 @@ impl RangeDelete {
             && table.overlaps(&self.start, self.end())
     }
 
-    /// Whether a table of this version, of those not `removed`, may hold a version that this hides.
+    /// Whether an sstable of this version, of those not `removed`, may hold a version that this
+    /// hides.
     fn is_needed_by(&self, version: &Version, removed: &[(u8, u64)]) -> bool {
         let stays = |level, table: &TableMeta| {
             self.may_hide_in(table) && !removed.contains(&(level, table.number))
@@ -40,10 +41,10 @@ impl RangeDelete {
 }
 
 impl RangeDeletes {
-    /// What to write into the meta of a table from which everything was left out that those up to
-    /// `horizon` hide: 0 when none of them could have hidden anything in it, else up to where that
-    /// is true of all. That is at least its newest version, so that nothing counts as kept for a
-    /// snapshot, unless one that is newer than `horizon` still has something to hide in it.
+    /// What to write into the meta of an sstable from which everything was left out that those up
+    /// to `horizon` hide: 0 when none of them could have hidden anything in it, else up to where
+    /// that is true of all. That is at least its newest version, so that nothing counts as kept for
+    /// a snapshot, unless one that is newer than `horizon` still has something to hide in it.
     #[must_use]
     pub fn cleared_to(&self, table: &TableMeta, horizon: u64) -> u64 {
         let uncleared = TableMeta { cleared_to: 0, ..table.clone() };
@@ -59,7 +60,7 @@ impl RangeDeletes {
         }
     }
 
-    /// Whether one up to `horizon` may hide something in this table, so that it is worth to be
+    /// Whether one up to `horizon` may hide something in this sstable, so that it is worth to be
     /// rewritten.
     #[must_use]
     pub fn wants_clearing(&self, table: &TableMeta, horizon: u64) -> bool {
@@ -68,8 +69,8 @@ impl RangeDeletes {
             && self.all.range(from..=horizon).any(|(_, delete)| delete.may_hide_in(table))
     }
 
-    /// Whether those up to `horizon` hide all that is in this table from whoever reads at or after
-    /// it. Without reading the table, so a few times it says no where the answer is yes.
+    /// Whether those up to `horizon` hide all that is in this sstable from whoever reads at or
+    /// after it. Without reading the sstable, so a few times it says no where the answer is yes.
     #[must_use]
     pub fn hide_all_of(&self, table: &TableMeta, horizon: u64) -> bool {
         let Some(first) = self.fragments_through(&table.smallest_key).checked_sub(1) else {
@@ -152,9 +153,9 @@ impl Engine {
     }
 
     /// Completes an edit, of a flush or a compaction: of the range deletes that it brings only
-    /// those stay that a table still needs, and those of the manifest that none needs any more are
-    /// forgotten. So are those that newer ones cover, where only reads below the horizon would tell
-    /// the difference: the edit ends these.
+    /// those stay that an sstable still needs, and those of the manifest that none needs any more
+    /// are forgotten. So are those that newer ones cover, where only reads below the horizon would
+    /// tell the difference: the edit ends these.
     ///
     /// With a history, those above the horizon stay in any case. The others may be changes that a
     /// reader below the horizon would miss, so the edit ends such reads.

@@ -1,9 +1,9 @@
 //! Range deletes: what they hide, and when they may be forgotten.
 //!
 //! A range delete (start, end, t) hides each version (k, q) with start <= k < end and q < t from
-//! every reader at S >= t. It is one operation with one sequence number, and it is in no table: it
-//! lives in the memtable that was active when it was applied, and from that memtable's flush on in
-//! the manifest. Readers do not look for it there: they ask one structure of all that are live,
+//! every reader at S >= t. It is one operation with one sequence number, and it is in no sstable:
+//! it lives in the memtable that was active when it was applied, and from that memtable's flush on
+//! in the manifest. Readers do not look for it there: they ask one structure of all that are live,
 //! [`RangeDeletes`].
 //!
 //! ```text
@@ -15,14 +15,15 @@
 //!
 //! Life of one:
 //! - apply adds it to the active memtable's list and to the structure (`live`);
-//! - a flush leaves out what it hides from everybody, and takes it into the manifest if a table may
-//!   hold more of that;
+//! - a flush leaves out what it hides from everybody, and takes it into the manifest if an sstable
+//!   may hold more of that;
 //! - a compaction leaves out what the ones up to its horizon hide, and writes up to where all are
 //!   applied into its outputs' `cleared_to`;
-//! - a table that it covers as a whole, alone or with others, goes by an edit, without being read;
-//! - when the history floor is above it and no table is left that shares keys with it, holds a
+//! - an sstable that it covers as a whole, alone or with others, goes by an edit, without being
+//!   read;
+//! - when the history floor is above it and no sstable is left that shares keys with it, holds a
 //!   smaller sequence number, and is not cleared to it, an edit forgets it; or before, when newer
-//!   ones cover all of it and no snapshot is between.
+//!   ones cover all of it and no pinned snapshot is between.
 //!
 //! Invariants:
 //! - Fragments are sorted and disjoint, the sequence numbers of each ascend, and none is empty.

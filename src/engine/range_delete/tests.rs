@@ -37,7 +37,7 @@ fn check(deletes: &[RangeDelete], structure: &RangeDeletes, keys: &[Vec<u8>], to
     }
 }
 
-/// What is said about tables and superseded range deletes, against every key by itself.
+/// What is said about sstables and superseded range deletes, against every key by itself.
 fn check_hidden(deletes: &[RangeDelete], structure: &RangeDeletes, keys: &[Vec<u8>], top: u64) {
     for horizon in 0..=top {
         let newest = |key: &[u8]| structure.covering(key, SequenceNumber(horizon)).0;

@@ -1,10 +1,10 @@
 //! [`SnapshotBody`]: the engine's description of a snapshot. `proto-spec/snapshot.md` is the home
 //! of the layout.
 //!
-//! Version 1 has tables of level 0 only, all of them disjoint in time, and nothing to clear: it is
-//! written whenever it can say everything, so that an older follower understands a leader that has
-//! not compacted. Version 3 has no first and last keys of tables: it is written when they would
-//! make the description too long, and the receiver finds them in the tables.
+//! Version 1 has sstables of level 0 only, all of them disjoint in time, and nothing to clear: it
+//! is written whenever it can say everything, so that an older follower understands a leader that
+//! has not compacted. Version 3 has no first and last keys of sstables: it is written when they
+//! would make the description too long, and the receiver finds them in the sstables.
 //!
 //! Invariants: one spelling for each description; decoding never panics, and allocates no more than
 //! it was given; what decodes is consistent in itself, so that an install only has to compare it
@@ -25,13 +25,13 @@ pub const SNAPSHOT_VERSION: u8 = KEYLESS_VERSION;
 const PLAIN_VERSION: u8 = 1;
 /// The one that has everything.
 const FULL_VERSION: u8 = 2;
-/// The one without the tables' keys.
+/// The one without the sstables' keys.
 const KEYLESS_VERSION: u8 = 3;
 const CRC_BYTES: usize = 4;
 /// No stream is longer; sums of offsets in it cannot overflow.
 const MAX_STREAM_BYTES: u64 = 1 << 62;
 
-/// The description of a snapshot: its last entry, its tables, and its range deletes.
+/// The description of a snapshot: its last entry, its sstables, and its range deletes.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Serialize)]
 pub struct SnapshotBody {
     /// The last log entry in it.
@@ -40,9 +40,9 @@ pub struct SnapshotBody {
     pub applied_term: Term,
     /// The last sequence number.
     pub last_seq: SequenceNumber,
-    /// The oldest sequence number that can be read from the tables.
+    /// The oldest sequence number that can be read from the sstables.
     pub oldest_readable: SequenceNumber,
-    /// The tables, by ascending number, under the sender's file numbers. All with their first and
+    /// The sstables, by ascending number, under the sender's file numbers. All with their first and
     /// last keys, or all with empty ones.
     pub tables: Vec<TableMeta>,
     /// The range deletes that may hide something in them, by ascending sequence number.
@@ -113,7 +113,7 @@ impl SnapshotBody {
         Self::with_tables(state, tables.collect())
     }
 
-    /// The same without the first and last keys of its tables.
+    /// The same without the first and last keys of its sstables.
     #[must_use]
     pub fn keyless(state: &State) -> Self {
         let tables = state.tables.values().map(|table| TableMeta {
@@ -135,7 +135,7 @@ impl SnapshotBody {
         }
     }
 
-    /// Whether only the tables themselves know their first and last keys.
+    /// Whether only the sstables themselves know their first and last keys.
     fn is_keyless(&self) -> bool {
         self.tables.first().is_some_and(|table| table.smallest_key.is_empty())
     }
@@ -266,8 +266,8 @@ impl SnapshotBody {
         Ok(body)
     }
 
-    /// What holds between the parts. Tables of level 0 are disjoint in time, oldest first: that is
-    /// the order in which they hide each other's versions, and the installer numbers them by it.
+    /// What holds between the parts. Sstables of level 0 are disjoint in time, oldest first: that
+    /// is the order in which they hide each other's versions, and the installer numbers them by it.
     /// What else a state checks, it checks.
     fn check(&self) -> Result<(), SnapshotBodyError> {
         let contradiction = |what| Err(SnapshotBodyError::Contradiction(what));
@@ -405,7 +405,7 @@ mod tests {
         }
     }
 
-    /// The same without the tables' keys.
+    /// The same without the sstables' keys.
     fn keyless() -> SnapshotBody {
         let mut body = compacted();
         for table in &mut body.tables {

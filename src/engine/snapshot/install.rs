@@ -17,11 +17,11 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// After each of this many bytes of a table in a received snapshot, the data is synced. So the disk
-/// never has much to write at once, which would delay the syncs of logs on it.
+/// After each of this many bytes of an sstable in a received snapshot, the data is synced. So the
+/// disk never has much to write at once, which would delay the syncs of logs on it.
 const SNAPSHOT_SYNC_BYTES: u64 = 8 << 20;
 
-/// A snapshot that is being received: its tables under new numbers of this engine and temporary
+/// A snapshot that is being received: its sstables under new numbers of this engine and temporary
 /// names. They count for nothing. Dropping it abandons them: the engine removes the files.
 pub struct SnapshotFiles {
     place: Place,
@@ -32,7 +32,7 @@ pub struct SnapshotFiles {
     alive: Arc<()>,
 }
 
-/// The tables that are complete, checked, and durable, under their numbers here and with their
+/// The sstables that are complete, checked, and durable, under their numbers here and with their
 /// keys.
 type Checked = Arc<Mutex<Vec<TableMeta>>>;
 
@@ -42,12 +42,12 @@ struct Place {
     disk: Arc<dyn Disk>,
     tables: Arc<TableCache>,
     dir: PathBuf,
-    /// The number of the first table here.
+    /// The number of the first sstable here.
     first_number: u64,
 }
 
 impl Place {
-    /// A table under its number here.
+    /// An sstable under its number here.
     fn meta(&self, table: usize, sent: &TableMeta) -> TableMeta {
         TableMeta { number: self.first_number + table as u64, ..sent.clone() }
     }
@@ -109,10 +109,10 @@ impl SnapshotFiles {
     }
 }
 
-/// Part of one table.
+/// Part of one sstable.
 struct Piece {
     table: usize,
-    /// Offset in the table's file.
+    /// Offset in the sstable's file.
     at: u64,
     data: Bytes,
     then: Then,
@@ -121,10 +121,10 @@ struct Piece {
 /// What is done when a piece is written.
 enum Then {
     Nothing,
-    /// What the table has so far is synced, so that its end does not find a disk with all of it to
-    /// do: a leader's log on the same disk would wait for as long.
+    /// What the sstable has so far is synced, so that its end does not find a disk with all of it
+    /// to do: a leader's log on the same disk would wait for as long.
     Sync,
-    /// The table is complete.
+    /// The sstable is complete.
     Check(Box<TableMeta>),
 }
 
@@ -137,8 +137,8 @@ pub struct WriteJob {
 }
 
 impl WriteJob {
-    /// Writes it; syncs now and then; checks and syncs every table that it completes. Blocks on the
-    /// disk. After an error the whole snapshot is of no use; nothing else has changed.
+    /// Writes it; syncs now and then; checks and syncs every sstable that it completes. Blocks on
+    /// the disk. After an error the whole snapshot is of no use; nothing else has changed.
     pub fn run(self) -> Result<(), InstallFault> {
         if let Some(fault) = self.fault {
             return Err(InstallFault::Refused(fault));
@@ -186,7 +186,7 @@ impl Incoming {
     }
 }
 
-/// Tables that are checked, durable under their names, and in no manifest.
+/// Sstables that are checked, durable under their names, and in no manifest.
 pub(crate) struct Staged {
     state: Box<State>,
     version: Version,
@@ -256,7 +256,7 @@ impl CheckJob {
             let fault = format!("only {found} of {of} tables were written without an error");
             return Err(InstallFault::Refused(fault));
         }
-        // Tables whose keys were not described may turn out to overlap.
+        // Sstables whose keys were not described may turn out to overlap.
         let next_file = place.first_number + of as u64;
         let state = body.state(next_file, metas).map_err(InstallFault::Refused)?;
         // 2. Give the files their names. No manifest lists them yet, so after a crash the next
@@ -277,8 +277,8 @@ impl CheckJob {
     }
 }
 
-/// Verifies the table against the description and its own properties, and makes it durable. The
-/// result contains the table's keys, even if the description omits them.
+/// Verifies the sstable against the description and its own properties, and makes it durable. The
+/// result contains the sstable's keys, even if the description omits them.
 fn check_table(file: Arc<dyn File>, mut meta: TableMeta) -> Result<TableMeta, InstallFault> {
     let path = file.path().display().to_string();
     let len = file.len().map_err(EngineError::from)?;
@@ -465,12 +465,12 @@ impl Engine {
     /// Replaces the state in memory, after the manifest of the snapshot has become durable.
     fn replace_all(&mut self, staged: Staged, state: State) -> JobOutcome {
         let Staged { version, rows, .. } = staged;
-        // 1. Switch to the new tables. Reads in progress keep the old ones, so these are only
+        // 1. Switch to the new sstables. Reads in progress keep the old ones, so these are only
         //    retired.
         let old_version = Arc::clone(&self.version);
         self.put_version(version);
         self.retire(old_version.tables().cloned().collect::<Vec<_>>());
-        // 2. Discard unfinished work. Its tables belong to the old state, and must never be added
+        // 2. Discard unfinished work. Its sstables belong to the old state, and must never be added
         //    to the new one.
         match std::mem::replace(&mut self.flush, Flush::Idle) {
             Flush::Waiting { then: Some(install), .. } => self.retire(install.table),

@@ -1,43 +1,43 @@
-//! Snapshots that are files: the tables of a version, pinned, described, and sent as they are; and
-//! their install.
+//! Snapshots that are files: the sstables of a version, pinned, described, and sent as they are;
+//! and their install.
 //!
 //! 1. The sender pins the version of its last flush ([`Engine::file_snapshot`]), and reads the
 //!    stream from the resulting [`FileSnapshot`].
 //! 2. The receiver writes the stream to temporary files ([`Engine::begin_install`]). It checks and
-//!    syncs each table when it is complete.
+//!    syncs each sstable when it is complete.
 //! 3. [`Engine::install`] renames the files and syncs the directory, in a job in `Lane::Flush`.
 //! 4. After a running flush has ended, a job in `Lane::Manifest` writes a new manifest with one
 //!    full edit. The snapshot takes effect when `CURRENT` names this manifest.
-//! 5. The loop replaces the tables, the applied entry, and the sequence numbers, and drops the
+//! 5. The loop replaces the sstables, the applied entry, and the sequence numbers, and drops the
 //!    memtables.
 //!
 //! A snapshot contains the state of the last flush, and the log contains the rest. So no data is
-//! copied key by key, and no flush is necessary. The stream consists of the tables' files, by
+//! copied key by key, and no flush is necessary. The stream consists of the sstables' files, by
 //! ascending number, without gaps; [`SnapshotBody`] describes them. Layout and order of operations:
 //! `proto-spec/snapshot.md`.
 //!
 //! Invariants:
-//! - *What is pinned stays*: a table's file is removed only when no version, snapshot, or read
+//! - *What is pinned stays*: an sstable's file is removed only when no version, snapshot, or read
 //!   holds it any more, so what a pin can read does not depend on an unlinked file.
 //! - *Old or new* (pitfall 25): until `CURRENT` names the new manifest the state is the old one,
 //!   whatever lies in the directory; from then on it is the snapshot. The edit that installs is a
 //!   full edit in a new manifest, so that a failed attempt leaves nothing behind that a later
 //!   append could revive.
 //! - *Never back* (pitfall 24): a snapshot at or below what is applied is refused.
-//! - *No damaged data is installed*: every block of every table and every value of the description
-//!   is checked before a file is renamed. If the description omits the first and last keys because
-//!   of its length, they are read from the tables.
+//! - *No damaged data is installed*: every block of every sstable and every value of the
+//!   description is checked before a file is renamed. If the description omits the first and last
+//!   keys because of its length, they are read from the sstables.
 //! - A flush that runs when an install begins ends before it, as an ordinary flush of the old
-//!   state; none begins while one is in flight. So its table can never be added to the new state.
+//!   state; none begins while one is in flight. So its sstable can never be added to the new state.
 //!
 //! # Reads across an install
-//! The tables hold all versions that a reader at or above the sender's `oldest_readable_seq` wants,
-//! and sequence numbers mean the same on every replica. So the receiver's becomes the larger of its
-//! own and the sender's: a snapshot that is pinned at or above it goes on, to the same answers; one
-//! below gets `SnapshotTooOld`. Reads that have begun hold their old tables.
+//! The sstables hold all versions that a reader at or above the sender's `oldest_readable_seq`
+//! wants, and sequence numbers mean the same on every replica. So the receiver's becomes the larger
+//! of its own and the sender's: a snapshot that is pinned at or above it goes on, to the same
+//! answers; one below gets `SnapshotTooOld`. Reads that have begun hold their old sstables.
 //!
 //! What it does not do: decide when to send, cut the stream into messages, or keep membership and
-//! sessions apart: those are rows in the tables like any other (pitfall 26).
+//! sessions apart: those are rows in the sstables like any other (pitfall 26).
 
 mod body;
 mod install;
@@ -60,7 +60,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-/// Replaced tables that one sweep looks at: while a large snapshot is sent, it may hold thousands
+/// Replaced sstables that one sweep looks at: while a large snapshot is sent, it may hold thousands
 /// for hours.
 const SWEPT_AT_ONCE: usize = 256;
 
@@ -71,14 +71,14 @@ pub struct FileSnapshot {
     body: Bytes,
 }
 
-/// What holds the tables of a snapshot.
+/// What holds the sstables of a snapshot.
 #[derive(Debug)]
 struct Pin {
     applied: (LogIndex, Term),
     /// By ascending number, each with where its file begins in the stream.
     files: Vec<(u64, Arc<LiveTable>)>,
     bytes: u64,
-    /// The table that was read last, by number: pieces are read in order, and one that the cache
+    /// The sstable that was read last, by number: pieces are read in order, and one that the cache
     /// does not keep would be opened again, with its index and filter, for each of them.
     last: Mutex<Option<(u64, Arc<Table>)>>,
 }
@@ -167,7 +167,7 @@ impl PieceJob {
         Ok((out.into(), crc))
     }
 
-    /// Instead of reading them: checks all of the tables in which these bytes are. Blocks on the
+    /// Instead of reading them: checks all of the sstables in which these bytes are. Blocks on the
     /// disk.
     pub fn check(self) -> Result<(), EngineError> {
         let end = self.offset.saturating_add(self.len as u64);
@@ -194,8 +194,8 @@ pub(super) struct SnapshotRetention {
     pins: Vec<Weak<Pin>>,
     /// Received, or being.
     received: Vec<Received>,
-    /// Tables that are no longer part of the state. Their files are removed when they are no longer
-    /// in use.
+    /// Sstables that are no longer part of the state. Their files are removed when they are no
+    /// longer in use.
     obsolete: Vec<Arc<LiveTable>>,
 }
 
@@ -226,7 +226,8 @@ impl SnapshotRetention {
     }
 }
 
-/// The description of `state`. It leaves out the tables' keys when it would be too long with them.
+/// The description of `state`. It leaves out the sstables' keys when it would be too long with
+/// them.
 fn describe(state: &State) -> Vec<u8> {
     let keys = state.tables.values().map(|t| t.smallest_key.len() + t.largest_key.len());
     // On the loop gigabytes of keys are not copied to find out that they are too many.
@@ -269,7 +270,7 @@ impl Engine {
         self.version.bytes()
     }
 
-    /// Marks replaced tables. Their files are removed when they are no longer in use.
+    /// Marks replaced sstables. Their files are removed when they are no longer in use.
     pub(super) fn retire(&mut self, tables: impl IntoIterator<Item = Arc<LiveTable>>) {
         self.holds.obsolete.extend(tables);
     }
@@ -279,7 +280,8 @@ impl Engine {
     pub(super) fn sweep(&mut self) {
         let obsolete = &mut self.holds.obsolete;
         let looked_at = obsolete.len().min(SWEPT_AT_ONCE);
-        // No version contains these tables, so no new user can appear: a count of one remains one.
+        // No version contains these sstables, so no new user can appear: a count of one remains
+        // one.
         let free = obsolete.extract_if(..looked_at, |table| LiveTable::is_last(table));
         let free: Vec<_> = free.collect();
         // The next sweep begins behind those that stay.

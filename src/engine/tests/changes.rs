@@ -341,7 +341,7 @@ fn changes_do_not_read_tables_that_are_older_or_beside_the_range() {
     for table in rig.table_files() {
         rig.sim.disk.flip(rig.options.dir.join(table), 20, 0xff);
     }
-    // A table that is read makes an error, because all are damaged.
+    // An sstable that is read makes an error, because all are damaged.
     rig.write(&[("m", Some("2")), ("x", None)]);
     assert!(rig.changes(&ALL).is_err());
     assert_eq!(rig.changes(&Question { from: 7, ..ALL }).unwrap().len(), 2, "all are older");

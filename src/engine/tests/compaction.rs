@@ -176,7 +176,7 @@ fn old_tombstones_get_to_the_bottom_however_few_they_are() {
     rig.flush();
     rig.compact_all();
     rig.write_all(&deletes([7, 500]));
-    // Not enough tombstones in any table to be picked for their share.
+    // Not enough tombstones in any sstable to be picked for their share.
     rig.write_all(&puts(0..60, "new"));
     rig.flush();
     for round in 0..40 {
@@ -270,7 +270,7 @@ fn the_space_of_what_a_snapshot_kept_comes_back_without_being_asked_for() {
     }
 }
 
-/// A table that holds no versions for a snapshot is not rewritten after the snapshot's release.
+/// An sstable that holds no versions for a snapshot is not rewritten after the snapshot's release.
 #[test]
 fn a_table_that_holds_nothing_for_a_snapshot_is_not_written_again_when_it_is_released() {
     // A range delete that the snapshot does not see has yet to be applied to it: then it is.
@@ -347,7 +347,7 @@ fn a_read_that_has_begun_goes_on_over_compactions_and_its_files_stay() {
     assert_eq!(rig.table_files().len() as u64, rig.engine.stats().tables);
 }
 
-/// One sweep checks a limited number of replaced tables, and the next one continues after them.
+/// One sweep checks a limited number of replaced sstables, and the next one continues after them.
 #[test]
 fn a_sweep_looks_at_a_bounded_number_of_held_tables_and_the_next_one_at_others() {
     let mut rig = Rig::new(1);
@@ -367,7 +367,7 @@ fn a_sweep_looks_at_a_bounded_number_of_held_tables_and_the_next_one_at_others()
 
 #[test]
 fn an_output_ends_where_it_would_overlap_with_too_much_of_the_level_below() {
-    // With this base, level 0 is merged into level 5, above some thirty tables of level 6.
+    // With this base, level 0 is merged into level 5, above some thirty sstables of level 6.
     let compaction = CompactionOptions { base_bytes: 16 << 10, ..tiny() };
     let mut rig = Rig::with(1, EngineOptions { compaction, block_bytes: 256, ..options() });
     for half in 0..2 {
@@ -375,7 +375,7 @@ fn an_output_ends_where_it_would_overlap_with_too_much_of_the_level_below() {
         rig.flush();
     }
     rig.compact_all();
-    // Twice twenty keys, from the first to the last: by its size their output would be one table.
+    // Twice twenty keys, from the first to the last: by its size their output would be one sstable.
     for value in ["old", "new"] {
         rig.write_all(&puts((0..1_000).step_by(50), value));
         rig.flush();
@@ -384,7 +384,7 @@ fn an_output_ends_where_it_would_overlap_with_too_much_of_the_level_below() {
     let (outputs, below) = (rig.engine.version.level(5), rig.engine.version.level(6));
     assert_eq!(outputs.iter().map(|t| t.meta.entries).sum::<u64>(), 20, "{:?}", rig.level_tables());
     let largest = below.iter().map(|t| t.meta.bytes).max().unwrap();
-    // The table with the last key is not counted.
+    // The sstable with the last key is not counted.
     let most = MAX_GRANDPARENT_TABLES * compaction.table_bytes + largest;
     for output in outputs.iter() {
         let meets = |t: &&Arc<LiveTable>| {
@@ -466,7 +466,7 @@ fn a_range_that_is_asked_for_is_compacted_and_the_rest_is_not() {
     assert_eq!(rig.scan(ScanOptions::default()).len(), 1_000);
 }
 
-/// A manual compaction includes a range that only the newest of many tables in level 0 holds.
+/// A manual compaction includes a range that only the newest of many sstables in level 0 holds.
 #[test]
 fn a_range_that_only_the_newest_of_many_tables_holds_is_compacted_too() {
     let compaction = CompactionOptions { automatic: false, ..tiny() };
@@ -481,7 +481,7 @@ fn a_range_that_only_the_newest_of_many_tables_holds_is_compacted_too() {
 }
 
 /// Manual and automatic compactions take turns, so writes continue during a manual compaction of
-/// all tables.
+/// all sstables.
 #[test]
 fn writers_go_on_while_everything_is_compacted_that_was_asked_for() {
     let compaction = CompactionOptions { base_bytes: 1 << 20, ..tiny() };
@@ -601,8 +601,8 @@ fn what_comes_back_from_a_snapshot_of_another_replica_replaces_a_running_compact
     }
 }
 
-/// A compaction of tables on both sides of a deeper table includes that table, because its output
-/// must not overlap it.
+/// A compaction of sstables on both sides of a deeper sstable includes that sstable, because its
+/// output must not overlap it.
 #[test]
 fn tombstones_beside_a_gap_that_a_deeper_table_fills_are_compacted_with_it() {
     let mut rig = tiny_rig(1);
@@ -699,8 +699,8 @@ fn what_a_range_delete_hides_goes_and_internal_rows_stay() {
     assert!(rig.engine.version.tables().all(cleared));
 }
 
-/// A node pins for the time of a job only, which holds its tables anyway: the simulator cannot see
-/// this one.
+/// A node pins for the time of a job only, which holds its sstables anyway: the simulator cannot
+/// see this one.
 #[cfg(beach_planted)]
 #[test]
 fn a_planted_compaction_that_ignores_pins_is_caught() {
@@ -767,7 +767,8 @@ fn level_0_waits_until_it_is_as_large_as_what_it_is_merged_with_but_not_for_ever
     assert_eq!(compacted_at, [4, 4, 8, 8, 8]);
 }
 
-/// A compaction uses few file numbers beyond those of its tables, because the numbers are limited.
+/// A compaction uses few file numbers beyond those of its sstables, because the numbers are
+/// limited.
 #[test]
 fn compactions_use_up_few_file_numbers() {
     let mut rig = tiny_rig(3);

@@ -1,11 +1,11 @@
-//! Compaction when things go wrong: crashes, full disks, failing operations, and damaged tables.
+//! Compaction when things go wrong: crashes, full disks, failing operations, and damaged sstables.
 
 use super::compaction::tiny_rig;
 use super::*;
 use beachdb_env::sim::{CrashKind, FailKind, FailOn, FailPoint, OpKind};
 
 const ROUNDS: u64 = 9;
-/// In this round everything is deleted first, as one range: all tables go by an edit.
+/// In this round everything is deleted first, as one range: all sstables go by an edit.
 const CLEARING_ROUND: u32 = 5;
 
 /// Flushes and compacts; the first error ends it. Each round is one log entry and one flush.
@@ -175,7 +175,7 @@ fn a_full_disk_and_a_failing_one_at_every_change_once_and_for_ever_cost_no_data(
     }
 }
 
-/// With two tables that are to be compacted and a memtable that is to be flushed: both jobs are
+/// With two sstables that are to be compacted and a memtable that is to be flushed: both jobs are
 /// submitted, and neither has run.
 fn compacting_and_flushing() -> Rig {
     let mut rig = tiny_rig(1);
@@ -302,7 +302,7 @@ fn a_damaged_input_is_left_alone_and_named_and_the_rest_goes_on() {
     assert!(stats.write_pressure < 1.0, "writers are not held up for what cannot be done");
 }
 
-/// Tables that cannot be compacted do not stop writes, even while another compaction runs.
+/// Sstables that cannot be compacted do not stop writes, even while another compaction runs.
 #[test]
 fn writers_are_not_held_up_for_what_cannot_be_compacted_while_something_else_is() {
     let compaction = CompactionOptions { base_bytes: 1 << 20, ..tiny() };
@@ -404,7 +404,7 @@ fn compactions_that_find_no_room_use_up_no_file_numbers() {
     assert_eq!(rig.engine.next_file, before);
 }
 
-/// Two keys, in one table.
+/// Two keys, in one sstable.
 fn compacted() -> Rig {
     let mut rig = tiny_rig(1);
     for value in ["1", "2"] {
@@ -422,7 +422,7 @@ fn assert_range_is_compacted(rig: &mut Rig, before: &[String]) {
     assert_ne!(rig.table_files(), before, "it was written anew");
 }
 
-/// A manual compaction retries tables that it could not write at first.
+/// A manual compaction retries sstables that it could not write at first.
 #[test]
 fn a_compaction_that_was_asked_for_leaves_out_nothing_that_could_not_be_written_at_first() {
     let mut rig = compacted();
@@ -441,7 +441,7 @@ fn a_compaction_that_was_asked_for_leaves_out_nothing_that_could_not_be_written_
     assert_range_is_compacted(&mut rig, &before);
 }
 
-/// A manual compaction returns to tables that the install of a snapshot has interrupted, even if
+/// A manual compaction returns to sstables that the install of a snapshot has interrupted, even if
 /// that install fails.
 #[test]
 fn a_compaction_that_was_asked_for_leaves_out_nothing_when_a_snapshot_is_not_installed() {
@@ -505,7 +505,7 @@ fn a_nearly_full_disk_is_compacted_in_small_steps_until_deleted_space_is_back() 
     assert_eq!(rig.scan(ScanOptions::default()), found);
 }
 
-/// As above, with room for about half a table.
+/// As above, with room for about half an sstable.
 /// Guarantee: F3
 #[test]
 fn a_table_that_is_larger_than_the_room_there_is_is_compacted_when_most_of_it_is_deleted() {
@@ -531,8 +531,8 @@ fn a_table_that_is_larger_than_the_room_there_is_is_compacted_when_most_of_it_is
     rig.write(&ops);
     flush_all(&mut rig);
     let tombstones = bytes(&rig) - before;
-    // Room for the tombstones to go down a level (a few files, of whole blocks), and not for a
-    // table.
+    // Room for the tombstones to go down a level (a few files, of whole blocks), and not for an
+    // sstable.
     let room = tombstones + (28 << 10);
     assert!(largest > Some(room + room / 2), "{largest:?} {room}");
     rig.sim.disk.set_capacity(Some(rig.sim.disk.used_bytes() + room));
@@ -565,7 +565,7 @@ pub(super) fn wait_out(rig: &mut Rig) {
 fn a_disk_without_room_for_any_compaction_makes_it_wait_and_not_spin() {
     let mut rig = tiny_rig(1);
     workload(&mut rig).unwrap();
-    // Each table keeps live keys. A table without any would go without room.
+    // Each sstable keeps live keys. An sstable without any would go without room.
     for first in 0..3 {
         let keys: Vec<_> = (first..40).step_by(3).map(|i| format!("key{i:03}")).collect();
         let ops: Vec<_> = keys.iter().map(|key| (key.as_str(), Some("w"))).collect();
@@ -573,7 +573,7 @@ fn a_disk_without_room_for_any_compaction_makes_it_wait_and_not_spin() {
         rig.engine.start_flush();
         rig.settle();
     }
-    // Not even the tables that are dropped make room.
+    // Not even the sstables that are dropped make room.
     rig.sim.disk.set_capacity(Some(0));
     let mut started = 0;
     while rig.engine.start_compaction() {

@@ -321,7 +321,7 @@ fn the_manifest_is_rotated_when_large_and_at_every_open() {
     assert_eq!(rig.scan(ScanOptions::default()).len(), 20);
 }
 
-/// Nearly a thousand tables of level 3 with the longest keys: more than a record of a manifest
+/// Nearly a thousand sstables of level 3 with the longest keys: more than a record of a manifest
 /// holds.
 fn large_state() -> State {
     let key = |i: u64, end: u8| {
@@ -433,7 +433,7 @@ fn an_installation_that_met_a_full_disk_is_repeated_without_building_the_table_a
     }
 }
 
-/// A flush is retried if its table cannot be created or read back.
+/// A flush is retried if its sstable cannot be created or read back.
 #[test]
 fn a_table_that_cannot_be_created_or_read_back_is_built_again() {
     for op in [OpKind::Create, OpKind::Open, OpKind::Read] {

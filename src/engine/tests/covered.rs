@@ -1,4 +1,4 @@
-//! Tables of which range deletes hide everything go by an edit, and range deletes that newer ones
+//! Sstables of which range deletes hide everything go by an edit, and range deletes that newer ones
 //! cover are forgotten.
 
 use super::compaction::tiny_rig;
@@ -9,10 +9,10 @@ use beachdb_env::sim::{FailKind, FailOn, FailPoint, OpKind};
 const KEYS: usize = 1_000;
 const VALUE: &str = "a value of some length";
 
-/// `KEYS` keys in many tables, all of them compacted.
+/// `KEYS` keys in many sstables, all of them compacted.
 fn filled(seed: u64) -> Rig {
     let mut rig = tiny_rig(seed);
-    // Two tables that overlap, so that they are merged into many.
+    // Two sstables that overlap, so that they are merged into many.
     write(&mut rig, (0..KEYS).step_by(2), VALUE);
     write(&mut rig, (1..KEYS).step_by(2), VALUE);
     rig.compact_all();
@@ -29,7 +29,7 @@ fn write(rig: &mut Rig, keys: impl IntoIterator<Item = usize>, value: &str) {
     rig.flush();
 }
 
-/// No table can be opened, read, or written from now on.
+/// No sstable can be opened, read, or written from now on.
 fn break_tables(rig: &Rig) {
     for op in [OpKind::Open, OpKind::Create, OpKind::Read, OpKind::Write, OpKind::Stat] {
         let on = FailOn::Matching { op: Some(op), path: ".sst".into(), nth: 0 };
@@ -42,7 +42,7 @@ fn break_tables(rig: &Rig) {
 fn tables_that_range_deletes_cover_go_without_a_read_or_a_write() {
     let mut rig = filled(1);
     let before = rig.engine.stats();
-    // Only both together cover the table between them.
+    // Only both together cover the sstable between them.
     rig.delete_range("", "key00500");
     rig.delete_range("key00500", "");
     rig.flush();
@@ -57,7 +57,7 @@ fn tables_that_range_deletes_cover_go_without_a_read_or_a_write() {
     assert_eq!((rig.scan(ScanOptions::default()).len(), rig.engine.stats().tables), (0, 0));
 }
 
-/// One edit removes a limited number of covered tables, so that it needs little space and little
+/// One edit removes a limited number of covered sstables, so that it needs little space and little
 /// time.
 #[test]
 fn an_edit_takes_a_few_covered_tables_away() {
@@ -82,7 +82,7 @@ fn an_edit_takes_a_few_covered_tables_away() {
 fn only_what_is_covered_and_older_goes_so() {
     let mut rig = filled(2);
     rig.delete_range("key00100", "key00900");
-    // These are newer, in tables that the range covers too.
+    // These are newer, in sstables that the range covers too.
     write(&mut rig, 300..310, "new");
     let expected: Vec<_> = (0..KEYS)
         .filter(|i| !(100..900).contains(i) || (300..310).contains(i))
@@ -125,7 +125,7 @@ fn a_snapshot_keeps_covered_tables_and_reads_below_are_refused_once_they_are_gon
     let too_old =
         |rig: &Rig| matches!(rig.engine.scan(&at), Err(EngineError::SnapshotTooOld { .. }));
     assert!(too_old(&rig));
-    // A read that had begun and a replica that is being sent the tables still have their files.
+    // A read that had begun and a replica that is being sent the sstables still have their files.
     assert!(!begun.run().unwrap().entries.is_empty());
     let mut replica = tiny_rig(4);
     let mut files =
@@ -162,7 +162,7 @@ fn a_damaged_table_can_be_got_rid_of_by_deleting_its_range() {
 #[test]
 fn a_range_delete_brings_space_back_on_a_disk_that_has_none_for_a_compaction() {
     let mut rig = filled(6);
-    // Each table keeps live keys. A table without any would go without room.
+    // Each sstable keeps live keys. An sstable without any would go without room.
     for first in 0..3 {
         write(&mut rig, (first..KEYS).step_by(4), "w");
     }

@@ -32,7 +32,7 @@ fn estimates_tell_small_reads_from_large_ones() {
             assert_eq!(bytes < SMALL_READ_BYTES, is_small, "{place}: {extent:?}: {bytes}");
         }
         rig.flush();
-        // This opens the table.
+        // This opens the sstable.
         rig.get("last");
     }
 }

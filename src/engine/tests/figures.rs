@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Three tables of level 0 over the same range, each with every third key.
+/// Three sstables of level 0 over the same range, each with every third key.
 fn three_tables() -> Rig {
     let mut rig = Rig::new(1);
     for table in 0..3 {
@@ -20,7 +20,7 @@ fn each_get_is_counted_with_the_tables_that_filters_spared_it_whether_it_needed_
     let rig = three_tables();
     let mut before = rig.engine.stats().lookups;
     assert_eq!(before, LookupStats::default());
-    // The first round opens tables and reads blocks in jobs, the second one finds all in memory.
+    // The first round opens sstables and reads blocks in jobs, the second one finds all in memory.
     for round in 0..2 {
         let missing = (0..500).filter(|i| rig.get(&format!("key{i:04}x")).is_none()).count();
         assert_eq!(missing, 500);
@@ -32,7 +32,7 @@ fn each_get_is_counted_with_the_tables_that_filters_spared_it_whether_it_needed_
         assert!(passed < 50, "round {round}: {passed} false positives in 1,500");
         before = stats;
     }
-    // The newest table has it: it is the first that is asked.
+    // The newest sstable has it: it is the first that is asked.
     assert!(rig.get("key0002").is_some());
     let stats = rig.engine.stats();
     assert_eq!(stats.lookups, LookupStats { found: before.found + 1, ..before });
@@ -43,11 +43,11 @@ fn each_get_is_counted_with_the_tables_that_filters_spared_it_whether_it_needed_
 #[test]
 fn a_get_that_goes_to_the_disk_takes_along_no_open_table_whose_filter_says_no() {
     let mut rig = three_tables();
-    // All tables are open, and no block is in memory.
+    // All sstables are open, and no block is in memory.
     rig.options.cache_bytes = 0;
     rig.reopen().unwrap();
     rig.engine.check_tables().unwrap();
-    // The newest table has these, and is asked first.
+    // The newest sstable has these, and is asked first.
     for i in 0..100 {
         assert!(rig.get(&format!("key{:04}", 3 * i + 2)).is_some());
     }

@@ -1,4 +1,4 @@
-//! Tables are opened when they are read, and what the cache has is answered on the loop.
+//! Sstables are opened when they are read, and what the cache has is answered on the loop.
 
 use super::compaction::tiny_rig;
 use super::*;
@@ -8,7 +8,7 @@ use beachdb_sstable::{Compression, Fetch, Probe};
 use std::collections::BTreeMap;
 
 impl Rig {
-    /// `count` tables in level 0, each with a key of its own and with "all".
+    /// `count` sstables in level 0, each with a key of its own and with "all".
     fn with_tables(seed: u64, count: u64, options: &EngineOptions) -> Self {
         let (env, sim) = sim::env(seed);
         let engine = Engine::open(&env, options.clone()).unwrap();
@@ -39,7 +39,7 @@ impl Rig {
 fn an_open_reads_no_table_and_a_get_opens_what_it_needs_in_a_job() {
     let options = options();
     let mut rig = Rig::with_tables(1, 20, &options);
-    // A read of any table fails from here on.
+    // A read of any sstable fails from here on.
     let read = FailOn::Matching { op: Some(OpKind::Read), path: ".sst".into(), nth: 0 };
     rig.sim.disk.fail(FailPoint { on: read, error: FailKind::Eio, forever: true });
     rig.reopen_with(&options).unwrap();
@@ -67,7 +67,7 @@ fn a_newer_table_that_is_not_in_memory_is_asked_before_an_older_one_that_is() {
     let options = options();
     let mut rig = Rig::with_tables(1, 3, &options);
     rig.reopen_with(&options).unwrap();
-    // The oldest table is open, with its block in the cache.
+    // The oldest sstable is open, with its block in the cache.
     let oldest = rig.engine.version.tables().last().unwrap().clone();
     let mut probe = Probe::of(b"all");
     let seq = rig.engine.last_seq();
@@ -228,7 +228,7 @@ fn other_damage_is_an_error_of_the_reads_that_meet_it() {
         assert_eq!(rig.get("key0001").as_deref(), Some("value of 1"), "the other table");
         assert_eq!(rig.get("all").as_deref(), Some("value of 1"), "hides the damaged one");
     }
-    // A table in the place of another one of the same length.
+    // An sstable in the place of another one of the same length.
     let other = rig.sim.disk.read_file(&paths[1]).unwrap();
     assert_eq!(other.len(), whole.len());
     rig.sim.disk.write_file(&paths[0], &other);
@@ -257,7 +257,8 @@ fn more_tables_than_may_be_open_are_read_all_the_same() {
     assert!(stats.open <= 4 && stats.closed >= 70, "{stats:?}");
 }
 
-/// A table has no filter with 0 bits per key, and at most 64 bits per key with any other setting.
+/// An sstable has no filter with 0 bits per key, and at most 64 bits per key with any other
+/// setting.
 #[test]
 fn no_bits_for_a_key_are_no_filter_and_too_many_are_cut() {
     for (bits_per_key, bits) in [(0, None), (64, Some(64)), (u32::MAX, Some(64))] {

@@ -1,11 +1,11 @@
-//! Which tables are asked for a key, and which for a range.
+//! Which sstables are asked for a key, and which for a range.
 
 use super::*;
 use crate::version::LiveTable;
 use beachdb_sstable::BlockCache;
 use std::path::Path;
 
-/// Of tables with these numbers, levels, and first and last keys. There are no files behind them.
+/// Of sstables with these numbers, levels, and first and last keys. There are no files behind them.
 fn version_of(tables: &[(u64, u8, &str, &str)]) -> Version {
     let (env, _sim) = sim::env(1);
     let cache = TableCache::new(env.disk, BlockCache::new(0), 1);

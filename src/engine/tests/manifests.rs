@@ -78,7 +78,7 @@ fn a_bad_edit_is_told_by_its_place_in_the_file() {
     assert_eq!(offset, record + 32 + 2);
 }
 
-/// Manifest 7 with a table, and the change that takes it away.
+/// Manifest 7 with an sstable, and the change that takes it away.
 fn with_a_table(env: &Env) -> (Manifest, Change) {
     env.disk.create_dir_all(Path::new("db")).unwrap();
     let mut state = State { last_seq: SequenceNumber(1), next_file: 8, ..State::default() };

@@ -38,7 +38,7 @@ fn options() -> EngineOptions {
     EngineOptions { memtable_bytes: 256 << 10, compaction, ..EngineOptions::new("db/engine") }
 }
 
-/// Levels and tables so small that a few hundred writes fill all of them.
+/// Levels and sstables so small that a few hundred writes fill all of them.
 fn tiny() -> CompactionOptions {
     CompactionOptions {
         automatic: true,
@@ -49,7 +49,7 @@ fn tiny() -> CompactionOptions {
     }
 }
 
-/// What the manifest says of a table with one entry. There need not be a file.
+/// What the manifest says of an sstable with one entry. There need not be a file.
 fn table_meta(level: u8, number: u64, smallest_key: &[u8], largest_key: &[u8]) -> edit::TableMeta {
     edit::TableMeta {
         level,

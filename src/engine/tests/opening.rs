@@ -4,7 +4,7 @@ use super::*;
 use crate::recovery::is_engine_file;
 use beachdb_env::sim::{FailKind, FailOn, FailPoint, OpKind};
 
-/// With a table and a manifest.
+/// With an sstable and a manifest.
 fn flushed() -> Rig {
     let mut rig = Rig::new(1);
     rig.write(&[("a", Some("1"))]);
@@ -109,8 +109,8 @@ fn what_an_open_on_a_full_disk_had_to_leave_goes_when_there_is_a_manifest() {
     assert_eq!(after.len(), 3, "a table, a manifest, and CURRENT: {after:?}");
 }
 
-/// A database that opens on a full disk writes its manifest before any table. Covered tables can
-/// then be removed without a flush.
+/// A database that opens on a full disk writes its manifest before any sstable. Covered sstables
+/// can then be removed without a flush.
 /// Guarantee: X3
 #[test]
 fn what_opens_on_a_full_disk_has_its_manifest_before_there_is_space_for_a_table() {

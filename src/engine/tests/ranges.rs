@@ -226,7 +226,7 @@ fn long_bounds_count_more_so_that_the_bytes_of_live_range_deletes_are_bounded() 
     assert!(rig.engine.durable.to_edit().encode().len() < 2 << 20);
 }
 
-/// All tables in level 1, side by side.
+/// All sstables in level 1, side by side.
 fn move_down(rig: &mut Rig) {
     let tables = rig.engine.version.tables().map(|table| Arc::new(table.moved_to(1)));
     let version = Version::new(tables.collect::<Vec<_>>());
@@ -249,7 +249,7 @@ fn only_the_table_that_a_range_delete_covers_is_passed_over_and_not_its_level() 
         assert_eq!(rig.keys(false, None), "d e f", "{start:?}..{end:?}");
         assert_eq!(rig.keys(true, None), "f e d", "{start:?}..{end:?}");
     }
-    // The covered table between two others, both ways.
+    // The covered sstable between two others, both ways.
     let mut rig = Rig::new(8);
     rig.write(&[("m", Some("1")), ("n", Some("1"))]);
     rig.flush();

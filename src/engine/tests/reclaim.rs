@@ -1,4 +1,4 @@
-//! A nearly full disk: tables are rewritten with room for their live data only.
+//! A nearly full disk: sstables are rewritten with room for their live data only.
 
 use super::compaction_faults::{flush_all, wait_out};
 use super::*;
@@ -23,7 +23,7 @@ fn value(round: usize) -> String {
 }
 
 impl Rig {
-    /// Flushes a table with the value of this round for each key.
+    /// Flushes an sstable with the value of this round for each key.
     fn put_round(&mut self, round: usize, keys: impl Iterator<Item = usize>) {
         for n in keys {
             self.write(&[(&key(n), Some(&value(round)))]);
@@ -39,7 +39,7 @@ impl Rig {
         self.sim.disk.set_capacity(Some(self.sim.disk.used_bytes() + bytes));
     }
 
-    /// Runs all work of an engine whose owner is short of space. Returns the bytes of its tables.
+    /// Runs all work of an engine whose owner is short of space. Returns the bytes of its sstables.
     fn reclaim(&mut self) -> u64 {
         self.engine.set_short_of_space(true);
         while self.engine.start_compaction() {
@@ -61,7 +61,7 @@ fn reclaim_needs_no_room_for_hidden_versions() {
     for (l0_tables, is_compacted) in [(4, false), (100, false), (4, true)] {
         let mut rig = rig(l0_tables);
         for round in 0..20 {
-            // Each table keeps one key that is never overwritten.
+            // Each sstable keeps one key that is never overwritten.
             rig.put_round(round, (0..100).map(|n| n % 10).chain([100 + round]));
         }
         if is_compacted {
@@ -83,7 +83,7 @@ fn reclaim_rewrites_one_table_at_a_time() {
     let mut rig = rig(4);
     rig.put_round(0, 0..1_000);
     rig.compact_everything();
-    // The new values are live, and overlap with all tables below. No compaction is due.
+    // The new values are live, and overlap with all sstables below. No compaction is due.
     rig.put_round(1, (0..1_000).step_by(4));
     rig.end_history();
     let before = (rig.engine.version.bytes(), rig.scan(ScanOptions::default()));
@@ -153,7 +153,7 @@ fn compaction_resumes_while_surveys_continue() {
     assert!(rig.engine.start_compaction());
     rig.settle();
     rig.sim.disk.set_capacity(None);
-    // Each step adds a table to survey, and runs one task.
+    // Each step adds an sstable to survey, and runs one task.
     for round in 8..20 {
         rig.put_round(round, keys(round));
         rig.end_history();

@@ -324,7 +324,7 @@ fn tables_that_are_not_the_described_ones_are_refused() {
         ("largest sequence number", |b| b.tables[2].largest_seq -= 1),
         ("first key", |b| b.tables[0].smallest_key = b"\x00a".to_vec()),
         ("last key", |b| b.tables[0].largest_key.push(b'x')),
-        // The stream is cut between the tables at another place.
+        // The stream is cut between the sstables at another place.
         ("offset", |b| {
             b.tables[0].bytes += 1;
             b.tables[1].bytes -= 1;
@@ -341,8 +341,8 @@ fn tables_that_are_not_the_described_ones_are_refused() {
     assert_eq!(to.get("old").as_deref(), Some("2"));
 }
 
-/// A snapshot omits the keys of its tables if its description is too small. The receiver reads them
-/// from the tables.
+/// A snapshot omits the keys of its sstables if its description is too small. The receiver reads
+/// them from the sstables.
 #[test]
 fn a_snapshot_that_cannot_describe_the_keys_of_its_tables_is_installed() {
     let mut from = Rig::new(1);
@@ -400,7 +400,7 @@ fn a_pinned_snapshot_stays_readable_while_everything_changes() {
     assert_eq!(newer.applied().0, LogIndex(8));
     assert_eq!(from.engine.stats().file_snapshots, 2);
 
-    // All of its tables are replaced.
+    // All of its sstables are replaced.
     let mut other = Rig::new(5);
     for i in 0..20 {
         other.write(&[("only", Some(&i.to_string()))]);

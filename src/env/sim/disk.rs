@@ -204,8 +204,8 @@ impl SimDisk {
         self.lock_machine().faults.crash_at = Some(change);
     }
 
-    /// How many changes (creates, links, renames, removes, writes, length changes, syncs, locks)
-    /// were tried so far. The next one has this number.
+    /// How many changes (creates, hard links, renames, removes, writes, length changes, syncs,
+    /// locks) were tried so far. The next one has this number.
     #[must_use]
     pub fn op_count(&self) -> u64 {
         self.lock_machine().changes

@@ -82,7 +82,7 @@ pub enum FailKind {
     Enospc,
     /// A write that leaves a prefix and then fails with `WriteZero`.
     ShortWrite,
-    /// `EXDEV`, for links and renames: the new name is on another file system.
+    /// `EXDEV`, for hard links and renames: the new name is on another file system.
     Exdev,
 }
 

@@ -37,7 +37,7 @@ use std::collections::BTreeMap;
 
 /// What the checker may know about a replica.
 #[derive(Clone, Copy)]
-pub struct Seen<'a> {
+pub struct ReplicaView<'a> {
     pub id: ReplicaId,
     /// `None`: it is down.
     pub up: Option<Up<'a>>,
@@ -55,7 +55,7 @@ pub struct Up<'a> {
     pub membership: &'a Membership,
 }
 
-impl Seen<'_> {
+impl ReplicaView<'_> {
     /// Whether a restart would still have this entry.
     fn has_durably(&self, index: LogIndex, term: Term) -> bool {
         self.flushed >= index || self.log.holds_durably(index, term)
@@ -106,7 +106,7 @@ impl Checker {
     }
 
     /// A replica comes up: its volatile state may lie behind what it was.
-    pub fn started(&mut self, seen: Seen<'_>) {
+    pub fn started(&mut self, seen: ReplicaView<'_>) {
         let Some(up) = seen.up else { return };
         assert!(up.term >= seen.log.durable.hard_state.term, "{}: the term went back", seen.id);
         self.lives.insert(seen.id, (up.term, up.commit));
@@ -131,7 +131,7 @@ impl Checker {
     }
 
     /// A persist was taken by the log of `seen`.
-    pub fn persisted(&mut self, seen: Seen<'_>, persist: &Persist) {
+    pub fn persisted(&mut self, seen: ReplicaView<'_>, persist: &Persist) {
         let id = seen.id;
         let commit = self.lives.get(&id).map_or(LogIndex::ZERO, |(_, commit)| *commit);
         if let Some(from) = persist.truncate_from {
@@ -142,7 +142,7 @@ impl Checker {
     }
 
     /// `seen` became the leader.
-    pub fn elected(&mut self, seen: Seen<'_>) {
+    pub fn elected(&mut self, seen: ReplicaView<'_>) {
         let Some(term) = seen.leads() else { panic!("{} says it leads, and does not", seen.id) };
         let leader = *self.leaders.entry(term).or_insert(seen.id);
         assert!(leader == seen.id, "election safety: {leader} and {} lead term {term}", seen.id);
@@ -150,7 +150,7 @@ impl Checker {
     }
 
     /// Leader completeness from `from` on.
-    fn complete(&self, seen: Seen<'_>, from: LogIndex) {
+    fn complete(&self, seen: ReplicaView<'_>, from: LogIndex) {
         let Some(term) = seen.leads() else { return };
         for index in from.0.max(seen.log.view.baseline.0.0 + 1)..=self.committed().0 {
             let index = LogIndex(index);
@@ -167,7 +167,7 @@ impl Checker {
     }
 
     /// After each step of a replica, with everybody for the quorum.
-    pub fn stepped(&mut self, seen: Seen<'_>, all: &[Seen<'_>]) {
+    pub fn stepped(&mut self, seen: ReplicaView<'_>, all: &[ReplicaView<'_>]) {
         let (id, Some(up)) = (seen.id, seen.up) else { return };
         let (term, commit) = *self.lives.get(&id).unwrap_or(&(Term::ZERO, LogIndex::ZERO));
         assert!(up.term >= term, "monotonic: {id}'s term went from {term} to {}", up.term);
@@ -182,7 +182,13 @@ impl Checker {
         }
     }
 
-    fn commit_moved(&mut self, seen: Seen<'_>, up: Up<'_>, before: LogIndex, all: &[Seen<'_>]) {
+    fn commit_moved(
+        &mut self,
+        seen: ReplicaView<'_>,
+        up: Up<'_>,
+        before: LogIndex,
+        all: &[ReplicaView<'_>],
+    ) {
         if let Some(term) = seen.leads() {
             self.stands_on_a_majority(seen, up, term, all);
         }
@@ -208,12 +214,18 @@ impl Checker {
         }
     }
 
-    fn stands_on_a_majority(&self, seen: Seen<'_>, up: Up<'_>, term: Term, all: &[Seen<'_>]) {
+    fn stands_on_a_majority(
+        &self,
+        seen: ReplicaView<'_>,
+        up: Up<'_>,
+        term: Term,
+        all: &[ReplicaView<'_>],
+    ) {
         let at = up.commit;
         let Some(held) = seen.log.term(at) else { return };
         assert!(held == term, "§5.4.2: {} commits {at}@{held} by counting in {term}", seen.id);
         let voters: Vec<ReplicaId> = up.membership.voters().collect();
-        let has = |r: &&Seen<'_>| voters.contains(&r.id) && r.has_durably(at, held);
+        let has = |r: &&ReplicaView<'_>| voters.contains(&r.id) && r.has_durably(at, held);
         let having: Vec<ReplicaId> = all.iter().filter(has).map(|r| r.id).collect();
         assert!(
             having.len() > voters.len() / 2,
@@ -223,7 +235,7 @@ impl Checker {
     }
 
     /// A replica was told to apply up to `through`.
-    pub fn handed_out(&self, seen: Seen<'_>, through: LogIndex) {
+    pub fn handed_out(&self, seen: ReplicaView<'_>, through: LogIndex) {
         let (id, held) = (seen.id, seen.log.term(through));
         let durable = held.is_none_or(|term| seen.has_durably(through, term));
         assert!(durable, "persist before apply: {id} applies {through} before its sync");
@@ -237,7 +249,7 @@ impl Checker {
     }
 
     /// A message goes on the wire.
-    pub fn sent(&mut self, seen: Seen<'_>, message: &Message, all: &[Seen<'_>]) {
+    pub fn sent(&mut self, seen: ReplicaView<'_>, message: &Message, all: &[ReplicaView<'_>]) {
         let Message { from, to, term, body } = message;
         let durable = seen.log.durable.hard_state;
         let voted = |vote: ReplicaId| {
@@ -280,7 +292,7 @@ impl Checker {
         assert!(known == vote, "one vote per term: {voter} votes for {known} and {vote} in {term}");
     }
 
-    fn acknowledged(seen: Seen<'_>, term: Term, matched: LogIndex, all: &[Seen<'_>]) {
+    fn acknowledged(seen: ReplicaView<'_>, term: Term, matched: LogIndex, all: &[ReplicaView<'_>]) {
         let held = seen.log.term(matched);
         let durable = held.is_some_and(|held| seen.has_durably(matched, held))
             || matched <= seen.flushed
@@ -332,7 +344,7 @@ impl Checker {
     }
 
     /// A leader appended a membership change at `index`.
-    pub fn changed(&self, seen: Seen<'_>, index: LogIndex) {
+    pub fn changed(&self, seen: ReplicaView<'_>, index: LogIndex) {
         let term = seen.leads().expect("only a leader changes the membership");
         let own = self.committed.iter().any(|e| e.term == term);
         assert!(own, "§6: {} changes before a commit in its term {term}", seen.id);

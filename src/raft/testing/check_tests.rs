@@ -1,7 +1,7 @@
 //! Each invariant of the [`Checker`] can be found broken: a lie is planted in a healthy cluster,
 //! and the check that is about it panics.
 
-use super::check::{Checker, Seen, Up};
+use super::check::{Checker, ReplicaView, Up};
 use super::cluster::Cluster;
 use super::disk::{Contents, DiskLog};
 use super::doubles::replica;
@@ -37,14 +37,14 @@ impl Made {
         Self { id: replica(id), role, term, commit, membership, log }
     }
 
-    fn seen(&self) -> Seen<'_> {
+    fn seen(&self) -> ReplicaView<'_> {
         let up = Up {
             role: self.role,
             term: Term(self.term),
             commit: LogIndex(self.commit),
             membership: &self.membership,
         };
-        Seen { id: self.id, up: Some(up), log: &self.log, flushed: LogIndex::ZERO }
+        ReplicaView { id: self.id, up: Some(up), log: &self.log, flushed: LogIndex::ZERO }
     }
 }
 
@@ -55,7 +55,7 @@ fn committed() -> Checker {
         Made::new(id, role, 1, u64::from(id == 1), &[1])
     });
     let mut checker = Checker::default();
-    let seen: Vec<Seen<'_>> = all.iter().map(Made::seen).collect();
+    let seen: Vec<ReplicaView<'_>> = all.iter().map(Made::seen).collect();
     checker.elected(seen[0]);
     checker.stepped(seen[0], &seen);
     assert_eq!(checker.committed(), LogIndex(1));

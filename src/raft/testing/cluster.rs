@@ -7,7 +7,7 @@
 //! What it leaves out: the node around raft (`node` and `beach-sim` have that), and torn records (a
 //! crash keeps a prefix of the records on their way to the disk).
 
-use super::check::{Checker, Seen, Up};
+use super::check::{Checker, ReplicaView, Up};
 use super::disk::{Contents, DiskLog, membership_in};
 use super::doubles::{learner, replica};
 use super::machine::{Machine, Receiving, Transfer};
@@ -29,7 +29,7 @@ pub struct Fetch {
 }
 
 /// A message that waits for a sync.
-struct Held {
+struct GatedMessage {
     after: IoId,
     /// The term right after the step that sent it.
     said_in: Term,
@@ -50,7 +50,7 @@ pub struct Replica {
     /// The newest completed persist.
     synced: IoId,
     /// Messages that wait for a sync.
-    held: Vec<Held>,
+    held: Vec<GatedMessage>,
     /// The newest `Action::Apply`.
     pub to_apply: LogIndex,
     pub fetches: VecDeque<Fetch>,
@@ -88,14 +88,14 @@ impl Replica {
     }
 
     /// It, for the checker.
-    pub fn seen(&self) -> Seen<'_> {
+    pub fn seen(&self) -> ReplicaView<'_> {
         let up = self.raft.as_ref().map(|raft| Up {
             role: raft.role(),
             term: raft.term(),
             commit: raft.commit(),
             membership: raft.membership(),
         });
-        Seen { id: self.id, up, log: &self.log, flushed: self.flushed.applied.0 }
+        ReplicaView { id: self.id, up, log: &self.log, flushed: self.flushed.applied.0 }
     }
 
     /// Its raft; panics when it is down.
@@ -324,7 +324,7 @@ impl Cluster {
     }
 
     fn check_step(&mut self, node: NodeId) {
-        let all: Vec<Seen<'_>> = self.replicas.values().map(Replica::seen).collect();
+        let all: Vec<ReplicaView<'_>> = self.replicas.values().map(Replica::seen).collect();
         let seen = self.replicas.get(&node).expect("it stepped").seen();
         self.checker.stepped(seen, &all);
     }
@@ -390,14 +390,14 @@ impl Cluster {
         match after.filter(|io| *io > replica.synced) {
             Some(after) => {
                 let said_in = replica.raft().term();
-                replica.held.push(Held { after, said_in, message });
+                replica.held.push(GatedMessage { after, said_in, message });
             }
             None => self.put_on_wire(node, message),
         }
     }
 
     fn put_on_wire(&mut self, node: NodeId, message: Message) {
-        let all: Vec<Seen<'_>> = self.replicas.values().map(Replica::seen).collect();
+        let all: Vec<ReplicaView<'_>> = self.replicas.values().map(Replica::seen).collect();
         let seen = self.replicas.get(&node).expect("it sent").seen();
         self.checker.sent(seen, &message, &all);
         self.wire.push_back(message);
@@ -414,9 +414,9 @@ impl Cluster {
         replica.log.sync_to(io);
         replica.synced = io;
         let term = replica.raft().term();
-        let due: Vec<Held> = replica.held.extract_if(.., |held| held.after <= io).collect();
+        let due: Vec<GatedMessage> = replica.held.extract_if(.., |held| held.after <= io).collect();
         self.tell(|| format!("{node} has synced {io}"));
-        for Held { message, said_in, .. } in due {
+        for GatedMessage { message, said_in, .. } in due {
             // The contract of `Action::Send`: not at all when the term has moved on.
             let stale = said_in != term;
             let what = if stale { "is dropped, the term has moved on" } else { "leaves" };

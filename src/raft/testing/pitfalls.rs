@@ -546,7 +546,7 @@ fn pitfall_27_a_new_leader_in_mid_transfer_sends_its_own() {
 }
 
 #[test]
-fn pitfall_28_a_leader_with_an_empty_log_sends_a_snapshot_to_a_stranger() {
+fn pitfall_28_a_leader_with_an_empty_log_sends_a_snapshot_to_a_non_member() {
     let mut cluster = three_with_a_leader();
     (0..4).for_each(|n| cluster.propose(ONE, &format!("x{n}")));
     cluster.settle();
@@ -727,7 +727,8 @@ fn pitfall_34_a_lease_is_measured_from_when_its_round_was_sent() {
     let mut cluster = with_a_lease();
     let read = cluster.read(ONE);
     assert!(cluster.node(ONE).ready.iter().any(|(r, _)| *r == read), "within the lease");
-    // The answers of a round take almost an election timeout: the lease they give is almost over.
+    // The answers of a round take almost an election timeout: the read lease they give is almost
+    // over.
     let timeout = cluster.config.settings.election_timeout_ns;
     cluster.tick(ONE);
     let clock = cluster.node(ONE).clock;
@@ -748,7 +749,7 @@ fn pitfall_34_a_transfer_drops_the_lease() {
     assert_eq!(role(&cluster, TWO).0, Role::Leader);
 }
 
-/// A leader has no lease while a removal is not committed, because the other voters may have
+/// A leader has no read lease while a removal is not committed, because the other voters may have
 /// elected a new leader.
 #[test]
 fn pitfall_34_there_is_no_lease_while_the_members_change() {

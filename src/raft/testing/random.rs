@@ -336,7 +336,7 @@ impl Run {
         let down = self.cluster.replicas.values().filter(|r| r.raft.is_none()).map(|r| r.id);
         let down: Vec<ReplicaId> = down.collect();
         for id in down {
-            if self.is_stranger(id) && self.random.chance(1, 2) {
+            if self.is_non_member(id) && self.random.chance(1, 2) {
                 self.cluster.join(id.node);
             } else {
                 self.cluster.start(id.node);
@@ -349,7 +349,7 @@ impl Run {
     }
 
     /// Whether no committed membership and no log has it: its disk may be wiped.
-    fn is_stranger(&self, id: ReplicaId) -> bool {
+    fn is_non_member(&self, id: ReplicaId) -> bool {
         let mut all = self.cluster.replicas.values().flat_map(|r| {
             let durable = r.log.durable.memberships().into_iter();
             durable.chain(r.log.view.memberships()).chain([r.machine.membership.clone()])

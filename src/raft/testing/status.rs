@@ -1,4 +1,4 @@
-//! What a replica tells people: its status, and the traces of its steps.
+//! Tests of a replica's status, and of the traces of its steps.
 
 use super::cluster::Cluster;
 use super::doubles::{learner, replica};

@@ -438,7 +438,7 @@ fn a_flush_releases_the_log() {
     assert_eq!(rig.db().iter().count(), 1_000);
 }
 
-/// An idle database removes replaced tables after their last reader has closed.
+/// An idle database removes replaced sstables after their last reader has closed.
 #[test]
 fn an_idle_database_removes_replaced_tables_when_their_last_reader_is_gone() {
     let rig = Rig::new(6);

@@ -6,7 +6,7 @@ use crate::checkpoint::{self, CheckpointError};
 use beachdb_base::InternalOp;
 use beachdb_env::sim::{FailKind, FailOn, FailPoint, OpKind};
 
-/// Three tables and something in the log.
+/// Three sstables and something in the log.
 fn fill(db: &Db, seed: u64) -> Map {
     let mut map = Map::new();
     for i in 0..40_u8 {
@@ -127,8 +127,8 @@ fn no_checkpoint_has_the_name_of_an_unfinished_one() {
     assert!(!exists(&rig.env, "one.tmp"));
 }
 
-/// A checkpoint among the files of a database is refused, even through a link, because a table may
-/// need its name.
+/// A checkpoint among the files of a database is refused, even through a link, because an sstable
+/// may need its name.
 /// Guarantee: B1
 #[test]
 fn no_checkpoint_is_made_among_the_files_of_a_database() {
@@ -195,7 +195,7 @@ fn tables_are_copied_where_they_cannot_be_linked() {
     assert!(is_durable(&rig.sim, &rig.env, "one", &map));
 }
 
-/// A checkpoint that must copy its tables starts only if there is space for all of them.
+/// A checkpoint that must copy its sstables starts only if there is space for all of them.
 #[test]
 fn copies_need_room_for_all_tables() {
     let rig = Rig::new(1);

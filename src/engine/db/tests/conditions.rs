@@ -1,4 +1,4 @@
-//! Compare-and-set: conditions judged at commit, at replay, against memory and tables.
+//! Compare-and-set: conditions judged at commit, at replay, against memory and sstables.
 
 use super::*;
 use beachdb_base::conditions::{Expect, FailedCondition};

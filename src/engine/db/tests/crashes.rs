@@ -8,14 +8,14 @@ use super::*;
 
 /// What a run was told before it died.
 #[derive(Default)]
-struct Told {
+struct Outcomes {
     acknowledged: Map,
     /// The state if the write in flight counts.
     in_flight: Option<Map>,
 }
 
-fn step(db: &Db, i: u32, told: &mut Told) -> Result<(), DbError> {
-    let mut next = told.acknowledged.clone();
+fn step(db: &Db, i: u32, outcomes: &mut Outcomes) -> Result<(), DbError> {
+    let mut next = outcomes.acknowledged.clone();
     let mut batch = WriteBatch::new();
     for j in 0..3 {
         let key = format!("{:02}", (i * 7 + j * 5) % 23).into_bytes();
@@ -28,35 +28,35 @@ fn step(db: &Db, i: u32, told: &mut Told) -> Result<(), DbError> {
             next.insert(key, value);
         }
     }
-    told.in_flight = Some(next.clone());
+    outcomes.in_flight = Some(next.clone());
     db.write(batch, WriteOptions::default())?;
-    told.acknowledged = next;
-    told.in_flight = None;
+    outcomes.acknowledged = next;
+    outcomes.in_flight = None;
     Ok(())
 }
 
 /// Opens, writes, rotates the log, flushes, closes, opens again, and writes on.
-fn workload(env: &Env, told: &mut Told) -> Result<(), DbError> {
+fn workload(env: &Env, outcomes: &mut Outcomes) -> Result<(), DbError> {
     let small = || DbOptions { segment_bytes: 8 << 10, ..options(env) };
     let db = Db::open("db", small())?;
     for i in 0..8 {
-        step(&db, i, told)?;
+        step(&db, i, outcomes)?;
     }
     db.flush()?;
     for i in 8..13 {
-        step(&db, i, told)?;
+        step(&db, i, outcomes)?;
     }
     db.close()?;
     let db = Db::open("db", small())?;
     for i in 13..17 {
-        step(&db, i, told)?;
+        step(&db, i, outcomes)?;
     }
     db.flush()?;
-    step(&db, 17, told)?;
+    step(&db, 17, outcomes)?;
     db.close()
 }
 
-fn check(env: &Env, told: &Told, context: &str) {
+fn check(env: &Env, outcomes: &Outcomes, context: &str) {
     let mut found = Vec::new();
     for _ in 0..2 {
         let db = Db::open("db", options(env)).unwrap_or_else(|e| panic!("{context}: {e}"));
@@ -64,7 +64,7 @@ fn check(env: &Env, told: &Told, context: &str) {
         drop(db);
     }
     assert_eq!(found[0], found[1], "{context}: a second recovery differs");
-    let whole = found[0] == told.acknowledged || Some(&found[0]) == told.in_flight.as_ref();
+    let whole = found[0] == outcomes.acknowledged || Some(&found[0]) == outcomes.in_flight.as_ref();
     assert!(whole, "{context}: neither without nor with the batch in flight");
 }
 
@@ -74,7 +74,7 @@ fn a_crash_at_every_change_of_the_disk_loses_nothing_acknowledged() {
     let mut crashes = 0;
     for seed in 0..3 {
         let (env, sim) = sim::env(seed);
-        workload(&env, &mut Told::default()).unwrap();
+        workload(&env, &mut Outcomes::default()).unwrap();
         let changes = sim.disk.op_count();
         assert!(changes > 60, "{changes} changes only");
         for at in 0..changes {
@@ -82,13 +82,13 @@ fn a_crash_at_every_change_of_the_disk_loses_nothing_acknowledged() {
                 let context = format!("seed {seed}, change {at} of {changes}, {kind:?}");
                 let (env, sim) = sim::env(seed);
                 sim.disk.crash_at(at);
-                let mut told = Told::default();
-                let error = workload(&env, &mut told).err();
+                let mut outcomes = Outcomes::default();
+                let error = workload(&env, &mut outcomes).err();
                 assert!(sim.disk.is_down(), "{context}: {error:?}");
                 sim.jobs.abandon();
                 sim.disk.crash(kind);
                 sim.disk.restart();
-                check(&env, &told, &context);
+                check(&env, &outcomes, &context);
                 crashes += 1;
             }
         }
@@ -102,16 +102,16 @@ fn a_crash_at_every_change_of_the_disk_loses_nothing_acknowledged() {
 fn a_crash_at_every_change_of_a_recovery_changes_nothing() {
     for seed in 0..2 {
         let (env, sim) = sim::env(seed);
-        let mut told = Told::default();
+        let mut outcomes = Outcomes::default();
         sim.disk.crash_at(45 + seed * 12);
-        workload(&env, &mut told).unwrap_err();
+        workload(&env, &mut outcomes).unwrap_err();
         sim.jobs.abandon();
         sim.disk.crash(CrashKind::PowerLoss);
         sim.disk.restart();
         let start = sim.disk.op_count();
         let on = |disk: &sim::SimDisk| Env { disk: Arc::new(disk.clone()), ..env.clone() };
         let whole = sim.disk.fork(seed);
-        check(&on(&whole), &told, "undisturbed");
+        check(&on(&whole), &outcomes, "undisturbed");
         for at in start..whole.op_count() {
             for kind in [CrashKind::Process, CrashKind::PowerLoss] {
                 let disk = sim.disk.fork(seed ^ at);
@@ -120,7 +120,11 @@ fn a_crash_at_every_change_of_a_recovery_changes_nothing() {
                 sim.jobs.abandon();
                 disk.crash(kind);
                 disk.restart();
-                check(&on(&disk), &told, &format!("seed {seed}, recovery change {at}, {kind:?}"));
+                check(
+                    &on(&disk),
+                    &outcomes,
+                    &format!("seed {seed}, recovery change {at}, {kind:?}"),
+                );
             }
         }
     }

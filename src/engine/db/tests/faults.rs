@@ -173,7 +173,7 @@ fn a_failed_sync_stops_all_writes_and_says_so() {
 
 const LONG_VALUE: &[u8] = &[1; 40_000];
 
-/// The next open has a table to write, with [`LONG_VALUE`] at the key `a`.
+/// The next open has an sstable to write, with [`LONG_VALUE`] at the key `a`.
 fn killed_before_a_flush() -> Rig {
     let mut rig = Rig::new(1);
     rig.db().put(b"a", LONG_VALUE).unwrap();
@@ -262,8 +262,8 @@ fn a_failed_sync_of_a_compaction_stops_flushes_too_and_loses_nothing() {
     rig.sim.jobs.hold(Lane::Compact, true);
     rig.db().put(b"a", b"1").unwrap();
     rig.db().flush().unwrap();
-    // More than a memtable, so that the second table comes by itself, and behind it what is in the
-    // log only.
+    // More than a memtable, so that the second sstable comes by itself, and behind it what is in
+    // the log only.
     rig.db().put(b"a", &[2; 70_000]).unwrap();
     rig.db().put(b"b", b"3").unwrap();
     for _ in 0..10 {
@@ -459,7 +459,7 @@ fn what_opens_on_a_full_disk_releases_no_log_before_it_has_a_manifest() {
     assert_eq!(rig.db().stats().log_segments, 1);
 }
 
-/// A closed database with a table, a manifest, and a log with records.
+/// A closed database with an sstable, a manifest, and a log with records.
 fn closed() -> Rig {
     let mut rig = Rig::new(7);
     for i in 0..30_u8 {

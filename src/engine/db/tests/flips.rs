@@ -14,8 +14,8 @@ fn tiny(env: &Env, compression: Compression) -> DbOptions {
     DbOptions { segment_bytes: 4 << 10, block_bytes: 128, compression, ..options(env) }
 }
 
-/// A closed database: two tables of each kind, range deletes in the manifest and in the log, and a
-/// log with records; and a checkpoint of it.
+/// A closed database: two sstables of each kind, range deletes in the manifest and in the log, and
+/// a log with records; and a checkpoint of it.
 fn closed(compression: Compression) -> (Rig, Map) {
     let (env, sim) = sim::env(7);
     let db = Db::open("db", tiny(&env, compression)).unwrap();

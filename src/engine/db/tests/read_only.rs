@@ -36,7 +36,7 @@ fn it_sees_tables_and_log_and_stands_still_until_it_is_refreshed() {
 fn it_is_read_both_ways_in_many_slices_through_deletes_and_a_refresh() {
     let rig = Rig::new(1);
     let key = |i: u32| format!("{i:05}").into_bytes();
-    // More than a slice holds, part of them in a table and part in the log.
+    // More than a slice holds, part of them in an sstable and part in the log.
     let n = 2 * beachdb_base::limits::MAX_SCAN_ENTRIES as u32 + 500;
     for from in (0..n).step_by(500) {
         let mut batch = WriteBatch::new();
@@ -141,8 +141,8 @@ fn a_table_that_the_writer_removed_is_read_from_what_replaced_it() {
     rig.db().flush().unwrap();
     let expected = contents(rig.db()).unwrap();
     let reader = read(&rig.env);
-    // Nothing was read yet, so no table is open: as after a compaction, the old names are gone and
-    // a copy is there.
+    // Nothing was read yet, so no sstable is open: as after a compaction, the old names are gone
+    // and a copy is there.
     rig.db().checkpoint("copy").unwrap();
     drop(rig.db.take());
     for file in rig.files("db/engine", "") {
@@ -164,7 +164,7 @@ fn a_table_that_the_writer_removed_is_read_from_what_replaced_it() {
     assert_eq!(all(&reader), expected);
 }
 
-/// A get whose table is gone reads the current state. A get at an old snapshot returns an error
+/// A get whose sstable is gone reads the current state. A get at an old snapshot returns an error
 /// instead.
 /// Guarantee: B8
 #[test]
@@ -174,7 +174,7 @@ fn a_get_whose_table_is_gone_shows_what_is_there_now_and_one_of_an_old_moment_sa
     rig.db().flush().unwrap();
     let reader = read(&rig.env);
     let seen = reader.last_seq();
-    // Nothing was read yet, so no table is open.
+    // Nothing was read yet, so no sstable is open.
     let old = rig.files("db/engine", ".sst");
     rig.db().put(b"k", b"2").unwrap();
     rig.db().compact(None, None).unwrap();
@@ -186,8 +186,8 @@ fn a_get_whose_table_is_gone_shows_what_is_there_now_and_one_of_an_old_moment_sa
     assert!(reader.get_at(b"k", seen).unwrap_err().snapshot_too_old().is_some());
 }
 
-/// An iterator whose table is gone continues in the state of the last refresh, and does not refresh
-/// the database.
+/// An iterator whose sstable is gone continues in the state of the last refresh, and does not
+/// refresh the database.
 #[test]
 fn an_iterator_whose_table_is_gone_goes_on_in_what_is_shown_now() {
     let rig = Rig::new(1);
@@ -265,7 +265,7 @@ fn real_files_are_read_while_a_real_writer_writes_flushes_and_compacts() {
                     value[..4].copy_from_slice(&round.to_be_bytes());
                     batch.put(&key.to_be_bytes(), &value).unwrap();
                 }
-                // Its small tables may wait for a slow disk for longer than a write does.
+                // Its small sstables may wait for a slow disk for longer than a write does.
                 while let Err(e) = db.write(batch.clone(), no_sync) {
                     assert!(matches!(e, DbError::Busy { .. }), "{e}");
                 }
@@ -276,8 +276,8 @@ fn real_files_are_read_while_a_real_writer_writes_flushes_and_compacts() {
             let reader = Db::open_read_only(&path, small()).unwrap();
             let entries: Result<Vec<_>, _> = reader.iter().collect();
             let entries = match entries {
-                // Its tables were replaced between its opening and its first read, and nobody pins
-                // them for it.
+                // Its sstables were replaced between its opening and its first read, and nobody
+                // pins them for it.
                 Err(DbError::Engine(EngineError::SnapshotTooOld { .. })) => continue,
                 entries => entries.unwrap(),
             };

@@ -7,7 +7,7 @@ use crate::checkpoint;
 use beachdb_env::sim::{FailKind, FailOn, FailPoint, OpKind};
 
 /// What a life was told, and what may be true besides.
-struct Told {
+struct Outcomes {
     /// What a read may find: each write of unknown effect doubles it.
     possible: Vec<Map>,
     /// The contents of the checkpoint, once it was acknowledged.
@@ -16,7 +16,7 @@ struct Told {
     damaged: u64,
 }
 
-impl Told {
+impl Outcomes {
     fn new() -> Self {
         Self { possible: vec![Map::new()], checkpoint: None, damaged: 0 }
     }
@@ -46,11 +46,11 @@ fn small(env: &Env) -> DbOptions {
 }
 
 /// Writes number `i`; every fifth is a range delete.
-fn step(db: &Db, i: u32, told: &mut Told) -> Result<(), DbError> {
+fn step(db: &Db, i: u32, outcomes: &mut Outcomes) -> Result<(), DbError> {
     if i % 5 == 4 {
         let (start, end) = (format!("{:02}", i % 17), format!("{:02}", i % 17 + 6));
         let result = db.delete_range(start.as_bytes(), end.as_bytes()).map(drop);
-        return told.write(result, |map| {
+        return outcomes.write(result, |map| {
             map.retain(|key, _| {
                 *key < start.clone().into_bytes() || *key >= end.clone().into_bytes()
             });
@@ -65,7 +65,7 @@ fn step(db: &Db, i: u32, told: &mut Told) -> Result<(), DbError> {
         .collect();
     let refs: Vec<_> = ops.iter().map(|(k, v)| (&k[..], v.as_deref())).collect();
     let result = db.write(batch(&refs), WriteOptions::default()).map(drop);
-    told.write(result, |map| {
+    outcomes.write(result, |map| {
         for (key, value) in &ops {
             match value {
                 Some(value) => map.insert(key.clone(), value.clone()),
@@ -77,58 +77,58 @@ fn step(db: &Db, i: u32, told: &mut Told) -> Result<(), DbError> {
 
 /// The script. It ends at the first error when `stubborn` is not set; else it goes on with what is
 /// next.
-fn life(env: &Env, told: &mut Told, stubborn: bool) -> Result<(), DbError> {
+fn life(env: &Env, outcomes: &mut Outcomes, stubborn: bool) -> Result<(), DbError> {
     let end = |result: Result<(), DbError>| if stubborn { Ok(()) } else { result };
     let db = Db::open("db", small(env))?;
     for i in 0..18 {
-        end(step(&db, i, told))?;
-        look(&db, told)?;
+        end(step(&db, i, outcomes))?;
+        look(&db, outcomes)?;
         if i % 6 == 5 {
             end(db.flush())?;
         }
     }
     end(db.compact(None, None))?;
-    look(&db, told)?;
+    look(&db, outcomes)?;
     let made = db.checkpoint("copy");
     if made.is_ok() {
-        told.checkpoint = Some(contents_of_copy(told));
+        outcomes.checkpoint = Some(contents_of_copy(outcomes));
     }
     end(made.map(drop))?;
-    told.damaged = db.verify(None).damaged;
+    outcomes.damaged = db.verify(None).damaged;
     for i in 18..22 {
-        end(step(&db, i, told))?;
+        end(step(&db, i, outcomes))?;
     }
     end(db.close())?;
     let db = Db::open("db", small(env))?;
-    look(&db, told)?;
+    look(&db, outcomes)?;
     for i in 22..26 {
-        end(step(&db, i, told))?;
+        end(step(&db, i, outcomes))?;
     }
     end(db.flush())?;
     end(db.compact(None, None))?;
-    look(&db, told)?;
+    look(&db, outcomes)?;
     end(db.close())
 }
 
 /// What a checkpoint made now holds, if there is only one possibility; an empty map stands for "one
 /// of several".
-fn contents_of_copy(told: &Told) -> Map {
-    match &told.possible[..] {
+fn contents_of_copy(outcomes: &Outcomes) -> Map {
+    match &outcomes.possible[..] {
         [only] => only.clone(),
         _ => Map::new(),
     }
 }
 
 /// What is read now is right, or an error.
-fn look(db: &Db, told: &Told) -> Result<(), DbError> {
+fn look(db: &Db, outcomes: &Outcomes) -> Result<(), DbError> {
     if let Ok(found) = contents(db) {
-        assert!(told.possible.contains(&found), "{found:?} is none of {:?}", told.possible);
+        assert!(outcomes.possible.contains(&found), "{found:?} is none of {:?}", outcomes.possible);
     }
     Ok(())
 }
 
 /// What the next process finds, twice, and the checkpoint.
-fn check(env: &Env, told: &Told, context: &str) {
+fn check(env: &Env, outcomes: &Outcomes, context: &str) {
     let mut found = Vec::new();
     for _ in 0..2 {
         let db = Db::open("db", small(env)).unwrap_or_else(|e| panic!("{context}: {e}"));
@@ -137,12 +137,12 @@ fn check(env: &Env, told: &Told, context: &str) {
     }
     assert_eq!(found[0], found[1], "{context}: a second recovery differs");
     assert!(
-        told.possible.contains(&found[0]),
+        outcomes.possible.contains(&found[0]),
         "{context}: {:?} is none of {:?}",
         found[0],
-        told.possible
+        outcomes.possible
     );
-    let Some(expected) = &told.checkpoint else { return };
+    let Some(expected) = &outcomes.checkpoint else { return };
     checkpoint::read(&*env.disk, Path::new("copy")).unwrap_or_else(|e| panic!("{context}: {e}"));
     let copy = Db::open("copy", small(env)).unwrap_or_else(|e| panic!("{context}: {e}"));
     let copied = contents(&copy).unwrap();
@@ -152,13 +152,13 @@ fn check(env: &Env, told: &Told, context: &str) {
 /// The number of changes of an undisturbed life.
 fn changes() -> u64 {
     let (env, sim) = sim::env(1);
-    let mut told = Told::new();
-    life(&env, &mut told, false).unwrap();
-    assert_eq!((told.possible.len(), told.damaged), (1, 0));
-    assert!(told.checkpoint.is_some());
+    let mut outcomes = Outcomes::new();
+    life(&env, &mut outcomes, false).unwrap();
+    assert_eq!((outcomes.possible.len(), outcomes.damaged), (1, 0));
+    assert!(outcomes.checkpoint.is_some());
     sim.jobs.run_all();
     sim.jobs.abandon();
-    check(&env, &told, "undisturbed");
+    check(&env, &outcomes, "undisturbed");
     sim.disk.op_count()
 }
 
@@ -172,8 +172,8 @@ fn a_crash_at_every_change_of_a_life_with_everything_in_it_loses_nothing_acknowl
             let context = format!("change {at}, {kind:?}");
             let (env, sim) = sim::env(1);
             sim.disk.crash_at(at);
-            let mut told = Told::new();
-            let ended = life(&env, &mut told, false);
+            let mut outcomes = Outcomes::new();
+            let ended = life(&env, &mut outcomes, false);
             if !sim.disk.is_down() {
                 // The checks at the end of an undisturbed life make changes, too.
                 ended.unwrap();
@@ -182,7 +182,7 @@ fn a_crash_at_every_change_of_a_life_with_everything_in_it_loses_nothing_acknowl
             sim.jobs.abandon();
             sim.disk.crash(kind);
             sim.disk.restart();
-            check(&env, &told, &context);
+            check(&env, &outcomes, &context);
         }
     }
 }
@@ -210,7 +210,7 @@ const LIVES: u64 = 150;
 #[test]
 fn a_failed_read_anywhere_in_a_life_once_and_for_ever_gives_no_wrong_answer() {
     let (env, sim) = sim::env(1);
-    life(&env, &mut Told::new(), false).unwrap();
+    life(&env, &mut Outcomes::new(), false).unwrap();
     for op in [OpKind::Read, OpKind::Open, OpKind::List, OpKind::Stat] {
         let places = sim.disk.tried(op);
         assert!(places > 0, "{op:?}");
@@ -228,12 +228,12 @@ fn a_failed_read_anywhere_in_a_life_once_and_for_ever_gives_no_wrong_answer() {
 fn fails(point: FailPoint, context: &str) {
     let (env, sim) = sim::env(1);
     sim.disk.fail(point);
-    let mut told = Told::new();
-    drop(life(&env, &mut told, true));
+    let mut outcomes = Outcomes::new();
+    drop(life(&env, &mut outcomes, true));
     sim.disk.clear_faults();
     sim.jobs.run_all();
     sim.jobs.abandon();
     sim.disk.crash(CrashKind::PowerLoss);
     sim.disk.restart();
-    check(&env, &told, context);
+    check(&env, &outcomes, context);
 }

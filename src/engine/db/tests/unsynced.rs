@@ -6,14 +6,14 @@ use super::*;
 use beachdb_env::sim::{FailKind, FailOn, FailPoint};
 
 /// What a run was told before it ended.
-struct Told {
+struct Outcomes {
     /// The contents after so many writes; the last of them may be in flight.
     states: Vec<Map>,
     acknowledged: usize,
     synced: usize,
 }
 
-impl Told {
+impl Outcomes {
     fn new() -> Self {
         Self { states: vec![Map::new()], acknowledged: 0, synced: 0 }
     }
@@ -23,18 +23,18 @@ fn preallocated(env: &Env) -> DbOptions {
     DbOptions { segment_bytes: 2 << 10, preallocate: true, ..options(env) }
 }
 
-fn workload(env: &Env, sim: &SimHandles, told: &mut Told) -> Result<(), DbError> {
+fn workload(env: &Env, sim: &SimHandles, outcomes: &mut Outcomes) -> Result<(), DbError> {
     let db = Db::open("db", preallocated(env))?;
     for i in 0..90_usize {
         let (key, value) = ([(i % 7) as u8], vec![i as u8; 300 + i * 13 % 400]);
-        let mut next = told.states[told.acknowledged].clone();
+        let mut next = outcomes.states[outcomes.acknowledged].clone();
         next.insert(key.to_vec(), value.clone());
-        told.states.push(next);
+        outcomes.states.push(next);
         let sync = i % 23 == 22;
         db.write(batch(&[(&key, Some(&value))]), WriteOptions { sync })?;
-        told.acknowledged = i + 1;
+        outcomes.acknowledged = i + 1;
         if sync {
-            told.synced = i + 1;
+            outcomes.synced = i + 1;
         }
         // In bursts, so that some rotations find a spare and others do not.
         for _ in 0..if i % 30 < 8 { 2 } else { 0 } {
@@ -42,15 +42,15 @@ fn workload(env: &Env, sim: &SimHandles, told: &mut Told) -> Result<(), DbError>
         }
         if i == 50 {
             db.flush()?;
-            told.synced = told.acknowledged;
+            outcomes.synced = outcomes.acknowledged;
         }
     }
     db.close()?;
-    told.synced = told.acknowledged;
+    outcomes.synced = outcomes.acknowledged;
     Ok(())
 }
 
-fn check(env: &Env, told: &Told, at_least: usize, context: &str) {
+fn check(env: &Env, outcomes: &Outcomes, at_least: usize, context: &str) {
     let mut found = Vec::new();
     for _ in 0..2 {
         let db = Db::open("db", preallocated(env)).unwrap_or_else(|e| panic!("{context}: {e}"));
@@ -58,10 +58,10 @@ fn check(env: &Env, told: &Told, at_least: usize, context: &str) {
     }
     assert_eq!(found[0], found[1], "{context}: a second recovery differs");
     assert!(
-        told.states[at_least..].contains(&found[0]),
+        outcomes.states[at_least..].contains(&found[0]),
         "{context}: not what {at_least} to {} writes made, but {:?}",
-        told.states.len() - 1,
-        told.states.iter().position(|state| *state == found[0])
+        outcomes.states.len() - 1,
+        outcomes.states.iter().position(|state| *state == found[0])
     );
 }
 
@@ -69,7 +69,7 @@ fn check(env: &Env, told: &Told, at_least: usize, context: &str) {
 /// only.
 fn changes() -> u64 {
     let (env, sim) = sim::env(1);
-    workload(&env, &sim, &mut Told::new()).unwrap();
+    workload(&env, &sim, &mut Outcomes::new()).unwrap();
     let trace = sim.disk.trace();
     for made_of in [".spare", ".tmp"] {
         let renamed = |line: &&String| line.contains("Rename db/wal/") && line.contains(made_of);
@@ -86,16 +86,21 @@ fn a_crash_at_every_change_takes_a_suffix_of_what_was_not_synced_at_most() {
             let context = format!("seed {seed}, change {at} of {changes}, {kind:?}");
             let (env, sim) = sim::env(seed);
             sim.disk.crash_at(at);
-            let mut told = Told::new();
+            let mut outcomes = Outcomes::new();
             // With another seed the jobs run in another order, and there may be fewer changes.
-            if workload(&env, &sim, &mut told).is_ok() {
+            if workload(&env, &sim, &mut outcomes).is_ok() {
                 continue;
             }
             sim.jobs.abandon();
             sim.disk.crash(kind);
             sim.disk.restart();
             let process = kind == CrashKind::Process;
-            check(&env, &told, if process { told.acknowledged } else { told.synced }, &context);
+            check(
+                &env,
+                &outcomes,
+                if process { outcomes.acknowledged } else { outcomes.synced },
+                &context,
+            );
         }
     }
 }
@@ -108,16 +113,16 @@ fn a_failure_at_every_change_loses_nothing_that_was_synced() {
             let context = format!("{error:?} at change {at} of {changes}, forever {forever}");
             let (env, sim) = sim::env(1);
             sim.disk.fail(FailPoint { on: FailOn::Change(at), error, forever });
-            let mut told = Told::new();
+            let mut outcomes = Outcomes::new();
             // It ends at the first error that a writer is told.
-            drop(workload(&env, &sim, &mut told));
+            drop(workload(&env, &sim, &mut outcomes));
             sim.disk.clear_faults();
             sim.jobs.abandon();
             for kind in [CrashKind::Process, CrashKind::PowerLoss] {
                 sim.disk.crash(kind);
                 sim.disk.restart();
                 // A failed sync may have taken what was only written.
-                check(&env, &told, told.synced, &format!("{context}, {kind:?}"));
+                check(&env, &outcomes, outcomes.synced, &format!("{context}, {kind:?}"));
             }
         }
     }
