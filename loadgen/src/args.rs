@@ -163,7 +163,8 @@ impl PaceArgs {
     /// throughput.
     #[must_use]
     pub fn pace(&self) -> Pace {
-        let (rate, arrivals) = (self.rate.filter(|_| !self.sweep), self.arrivals);
+        let rate = self.rate.filter(|_| !self.sweep);
+        let arrivals = self.arrivals;
         rate.map_or(Pace::Closed, |rate| Pace::Open { rate, arrivals })
     }
 }
@@ -257,7 +258,8 @@ impl RunArgs {
     pub fn client(&self, endpoints: &[SocketAddr]) -> Result<ClientOptions, String> {
         let mut options = ClientOptions::new(endpoints.iter().map(SocketAddr::to_string));
         options.timeout = self.timeout;
-        (options.tls, options.login) = (self.tls()?, self.login()?);
+        options.tls = self.tls()?;
+        options.login = self.login()?;
         Ok(options)
     }
 
@@ -302,7 +304,9 @@ impl RunArgs {
 
     /// The stream of operations, from its beginning.
     pub fn workload(&self) -> Result<Workload, String> {
-        let (keys, key_size, seed) = (self.keys, self.key_size, self.seed);
+        let keys = self.keys;
+        let key_size = self.key_size;
+        let seed = self.seed;
         Workload::of(self.spec(), Keys { keys, key_size, seed, preloaded: self.preload })?
             .with_prefix(&self.key_prefix)
     }

@@ -272,7 +272,8 @@ impl fmt::Display for Comparison {
         writeln!(f, "{:<18}{:>12}{:>12}{:>10}{interval:>22}", "", "A", "B", "change")?;
         for row in &self.rows {
             let [a, b] = row.means;
-            let (low, high) = (row.interval.0 * 100.0, row.interval.1 * 100.0);
+            let low = row.interval.0 * 100.0;
+            let high = row.interval.1 * 100.0;
             let change = format!("{:+.1} %", row.change * 100.0);
             write!(f, "{:<18}{a:>12.1}{b:>12.1}{change:>10}", row.name)?;
             if row.verdict != Verdict::Unknown {

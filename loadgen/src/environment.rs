@@ -72,7 +72,8 @@ pub fn filesystem_of(path: &Path) -> Option<String> {
             let (mount, source) = line.split_once(" - ")?;
             let point = mount.split(' ').nth(4)?;
             let mut source = source.split(' ');
-            let (kind, device) = (source.next()?, source.next()?);
+            let kind = source.next()?;
+            let device = source.next()?;
             path.starts_with(point).then(|| (point.len(), format!("{kind} on {device}")))
         })
         .max_by_key(|(len, _)| *len)

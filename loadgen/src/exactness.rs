@@ -132,12 +132,15 @@ fn bare_loop(
     let fail = |e: io::Error| e.to_string();
     let mut stream = TcpStream::connect(address).map_err(fail)?;
     stream.set_nodelay(true).map_err(fail)?;
-    let (mut poll, mut events) = (Poll::new().map_err(fail)?, Events::with_capacity(8));
+    let mut poll = Poll::new().map_err(fail)?;
+    let mut events = Events::with_capacity(8);
     poll.registry()
         .register(&mut SourceFd(&stream.as_raw_fd()), Token(0), Interest::READABLE)
         .map_err(fail)?;
-    let (mut workload, mut protocol) = (workload(options)?, Beachd::new(10_000));
-    let (mut request, mut reply) = (Vec::new(), [0; 256]);
+    let mut workload = workload(options)?;
+    let mut protocol = Beachd::new(10_000);
+    let mut request = Vec::new();
+    let mut reply = [0; 256];
     let begin = clock::now();
     loop {
         let start = clock::now();

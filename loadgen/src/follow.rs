@@ -131,7 +131,8 @@ mod tests {
     #[test]
     fn a_named_leader_is_next_without_a_pause_and_nobody_is_the_neighbour_after_one() {
         let all = endpoints(&[1, 2, 3]);
-        let (mut course, mut names) = (Course::new(&all, 0), Names::default());
+        let mut course = Course::new(&all, 0);
+        let mut names = Names::default();
         assert_eq!(course.refused(&all, &mut names, "127.0.0.1:9", 100), 0);
         assert_eq!(course.endpoint.port(), 9);
         course.served();
@@ -144,7 +145,8 @@ mod tests {
     #[test]
     fn nodes_that_name_each_other_are_left_after_two_hops() {
         let all = endpoints(&[1, 2, 3]);
-        let (mut course, mut names) = (Course::new(&all, 0), Names::default());
+        let mut course = Course::new(&all, 0);
+        let mut names = Names::default();
         let mut seen = Vec::new();
         for _ in 0..4 {
             let other = if course.endpoint.port() == 1 { "127.0.0.1:2" } else { "127.0.0.1:1" };

@@ -60,7 +60,8 @@ impl Followers {
             let mut stream = TcpStream::from_std(stream);
             let interest = Interest::READABLE | Interest::WRITABLE;
             registry.register(&mut stream, Token(first_token + i), interest)?;
-            let (out, tail) = (Vec::new(), Vec::new());
+            let out = Vec::new();
+            let tail = Vec::new();
             all.push(Follower { stream, out, written: 0, tail, stored: 0 });
         }
         Ok(Self { all, first_token, last_sent: 0 })
@@ -173,7 +174,8 @@ fn follow(mut leader: std::net::TcpStream, mut log: Option<LogFile>) -> io::Resu
 
 /// The length of the complete groups at the front, and the number of the last one.
 fn whole_groups(input: &[u8]) -> Option<(usize, u64)> {
-    let (mut at, mut last) = (0, None);
+    let mut at = 0;
+    let mut last = None;
     while let Some((length, rest)) = input[at..].split_first_chunk::<4>() {
         let length = u32::from_be_bytes(*length) as usize;
         if rest.len() < length {

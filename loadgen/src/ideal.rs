@@ -394,7 +394,8 @@ mod tests {
     #[test]
     fn hundreds_of_clients_connect_while_the_loop_does_something_else() {
         crate::limits::raise_descriptor_limit().unwrap();
-        let (listen, dir) = (SocketAddr::from(([127, 0, 0, 1], 0)), PathBuf::new());
+        let listen = SocketAddr::from(([127, 0, 0, 1], 0));
+        let dir = PathBuf::new();
         let options =
             IdealOptions { listen, dir, sync: SyncMode::None, log_bytes: 0, followers: 0 };
         let ideal = Ideal::open(&options).unwrap();

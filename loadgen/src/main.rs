@@ -331,7 +331,8 @@ fn check(
     prepared: Prepared,
     output: Option<Output>,
 ) -> Result<bool, String> {
-    let (run, mut workload) = (clock::unix_ns(), args.run.workload()?);
+    let run = clock::unix_ns();
+    let mut workload = args.run.workload()?;
     workload.stamp_values(run)?;
     let history = History::new(run, HISTORY_BYTES_MAX);
     let checked = Checked::new(beachd(args, endpoints)?, history);

@@ -156,7 +156,8 @@ impl NodeStats {
 
     /// The events since `before`, with descriptions.
     fn since(&self, before: &Self) -> Vec<(What, String)> {
-        let (now, then) = (&self.stats, &before.stats);
+        let now = &self.stats;
+        let then = &before.stats;
         let grown = |now: u64, then: u64| if now < then { now } else { now - then };
         let mut happened = Vec::new();
         let stalls = now.engine.stalls.iter().filter_map(|(reason, ms)| {
@@ -257,7 +258,8 @@ fn leaders(from: u64, nodes: &[Vec<Look>]) -> Vec<Event> {
 pub fn stages(looks: &[Look]) -> Vec<StageWindow> {
     let replies: Vec<&NodeStats> = looks.iter().filter_map(|look| look.replies.as_ref()).collect();
     let window = |stage: Stage| {
-        let (mut sum_us, mut buckets) = (0.0, BTreeMap::new());
+        let mut sum_us = 0.0;
+        let mut buckets = BTreeMap::new();
         for pair in replies.windows(2) {
             let [before, now] =
                 [pair[0], pair[1]].map(|replies| replies.stats.stages.get(stage.name()));

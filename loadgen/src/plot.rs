@@ -181,7 +181,8 @@ impl Svg {
 
     /// The horizontal axis, with a vertical line at each tick if `grid` is true.
     fn x_axis(&mut self, axis: &Axis, grid: bool) {
-        let (right, bottom) = (WIDTH - RIGHT, self.height - BELOW);
+        let right = WIDTH - RIGHT;
+        let bottom = self.height - BELOW;
         for (value, label) in &axis.ticks {
             let at = place(axis, *value);
             if grid {
@@ -232,7 +233,8 @@ fn place(axis: &Axis, value: f64) -> f64 {
 #[must_use]
 pub fn lines(x: &Axis, y: &Axis, lines: &[Line]) -> String {
     let mut svg = Svg::new(HEIGHT, &format!("{} by {}", y.name, x.name));
-    let (right, bottom) = (WIDTH - RIGHT, HEIGHT - BELOW);
+    let right = WIDTH - RIGHT;
+    let bottom = HEIGHT - BELOW;
     let at_y = |value: f64| bottom - (value - y.from) / (y.to - y.from) * (bottom - ABOVE);
     let drawn = || lines.iter().filter(|line| !line.points.is_empty());
     svg.legend(drawn().map(|line| (line.name.as_str(), line.color)));
@@ -284,7 +286,8 @@ pub fn spans(x: &Axis, spans: &[Span]) -> String {
         let y = ABOVE + ROW * (i as f64 + 0.5);
         svg.row_label(row, y);
         for span in spans.iter().filter(|span| span.row == *row) {
-            let (from, to) = (place(x, span.ends.0), place(x, span.ends.1));
+            let from = place(x, span.ends.0);
+            let to = place(x, span.ends.1);
             svg.add(format_args!(
                 "<rect class=\"event\" x=\"{:.2}\" y=\"{:.1}\" width=\"{:.2}\" height=\"12\" rx=\"2\" fill=\"{}\"><title>{}</title></rect>\n",
                 from + 0.5,

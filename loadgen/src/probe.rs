@@ -203,7 +203,8 @@ pub fn beside(dir: &Path, shape: Shape) -> Result<Beside, String> {
         files_only: false,
     };
     let server = |sync, nodes, duration| {
-        let (options, shape) = (options(duration), (clients, pipeline));
+        let options = options(duration);
+        let shape = (clients, pipeline);
         probe_server(&options, sync, SMALL_LOG_BYTES, nodes, shape, (pace, spin))
     };
     let bytes = HEADER_BYTES + key_size + value_size;
@@ -247,7 +248,8 @@ fn probe_servers(options: &ProbeOptions) -> Result<Vec<ServerProbe>, String> {
         (SyncMode::Inline, 1 + FOLLOWERS),
     ] {
         for (clients, pipeline) in SHAPES {
-            let (shape, pace) = ((clients, pipeline), (Pace::Closed, false));
+            let shape = (clients, pipeline);
+            let pace = (Pace::Closed, false);
             let row = probe_server(options, sync, LOG_BYTES, nodes, shape, pace)?;
             println!(
                 "{:<12}{:>12}{:>12.0}{:>10.1}{:>10.1}{:>11.0}%",
@@ -343,7 +345,8 @@ pub(crate) fn with_ideal<T>(
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let (ready, address) = mpsc::channel();
-        let (stop, ideal) = (&stop, &ideal);
+        let stop = &stop;
+        let ideal = &ideal;
         let server = scope.spawn(move || {
             let told = |address| ready.send(address).expect("the probe waits for the address");
             ideal::serve(ideal, told, stop)
@@ -427,7 +430,8 @@ mod tests {
                 // twice as long.
                 let windows = (0..10).map(|doublings| Duration::from_millis(20 << doublings));
                 let mut answered = windows.map(|window| {
-                    let (options, shape) = (options(window), (clients, pipeline));
+                    let options = options(window);
+                    let shape = (clients, pipeline);
                     let pace = (Pace::Closed, false);
                     let row = probe_server(&options, sync, 1 << 20, nodes, shape, pace);
                     row.unwrap().latency.count

@@ -209,7 +209,8 @@ impl Report {
         self.of_ideal = if writes { share(&probe.ideal) } else { None };
         self.probe_row = Some(if writes { probe.ideal.row() } else { Row::Echo });
         let over = |kind: OpKind| {
-            let (op, least) = (self.ops.get(kind.name())?, probe.p50_at_rate(kind)?);
+            let op = self.ops.get(kind.name())?;
+            let least = probe.p50_at_rate(kind)?;
             Some((kind.name(), thousandths(op.p50_us / least)))
         };
         self.p50_over_probe = OpKind::ALL.into_iter().filter_map(over).collect();
@@ -228,7 +229,8 @@ impl Report {
     pub fn share_text(&self) -> String {
         if let Some((share, row)) = self.of_ideal.or(self.of_echo).zip(self.probe_row) {
             let what = if self.sweep.is_some() { "the knee is at" } else { "this run reached" };
-            let (row, doubt) = (row.text(), if share > 1.0 { MORE_THAN_ALL } else { "" });
+            let row = row.text();
+            let doubt = if share > 1.0 { MORE_THAN_ALL } else { "" };
             return format!(
                 "{what} {share:.2} of this machine's highest throughput ({row}){doubt}"
             );
@@ -462,14 +464,16 @@ impl Report {
         let place = probe.filesystem.as_deref().unwrap_or("an unknown file system");
         writeln!(out, "limits of this machine, measured just before the run on {place}:")?;
         for row in [&probe.echo, &probe.ideal] {
-            let (name, p50) = (row.row().text(), row.latency.p50_us);
+            let name = row.row().text();
+            let p50 = row.latency.p50_us;
             write!(out, "  {name:<36}{:>10.0} op/s  p50 {p50:>8.1} us", row.ops_s)?;
             if let Some(at_rate) = &row.at_rate {
                 write!(out, ", at the rate of the run {:.1} us", at_rate.p50_us)?;
             }
             writeln!(out)?;
         }
-        let (name, sync) = ("append + fdatasync", &probe.append_sync);
+        let name = "append + fdatasync";
+        let sync = &probe.append_sync;
         writeln!(out, "  {name:<36}{:>10.0} /s    p50 {:>8.1} us", sync.ops_s, sync.latency.p50_us)
     }
 }
@@ -516,12 +520,14 @@ pub(crate) fn reasons(pace: Pace, recorder: &Recorder, summary: &RunSummary) -> 
             recorder.unsent()
         ));
     }
-    let (done, errors) = (recorder.successes(), recorder.errors().total());
+    let done = recorder.successes();
+    let errors = recorder.errors().total();
     let successes = done as f64 / (done + errors).max(1) as f64;
     if pace == Pace::Closed && done > 0 && successes < CLOSED_SUCCESS_SHARE_MIN {
         reasons.push(format!("{:.1} % of the operations succeeded", successes * 100.0));
     }
-    let (silent_ns, window_ns) = (silent_ns(pace, recorder), recorder.window_ns());
+    let silent_ns = silent_ns(pace, recorder);
+    let window_ns = recorder.window_ns();
     if silent_ns >= SILENT_NS_MIN && silent_ns as f64 >= window_ns as f64 * SILENT_SHARE_MAX {
         reasons.push(format!(
             "{}: a closed loop sends nothing while it waits, so the latency percentiles do not show this time",
@@ -621,7 +627,8 @@ fn warnings(pace: Pace, recorder: &Recorder, summary: &RunSummary) -> Vec<String
     if silent_ns > 0 {
         warnings.push(silence(silent_ns, recorder.window_ns()));
     }
-    let (errors, done) = (recorder.errors().total(), recorder.successes());
+    let errors = recorder.errors().total();
+    let done = recorder.successes();
     if errors * 1000 > done {
         warnings.push(format!("{errors} operations failed, {done} succeeded"));
     }
@@ -743,7 +750,8 @@ mod tests {
                 recorder.success(OpKind::Put, 0, late_ns + served_us * 1_000, true);
             }
             let pace = Pace::Open { rate: 1000.0, arrivals: Arrivals::Constant };
-            let (scheduled, sent) = (requests, requests);
+            let scheduled = requests;
+            let sent = requests;
             let summary = RunSummary { scheduled, sent, ..RunSummary::default() };
             let report = Report::new(asked(), pace, &recorder, &summary);
             (report.reasons().join("; "), report.warnings().join("; "))
@@ -864,7 +872,8 @@ mod tests {
             let asked = Asked { rate, ..asked() };
             let mut report = Report::new(asked, Pace::Closed, &recorder, &summary);
             report.set_probe(probe);
-            let (line, text) = (report.share_text(), report.to_text());
+            let line = report.share_text();
+            let text = report.to_text();
             assert!(text.lines().any(|other| other == line), "{text}");
             assert!(html::page(&report, &recorder).contains(&format!("<p>{line}</p>")), "{line}");
             line

@@ -64,7 +64,9 @@ mod tests {
     fn distances(arrivals: Arrivals) -> (f64, f64) {
         let mut schedule = Schedule::new(1000.0, arrivals, 1);
         let n = 100_000;
-        let (mut last, mut sum, mut squares) = (0, 0.0, 0.0);
+        let mut last = 0;
+        let mut sum = 0.0;
+        let mut squares = 0.0;
         for _ in 0..n {
             schedule.advance();
             let distance = (schedule.next() - last) as f64 / 1e6;

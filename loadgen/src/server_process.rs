@@ -153,7 +153,8 @@ mod tests {
             let found = ServerProcess::listening_at(endpoint).expect("this process listens there");
             assert!(found.command.contains("beach_loadgen"), "{found:?}");
             assert!(found.cpu_ns().is_some() && found.peak_memory_bytes() > Some(1 << 20));
-            let (program, own) = (found.program().unwrap(), std::env::current_exe().unwrap());
+            let program = found.program().unwrap();
+            let own = std::env::current_exe().unwrap();
             let own = format!("{:016x}", key_hash(&std::fs::read(own).unwrap()));
             assert_eq!(build_of(&program), Some(own));
             let elsewhere = SocketAddr::from(([192, 0, 2, 1], port));

@@ -240,7 +240,8 @@ impl Spec {
                 limits::MAX_VALUE_BYTES
             ));
         }
-        let (least, most) = (*self.scan_length.start(), *self.scan_length.end());
+        let least = *self.scan_length.start();
+        let most = *self.scan_length.end();
         if least == 0 || least > most || most as usize > limits::MAX_SCAN_ENTRIES {
             return Err(format!(
                 "scan-length = {least}..{most}: expected a range between 1 and {}",

@@ -23,7 +23,8 @@ pub fn on_signals() -> io::Result<Arc<AtomicBool>> {
     // The first call initializes the clock, which a signal handler must not do.
     let _origin = clock::now();
     for signal in [SIGINT, SIGTERM] {
-        let (stop, first) = (Arc::clone(&stop), Arc::clone(&first));
+        let stop = Arc::clone(&stop);
+        let first = Arc::clone(&first);
         let on_signal = move || {
             if is_second(&first, clock::now()) {
                 // Ends the process. Only unknown signals cause an error here.

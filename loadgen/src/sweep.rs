@@ -94,7 +94,8 @@ pub fn run(
             break; // an incomplete run does not count as a step
         }
         let step = Step::new(rate, pace, &measured, &summary);
-        let (valid, power) = (step.valid, if step.valid { step.power() } else { 0.0 });
+        let valid = step.valid;
+        let power = if step.valid { step.power() } else { 0.0 };
         sweep.steps.push(step);
         if best.as_ref().is_none_or(|(most, ..)| *most < power) {
             sweep.knee_ops_s = (valid && ended_early.is_none()).then_some(rate);

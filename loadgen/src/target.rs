@@ -146,7 +146,8 @@ impl Protocol for Beachd {
     }
 
     fn greet(&self, out: &mut Vec<u8>) {
-        let (min_version, max_version) = (PROTOCOL_VERSION, PROTOCOL_VERSION);
+        let min_version = PROTOCOL_VERSION;
+        let max_version = PROTOCOL_VERSION;
         Request::Hello(HelloRequest {
             min_version,
             max_version,
@@ -342,7 +343,8 @@ impl Protocol for Redis {
                 Ok(Decoded::Incomplete)
             };
         };
-        let (line, after) = (&input[..end], end + 2);
+        let line = &input[..end];
+        let after = end + 2;
         let text = || String::from_utf8_lossy(line).into_owned();
         let done =
             |consumed, found| Decoded::Reply { consumed, id: 0, outcome: Outcome::Done { found } };

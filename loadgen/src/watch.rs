@@ -102,7 +102,8 @@ impl Servers {
         };
         let from = clock::now() + warmup_ns;
         let watched = self.endpoints.iter().copied().map(Watched::new).collect();
-        let (client, (stop, stopped)) = (self.client.clone(), channel());
+        let client = self.client.clone();
+        let (stop, stopped) = channel();
         let thread = Builder::new()
             .name("watch".into())
             .spawn(move || watch(watched, client.as_ref(), from, from + measure_ns, &stopped))
@@ -168,7 +169,8 @@ impl Watched {
         let mut options = options.clone();
         options.endpoints = vec![self.endpoint.to_string()];
         options.name = "beach-loadgen, watching".into();
-        (options.timeout, options.connect_timeout) = (PATIENCE, PATIENCE);
+        options.timeout = PATIENCE;
+        options.connect_timeout = PATIENCE;
         self.client = Client::with_options(options).ok();
         if self.ask().is_none() {
             self.client = None;
@@ -177,7 +179,8 @@ impl Watched {
 
     fn ask(&mut self) -> Option<NodeStats> {
         let client = self.client.as_mut()?;
-        let (status, stats) = (client.status().ok()?, client.stats().ok()?);
+        let status = client.status().ok()?;
+        let stats = client.stats().ok()?;
         NodeStats::parse(&status, &stats).ok()
     }
 

@@ -184,7 +184,8 @@ impl Workload {
                 beachdb_base::limits::MAX_BATCH_BYTES
             ));
         }
-        let (entries, entry) = (*spec.scan_length.end() as usize, keys.key_size + largest);
+        let entries = *spec.scan_length.end() as usize;
+        let entry = keys.key_size + largest;
         // A reply contains only the entries that fit, and at least one. Such a short scan would
         // count like a complete one.
         if spec.has(Action::Scan)
@@ -442,7 +443,8 @@ fn write_number(digits: &mut [u8], mut number: u64) {
 
 fn check_key_size(prefix: &str, keys: Keys) -> Result<(), String> {
     let digits = keys.keys.to_string().len() + 1; // one more for inserted keys
-    let (least, most) = (prefix.len() + digits, beachdb_base::limits::MAX_KEY_BYTES - 1);
+    let least = prefix.len() + digits;
+    let most = beachdb_base::limits::MAX_KEY_BYTES - 1;
     if (least..=most).contains(&keys.key_size) {
         return Ok(());
     }
@@ -464,7 +466,9 @@ mod tests {
         let mut w = Workload::new(options(Mix::Put, 1_000_000)).unwrap();
         let mut key = |key, missing| w.key(&Op { kind: OpKind::Get, key, missing }).to_vec();
         assert_eq!(key(42, false), b"key:000000000042");
-        let (a, missing, b) = (key(42, false), key(42, true), key(43, false));
+        let a = key(42, false);
+        let missing = key(42, true);
+        let b = key(43, false);
         assert!(a < missing && missing < b);
         assert!(key(9, false) < key(10, false) && key(99_999, false) < key(100_000, false));
     }
@@ -489,7 +493,8 @@ mod tests {
         assert_eq!(w.range(), (b"load/00000000000".to_vec(), b"load/00000001000".to_vec()));
         let op = Op { kind: OpKind::Put, key: 7, missing: false };
         let (key, value) = w.key_value(&op);
-        let (key, value) = (key.to_vec(), value.to_vec());
+        let key = key.to_vec();
+        let value = value.to_vec();
         assert_eq!(key, b"load/00000000007");
         assert!(w.writes(&key) && w.wrote(&key, &value) && w.wrote(&key, &key[..3]));
         assert!(!w.wrote(&key, b"of others") && !w.wrote(&key, b""));
@@ -575,7 +580,8 @@ mod tests {
             Spec { value_sizes: vec![(10, 75), (500, 25)], scan_length: 1..=4, ..Mix::Put.spec() };
         let keys = Keys { keys: 10, key_size: 8, seed: 3, preloaded: false };
         let mut w = Workload::of(spec, keys).unwrap();
-        let (mut large, mut lengths) = (0, [0; 5]);
+        let mut large = 0;
+        let mut lengths = [0; 5];
         for _ in 0..40_000 {
             let op = w.next_op();
             let size = w.key_value(&op).1.len();
@@ -590,7 +596,8 @@ mod tests {
     #[test]
     fn inserts_are_new_keys_and_latest_reads_only_what_was_answered() {
         let mut w = Workload::new(options(Mix::YcsbD, 1000)).unwrap();
-        let (mut inserted, mut open) = (1000, Vec::new());
+        let mut inserted = 1000;
+        let mut open = Vec::new();
         let mut gets_of_the_newest = 0;
         for _ in 0..20_000 {
             let op = w.next_op();
@@ -631,7 +638,8 @@ mod tests {
     fn a_scan_must_fit_into_a_reply() {
         let keys = Keys { keys: 100, key_size: 16, seed: 1, preloaded: false };
         let scans = |length, value_size| {
-            let (scan_length, value_sizes) = (1..=length, vec![(value_size, 100)]);
+            let scan_length = 1..=length;
+            let value_sizes = vec![(value_size, 100)];
             Workload::of(Spec { scan_length, value_sizes, ..Mix::Scan.spec() }, keys).map(drop)
         };
         assert_eq!(scans(4096, 1008), Ok(()), "just the limit");

@@ -309,7 +309,9 @@ impl AccessChange {
     /// Its bytes. What is over the limits the decoder refuses.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let (mut flags, mut certificate, mut token) = (0, "", None);
+        let mut flags = 0;
+        let mut certificate = "";
+        let mut token = None;
         let mut grants: Vec<(&[u8], Rights)> = Vec::new();
         let kind = match self {
             Self::Add(user) => {
@@ -599,7 +601,8 @@ mod tests {
 
     #[test]
     fn a_verifier_fits_its_token_alone_and_nobodys_fits_none() {
-        let (mut random, other) = (numbers(), Token::parse("0123").unwrap());
+        let mut random = numbers();
+        let other = Token::parse("0123").unwrap();
         let token = Token::new(&mut random);
         let verifier = Verifier::new(&token, &mut random);
         assert_ne!(verifier, Verifier::new(&token, &mut random), "each has a salt of its own");

@@ -563,13 +563,15 @@ impl WriteBatch {
     pub fn clear(&mut self) {
         self.bytes.truncate(BATCH_HEADER_BYTES);
         self.bytes[1] = 0;
-        (self.ops_at, self.conditions) = (BATCH_HEADER_BYTES, 0);
+        self.ops_at = BATCH_HEADER_BYTES;
+        self.conditions = 0;
         self.range_deletes = 0;
         self.set_ops(0);
     }
 
     fn check_room(&self, more: usize) -> Result<(), BatchError> {
-        let (ops, bytes) = (self.ops as usize + 1, self.bytes.len() + more);
+        let ops = self.ops as usize + 1;
+        let bytes = self.bytes.len() + more;
         if ops > MAX_BATCH_OPS || bytes > MAX_BATCH_BYTES {
             return Err(BatchError::TooLarge { ops: ops as u64, bytes: bytes as u64 });
         }
@@ -805,7 +807,8 @@ mod tests {
             let expected = Err(BatchError::NotAlone { kind: good[24] });
             assert_eq!(BatchRef::parse(&with_put), expected);
             let mut of_client = good.clone();
-            (of_client[15], of_client[23]) = (7, 1);
+            of_client[15] = 7;
+            of_client[23] = 1;
             assert_eq!(BatchRef::parse(&of_client), expected);
         }
     }

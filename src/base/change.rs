@@ -173,7 +173,8 @@ pub fn encode(changes: &[Change], out: &mut Vec<u8>) {
 /// Decodes a list of changes that fills `bytes`. Keys and values are slices of `bytes`, not copies.
 pub fn decode(bytes: &Bytes) -> Result<Vec<Change>, ChangeError> {
     let reader = &mut Reader::new(bytes);
-    let (mut changes, mut seq) = (Vec::new(), 0_u64);
+    let mut changes = Vec::new();
+    let mut seq = 0_u64;
     while reader.remaining() > 0 {
         let offset = reader.offset();
         let fail = |problem| Err(ChangeError { offset, problem });
@@ -191,7 +192,8 @@ pub fn decode(bytes: &Bytes) -> Result<Vec<Change>, ChangeError> {
         let kind = match kind {
             kind::PUT => {
                 let value = bytes.slice_ref(read_slice(reader, MAX_VALUE_BYTES)?);
-                let (version, age) = (read_number(reader)?, read_number(reader)?);
+                let version = read_number(reader)?;
+                let age = read_number(reader)?;
                 let lease = LeaseId(read_number(reader)?);
                 match seq.checked_sub(age) {
                     Some(created) if version > 0 => {
@@ -315,7 +317,8 @@ mod tests {
         assert_eq!(cut(some.clone(), "d", ""), Some(delete_range(6, "d", "f")));
         assert_eq!(cut(some.clone(), "f", ""), None);
         assert_eq!(cut(some, "a", "c"), None);
-        let (reserved, after) = ("\0beach\0m", "\0beach\x01");
+        let reserved = "\0beach\0m";
+        let after = "\0beach\x01";
         assert_eq!(cut(all(), reserved, "b"), Some(delete_range(6, after, "b")));
         assert_eq!(cut(all(), "", reserved), Some(delete_range(6, "", "\0beach\0")));
         assert_eq!(cut(all(), reserved, after), None, "no key of a user is there");

@@ -165,7 +165,8 @@ pub fn decode(bytes: &[u8]) -> Result<Dump, DumpError> {
     }
     let mut words = [0; 6];
     BigEndian::read_u64_into(&head[16..], &mut words);
-    let (count, reason) = ((words[4] >> 32) as usize, words[4] as u32 as usize);
+    let count = (words[4] >> 32) as usize;
+    let reason = words[4] as u32 as usize;
     let Some(reason) = DumpReason::ALL.get(reason).copied() else {
         return Err(DumpError::Damaged { what: "the reason for the dump is unknown" });
     };
@@ -182,7 +183,8 @@ pub fn decode(bytes: &[u8]) -> Result<Dump, DumpError> {
     let records: Vec<TraceRecord> = good.map(record).collect();
     let end = HEADER_BYTES + records.len() * RECORD_BYTES;
     let fault = if records.len() < count {
-        let (got, len) = (records.len(), bytes.len());
+        let got = records.len();
+        let len = bytes.len();
         Some(format!(
             "{got} of {count} events can be read: the dump is truncated or damaged at byte {end} of {len}"
         ))

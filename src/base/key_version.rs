@@ -169,7 +169,8 @@ mod tests {
     fn position_is_stored_with_puts_and_tombstones() {
         let first = KeyVersion::first(SequenceNumber(9));
         for at in [0, 1, 99_999] {
-            let (mut put, mut tombstone) = (Vec::new(), Vec::new());
+            let mut put = Vec::new();
+            let mut tombstone = Vec::new();
             first.encode(at, &mut put);
             let trailer = pack_trailer(first.modified, ValueKind::Versioned);
             put.push(7);

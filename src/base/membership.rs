@@ -263,7 +263,8 @@ impl Membership {
         }
         let mut out = vec![VERSION, self.members.len() as u8];
         for member in self.members.values() {
-            let (peer, client) = (member.peer_address.as_bytes(), member.client_address.as_bytes());
+            let peer = member.peer_address.as_bytes();
+            let client = member.client_address.as_bytes();
             out.extend_from_slice(&member.replica.node.0.to_be_bytes());
             out.extend_from_slice(&member.replica.incarnation.to_be_bytes());
             out.push(member.role.byte());

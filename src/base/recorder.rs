@@ -425,7 +425,8 @@ mod tests {
 
     #[test]
     fn a_flood_is_told_once_a_second_with_its_number() {
-        let (mut burst, mut told) = (Burst::default(), Vec::new());
+        let mut burst = Burst::default();
+        let mut told = Vec::new();
         for ms in 0..2_500 {
             burst.note(ms);
             told.extend(burst.take(Nanos(ms * 1_000_000)));

@@ -165,7 +165,8 @@ impl StageStats {
     pub fn buckets(&self, stage: Stage) -> StageBuckets {
         let mut buckets = StageBuckets::new();
         for step in self.histograms[stage as usize].iter_recorded() {
-            let (to, samples) = (bucket_end(step.value_iterated_to()), step.count_at_value());
+            let to = bucket_end(step.value_iterated_to());
+            let samples = step.count_at_value();
             match buckets.last_mut() {
                 Some(last) if last.0 == to => last.1 += samples,
                 _ => buckets.push((to, samples)),

@@ -322,7 +322,8 @@ impl Txn {
     /// each read is compared with each change.
     pub fn check_user(&self, max_ops: usize) -> Result<(), BatchError> {
         self.check_items(max_ops, max_ops)?;
-        let ((compares, ops), limit) = (self.sizes(), max_ops.saturating_mul(MAX_TXN_LISTS));
+        let (compares, ops) = self.sizes();
+        let limit = max_ops.saturating_mul(MAX_TXN_LISTS);
         if compares + ops > limit {
             return Err(BatchError::TooManyTxnOps { limit });
         }
@@ -359,7 +360,8 @@ impl Txn {
                 (bytes + more, has_ranges || is_range)
             })
         };
-        let (then_ops, else_ops) = (of_list(&self.then_ops), of_list(&self.else_ops));
+        let then_ops = of_list(&self.then_ops);
+        let else_ops = of_list(&self.else_ops);
         (then_ops.0.max(else_ops.0), then_ops.1 || else_ops.1)
     }
 
@@ -420,7 +422,8 @@ impl TxnOp {
     /// A read of the state within the transaction, with values and without a count. `end`: as in
     /// [`TxnOp::Read`].
     pub fn read(start: impl Into<Vec<u8>>, end: Option<Vec<u8>>, limit: u32) -> Self {
-        let (start, snapshot) = (start.into(), SequenceNumber::ZERO);
+        let start = start.into();
+        let snapshot = SequenceNumber::ZERO;
         Self::Read { start, end, limit, keys_only: false, count: false, snapshot }
     }
 
@@ -593,7 +596,8 @@ impl<'a, const KEEP: bool> Decoder<'a, KEEP> {
         Ok(match self.reader.byte()? {
             kind::PUT => TxnOp::put(self.bytes(check_key_len)?, self.bytes(check_value_len)?),
             kind::PUT_LEASED => {
-                let (key, value) = (self.bytes(check_key_len)?, self.bytes(check_value_len)?);
+                let key = self.bytes(check_key_len)?;
+                let value = self.bytes(check_value_len)?;
                 let offset = self.reader.offset();
                 match LeaseId(self.reader.number()?) {
                     LeaseId::ZERO => return Err(BatchError::LeaseField { field: "id", offset }),
@@ -602,8 +606,8 @@ impl<'a, const KEEP: bool> Decoder<'a, KEEP> {
             }
             kind::DELETE => TxnOp::Delete { key: self.bytes(check_key_len)? },
             kind::DELETE_EACH => {
-                let (start, end) =
-                    (self.reader.slice(check_bound_len)?, self.reader.slice(check_bound_len)?);
+                let start = self.reader.slice(check_bound_len)?;
+                let end = self.reader.slice(check_bound_len)?;
                 check_range(start, end)?;
                 TxnOp::DeleteEach { start: self.own(start), end: self.own(end) }
             }
@@ -613,8 +617,10 @@ impl<'a, const KEEP: bool> Decoder<'a, KEEP> {
                 let limit = u32::try_from(self.reader.number()?)
                     .map_err(|_| BatchError::BadLength { offset: at })?;
                 let flags = self.byte_below("read flags", 0, 2 * READ_SNAPSHOT)?;
-                let (keys_only, count) = (flags & READ_KEYS_ONLY != 0, flags & READ_COUNT != 0);
-                let (offset, has_snapshot) = (self.reader.offset(), flags & READ_SNAPSHOT != 0);
+                let keys_only = flags & READ_KEYS_ONLY != 0;
+                let count = flags & READ_COUNT != 0;
+                let offset = self.reader.offset();
+                let has_snapshot = flags & READ_SNAPSHOT != 0;
                 let snapshot =
                     SequenceNumber(if has_snapshot { self.reader.number()? } else { 0 });
                 if has_snapshot && snapshot == SequenceNumber::ZERO {

@@ -166,9 +166,11 @@ impl<'t> Number<'t> {
             return Err(UnitError::NotWhole { text: text(), smallest });
         }
         // More digits than these change no byte and no nanosecond.
-        let (mut part, mut scale) = (0_u128, 1_u128);
+        let mut part = 0_u128;
+        let mut scale = 1_u128;
         for digit in self.fraction.bytes().take(18) {
-            (part, scale) = (part * 10 + u128::from(digit - b'0'), scale * 10);
+            part = part * 10 + u128::from(digit - b'0');
+            scale *= 10;
         }
         let part = u128::from(factor) * part / scale;
         let all = u128::from(self.whole) * u128::from(factor) + part;

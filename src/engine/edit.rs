@@ -404,7 +404,8 @@ impl<'a> Input<'a> {
         Ok(key)
     }
     fn no_key(&mut self) -> Result<Vec<u8>, EditFault> {
-        let (offset, expected) = (self.at, "a key of no bytes");
+        let offset = self.at;
+        let expected = "a key of no bytes";
         match self.u8(expected)? {
             0 => Ok(Vec::new()),
             _ => Err(EditFault::Bad { offset, expected }),
@@ -543,7 +544,8 @@ mod tests {
 
     #[test]
     fn a_table_overlaps_with_what_holds_a_key_between_its_first_and_last() {
-        let (smallest_key, largest_key) = (b"d".to_vec(), b"m".to_vec());
+        let smallest_key = b"d".to_vec();
+        let largest_key = b"m".to_vec();
         let meta = TableMeta { smallest_key, largest_key, ..table(1) };
         let overlaps = |start: &[u8], end: Option<&[u8]>| meta.overlaps(start, end);
         assert!(overlaps(b"", None) && overlaps(b"m", None) && overlaps(b"a", Some(b"d\0")));

@@ -127,7 +127,8 @@ impl EngineError {
         expected: impl Into<String>,
         found: impl Into<String>,
     ) -> Self {
-        let (expected, found) = (expected.into(), found.into());
+        let expected = expected.into();
+        let found = found.into();
         Self::Corrupt { path: path.to_path_buf(), offset, expected, found }
     }
 

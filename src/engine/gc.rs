@@ -107,7 +107,8 @@ mod tests {
 
     #[test]
     fn a_tombstone_goes_only_when_nothing_older_is_elsewhere() {
-        let (put, delete) = (ValueKind::Put, ValueKind::Delete);
+        let put = ValueKind::Put;
+        let delete = ValueKind::Delete;
         let versions = [(9, put), (7, delete), (5, put), (3, delete)];
         let none = Arc::<RangeDeletes>::default();
         assert_eq!(judged(7, &none, false, &versions), "kshh");

@@ -102,7 +102,8 @@ mod tests {
             for _ in 0..LINES + 3 {
                 scope.spawn(|| {
                     let mut probe = Probe::of(b"key");
-                    (probe.filtered, probe.in_vain) = (3, 1);
+                    probe.filtered = 3;
+                    probe.in_vain = 1;
                     for i in 0..1_000 {
                         lookups.note(&probe, i % 4 == 0);
                     }

@@ -172,7 +172,8 @@ pub fn replay(
     if let Some(number) = number
         && id != number
     {
-        let (expected, found) = (format!("manifest number {number}"), format!("{id}"));
+        let expected = format!("manifest number {number}");
+        let found = format!("{id}");
         return Err(EngineError::corrupt(path, 16, expected, found));
     }
     let mut state = State::default();
@@ -229,7 +230,8 @@ fn read_edit(
     let payload_at = offset + RECORD_HEADER_BYTES as u64;
     let number = edits + 1;
     if record.index != number {
-        let (expected, found) = (format!("edit number {number}"), format!("{}", record.index));
+        let expected = format!("edit number {number}");
+        let found = format!("{}", record.index);
         return Err(EngineError::corrupt(path, offset + 16, expected, found));
     }
     let edit = VersionEdit::decode(record.payload).map_err(|fault| match fault {

@@ -114,7 +114,8 @@ impl Engine {
     pub fn read_ahead(&self, mut keys: Vec<AheadKey>) -> Option<ReadAhead> {
         let seq = self.last_seq;
         keys.retain(|AheadKey { key, .. }| self.memtables().all(|m| m.newest(key, seq).is_none()));
-        let (tables, lookups) = (Arc::clone(&self.version), Arc::clone(&self.lookups));
+        let tables = Arc::clone(&self.version);
+        let lookups = Arc::clone(&self.lookups);
         (!keys.is_empty()).then_some(ReadAhead { tables, seq, keys, lookups })
     }
 

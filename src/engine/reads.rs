@@ -298,7 +298,8 @@ pub(super) fn find_in_tables(
             Err(e) if e.needs_disk() => {
                 let rest = tables.filter(|t| t.may_hold(&mut probe));
                 let tables = std::iter::once(live).chain(rest).cloned().collect();
-                let (key, lookups) = (key.to_vec(), Arc::clone(lookups));
+                let key = key.to_vec();
+                let lookups = Arc::clone(lookups);
                 let job = GetJob { key, probe, wanted, seq, hidden_below, tables, lookups };
                 return Ok(GetVersioned::NeedsDisk(job));
             }

@@ -170,7 +170,8 @@ struct DirContents {
 
 impl DirContents {
     fn read(env: &Env, options: &EngineOptions) -> Result<Self, EngineError> {
-        let (disk, dir) = (&*env.disk, options.dir.as_path());
+        let disk = &*env.disk;
+        let dir = options.dir.as_path();
         let files = disk.list(dir)?;
         let current = manifest::read_current(disk, dir)?;
         let (state, may_return) = match current {

@@ -263,8 +263,10 @@ pub(super) fn start<'a>(
         .filter(|(_, range)| !range.is_empty())
         .map(|(tables, range)| (Arc::clone(tables), range))
         .collect();
-    let (frozen, deletes) = (frozen.cloned().collect(), Arc::clone(deletes));
-    let (run, run_end) = (Run::default(), None);
+    let frozen = frozen.cloned().collect();
+    let deletes = Arc::clone(deletes);
+    let run = Run::default();
+    let run_end = None;
     let mut job = ScanJob { found, options, run, run_end, deletes, frozen, tables, levels };
     if job.begin(active)? {
         return Ok(Scan::Done(job.found));
@@ -291,7 +293,8 @@ fn add_entries(
     steps: &mut usize,
     most_bytes: usize,
 ) -> Result<SearchEnd, EngineError> {
-    let (start, end) = (options.start.as_slice(), options.end.as_deref());
+    let start = options.start.as_slice();
+    let end = options.end.as_deref();
     let mut bytes: usize = out.entries.iter().map(|e| e.key.len() + e.value.len()).sum();
     if options.reverse {
         visible.seek_back(end)?;
@@ -322,7 +325,8 @@ fn add_entries(
         }
         let value = if options.keys_only { Bytes::new() } else { visible.value_bytes() };
         let KeyVersion { version, created, modified: seq, lease } = visible.version();
-        let (key, is_of_txn) = (key.to_vec(), visible.is_of_txn());
+        let key = key.to_vec();
+        let is_of_txn = visible.is_of_txn();
         out.entries.push(ScanEntry { key, seq, value, version, created, lease, is_of_txn });
         visible.pass();
     }

@@ -282,7 +282,8 @@ impl Scrub {
                 false
             }
             Log::Checking(mut check) => {
-                let (segments, bytes) = (check.segments, check.bytes);
+                let segments = check.segments;
+                let bytes = check.bytes;
                 let result = check.step(max_bytes);
                 self.report.segments += check.segments - segments;
                 self.report.bytes += check.bytes - bytes;

@@ -451,7 +451,8 @@ impl Engine {
 
     fn level_stats(&self, level: u8) -> LevelStats {
         let at = usize::from(level);
-        let (shape, counters) = (&self.compaction.shape.levels[at], &self.counters.levels[at]);
+        let shape = &self.compaction.shape.levels[at];
+        let counters = &self.counters.levels[at];
         // Once over the sstables: there may be thousands.
         let tables = self.version.level(level).iter().map(|table| &table.meta);
         let (entries, tombstones) = tables.fold((0, 0), |(entries, tombstones), table| {

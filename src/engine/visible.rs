@@ -99,13 +99,15 @@ impl<'a> Visible<'a> {
 
     /// Before the first key at or after `key`, forwards from there.
     pub fn seek(&mut self, key: &[u8]) -> Result<(), EngineError> {
-        (self.back, self.passing) = (false, None);
+        self.back = false;
+        self.passing = None;
         self.merge.seek(key, self.newest)
     }
 
     /// Behind the last key before `end` (`None` = the last of all), backwards from there.
     pub fn seek_back(&mut self, end: Option<&[u8]>) -> Result<(), EngineError> {
-        (self.back, self.passing) = (true, None);
+        self.back = true;
+        self.passing = None;
         match end {
             Some(end) => self.merge.seek_for_prev(end, u64::MAX),
             None => self.merge.seek_to_last(),

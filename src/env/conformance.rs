@@ -129,7 +129,8 @@ fn handles_see_each_others_writes() {
 #[test]
 fn rename_replaces_and_open_handles_follow_the_file() {
     on_both(|disk, dir| {
-        let (a, b) = (dir.join("a"), dir.join("b"));
+        let a = dir.join("a");
+        let b = dir.join("b");
         let first = create(disk, &a, b"first");
         let second = create(disk, &b, b"second");
         disk.rename(&a, &b).expect("rename");
@@ -164,7 +165,8 @@ fn a_removed_file_stays_readable_through_its_handle() {
 #[test]
 fn a_hard_link_is_a_second_name_of_one_file() {
     on_both(|disk, dir| {
-        let (a, b) = (dir.join("a"), dir.join("b"));
+        let a = dir.join("a");
+        let b = dir.join("b");
         let file = create(disk, &a, b"abc");
         disk.hard_link(&a, &b).expect("link");
         disk.sync_dir(dir).expect("sync");
@@ -189,7 +191,8 @@ fn a_hard_link_is_a_second_name_of_one_file() {
 #[test]
 fn a_directory_is_renamed_with_all_that_is_in_it() {
     on_both(|disk, dir| {
-        let (from, to) = (dir.join("from"), dir.join("to"));
+        let from = dir.join("from");
+        let to = dir.join("to");
         disk.create_dir_all(&from.join("sub")).expect("mkdir");
         create(disk, &from.join("sub/a"), b"abc");
         create(disk, &dir.join("file"), b"");
@@ -275,7 +278,8 @@ fn a_lock_is_held_also_when_its_file_was_removed() {
 #[test]
 fn held_directory_is_followed() {
     on_both(|disk, dir| {
-        let (path, other) = (dir.join("a/data"), dir.join("b"));
+        let path = dir.join("a/data");
+        let other = dir.join("b");
         disk.create_dir_all(&path).expect("mkdir");
         let held = disk.hold_dir(&path).expect("open");
         let fate = || held.fate().expect("stat");
@@ -352,7 +356,8 @@ impl Twins {
                 }
             }
             2 => {
-                let ((os_a, sim_a), (os_b, sim_b)) = (self.path(), self.path());
+                let (os_a, sim_a) = self.path();
+                let (os_b, sim_b) = self.path();
                 Self::same(self.os.rename(&os_a, &os_b), self.sim.rename(&sim_a, &sim_b), "rename");
             }
             3 => {
@@ -361,14 +366,16 @@ impl Twins {
             }
             4 => {
                 for sub in ["", "sub"] {
-                    let (os, sim) = (self.os_dir.join(sub), self.sim_dir.join(sub));
+                    let os = self.os_dir.join(sub);
+                    let sim = self.sim_dir.join(sub);
                     Self::same(self.os.sync_dir(&os), self.sim.sync_dir(&sim), "sync_dir");
                 }
             }
             5 => {
-                let ((os_a, sim_a), (os_b, sim_b)) = (self.path(), self.path());
-                let (os, sim) =
-                    (self.os.hard_link(&os_a, &os_b), self.sim.hard_link(&sim_a, &sim_b));
+                let (os_a, sim_a) = self.path();
+                let (os_b, sim_b) = self.path();
+                let os = self.os.hard_link(&os_a, &os_b);
+                let sim = self.sim.hard_link(&sim_a, &sim_b);
                 Self::same(os, sim, "link");
             }
             _ => self.step_on_a_handle(),

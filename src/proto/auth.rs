@@ -23,7 +23,8 @@ impl<'a> AuthRequest<'a> {
             return Err(("body length", 0, "at least 8", body.len()));
         };
         let len = |at: usize| usize::from(BigEndian::read_u16(&fixed[at..at + 2]));
-        let (user_len, token_len) = (len(0), len(2));
+        let user_len = len(0);
+        let token_len = len(2);
         if !(1..=MAX_USER_NAME_BYTES).contains(&user_len) {
             return Err(("name length", 0, "1 to 64", user_len));
         }

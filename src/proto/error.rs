@@ -301,8 +301,11 @@ impl ErrorReply {
     /// An error without advice on when to retry.
     #[must_use]
     pub fn new(code: ErrorCode, effect: Effect, message: impl Into<String>) -> Self {
-        let (retry_after_ms, leader) = (0, String::new());
-        let (condition, owner, message) = (None, None, message.into());
+        let retry_after_ms = 0;
+        let leader = String::new();
+        let condition = None;
+        let owner = None;
+        let message = message.into();
         Self { code, effect, retry_after_ms, leader, condition, owner, message }
     }
 

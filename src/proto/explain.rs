@@ -87,7 +87,8 @@ impl<'a> Rows<'a> {
     /// Shows `len` bytes of data, eight a row.
     fn data(&mut self, len: usize, name: &str) {
         let len = len.min(self.left());
-        let (rows, most) = (len.div_ceil(8), self.most);
+        let rows = len.div_ceil(8);
+        let most = self.most;
         for i in 0..rows {
             let n = (len - i * 8).min(8);
             if rows > most && i == most / 2 {

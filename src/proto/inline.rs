@@ -455,7 +455,9 @@ impl InlineRequest {
                 ..ScanRequest::new(ScanRange::Range { start, end })
             }),
             Self::Watch { from, start, end } => {
-                let (from, wait_ms, max_bytes) = (*from, watch::WAIT_MS, 0);
+                let from = *from;
+                let wait_ms = watch::WAIT_MS;
+                let max_bytes = 0;
                 Request::Watch { from, wait_ms, max_bytes, start, end }
             }
             Self::Lease(request) => Request::Lease(*request),
@@ -539,7 +541,8 @@ fn render_line(out: &mut Vec<u8>, response: &Response) {
                     None => out.extend_from_slice(b"NOT_FOUND\n"),
                 }
             }
-            let (count, at) = (reply.values.len(), reply.at);
+            let count = reply.values.len();
+            let at = reply.at;
             out.extend_from_slice(format!("END count={count} snapshot={at}").as_bytes());
         }
         Response::Status(json)
@@ -586,7 +589,8 @@ fn render_scan(out: &mut Vec<u8>, scan: &ScanReply) {
         }
         out.extend_from_slice(format!(" seq={}\n", entry.seq).as_bytes());
     }
-    let (count, snapshot) = (scan.entries.len(), scan.snapshot);
+    let count = scan.entries.len();
+    let snapshot = scan.snapshot;
     out.extend_from_slice(format!("END count={count} snapshot={snapshot}").as_bytes());
     if let Some(resume) = &scan.resume {
         out.extend_from_slice(b" more=");

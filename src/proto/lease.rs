@@ -175,7 +175,8 @@ impl LeaseReply {
 
     pub(super) fn decode(r: &Reader<'_>) -> Result<Self, BodyError> {
         r.len_at_least(REPLY_FIXED_BYTES, "at least 24")?;
-        let (seq, flags) = (r.seq(0, "sequence")?, r.u64(16));
+        let seq = r.seq(0, "sequence")?;
+        let flags = r.u64(16);
         if flags > 1 {
             return Err(r.bad("flags", 16, "bit 0 (more)", flags));
         }

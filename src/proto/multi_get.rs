@@ -155,7 +155,8 @@ impl MultiGetReply {
 
     pub(super) fn decode(r: &Reader<'_>) -> Result<Self, BodyError> {
         r.len_at_least(FIXED_BYTES, "at least 16")?;
-        let (at, len) = (r.seq(0, "sequence")?, r.u32(8));
+        let at = r.seq(0, "sequence")?;
+        let len = r.u32(8);
         r.zero(12, 4, "reserved")?;
         // The number is checked against the bytes that are there before memory is reserved for it.
         if len as usize > (r.body.len() - FIXED_BYTES) / VALUE_FIXED_BYTES {
@@ -165,7 +166,8 @@ impl MultiGetReply {
         let mut offset = FIXED_BYTES;
         for _ in 0..len {
             r.len_at_least(offset + VALUE_FIXED_BYTES, "room for each value")?;
-            let (seq, value_len) = (r.seq(offset, "value sequence")?, r.u32(offset + 8) as usize);
+            let seq = r.seq(offset, "value sequence")?;
+            let value_len = r.u32(offset + 8) as usize;
             r.zero(offset + 12, 4, "reserved")?;
             let value_at = offset + VALUE_FIXED_BYTES;
             let room = r.body.len() - value_at;

@@ -684,7 +684,9 @@ fn decode_scan(body: &[u8]) -> Result<ScanRequest<'_>, RequestError> {
     }
     let prefix = flags & SCAN_PREFIX != 0;
     let len = |offset: usize| usize::from(BigEndian::read_u16(&fixed[offset..offset + 2]));
-    let (start_len, end_len, resume_len) = (len(18), len(20), len(22));
+    let start_len = len(18);
+    let end_len = len(20);
+    let resume_len = len(22);
     for (field, offset, len) in [
         ("start length", 18, start_len),
         ("end length", 20, end_len),

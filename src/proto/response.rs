@@ -374,7 +374,8 @@ fn decode_stale(header: &FrameHeader, r: &Reader<'_>) -> Result<Response, BodyEr
         return Err(r.bad("frame flags", 0, expected, header.flags.into()));
     }
     r.len_at_least(STALE_FIXED_BYTES, "at least 16 more with flag STALE")?;
-    let (applied_index, age_ms) = (LogIndex(r.u64(0)), r.u64(8));
+    let applied_index = LogIndex(r.u64(0));
+    let age_ms = r.u64(8);
     let plain = FrameHeader { flags: header.flags & !FLAG_STALE, ..*header };
     let answer = Response::decode_body(&plain, &r.body.slice(STALE_FIXED_BYTES..));
     let answer = answer
@@ -432,7 +433,8 @@ fn encode_hello(out: &mut Vec<u8>, h: &HelloReply) {
 
 fn decode_get(r: &Reader<'_>) -> Result<Response, BodyError> {
     r.len_at_least(16, "at least 16")?;
-    let (seq, applied) = (r.seq(0, "sequence")?, r.seq(8, "applied")?);
+    let seq = r.seq(0, "sequence")?;
+    let applied = r.seq(8, "applied")?;
     if seq == SequenceNumber::ZERO {
         r.len_is(16, "16 when the key was not found")?;
         return Ok(Response::NotFound { applied });
@@ -442,7 +444,8 @@ fn decode_get(r: &Reader<'_>) -> Result<Response, BodyError> {
 
 fn decode_written(r: &Reader<'_>) -> Result<Response, BodyError> {
     r.len_is(24, "24")?;
-    let (first_seq, last_seq) = (r.seq(8, "first sequence")?, r.seq(16, "last sequence")?);
+    let first_seq = r.seq(8, "first sequence")?;
+    let last_seq = r.seq(16, "last sequence")?;
     // A batch of conditions alone has no operations: the first is one more than the last.
     if last_seq.next() < first_seq {
         return Err(r.bad("last sequence", 16, "at least one below the first", last_seq.0));
@@ -470,7 +473,9 @@ fn decode_txn(r: &Reader<'_>) -> Result<TxnResult, BodyError> {
 
 fn decode_registered(r: &Reader<'_>) -> Result<Registered, BodyError> {
     r.len_is(24, "24")?;
-    let (client_id, applied, window) = (r.u64(0), r.seq(8, "applied")?, r.u32(16));
+    let client_id = r.u64(0);
+    let applied = r.seq(8, "applied")?;
+    let window = r.u32(16);
     if client_id == 0 {
         return Err(r.bad("client id", 0, "not 0", 0));
     }
@@ -540,7 +545,8 @@ fn encode_condition_failed(out: &mut Vec<u8>, at: ConditionFailed) {
 
 fn decode_condition_failed(r: &Reader<'_>, at: usize) -> Result<ConditionFailed, BodyError> {
     r.len_at_least(at + CONDITION_FAILED_BYTES, "room for the condition that failed")?;
-    let (applied, present) = (r.seq(at + 8, "applied")?, r.seq(at + 16, "present sequence")?);
+    let applied = r.seq(at + 8, "applied")?;
+    let present = r.seq(at + 16, "present sequence")?;
     r.zero(at + 28, 4, "reserved")?;
     let present = (present != SequenceNumber::ZERO).then_some(present);
     let failed = FailedCondition { condition: r.u32(at + 24), present };
@@ -549,7 +555,8 @@ fn decode_condition_failed(r: &Reader<'_>, at: usize) -> Result<ConditionFailed,
 
 fn decode_scan(r: &Reader<'_>) -> Result<ScanReply, BodyError> {
     r.len_at_least(SCAN_FIXED_BYTES, "at least 24")?;
-    let (snapshot, applied) = (r.seq(0, "snapshot")?, r.seq(8, "applied")?);
+    let snapshot = r.seq(0, "snapshot")?;
+    let applied = r.seq(8, "applied")?;
     let count = r.u32(16);
     let flags = r.u16(20);
     if flags & !SCAN_KEYS_ONLY != 0 {
@@ -581,7 +588,8 @@ fn decode_scan(r: &Reader<'_>) -> Result<ScanReply, BodyError> {
 fn decode_entry(r: &Reader<'_>, at: usize) -> Result<(ScanEntry, usize), BodyError> {
     r.len_at_least(at + ENTRY_FIXED_BYTES, "room for each entry")?;
     let seq = r.seq(at, "entry sequence")?;
-    let (key_len, value_len) = (r.u32(at + 8) as usize, r.u32(at + 12) as usize);
+    let key_len = r.u32(at + 8) as usize;
+    let value_len = r.u32(at + 12) as usize;
     let key_at = at + ENTRY_FIXED_BYTES;
     let room = r.body.len() - key_at;
     let data = key_len.saturating_add(value_len);
@@ -600,7 +608,8 @@ fn decode_hello(r: &Reader<'_>) -> Result<HelloReply, BodyError> {
     r.len_at_least(HELLO_FIXED_BYTES, "at least 64")?;
     r.zero(1, 3, "reserved")?;
     r.zero(60, 4, "reserved")?;
-    let (cluster_len, server_len) = (usize::from(r.u16(56)), usize::from(r.u16(58)));
+    let cluster_len = usize::from(r.u16(56));
+    let server_len = usize::from(r.u16(58));
     if cluster_len > MAX_NAME_BYTES || server_len > MAX_NAME_BYTES {
         return Err(r.bad("text length", 56, "at most 255", cluster_len.max(server_len) as u64));
     }

@@ -385,7 +385,8 @@ fn lease_reply() -> impl Strategy<Value = (Opcode, Response)> {
         remaining_ms,
     });
     let key = prop::collection::vec(any::<u8>(), 1..20).prop_map(Bytes::from);
-    let (leases, keys) = (prop::collection::vec(info, 0..4), prop::collection::vec(key, 0..4));
+    let leases = prop::collection::vec(info, 0..4);
+    let keys = prop::collection::vec(key, 0..4);
     let reply = (seq(), leases, any::<bool>(), keys).prop_map(|(seq, leases, more, keys)| {
         Response::Leases(LeaseReply { seq, leases, more, keys })
     });
@@ -549,7 +550,8 @@ proptest! {
             keys: keys_only, prefix: &key,
         };
         let txn = WriteBatch::txn(&txn).unwrap();
-        let (lease, leases) = (LeaseId(id), [id, 0, 7].map(u64::to_be_bytes));
+        let lease = LeaseId(id);
+        let leases = [id, 0, 7].map(u64::to_be_bytes);
         let requests = [
             Request::Ping,
             Request::Txn(BatchRef::parse(txn.as_bytes()).unwrap()),

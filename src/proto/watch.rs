@@ -41,7 +41,8 @@ pub(super) fn decode_request(body: &[u8]) -> Result<Request<'_>, Fault> {
             return Err(("reserved", at, "0", word(at)));
         }
     }
-    let (start_len, end_len) = (word(18), word(20));
+    let start_len = word(18);
+    let end_len = word(20);
     for (field, at, len) in [("start length", 18, start_len), ("end length", 20, end_len)] {
         if len > MAX_BOUND_BYTES {
             return Err((field, at, "at most 8193", len));
@@ -54,8 +55,8 @@ pub(super) fn decode_request(body: &[u8]) -> Result<Request<'_>, Fault> {
     if !end.is_empty() && end <= start {
         return Err(("end", REQUEST_FIXED_BYTES + start_len, "a key after the start", end_len));
     }
-    let (wait_ms, max_bytes) =
-        (BigEndian::read_u32(&fixed[8..12]), BigEndian::read_u32(&fixed[12..16]));
+    let wait_ms = BigEndian::read_u32(&fixed[8..12]);
+    let max_bytes = BigEndian::read_u32(&fixed[12..16]);
     Ok(Request::Watch { from: SequenceNumber(from), wait_ms, max_bytes, start, end })
 }
 
@@ -68,7 +69,8 @@ pub(super) fn encode_reply(out: &mut Vec<u8>, floor: SequenceNumber, found: &Cha
 
 pub(super) fn decode_reply(r: &Reader<'_>) -> Result<Response, BodyError> {
     r.len_at_least(REPLY_FIXED_BYTES, "at least 24")?;
-    let (through, floor) = (r.seq(0, "through")?, r.seq(8, "floor")?);
+    let through = r.seq(0, "through")?;
+    let floor = r.seq(8, "floor")?;
     r.zero(20, 4, "reserved")?;
     let changes = change::decode(&r.body.slice(REPLY_FIXED_BYTES..))
         .map_err(|e| r.bad("change", REPLY_FIXED_BYTES + e.offset, "a valid one", 0))?;

@@ -97,7 +97,8 @@ impl Cluster {
 
     fn deliver(&mut self) {
         while let Some(message) = self.network.pop_front() {
-            let (from, to) = (message.from.node.0, message.to.node.0);
+            let from = message.from.node.0;
+            let to = message.to.node.0;
             let open = !self.cut.contains(&(from, to));
             if open && self.peers.get(&to).is_some_and(|p| p.up) {
                 self.step(to, Event::Message(message));
@@ -253,7 +254,8 @@ fn a_learner_is_added_promoted_and_outlives_the_others() {
 fn a_follower_far_behind_needs_a_snapshot() {
     let mut cluster = Cluster::new(3);
     cluster.run(3000);
-    let (leader, lagging) = (cluster.leader(), cluster.leader() % 3 + 1);
+    let leader = cluster.leader();
+    let lagging = cluster.leader() % 3 + 1;
     cluster.isolate(lagging);
     for _ in 0..5 {
         cluster.propose("x");
@@ -302,7 +304,8 @@ fn terms_are_compared_before_anything_else() {
 fn a_removal_that_only_the_removed_leader_has_does_not_stop_the_cluster() {
     let mut cluster = Cluster::new(2);
     cluster.run(3000);
-    let (leader, other) = (cluster.leader(), 3 - cluster.leader());
+    let leader = cluster.leader();
+    let other = 3 - cluster.leader();
     cluster.isolate(leader);
     cluster.step(leader, Event::ProposeChange(Change::Remove(replica(leader))));
     cluster.run(3000);
@@ -337,7 +340,8 @@ fn a_silent_learner_does_not_hold_up_a_lone_voter() {
 fn a_read_that_waits_for_its_round_is_answered_when_the_last_other_voter_is_removed() {
     let mut cluster = Cluster::new(2);
     cluster.run(3000);
-    let (leader, other) = (cluster.leader(), 3 - cluster.leader());
+    let leader = cluster.leader();
+    let other = 3 - cluster.leader();
     cluster.isolate(other);
     // Heartbeats that are not answered are all the rounds that may be out.
     cluster.run(300);

@@ -423,7 +423,8 @@ impl Raft {
 
     /// Appends as the leader; returns the first one's index.
     pub(super) fn append(&mut self, payloads: Vec<Bytes>, ctx: &mut Context<'_>) -> LogIndex {
-        let (term, first) = (self.term(), self.last.0.next());
+        let term = self.term();
+        let first = self.last.0.next();
         let mut bytes = 0;
         let mut entries = Vec::with_capacity(payloads.len());
         for payload in payloads {
@@ -516,7 +517,9 @@ impl Raft {
 
     /// Tells the driver.
     pub(super) fn role_changed(&mut self, reason: &'static str, ctx: &mut Context<'_>) {
-        let (role, term, leader) = (self.role, self.term(), self.leader);
+        let role = self.role;
+        let term = self.term();
+        let leader = self.leader;
         ctx.trace(|| Trace::Role { role, term, leader, reason });
         ctx.out.push(Action::RoleChange { role, term, leader, reason });
     }

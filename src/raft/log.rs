@@ -277,7 +277,8 @@ impl LogView for MemLog {
     }
 
     fn entries(&self, lo: LogIndex, hi: LogIndex, max_bytes: usize) -> Option<Vec<Entry>> {
-        let (from, to) = (self.slot(lo)?, self.slot(hi)?);
+        let from = self.slot(lo)?;
+        let to = self.slot(hi)?;
         (from <= to).then(|| take_entries(self.entries.range(from..=to), max_bytes))
     }
 }

@@ -245,7 +245,8 @@ impl Raft {
     }
 
     pub(super) fn membership_in_force(&mut self, why: &'static str, ctx: &mut Context<'_>) {
-        let (index, membership) = (self.memberships.index(), self.memberships.current());
+        let index = self.memberships.index();
+        let membership = self.memberships.current();
         ctx.trace(|| Trace::membership(index, membership, why));
         if self.role == Role::Leader {
             self.follow_membership(ctx);
@@ -271,7 +272,8 @@ impl Raft {
         for member in members {
             if !self.lead.followers.contains_key(&member) {
                 self.sessions = self.sessions.wrapping_add(1);
-                let (next, last) = (self.lead.no_op, self.last.0);
+                let next = self.lead.no_op;
+                let last = self.last.0;
                 let progress = Progress::new(self.sessions, ctx.now, next, last);
                 self.lead.followers.insert(member, progress);
             }

@@ -163,7 +163,8 @@ impl Message {
             if entry.term < term || entry.term == Term::ZERO {
                 return Err("entries whose terms fall");
             }
-            (index, term) = (entry.index, entry.term);
+            index = entry.index;
+            term = entry.term;
         }
         if term > self.term {
             return Err("an entry of a later term than the message's");
@@ -356,7 +357,8 @@ mod tests {
             term: Term(term),
             payload: Bytes::new(),
         };
-        let (prev, commit) = ((LogIndex(prev.0), Term(prev.1)), LogIndex(commit));
+        let prev = (LogIndex(prev.0), Term(prev.1));
+        let commit = LogIndex(commit);
         let entries = entries.iter().map(entry).collect();
         said(term, Body::Append(Append { session: 1, round: 1, prev, entries, commit }))
     }
@@ -377,7 +379,8 @@ mod tests {
             bytes: 0,
             body: Bytes::new(),
         };
-        let (meta, data) = (Some(Arc::new(meta)), Bytes::new());
+        let meta = Some(Arc::new(meta));
+        let data = Bytes::new();
         let chunk = SnapshotChunk { session: 1, transfer: 1, meta, offset: 0, data, crc: 0 };
         said(message_term, Body::Snapshot(chunk))
     }

@@ -314,7 +314,9 @@ impl Progress {
         self.window.answered(matched);
         let news = matched > self.matched;
         if news {
-            (self.asked.1, self.lost.0, self.matched_in) = (0, 0, round);
+            self.asked.1 = 0;
+            self.lost.0 = 0;
+            self.matched_in = round;
         }
         self.matched = self.matched.max(matched);
         self.next = self.next.max(self.matched.next());

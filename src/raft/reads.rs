@@ -364,7 +364,10 @@ mod tests {
         step(&mut raft, Event::Persisted(IoId(1)));
         // It leads, and its no-op is not committed: reads wait.
         raft.lead.reads.early = vec![reader(1); MAX_WAITING_READS - 1];
-        let (read, from, to, term) = (ReadId(7), replica(2), replica(1), Term(1));
+        let read = ReadId(7);
+        let from = replica(2);
+        let to = replica(1);
+        let term = Term(1);
         let question =
             || Event::Message(Message { from, to, term, body: Body::ReadIndex { read } });
         assert_eq!(step(&mut raft, question()), []);

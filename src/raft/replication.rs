@@ -272,8 +272,10 @@ impl Raft {
             {
                 return;
             }
-            let (state, session, lo, hi) =
-                (progress.state, progress.session, progress.next, self.last.0);
+            let state = progress.state;
+            let session = progress.session;
+            let lo = progress.next;
+            let hi = self.last.0;
             let Some(prev_term) = ctx.term(lo.prev()) else {
                 return self.need_snapshot(to, ctx);
             };
@@ -308,7 +310,8 @@ impl Raft {
 
     /// How many bytes may be sent to this follower now; `None`: nothing with entries.
     fn window_for(&self, progress: &Progress, now: Nanos) -> Option<usize> {
-        let (window, settings) = (&progress.window, &self.settings);
+        let window = &progress.window;
+        let settings = &self.settings;
         if !progress.may_send(now, settings.heartbeat_ns)
             || window.messages() >= settings.max_inflight_messages
             || window.bytes() >= settings.max_inflight_bytes.max(1)
@@ -362,7 +365,8 @@ impl Raft {
         max_bytes: usize,
         ctx: &mut Context<'_>,
     ) {
-        let (lo, hi) = (range.0, range.1.min(self.durable));
+        let lo = range.0;
+        let hi = range.1.min(self.durable);
         let Some(progress) = self.lead.followers.get_mut(&to) else { return };
         if hi < lo {
             progress.paused = true;
@@ -676,7 +680,8 @@ impl Raft {
 /// The last index in `floor..ceiling` that `holds`, which must hold up to some point and not after
 /// it; `floor` when it holds nowhere above.
 fn last_where(floor: LogIndex, ceiling: LogIndex, holds: impl Fn(LogIndex) -> bool) -> LogIndex {
-    let (mut low, mut high) = (floor.0, ceiling.0.max(floor.0));
+    let mut low = floor.0;
+    let mut high = ceiling.0.max(floor.0);
     while high - low > 1 {
         let middle = low + (high - low) / 2;
         if holds(LogIndex(middle)) { low = middle } else { high = middle }

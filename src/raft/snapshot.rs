@@ -66,7 +66,8 @@ impl Raft {
         chunk: SnapshotChunk,
         ctx: &mut Context<'_>,
     ) {
-        let (session, transfer) = (chunk.session, chunk.transfer);
+        let session = chunk.session;
+        let transfer = chunk.transfer;
         if let Some(meta) = chunk.meta.as_ref().filter(|meta| meta.index <= self.commit) {
             let outcome = SnapshotOutcome::Installed { index: meta.index };
             let reply = SnapshotReply { session, transfer, outcome };

@@ -212,7 +212,8 @@ impl Body {
                     }
                     _ => String::new(),
                 };
-                let (commit, round) = (append.commit, append.round);
+                let commit = append.commit;
+                let round = append.round;
                 (
                     "append",
                     format!("prev={prev}@{prev_term}{entries} commit={commit} round={round}"),
@@ -238,7 +239,8 @@ impl Body {
             Self::ReadIndexReply { index: None, .. } => ("read-index-reply", "none".into()),
             Self::Snapshot(chunk) => {
                 let meta = chunk.meta.as_ref().map(|m| format!("{}@{} ", m.index, m.term));
-                let (offset, bytes) = (chunk.offset, chunk.data.len());
+                let offset = chunk.offset;
+                let bytes = chunk.data.len();
                 let text = format!("{}offset={offset} bytes={bytes}", meta.unwrap_or_default());
                 ("snapshot", text)
             }

@@ -105,7 +105,8 @@ fn commit_is_unknown_behind_entries_of_older_software() {
 fn commit_is_never_recorded_too_high() {
     // Appends, applies, truncates what is not applied, and releases; what was applied at the crash.
     let life = |host: &mut Host| {
-        let (mut applied, mut last) = (0, 0);
+        let mut applied = 0;
+        let mut last = 0;
         let Ok((mut log, _)) = host.open() else { return (applied, last) };
         for step in 1..=12_u64 {
             let term = 1 + step / 3;

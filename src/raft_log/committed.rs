@@ -74,7 +74,8 @@ impl Committed {
 
     /// The log has no entries, and the next one follows `baseline`.
     pub fn reset(&mut self, baseline: LogIndex) {
-        (self.to, self.unknown_to) = (baseline, LogIndex::ZERO);
+        self.to = baseline;
+        self.unknown_to = LogIndex::ZERO;
     }
 
     /// The record to write in a log that ends at `last`, unless the newest one says the same.

@@ -185,7 +185,8 @@ impl RaftLog {
         let opened = wal::open(&env.disk, options, &mut |record| replay.add(&record));
         let (writer, report) = opened.map_err(|error| replay.explain(error))?;
         let (shape, memberships, recovery) = replay.finish(dir, &writer, report)?;
-        let (hard_state, last) = (recovery.hard_state, recovery.last);
+        let hard_state = recovery.hard_state;
+        let last = recovery.last;
         let expected = "a commit index and the log's end of format 1, 24 bytes";
         let commit_record = read_state(dir, &writer, SLOT_COMMIT, expected, decode_commit)?;
         log::info!(
@@ -511,7 +512,8 @@ impl LogStore for RaftLog {
                 (files.get(&mark.pos.segment()).cloned().unwrap_or_default(), mark, end)
             })
             .collect();
-        let (disk, released_to) = (Arc::clone(&self.env.disk), Arc::clone(&self.released_to));
+        let disk = Arc::clone(&self.env.disk);
+        let released_to = Arc::clone(&self.released_to);
         Box::new(move || {
             let result = read_entries(&*disk, &parts, lo, max_bytes);
             // A segment that was recycled under the reader looks like damage, and is none.
@@ -628,7 +630,8 @@ fn read_entries(
     lo: LogIndex,
     max_bytes: usize,
 ) -> Result<Vec<Entry>, RaftLogError> {
-    let (mut out, mut bytes) = (Vec::new(), 0);
+    let mut out = Vec::new();
+    let mut bytes = 0;
     for (path, mark, end) in parts {
         let file = disk.open(path, OpenMode::Read).map_err(WalError::from)?;
         let mut reader = SegmentReader::open(file, Some(LogKind::RaftLog))?;
@@ -754,7 +757,8 @@ impl Replay {
     /// Refuses an index or term after which there is no next one: a valid checksum does not make it
     /// a true one.
     fn check_room(&self, record: &Record<'_>) -> Result<(), WalError> {
-        let (at, payload) = (record.pos.offset(), RECORD_HEADER_BYTES as u64);
+        let at = record.pos.offset();
+        let payload = RECORD_HEADER_BYTES as u64;
         let numbers = match (record.kind, record.index) {
             (RecordKind::Data, index) => [(16, "an index", index), (24, "a term", record.aux)],
             (RecordKind::Truncate, index) => [(16, "an index", index), (24, "a term", 0)],
@@ -809,7 +813,8 @@ impl Replay {
         let expected = "a hard state of format 1, 32 bytes";
         let hard_state = read_state(dir, slots, SLOT_HARD_STATE, expected, decode_hard_state)?;
         let mut hard_state = hard_state.unwrap_or_default();
-        let (first, last) = (shape.first(), shape.last());
+        let first = shape.first();
+        let last = shape.last();
         if hard_state.term < last.1 {
             // The log proves a newer term, in which this node has not voted (pitfall 3).
             hard_state = HardState { term: last.1, vote: None };
@@ -871,7 +876,8 @@ fn read_state<T>(
     decode: fn(u64, &[u8]) -> Option<T>,
 ) -> Result<Option<T>, RaftLogError> {
     let Some((format, payload)) = slots.state(slot) else { return Ok(None) };
-    let (dir, len) = (dir.to_path_buf(), payload.len());
+    let dir = dir.to_path_buf();
+    let len = payload.len();
     let state = decode(format, payload);
     state.map(Some).ok_or(RaftLogError::State { dir, slot, expected, format, len })
 }

@@ -178,7 +178,8 @@ fn a_crash_anywhere_in_a_reset_leaves_the_old_log_or_an_empty_one_or_the_new_one
     let mut base = Host::new(1);
     drop(long_log(&mut base));
     let old = [membership(0, 1), membership(5, 2), membership(50, 3), membership(120, 4)];
-    let (mut steps, mut empty) = (0, 0);
+    let mut steps = 0;
+    let mut empty = 0;
     for step in 0.. {
         let mut done = Vec::new();
         for (seed, kind) in
@@ -191,7 +192,8 @@ fn a_crash_anywhere_in_a_reset_leaves_the_old_log_or_an_empty_one_or_the_new_one
             let (mut log, recovery) = host.open().unwrap();
             let context =
                 format!("step {step}, {kind:?} {seed}, done {done:?}: last {:?}", log.last());
-            let (last, count) = (log.last().0.0, read_all(&log).len());
+            let last = log.last().0.0;
+            let count = read_all(&log).len();
             assert!(recovery.hard_state.term >= Term(2) && recovery.hard_state.vote.is_some());
             if !done.is_empty() {
                 let vote = HardState { term: Term(3), vote: Some(replica(4)) };
@@ -243,7 +245,8 @@ fn a_flipped_byte_is_refused_or_changes_nothing() {
     drop(log);
     let clean = fork(&host, 1).open().map(|(log, r)| (read_all(&log), r.hard_state, r.memberships));
     let clean = clean.unwrap();
-    let (mut refused, mut same) = (0, 0);
+    let mut refused = 0;
+    let mut same = 0;
     for file in host.env.disk.list(DIR.as_ref()).unwrap() {
         let records = file.name.ends_with(".rlog");
         for offset in (0..file.len.min(4096)).step_by(if records { 3 } else { 997 }) {
@@ -307,7 +310,8 @@ fn first_members_of_a_joining_log_come_with_a_snapshot() {
     let (mut log, _) = host.open().unwrap();
     log.bootstrap(Membership::new());
     host.append(&mut log, 1..=8, 2);
-    let (at, first) = ((LogIndex(6), Term(2)), membership(0, 3));
+    let at = (LogIndex(6), Term(2));
+    let first = membership(0, 3);
     assert!(!log.installed(at, first.clone()), "the log was reset");
     host.pump(&mut log).unwrap();
     let (mut host, mut log, recovery) = recovered(host);

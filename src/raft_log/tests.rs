@@ -50,7 +50,8 @@ impl Host {
 
     /// Runs jobs until nothing is left to do; returns what completed.
     pub fn pump(&self, log: &mut RaftLog) -> Result<Vec<LogOutcome>, RaftLogError> {
-        let (mut outcomes, mut done) = (Vec::new(), Vec::new());
+        let mut outcomes = Vec::new();
+        let mut done = Vec::new();
         log.kick();
         while self.env.jobs.wait(Duration::ZERO) {
             self.env.jobs.poll(&mut done);
@@ -81,7 +82,8 @@ pub(super) fn entry(index: u64, term: u64) -> Entry {
 }
 
 pub(super) fn read_all(log: &RaftLog) -> Vec<Entry> {
-    let (first, last) = (log.first_index(), log.last().0);
+    let first = log.first_index();
+    let last = log.last().0;
     if first > last { Vec::new() } else { log.read_job(first, last, usize::MAX)().unwrap() }
 }
 
@@ -410,13 +412,16 @@ fn memberships_of(log: &[Entry], baseline: u64) -> Vec<(LogIndex, Membership)> {
 /// the model after every persist, which of them completed, and the highest index released.
 fn random_run(host: &mut Host, seed: u64) -> (Vec<Model>, usize, u64) {
     let mut random = SimRandom::new(seed);
-    let (mut model, mut history) = (Model::default(), vec![Model::default()]);
-    let (mut durable, mut released) = (0, 0);
+    let mut model = Model::default();
+    let mut history = vec![Model::default()];
+    let mut durable = 0;
+    let mut released = 0;
     let Ok((mut log, _)) = host.open() else { return (history, 0, 0) };
     log.bootstrap(membership(0, 1).1);
     for _ in 0..40 {
         let mut persist = host.persist();
-        let (last, term) = (model.log.len() as u64, model.hard_state.term.0);
+        let last = model.log.len() as u64;
+        let term = model.hard_state.term.0;
         if random.chance(1, 5) {
             model.hard_state =
                 HardState { term: Term(term + 1), vote: Some(replica(1 + random.below(3))) };

@@ -320,7 +320,8 @@ impl Block {
 
     /// The number of restart points that sort before (user key, trailer).
     pub(super) fn restarts_before(&self, user_key: &[u8], trailer: u64) -> Result<usize, Fault> {
-        let (mut low, mut high) = (0, self.restarts());
+        let mut low = 0;
+        let mut high = self.restarts();
         if high <= FEW_RESTARTS {
             (0..high).for_each(|i| prefetch(&self.payload, self.restart(i)));
         }
@@ -490,7 +491,8 @@ impl Cursor {
     /// has none. Other entries cost a look at their lengths and trailers.
     pub(super) fn advance_to(&mut self, seqs: &Range<u64>) -> Result<bool, Fault> {
         // The key at `known` can be built: it shares nothing, or only bytes of the present key.
-        let (mut known, mut at) = (self.next, self.next);
+        let mut known = self.next;
+        let mut at = self.next;
         while at < self.block.entries_end() {
             let entry = self.block.entry_at(at)?;
             if entry.shared == 0 {
@@ -530,7 +532,8 @@ impl Cursor {
     /// Decodes from the last restart point before the position up to it.
     fn collect_behind(&mut self) -> Result<(), Fault> {
         let block = &self.block;
-        let (mut low, mut high) = (0, block.restarts());
+        let mut low = 0;
+        let mut high = block.restarts();
         while low < high {
             let middle = low + (high - low) / 2;
             if block.restart(middle) < self.pos { low = middle + 1 } else { high = middle }

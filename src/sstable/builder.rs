@@ -184,11 +184,13 @@ impl TableBuilder {
         trailer: u64,
         value: &[u8],
     ) -> Result<ValueKind, TableError> {
-        let (path, entry) = (|| self.file.path().to_path_buf(), self.properties.entries);
+        let path = || self.file.path().to_path_buf();
+        let entry = self.properties.entries;
         if self.poisoned {
             return Err(TableError::Poisoned { path: path() });
         }
-        let (key_len, value_len) = (user_key.len(), value.len() - header_len(trailer, value));
+        let key_len = user_key.len();
+        let value_len = value.len() - header_len(trailer, value);
         let error = if key_len > MAX_KEY_BYTES || value_len > MAX_VALUE_BYTES {
             TableError::EntryTooLarge { path: path(), entry, key_len, value_len }
         } else if let Some((_, kind)) = internal_key::unpack_trailer(trailer) {

@@ -495,7 +495,8 @@ impl Shard {
                 let slot = &mut self.slots[id as usize];
                 self.small_bytes -= slot.weight;
                 if slot.uses > 0 {
-                    (slot.uses, slot.in_main) = (0, true);
+                    slot.uses = 0;
+                    slot.in_main = true;
                     self.main_bytes += slot.weight;
                     self.main.push_back(id);
                     self.unused = 0;
@@ -748,7 +749,9 @@ mod tests {
     fn what_is_asked_for_often_is_found_mostly_in_a_stream_of_single_reads() {
         // A tenth of the keys has nine tenths of the reads; the cache holds a seventh of all.
         let cache = BlockCache::new(4 << 20);
-        let (mut x, mut hits, reads) = (7u64, 0, 200_000);
+        let mut x = 7u64;
+        let mut hits = 0;
+        let reads = 200_000;
         for _ in 0..reads {
             x = x.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             let r = x >> 33;
@@ -797,7 +800,8 @@ mod tests {
                     let mut x = thread;
                     for i in 0..20_000 {
                         x = x.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(thread + 1);
-                        let (number, offset) = ((x >> 33) % 5, (x >> 40) % 400);
+                        let number = (x >> 33) % 5;
+                        let offset = (x >> 40) % 400;
                         let fetch = if i % 3 == 0 { Fetch::Scan } else { Fetch::Point };
                         match cache.get(number, offset, fetch) {
                             Some(found) => assert!(is_block_of(&found, number, offset)),

@@ -280,8 +280,8 @@ pub fn check_block(
     }
     let crc = block_crc(handle.offset, &header_bytes[4..], payload);
     if crc != header.crc {
-        let (expected, found) =
-            (format!("checksum {:08x}", header.crc), format!("{crc:08x} computed"));
+        let expected = format!("checksum {:08x}", header.crc);
+        let found = format!("{crc:08x} computed");
         return fault(0, expected, found);
     }
     if header.block_type != block_type as u8 {
@@ -366,7 +366,8 @@ impl Footer {
             let found = format!("\"{}\"", bytes[56..].escape_ascii());
             return fault(56, "magic \"BEACHSST\"".into(), found);
         }
-        let (stored, crc) = (BigEndian::read_u32(&bytes[52..56]), Self::crc(bytes, offset));
+        let stored = BigEndian::read_u32(&bytes[52..56]);
+        let crc = Self::crc(bytes, offset);
         if stored != crc {
             return fault(52, format!("checksum {stored:08x}"), format!("{crc:08x} computed"));
         }

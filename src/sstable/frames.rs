@@ -86,7 +86,8 @@ impl Frames {
         unsafe {
             std::ptr::copy_nonoverlapping(payload.as_ptr(), memory.as_ptr(), payload.len());
         }
-        let (frames, len) = (Arc::clone(self), payload.len());
+        let frames = Arc::clone(self);
+        let len = payload.len();
         Bytes::from_owner(Frame { frames, chunk, index, memory, len })
     }
 
@@ -150,8 +151,8 @@ impl Chunks {
 impl Chunk {
     /// From the system and not from the allocator, which may keep what is given back to it.
     fn new() -> Self {
-        let (protection, flags) =
-            (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
+        let protection = libc::PROT_READ | libc::PROT_WRITE;
+        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
         // Twice as much, so that an aligned chunk is in it; the rest is given back untouched.
         // SAFETY: a new mapping at an address that the kernel chooses; it touches no memory of
         // ours.

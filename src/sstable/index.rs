@@ -169,7 +169,8 @@ impl Index {
             return at.min(self.len());
         }
         // Several with this prefix: those before the key, of which one is known to be.
-        let (mut low, mut high) = (at + 1, self.len());
+        let mut low = at + 1;
+        let mut high = self.len();
         while low < high {
             let middle = low + (high - low) / 2;
             if self.prefix(middle) == prefix && is_before(middle) {

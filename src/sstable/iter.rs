@@ -42,7 +42,8 @@ enum Ahead {
 
 impl TableIter {
     pub(super) fn new(table: Arc<Table>, fetch: Fetch) -> Self {
-        let (ahead, read_ahead) = (Ahead::Unknown, ReadAhead::default());
+        let ahead = Ahead::Unknown;
+        let read_ahead = ReadAhead::default();
         Self { table, fetch, block: 0, cursor: None, valid: false, steps: 0, ahead, read_ahead }
     }
 
@@ -242,7 +243,8 @@ impl TableIter {
         let block = match std::mem::replace(&mut self.ahead, Ahead::Unknown) {
             Ahead::Cached(block) if walks => block,
             _ => {
-                let (handle, ahead) = (self.table.index.handle(i), &mut self.read_ahead);
+                let handle = self.table.index.handle(i);
+                let ahead = &mut self.read_ahead;
                 self.table.fetch_data_block(handle, self.fetch, walks.then_some(ahead))?
             }
         };

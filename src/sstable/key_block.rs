@@ -28,8 +28,10 @@ pub(super) fn of(block: &Block) -> Option<Block> {
 
 fn without_values(block: &Block) -> Result<Option<Vec<u8>>, Fault> {
     let most = block.payload_bytes() / 2;
-    let (mut payload, mut restarts) = (Vec::with_capacity(most.min(1 << 10)), Vec::new());
-    let (mut at, mut key_len) = (0, 0);
+    let mut payload = Vec::with_capacity(most.min(1 << 10));
+    let mut restarts = Vec::new();
+    let mut at = 0;
+    let mut key_len = 0;
     while at < block.entries_end() {
         let entry = block.entry_at(at)?;
         check_entry(block, &entry.value, entry.trailer)?;
@@ -49,7 +51,8 @@ fn without_values(block: &Block) -> Result<Option<Vec<u8>>, Fault> {
         payload.extend_from_slice(entry.suffix);
         payload.extend_from_slice(&entry.trailer.to_be_bytes());
         payload.extend_from_slice(header);
-        (at, key_len) = (entry.next, entry.shared + entry.suffix.len());
+        at = entry.next;
+        key_len = entry.shared + entry.suffix.len();
     }
     let is_whole = restarts.len() == block.restarts() && restarts[0] == 0;
     restarts.push(restarts.len() as u32);

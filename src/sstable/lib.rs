@@ -14,7 +14,7 @@
 //! | [`cache`] | [`BlockCache`]: data blocks of all sstables within a bound |
 //! | `key_block` | a data block without its values, for lookups of versions |
 //! | `frames` | the memory of cached blocks |
-//! | [`tables`] | [`TableCache`]: sstables that are opened when they are first read, within a bound |
+//! | [`tables`] | [`TableCache`]: opens sstables at their first read, within a bound |
 //! | [`iter`] | [`TableIter`] |
 //! | `read_ahead` | several blocks with one read, for who walks |
 //! | [`verify`] | checks a whole sstable; walks damaged files for `sst_dump` |

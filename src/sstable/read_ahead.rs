@@ -104,7 +104,8 @@ impl ReadAhead {
         let old = std::mem::replace(&mut self.window, buffer.freeze());
         // That of a giant would keep its memory.
         self.spare = if old.len() <= MOST_BYTES { old } else { Bytes::new() };
-        (self.at, self.bad_to) = (offset, 0);
+        self.at = offset;
+        self.bad_to = 0;
         self.next = (2 * wanted).min(MOST_BYTES);
         self.walked += wanted;
         Ok(())

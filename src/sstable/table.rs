@@ -394,7 +394,8 @@ impl Table {
         let (mut payload, stored) = check(&*self.file, BlockType::Data, handle, read)?;
         if stored != Compression::None {
             if self.compression() != stored {
-                let (what, expected) = (BlockType::Data.name(), "compression 0, as in the footer");
+                let what = BlockType::Data.name();
+                let expected = "compression 0, as in the footer";
                 let fault = Fault::new(handle.offset + 5, what, expected, stored.name());
                 return Err(in_file(fault));
             }

@@ -101,7 +101,8 @@ impl TableCache {
     /// The sstable `number` in the file at `path`, which is opened when it is needed.
     #[must_use]
     pub fn table(self: &Arc<Self>, number: u64, path: PathBuf) -> LazyTable {
-        let (table, used) = (RwLock::new(None), AtomicBool::new(false));
+        let table = RwLock::new(None);
+        let used = AtomicBool::new(false);
         LazyTable { slot: Arc::new(Slot { number, path, table, used }), tables: Arc::clone(self) }
     }
 

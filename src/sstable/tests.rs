@@ -377,7 +377,8 @@ fn built_both_ways() -> [(Model, Vec<u8>); 2] {
     }
     let options = small_options(128, 4);
     let lz4 = BuildOptions { compression: Compression::Lz4, ..small_options(256, 4) };
-    let (plain, packed) = (build(&sample(), &options), build(&repeats, &lz4));
+    let plain = build(&sample(), &options);
+    let packed = build(&repeats, &lz4);
     let table = open(packed.clone()).unwrap();
     let stored = |i| packed[table.index.handle(i).offset as usize + 5];
     let kinds: std::collections::BTreeSet<u8> = (0..table.data_blocks()).map(stored).collect();
@@ -433,7 +434,8 @@ fn a_valid_block_at_the_wrong_place_is_an_error() {
     }
     let good = build(&model, &small_options(64, 1));
     let table = open(good.clone()).unwrap();
-    let (a, b) = (table.index.handle(0), table.index.handle(1));
+    let a = table.index.handle(0);
+    let b = table.index.handle(1);
     assert_eq!(a.len, b.len);
     let range = |h: format::BlockHandle| h.offset as usize..h.end().unwrap() as usize;
     let mut bad = good.clone();
@@ -446,7 +448,8 @@ fn a_valid_block_at_the_wrong_place_is_an_error() {
 fn what_is_wrong_is_told_without_a_key() {
     let good = build(&sample(), &BuildOptions::default());
     let table = open(good.clone()).unwrap();
-    let (data, properties) = (table.index.handle(0), table.footer().properties);
+    let data = table.index.handle(0);
+    let properties = table.footer().properties;
     for (handle, block_type, from, to, expected) in [
         (data, format::BlockType::Data, b"ricot", b"\0icot", "a key above the previous key"),
         (
@@ -544,7 +547,8 @@ fn a_walk_reads_many_blocks_at_once_and_a_place_that_cannot_be_read_costs_one_bl
     let bytes = build(&model, &small_options(4096, 16));
     let file = MemFile::with(bytes.clone());
     let table = Arc::new(Table::open(file.clone(), 1).unwrap());
-    let (opened, blocks) = (file.operations(), table.data_blocks() as u64);
+    let opened = file.operations();
+    let blocks = table.data_blocks() as u64;
     let mut iter = table.iter();
     let mut seen = 0;
     iter.seek_to_first().unwrap();
@@ -862,7 +866,8 @@ fn neighbors_are_read_only_while_the_cache_has_room_for_the_table() {
     for (capacity, has_room) in [(4 * bytes.len(), true), (bytes.len() / 2, false)] {
         let cache = BlockCache::new(capacity as u64);
         let (file, table) = open_cached(bytes.clone(), 1, &cache);
-        let (opened, blocks) = (file.operations(), table.data_blocks() as u64);
+        let opened = file.operations();
+        let blocks = table.data_blocks() as u64;
         assert_eq!(failed_lookups(&table, keys), 0);
         let reads = file.operations() - opened;
         assert_eq!(reads == blocks.div_ceil(15), has_room, "{reads} reads for {blocks} blocks");
@@ -873,7 +878,8 @@ fn neighbors_are_read_only_while_the_cache_has_room_for_the_table() {
 #[test]
 fn neighbor_that_is_damaged_or_unreadable_fails_no_lookup() {
     let (bytes, keys) = large_table();
-    let (table, mut in_block) = (open(bytes.clone()).unwrap(), 0);
+    let table = open(bytes.clone()).unwrap();
+    let mut in_block = 0;
     table.for_each_in_block(50, &mut |_, _, _| in_block += 1).unwrap();
     let at = table.index.handle(50).offset + 100;
     let mut flipped = bytes.clone();
@@ -1050,7 +1056,8 @@ fn a_walk_over_some_sequence_numbers_passes_over_the_others() {
         let table = open(build(&model, &small_options(512, interval))).unwrap();
         for seqs in [0..0, 700..701, 90..130, 1_990..3_010, 0..u64::MAX] {
             let wanted = |trailer: u64| seqs.contains(&(trailer >> 8));
-            let (mut found, mut steps) = (Listing::new(), 0);
+            let mut found = Listing::new();
+            let mut steps = 0;
             let mut iter = table.iter();
             iter.seek_to_first().unwrap();
             while iter.valid() {

@@ -58,7 +58,8 @@ impl Verification {
             has_versioned: false,
         };
         let expected_offset = FILE_HEADER_BYTES as u64;
-        let (separator, ahead) = (None, ReadAhead::default());
+        let separator = None;
+        let ahead = ReadAhead::default();
         Self { seen, next_block: 0, expected_offset, separator, ahead }
     }
 
@@ -94,7 +95,8 @@ fn check_block_at(verification: &mut Verification, table: &Table) -> Result<(), 
     let (key, trailer, handle) = table.index_entry(i);
     let in_file = |fault: Fault| fault.in_file(table.file().path());
     if handle.offset != *expected_offset {
-        let (expected, found) = (expected_offset.to_string(), handle.offset.to_string());
+        let expected = expected_offset.to_string();
+        let found = handle.offset.to_string();
         return Err(in_file(table.index.block().fault(
             0,
             &format!("block {i} at {expected}"),
@@ -130,7 +132,8 @@ fn verify_block(
 ) -> Result<(), Fault> {
     let interval = table.properties().restart_interval;
     let mut cursor = Cursor::new(block);
-    let (mut in_block, mut restarts) = (0u64, 0);
+    let mut in_block = 0u64;
+    let mut restarts = 0;
     while cursor.advance()? {
         let (key, trailer) = cursor.key();
         let fault =
@@ -227,10 +230,12 @@ fn verify_totals(table: &Table, seen: Totals, data_end: u64) -> Result<(), Table
     if &found != table.properties() {
         let offset = table.footer().properties.offset + BLOCK_HEADER_BYTES as u64;
         let shown = |p: &Properties| {
-            let (smallest_key, largest_key) = (Vec::new(), Vec::new());
+            let smallest_key = Vec::new();
+            let largest_key = Vec::new();
             format!("{:?}", Properties { smallest_key, largest_key, ..p.clone() })
         };
-        let (expected, found) = (shown(&found), shown(table.properties()));
+        let expected = shown(&found);
+        let found = shown(table.properties());
         return Err(in_file(Fault::new(
             offset,
             BlockType::Properties.name(),

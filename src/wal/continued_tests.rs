@@ -62,7 +62,8 @@ fn unsynced_log(seed: u64) -> SimDisk {
     let disk = SimDisk::new(seed);
     disk.create_dir_all("/log".as_ref()).unwrap();
     disk.write_file(segment(1), &old_segment());
-    let (name, content) = ("/log/0000000000000001.spare".as_ref(), new_segment());
+    let name = "/log/0000000000000001.spare".as_ref();
+    let content = new_segment();
     let mut start = content.clone();
     start[64..].fill(0);
     disk.write_file(name, &start);
@@ -74,8 +75,8 @@ fn unsynced_log(seed: u64) -> SimDisk {
 #[test]
 fn continued_segment_is_read_up_to_where_the_next_one_begins() {
     let disk = unsynced_log(1);
-    let (mut check, mut found) =
-        (LogCheck::new(shared(&disk), LogKind::Wal, "/log".into()).unwrap(), Vec::new());
+    let mut check = LogCheck::new(shared(&disk), LogKind::Wal, "/log".into()).unwrap();
+    let mut found = Vec::new();
     while !check.step(1 << 20).unwrap() {}
     assert_eq!(check.segments, 2);
     let options = Options::new(LogKind::Wal, "/log");

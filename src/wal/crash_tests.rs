@@ -270,7 +270,8 @@ fn a_crash_at_every_change_keeps_what_was_durable_and_a_prefix_of_the_rest() {
     let scripts = [(true, false), (false, false), (true, true), (false, true)]
         .map(|(preallocate, unsynced)| Script::new(preallocate, unsynced));
     for script in scripts.into_iter().chain([Script::rarely_synced()]) {
-        let (preallocate, sync_every) = (script.options.preallocate, script.sync_every);
+        let preallocate = script.options.preallocate;
+        let sync_every = script.sync_every;
         let whole = SimDisk::new(0);
         script.run(&whole, &mut Oracle::default()).unwrap();
         let changes = whole.op_count();
@@ -336,7 +337,8 @@ fn a_crash_at_every_change_of_a_recovery_leaves_a_recoverable_log() {
 #[test]
 fn a_failure_of_every_operation_loses_nothing_durable() {
     for script in [Script::new(true, false), Script::new(false, false), Script::rarely_synced()] {
-        let (preallocate, sync_every) = (script.options.preallocate, script.sync_every);
+        let preallocate = script.options.preallocate;
+        let sync_every = script.sync_every;
         let whole = SimDisk::new(0);
         let mut complete = Oracle::default();
         script.run(&whole, &mut complete).unwrap();
@@ -393,7 +395,8 @@ fn files(disk: &SimDisk) -> Vec<(std::path::PathBuf, Vec<u8>)> {
 
 fn small_log(close: bool) -> (SimDisk, Options, Oracle, LogPos) {
     let script = Script { steps: 8, ..Script::new(true, false) };
-    let (disk, mut oracle) = (SimDisk::new(9), Oracle::default());
+    let disk = SimDisk::new(9);
+    let mut oracle = Oracle::default();
     script.run(&disk, &mut oracle).unwrap();
     let (mut writer, _, _) = open_log(&disk, &script.options).unwrap();
     for index in 500..506 {
@@ -420,7 +423,9 @@ fn small_log(close: bool) -> (SimDisk, Options, Oracle, LogPos) {
 fn every_flipped_byte_is_detected_or_harmless_except_in_the_last_group_without_a_watermark() {
     for close in [true, false] {
         let (disk, options, oracle, last_group) = small_log(close);
-        let (mut detected, mut harmless, mut lost_last_group) = (0, 0, 0);
+        let mut detected = 0;
+        let mut harmless = 0;
+        let mut lost_last_group = 0;
         for (path, bytes) in files(&disk) {
             for offset in 0..bytes.len() as u64 {
                 for mask in [0x01, 0x80, 0xff] {

@@ -233,7 +233,8 @@ pub(super) fn seal(bytes: &mut [u8], pos: LogPos) {
 pub(super) fn state_at(group: &[u8], at: usize) -> (u64, u64, &[u8]) {
     let record = &group[at..];
     let len = BigEndian::read_u32(&record[4..8]) as usize;
-    let (slot, aux) = (BigEndian::read_u64(&record[16..24]), BigEndian::read_u64(&record[24..32]));
+    let slot = BigEndian::read_u64(&record[16..24]);
+    let aux = BigEndian::read_u64(&record[24..32]);
     (slot, aux, &record[RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + len])
 }
 
@@ -359,7 +360,8 @@ impl SegmentHeader {
         let Some(found_kind) = LogKind::from_magic(&bytes[..8]) else {
             let found = format!("\"{}\"", bytes[..8].escape_ascii());
             let Some(kind) = kind else {
-                let (path, expected) = (path.to_path_buf(), "log");
+                let path = path.to_path_buf();
+                let expected = "log";
                 return Err(WalError::WrongKind { path, expected, found });
             };
             let expected = format!("the magic \"{}\"", kind.magic().escape_ascii());
@@ -464,7 +466,8 @@ mod tests {
         for header in [header, SegmentHeader { id: MAX_FILE_NUMBER, ..header }] {
             assert_eq!(decode(&header.encode()).unwrap(), header);
         }
-        let (continues, born) = (32, 40);
+        let continues = 32;
+        let born = 40;
         let wrong = [
             (continues, LogPos::new(7, 72)),
             (continues, LogPos::new(6, 73)),

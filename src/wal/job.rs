@@ -306,7 +306,8 @@ mod tests {
 
     #[test]
     fn zeros_end_where_they_are_to_end() {
-        let (disk, path) = (SimDisk::new(1), Path::new("/a"));
+        let disk = SimDisk::new(1);
+        let path = Path::new("/a");
         disk.write_file(path, &[1; 50_000]);
         let file = disk.open(path, OpenMode::ReadWrite).unwrap();
         fill_with_zeros(&*file, 100, 40_000).unwrap();

@@ -113,8 +113,8 @@ impl SyncAhead {
     pub fn sync(&self, file: &dyn File) -> Result<(), Failure> {
         let mut failure = self.failure.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(failure) = &*failure {
-            let (path, source) =
-                (file.path().to_path_buf(), std::io::Error::other(failure.clone()));
+            let path = file.path().to_path_buf();
+            let source = std::io::Error::other(failure.clone());
             return Err(Failure::of_sync(IoError { op: "fdatasync", path, offset: None, source }));
         }
         file.sync_data().map_err(|error| {
@@ -132,7 +132,8 @@ impl WriteBack {
         if self.under_way || until <= from {
             return None;
         }
-        (self.to, self.under_way) = (LogPos::new(written_to.segment(), until), true);
+        self.to = LogPos::new(written_to.segment(), until);
+        self.under_way = true;
         Some(from..until)
     }
 
@@ -143,7 +144,8 @@ impl WriteBack {
         written_to: LogPos,
         capacity: u64,
     ) -> Option<Arc<SyncAhead>> {
-        let (segment, at) = (written_to.segment(), written_to.offset());
+        let segment = written_to.segment();
+        let at = written_to.offset();
         let is_due = !self.under_way
             && self.synced_ahead != segment
             && durable_to < written_to
@@ -152,7 +154,8 @@ impl WriteBack {
         if !is_due {
             return None;
         }
-        (self.synced_ahead, self.under_way) = (segment, true);
+        self.synced_ahead = segment;
+        self.under_way = true;
         Some(Arc::clone(self.sync.insert(Arc::default())))
     }
 }
@@ -219,7 +222,8 @@ impl MaintenanceJob {
                 MaintenanceDone { work: Done::Fill { path, reserve }, result }
             }
             Work::Release { dir, victims } => {
-                let (mut recycled, mut kept) = (Vec::new(), Vec::new());
+                let mut recycled = Vec::new();
+                let mut kept = Vec::new();
                 let mut result = Ok(());
                 for mut victim in victims {
                     if result.is_ok() {

@@ -435,7 +435,8 @@ impl<'a, 'v> Recovery<'a, 'v> {
             let max_data = self.show_until(&mut segment.reader(&**self.disk)?, limit)?;
             self.keep(segment, limit, segment.file_bytes, max_data);
             if let Some(percent) = progress.read(segment.file_bytes) {
-                let (dir, records) = (&self.options.dir, self.report.records);
+                let dir = &self.options.dir;
+                let records = self.report.records;
                 log::info!("log: replaying dir={dir:?} percent={percent} records={records}");
             }
         }
@@ -452,7 +453,8 @@ impl<'a, 'v> Recovery<'a, 'v> {
     }
 
     fn keep(&mut self, segment: &ChainSegment, used: u64, file_bytes: u64, max_data: Option<u64>) {
-        let (id, path) = (segment.header.id, segment.path.clone());
+        let id = segment.header.id;
+        let path = segment.path.clone();
         self.segments.push_back(Segment { id, path, used, file_bytes, max_data });
     }
 
@@ -562,7 +564,8 @@ impl<'a, 'v> Recovery<'a, 'v> {
         let max_data = self.show_until(&mut reader, end.end)?;
         self.report.copied_records = self.report.records - shown;
         let kept = self.segments.back_mut().expect("a segment with data is kept");
-        (kept.used, kept.file_bytes) = (end.end, end.end);
+        kept.used = end.end;
+        kept.file_bytes = end.end;
         kept.max_data = kept.max_data.max(max_data);
         end.watermark.durable_to = self.report.end;
         Ok(())

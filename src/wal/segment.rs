@@ -105,7 +105,8 @@ impl SegmentReader {
     /// The next record; what is not a record is corruption, because the log is known to be durable
     /// here.
     pub fn expect_record(&mut self) -> Result<Record<'_>, WalError> {
-        let (file, offset) = (Arc::clone(&self.file), self.offset);
+        let file = Arc::clone(&self.file);
+        let offset = self.offset;
         self.next_record()?.map_err(|fault| WalError::corrupt(file.path(), offset, fault))
     }
 
@@ -263,7 +264,8 @@ pub fn scan(
         match reader.next_record()? {
             Ok(record) => {
                 if record.kind == RecordKind::Group {
-                    let (group, durable_to) = (record.pos, LogPos(record.aux));
+                    let group = record.pos;
+                    let durable_to = LogPos(record.aux);
                     watermark.raise(Watermark { group, durable_to });
                 }
                 visit(record)?;
@@ -321,7 +323,8 @@ impl SegmentWriter {
         let file = disk.open(path, OpenMode::CreateNew)?;
         file.write_at(0, &bytes)?;
         file.sync_data()?;
-        let (path, durable_to) = (path.to_path_buf(), header.born_durable_to);
+        let path = path.to_path_buf();
+        let durable_to = header.born_durable_to;
         Ok(Self { file, path, id, durable_to, group: new_group(), failed: false })
     }
 
@@ -479,7 +482,8 @@ mod tests {
         let mut bytes = segment_with(&[]);
         let far = 3 * WINDOW_BYTES;
         bytes.resize(far, 0);
-        let (group, durable_to) = (LogPos::new(1, far as u64), LogPos::new(1, 64));
+        let group = LogPos::new(1, far as u64);
+        let durable_to = LogPos::new(1, 64);
         let mut last = new_group();
         format::set_watermark(&mut last, durable_to);
         format::seal(&mut last, group);
@@ -505,7 +509,8 @@ mod tests {
 
     #[test]
     fn errors_name_the_file_as_it_is_called_now() {
-        let (disk, created) = (SimDisk::new(1), Path::new("/a.tmp"));
+        let disk = SimDisk::new(1);
+        let created = Path::new("/a.tmp");
         let mut writer = SegmentWriter::create(&disk, created, LogKind::Manifest, 1, &[]).unwrap();
         writer.renamed("/a".into());
         disk.fail_next_sync("a.tmp");

@@ -411,7 +411,8 @@ fn reading_a_log_shows_what_opening_it_would_and_changes_nothing() {
     put(&mut writer, 31);
     write_unsynced(&mut writer);
     drop(writer);
-    let (changes, mut found) = (disk.op_count(), Vec::new());
+    let changes = disk.op_count();
+    let mut found = Vec::new();
     let contents = read(&shared(&disk), &small_options(), &mut |record| {
         found.extend((record.kind == RecordKind::Data).then_some(record.index));
         Ok(())
@@ -875,7 +876,8 @@ fn release_gives_up_whole_segments_oldest_first_and_spares_are_used() {
     }
     assert!(writer.maintenance().is_none(), "one spare and the reserve are enough");
     put_and_sync(&mut writer, 1..=60);
-    let (segments, bytes) = (writer.segments(), writer.live_bytes());
+    let segments = writer.segments();
+    let bytes = writer.live_bytes();
     assert!(writer.release_below(1).is_none());
     let newest = writer.segments[0].max_data.unwrap();
     assert!(writer.release_below(newest).is_none(), "it is in the oldest segment");
@@ -906,7 +908,8 @@ fn spares_are_given_up_when_nobody_writes() {
     assert_eq!((writer.spare_segments(), files(), writer.shed_spares().is_none()), (0, 1, true));
     let job = writer.maintenance().expect("the reserve");
     writer.maintenance_done(job.run()).unwrap();
-    let (mut next, segments) = (61, writer.segments());
+    let mut next = 61;
+    let segments = writer.segments();
     while !writer.is_half_full() {
         assert!(writer.maintenance().is_none(), "there is time");
         put_and_sync(&mut writer, next..=next);
@@ -1089,7 +1092,8 @@ fn the_worked_example_of_the_spec_is_what_is_written() {
 #[ignore = "a measurement"]
 fn rate() {
     use beachdb_env::Clock;
-    let (clock, dir) = (beachdb_env::os::OsClock::new(), tempfile::tempdir().unwrap());
+    let clock = beachdb_env::os::OsClock::new();
+    let dir = tempfile::tempdir().unwrap();
     let disk: Arc<dyn Disk> = Arc::new(beachdb_env::os::OsDisk::new());
     let payload = [7u8; 130];
     for (group, groups) in [(1, 2_000), (64, 2_000), (256, 2_000), (1024, 1_000), (8192, 200)] {
@@ -1098,7 +1102,8 @@ fn rate() {
         for _ in 0..2 {
             maintain_once(&mut writer);
         }
-        let (mut on_loop, started) = (0, clock.now());
+        let mut on_loop = 0;
+        let started = clock.now();
         for _ in 0..groups {
             let before = clock.now();
             for _ in 0..group {

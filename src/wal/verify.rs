@@ -76,7 +76,8 @@ impl LogCheck {
             Ok(false) => return Ok(false),
             Ok(true) => self.segments += 1,
             Err(error) => {
-                (self.current, self.newest) = (None, None);
+                self.current = None;
+                self.newest = None;
                 self.readings += 1;
                 // When that cannot be read either, nothing says that it is gone.
                 let still_there = self.is_in_use(&segment).unwrap_or(true);
@@ -93,7 +94,9 @@ impl LogCheck {
 
     fn next(&mut self) {
         self.left.pop_front();
-        (self.current, self.newest, self.readings) = (None, None, 0);
+        self.current = None;
+        self.newest = None;
+        self.readings = 0;
     }
 
     /// Whether the segment is still part of the log, under its place in it.
@@ -133,8 +136,8 @@ impl LogCheck {
         max_bytes: u64,
     ) -> Result<bool, WalError> {
         let header = reader.header();
-        let (group, durable_to) =
-            (LogPos::new(header.id, 0), LogPos::new(header.id, header.born_durable_to));
+        let group = LogPos::new(header.id, 0);
+        let durable_to = LogPos::new(header.id, header.born_durable_to);
         let watermark = Watermark { group, durable_to };
         let Newest { mut watermark, mut end } =
             self.newest.unwrap_or(Newest { watermark, end: None });

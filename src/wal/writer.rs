@@ -198,7 +198,8 @@ impl Group {
     }
     fn clear(&mut self) {
         self.bytes.truncate(RECORD_HEADER_BYTES);
-        (self.max_data, self.next_index) = (None, None);
+        self.max_data = None;
+        self.next_index = None;
         self.states.clear();
         self.marks.clear();
     }

@@ -85,7 +85,8 @@ impl Engine for Fjall {
 
     fn settle(&self) -> Result<(), String> {
         self.keys.rotate_memtable_and_wait().map_err(text)?;
-        let (mut idle, mut done) = (0, self.db.compactions_completed());
+        let mut idle = 0;
+        let mut done = self.db.compactions_completed();
         while idle < IDLE_LOOKS {
             std::thread::sleep(LOOK);
             let now = self.db.compactions_completed();

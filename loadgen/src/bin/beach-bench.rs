@@ -193,7 +193,9 @@ fn check_usage(args: &Args) -> Result<(), String> {
         Some(Command::Probe { key_size, value_size, .. }) => (probe::KEYS, key_size, value_size),
         Some(Command::Ideal { .. }) => return Ok(()),
     };
-    let (mix, seed, preloaded) = (Mix::Put, args.seed, true);
+    let mix = Mix::Put;
+    let seed = args.seed;
+    let preloaded = true;
     Workload::new(WorkloadOptions { mix, keys, key_size, value_size, seed, preloaded }).map(drop)
 }
 

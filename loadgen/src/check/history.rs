@@ -147,7 +147,8 @@ impl History {
     }
 
     fn fact(&mut self, key: &[u8], value: u64, seq: u64) {
-        let (op, key) = (self.ops.len() as u32 - 1, self.key(key));
+        let op = self.ops.len() as u32 - 1;
+        let key = self.key(key);
         self.facts.push(Fact { op, key, value, seq });
     }
 
@@ -158,7 +159,8 @@ impl History {
     pub fn asked(&mut self, request: &[u8]) {
         let (header, body) = split(request).expect("a frame that was just encoded");
         let request = Request::decode_frame(&header, body).expect("a request just encoded");
-        let (call, first) = (self.moment(), self.facts.len() as u32);
+        let call = self.moment();
+        let first = self.facts.len() as u32;
         let mut op = Operation {
             call,
             ret: 0,
@@ -176,7 +178,8 @@ impl History {
                 let ScanRange::Range { start, end: b"" } = scan.range else {
                     unreachable!("workloads scan from a key on: {scan:?}");
                 };
-                (op.kind, op.from) = (Kind::Scan, self.key(start));
+                op.kind = Kind::Scan;
+                op.from = self.key(start);
             }
             Request::Write { batch, .. } => {
                 op.count = batch.len() as u32;
@@ -220,7 +223,8 @@ impl History {
             return Err(format!("the server replied to request id {id}, which is not in flight"));
         };
         let Open { op: at, floor, repeats } = open;
-        let (ret, mut op) = (self.moment(), self.ops[at as usize]);
+        let ret = self.moment();
+        let mut op = self.ops[at as usize];
         match (op.kind, reply) {
             // The error concerns only this attempt. The outcome of the write is unknown until an
             // attempt succeeds.
@@ -263,7 +267,8 @@ impl History {
             (Kind::Get, Response::NotFound { applied }) => {
                 self.found(&mut op, at, &[]);
                 self.facts.push(Fact { op: at, key: op.from, value: NOTHING, seq: 0 });
-                (op.count, op.seen) = (1, applied.0);
+                op.count = 1;
+                op.seen = applied.0;
             }
             (Kind::Scan, Response::Scan(scan)) => {
                 let entries: Vec<_> = scan
@@ -290,14 +295,16 @@ impl History {
             });
         }
         self.floor = self.floor.max(op.seen);
-        (op.ret, op.outcome) = (ret, Outcome::Ok);
+        op.ret = ret;
+        op.outcome = Outcome::Ok;
         self.ops[at as usize] = op;
         Ok(())
     }
 
     /// Adds the facts of a read. An entry without a key belongs to the key of the get.
     fn found(&mut self, op: &mut Operation, at: u32, entries: &[(Option<&[u8]>, u64, &Bytes)]) {
-        (op.first, op.count) = (self.facts.len() as u32, entries.len() as u32);
+        op.first = self.facts.len() as u32;
+        op.count = entries.len() as u32;
         for &(key, seq, value) in entries {
             let key = key.map_or(op.from, |key| self.key(key));
             let value = match Stamp::of(value) {

@@ -143,7 +143,8 @@ fn place_what_was_seen(history: &mut History, findings: &mut Findings) {
             }
         } else if write.seq != found.seq {
             findings.add(|| {
-                let (said, now) = (write.seq, found.seq);
+                let said = write.seq;
+                let now = found.seq;
                 format!(
                     "key {}: value {} has sequence number {said} in one reply and {now} in another",
                     key(),
@@ -286,7 +287,8 @@ fn register(
 fn judge_batches(history: &History, findings: &mut Findings) {
     let places = history.ops.iter().filter(|op| op.kind == Kind::Batch).filter_map(|op| {
         let facts = history.facts_of(op);
-        let (first, last) = (facts.first()?.seq, facts.last()?.seq);
+        let first = facts.first()?.seq;
+        let last = facts.last()?.seq;
         (first != 0).then_some((first, last))
     });
     let mut batches: Vec<(u64, u64)> = places.collect();
@@ -347,7 +349,8 @@ fn judge_scans(history: &History, findings: &mut Findings) -> u64 {
         let expected = there.below(to).saturating_sub(there.below(from));
         if expected != found.len() {
             findings.add(|| {
-                let (from, seen) = (name(history, scan.from), scan.seen);
+                let from = name(history, scan.from);
+                let seen = scan.seen;
                 format!(
                     "a scan from {from} at sequence number {seen} returned {} of {expected} keys",
                     found.len()
@@ -375,7 +378,8 @@ impl Counts {
     }
 
     fn below(&self, place: usize) -> usize {
-        let (mut at, mut sum) = (place, 0);
+        let mut at = place;
+        let mut sum = 0;
         while at > 0 {
             sum += self.0[at];
             at &= at - 1;

@@ -197,7 +197,8 @@ mod tests {
     #[test]
     fn who_did_not_answer_one_connection_is_asked_last_by_the_others() {
         let listen = || TcpListener::bind("127.0.0.1:0").unwrap();
-        let (back, alive) = (listen(), listen());
+        let back = listen();
+        let alive = listen();
         let [back, alive] = [&back, &alive].map(|listener| listener.local_addr().unwrap());
         // No server listens on port 1.
         let gone = SocketAddr::from(([127, 0, 0, 1], 1));

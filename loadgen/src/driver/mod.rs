@@ -134,7 +134,8 @@ impl<P: Protocol> Driver<P> {
             let (course, stream) = connected
                 .map_err(|e| format!("connection {} of {}: {e}", i + 1, options.clients))?;
             stream.set_nonblocking(true).map_err(|e| fail("a socket", e))?;
-            let (tcp, endpoint) = (TcpStream::from_std(stream), course.endpoint);
+            let tcp = TcpStream::from_std(stream);
+            let endpoint = course.endpoint;
             let socket = Socket::new(tcp, endpoint, options.tls.as_ref());
             let mut connection = Connection::new(course, options.pipeline, i);
             connection.stream = Some(socket.map_err(|e| fail("TLS", e))?);
@@ -171,8 +172,8 @@ impl<P: Protocol> Driver<P> {
     /// read succeeds for a while.
     pub fn read_back(&mut self, workload: &mut Workload, keys: &[u64]) -> Result<(), String> {
         let patience_ns = self.options.timeout.as_nanos() as u64;
-        let (mut recorder, until) =
-            (Recorder::default(), Until::Written { keys: keys.len() as u64 });
+        let mut recorder = Recorder::default();
+        let until = Until::Written { keys: keys.len() as u64 };
         let mut run = Run::new(workload, &mut recorder, Pace::Closed, until, patience_ns);
         run.read_back = Some(keys);
         self.turn_until_done(&mut run)
@@ -318,7 +319,8 @@ impl<P: Protocol> Driver<P> {
         if was_starved {
             run.starved_until = now;
         }
-        let (mut touched, mut in_time) = (Vec::new(), Vec::new());
+        let mut touched = Vec::new();
+        let mut in_time = Vec::new();
         while let Some(schedule) = &mut run.schedule {
             let intended = run.begin + schedule.next();
             if intended >= run.end {

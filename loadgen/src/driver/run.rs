@@ -262,7 +262,8 @@ impl<'a> Run<'a> {
     /// How long to sleep before a request that is due at `intended`.
     pub(super) fn sleep_before(&mut self, intended: u64, now: u64) -> u64 {
         let early_ns = ((intended - now) / EARLY_PART).min(EARLY_NS_MAX);
-        (self.timer_for, self.awake_from) = (intended, intended - early_ns);
+        self.timer_for = intended;
+        self.awake_from = intended - early_ns;
         self.awake_from - now
     }
 

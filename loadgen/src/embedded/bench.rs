@@ -140,7 +140,8 @@ impl<'a, E: Engine> Bench<'a, E> {
     fn measure(&mut self, workload: BenchWorkload) -> Result<BenchResult, String> {
         let raw_bytes = self.raw_bytes(workload);
         let mut raw = raw_bytes.map(|bytes| self.probe(bytes)).transpose()?;
-        (self.written, self.returned) = (0, 0);
+        self.written = 0;
+        self.returned = 0;
         process::forget_peak();
         let before = Usage::read();
         let tables_before = self.store.as_ref().and_then(E::table_bytes_written);
@@ -161,8 +162,8 @@ impl<'a, E: Engine> Bench<'a, E> {
         })?;
         if let (Some((zero_filled, growing)), Some(bytes)) = (&mut raw, raw_bytes) {
             let behind = self.probe(bytes)?;
-            (*zero_filled, *growing) =
-                ((*zero_filled + behind.0) / 2.0, (*growing + behind.1) / 2.0);
+            *zero_filled = (*zero_filled + behind.0) / 2.0;
+            *growing = (*growing + behind.1) / 2.0;
         }
         let p = Percentiles::of(&timer.latencies);
         let entry = (self.options.key_size + self.options.value_size) as u64;
@@ -275,7 +276,9 @@ impl<'a, E: Engine> Bench<'a, E> {
 
     fn seek(&mut self, key: u64) -> Result<(), String> {
         let start = self.keys.key(&put_op(key)).to_vec();
-        let (mut first_is_it, mut keys, mut bytes) = (false, 0, 0);
+        let mut first_is_it = false;
+        let mut keys = 0;
+        let mut bytes = 0;
         self.store().scan(&start, SEEK_KEYS, |key, value| {
             first_is_it |= keys == 0 && key == start;
             keys += 1;
@@ -293,7 +296,9 @@ impl<'a, E: Engine> Bench<'a, E> {
 
     /// One scan of all keys, timed by page.
     fn read_all(&mut self, timer: &mut Timer) -> Result<u64, String> {
-        let (mut keys, mut bytes, mut in_order) = (0, 0, true);
+        let mut keys = 0;
+        let mut bytes = 0;
+        let mut in_order = true;
         let mut last = Vec::new();
         self.store().scan(b"", usize::MAX, |key, value| {
             in_order &= last.as_slice() < key;

@@ -33,7 +33,8 @@ impl Order {
 
     const fn permute(&self, x: u64) -> u64 {
         let mask = (1 << self.half_bits) - 1;
-        let (mut left, mut right) = (x >> self.half_bits, x & mask);
+        let mut left = x >> self.half_bits;
+        let mut right = x & mask;
         let mut round = 0;
         while round < 4 {
             (left, right) = (right, left ^ (mix(right ^ self.seed.rotate_left(round * 16)) & mask));

@@ -74,7 +74,8 @@ impl RoleChange {
     /// Reads what follows the fixed part.
     pub(super) fn read(fixed: [u8; FIXED_BYTES], r: &mut Reader<'_>) -> Result<Self, AccessError> {
         let [_, kind, flags, user_len, high, low, zero @ ..] = fixed;
-        let (user_len, role_len) = (usize::from(user_len), u16::from_be_bytes([high, low]).into());
+        let user_len = usize::from(user_len);
+        let role_len = u16::from_be_bytes([high, low]).into();
         let names = 1..=MAX_USER_NAME_BYTES;
         if !names.contains(&role_len) {
             return Err(bad("length of the role's name", "1 to 64", role_len));
@@ -85,7 +86,8 @@ impl RoleChange {
         if zero != [0, 0] {
             return Err(bad("reserved bytes", "0", u16::from_be_bytes(zero).into()));
         }
-        let (user, role) = (text(r, user_len, "name")?, text(r, role_len, "role")?);
+        let user = text(r, user_len, "name")?;
+        let role = text(r, role_len, "role")?;
         let step = match (kind, flags, Rights::of_byte(flags)) {
             (ROLE, 0, _) => RoleStep::Delete,
             (ROLE, 1, _) => RoleStep::Add,
@@ -103,7 +105,8 @@ fn read_range(r: &mut Reader<'_>) -> Result<KeyRange, AccessError> {
         len @ ..=MAX_PERMISSION_BOUND_BYTES => take(r, len, "key").map(<[u8]>::to_vec),
         len => Err(bad("length of a key", "at most 257", len)),
     };
-    let (start, end) = (bound()?, bound()?);
+    let start = bound()?;
+    let end = bound()?;
     if !end.is_empty() && end <= start {
         return Err(bad("number of keys in the range", "at least 1", 0));
     }
@@ -117,7 +120,8 @@ impl fmt::Display for RoleChange {
             RoleStep::Add => write!(f, "add role {role}"),
             RoleStep::Delete => write!(f, "delete role {role}"),
             RoleStep::Permit(KeyRange { start, end }, rights) => {
-                let (start, end) = (start.escape_ascii(), end.escape_ascii());
+                let start = start.escape_ascii();
+                let end = end.escape_ascii();
                 write!(f, "permit role {role} {} from \"{start}\" to \"{end}\"", rights.name())
             }
             RoleStep::Assign(user) => write!(f, "assign role {role} to {user}"),

@@ -84,7 +84,8 @@ impl Birth {
     }
 
     fn decode(fields: &mut Fields<'_>) -> Result<Self, BatchError> {
-        let (parent, child) = (fields.region()?, fields.region()?);
+        let parent = fields.region()?;
+        let child = fields.region()?;
         let is_adjacent = !parent.range.end.is_empty() && parent.range.end == child.range.start;
         if !is_adjacent || parent.id == child.id || parent.epoch != child.epoch {
             return Err(fields.bad("child"));
@@ -151,7 +152,8 @@ impl fmt::Display for KeysChange {
             Self::Reserve(above) => write!(f, "reserve a region number above {above}"),
             Self::Split(split) => {
                 let Birth { parent, child, .. } = &split.birth;
-                let (at, epoch) = (child.range.start.escape_ascii(), child.epoch);
+                let at = child.range.start.escape_ascii();
+                let epoch = child.epoch;
                 write!(
                     f,
                     "split region {} at \"{at}\": region {}, epoch {epoch}",
@@ -160,7 +162,8 @@ impl fmt::Display for KeysChange {
             }
             Self::Begin(birth) => {
                 let Region { id, range, epoch, .. } = &birth.child;
-                let (start, end) = (range.start.escape_ascii(), range.end.escape_ascii());
+                let start = range.start.escape_ascii();
+                let end = range.end.escape_ascii();
                 write!(f, "begin region {id}: \"{start}\"..\"{end}\", epoch {epoch}")
             }
             Self::Locate(region) => {

@@ -18,14 +18,16 @@ impl RegionMap {
     pub fn learn(&mut self, news: &Region) {
         let known = self.by_id.entry(news.id).or_insert_with(|| news.clone());
         if news.epoch > known.epoch || crate::planted!(OldMapWins) {
-            (known.epoch, known.range) = (news.epoch, news.range.clone());
+            known.epoch = news.epoch;
+            known.range = news.range.clone();
         }
         let is_newer = news.members_at >= known.members_at || known.addresses.is_empty();
         if is_newer && !news.addresses.is_empty() {
             if !news.leader.is_empty() || !news.addresses.contains(&known.leader) {
                 known.leader.clone_from(&news.leader);
             }
-            (known.members_at, known.addresses) = (news.members_at, news.addresses.clone());
+            known.members_at = news.members_at;
+            known.addresses = news.addresses.clone();
         }
     }
 

@@ -104,7 +104,8 @@ fn changes_round_trip_and_no_prefix_is_a_change() {
 
 #[test]
 fn names_and_ports_follow_from_the_numbers() {
-    let (first, third) = (RegionId::FIRST, RegionId(3));
+    let first = RegionId::FIRST;
+    let third = RegionId(3);
     assert_eq!((first.name("shore"), third.name("shore")), ("shore".into(), "shore.3".into()));
     assert_eq!((third.first_name("shore.3"), first.first_name("v.1")), ("shore", "v.1"));
     assert_eq!(first.address_of(third, "[::1]:7400").as_deref(), Some("[::1]:7600"));

@@ -610,7 +610,8 @@ fn parts_are_computed_for_one_read_at_a_time() {
 fn reversed_range_is_refused_and_does_not_panic() {
     let check = |op| txn(vec![put("k"), op], Vec::new()).check_user(9);
     assert_eq!(check(delete_each("z", "a")), Err(BatchError::EmptyRange));
-    let (start, end) = (b"z".to_vec(), Some(b"a".to_vec()));
+    let start = b"z".to_vec();
+    let end = Some(b"a".to_vec());
     let read = TxnOp::Read {
         start,
         end,

@@ -84,7 +84,8 @@ impl Description {
 
     fn content(&self) -> String {
         let Self { created_by, applied: (index, term), last_seq, oldest_readable, .. } = self;
-        let (tables, bytes) = (self.tables, self.bytes);
+        let tables = self.tables;
+        let bytes = self.bytes;
         let mut text = format!(
             "{MAGIC} {VERSION}\ncreated-by {created_by}\napplied {index} {term}\nlast-seq {last_seq}\n\
              oldest-readable-seq {oldest_readable}\ntables {tables} {bytes}\n"
@@ -103,7 +104,8 @@ impl Description {
                     "" => NO_ADDRESS.to_owned(),
                     address => address.to_owned(),
                 };
-                let (peer, client) = (known(peer_address), known(client_address));
+                let peer = known(peer_address);
+                let client = known(client_address);
                 let role = role.name();
                 writeln!(text, "member {node} {incarnation:016x} {role} {peer} {client}")
                     .expect("writing to a string");
@@ -158,7 +160,8 @@ impl Description {
         let last_seq = SequenceNumber(lines.field("last-seq")?.parse().ok()?);
         let oldest_readable = SequenceNumber(lines.field("oldest-readable-seq")?.parse().ok()?);
         let (tables, bytes) = lines.field("tables")?.split_once(' ')?;
-        let (tables, bytes) = (tables.parse().ok()?, bytes.parse().ok()?);
+        let tables = tables.parse().ok()?;
+        let bytes = bytes.parse().ok()?;
         let origin = match lines.field("cluster-id") {
             None => None,
             Some(cluster_id) => {
@@ -217,7 +220,8 @@ fn member(line: &str) -> Option<Member> {
     let role = [MemberRole::Voter, MemberRole::Learner].into_iter().find(|r| r.name() == role)?;
     let mut address =
         || words.next().map(|word| if word == NO_ADDRESS { "" } else { word }.to_owned());
-    let (peer_address, client_address) = (address()?, address()?);
+    let peer_address = address()?;
+    let client_address = address()?;
     Some(Member { replica, role, peer_address, client_address })
 }
 

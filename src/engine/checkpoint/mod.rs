@@ -514,7 +514,8 @@ impl Transfer {
 
     /// Does the next, bounded part; whether all is done.
     pub fn step(&mut self) -> IoResult<bool> {
-        let (mut links, mut bytes) = (0, 0);
+        let mut links = 0;
+        let mut bytes = 0;
         while links < CHECKPOINT_STEP_LINKS && bytes < CHECKPOINT_COPY_BYTES {
             if let Some(copy) = &mut self.copy {
                 bytes += copy.piece()?;
@@ -522,13 +523,15 @@ impl Transfer {
                     copy.to.sync_data()?;
                     self.copied_bytes += copy.bytes;
                     self.done_bytes += copy.bytes;
-                    (self.copy, self.next) = (None, self.next + 1);
+                    self.copy = None;
+                    self.next += 1;
                 }
                 continue;
             }
             let Some(table) = self.tables.get(self.next) else { return Ok(true) };
             let name = table_file_name(table.number);
-            let (from, to) = (self.from.join(&name), self.to.join(&name));
+            let from = self.from.join(&name);
+            let to = self.to.join(&name);
             if !self.copies {
                 match self.disk.hard_link(&from, &to) {
                     Ok(()) => {

@@ -194,7 +194,9 @@ fn merge(
     let mut newer = Newer::new(job, first_key).map_err(Fault::Input)?;
     let mut keep = Keep::new(job.horizon, &job.deletes);
     let mut below = Below::new(job);
-    let (mut hidden, mut spent, mut merged_bytes) = (0, 0, 0);
+    let mut hidden = 0;
+    let mut spent = 0;
+    let mut merged_bytes = 0;
     for step in 0_u64.. {
         if step.is_multiple_of(STEP) {
             if job.progress.cancelled.load(Ordering::Relaxed) {
@@ -409,7 +411,8 @@ impl Outputs<'_> {
         if number + 1 >= self.job.numbers.end {
             return false;
         }
-        let (bytes, most) = (builder.data_bytes(), self.job.table_bytes);
+        let bytes = builder.data_bytes();
+        let most = self.job.table_bytes;
         bytes >= most
             || (self.grandparents.crossed && bytes >= most / 2)
             || self.grandparents.overlap > self.job.most_overlap

@@ -44,7 +44,8 @@ impl Engine {
     /// during another one is merged with it: both ranges are compacted from the start.
     pub fn compact(&mut self, start: &[u8], end: Option<&[u8]>) {
         self.freeze();
-        let (mut start, mut end) = (start.to_vec(), end.map(<[u8]>::to_vec));
+        let mut start = start.to_vec();
+        let mut end = end.map(<[u8]>::to_vec);
         if let Some(other) = self.compaction.manual.take() {
             start = start.min(other.start);
             end = end.zip(other.end).map(|(a, b)| a.max(b));

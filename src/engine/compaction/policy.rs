@@ -321,7 +321,8 @@ pub(super) fn debt(shape: &Shape) -> u64 {
             .saturating_add(shape.levels[usize::from(shape.base)].bytes.min(top.bytes * FAN_OUT));
     }
     for level in 1..BOTTOM {
-        let (of, next) = (&shape.levels[usize::from(level)], &shape.levels[usize::from(level) + 1]);
+        let of = &shape.levels[usize::from(level)];
+        let next = &shape.levels[usize::from(level) + 1];
         let bytes = of.bytes + if level >= shape.base { carried } else { 0 };
         let excess = bytes.saturating_sub(of.target);
         if excess == 0 || bytes == 0 {
@@ -410,9 +411,11 @@ impl View<'_> {
     fn least_overlap(&self, level: u8) -> Option<Pick> {
         let of = &self.shape.levels[usize::from(level)];
         let excess = of.bytes.saturating_sub(of.target).max(1);
-        let (upper, lower) = (self.version.level(level), self.version.level(level + 1));
+        let upper = self.version.level(level);
+        let lower = self.version.level(level + 1);
         let mut best: Option<(u64, usize)> = None;
-        let (mut free, mut free_bytes) = (Vec::new(), 0);
+        let mut free = Vec::new();
+        let mut free_bytes = 0;
         for (at, table) in upper.iter().enumerate().filter(|(_, t)| !self.is_avoided(t)) {
             let below = self.sharing(level + 1, &table.meta.smallest_key, &table.meta.largest_key);
             if below.is_empty() && self.may_move(table, level + 1) {
@@ -435,7 +438,8 @@ impl View<'_> {
             }
         }
         if !free.is_empty() {
-            let (reason, output) = (Reason::Score, level + 1);
+            let reason = Reason::Score;
+            let output = level + 1;
             return Some(Pick {
                 reason,
                 level,
@@ -563,7 +567,8 @@ impl View<'_> {
         (0..MAX_LEVELS).find_map(|level| {
             let tables = self.version.level(level).iter().filter(is_covered);
             let upper: Vec<_> = tables.take(MAX_COVERED_TABLES).cloned().collect();
-            let (reason, lower) = (Reason::RangeDelete, Vec::new());
+            let reason = Reason::RangeDelete;
+            let lower = Vec::new();
             let pick =
                 Pick { reason, level, output: level, upper, lower, moves: false, drops: true };
             (!pick.upper.is_empty()).then_some(pick)

@@ -193,15 +193,20 @@ mod tests {
             let mut bytes = gib << 30;
             loop {
                 let level = &mut shape.levels[usize::from(shape.base)];
-                (level.bytes, level.target, level.score) = (bytes, bytes, 1.0);
+                level.bytes = bytes;
+                level.target = bytes;
+                level.score = 1.0;
                 if bytes <= options.base_bytes {
                     break;
                 }
-                (bytes, shape.base) = (bytes / FAN_OUT, shape.base - 1);
+                bytes /= FAN_OUT;
+                shape.base -= 1;
             }
             let tables = 2 * options.l0_tables;
             let level_0 = &mut shape.levels[0];
-            (level_0.tables, level_0.bytes, level_0.score) = (tables, 60 << 20 << 3, 1.0);
+            level_0.tables = tables;
+            level_0.bytes = 60 << 20 << 3;
+            level_0.score = 1.0;
             shape.debt = debt(&shape);
             let rate = Pressure::of(1.0, Some(&shape), &options).bytes_per_s();
             assert!(rate.is_none_or(|rate| rate > 30 << 20), "{gib} GiB: {rate:?}, {shape:?}");

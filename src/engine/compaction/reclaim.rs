@@ -141,7 +141,8 @@ impl Reclaim {
         let live_of = |tables: &[Arc<LiveTable>]| -> u64 {
             tables.iter().map(|table| self.live_bytes(view, table)).sum()
         };
-        let (bytes, live) = (view.shape.levels[0].bytes, live_of(view.version.level(0)));
+        let bytes = view.shape.levels[0].bytes;
+        let live = live_of(view.version.level(0));
         // A few small sstables are not worth a rewrite of the level below.
         if !is_gain(bytes, live) || bytes - live < view.options.table_bytes / GAIN_SHARE {
             return None;

@@ -163,7 +163,8 @@ struct InLog {
 impl Log {
     pub(super) fn new(writer: wal::Writer, next_index: LogIndex) -> Self {
         let unflushed_bytes = writer.live_bytes();
-        let (in_log, known) = (VecDeque::new(), KnownKeys::default());
+        let in_log = VecDeque::new();
+        let known = KnownKeys::default();
         Self { writer, next_index, in_log, known, unflushed_bytes }
     }
 
@@ -468,7 +469,8 @@ impl Lead<'_> {
             outcomes.extend(failure.outcomes(&group));
             return outcomes;
         }
-        let (mut range_deletes, mut crowded) = (0, false);
+        let mut range_deletes = 0;
+        let mut crowded = false;
         for waiting in group {
             let batch = BatchRef::of_valid(&waiting.batch);
             let taken = match batch.has_range_deletes() {

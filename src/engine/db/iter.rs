@@ -378,7 +378,8 @@ impl Iterator for DbIter {
             let value = if self.keys_only { Bytes::new() } else { cursor.value_bytes() };
             let KeyVersion { version, created, modified: seq, lease } =
                 cursor.walk.visible().version();
-            let (key, is_of_txn) = (cursor.key().to_vec(), cursor.walk.visible().is_of_txn());
+            let key = cursor.key().to_vec();
+            let is_of_txn = cursor.walk.visible().is_of_txn();
             Ok(ScanEntry { key, seq, value, version, created, lease, is_of_txn })
         })
     }

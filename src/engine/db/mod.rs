@@ -583,7 +583,8 @@ fn replay(
     options: wal::Options,
     engine: &mut Engine,
 ) -> Result<(wal::Writer, RecoveryReport, Option<EngineError>), DbError> {
-    let (mut fault, mut failure) = (None, None);
+    let mut fault = None;
+    let mut failure = None;
     let mut waits = commit::CLOSE_WAITS;
     let (writer, report) = wal::open(&env.disk, options, &mut |record| {
         if fault.is_none() {
@@ -597,7 +598,8 @@ fn replay(
     if let Some(fault) = fault {
         return Err(fault);
     }
-    let (due, next) = (engine.applied().0.next().0, writer.next_index());
+    let due = engine.applied().0.next().0;
+    let next = writer.next_index();
     if next > due {
         let pos = LogPos::new(writer.segment_files().map(|(id, ..)| id).min().unwrap_or(0), 0);
         let what =

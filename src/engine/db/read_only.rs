@@ -245,7 +245,8 @@ fn is_gone(error: &EngineError) -> bool {
 
 /// Retries the open until all files belong to one state.
 fn open_patiently(env: &Env, path: &Path, options: &DbOptions) -> Result<Engine, DbError> {
-    let (mut attempt, mut last) = (1, String::new());
+    let mut attempt = 1;
+    let mut last = String::new();
     loop {
         let before = names(env, path);
         let error = match open_once(env, path, options) {
@@ -262,7 +263,8 @@ fn open_patiently(env: &Env, path: &Path, options: &DbOptions) -> Result<Engine,
         log::debug!(
             "db: the files changed during the open, trying again dir={path:?} error={text:?}"
         );
-        (attempt, last) = (attempt + 1, text);
+        attempt += 1;
+        last = text;
     }
 }
 
@@ -296,7 +298,8 @@ fn open_once(env: &Env, path: &Path, options: &DbOptions) -> Result<Engine, DbEr
     if let Some(fault) = fault {
         return Err(fault);
     }
-    let (due, next) = (engine.applied().0.next().0, contents.next_index);
+    let due = engine.applied().0.next().0;
+    let next = contents.next_index;
     if next > due {
         // The writer has flushed and released segments since the manifest was read.
         let what = format!("the log continues at batch {next}, expected batch {due}");

@@ -35,7 +35,8 @@ impl Space {
         if now < self.next_look && !much {
             return false;
         }
-        (self.next_look, self.logged) = (now.plus(LOOK_EVERY_NS), bytes);
+        self.next_look = now.plus(LOOK_EVERY_NS);
+        self.logged = bytes;
         let was_low = self.reserve.is_low();
         match env.disk.free_bytes(&self.dir) {
             Ok(free) => {

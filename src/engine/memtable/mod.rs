@@ -311,7 +311,8 @@ mod tests {
     }
 
     fn fill(keys: impl Iterator<Item = Vec<u8>>) -> (Memtable, Model) {
-        let (mut memtable, mut model) = (Memtable::new(), Model::new());
+        let mut memtable = Memtable::new();
+        let mut model = Model::new();
         for (i, key) in keys.enumerate() {
             let seq = i as u64 + 1;
             let kind = if i % 7 == 3 { ValueKind::Delete } else { ValueKind::Put };

@@ -64,7 +64,8 @@ impl Leaf {
         let len = self.len as usize;
         self.prefix.copy_within(at..len, at + 1);
         self.loc.copy_within(at..len, at + 1);
-        (self.prefix[at], self.loc[at]) = (prefix, loc);
+        self.prefix[at] = prefix;
+        self.loc[at] = loc;
         self.len += 1;
     }
 }
@@ -85,7 +86,8 @@ impl Inner {
         self.prefix.copy_within(at..len, at + 1);
         self.separator.copy_within(at..len, at + 1);
         self.child.copy_within(at + 1..=len, at + 2);
-        (self.separator[at], self.child[at + 1]) = (separator, right);
+        self.separator[at] = separator;
+        self.child[at + 1] = right;
         self.len += 1;
         if at == 0 || at == len {
             self.fit(arena, self.routed as usize);
@@ -430,7 +432,8 @@ impl Tree {
 
     /// The fences of the node at `depth` of `path`. Valid until a node above it is changed.
     fn fences(&self, path: &Path, depth: usize) -> (Option<Loc>, Option<Loc>) {
-        let (mut low, mut high) = (None, None);
+        let mut low = None;
+        let mut high = None;
         for &(id, at) in &path[..depth] {
             let inner = self.inners.get(id);
             if at > 0 {
@@ -493,7 +496,8 @@ fn shared_len(a: &[u8], b: &[u8]) -> usize {
 
 #[inline]
 fn child_for(arena: &Arena, inner: &Inner, key: &[u8], trailer: u64) -> usize {
-    let (routed, skip) = (inner.routed as usize, inner.skip as usize);
+    let routed = inner.routed as usize;
+    let skip = inner.skip as usize;
     if routed < skip {
         let skipped = &arena.entry(inner.separator[0]).key[routed..skip];
         match key[routed..key.len().min(skip)].cmp(skipped) {

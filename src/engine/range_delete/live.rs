@@ -106,7 +106,8 @@ impl RangeDeletes {
 impl Engine {
     /// Applies one, under the last sequence number.
     pub(crate) fn delete_range(&mut self, start: &[u8], end: &[u8]) {
-        let (start, end) = (start.to_vec(), end.to_vec());
+        let start = start.to_vec();
+        let end = end.to_vec();
         let delete = Arc::new(RangeDelete { seq: self.last_seq.0, start, end });
         self.active.delete_range(Arc::clone(&delete));
         Arc::make_mut(&mut self.range_deletes).insert(delete);
@@ -163,7 +164,8 @@ impl Engine {
         if edit.range_deletes.is_empty() && self.durable.range_deletes.is_empty() {
             return;
         }
-        let (added, removed) = (&edit.added, &edit.removed);
+        let added = &edit.added;
+        let removed = &edit.removed;
         let is_needed = |delete: &RangeDelete| {
             !beachdb_base::planted!(RangeDeleteForgottenEarly)
                 && (added.iter().any(|table| delete.may_hide_in(table))

@@ -88,7 +88,8 @@ impl Fragment {
 /// The parts of `start..end` on either side of the reserved keys. An empty `end` is past the last
 /// key.
 fn parts(delete: &RangeDelete) -> impl Iterator<Item = (Key, Option<Key>)> {
-    let (start, end) = (delete.start.as_slice(), Some(delete.end.as_slice()));
+    let start = delete.start.as_slice();
+    let end = Some(delete.end.as_slice());
     let end = end.filter(|end| !end.is_empty());
     let before = end.map_or(RESERVED_KEY_PREFIX, |end| end.min(RESERVED_KEY_PREFIX));
     let behind = start.max(RESERVED_KEY_END);

@@ -213,7 +213,8 @@ impl SnapshotBody {
         };
         let (content, &crc) =
             bytes.split_last_chunk::<CRC_BYTES>().ok_or(bad(bytes.len(), "a checksum"))?;
-        let (expected, found) = (checksum::crc32c(content), u32::from_be_bytes(crc));
+        let expected = checksum::crc32c(content);
+        let found = u32::from_be_bytes(crc);
         if expected != found {
             return Err(SnapshotBodyError::Checksum { offset: content.len(), expected, found });
         }
@@ -232,7 +233,8 @@ impl SnapshotBody {
             return Err(bad(5, "three reserved bytes of 0"));
         }
         let (applied_index, applied_term) = input.entry()?;
-        let (last_seq, oldest_readable) = (input.seq()?, input.seq()?);
+        let last_seq = input.seq()?;
+        let oldest_readable = input.seq()?;
         let stream_at = input.at;
         let stream_bytes = input.u64("the length of the stream")?;
         let decode: fn(&mut Input<'_>) -> Result<TableMeta, EditFault> =
@@ -351,7 +353,8 @@ fn decode_part<T>(
     decode: impl FnOnce(&mut Input<'_>) -> Result<T, EditFault>,
 ) -> Result<(usize, T), SnapshotBodyError> {
     let len = input.slice(what)?.len();
-    let (start, end) = (input.at - len, input.at);
+    let start = input.at - len;
+    let end = input.at;
     let mut field = Input { bytes: &content[..end], at: start };
     let part = decode(&mut field)?;
     if field.at != end {

@@ -74,7 +74,8 @@ impl SnapshotFiles {
     /// after the other, in order. The job of a chunk that is not the next one, or that exceeds the
     /// stream, fails.
     pub fn write(&mut self, offset: u64, data: Bytes) -> WriteJob {
-        let (place, checked) = (self.place.clone(), Arc::clone(&self.checked));
+        let place = self.place.clone();
+        let checked = Arc::clone(&self.checked);
         let total = self.body.stream_bytes();
         let left = total - self.written;
         if offset != self.written || data.len() as u64 > left {
@@ -87,10 +88,12 @@ impl SnapshotFiles {
             return WriteJob { place, checked, pieces: Vec::new(), fault: Some(fault) };
         }
         self.written += data.len() as u64;
-        let (mut start, mut pieces) = (0, Vec::new());
+        let mut start = 0;
+        let mut pieces = Vec::new();
         for (table, meta) in self.body.tables.iter().enumerate() {
             let end = start + meta.bytes;
-            let (from, to) = (offset.max(start), self.written.min(end));
+            let from = offset.max(start);
+            let to = self.written.min(end);
             if from < to {
                 let data = data.slice((from - offset) as usize..(to - offset) as usize);
                 let steps = |at: u64| (at - start) / SNAPSHOT_SYNC_BYTES;
@@ -251,7 +254,8 @@ impl CheckJob {
             return Err(InstallFault::Refused(fault));
         }
         let metas = std::mem::take(&mut *checked.lock().unwrap_or_else(PoisonError::into_inner));
-        let (found, of) = (metas.len(), body.tables.len());
+        let found = metas.len();
+        let of = body.tables.len();
         if found != of {
             let fault = format!("only {found} of {of} tables were written without an error");
             return Err(InstallFault::Refused(fault));
@@ -295,7 +299,8 @@ fn check_table(file: Arc<dyn File>, mut meta: TableMeta) -> Result<TableMeta, In
             let fault = format!("{path}: the first or last key is empty or too long");
             return Err(InstallFault::Refused(fault));
         }
-        (meta.smallest_key, meta.largest_key) = (smallest_key.clone(), largest_key.clone());
+        meta.smallest_key = smallest_key.clone();
+        meta.largest_key = largest_key.clone();
     }
     check_properties(&meta, &table).map_err(wrong)?;
     table.verify().map_err(EngineError::from)?;
@@ -340,14 +345,16 @@ impl Engine {
         let alive = Arc::new(());
         let numbers: Range<u64> = first_number..self.next_file;
         self.holds.received.push(Received { alive: Arc::downgrade(&alive), numbers });
-        let (disk, dir) = (Arc::clone(&self.env.disk), self.options.dir.clone());
+        let disk = Arc::clone(&self.env.disk);
+        let dir = self.options.dir.clone();
         let checked = Arc::default();
         let place = Place { disk, tables: Arc::clone(&self.tables), dir, first_number };
         Ok(SnapshotFiles { place, body, written: 0, checked, alive })
     }
 
     fn refuses(&self, body: &SnapshotBody) -> Option<String> {
-        let (index, seq) = (body.applied_index, body.last_seq);
+        let index = body.applied_index;
+        let seq = body.last_seq;
         if index <= self.applied.0 {
             return Some(format!(
                 "the snapshot ends at entry {index}, but entry {} is applied already",

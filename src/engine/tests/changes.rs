@@ -34,15 +34,18 @@ impl Question<'_> {
 impl Rig {
     fn try_changes(&self, question: &Question<'_>) -> Result<Changes, EngineError> {
         let Question { start, from, through, max_bytes, .. } = *question;
-        let (from, through) = (SequenceNumber(from), SequenceNumber(through));
-        let (start, end) = (start.as_bytes(), question.end());
+        let from = SequenceNumber(from);
+        let through = SequenceNumber(through);
+        let start = start.as_bytes();
+        let end = question.end();
         self.engine.changes(&ChangesOf { start, end, from, through, max_bytes })?.run()
     }
 
     /// The answers to a question and to those that continue it, put together.
     fn changes(&self, question: &Question<'_>) -> Result<Vec<Change>, EngineError> {
         let last = question.through.min(self.engine.last_seq().0);
-        let (mut all, mut next) = (Vec::new(), *question);
+        let mut all = Vec::new();
+        let mut next = *question;
         while next.from <= last {
             let Changes { changes, through } = self.try_changes(&next)?;
             assert!((next.from..=last).contains(&through.0), "{next:?} ends at {through}");
@@ -141,7 +144,8 @@ impl Run {
 
     /// The bounds of a range that is not empty. An empty one is open.
     fn range(&mut self) -> (String, String) {
-        let (a, b) = (self.random.below(KEYS), 1 + self.random.below(KEYS));
+        let a = self.random.below(KEYS);
+        let b = 1 + self.random.below(KEYS);
         let start = if self.random.chance(1, 4) { String::new() } else { key(a.min(b - 1)) };
         let end = if self.random.chance(1, 4) { String::new() } else { key(b.max(a + 1)) };
         (start, end)
@@ -187,7 +191,8 @@ impl Run {
                     self.rig.engine.apply(index, Term(1), None, &row);
                 }
                 _ => {
-                    let (key, value) = (self.key(), value(&mut self.random, i));
+                    let key = self.key();
+                    let value = value(&mut self.random, i);
                     self.rig.write(&[(&key, Some(&value))]);
                     self.model.put(next, &key, &value, false);
                 }
@@ -196,7 +201,8 @@ impl Run {
     }
 
     fn raise_floor(&mut self) {
-        let (last, floor) = (self.rig.engine.last_seq().0, self.floors.last().unwrap().1);
+        let last = self.rig.engine.last_seq().0;
+        let floor = self.floors.last().unwrap().1;
         if last > floor {
             let floor = floor + self.random.below((last - floor).min(60) + 1);
             self.rig.engine.keep_history(Some(SequenceNumber(floor)));
@@ -379,7 +385,8 @@ fn changes_of_a_large_memtable_are_read_a_part_at_a_time() {
 fn search_for_few_changes_costs_less_than_a_walk() {
     let mut rig = Rig::with(4, EngineOptions { memtable_bytes: 64 << 20, ..options() });
     rig.engine.keep_history(Some(SequenceNumber(1)));
-    let (n, value) = (400_000, "v".repeat(100));
+    let n = 400_000;
+    let value = "v".repeat(100);
     for i in 0..n {
         rig.write(&[(&format!("user/{:016}", i * 7_919 % n), Some(&value))]);
     }

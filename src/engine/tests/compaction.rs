@@ -76,7 +76,8 @@ fn what_is_compacted_reads_the_same_and_every_level_gets_its_turn() {
     for seed in 0..6 {
         let mut rig = tiny_rig(seed);
         let mut random = SimRandom::new(seed);
-        let (mut model, mut pinned) = (Map::new(), Vec::<(SequenceNumber, Map)>::new());
+        let mut model = Map::new();
+        let mut pinned = Vec::<(SequenceNumber, Map)>::new();
         let mut levels_seen = [false; MAX_LEVELS as usize];
         for step in 0..220 {
             let context = format!("seed {seed}, step {step}");
@@ -381,7 +382,8 @@ fn an_output_ends_where_it_would_overlap_with_too_much_of_the_level_below() {
         rig.flush();
     }
     rig.compact_all();
-    let (outputs, below) = (rig.engine.version.level(5), rig.engine.version.level(6));
+    let outputs = rig.engine.version.level(5);
+    let below = rig.engine.version.level(6);
     assert_eq!(outputs.iter().map(|t| t.meta.entries).sum::<u64>(), 20, "{:?}", rig.level_tables());
     let largest = below.iter().map(|t| t.meta.bytes).max().unwrap();
     // The sstable with the last key is not counted.
@@ -753,7 +755,8 @@ fn level_0_is_merged_when_nobody_writes_and_not_before() {
 fn level_0_waits_until_it_is_as_large_as_what_it_is_merged_with_but_not_for_ever() {
     let mut rig =
         Rig::with(4, EngineOptions { compaction: CompactionOptions::default(), ..options() });
-    let (mut compacted_at, mut round) = (Vec::new(), 0);
+    let mut compacted_at = Vec::new();
+    let mut round = 0;
     while compacted_at.len() < 5 {
         rig.write_all(&puts((0..300).map(|i| i * 100 + round), "value"));
         rig.flush();
@@ -804,7 +807,8 @@ fn a_check_that_takes_long_holds_no_more_than_the_table_that_it_reads() {
     rig.engine.compact(b"", None);
     rig.compact_all();
     rig.settle();
-    let (live, files) = (rig.engine.stats().tables, rig.table_files().len() as u64);
+    let live = rig.engine.stats().tables;
+    let files = rig.table_files().len() as u64;
     assert!(files <= live + 1, "{files} files, {live} tables");
     let report = scrub.run();
     assert_eq!((report.damaged, &report.faults[..]), (0, &[][..]));

@@ -487,7 +487,8 @@ fn a_nearly_full_disk_is_compacted_in_small_steps_until_deleted_space_is_back() 
     }
     rig.compact_all();
     let bytes = |rig: &Rig| rig.engine.version.tables().map(|t| t.meta.bytes).sum::<u64>();
-    let (before, used) = (bytes(&rig), rig.sim.disk.used_bytes());
+    let before = bytes(&rig);
+    let used = rig.sim.disk.used_bytes();
     assert!(before > 200_000, "{before}");
     // Everybody else takes all but a quarter of what a compaction of everything needs.
     rig.sim.disk.set_capacity(Some(used + (100 << 10)));
@@ -496,7 +497,8 @@ fn a_nearly_full_disk_is_compacted_in_small_steps_until_deleted_space_is_back() 
     rig.write(&ops);
     flush_all(&mut rig);
     wait_out(&mut rig);
-    let (after, stats) = (bytes(&rig), rig.engine.stats());
+    let after = bytes(&rig);
+    let stats = rig.engine.stats();
     assert!(after < before / 5, "{before} bytes of tables became {after}: {:#?}", stats.history);
     assert_eq!(stats.compaction_state, "idle");
     let found = rig.scan(ScanOptions::default());
@@ -537,7 +539,8 @@ fn a_table_that_is_larger_than_the_room_there_is_is_compacted_when_most_of_it_is
     assert!(largest > Some(room + room / 2), "{largest:?} {room}");
     rig.sim.disk.set_capacity(Some(rig.sim.disk.used_bytes() + room));
     wait_out(&mut rig);
-    let (after, stats) = (bytes(&rig), rig.engine.stats());
+    let after = bytes(&rig);
+    let stats = rig.engine.stats();
     assert!(after < before / 5, "{before} bytes of tables became {after}: {:#?}", stats.history);
     let found = rig.scan(ScanOptions::default());
     assert_eq!(found.len(), 200);

@@ -229,7 +229,8 @@ fn a_slice_over_keys_that_are_newer_than_its_reader_is_bounded_both_ways() {
     }
     for reverse in [false, true] {
         let mut options = ScanOptions { reverse, seq, ..ScanOptions::default() };
-        let (mut slices, mut found) = (0, Vec::new());
+        let mut slices = 0;
+        let mut found = Vec::new();
         loop {
             let Scan::Done(slice) = rig.engine.scan(&options).unwrap() else { panic!("no table") };
             slices += 1;

@@ -26,8 +26,8 @@ fn each_get_is_counted_with_the_tables_that_filters_spared_it_whether_it_needed_
         assert_eq!(missing, 500);
         let stats = rig.engine.stats().lookups;
         assert_eq!((stats.found, stats.missing), (before.found, before.missing + 500));
-        let (filtered, passed) =
-            (stats.filtered - before.filtered, stats.false_positives - before.false_positives);
+        let filtered = stats.filtered - before.filtered;
+        let passed = stats.false_positives - before.false_positives;
         assert_eq!(filtered + passed, 3 * 500, "round {round}: each asks three tables");
         assert!(passed < 50, "round {round}: {passed} false positives in 1,500");
         before = stats;

@@ -126,7 +126,8 @@ fn a_scan_reads_what_is_cached_and_a_job_goes_on_from_there() {
 #[test]
 fn a_scan_finds_the_same_wherever_a_job_takes_over() {
     let mut rig = tiny_rig(1);
-    let (mut random, mut model) = (SimRandom::new(1), BTreeMap::<String, String>::new());
+    let mut random = SimRandom::new(1);
+    let mut model = BTreeMap::<String, String>::new();
     let any_key = |random: &mut SimRandom| format!("k{:03}", random.below(200));
     for round in 0..6 {
         let gone = any_key(&mut random)..any_key(&mut random);
@@ -155,10 +156,12 @@ fn a_scan_finds_the_same_wherever_a_job_takes_over() {
             _ => {}
         }
     }
-    let (mut slices, mut from_memory) = (0, 0);
+    let mut slices = 0;
+    let mut from_memory = 0;
     for case in 0..500 {
         rig.engine.version.tables().for_each(|table| table.forget_blocks());
-        let (start, end) = (any_key(&mut random).into(), Some(any_key(&mut random).into()));
+        let start = any_key(&mut random).into();
+        let end = Some(any_key(&mut random).into());
         rig.scan(ScanOptions { start, end, ..ScanOptions::default() });
         let start = any_key(&mut random);
         let mut options = ScanOptions {

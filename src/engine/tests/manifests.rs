@@ -19,7 +19,8 @@ fn place(error: EngineError) -> (u64, String, String) {
 fn a_tables_name_has_one_spelling() {
     let parse = manifest::parse_table_file_name;
     assert_eq!(parse(&manifest::table_file_name(0x1ab)), Some(0x1ab));
-    let (signed, capital) = (format!("+{:015x}.sst", 0x1ab), format!("{:016X}.sst", 0x1ab));
+    let signed = format!("+{:015x}.sst", 0x1ab);
+    let capital = format!("{:016X}.sst", 0x1ab);
     for name in [&*signed, &*capital, "1ab.sst", "00000000000001ab"] {
         assert_eq!(parse(name), None, "{name}");
     }
@@ -106,7 +107,8 @@ fn a_manifest_that_begins_large_is_rotated_when_it_has_grown() {
 #[test]
 fn a_failed_sync_of_a_manifest_is_an_error_whatever_it_was_for() {
     // The edit, the watermark behind it, and a new manifest instead.
-    let (old, new) = ("0000000000000007.manifest", "0000000000000008.manifest.tmp");
+    let old = "0000000000000007.manifest";
+    let new = "0000000000000008.manifest.tmp";
     for (nth, rotate_bytes, name) in [(0, u64::MAX, old), (1, u64::MAX, old), (0, 0, new)] {
         let (env, sim) = sim::env(1);
         let (mut manifest, change) = with_a_table(&env);

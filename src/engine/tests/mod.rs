@@ -115,7 +115,8 @@ impl Rig {
         self.sim.jobs.run_all();
         let mut done = Vec::new();
         self.env.jobs.poll(&mut done);
-        let (any, mut flushed) = (!done.is_empty(), Vec::new());
+        let any = !done.is_empty();
+        let mut flushed = Vec::new();
         for completion in done {
             if let JobOutcome::Flushed { index, .. } = self.engine.job_done(completion).unwrap() {
                 flushed.push(index);
@@ -148,7 +149,8 @@ impl Rig {
             match slice.resume {
                 Some(resume) => {
                     assert!(resume > options.start, "a slice moves on");
-                    (options.start, options.seq) = (resume, Some(slice.seq));
+                    options.start = resume;
+                    options.seq = Some(slice.seq);
                 }
                 None => return all,
             }

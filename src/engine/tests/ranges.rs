@@ -115,10 +115,12 @@ fn slices_over_many_tombstones_are_bounded_both_ways_and_a_range_delete_is_passe
     rig.write(&[("a", Some("first")), ("z", Some("last"))]);
     for reverse in [false, true] {
         let mut options = ScanOptions { reverse, ..ScanOptions::default() };
-        let (mut slices, mut found) = (0, 0);
+        let mut slices = 0;
+        let mut found = 0;
         loop {
             let slice = rig.slice(&options);
-            (slices, found) = (slices + 1, found + slice.entries.len());
+            slices += 1;
+            found += slice.entries.len();
             let Some(resume) = slice.resume else { break };
             options.go_on(resume);
         }

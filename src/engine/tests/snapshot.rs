@@ -228,7 +228,8 @@ fn a_description_that_is_not_the_announced_one_is_refused() {
     let mut from = leader();
     let snapshot = from.engine.file_snapshot().unwrap();
     let mut to = follower(1);
-    let ((index, term), bytes) = (snapshot.applied(), snapshot.bytes());
+    let (index, term) = snapshot.applied();
+    let bytes = snapshot.bytes();
     for (applied, bytes) in
         [((index.next(), term), bytes), ((index, Term(9)), bytes), ((index, term), bytes + 1)]
     {
@@ -375,7 +376,8 @@ fn tables_of_a_level_that_overlap_are_refused_also_when_only_they_know_their_key
         table.largest_key.clear();
     }
     let mut to = follower(1);
-    let (applied, bytes) = (snapshot.applied(), snapshot.bytes());
+    let applied = snapshot.applied();
+    let bytes = snapshot.bytes();
     let mut files = to.engine.begin_install(applied, bytes, &body.encode()).unwrap();
     files.write(0, snapshot.read(0, usize::MAX).run().unwrap().0).run().unwrap();
     let reason = to.install(files).unwrap().unwrap_err();
@@ -634,7 +636,8 @@ fn pitfall_25_a_crash_at_any_change_of_an_install_leaves_the_old_state_or_the_ne
     scene.run(&mut whole).unwrap().unwrap();
     let changes = before..disk.op_count();
     assert!(changes.clone().count() > 20, "files, renames, syncs, a manifest, CURRENT, removals");
-    let (mut old, mut new) = (0, 0);
+    let mut old = 0;
+    let mut new = 0;
     for at in changes {
         for seed in 0..12 {
             let kind = if seed % 2 == 0 { CrashKind::Process } else { CrashKind::PowerLoss };
@@ -672,7 +675,8 @@ fn an_install_without_space_at_any_change_fails_and_the_old_state_goes_on() {
     let (mut whole, disk) = scene.receiver(0);
     let before = disk.op_count();
     scene.run(&mut whole).unwrap().unwrap();
-    let (mut failed, mut passed) = (0, 0);
+    let mut failed = 0;
+    let mut passed = 0;
     for at in before..disk.op_count() {
         let context = format!("no space at change {at}");
         let (mut to, disk) = scene.receiver(at);

@@ -36,7 +36,8 @@ impl Rig {
 }
 
 fn version(version: u64, created: u64, modified: u64) -> Option<KeyVersion> {
-    let (created, modified) = (SequenceNumber(created), SequenceNumber(modified));
+    let created = SequenceNumber(created);
+    let modified = SequenceNumber(modified);
     Some(KeyVersion { version, created, modified, lease: Default::default() })
 }
 
@@ -50,7 +51,8 @@ fn txn_has_one_number_for_all_changes_and_rows() {
     assert_eq!(rig.engine.last_seq().0, 3);
 
     let row = [InternalOp::put(b"row", b"x".to_vec())];
-    let (index, none) = (LogIndex(rig.next_index), []);
+    let index = LogIndex(rig.next_index);
+    let none = [];
     let applied = rig.engine.apply_txn(index, Term(1), &none, &row);
     assert_eq!((applied.first_seq.0, applied.last_seq.0), (4, 3), "no change of a user");
     assert_eq!(rig.engine.last_seq().0, 4, "the row needs a number");
@@ -169,7 +171,8 @@ fn recent_state_can_be_pinned_until_a_flush_may_drop_it() {
 fn versions_of_five_times_the_cache_stay_in_memory() {
     let mut rig =
         Rig::with(1, EngineOptions { cache_bytes: 200 << 10, ..EngineOptions::new("db") });
-    let (keys, value) = ((0..1_000).map(|n| format!("key{n:04}")), "v".repeat(1_000));
+    let keys = (0..1_000).map(|n| format!("key{n:04}"));
+    let value = "v".repeat(1_000);
     for key in keys.clone() {
         rig.txn(&[(&key, Some("first"))]);
         rig.txn(&[(&key, Some(&value))]);

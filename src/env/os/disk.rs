@@ -228,7 +228,8 @@ impl Disk for OsDisk {
             .truncate(false)
             .open(path)
             .map_err(|e| error("open", path, None, e))?;
-        let (name, process) = (self.real_path(path), std::process::id());
+        let name = self.real_path(path);
+        let process = std::process::id();
         let taken = if held().insert(name.clone(), process) == Some(process) {
             Err(TryLockError::WouldBlock)
         } else {
@@ -343,7 +344,8 @@ fn links(file: &fs::File) -> io::Result<u64> {
     {
         // SAFETY: `statx` consists of integers.
         let mut found: libc::statx = unsafe { std::mem::zeroed() };
-        let (flags, mask) = (libc::AT_EMPTY_PATH, libc::STATX_NLINK);
+        let flags = libc::AT_EMPTY_PATH;
+        let mask = libc::STATX_NLINK;
         // SAFETY: the descriptor is open, the path ends with a zero, and `found` is writable.
         let result = unsafe {
             libc::syscall(
@@ -404,7 +406,8 @@ impl File for OsFile {
         // be told any more. SAFETY: the descriptor is open; no memory is involved.
         let begun = unsafe { libc::sync_file_range(fd, offset, len, libc::SYNC_FILE_RANGE_WRITE) };
         if begun != 0 {
-            let (file, error) = (&self.path, io::Error::last_os_error().to_string());
+            let file = &self.path;
+            let error = io::Error::last_os_error().to_string();
             log::trace!("disk: cannot start writing back file={file:?} error={error:?}");
         }
     }

@@ -36,7 +36,8 @@ fn expand(
     let mut parts = path.components();
     let first = parts.next().map_or(Path::new("~"), |first| Path::new(first.as_os_str()));
     let here = Path::new(".").join(&path);
-    let (shown, here) = (path.display(), here.display());
+    let shown = path.display();
+    let here = here.display();
     if first != Path::new("~") {
         return match exists(first) {
             true => Ok(path),

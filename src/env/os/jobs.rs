@@ -97,8 +97,8 @@ impl OsJobs {
     fn start(&self, lane: Lane) {
         let count = if lane.is_unordered() { UNORDERED_THREADS } else { 1 };
         for n in 0..count {
-            let (queue, shared) =
-                (Arc::clone(&self.lanes[lane as usize]), Arc::clone(&self.shared));
+            let queue = Arc::clone(&self.lanes[lane as usize]);
+            let shared = Arc::clone(&self.shared);
             let name = if count == 1 {
                 format!("lane-{}", lane.name())
             } else {

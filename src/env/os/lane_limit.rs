@@ -81,10 +81,12 @@ mod tests {
     #[test]
     fn lane_limit_bounds_the_jobs_of_all_loops() {
         let limit = LaneLimit::new(Lane::Compact, 2);
-        let (running, most) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+        let running = Arc::new(AtomicUsize::new(0));
+        let most = Arc::new(AtomicUsize::new(0));
         let loops: Vec<_> = (0..6).map(|_| limit.apply(crate::os::env().jobs)).collect();
         for jobs in &loops {
-            let (running, most) = (Arc::clone(&running), Arc::clone(&most));
+            let running = Arc::clone(&running);
+            let most = Arc::clone(&most);
             let job = move || {
                 most.fetch_max(running.fetch_add(1, SeqCst) + 1, SeqCst);
                 crate::os::pause(Duration::from_millis(20));

@@ -211,7 +211,8 @@ mod tests {
 
     #[test]
     fn two_generators_differ() {
-        let (mut a, mut b) = (OsRandom::new(), OsRandom::new());
+        let mut a = OsRandom::new();
+        let mut b = OsRandom::new();
         assert_ne!((a.next_u64(), a.next_u64()), (b.next_u64(), b.next_u64()));
     }
 

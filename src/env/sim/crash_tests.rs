@@ -279,7 +279,8 @@ fn a_failed_sync_loses_the_data_for_good_although_reads_still_show_it() {
     assert!(file.sync_data().is_err());
     file.sync_data().expect("the second sync lies: the pages are clean");
     assert_eq!(disk.read_file("/d/f"), sectors("no"), "the page cache still shows it");
-    let (mut after_kill, mut after_power_loss) = (BTreeSet::new(), BTreeSet::new());
+    let mut after_kill = BTreeSet::new();
+    let mut after_power_loss = BTreeSet::new();
     for seed in 0..SEEDS {
         let machine = disk.fork(seed);
         machine.crash(CrashKind::Process);

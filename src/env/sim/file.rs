@@ -109,7 +109,8 @@ impl SimFileState {
         }
         self.view[offset..end].copy_from_slice(data);
         self.blocks.extend(offset as u64 / BLOCK..(end as u64).div_ceil(BLOCK));
-        let (first, last) = (offset / SECTOR, end.div_ceil(SECTOR));
+        let first = offset / SECTOR;
+        let last = end.div_ceil(SECTOR);
         let mut bytes = self.view[first * SECTOR..(last * SECTOR).min(self.view.len())].to_vec();
         bytes.resize((last - first) * SECTOR, 0);
         self.phantom.retain(|s| !(first..last).contains(s));

@@ -42,7 +42,8 @@ impl<'a, 'r> Walk<'a, 'r> {
     pub(super) fn fields(&mut self, fields: &'static [Field]) -> Option<()> {
         let read = fields.iter().try_for_each(|field| self.field(field));
         if read.is_none() {
-            (self.row_bytes, self.note) = (0, String::new());
+            self.row_bytes = 0;
+            self.note = String::new();
         }
         self.end_row();
         read
@@ -99,7 +100,8 @@ impl<'a, 'r> Walk<'a, 'r> {
             }
             Kind::Padding => self.rows.pad(),
             Kind::List(of) => {
-                let (outer, position) = (self.json.take(), self.position);
+                let outer = self.json.take();
+                let position = self.position;
                 let mut elements = Vec::new();
                 for i in 1..=self.named(name) {
                     self.position = i;
@@ -111,7 +113,8 @@ impl<'a, 'r> Walk<'a, 'r> {
                         None => element.into(),
                     }));
                 }
-                (self.json, self.position) = (outer, position);
+                self.json = outer;
+                self.position = position;
                 self.put(name, || elements.into());
             }
             Kind::Object(of) if name.is_empty() => self.fields(of)?,
@@ -123,7 +126,8 @@ impl<'a, 'r> Walk<'a, 'r> {
                 self.put(name, || object.into());
             }
             Kind::Part(of) => {
-                let (whole, len) = (self.rows.bytes, self.rows.ahead(self.named(name)).len());
+                let whole = self.rows.bytes;
+                let len = self.rows.ahead(self.named(name)).len();
                 self.rows.bytes = &whole[..self.rows.at + len];
                 self.fields(of);
                 self.rows.rest("unexplained");

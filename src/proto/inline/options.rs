@@ -40,7 +40,8 @@ impl InlineRequest {
             return Some(format!("{option} is an option of beachctl; try HELP SCAN"));
         }
         let past = prefix_end(end).unwrap_or_default();
-        let (prefix, past) = (text::quote(end), text::quote(&past));
+        let prefix = text::quote(end);
+        let past = text::quote(&past);
         Some(format!("--prefix is an option of beachctl; type SCAN {prefix} {past}"))
     }
 }

@@ -66,7 +66,9 @@ fn render_ops(out: &mut Vec<u8>, result: &TxnResult, txn: Option<&Txn>, depth: u
                     let key = text::quote(&entry.key);
                     let value =
                         if keys_only { String::new() } else { text::quote(&entry.value) + " " };
-                    let (seq, version, created) = (entry.modified, entry.version, entry.created);
+                    let seq = entry.modified;
+                    let version = entry.version;
+                    let created = entry.created;
                     let lease = super::lease::field(entry.lease);
                     let text = format!(
                         "ENTRY {key} {value}seq={seq} version={version} created={created}{lease}"

@@ -91,7 +91,8 @@ pub(super) fn render(out: &mut Vec<u8>, found: &Changes) {
         }
         out.push(b'\n');
     }
-    let (count, next) = (found.changes.len(), found.through.next());
+    let count = found.changes.len();
+    let next = found.through.next();
     out.extend_from_slice(format!("END count={count} next={next}").as_bytes());
 }
 

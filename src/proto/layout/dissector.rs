@@ -26,7 +26,8 @@ fn layout(fields: &[Field], filters: &mut Filters) -> String {
 
 /// What the dissector reads for a field: `{size or type, name, field of the dissector, more}`.
 fn entries(field: &Field, filters: &mut Filters) -> Vec<String> {
-    let (name, (filter, _)) = (field.name, field.filter);
+    let name = field.name;
+    let (filter, _) = field.filter;
     if !filter.is_empty() && !matches!(field.kind, Kind::List(_)) {
         let new = definition(field);
         let old = filters.entry(filter).or_insert_with(|| new.clone());

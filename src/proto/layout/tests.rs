@@ -56,7 +56,8 @@ fn begins_with(text: &str, value: &Value) -> bool {
         Value::String(s) => {
             // Keys are lists in requests, and `Bytes` in replies.
             let bytes = text::unescape(s.as_bytes()).unwrap_or_default();
-            let (list, slice) = (format!("{bytes:?}"), format!("{:?}", Bytes::from(bytes)));
+            let list = format!("{bytes:?}");
+            let slice = format!("{:?}", Bytes::from(bytes));
             let list = list.trim_matches(['[', ']']);
             u64::from_str_radix(s, 16).is_ok_and(is_number)
                 || inner.starts_with(&format!("{s:?}"))

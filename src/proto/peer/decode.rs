@@ -305,7 +305,8 @@ fn decode_append(r: &Reader<'_>) -> Result<PeerMessage, BodyError> {
     let mut at = APPEND_BYTES;
     for _ in 0..count {
         r.len_at_least(at + ENTRY_BYTES, "room for each entry")?;
-        let (index, term) = (LogIndex(r.u64(at)), Term(r.u64(at + 8)));
+        let index = LogIndex(r.u64(at));
+        let term = Term(r.u64(at + 8));
         let len = r.u32(at + 16) as usize;
         r.zero(at + 20, 4, "reserved")?;
         if len > MAX_BATCH_BYTES {
@@ -347,13 +348,16 @@ fn decode_propose(r: &Reader<'_>) -> Result<PeerMessage, BodyError> {
         at = next;
     }
     r.len_is(at, "the batches and nothing after them")?;
-    let (run, number, applied) = (r.u64(0), r.u64(8), LogIndex(r.u64(16)));
+    let run = r.u64(0);
+    let number = r.u64(8);
+    let applied = LogIndex(r.u64(16));
     Ok(PeerMessage::Propose { run, number, applied, requires_login, batches })
 }
 
 fn decode_propose_reply(r: &Reader<'_>) -> Result<PeerMessage, BodyError> {
     r.len_at_least(PROPOSE_REPLY_BYTES, "at least 48")?;
-    let (decided, count) = (r.u32(36), r.u32(40) as usize);
+    let decided = r.u32(36);
+    let count = r.u32(40) as usize;
     r.zero(44, 4, "reserved")?;
     if count > MAX_REFUSALS || count > (r.body.len() - PROPOSE_REPLY_BYTES) / REFUSAL_BYTES {
         return Err(r.bad("count", 40, "as many as the body holds, at most 256", count as u64));

@@ -21,7 +21,8 @@ fn bytes_of(frame: &PeerFrame) -> Bytes {
 }
 
 fn append(entries: Vec<WireEntry>) -> PeerFrame {
-    let (prev, commit) = ((LogIndex(1), Term(1)), LogIndex(1));
+    let prev = (LogIndex(1), Term(1));
+    let commit = LogIndex(1);
     let message = PeerMessage::Append { session: 1, round: 2, prev, commit, entries };
     PeerFrame::Raft(Term(1), message)
 }
@@ -139,7 +140,8 @@ fn raft() -> impl Strategy<Value = PeerFrame> {
     let parts = (any::<[u64; 6]>(), any::<bool>(), data, text(40, b' '), membership());
     (0..16, parts).prop_map(|(kind, (numbers, yes, data, reason, members))| {
         let [term, session, other, index, prev_term, more] = numbers;
-        let (last, data) = ((LogIndex(index), Term(prev_term)), Bytes::from(data));
+        let last = (LogIndex(index), Term(prev_term));
+        let data = Bytes::from(data);
         let append_reply = |answer| PeerMessage::AppendReply {
             session,
             round: other,
@@ -167,9 +169,11 @@ fn raft() -> impl Strategy<Value = PeerFrame> {
             8 => PeerMessage::ReadIndexReply { read: other, index: yes.then_some(last.0) },
             9 => {
                 let (index, term) = last;
-                let (membership, body) = ((LogIndex(other), members), data.clone());
+                let membership = (LogIndex(other), members);
+                let body = data.clone();
                 let meta = WireSnapshotMeta { index, term, membership, bytes: more, body };
-                let (meta, crc) = (yes.then(|| Box::new(meta)), more as u32);
+                let meta = yes.then(|| Box::new(meta));
+                let crc = more as u32;
                 PeerMessage::Snapshot { session, transfer: other, meta, offset: more, data, crc }
             }
             10 => snapshot_reply(SnapshotAnswer::Next { offset: more }),

@@ -143,7 +143,8 @@ impl<I: Iterator<Item = Piece>> Parser<I> {
             return Err(self.fault(BatchError::TxnTooDeep));
         }
         let begin = (self.line, self.column);
-        let (mut txn, mut part) = (Txn::default(), Part::If);
+        let mut txn = Txn::default();
+        let mut part = Part::If;
         loop {
             while self.pieces.next_if(|piece| piece.word.is_none()).is_some() {}
             let Some(word) = self.next_word() else {
@@ -249,7 +250,9 @@ impl<I: Iterator<Item = Piece>> Parser<I> {
 
     /// The options of a read.
     fn read(&mut self, start: Vec<u8>, end: Option<Vec<u8>>) -> Result<TxnOp, TxnError> {
-        let (mut limit, mut keys_only, mut count) = (0, false, false);
+        let mut limit = 0;
+        let mut keys_only = false;
+        let mut count = false;
         let mut snapshot = SequenceNumber::ZERO;
         loop {
             if self.takes("keys-only") {
@@ -325,7 +328,8 @@ impl<I: Iterator<Item = Piece>> Parser<I> {
 
     fn next_word(&mut self) -> Option<Token> {
         let piece = self.pieces.next()?;
-        (self.line, self.column) = (piece.line, piece.column);
+        self.line = piece.line;
+        self.column = piece.column;
         piece.word
     }
 

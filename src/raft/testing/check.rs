@@ -236,7 +236,8 @@ impl Checker {
 
     /// A replica was told to apply up to `through`.
     pub fn handed_out(&self, seen: ReplicaView<'_>, through: LogIndex) {
-        let (id, held) = (seen.id, seen.log.term(through));
+        let id = seen.id;
+        let held = seen.log.term(through);
         let durable = held.is_none_or(|term| seen.has_durably(through, term));
         assert!(durable, "persist before apply: {id} applies {through} before its sync");
     }

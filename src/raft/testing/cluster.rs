@@ -443,7 +443,8 @@ impl Cluster {
             let entry = entry.unwrap_or_else(|| panic!("{node} has no entry {next} to apply"));
             replica.machine.apply(entry, membership_in(entry));
         }
-        let (id, index) = (replica.id, replica.machine.applied.0);
+        let id = replica.id;
+        let index = replica.machine.applied.0;
         let digest = replica.machine.digest;
         self.checker.applied(id, index, digest);
         self.step(node, Event::Applied(index));
@@ -557,9 +558,11 @@ impl Cluster {
     pub fn install(&mut self, node: NodeId) {
         let replica = self.node_mut(node);
         let Some((from, reply, machine)) = replica.installing.take() else { return };
-        let ((index, term), membership) = (machine.applied, machine.membership.clone());
+        let (index, term) = machine.applied;
+        let membership = machine.membership.clone();
         if index > replica.machine.applied.0 {
-            let (id, digest) = (replica.id, machine.digest);
+            let id = replica.id;
+            let digest = machine.digest;
             replica.machine = machine.clone();
             replica.flushed = machine;
             if replica.log.term(index) != Some(term) {
@@ -578,7 +581,8 @@ impl Cluster {
 
     /// Hands a message to its receiver, or loses it.
     pub fn hand_over(&mut self, message: Message) {
-        let (from, to) = (message.from.node, message.to.node);
+        let from = message.from.node;
+        let to = message.to.node;
         let receiver = self.replicas.get(&to).filter(|r| r.raft.is_some() && r.id == message.to);
         let lost = receiver.is_none() || self.blocked.contains(&(from, to));
         let what = if lost { "lost" } else { "arrives" };

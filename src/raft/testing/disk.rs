@@ -83,7 +83,8 @@ impl Contents {
                 self.entries.push(entry);
             }
             Record::Reset { baseline, membership } => {
-                (self.baseline, self.membership) = (baseline, membership);
+                self.baseline = baseline;
+                self.membership = membership;
                 self.entries.clear();
             }
             Record::FirstMembers(index, members) if index == self.membership.0 => {
@@ -204,7 +205,8 @@ impl DiskLog {
 
     /// The entries `lo..=hi` from the disk; `None` when they are not all there.
     pub fn read(&self, lo: LogIndex, hi: LogIndex, max_bytes: usize) -> Option<Vec<Entry>> {
-        let (from, to) = (self.view.slot(lo)?, self.view.slot(hi)?);
+        let from = self.view.slot(lo)?;
+        let to = self.view.slot(hi)?;
         self.view.entries.get(from..=to).map(|range| take_entries(range.iter(), max_bytes))
     }
 }

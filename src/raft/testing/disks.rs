@@ -142,7 +142,8 @@ fn slow_disks_keep_their_leader() {
 /// of a heartbeat.
 #[test]
 fn slow_disks_commit_in_two_syncs() {
-    let (sync_ms, late_ms) = (600, 100);
+    let sync_ms = 600;
+    let late_ms = 100;
     let mut timed = Timed::new(sync_ms);
     let mut waiting = VecDeque::new();
     for _ in 0..800 {

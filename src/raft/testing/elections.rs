@@ -18,7 +18,8 @@ fn section_5_1_whoever_speaks_in_an_old_term_learns_the_present_one() {
     let mut cluster = three_with_a_leader();
     cluster.step(ONE, Event::Transfer(Some(TWO)));
     cluster.settle();
-    let (last, data) = ((LogIndex::ZERO, Term::ZERO), Bytes::new());
+    let last = (LogIndex::ZERO, Term::ZERO);
+    let data = Bytes::new();
     let chunk = SnapshotChunk { session: 7, transfer: 8, meta: None, offset: 0, data, crc: 0 };
     let old = [
         Body::Vote { last, transfer: false },

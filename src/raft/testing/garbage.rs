@@ -138,7 +138,8 @@ impl Junk {
                 let term = self.0.chance(1, 2).then_some(last.1);
                 let conflict = (term, self.index(raft, log));
                 let outcome = AppendOutcome::Rejected { prev: last.0, conflict };
-                let (session, round) = (self.number(1), self.number(3));
+                let session = self.number(1);
+                let round = self.number(3);
                 Body::AppendReply(AppendReply { session, round, outcome, pressure: 0 })
             }
             6 => Body::ReadIndex { read: ReadId(self.number(1)) },
@@ -153,7 +154,8 @@ impl Junk {
                     1 => SnapshotOutcome::Installed { index: last.0 },
                     _ => SnapshotOutcome::Refused { reason: "no".into() },
                 };
-                let (session, transfer) = (self.number(1), self.number(1));
+                let session = self.number(1);
+                let transfer = self.number(1);
                 Body::SnapshotReply(SnapshotReply { session, transfer, outcome })
             }
             10 => Body::TransferNow,

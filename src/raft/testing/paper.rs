@@ -54,7 +54,8 @@ pub(super) fn pre_vote(from: u64, to: u64, term: u64, last: (u64, u64)) -> Messa
 
 /// Gives `to` a message, lets it sync, and takes what it answers to the sender.
 pub(super) fn answer(cluster: &mut Cluster, message: Message) -> Vec<Message> {
-    let (from, to) = (message.from, message.to.node);
+    let from = message.from;
+    let to = message.to.node;
     cluster.wire.clear();
     cluster.step(to, Event::Message(message));
     cluster.sync(to, usize::MAX);
@@ -109,7 +110,8 @@ pub(super) fn commit(cluster: &Cluster, node: NodeId) -> u64 {
 /// The effects of one event, not carried out: for the last step of a test.
 pub(super) fn effects(cluster: &mut Cluster, node: NodeId, event: Event) -> Vec<Action> {
     let replica = cluster.node_mut(node);
-    let (now, mut out) = (replica.clock, Vec::new());
+    let now = replica.clock;
+    let mut out = Vec::new();
     let raft = replica.raft.as_mut().expect("it is up");
     raft.step(now, event, &replica.log, &mut out);
     out

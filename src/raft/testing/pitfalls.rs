@@ -245,7 +245,8 @@ fn pitfall_10_old_answers_move_nothing_back() {
     let before = (commit(&cluster, ONE), super::show::progress(cluster.node(ONE)));
     for message in late.into_iter().rev() {
         if let Body::AppendReply(reply) = &message.body {
-            let (prev, conflict) = (LogIndex(1), (None, LogIndex(1)));
+            let prev = LogIndex(1);
+            let conflict = (None, LogIndex(1));
             let outcome = AppendOutcome::Rejected { prev, conflict };
             let rejected = Body::AppendReply(AppendReply { outcome, ..reply.clone() });
             cluster.step(ONE, Event::Message(Message { body: rejected, ..message.clone() }));
@@ -441,7 +442,8 @@ fn pitfall_23_a_snapshot_that_matches_keeps_what_follows_it() {
     cluster.step(ONE, Event::Message(append((2, 1, 2), (0, 0), &[1, 1, 2, 2], 0)));
     cluster.sync(ONE, usize::MAX);
     let membership = (LogIndex::ZERO, cluster.node(ONE).raft().membership().clone());
-    let (index, term) = (LogIndex(3), Term(2));
+    let index = LogIndex(3);
+    let term = Term(2);
     cluster.step(ONE, Event::SnapshotInstalled { index, term, membership, reply: None });
     assert_eq!(terms(&cluster, ONE), [1, 1, 2, 2], "raft asks for no truncation");
     assert_eq!(commit(&cluster, ONE), 3);

@@ -48,7 +48,8 @@ fn an_answer_from_before_a_restart_answers_no_read_after_it() {
 #[test]
 fn a_read_index_is_told_by_a_leader_and_to_a_member() {
     let mut cluster = three_with_a_leader();
-    let (read, index) = (ReadId(5), None);
+    let read = ReadId(5);
+    let index = None;
     for (from, to) in [(3, 2), (7, 1)] {
         let answer = only(answer(&mut cluster, message(from, to, 1, Body::ReadIndex { read })));
         assert_eq!(answer.body, Body::ReadIndexReply { read, index }, "{from} asks {to}");

@@ -81,7 +81,8 @@ fn a_slow_follower_is_asked_less_and_less_often_for_what_was_sent() {
     cluster.propose(ONE, "x");
     cluster.sync(ONE, usize::MAX);
     // It answers heartbeats, which wait for no disk, and its own disk hangs.
-    let (mut sent_at, mut asked_at) = (Vec::new(), Vec::new());
+    let mut sent_at = Vec::new();
+    let mut asked_at = Vec::new();
     for beat in 0..=22 {
         if beat > 0 {
             cluster.tick(ONE);
@@ -221,7 +222,8 @@ fn an_acknowledgement_of_what_was_never_sent_counts_for_nothing() {
     let mut cluster = three_with_a_leader();
     cluster.tick(ONE);
     let heartbeats: Vec<Message> = cluster.wire.drain(..).collect();
-    let (session, round) = (appends(&heartbeats)[0].session, appends(&heartbeats)[0].round);
+    let session = appends(&heartbeats)[0].session;
+    let round = appends(&heartbeats)[0].round;
     let before = progress(cluster.node(ONE));
     let reply = AppendReply { session, round, outcome: accepted(2), pressure: 0 };
     cluster.step(ONE, Event::Message(message(2, 1, 1, Body::AppendReply(reply))));
@@ -292,7 +294,8 @@ fn section_7_a_piece_leaves_only_while_its_session_waits_for_it() {
     let to = replica(3);
     let session = cluster.node(ONE).sending[&to].session;
     let leaves = |cluster: &mut Cluster, session| {
-        let (meta, data) = (None, Bytes::new());
+        let meta = None;
+        let data = Bytes::new();
         let chunk = SnapshotChunk { session, transfer: 1, meta, offset: 1, data, crc: 0 };
         let out = effects(cluster, ONE, Event::SendChunk { to, chunk });
         let is_piece = |m: &Message| matches!(m.body, Body::Snapshot(_));
@@ -326,7 +329,8 @@ fn section_7_an_installed_snapshot_is_believed_up_to_the_end_of_the_log() {
 
 /// A snapshot piece with the whole description, from node 1 to node 2 in term 1.
 fn first_piece(machine: &Machine) -> Message {
-    let (meta, data) = (Some(machine.meta()), Bytes::from_static(b"z"));
+    let meta = Some(machine.meta());
+    let data = Bytes::from_static(b"z");
     let chunk = SnapshotChunk { session: 1, transfer: 1, meta, offset: 0, data, crc: 0 };
     message(1, 2, 1, Body::Snapshot(chunk))
 }
@@ -354,7 +358,8 @@ fn pitfall_24_a_needless_snapshot_is_acknowledged_when_its_entries_are_durable()
 fn pitfall_24_a_snapshot_of_what_is_applied_changes_nothing() {
     let mut cluster = three_with_a_leader();
     let membership = (LogIndex(1), Membership::of_voters([replica(2)]));
-    let (index, term) = (LogIndex(1), Term(1));
+    let index = LogIndex(1);
+    let term = Term(1);
     let installed = Event::SnapshotInstalled { index, term, membership, reply: None };
     assert_eq!(effects(&mut cluster, TWO, installed), []);
     assert_eq!(cluster.node(TWO).raft().membership().voter_count(), 3);
@@ -365,7 +370,8 @@ fn section_7_an_installed_snapshot_is_told_whatever_writes_are_on_their_way() {
     let mut cluster = Cluster::new(3);
     answer(&mut cluster, append((2, 1, 3), (0, 0), &[], 0));
     cluster.step(ONE, Event::Message(append((2, 1, 3), (0, 0), &[3], 0)));
-    let (index, term) = (LogIndex(9), Term(3));
+    let index = LogIndex(9);
+    let term = Term(3);
     let membership = (LogIndex::ZERO, cluster.node(ONE).raft().membership().clone());
     cluster.node_mut(ONE).log.reset((index, term), membership.clone());
     let outcome = SnapshotOutcome::Installed { index };

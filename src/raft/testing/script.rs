@@ -365,7 +365,8 @@ impl Script {
     /// Takes the messages of a pattern off the wire.
     fn take(&mut self, pattern: Pattern<'_>) -> Vec<Message> {
         let mut left = pattern.count.unwrap_or(usize::MAX);
-        let (mut taken, mut kept) = (Vec::new(), Vec::new());
+        let mut taken = Vec::new();
+        let mut kept = Vec::new();
         for message in self.world().wire.drain(..) {
             if left > 0 && pattern.fits(&message) {
                 left -= 1;

@@ -52,10 +52,8 @@ fn a_commit_is_traced_once() {
     cluster.propose(ONE, "x");
     cluster.settle_but(|m| matches!(&m.body, Body::Append(a) if a.entries.is_empty()));
     let heartbeat = || Event::Message(append((1, 2, 1), (2, 1), &[], 2));
-    let (recv, send) = (
-        "recv 1->2 append term=1 prev=2@1 commit=2 round=1",
-        "send 2->1 append-reply term=1 match=2 round=1",
-    );
+    let recv = "recv 1->2 append term=1 prev=2@1 commit=2 round=1";
+    let send = "send 2->1 append-reply term=1 match=2 round=1";
     assert_eq!(traces(&mut cluster, TWO, heartbeat()), [recv, "commit 2", send]);
     assert_eq!(traces(&mut cluster, TWO, heartbeat()), [recv, send]);
 }

@@ -48,7 +48,8 @@ fn everything_is_there_after_close_and_open_and_after_drop_and_open() {
     let mut expected = Map::new();
     for round in 0..4 {
         for i in 0..50 {
-            let (key, value) = (format!("{round}/{i}"), format!("{i}"));
+            let key = format!("{round}/{i}");
+            let value = format!("{i}");
             rig.db().put(key.as_bytes(), value.as_bytes()).unwrap();
             expected.insert(key.into(), value.into());
         }
@@ -94,7 +95,8 @@ fn a_fork_that_drops_its_copy_leaves_the_database_as_it_is() {
     rig.db().put(b"a", b"1").unwrap();
     let copy = rig.db.take().unwrap();
     *copy.inner.lock.lock().unwrap() = Some(Box::new(OfTheParent));
-    let (changes, inner) = (rig.sim.disk.op_count(), Arc::downgrade(&copy.inner));
+    let changes = rig.sim.disk.op_count();
+    let inner = Arc::downgrade(&copy.inner);
     copy.close().unwrap();
     assert_eq!(rig.sim.disk.op_count(), changes, "{:#?}", rig.sim.disk.trace().last());
     let inner = inner.upgrade().expect("no table is dropped: the parent may have locked the cache");
@@ -271,7 +273,8 @@ fn a_cursor_lends_what_it_stands_at_either_way_and_gives_large_values_away_witho
     cursor.last().unwrap();
     for (i, value) in values.iter().enumerate().rev() {
         assert_eq!((cursor.value(), cursor.entry_seq()), (&value[..], seq(i)));
-        let (one, other) = (cursor.value_bytes(), cursor.value_bytes());
+        let one = cursor.value_bytes();
+        let other = cursor.value_bytes();
         assert!(one == *value && other == *value);
         // It keeps a value above 1 KiB in a form that is shared.
         assert_eq!(one.as_ptr() == other.as_ptr(), i == 2, "{} bytes", value.len());
@@ -544,7 +547,8 @@ fn concurrent_writers_and_readers_see_whole_batches() {
     let start = Barrier::new(usize::from(WRITERS) + 1);
     std::thread::scope(|scope| {
         for writer in 0..WRITERS {
-            let (db, start) = (&db, &start);
+            let db = &db;
+            let start = &start;
             scope.spawn(move || {
                 start.wait();
                 for round in 0..ROUNDS {

@@ -10,7 +10,8 @@ use beachdb_env::sim::{FailKind, FailOn, FailPoint, OpKind};
 fn fill(db: &Db, seed: u64) -> Map {
     let mut map = Map::new();
     for i in 0..40_u8 {
-        let (key, value) = ([i % 17], [i, seed as u8, 7]);
+        let key = [i % 17];
+        let value = [i, seed as u8, 7];
         if i % 5 == 4 {
             db.delete(&key).unwrap();
             map.remove(&key[..]);

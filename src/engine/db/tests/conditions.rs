@@ -67,7 +67,8 @@ fn conditions_see_tables_and_what_a_replay_finds_is_what_was_answered() {
     write(db, &[(b"old", Expect::Seq(old)), (b"new", Expect::Absent)], &[(b"old", Some(b"2"))])
         .unwrap();
     assert_eq!(failure(write(db, &[(b"old", Expect::Seq(old))], &[(b"x", Some(b"no"))])).0, 0);
-    let (state, last_seq) = (contents(db).unwrap(), db.last_seq());
+    let state = contents(db).unwrap();
+    let last_seq = db.last_seq();
     for kind in [CrashKind::Process, CrashKind::PowerLoss] {
         rig.crash(kind);
         rig.open().unwrap();

@@ -15,7 +15,8 @@ fn survive(env: &Env, context: &str) -> (Map, Vec<Map>) {
     for life in 0..2_u8 {
         let Ok(db) = Db::open("db", options(env)) else { continue };
         for i in 0..12_u8 {
-            let (key, value) = ([i % 5], [life, i]);
+            let key = [i % 5];
+            let value = [life, i];
             match db.write(
                 batch(&[(&key, Some(&value)), (b"all", Some(&value))]),
                 WriteOptions::default(),

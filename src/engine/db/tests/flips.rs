@@ -62,7 +62,8 @@ fn every_flipped_byte_of_every_kind_of_file_is_an_error_or_harmless() {
         for path in files {
             let bytes = rig.sim.disk.read_file(&path).unwrap();
             let used_to = bytes.len() as u64;
-            let (mut refused, mut harmless_at) = (0_u32, Vec::new());
+            let mut refused = 0_u32;
+            let mut harmless_at = Vec::new();
             for offset in 0..used_to {
                 let mask = MASKS[(offset % 3) as usize];
                 let disk = rig.sim.disk.fork(offset);
@@ -76,7 +77,8 @@ fn every_flipped_byte_of_every_kind_of_file_is_an_error_or_harmless() {
                         harmless_at.push(offset);
                     }
                     Err(e) => {
-                        let (text, name) = (e.to_string(), path.rsplit('/').next().unwrap());
+                        let text = e.to_string();
+                        let name = path.rsplit('/').next().unwrap();
                         assert!(
                             text.contains(name) || text.contains("log"),
                             "{path} at {offset}: {text}"

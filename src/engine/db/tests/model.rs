@@ -115,7 +115,8 @@ impl Checker {
             self.now().get(&key).cloned(),
             "{context}"
         );
-        let (from, to) = (self.key(), self.key());
+        let from = self.key();
+        let to = self.key();
         let db = self.rig.db();
         let found: Map = db
             .scan(&from, Some(&to))

@@ -62,7 +62,8 @@ fn it_is_read_both_ways_in_many_slices_through_deletes_and_a_refresh() {
     };
     assert_eq!(seen(reader.iter()), left(0..n));
     assert_eq!(seen(reader.iter().backward()), reversed(left(0..n)));
-    let (start, end) = (key(5), key(n - 1));
+    let start = key(5);
+    let end = key(n - 1);
     assert_eq!(seen(reader.scan(&start, Some(&end)).backward()), reversed(left(5..n - 1)));
     assert_eq!(seen(reader.scan(&end, Some(&start)).backward()), Vec::<Vec<u8>>::new());
     let prefixed = (0..10).filter(|i| *i != 7).map(key).collect::<Vec<_>>();
@@ -85,7 +86,8 @@ fn an_iterator_shows_its_state_after_a_refresh_whatever_the_writer_has_dropped()
     let rig = Rig::new(1);
     rig.db().put(b"k", b"1").unwrap();
     let reader = read(&rig.env);
-    let (iter, seen) = (reader.iter(), reader.last_seq());
+    let iter = reader.iter();
+    let seen = reader.last_seq();
     rig.db().put(b"k", b"2").unwrap();
     rig.db().flush().unwrap();
     reader.refresh().unwrap();
@@ -271,7 +273,8 @@ fn real_files_are_read_while_a_real_writer_writes_flushes_and_compacts() {
                 }
             }
         });
-        let (mut last, mut looks) = (0, 0);
+        let mut last = 0;
+        let mut looks = 0;
         while !writer.is_finished() || looks < 3 {
             let reader = Db::open_read_only(&path, small()).unwrap();
             let entries: Result<Vec<_>, _> = reader.iter().collect();
@@ -287,7 +290,8 @@ fn real_files_are_read_while_a_real_writer_writes_flushes_and_compacts() {
             assert!(rounds.windows(2).all(|pair| pair[0] == pair[1]), "{rounds:?}");
             let now = rounds.first().copied().unwrap_or(0);
             assert!(now >= last, "{now} after {last}");
-            (last, looks) = (now, looks + 1);
+            last = now;
+            looks += 1;
         }
         writer.join().unwrap();
         let reader = Db::open_read_only(&path, small()).unwrap();

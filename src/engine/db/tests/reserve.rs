@@ -12,7 +12,8 @@ fn with_reserve(env: &Env) -> DbOptions {
         l0_tables: 4,
         ..options(env).compaction
     };
-    let (memtable_bytes, segment_bytes) = (256 << 10, 32 << 10);
+    let memtable_bytes = 256 << 10;
+    let segment_bytes = 32 << 10;
     let small = DbOptions { memtable_bytes, segment_bytes, compaction, ..options(env) };
     DbOptions { preallocate: true, reserve_bytes: None, ..small }
 }

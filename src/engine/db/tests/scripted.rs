@@ -48,7 +48,8 @@ fn small(env: &Env) -> DbOptions {
 /// Writes number `i`; every fifth is a range delete.
 fn step(db: &Db, i: u32, outcomes: &mut Outcomes) -> Result<(), DbError> {
     if i % 5 == 4 {
-        let (start, end) = (format!("{:02}", i % 17), format!("{:02}", i % 17 + 6));
+        let start = format!("{:02}", i % 17);
+        let end = format!("{:02}", i % 17 + 6);
         let result = db.delete_range(start.as_bytes(), end.as_bytes()).map(drop);
         return outcomes.write(result, |map| {
             map.retain(|key, _| {

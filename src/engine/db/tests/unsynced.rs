@@ -26,7 +26,8 @@ fn preallocated(env: &Env) -> DbOptions {
 fn workload(env: &Env, sim: &SimHandles, outcomes: &mut Outcomes) -> Result<(), DbError> {
     let db = Db::open("db", preallocated(env))?;
     for i in 0..90_usize {
-        let (key, value) = ([(i % 7) as u8], vec![i as u8; 300 + i * 13 % 400]);
+        let key = [(i % 7) as u8];
+        let value = vec![i as u8; 300 + i * 13 % 400];
         let mut next = outcomes.states[outcomes.acknowledged].clone();
         next.insert(key.to_vec(), value.clone());
         outcomes.states.push(next);
