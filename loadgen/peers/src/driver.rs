@@ -18,7 +18,7 @@
 //! - If a connection breaks, its requests in flight fail, and it is opened again. A refused
 //!   operation is not retried.
 
-use crate::messages::{self, Status};
+use crate::calls;
 use crate::rpc::{self, Failure};
 use crate::socket::Socket;
 use beach_loadgen::clock::{self, Timer};
@@ -28,6 +28,7 @@ use beach_loadgen::schedule::Schedule;
 use beach_loadgen::stats::Recorder;
 use beach_loadgen::workload::{Op, OpKind, Workload};
 use beachdb_client::ClientTls;
+use beachdb_etcd::messages::{Empty, StatusResponse};
 use bytes::Bytes;
 use h2::client::SendRequest;
 use http::Request;
@@ -196,8 +197,11 @@ impl Driver {
             };
             *self.shared.turns.blocking_lock() = Some(turns);
         }
-        let (next_key, again, written) = (0, Vec::new(), 0);
-        let (cpu_before, summary) = (Some(clock::thread_cpu()), RunSummary::default());
+        let next_key = 0;
+        let again = Vec::new();
+        let written = 0;
+        let cpu_before = Some(clock::thread_cpu());
+        let summary = RunSummary::default();
         let run = Run {
             workload,
             recorder,
@@ -248,7 +252,8 @@ impl Turns {
         let intended = self.begin + self.schedule.next();
         let mut slept = false;
         let (now, end) = loop {
-            let (now, end) = (clock::now(), self.end.min(shared.ended_at.get()));
+            let now = clock::now();
+            let end = self.end.min(shared.ended_at.get());
             let given_up = shared.stop.get() || now >= end.saturating_add(self.patience_ns);
             if intended >= end || given_up {
                 return None;
@@ -295,7 +300,8 @@ impl Shared {
     async fn connect_all(self: Rc<Self>) -> Result<(), String> {
         let leader = if self.options.spread { None } else { Some(self.find_leader().await?) };
         for link in 0..self.links.len() {
-            let (n, at) = (self.options.endpoints.len(), self.links[link].number);
+            let n = self.options.endpoints.len();
+            let at = self.links[link].number;
             let mut causes = Vec::new();
             for k in 0..n {
                 let endpoint = leader.unwrap_or(self.options.endpoints[(at + k) % n]);
@@ -330,8 +336,8 @@ impl Shared {
     /// Passes an open connection to the tasks. The returned future ends with the connection.
     fn publish(&self, link: usize, endpoint: SocketAddr, opened: Opened) -> Connection {
         let (connection, io) = opened;
-        let [put, range, txn] = [messages::PUT, messages::RANGE, messages::TXN]
-            .map(|method| self.head(endpoint, method));
+        let [put, range, txn] =
+            [calls::PUT, calls::RANGE, calls::TXN].map(|method| self.head(endpoint, method));
         self.links[link].server.replace(Some(Rc::new(Server { connection, put, range, txn })));
         io
     }
@@ -367,10 +373,12 @@ impl Shared {
         let mut seen = Vec::new();
         for endpoint in &self.options.endpoints {
             match self.status(*endpoint).await {
-                Ok(status) if status.leader != 0 && status.leader == status.member => {
+                Ok(status) if status.leader == 0 => seen.push(format!("{endpoint} has no leader")),
+                Ok(StatusResponse { header: Some(header), leader, .. })
+                    if header.member_id == leader =>
+                {
                     return Ok(*endpoint);
                 }
-                Ok(status) if status.leader == 0 => seen.push(format!("{endpoint} has no leader")),
                 Ok(status) => seen.push(format!("{endpoint} follows member {:x}", status.leader)),
                 Err(e) => seen.push(e),
             }
@@ -382,16 +390,16 @@ impl Shared {
     }
 
     /// Queries one member over a new connection.
-    async fn status(&self, endpoint: SocketAddr) -> Result<Status, String> {
+    async fn status(&self, endpoint: SocketAddr) -> Result<StatusResponse, String> {
         let (connection, io) = self.open(endpoint).await?;
         let io = spawn_local(io);
-        let head = self.head(endpoint, messages::STATUS);
-        let asked = rpc::call(connection, head, messages::status());
+        let head = self.head(endpoint, calls::STATUS);
+        let asked = rpc::call(connection, head, rpc::framed(&Empty {}));
         let answer = timeout(self.options.timeout, asked).await.unwrap_or(Err(Failure::Timeout));
         io.abort();
         answer
             .map_err(|failure| failure.classify(OpKind::Get).1)
-            .and_then(|body| messages::parse_status(&body))
+            .and_then(rpc::unframed)
             .map_err(|e| format!("requesting the status of {endpoint}: {e}"))
     }
 
@@ -406,7 +414,8 @@ impl Shared {
         }
         let second = Duration::from_nanos(SECOND_NS);
         let mut last = clock::now();
-        let (mut next, mut last_standing) = (last + SECOND_NS, last);
+        let mut next = last + SECOND_NS;
+        let mut last_standing = last;
         let mut lost = None;
         loop {
             let now = clock::now();
@@ -426,7 +435,8 @@ impl Shared {
             }
             if now >= next {
                 self.print_progress(now, last);
-                (last, next) = (now, next + SECOND_NS);
+                last = now;
+                next += SECOND_NS;
             }
             let wait = Duration::from_nanos(next.saturating_sub(now)).min(second);
             match timeout(wait, clients.join_next()).await {
@@ -459,18 +469,13 @@ impl Shared {
             if let Some(late_ns) = own.checked_sub(start).filter(|_| is_scheduled) {
                 self.with_run(|run| run.recorder.pacing_error(start, late_ns));
             }
-            let head = match op.kind {
-                OpKind::Put => &server.put,
-                OpKind::Get | OpKind::Scan | OpKind::ReadModifyWrite => &server.range,
-                OpKind::Batch | OpKind::Update => &server.txn,
-            };
-            let mut answer = self.ask(&server, head, body).await;
+            let mut answer = self.ask(&server, op.kind, body).await;
             if op.kind == OpKind::ReadModifyWrite && answer.is_ok() {
                 let body = self.with_run(|run| {
                     run.summary.write_backs.count(false);
                     run.put(op)
                 });
-                answer = self.ask(&server, &server.put, body).await;
+                answer = self.ask(&server, OpKind::Put, body).await;
             }
             let end = clock::now();
             let refused = answer.is_err();
@@ -495,15 +500,16 @@ impl Shared {
         }
     }
 
-    async fn ask(
-        &self,
-        server: &Server,
-        head: &Request<()>,
-        body: Bytes,
-    ) -> Result<messages::Answer, Failure> {
+    /// Makes one call, and returns the number of key-value pairs that it read.
+    async fn ask(&self, server: &Server, kind: OpKind, body: Bytes) -> Result<usize, Failure> {
+        let head = match kind {
+            OpKind::Put => &server.put,
+            OpKind::Get | OpKind::Scan | OpKind::ReadModifyWrite => &server.range,
+            OpKind::Batch | OpKind::Update => &server.txn,
+        };
         let call = rpc::call(server.connection.clone(), head.clone(), body);
         let answer = timeout(self.options.timeout, call).await.unwrap_or(Err(Failure::Timeout))?;
-        messages::parse_answer(&answer).map_err(Failure::Proto)
+        calls::pairs_in_response(kind, answer).map_err(Failure::Proto)
     }
 
     fn with_run<T>(&self, f: impl FnOnce(&mut Run) -> T) -> T {
@@ -584,10 +590,10 @@ impl Run {
         };
         let body = match op.kind {
             OpKind::Put => self.put(op),
-            OpKind::Get | OpKind::ReadModifyWrite => messages::get(self.workload.key(&op)),
+            OpKind::Get | OpKind::ReadModifyWrite => calls::get(self.workload.key(&op)),
             OpKind::Scan => {
                 let length = self.workload.scan_length();
-                messages::scan(self.workload.key(&op), length)
+                calls::scan(self.workload.key(&op), length)
             }
             OpKind::Update => unreachable!("`check_usage` refuses such workloads"),
             OpKind::Batch => {
@@ -596,7 +602,7 @@ impl Run {
                 self.workload.batch(&op, |key, value| {
                     puts.insert(key.to_vec(), value.to_vec());
                 });
-                messages::batch(&puts)
+                calls::batch(puts)
             }
         };
         Some((op, body))
@@ -604,7 +610,7 @@ impl Run {
 
     fn put(&mut self, op: Op) -> Bytes {
         let (key, value) = self.workload.key_value(&op);
-        messages::put(key, value)
+        calls::put(key, value)
     }
 
     /// Computes the share of the processor once, at the end of the run. After the wait for the last
@@ -616,16 +622,16 @@ impl Run {
         }
     }
 
-    fn outcome(&mut self, op: Op, start: u64, end: u64, answer: Result<messages::Answer, Failure>) {
+    fn outcome(&mut self, op: Op, start: u64, end: u64, answer: Result<usize, Failure>) {
         if self.is_over(end) {
             self.take_client_cpu(end);
         }
         self.workload.answered(&op);
         match answer {
-            Ok(answer) => {
+            Ok(pairs) => {
                 self.written += 1;
                 let reads = matches!(op.kind, OpKind::Get | OpKind::Scan);
-                let found = !reads || answer.pairs > 0;
+                let found = !reads || pairs > 0;
                 self.recorder.success(op.kind, start, end, found);
             }
             Err(failure) => {

@@ -1,10 +1,11 @@
 //! One unary gRPC call over a shared HTTP/2 connection.
 //!
 //! ```text
-//!   HEADERS :method POST, :path the method, content-type application/grpc, te trailers
-//!   DATA    the framed request, END_STREAM            ──▶
-//!                                                     ◀──  HEADERS :status 200,  DATA the framed response,
-//!                                                          HEADERS grpc-status 0, END_STREAM
+//!   ──▶  HEADERS  :method POST, :path the method, content-type application/grpc, te trailers
+//!   ──▶  DATA     the framed request, END_STREAM
+//!   ◀──  HEADERS  :status 200
+//!   ◀──  DATA     the framed response
+//!   ◀──  HEADERS  grpc-status 0, END_STREAM
 //! ```
 //!
 //! Calls have no `grpc-timeout`, because etcd would need a timer for each request. etcd's own
@@ -13,12 +14,15 @@
 
 use beach_loadgen::stats::ErrorKind;
 use beach_loadgen::workload::OpKind;
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use h2::client::SendRequest;
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderValue, TE};
 use http::{Method, Request, StatusCode, Uri, Version};
+use prost::Message;
 use std::net::SocketAddr;
 
+/// The prefix of a gRPC message: a flag for compression, and a length of four bytes.
+const PREFIX_BYTES: usize = 5;
 /// Largest accepted response. A scan with the largest values of a workload is smaller.
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
 /// Flow-control windows, large enough that they never delay a reply.
@@ -107,6 +111,32 @@ pub fn head(server: SocketAddr, has_tls: bool, method: &str) -> Request<()> {
     request
 }
 
+/// The body that contains `message`.
+#[must_use]
+pub fn framed(message: &impl Message) -> Bytes {
+    let length = message.encoded_len();
+    let mut body = Vec::with_capacity(PREFIX_BYTES + length);
+    body.put_u8(0);
+    body.put_u32(length.try_into().expect("keys and values within the workload's limits"));
+    message.encode(&mut body).expect("a vector grows as needed");
+    body.into()
+}
+
+/// Decodes a body, which must contain exactly one uncompressed message.
+pub fn unframed<M: Message + Default>(mut body: Bytes) -> Result<M, String> {
+    if body.len() < PREFIX_BYTES {
+        return Err(format!("a gRPC body of {} bytes, less than a message's prefix", body.len()));
+    }
+    if body.get_u8() != 0 {
+        return Err("a compressed gRPC message, although compression was not requested".into());
+    }
+    let length = body.get_u32() as usize;
+    if length != body.len() {
+        return Err(format!("a gRPC message of {length} bytes in {} bytes", body.len()));
+    }
+    M::decode(body).map_err(|e| e.to_string())
+}
+
 /// Sends one request and waits for the whole response; returns its body.
 pub async fn call(
     connection: SendRequest<Bytes>,
@@ -165,7 +195,8 @@ mod tests {
         let kind = |code, message: &str, op| {
             Failure::Status { code, message: message.into() }.classify(op).0
         };
-        let (put, get) = (OpKind::Put, OpKind::Get);
+        let put = OpKind::Put;
+        let get = OpKind::Get;
         assert_eq!(kind(14, "etcdserver: request timed out", put), ErrorKind::Unknown);
         assert_eq!(kind(14, "etcdserver: request timed out", get), ErrorKind::Refused);
         assert_eq!(kind(4, "context deadline exceeded", put), ErrorKind::Unknown);
@@ -180,9 +211,9 @@ mod tests {
     #[test]
     fn the_head_is_what_grpc_over_http_2_asks_for() {
         let server = "127.0.0.1:2379".parse().unwrap();
-        let uri = |has_tls| head(server, has_tls, crate::messages::PUT).uri().to_string();
+        let uri = |has_tls| head(server, has_tls, crate::calls::PUT).uri().to_string();
         assert_eq!(uri(true), "https://127.0.0.1:2379/etcdserverpb.KV/Put");
-        let head = head(server, false, crate::messages::PUT);
+        let head = head(server, false, crate::calls::PUT);
         assert_eq!(head.uri().to_string(), "http://127.0.0.1:2379/etcdserverpb.KV/Put");
         assert_eq!(head.method(), "POST");
         assert_eq!(head.headers()["content-type"], "application/grpc");

@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// See the module.
+/// A TCP connection for tokio, with or without TLS.
 #[derive(Debug)]
 pub struct Socket {
     tcp: TcpStream,

@@ -123,7 +123,10 @@ fn options(address: SocketAddr, conns: usize) -> DriverOptions {
 }
 
 fn workload(mix: Mix, preloaded: bool) -> Workload {
-    let (keys, key_size, value_size, seed) = (500, 16, 100, 1);
+    let keys = 500;
+    let key_size = 16;
+    let value_size = 100;
+    let seed = 1;
     Workload::new(WorkloadOptions { mix, keys, key_size, value_size, seed, preloaded }).unwrap()
 }
 
@@ -242,7 +245,8 @@ fn counts_a_pause_in_full(etcd: &Etcd) -> bool {
     let on_time = recorder.pacing_errors().len();
     // 100 requests were due during the pause, and 8 of them could be sent. The others waited for a
     // free client.
-    let (meant, sent) = (recorder.latencies(OpKind::Get), recorder.service_times(OpKind::Get));
+    let meant = recorder.latencies(OpKind::Get);
+    let sent = recorder.service_times(OpKind::Get);
     let slow = meant.value_at_quantile(0.85);
     let [meant, sent] = [meant, sent].map(|all| all.count_between(200_000_000, u64::MAX));
     println!("{on_time} on time, 85 % within {slow} ns, {meant} and {sent} slow, {summary:?}");
@@ -253,7 +257,8 @@ fn counts_a_pause_in_full(etcd: &Etcd) -> bool {
 fn an_open_loop_that_is_interrupted_waits_for_no_request_that_is_due_later() {
     let Some(etcd) = start_etcd() else { return };
     let options = options(etcd.address, 1);
-    let (interrupt, metrics) = (Arc::clone(&options.interrupt), etcd.metrics);
+    let interrupt = Arc::clone(&options.interrupt);
+    let metrics = etcd.metrics;
     let driver = Driver::connect(options).unwrap();
     let interrupter = std::thread::spawn(move || {
         wait_until("the first put", || puts(metrics) > 0.0);
