@@ -172,12 +172,12 @@ impl VersionEdit {
         if let Some(installed) = self.installed {
             put_field(&mut out, tag::INSTALLED, &encode_entry(installed));
         }
-        for table in &self.added {
-            let mut body = encode_table(table);
-            if table.cleared_to == 0 {
+        for sstable in &self.added {
+            let mut body = encode_sstable(sstable);
+            if sstable.cleared_to == 0 {
                 put_field(&mut out, tag::ADD_TABLE, &body);
             } else {
-                body.extend_from_slice(&table.cleared_to.to_be_bytes());
+                body.extend_from_slice(&sstable.cleared_to.to_be_bytes());
                 put_field(&mut out, tag::ADD_CLEARED_TABLE, &body);
             }
         }
@@ -240,19 +240,19 @@ impl VersionEdit {
             tag::OLDEST_READABLE => self.oldest_readable = Some(field.seq()?),
             tag::NEXT_FILE => self.next_file = Some(field.u64("a file number")?),
             tag::INSTALLED => self.installed = Some(field.entry()?),
-            tag::ADD_TABLE => self.added.push(decode_table(field)?),
+            tag::ADD_TABLE => self.added.push(decode_sstable(field)?),
             tag::REMOVE_TABLE => {
                 let level = field.level()?;
                 self.removed.push((level, field.u64("a file number")?));
             }
             tag::ADD_CLEARED_TABLE => {
-                let table = decode_table(field)?;
+                let sstable = decode_sstable(field)?;
                 let offset = field.at;
                 let cleared_to = field.seq()?.0;
                 if cleared_to == 0 {
                     return Err(EditFault::Bad { offset, expected: "a number above 0 in tag 12" });
                 }
-                self.added.push(TableMeta { cleared_to, ..table });
+                self.added.push(TableMeta { cleared_to, ..sstable });
             }
             tag::ADD_RANGE_DELETE => self.range_deletes.push(decode_range_delete(field)?),
             tag::REMOVE_RANGE_DELETE => self.forgotten.push(field.seq()?.0),
@@ -267,38 +267,38 @@ fn encode_entry((index, term): (LogIndex, Term)) -> Vec<u8> {
 }
 
 /// The body of tag 10: all but `cleared_to`.
-pub(super) fn encode_table(table: &TableMeta) -> Vec<u8> {
-    let mut body = vec![table.level];
+pub(super) fn encode_sstable(sstable: &TableMeta) -> Vec<u8> {
+    let mut body = vec![sstable.level];
     for number in [
-        table.number,
-        table.bytes,
-        table.entries,
-        table.deletes,
-        table.smallest_seq,
-        table.largest_seq,
+        sstable.number,
+        sstable.bytes,
+        sstable.entries,
+        sstable.deletes,
+        sstable.smallest_seq,
+        sstable.largest_seq,
     ] {
         body.extend_from_slice(&number.to_be_bytes());
     }
-    varint::put_slice(&mut body, &table.smallest_key);
-    varint::put_slice(&mut body, &table.largest_key);
+    varint::put_slice(&mut body, &sstable.smallest_key);
+    varint::put_slice(&mut body, &sstable.largest_key);
     body
 }
 
-pub(super) fn decode_table(field: &mut Input<'_>) -> Result<TableMeta, EditFault> {
-    decode_table_with(field, Input::key)
+pub(super) fn decode_sstable(field: &mut Input<'_>) -> Result<TableMeta, EditFault> {
+    decode_sstable_with(field, Input::key)
 }
 
 /// The same of an sstable whose keys are left out: both have no bytes.
-pub(super) fn decode_keyless_table(field: &mut Input<'_>) -> Result<TableMeta, EditFault> {
-    decode_table_with(field, Input::no_key)
+pub(super) fn decode_keyless_sstable(field: &mut Input<'_>) -> Result<TableMeta, EditFault> {
+    decode_sstable_with(field, Input::no_key)
 }
 
-fn decode_table_with<'a>(
+fn decode_sstable_with<'a>(
     field: &mut Input<'a>,
     key: fn(&mut Input<'a>) -> Result<Vec<u8>, EditFault>,
 ) -> Result<TableMeta, EditFault> {
     let start = field.at;
-    let table = TableMeta {
+    let sstable = TableMeta {
         level: field.level()?,
         number: field.u64("a file number")?,
         bytes: field.u64("a file length")?,
@@ -310,15 +310,15 @@ fn decode_table_with<'a>(
         largest_key: key(field)?,
         cleared_to: 0,
     };
-    let ordered = table.smallest_key <= table.largest_key
-        && table.smallest_seq <= table.largest_seq
-        && table.deletes <= table.entries
-        && table.entries > 0;
+    let ordered = sstable.smallest_key <= sstable.largest_key
+        && sstable.smallest_seq <= sstable.largest_seq
+        && sstable.deletes <= sstable.entries
+        && sstable.entries > 0;
     if !ordered {
         let expected = "a table with entries, and with key and sequence number ranges in order";
         return Err(EditFault::Bad { offset: start, expected });
     }
-    Ok(table)
+    Ok(sstable)
 }
 
 /// The body of tag 13.
@@ -427,7 +427,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn table(number: u64) -> TableMeta {
+    fn sstable(number: u64) -> TableMeta {
         TableMeta {
             level: 0,
             number,
@@ -450,7 +450,7 @@ mod tests {
             oldest_readable: Some(SequenceNumber(8)),
             next_file: Some(6),
             installed: Some((LogIndex(7), Term(2))),
-            added: vec![table(5)],
+            added: vec![sstable(5)],
             removed: vec![(0, 3)],
             ..VersionEdit::default()
         }
@@ -465,8 +465,8 @@ mod tests {
         };
         VersionEdit {
             added: vec![
-                TableMeta { level: 6, cleared_to: 8, ..table(5) },
-                TableMeta { level: 1, ..table(4) },
+                TableMeta { level: 6, cleared_to: 8, ..sstable(5) },
+                TableMeta { level: 1, ..sstable(4) },
             ],
             removed: vec![(6, 3)],
             range_deletes: vec![delete(7, b"a", b"c"), delete(9, b"", b"")],
@@ -531,10 +531,10 @@ mod tests {
     #[test]
     fn a_table_without_entries_or_with_a_range_the_wrong_way_round_is_refused() {
         for bad in [
-            TableMeta { smallest_key: b"z".to_vec(), ..table(5) },
-            TableMeta { smallest_seq: 4, ..table(5) },
-            TableMeta { deletes: 4, ..table(5) },
-            TableMeta { entries: 0, deletes: 0, ..table(5) },
+            TableMeta { smallest_key: b"z".to_vec(), ..sstable(5) },
+            TableMeta { smallest_seq: 4, ..sstable(5) },
+            TableMeta { deletes: 4, ..sstable(5) },
+            TableMeta { entries: 0, deletes: 0, ..sstable(5) },
         ] {
             let edit = VersionEdit { added: vec![bad], ..VersionEdit::default() };
             let found = VersionEdit::decode(&edit.encode());
@@ -546,7 +546,7 @@ mod tests {
     fn a_table_overlaps_with_what_holds_a_key_between_its_first_and_last() {
         let smallest_key = b"d".to_vec();
         let largest_key = b"m".to_vec();
-        let meta = TableMeta { smallest_key, largest_key, ..table(1) };
+        let meta = TableMeta { smallest_key, largest_key, ..sstable(1) };
         let overlaps = |start: &[u8], end: Option<&[u8]>| meta.overlaps(start, end);
         assert!(overlaps(b"", None) && overlaps(b"m", None) && overlaps(b"a", Some(b"d\0")));
         assert!(!overlaps(b"m\0", None) && !overlaps(b"a", Some(b"d")));
@@ -554,11 +554,11 @@ mod tests {
 
     #[test]
     fn json_has_keys_as_escaped_text_and_leaves_out_what_is_not_cleared() {
-        let json = |table: &TableMeta| serde_json::to_value(table).unwrap();
-        let plain = json(&table(5));
+        let json = |sstable: &TableMeta| serde_json::to_value(sstable).unwrap();
+        let plain = json(&sstable(5));
         assert_eq!(plain["largest_key"], "k\\xff");
         assert!(plain.get("cleared_to").is_none(), "{plain}");
-        assert_eq!(json(&TableMeta { cleared_to: 8, ..table(5) })["cleared_to"], 8);
+        assert_eq!(json(&TableMeta { cleared_to: 8, ..sstable(5) })["cleared_to"], 8);
     }
 
     #[test]
@@ -594,7 +594,7 @@ mod tests {
         assert_eq!(newer(&[2, 0]), ("edit version", 2));
         assert_eq!(newer(&[1, 4]), ("edit flags", 4));
         assert_eq!(newer(&[1, 0, 0x20, 0]), ("edit field", 0x20));
-        let mut level = table(1);
+        let mut level = sstable(1);
         level.level = 7;
         let edit = VersionEdit { added: vec![level], ..VersionEdit::default() };
         assert_eq!(newer(&edit.encode()), ("level", 7));

@@ -15,7 +15,7 @@ use beachdb_sstable::{Probe, Table};
 /// Most entries of a memtable that an estimate visits. More count like this many.
 const MAX_STEPS: usize = 64;
 /// Most sstables of a level that an estimate visits.
-const MAX_TABLES: usize = 3;
+const MAX_SSTABLES: usize = 3;
 
 /// The keys that a read asks for.
 #[derive(Clone, Copy, Debug)]
@@ -53,9 +53,9 @@ impl Engine {
                 let top = self.version.level(0).iter().filter(|live| live.overlaps(start, end));
                 let below = (1..MAX_LEVELS).flat_map(|level| {
                     let overlapping = self.version.overlapping(level, start, end);
-                    self.version.level(level)[overlapping].iter().take(MAX_TABLES)
+                    self.version.level(level)[overlapping].iter().take(MAX_SSTABLES)
                 });
-                let on_disk = top.chain(below).map(|live| in_table(live, start, end, limit));
+                let on_disk = top.chain(below).map(|live| in_sstable(live, start, end, limit));
                 in_memory.chain(on_disk).fold(0, usize::saturating_add)
             }
         };
@@ -69,11 +69,11 @@ impl Engine {
         let mut probe = Probe::of(key);
         let candidates = self.version.around(key).filter(|live| live.may_hold(&mut probe));
         let block_bytes = |live: &LiveTable| {
-            let of_block = |table: &Table| {
-                let block = table.block_of(key, seq);
-                table.stored_bytes(block..block + 1)
+            let of_block = |sstable: &Table| {
+                let block = sstable.block_of(key, seq);
+                sstable.stored_bytes(block..block + 1)
             };
-            live.if_open(of_block).unwrap_or_else(|| in_closed_table(live, 1))
+            live.if_open(of_block).unwrap_or_else(|| in_closed_sstable(live, 1))
         };
         candidates.map(|live| block_bytes(live)).max().unwrap_or(0)
     }
@@ -100,26 +100,26 @@ fn in_memtable(
     bytes
 }
 
-fn in_table(live: &LiveTable, start: &[u8], end: Option<&[u8]>, limit: usize) -> usize {
-    let of_blocks = |table: &Table| {
-        let properties = table.properties();
+fn in_sstable(live: &LiveTable, start: &[u8], end: Option<&[u8]>, limit: usize) -> usize {
+    let of_blocks = |sstable: &Table| {
+        let properties = sstable.properties();
         let newest = SequenceNumber::MAX;
-        let first = table.block_of(start, newest);
-        let last = end.map_or(table.data_blocks(), |end| table.block_of(end, newest));
+        let first = sstable.block_of(start, newest);
+        let last = end.map_or(sstable.data_blocks(), |end| sstable.block_of(end, newest));
         let live_keys = properties.user_keys.saturating_sub(properties.deletes).max(1);
         let for_limit = (limit as u64).saturating_mul(properties.data_blocks) / live_keys;
         let further = (last.saturating_sub(first) as u64).min(for_limit);
         let entries = further * properties.entries / properties.data_blocks.max(1);
         // Even the smallest range reads one block of each sstable.
-        let bytes = table.stored_bytes(first..first + further as usize + 1);
+        let bytes = sstable.stored_bytes(first..first + further as usize + 1);
         let bytes = bytes.saturating_sub(properties.block_bytes as usize);
         bytes + entries.min(limit as u64) as usize * ReadExtent::ENTRY_BYTES
     };
-    live.if_open(of_blocks).unwrap_or_else(|| in_closed_table(live, limit))
+    live.if_open(of_blocks).unwrap_or_else(|| in_closed_sstable(live, limit))
 }
 
 /// The average bytes of this many entries of an sstable whose index is not in memory.
-fn in_closed_table(live: &LiveTable, entries: usize) -> usize {
+fn in_closed_sstable(live: &LiveTable, entries: usize) -> usize {
     let all = live.meta.entries.max(1);
     (live.meta.bytes / all * all.min(entries as u64)) as usize
 }

@@ -11,8 +11,8 @@ use std::ops::Range;
 ///
 /// After an error it is at no position; seek again to use it.
 pub struct LevelIter {
-    tables: Tables,
-    /// Those of `tables` that are walked.
+    sstables: Tables,
+    /// Those of `sstables` that are walked.
     range: Range<usize>,
     /// The one of the position.
     at: usize,
@@ -21,17 +21,17 @@ pub struct LevelIter {
 }
 
 impl LevelIter {
-    /// Of `tables[range]`, nowhere: seek first.
+    /// Of `sstables[range]`, nowhere: seek first.
     #[must_use]
-    pub const fn new(tables: Tables, range: Range<usize>, fetch: Fetch) -> Self {
+    pub const fn new(sstables: Tables, range: Range<usize>, fetch: Fetch) -> Self {
         let at = range.end;
-        Self { tables, range, at, iter: None, fetch }
+        Self { sstables, range, at, iter: None, fetch }
     }
 
     /// Moves to the first entry at or after (`key`, `trailer`).
     pub fn seek(&mut self, key: &[u8], trailer: u64) -> Result<(), EngineError> {
-        let tables = &self.tables[self.range.clone()];
-        let before = tables.partition_point(|t| t.meta.largest_key.as_slice() < key);
+        let sstables = &self.sstables[self.range.clone()];
+        let before = sstables.partition_point(|t| t.meta.largest_key.as_slice() < key);
         self.open(self.range.start + before)?;
         let Some(iter) = &mut self.iter else { return Ok(()) };
         if let Err(e) = iter.seek(key, trailer) {
@@ -43,8 +43,8 @@ impl LevelIter {
 
     /// Moves to the last entry at or before (`key`, `trailer`).
     pub fn seek_for_prev(&mut self, key: &[u8], trailer: u64) -> Result<(), EngineError> {
-        let tables = &self.tables[self.range.clone()];
-        let through = tables.partition_point(|t| t.meta.smallest_key.as_slice() <= key);
+        let sstables = &self.sstables[self.range.clone()];
+        let through = sstables.partition_point(|t| t.meta.smallest_key.as_slice() <= key);
         let Some(at) = through.checked_sub(1) else {
             self.iter = None;
             return Ok(());
@@ -76,7 +76,7 @@ impl LevelIter {
     /// Passes over what lies below `end` (`None` = everything) in the *present sstable*: the
     /// sstables behind it may hold newer versions.
     pub fn pass(&mut self, end: Option<&[u8]>) -> Result<(), EngineError> {
-        let largest = self.tables[self.at].meta.largest_key.as_slice();
+        let largest = self.sstables[self.at].meta.largest_key.as_slice();
         match end.filter(|end| largest >= *end) {
             Some(end) => self.seek(end, u64::MAX),
             None => self.first_of(self.at + 1),
@@ -85,7 +85,7 @@ impl LevelIter {
 
     /// Backwards: passes over what lies at or after `start` in the *present sstable*.
     pub fn pass_back(&mut self, start: &[u8]) -> Result<(), EngineError> {
-        if self.tables[self.at].meta.smallest_key.as_slice() < start {
+        if self.sstables[self.at].meta.smallest_key.as_slice() < start {
             self.seek_for_prev(start, u64::MAX)
         } else {
             self.last_before(self.at)
@@ -143,7 +143,7 @@ impl LevelIter {
             self.iter = None;
         } else if at != self.at || self.iter.is_none() {
             self.iter = None;
-            self.iter = Some(self.tables[at].iter(self.fetch)?);
+            self.iter = Some(self.sstables[at].iter(self.fetch)?);
         }
         self.at = at;
         Ok(())

@@ -242,7 +242,7 @@ pub struct Engine {
     frozen: VecDeque<Frozen>,
     /// The live sstables. They are exactly those of `durable`.
     version: Arc<Version>,
-    tables: Arc<TableCache>,
+    sstables: Arc<TableCache>,
     /// The last applied entry. It is never before `durable.applied`.
     applied: (LogIndex, Term),
     /// The last assigned sequence number. It is never below `durable.last_seq`.
@@ -498,7 +498,7 @@ impl Engine {
 
     /// Changes the capacity of the block cache, in the background.
     pub fn set_cache_bytes(&self, bytes: u64) {
-        let blocks = Arc::clone(self.tables.blocks());
+        let blocks = Arc::clone(self.sstables.blocks());
         self.submit(Lane::Maintenance, move || {
             blocks.resize(bytes);
             EngineOutput::Dropped

@@ -42,18 +42,18 @@ const CURRENT_VERSION: u64 = 1;
 const CURRENT_BYTES_MAX: u64 = 256;
 /// Where files are written before they get their name.
 pub(super) const TMP_SUFFIX: &str = ".tmp";
-const TABLE_SUFFIX: &str = ".sst";
+const SSTABLE_SUFFIX: &str = ".sst";
 
 /// The file name of sstable `number`.
 #[must_use]
 pub fn table_file_name(number: u64) -> String {
-    format!("{number:016x}{TABLE_SUFFIX}")
+    format!("{number:016x}{SSTABLE_SUFFIX}")
 }
 
 /// The number in the file name of an sstable.
 #[must_use]
 pub fn parse_table_file_name(name: &str) -> Option<u64> {
-    let stem = name.strip_suffix(TABLE_SUFFIX)?;
+    let stem = name.strip_suffix(SSTABLE_SUFFIX)?;
     let canonical = stem.len() == 16 && !stem.bytes().any(|b| b.is_ascii_uppercase() || b == b'+');
     if canonical { u64::from_str_radix(stem, 16).ok() } else { None }
 }
@@ -187,7 +187,8 @@ pub fn replay(
         match read_edit(path, edits, &mut state, &record) {
             Ok(found) => {
                 edits = found.number;
-                removed.extend(found.edit.removed.iter().map(|(_, table)| (found.offset, *table)));
+                removed
+                    .extend(found.edit.removed.iter().map(|(_, sstable)| (found.offset, *sstable)));
                 visit(&found, &state);
             }
             Err(e) => fault = Some(e),
@@ -205,7 +206,7 @@ pub fn replay(
         .then(|| format!("{}: cut at offset {}: {}", path.display(), end.end, end.fault));
     let durable_to = end.watermark.durable_to.offset();
     let may_return = removed.into_iter().filter(|(at, _)| *at >= durable_to);
-    let may_return = may_return.map(|(_, table)| table).collect();
+    let may_return = may_return.map(|(_, sstable)| sstable).collect();
     Ok(Replay { state, edits, torn_tail, may_return })
 }
 

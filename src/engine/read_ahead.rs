@@ -12,7 +12,7 @@
 
 use super::Engine;
 use super::lookups::Lookups;
-use super::reads::{GetVersioned, find_in_tables};
+use super::reads::{GetVersioned, find_in_sstables};
 use super::version::Version;
 use beachdb_base::{KeyVersion, SequenceNumber};
 use beachdb_sstable::Wanted;
@@ -35,7 +35,7 @@ pub struct AheadKey {
 /// A job that looks up the versions of keys in the sstables.
 #[derive(Debug)]
 pub struct ReadAhead {
-    tables: Arc<Version>,
+    sstables: Arc<Version>,
     seq: SequenceNumber,
     keys: Vec<AheadKey>,
     lookups: Arc<Lookups>,
@@ -44,7 +44,7 @@ pub struct ReadAhead {
 /// The newest versions that a set of sstables has of some keys.
 #[derive(Debug)]
 pub struct TableVersions {
-    tables: Weak<Version>,
+    sstables: Weak<Version>,
     /// No sstable has a later sequence number.
     seq: SequenceNumber,
     /// By ascending key.
@@ -56,12 +56,12 @@ impl ReadAhead {
     /// left out, so that its later lookup reports the error.
     #[must_use]
     pub fn run(self) -> TableVersions {
-        let Self { tables, seq, mut keys, lookups } = self;
+        let Self { sstables, seq, mut keys, lookups } = self;
         keys.sort_unstable();
         let begin = |AheadKey { key, with_value }| {
             let wanted = if with_value { Wanted::Value } else { Wanted::Version };
             let seqs = SequenceNumber::ZERO..=seq;
-            let lookup = find_in_tables(&tables, &lookups, &key, seqs, wanted).ok()?;
+            let lookup = find_in_sstables(&sstables, &lookups, &key, seqs, wanted).ok()?;
             if let GetVersioned::NeedsDisk(job) = &lookup {
                 job.prefetch();
             }
@@ -76,7 +76,7 @@ impl ReadAhead {
             Some((key, found.map(|(version, _)| version)))
         };
         let versions = begun.into_iter().filter_map(finish).collect();
-        TableVersions { tables: Arc::downgrade(&tables), seq, versions }
+        TableVersions { sstables: Arc::downgrade(&sstables), seq, versions }
     }
 }
 
@@ -85,16 +85,17 @@ impl ReadAhead {
 pub(super) struct KeptVersions(VecDeque<TableVersions>);
 
 impl KeptVersions {
-    /// The newest version of `key` in `tables` for a reader at `seq`. The outer `None`: no result
+    /// The newest version of `key` in `sstables` for a reader at `seq`. The outer `None`: no result
     /// has it.
     pub fn get(
         &self,
-        tables: &Arc<Version>,
+        sstables: &Arc<Version>,
         key: &[u8],
         seq: SequenceNumber,
     ) -> Option<Option<KeyVersion>> {
-        let is_valid =
-            |kept: &&TableVersions| kept.tables.as_ptr() == Arc::as_ptr(tables) && kept.seq <= seq;
+        let is_valid = |kept: &&TableVersions| {
+            kept.sstables.as_ptr() == Arc::as_ptr(sstables) && kept.seq <= seq
+        };
         self.0.iter().filter(is_valid).find_map(|TableVersions { versions, .. }| {
             let at = versions.binary_search_by(|(other, _)| other[..].cmp(key)).ok()?;
             Some(versions[at].1)
@@ -114,9 +115,9 @@ impl Engine {
     pub fn read_ahead(&self, mut keys: Vec<AheadKey>) -> Option<ReadAhead> {
         let seq = self.last_seq;
         keys.retain(|AheadKey { key, .. }| self.memtables().all(|m| m.newest(key, seq).is_none()));
-        let tables = Arc::clone(&self.version);
+        let sstables = Arc::clone(&self.version);
         let lookups = Arc::clone(&self.lookups);
-        (!keys.is_empty()).then_some(ReadAhead { tables, seq, keys, lookups })
+        (!keys.is_empty()).then_some(ReadAhead { sstables, seq, keys, lookups })
     }
 
     /// Keeps the result of such a job for the next lookups.

@@ -78,7 +78,7 @@ pub struct GetJob {
     /// Older versions are hidden by a range delete.
     hidden_below: SequenceNumber,
     /// Sstables that may hold the key, newest first.
-    tables: Vec<Arc<LiveTable>>,
+    sstables: Vec<Arc<LiveTable>>,
     lookups: Arc<Lookups>,
 }
 
@@ -87,7 +87,7 @@ impl GetJob {
     /// Called for several jobs before the first of them runs, it lets the disk serve them at the
     /// same time.
     pub fn prefetch(&self) {
-        if let Some(live) = self.tables.first() {
+        if let Some(live) = self.sstables.first() {
             live.prefetch(&self.key, self.seq);
         }
     }
@@ -110,14 +110,14 @@ impl GetJob {
     }
 
     fn read(mut self, fetch: Fetch) -> Result<Option<VersionedValue>, EngineError> {
-        for live in &self.tables {
+        for live in &self.sstables {
             if let Some((seq, kind, value)) =
                 live.open()?.get(&self.key, self.seq, &mut self.probe, fetch, self.wanted)?
             {
                 self.lookups.note(&self.probe, true);
                 return Ok(Some((seq, kind, value))
                     .filter(|(seq, ..)| *seq >= self.hidden_below)
-                    .and_then(from_table));
+                    .and_then(from_sstable));
             }
         }
         self.lookups.note(&self.probe, false);
@@ -195,7 +195,7 @@ impl Engine {
             let found = found.filter(|version| version.modified >= hidden_below);
             return Ok(GetVersioned::Ready(found.map(|version| (version, Bytes::new()))));
         }
-        find_in_tables(&self.version, &self.lookups, key, hidden_below..=seq, wanted)
+        find_in_sstables(&self.version, &self.lookups, key, hidden_below..=seq, wanted)
     }
 
     /// The memtables that have entries, the newest first.
@@ -272,7 +272,7 @@ impl Engine {
 
 /// The newest version of `key` in the sstables, if its sequence number is among `seqs`. Never
 /// blocks.
-pub(super) fn find_in_tables(
+pub(super) fn find_in_sstables(
     version: &Version,
     lookups: &Arc<Lookups>,
     key: &[u8],
@@ -284,23 +284,23 @@ pub(super) fn find_in_tables(
         return Ok(GetVersioned::Ready(None));
     }
     let mut probe = Probe::of(key);
-    let mut tables = version
+    let mut sstables = version
         .around(key)
         .filter(|t| t.meta.smallest_seq <= seq.0 && t.meta.largest_seq >= hidden_below.0);
-    while let Some(live) = tables.next() {
+    while let Some(live) = sstables.next() {
         match live.get_in_memory(key, seq, &mut probe, wanted) {
             Ok(None) => {}
             Ok(Some(found)) => {
                 lookups.note(&probe, true);
                 let found = Some(found).filter(|(seq, ..)| *seq >= hidden_below);
-                return Ok(GetVersioned::Ready(found.and_then(from_table)));
+                return Ok(GetVersioned::Ready(found.and_then(from_sstable)));
             }
             Err(e) if e.needs_disk() => {
-                let rest = tables.filter(|t| t.may_hold(&mut probe));
-                let tables = std::iter::once(live).chain(rest).cloned().collect();
+                let rest = sstables.filter(|t| t.may_hold(&mut probe));
+                let sstables = std::iter::once(live).chain(rest).cloned().collect();
                 let key = key.to_vec();
                 let lookups = Arc::clone(lookups);
-                let job = GetJob { key, probe, wanted, seq, hidden_below, tables, lookups };
+                let job = GetJob { key, probe, wanted, seq, hidden_below, sstables, lookups };
                 return Ok(GetVersioned::NeedsDisk(job));
             }
             Err(e) => return Err(e.into()),
@@ -311,7 +311,7 @@ pub(super) fn find_in_tables(
 }
 
 /// The value of an sstable's entry, if it has one.
-fn from_table((seq, kind, stored): (SequenceNumber, ValueKind, Bytes)) -> Option<VersionedValue> {
+fn from_sstable((seq, kind, stored): (SequenceNumber, ValueKind, Bytes)) -> Option<VersionedValue> {
     let (version, value) = KeyVersion::decode(pack_trailer(seq, kind), &stored)?;
     let header = stored.len() - value.len();
     Some((version, stored.slice(header..)))

@@ -43,7 +43,7 @@ impl Engine {
     pub fn open(env: &Env, options: EngineOptions) -> Result<Self, EngineError> {
         env.disk.create_dir_all(&options.dir)?;
         // Steps 1 to 3.
-        let DirContents { files, current, mut state, may_return, tables, version } =
+        let DirContents { files, current, mut state, may_return, sstables, version } =
             DirContents::read(env, &options)?;
         // Never reuse a number, not even one of a file that no edit names.
         let highest = files.iter().filter_map(|f| file_number(&f.name)).max().unwrap_or(0);
@@ -86,7 +86,7 @@ impl Engine {
             Err(e) => return Err(e),
         }
         let has_manifest = read_only.is_none();
-        let engine = Self::of(env, options, state, (tables, version), manifest);
+        let engine = Self::of(env, options, state, (sstables, version), manifest);
         Ok(Self { has_manifest, orphans: left, flush, read_only, ..engine })
     }
 
@@ -96,10 +96,10 @@ impl Engine {
     /// # Errors
     /// Those of [`Engine::open`] about what is in the directory.
     pub fn open_to_look(env: &Env, options: EngineOptions) -> Result<Self, EngineError> {
-        let DirContents { state, tables, version, .. } = DirContents::read(env, &options)?;
+        let DirContents { state, sstables, version, .. } = DirContents::read(env, &options)?;
         let manifest = Manifest::new(Arc::clone(&env.disk), options.dir.clone());
         let read_only = Some("the database was opened read-only".to_owned());
-        let engine = Self::of(env, options, state, (tables, version), manifest);
+        let engine = Self::of(env, options, state, (sstables, version), manifest);
         Ok(Self { flush: Flush::Failed, read_only, ..engine })
     }
 
@@ -110,14 +110,14 @@ impl Engine {
     /// # Errors
     /// What is wrong with the first sstable with which something is.
     pub fn check_tables(&self) -> Result<(), EngineError> {
-        self.version.tables().try_for_each(|table| table.open().map(drop))
+        self.version.tables().try_for_each(|sstable| sstable.open().map(drop))
     }
 
     fn of(
         env: &Env,
         options: EngineOptions,
         state: State,
-        (tables, version): (Arc<TableCache>, Version),
+        (sstables, version): (Arc<TableCache>, Version),
         manifest: Manifest,
     ) -> Self {
         let range_deletes = RangeDeletes::new(state.range_deletes.values());
@@ -126,7 +126,7 @@ impl Engine {
             active: Memtable::new(),
             frozen: VecDeque::new(),
             version: Arc::default(),
-            tables,
+            sstables,
             applied: state.applied,
             last_seq: state.last_seq,
             next_file: state.next_file,
@@ -164,7 +164,7 @@ struct DirContents {
     state: State,
     /// See [`manifest::Replay`].
     may_return: BTreeSet<u64>,
-    tables: Arc<TableCache>,
+    sstables: Arc<TableCache>,
     version: Version,
 }
 
@@ -179,9 +179,9 @@ impl DirContents {
             None => (new_state(options, &files)?, BTreeSet::new()),
         };
         let cache = BlockCache::new(options.cache_bytes);
-        let tables = TableCache::new(Arc::clone(&env.disk), cache, options.max_open_tables);
-        let version = Version::of_state(&tables, dir, &state, &files)?;
-        Ok(Self { files, current, state, may_return, tables, version })
+        let sstables = TableCache::new(Arc::clone(&env.disk), cache, options.max_open_tables);
+        let version = Version::of_state(&sstables, dir, &state, &files)?;
+        Ok(Self { files, current, state, may_return, sstables, version })
     }
 }
 
@@ -226,9 +226,9 @@ pub(super) fn is_engine_file(name: &str) -> bool {
 fn new_state(options: &EngineOptions, files: &[DirEntry]) -> Result<State, EngineError> {
     match files.iter().find(|f| parse_table_file_name(&f.name).is_some()) {
         None => Ok(State::default()),
-        Some(table) => Err(EngineError::CurrentMissing {
+        Some(sstable) => Err(EngineError::CurrentMissing {
             path: options.dir.join(manifest::CURRENT),
-            example: table.name.clone(),
+            example: sstable.name.clone(),
         }),
     }
 }
@@ -262,9 +262,9 @@ fn orphans(
         let unfinished = name.ends_with(TMP_SUFFIX);
         let old_manifest =
             LogKind::Manifest.parse_file_name(name).is_some_and(|n| n != manifest_number);
-        let orphan_table = parse_table_file_name(name)
+        let orphan_sstable = parse_table_file_name(name)
             .is_some_and(|n| !state.tables.contains_key(&n) && !stay.contains(&n));
-        file_number(name).is_some() && (unfinished || old_manifest || orphan_table)
+        file_number(name).is_some() && (unfinished || old_manifest || orphan_sstable)
     };
     let found = files.iter().filter(|file| !file.is_dir && is_orphan(&file.name));
     found.map(|file| options.dir.join(&file.name)).collect()

@@ -42,23 +42,23 @@ struct Item {
 }
 
 impl Run {
-    /// Copies what a reader at `seq` sees of `table` in `start..end`, up to the limits. Also
+    /// Copies what a reader at `seq` sees of `memtable` in `start..end`, up to the limits. Also
     /// returns where it stopped when a limit was met: forward the first key that is not covered, in
     /// reverse the last one that is.
     #[must_use]
     pub fn copy(
-        table: &Memtable,
+        memtable: &Memtable,
         start: &[u8],
         end: Option<&[u8]>,
         seq: SequenceNumber,
         limits: RunLimits,
     ) -> (Self, Option<Vec<u8>>) {
         if limits.reverse {
-            return Self::copy_back(table, start, end, seq, limits);
+            return Self::copy_back(memtable, start, end, seq, limits);
         }
         let mut run = Self::default();
         let mut live = 0;
-        let mut iter = MemIter::new(table);
+        let mut iter = MemIter::new(memtable);
         iter.seek(start, seek_trailer(seq));
         for step in 0.. {
             let Some(entry) = iter.entry_ref().filter(|e| end.is_none_or(|end| e.key < end)) else {
@@ -81,7 +81,7 @@ impl Run {
     }
 
     fn copy_back(
-        table: &Memtable,
+        memtable: &Memtable,
         start: &[u8],
         end: Option<&[u8]>,
         seq: SequenceNumber,
@@ -89,7 +89,7 @@ impl Run {
     ) -> (Self, Option<Vec<u8>>) {
         let mut run = Self::default();
         let mut live = 0;
-        let mut iter = MemIter::new(table);
+        let mut iter = MemIter::new(memtable);
         match end {
             Some(end) => iter.seek_for_prev(end, u64::MAX),
             None => iter.seek_to_last(),

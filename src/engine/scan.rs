@@ -155,7 +155,7 @@ pub struct ScanJob {
     deletes: Arc<RangeDeletes>,
     frozen: Vec<Arc<Memtable>>,
     /// Of level 0.
-    tables: Vec<Arc<LiveTable>>,
+    sstables: Vec<Arc<LiveTable>>,
     /// Parts of the levels below it.
     levels: Vec<(Tables, Range<usize>)>,
 }
@@ -184,14 +184,14 @@ impl ScanJob {
 
     /// Reads what memory has of the slice; `true` when that is all of it.
     fn begin(&mut self, active: &Memtable) -> Result<bool, EngineError> {
-        let in_tables = !self.tables.is_empty() || !self.levels.is_empty();
+        let in_sstables = !self.sstables.is_empty() || !self.levels.is_empty();
         let most = match self.options.cached {
-            _ if !in_tables => (SCAN_SLICE_STEPS, usize::MAX),
+            _ if !in_sstables => (SCAN_SLICE_STEPS, usize::MAX),
             0 => return Ok(false),
             keys => (keys, SCAN_CACHED_BYTES),
         };
         match self.read(Source::Active(MemIter::new(active)), Fetch::MemoryOnly, most) {
-            Ok(SearchEnd::Limit) if in_tables => {}
+            Ok(SearchEnd::Limit) if in_sstables => {}
             Ok(_) => return Ok(true),
             Err(EngineError::Table(e)) if e.needs_disk() => {
                 let behind: &[u8] = if self.options.reverse { b"" } else { b"\0" };
@@ -216,11 +216,11 @@ impl ScanJob {
     ) -> Result<SearchEnd, EngineError> {
         // Sstables first: one that is not in memory ends it before anything is sought.
         let mut sources = Vec::new();
-        for table in &self.tables {
-            sources.push(Source::Table(table.iter(fetch)?));
+        for sstable in &self.sstables {
+            sources.push(Source::Table(sstable.iter(fetch)?));
         }
-        sources.extend(self.levels.iter().map(|(tables, range)| {
-            Source::Level(LevelIter::new(Arc::clone(tables), range.clone(), fetch))
+        sources.extend(self.levels.iter().map(|(sstables, range)| {
+            Source::Level(LevelIter::new(Arc::clone(sstables), range.clone(), fetch))
         }));
         sources.extend(self.frozen.iter().map(|t| Source::Frozen(MemIter::new(Arc::clone(t)))));
         sources.push(active);
@@ -257,17 +257,17 @@ pub(super) fn start<'a>(
     }
     let wanted =
         |t: &&Arc<LiveTable>| t.meta.smallest_seq <= seq.0 && t.overlaps(&options.start, end);
-    let tables: Vec<_> = version.level(0).iter().filter(wanted).cloned().collect();
+    let sstables: Vec<_> = version.level(0).iter().filter(wanted).cloned().collect();
     let levels: Vec<_> = (1..MAX_LEVELS)
         .map(|level| (version.level(level), version.overlapping(level, &options.start, end)))
         .filter(|(_, range)| !range.is_empty())
-        .map(|(tables, range)| (Arc::clone(tables), range))
+        .map(|(sstables, range)| (Arc::clone(sstables), range))
         .collect();
     let frozen = frozen.cloned().collect();
     let deletes = Arc::clone(deletes);
     let run = Run::default();
     let run_end = None;
-    let mut job = ScanJob { found, options, run, run_end, deletes, frozen, tables, levels };
+    let mut job = ScanJob { found, options, run, run_end, deletes, frozen, sstables, levels };
     if job.begin(active)? {
         return Ok(Scan::Done(job.found));
     }

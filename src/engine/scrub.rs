@@ -59,7 +59,7 @@ pub struct Scrub {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     manifest_left: bool,
-    tables: VecDeque<PendingSstable>,
+    sstables: VecDeque<PendingSstable>,
     current: Option<Current>,
     log: Log,
     report: ScrubReport,
@@ -74,7 +74,7 @@ struct PendingSstable {
 
 /// The sstable that is being checked.
 struct Current {
-    table: Table,
+    sstable: Table,
     verification: Verification,
     /// Keeps its file.
     hold: Option<Arc<Hold>>,
@@ -120,26 +120,26 @@ impl Scrub {
         log: Option<(LogKind, PathBuf)>,
     ) -> Result<Self, EngineError> {
         let state = recovery::read_state(&*disk, &dir)?;
-        let tables = state.tables.into_values().map(Arc::unwrap_or_clone);
-        let wanted = tables.map(|meta| PendingSstable { meta, hold: None });
+        let sstables = state.tables.into_values().map(Arc::unwrap_or_clone);
+        let wanted = sstables.map(|meta| PendingSstable { meta, hold: None });
         Ok(Self::new(disk, dir, wanted, log))
     }
 
     fn new(
         disk: Arc<dyn Disk>,
         dir: PathBuf,
-        tables: impl Iterator<Item = PendingSstable>,
+        sstables: impl Iterator<Item = PendingSstable>,
         log: Option<(LogKind, PathBuf)>,
     ) -> Self {
-        let mut tables: VecDeque<_> = tables.collect();
-        tables.make_contiguous().sort_by_key(|table| table.meta.number);
-        let total_bytes = tables.iter().map(|table| table.meta.bytes).sum();
+        let mut sstables: VecDeque<_> = sstables.collect();
+        sstables.make_contiguous().sort_by_key(|sstable| sstable.meta.number);
+        let total_bytes = sstables.iter().map(|sstable| sstable.meta.bytes).sum();
         // An engine that was never flushed, on a full disk, may have none.
         Self {
             disk,
             dir,
             manifest_left: true,
-            tables,
+            sstables,
             current: None,
             log: log.map_or(Log::None, |(kind, dir)| Log::At(kind, dir)),
             report: ScrubReport { total_bytes, ..ScrubReport::default() },
@@ -184,9 +184,9 @@ impl Scrub {
             }
             return false;
         }
-        if let Some(wanted) = self.tables.pop_front() {
-            match self.check_table(&wanted, max_bytes) {
-                Ok(Turn::GoesOn) => self.tables.push_front(wanted),
+        if let Some(wanted) = self.sstables.pop_front() {
+            match self.check_sstable(&wanted, max_bytes) {
+                Ok(Turn::GoesOn) => self.sstables.push_front(wanted),
                 Ok(Turn::Checked) => self.report.tables += 1,
                 Ok(Turn::Replaced) => {
                     self.report.replaced += 1;
@@ -227,7 +227,7 @@ impl Scrub {
         Ok(self.disk.open(&path, OpenMode::Read)?.len()?)
     }
 
-    fn check_table(
+    fn check_sstable(
         &mut self,
         wanted: &PendingSstable,
         max_bytes: u64,
@@ -239,15 +239,15 @@ impl Scrub {
                 None => return Ok(Turn::Replaced),
             },
         };
-        let Current { table, mut verification, hold } = current;
+        let Current { sstable, mut verification, hold } = current;
         let before = verification.offset();
-        let done = verification.step(&table, max_bytes)?;
-        let after = if done { table.footer().data_end() } else { verification.offset() };
+        let done = verification.step(&sstable, max_bytes)?;
+        let after = if done { sstable.footer().data_end() } else { verification.offset() };
         self.report.bytes += after.saturating_sub(before);
         if done {
             return Ok(Turn::Checked);
         }
-        self.current = Some(Current { table, verification, hold });
+        self.current = Some(Current { sstable, verification, hold });
         Ok(Turn::GoesOn)
     }
 
@@ -261,14 +261,14 @@ impl Scrub {
             Some(None) => return Ok(None),
             hold => hold.flatten(),
         };
-        let table = match open_table(&*self.disk, path, meta) {
+        let sstable = match open_sstable(&*self.disk, path, meta) {
             Err(_) if hold.as_ref().is_some_and(|hold| hold.is_gone()) => return Ok(None),
             opened => opened?,
         };
         // Index, filter, properties, and footer were read to open it.
-        self.report.bytes += meta.bytes.saturating_sub(table.properties().data_bytes);
-        let verification = Verification::new(&table);
-        Ok(Some(Current { table, verification, hold }))
+        self.report.bytes += meta.bytes.saturating_sub(sstable.properties().data_bytes);
+        let verification = Verification::new(&sstable);
+        Ok(Some(Current { sstable, verification, hold }))
     }
 
     fn check_log(&mut self, max_bytes: u64) -> bool {
@@ -301,7 +301,7 @@ impl Scrub {
 
 /// Opens an sstable by itself, past every cache, and checks that it is the one that `meta`
 /// describes.
-fn open_table(disk: &dyn Disk, path: PathBuf, meta: &TableMeta) -> Result<Table, EngineError> {
+fn open_sstable(disk: &dyn Disk, path: PathBuf, meta: &TableMeta) -> Result<Table, EngineError> {
     if !disk.exists(&path)? {
         return Err(EngineError::MissingTable { path });
     }
@@ -314,7 +314,7 @@ fn open_table(disk: &dyn Disk, path: PathBuf, meta: &TableMeta) -> Result<Table,
         found,
     };
     Difference::unless_equal("its length", meta.bytes, bytes).map_err(wrong)?;
-    let table = Table::open(file, meta.number)?;
-    check_properties(meta, &table).map_err(wrong)?;
-    Ok(table)
+    let sstable = Table::open(file, meta.number)?;
+    check_properties(meta, &sstable).map_err(wrong)?;
+    Ok(sstable)
 }

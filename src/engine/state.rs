@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 /// About how much of a record sstables may take: beside them it has room for all range deletes that
 /// may be live.
-const TABLE_BYTES_IN_EDIT: usize = MAX_RECORD_BYTES / 3;
+const SSTABLE_BYTES_IN_EDIT: usize = MAX_RECORD_BYTES / 3;
 
 /// The state that results from all edits of a manifest.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -121,10 +121,10 @@ impl State {
             self.next_file = number;
         }
         for &(level, number) in &edit.removed {
-            self.remove_table(level, number)?;
+            self.remove_sstable(level, number)?;
         }
-        for table in &edit.added {
-            self.add_table(table)?;
+        for sstable in &edit.added {
+            self.add_sstable(sstable)?;
         }
         for seq in &edit.forgotten {
             if self.range_deletes.remove(seq).is_none() {
@@ -145,11 +145,11 @@ impl State {
         Ok(())
     }
 
-    fn remove_table(&mut self, level: u8, number: u64) -> Result<(), String> {
+    fn remove_sstable(&mut self, level: u8, number: u64) -> Result<(), String> {
         match self.tables.remove(&number) {
-            Some(table) if table.level == level => {
+            Some(sstable) if sstable.level == level => {
                 if level > 0 {
-                    self.sorted[usize::from(level)].remove(&ByFirstKey(table));
+                    self.sorted[usize::from(level)].remove(&ByFirstKey(sstable));
                 }
                 Ok(())
             }
@@ -159,49 +159,49 @@ impl State {
         }
     }
 
-    fn add_table(&mut self, table: &TableMeta) -> Result<(), String> {
-        let number = table.number;
+    fn add_sstable(&mut self, sstable: &TableMeta) -> Result<(), String> {
+        let number = sstable.number;
         if number >= self.next_file {
             return Err(format!(
                 "table {number:016x} is not below the next file number {:016x}",
                 self.next_file
             ));
         }
-        let seq = table.largest_seq.max(table.cleared_to);
+        let seq = sstable.largest_seq.max(sstable.cleared_to);
         if seq > self.last_seq.0 {
             return Err(format!(
                 "table {number:016x} contains sequence number {seq}, but the last one is {}",
                 self.last_seq
             ));
         }
-        let table = Arc::new(table.clone());
-        if table.level > 0 {
-            self.add_sorted(&table)?;
+        let sstable = Arc::new(sstable.clone());
+        if sstable.level > 0 {
+            self.add_sorted(&sstable)?;
         }
-        if self.tables.insert(number, table).is_some() {
+        if self.tables.insert(number, sstable).is_some() {
             return Err(format!("table {number:016x} is added twice"));
         }
         Ok(())
     }
 
     /// Below level 0 no two sstables of a level may hold the same key.
-    fn add_sorted(&mut self, table: &Arc<TableMeta>) -> Result<(), String> {
-        let TableMeta { level, number, .. } = **table;
-        let Some(tables) = self.sorted.get_mut(usize::from(level)) else {
+    fn add_sorted(&mut self, sstable: &Arc<TableMeta>) -> Result<(), String> {
+        let TableMeta { level, number, .. } = **sstable;
+        let Some(sstables) = self.sorted.get_mut(usize::from(level)) else {
             return Err(format!("table {number:016x} has the unknown level {level}"));
         };
-        let at = ByFirstKey(Arc::clone(table));
-        let before = tables.range(..=&at).next_back();
-        let after = tables.range((Bound::Excluded(&at), Bound::Unbounded)).next();
-        let before = before.filter(|other| other.0.largest_key >= table.smallest_key);
-        let after = after.filter(|other| other.0.smallest_key <= table.largest_key);
+        let at = ByFirstKey(Arc::clone(sstable));
+        let before = sstables.range(..=&at).next_back();
+        let after = sstables.range((Bound::Excluded(&at), Bound::Unbounded)).next();
+        let before = before.filter(|other| other.0.largest_key >= sstable.smallest_key);
+        let after = after.filter(|other| other.0.smallest_key <= sstable.largest_key);
         if let Some(other) = before.or(after) {
             return Err(format!(
                 "tables {number:016x} and {:016x} of level {level} overlap",
                 other.0.number
             ));
         }
-        tables.insert(at);
+        sstables.insert(at);
         Ok(())
     }
 
@@ -230,8 +230,8 @@ impl State {
         let newest = if level == 0 { Some(self.tables.values()) } else { None };
         let newest = newest.into_iter().flatten().filter(|t| t.level == 0);
         let sorted =
-            self.sorted.get(usize::from(level)).into_iter().flatten().map(|table| &table.0);
-        newest.chain(sorted).map(|table| &**table)
+            self.sorted.get(usize::from(level)).into_iter().flatten().map(|sstable| &sstable.0);
+        newest.chain(sorted).map(|sstable| &**sstable)
     }
 
     /// Whether the numbers leave room to go on: what is read from a file may be anything, and the
@@ -255,16 +255,17 @@ impl State {
     #[must_use]
     pub fn to_edits(&self) -> Vec<VersionEdit> {
         let mut first = self.to_edit();
-        let tables = std::mem::take(&mut first.added);
+        let sstables = std::mem::take(&mut first.added);
         let mut edits = vec![first];
         let mut bytes = 0;
-        for table in tables {
-            if bytes >= TABLE_BYTES_IN_EDIT {
+        for sstable in sstables {
+            if bytes >= SSTABLE_BYTES_IN_EDIT {
                 edits.push(VersionEdit::default());
                 bytes = 0;
             }
-            bytes += table.smallest_key.len() + table.largest_key.len() + size_of::<TableMeta>();
-            edits.last_mut().expect("there is a first one").added.push(table);
+            bytes +=
+                sstable.smallest_key.len() + sstable.largest_key.len() + size_of::<TableMeta>();
+            edits.last_mut().expect("there is a first one").added.push(sstable);
         }
         edits
     }
@@ -279,7 +280,7 @@ impl State {
             oldest_readable: Some(self.oldest_readable),
             next_file: Some(self.next_file),
             installed: self.installed,
-            added: self.tables.values().map(|table| TableMeta::clone(table)).collect(),
+            added: self.tables.values().map(|sstable| TableMeta::clone(sstable)).collect(),
             removed: Vec::new(),
             range_deletes: self.range_deletes.values().cloned().collect(),
             forgotten: Vec::new(),
@@ -291,7 +292,7 @@ impl State {
 mod tests {
     use super::*;
 
-    fn table(number: u64, level: u8) -> TableMeta {
+    fn sstable(number: u64, level: u8) -> TableMeta {
         TableMeta {
             level,
             number,
@@ -310,7 +311,7 @@ mod tests {
         TableMeta {
             smallest_key: smallest.to_vec(),
             largest_key: largest.to_vec(),
-            ..table(number, level)
+            ..sstable(number, level)
         }
     }
 
@@ -324,17 +325,17 @@ mod tests {
         };
         let mut state = State::default();
         state.apply(&begin).unwrap();
-        let add = |table| VersionEdit { added: vec![table], ..VersionEdit::default() };
+        let add = |sstable| VersionEdit { added: vec![sstable], ..VersionEdit::default() };
         for (smallest, largest) in
             [("a", "d"), ("d", "d"), ("e", "e"), ("f", "g"), ("a", "z"), ("m", "m"), ("l", "m")]
         {
-            let table = keys(4, 1, smallest.as_bytes(), largest.as_bytes());
-            let text = state.clone().apply(&add(table)).unwrap_err();
+            let sstable = keys(4, 1, smallest.as_bytes(), largest.as_bytes());
+            let text = state.clone().apply(&add(sstable)).unwrap_err();
             assert!(text.contains("of level 1 overlap"), "{smallest}..{largest}: {text}");
         }
         for (smallest, largest) in [("a", "c"), ("f\0", "l"), ("n", "z")] {
-            let table = keys(4, 1, smallest.as_bytes(), largest.as_bytes());
-            state.clone().apply(&add(table)).unwrap();
+            let sstable = keys(4, 1, smallest.as_bytes(), largest.as_bytes());
+            state.clone().apply(&add(sstable)).unwrap();
         }
         state.apply(&add(keys(5, 0, b"a", b"z"))).unwrap();
         state.apply(&add(keys(6, 0, b"a", b"z"))).unwrap();
@@ -381,14 +382,16 @@ mod tests {
         let first = VersionEdit {
             next_file: Some(9),
             last_seq: Some(SequenceNumber(9)),
-            added: vec![table(5, 0)],
+            added: vec![sstable(5, 0)],
             ..VersionEdit::default()
         };
         state.apply(&first).unwrap();
         let refused = |edit: VersionEdit| state.clone().apply(&edit).unwrap_err();
         let edit = VersionEdit::default;
-        assert!(refused(VersionEdit { added: vec![table(5, 0)], ..edit() }).contains("twice"));
-        assert!(refused(VersionEdit { added: vec![table(9, 0)], ..edit() }).contains("not below"));
+        assert!(refused(VersionEdit { added: vec![sstable(5, 0)], ..edit() }).contains("twice"));
+        assert!(
+            refused(VersionEdit { added: vec![sstable(9, 0)], ..edit() }).contains("not below")
+        );
         assert!(
             refused(VersionEdit { removed: vec![(0, 4)], ..edit() })
                 .contains("does not contain it")

@@ -148,8 +148,8 @@ impl Counters {
     }
 
     /// The sstable of a flush was installed.
-    pub fn note_flush(&mut self, table: &TableMeta) {
-        self.levels[0].written_bytes += table.bytes;
+    pub fn note_flush(&mut self, sstable: &TableMeta) {
+        self.levels[0].written_bytes += sstable.bytes;
         self.remember(Work {
             reason: None,
             moved: false,
@@ -159,7 +159,7 @@ impl Counters {
             inputs: 0,
             outputs: 1,
             read_bytes: 0,
-            written_bytes: table.bytes,
+            written_bytes: sstable.bytes,
             moved_bytes: 0,
             versions_dropped: 0,
             tombstones_dropped: 0,
@@ -367,7 +367,7 @@ impl Engine {
     /// The numbers of the live sstables: each has a file.
     #[must_use]
     pub fn table_numbers(&self) -> Vec<u64> {
-        self.version.tables().map(|table| table.meta.number).collect()
+        self.version.tables().map(|sstable| sstable.meta.number).collect()
     }
 
     /// The numbers now.
@@ -400,8 +400,8 @@ impl Engine {
             table_bytes: self.version.bytes(),
             table_entries: levels.iter().map(|level| level.entries).sum(),
             table_tombstones: levels.iter().map(|level| level.tombstones).sum(),
-            cache: self.tables.blocks().stats(),
-            open_tables: self.tables.stats(),
+            cache: self.sstables.blocks().stats(),
+            open_tables: self.sstables.stats(),
             range_deletes: self.range_deletes.len() as u64,
             flushed_range_deletes: self.durable.range_deletes.len() as u64,
             snapshots: self.snapshots.values().map(|&n| n as u64).sum(),
@@ -454,9 +454,9 @@ impl Engine {
         let shape = &self.compaction.shape.levels[at];
         let counters = &self.counters.levels[at];
         // Once over the sstables: there may be thousands.
-        let tables = self.version.level(level).iter().map(|table| &table.meta);
-        let (entries, tombstones) = tables.fold((0, 0), |(entries, tombstones), table| {
-            (entries + table.entries, tombstones + table.deletes)
+        let sstables = self.version.level(level).iter().map(|sstable| &sstable.meta);
+        let (entries, tombstones) = sstables.fold((0, 0), |(entries, tombstones), sstable| {
+            (entries + sstable.entries, tombstones + sstable.deletes)
         });
         LevelStats {
             level,

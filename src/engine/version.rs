@@ -37,7 +37,7 @@ use std::sync::{Arc, Weak};
 pub struct LiveTable {
     /// What the manifest says about it.
     pub meta: TableMeta,
-    table: LazyTable,
+    sstable: LazyTable,
     /// Shared by all that stand for the same file: it is removed when the last of them is gone.
     hold: Arc<Hold>,
 }
@@ -59,9 +59,9 @@ impl Hold {
 impl LiveTable {
     /// The sstable that `meta` describes, in `dir`. The disk is not touched.
     #[must_use]
-    pub fn new(tables: &Arc<TableCache>, dir: &Path, meta: &TableMeta) -> Self {
-        let table = tables.table(meta.number, dir.join(table_file_name(meta.number)));
-        Self { meta: meta.clone(), table, hold: Arc::default() }
+    pub fn new(sstables: &Arc<TableCache>, dir: &Path, meta: &TableMeta) -> Self {
+        let sstable = sstables.table(meta.number, dir.join(table_file_name(meta.number)));
+        Self { meta: meta.clone(), sstable, hold: Arc::default() }
     }
 
     /// The open sstable, which is checked to be the one of the manifest when it is opened. Blocks
@@ -71,16 +71,16 @@ impl LiveTable {
     /// The file is damaged, another one, or unreadable. They concern this read: the next one tries
     /// again.
     pub fn open(&self) -> Result<Arc<Table>, EngineError> {
-        self.table.open(|table| {
+        self.sstable.open(|sstable| {
             let wrong = |Difference { what, expected, found }| EngineError::WrongTable {
-                path: self.table.path().to_path_buf(),
+                path: self.sstable.path().to_path_buf(),
                 what,
                 expected,
                 found,
             };
-            Difference::unless_equal("its length", self.meta.bytes, table.bytes())
+            Difference::unless_equal("its length", self.meta.bytes, sstable.bytes())
                 .map_err(wrong)?;
-            check_properties(&self.meta, table).map_err(wrong)
+            check_properties(&self.meta, sstable).map_err(wrong)
         })
     }
 
@@ -90,7 +90,7 @@ impl LiveTable {
         if fetch != Fetch::MemoryOnly {
             return Ok(self.open()?.iter_with(fetch));
         }
-        let iter = self.table.if_open(|table| table.iter_with(fetch));
+        let iter = self.sstable.if_open(|sstable| sstable.iter_with(fetch));
         iter.ok_or_else(|| TableError::NotInMemory.into())
     }
 
@@ -102,45 +102,45 @@ impl LiveTable {
         probe: &mut Probe,
         wanted: Wanted,
     ) -> Result<Option<(SequenceNumber, ValueKind, Bytes)>, TableError> {
-        self.table
-            .if_open(|table| table.get(key, seq, probe, Fetch::MemoryOnly, wanted))
+        self.sstable
+            .if_open(|sstable| sstable.get(key, seq, probe, Fetch::MemoryOnly, wanted))
             .unwrap_or(Err(TableError::NotInMemory))
     }
 
     /// Starts to read the block that may hold `key`, without waiting for the disk; does nothing if
     /// the sstable is not open.
     pub fn prefetch(&self, key: &[u8], seq: SequenceNumber) {
-        self.table.if_open(|table| table.prefetch(key, seq));
+        self.sstable.if_open(|sstable| sstable.prefetch(key, seq));
     }
 
     /// What `look` finds in the sstable, if it is open. Never blocks.
     pub(super) fn if_open<R>(&self, look: impl FnOnce(&Table) -> R) -> Option<R> {
-        self.table.if_open(|table| look(table))
+        self.sstable.if_open(|sstable| look(sstable))
     }
 
     /// Frees what the block cache has of it. Looks at every block there: not for the loop.
     pub fn forget_blocks(&self) {
-        self.table.forget_blocks();
+        self.sstable.forget_blocks();
     }
 
     /// The same sstable in another level.
     #[must_use]
     pub fn moved_to(&self, level: u8) -> Self {
         let meta = TableMeta { level, ..self.meta.clone() };
-        Self { meta, table: self.table.clone(), hold: Arc::clone(&self.hold) }
+        Self { meta, sstable: self.sstable.clone(), hold: Arc::clone(&self.hold) }
     }
 
-    /// Whether `table` is the only one that stands for its file.
+    /// Whether `sstable` is the only one that stands for its file.
     #[must_use]
-    pub fn is_last(table: &Arc<Self>) -> bool {
-        Arc::strong_count(table) == 1 && Arc::strong_count(&table.hold) == 1
+    pub fn is_last(sstable: &Arc<Self>) -> bool {
+        Arc::strong_count(sstable) == 1 && Arc::strong_count(&sstable.hold) == 1
     }
 
     /// Whether it may hold the key of `probe`, which is in its range. Memory only; an sstable that
     /// is not open may.
     #[must_use]
     pub fn may_hold(&self, probe: &mut Probe) -> bool {
-        self.table.if_open(|table| table.admits(probe)).unwrap_or(true)
+        self.sstable.if_open(|sstable| sstable.admits(probe)).unwrap_or(true)
     }
 
     /// What keeps its file for as long as somebody has it, for whoever may come too late.
@@ -182,9 +182,9 @@ impl Difference {
     }
 }
 
-/// Checks that `table` is the one that `meta` describes. Its length is the caller's to check.
-pub(super) fn check_properties(meta: &TableMeta, table: &Table) -> Result<(), Difference> {
-    let p = table.properties();
+/// Checks that `sstable` is the one that `meta` describes. Its length is the caller's to check.
+pub(super) fn check_properties(meta: &TableMeta, sstable: &Table) -> Result<(), Difference> {
+    let p = sstable.properties();
     for (what, expected, found) in [
         ("its number of entries", meta.entries, p.entries),
         ("its number of tombstones", meta.deletes, p.deletes),
@@ -218,14 +218,14 @@ pub struct Version {
 impl Version {
     /// Of these sstables, in any order. They fit together as [`State`] checks.
     #[must_use]
-    pub fn new(tables: impl IntoIterator<Item = Arc<LiveTable>>) -> Self {
-        Self::default().with(&[], tables.into_iter().collect())
+    pub fn new(sstables: impl IntoIterator<Item = Arc<LiveTable>>) -> Self {
+        Self::default().with(&[], sstables.into_iter().collect())
     }
 
     /// The sstables of `state`, whose files are in `dir` and are `files`, by name. None is opened:
     /// each has to be there, with the length that the manifest says.
     pub fn of_state(
-        tables: &Arc<TableCache>,
+        sstables: &Arc<TableCache>,
         dir: &Path,
         state: &State,
         files: &[DirEntry],
@@ -243,7 +243,7 @@ impl Version {
             };
             Difference::unless_equal("its length", meta.bytes, file.len).map_err(wrong)?;
         }
-        let live = |meta: &Arc<TableMeta>| Arc::new(LiveTable::new(tables, dir, meta));
+        let live = |meta: &Arc<TableMeta>| Arc::new(LiveTable::new(sstables, dir, meta));
         Ok(Self::new(state.tables.values().map(live)))
     }
 
@@ -256,24 +256,26 @@ impl Version {
         for level in removed.iter().map(|r| r.0).chain(added.iter().map(|t| t.meta.level)) {
             touched[of(level)].get_or_insert_with(|| self.levels[of(level)].to_vec());
         }
-        for (level, tables) in touched.iter_mut().enumerate() {
-            if let Some(tables) = tables {
-                tables.retain(|t| !removed.contains(&(level as u8, t.meta.number)));
+        for (level, sstables) in touched.iter_mut().enumerate() {
+            if let Some(sstables) = sstables {
+                sstables.retain(|t| !removed.contains(&(level as u8, t.meta.number)));
             }
         }
-        for table in added {
-            touched[of(table.meta.level)].as_mut().expect("made above").push(table);
+        for sstable in added {
+            touched[of(sstable.meta.level)].as_mut().expect("made above").push(sstable);
         }
         let mut levels = self.levels.clone();
-        for (level, tables) in touched.into_iter().enumerate() {
-            let Some(mut tables) = tables else { continue };
+        for (level, sstables) in touched.into_iter().enumerate() {
+            let Some(mut sstables) = sstables else { continue };
             if level == 0 {
-                tables.sort_by_key(|table| std::cmp::Reverse(table.meta.number));
+                sstables.sort_by_key(|sstable| std::cmp::Reverse(sstable.meta.number));
             } else {
-                tables.sort_by(|a, b| a.meta.smallest_key.cmp(&b.meta.smallest_key));
-                debug_assert!(tables.is_sorted_by(|a, b| a.meta.largest_key < b.meta.smallest_key));
+                sstables.sort_by(|a, b| a.meta.smallest_key.cmp(&b.meta.smallest_key));
+                debug_assert!(
+                    sstables.is_sorted_by(|a, b| a.meta.largest_key < b.meta.smallest_key)
+                );
             }
-            levels[level] = tables.into();
+            levels[level] = sstables.into();
         }
         Self { levels }
     }
@@ -295,9 +297,9 @@ impl Version {
         let top = self.levels[0].iter().filter(move |t| {
             t.meta.smallest_key.as_slice() <= key && key <= t.meta.largest_key.as_slice()
         });
-        let below = self.levels[1..].iter().filter_map(move |tables| {
-            let at = tables.partition_point(|t| t.meta.largest_key.as_slice() < key);
-            tables.get(at).filter(|t| t.meta.smallest_key.as_slice() <= key)
+        let below = self.levels[1..].iter().filter_map(move |sstables| {
+            let at = sstables.partition_point(|t| t.meta.largest_key.as_slice() < key);
+            sstables.get(at).filter(|t| t.meta.smallest_key.as_slice() <= key)
         });
         top.chain(below)
     }
@@ -306,10 +308,10 @@ impl Version {
     /// [`Version::level`].
     #[must_use]
     pub fn overlapping(&self, level: u8, start: &[u8], end: Option<&[u8]>) -> Range<usize> {
-        let tables = self.level(level);
-        let from = tables.partition_point(|t| t.meta.largest_key.as_slice() < start);
-        let len = end.map_or(tables.len() - from, |end| {
-            tables[from..].partition_point(|t| t.meta.smallest_key.as_slice() < end)
+        let sstables = self.level(level);
+        let from = sstables.partition_point(|t| t.meta.largest_key.as_slice() < start);
+        let len = end.map_or(sstables.len() - from, |end| {
+            sstables[from..].partition_point(|t| t.meta.smallest_key.as_slice() < end)
         });
         from..from + len
     }

@@ -113,14 +113,14 @@ impl Engine {
         let wanted = wanted.filter(|t| t.meta.smallest_seq <= seq.0 && t.overlaps(start, end));
         sources.extend(wanted.map(|t| {
             // Opened when it is sought, outside of the engine.
-            let tables = std::iter::once(Arc::clone(t)).collect();
-            Source::Level(LevelIter::new(tables, 0..1, Fetch::Scan))
+            let sstables = std::iter::once(Arc::clone(t)).collect();
+            Source::Level(LevelIter::new(sstables, 0..1, Fetch::Scan))
         }));
         for level in 1..MAX_LEVELS {
             let range = self.version.overlapping(level, start, end);
             if !range.is_empty() {
-                let tables = Arc::clone(self.version.level(level));
-                sources.push(Source::Level(LevelIter::new(tables, range, Fetch::Scan)));
+                let sstables = Arc::clone(self.version.level(level));
+                sources.push(Source::Level(LevelIter::new(sstables, range, Fetch::Scan)));
             }
         }
         Visible::new(Merge::new(sources), Arc::clone(&self.range_deletes), seq)

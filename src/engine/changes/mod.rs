@@ -69,7 +69,7 @@ impl ChangesRead {
 pub struct ChangesJob {
     found: Smallest,
     /// The sstable with the smallest sequence number first.
-    tables: Vec<Arc<LiveTable>>,
+    sstables: Vec<Arc<LiveTable>>,
     /// Oldest first.
     frozen: Vec<Arc<Memtable>>,
 }
@@ -77,9 +77,9 @@ pub struct ChangesJob {
 impl ChangesJob {
     /// Reads the changes. Blocks on the disk. An error concerns this read only.
     pub fn run(mut self) -> Result<Changes, EngineError> {
-        for table in &self.tables {
-            if self.found.wants(table.meta.smallest_seq) {
-                add_table(&mut self.found, table)?;
+        for sstable in &self.sstables {
+            if self.found.wants(sstable.meta.smallest_seq) {
+                add_sstable(&mut self.found, sstable)?;
             }
         }
         for memtable in &self.frozen {
@@ -89,8 +89,8 @@ impl ChangesJob {
     }
 }
 
-fn add_table(found: &mut Smallest, table: &LiveTable) -> Result<(), EngineError> {
-    let mut iter = table.iter(Fetch::Scan)?;
+fn add_sstable(found: &mut Smallest, sstable: &LiveTable) -> Result<(), EngineError> {
+    let mut iter = sstable.iter(Fetch::Scan)?;
     iter.seek(found.first_key(), u64::MAX)?;
     while iter.valid() {
         let (key, trailer) = iter.key();
@@ -125,15 +125,15 @@ impl Engine {
             return Ok(ChangesRead::Ready(found.finish()));
         }
         let has_some = |first: u64, last: u64| first <= through.0 && last >= of.from.0;
-        let tables = self.version.tables().filter(|table| {
-            has_some(table.meta.smallest_seq, table.meta.largest_seq)
-                && table.overlaps(of.start, of.end)
+        let sstables = self.version.tables().filter(|sstable| {
+            has_some(sstable.meta.smallest_seq, sstable.meta.largest_seq)
+                && sstable.overlaps(of.start, of.end)
         });
-        let mut tables: Vec<_> = tables.cloned().collect();
+        let mut sstables: Vec<_> = sstables.cloned().collect();
         let frozen = self.frozen.iter();
         let frozen = frozen.filter(|f| !f.memtable.is_empty() && f.last_seq >= of.from);
         let frozen: Vec<_> = frozen.map(|f| Arc::clone(&f.memtable)).collect();
-        let needs_job = !tables.is_empty() || !frozen.is_empty();
+        let needs_job = !sstables.is_empty() || !frozen.is_empty();
         if needs_job {
             found.end_before(self.first_active_seq());
         } else {
@@ -143,8 +143,8 @@ impl Engine {
         if !needs_job {
             return Ok(ChangesRead::Ready(found.finish()));
         }
-        tables.sort_by_key(|table| table.meta.smallest_seq);
-        Ok(ChangesRead::NeedsDisk(ChangesJob { found, tables, frozen }))
+        sstables.sort_by_key(|sstable| sstable.meta.smallest_seq);
+        Ok(ChangesRead::NeedsDisk(ChangesJob { found, sstables, frozen }))
     }
 
     /// What is older is in sstables or in frozen memtables.

@@ -233,14 +233,14 @@ impl Engine {
     pub fn checkpoint(&self, dir: PathBuf, origin: Option<Origin>) -> CheckpointWork {
         let mut state = State::clone(&self.durable);
         beachdb_base::planted!(CheckpointMissesFlush).then(|| state.tables.pop_last());
-        let tables = state.tables.values().cloned().collect();
+        let sstables = state.tables.values().cloned().collect();
         // Without a slash at the end, because the temporary directory is called DIR.tmp.
         let dir: PathBuf = dir.components().collect();
         let to = tmp(&dir).join(ENGINE_DIR);
         let disk = Arc::clone(&self.env.disk);
         CheckpointWork {
             description: Description::of(&state, origin),
-            files: Transfer::new(disk, self.options.dir.clone(), to, tables),
+            files: Transfer::new(disk, self.options.dir.clone(), to, sstables),
             state,
             dir,
             lock: None,
@@ -464,7 +464,7 @@ pub struct Transfer {
     disk: Arc<dyn Disk>,
     from: PathBuf,
     to: PathBuf,
-    tables: Vec<Arc<TableMeta>>,
+    sstables: Vec<Arc<TableMeta>>,
     next: usize,
     /// Hard links cannot be made here.
     copies: bool,
@@ -490,13 +490,13 @@ impl Transfer {
         disk: Arc<dyn Disk>,
         from: PathBuf,
         to: PathBuf,
-        tables: Vec<Arc<TableMeta>>,
+        sstables: Vec<Arc<TableMeta>>,
     ) -> Self {
         Self {
             disk,
             from,
             to,
-            tables,
+            sstables,
             next: 0,
             copies: false,
             copy: None,
@@ -528,8 +528,8 @@ impl Transfer {
                 }
                 continue;
             }
-            let Some(table) = self.tables.get(self.next) else { return Ok(true) };
-            let name = table_file_name(table.number);
+            let Some(sstable) = self.sstables.get(self.next) else { return Ok(true) };
+            let name = table_file_name(sstable.number);
             let from = self.from.join(&name);
             let to = self.to.join(&name);
             if !self.copies {
@@ -537,7 +537,7 @@ impl Transfer {
                     Ok(()) => {
                         links += 1;
                         self.linked += 1;
-                        self.done_bytes += table.bytes;
+                        self.done_bytes += sstable.bytes;
                         self.next += 1;
                         continue;
                     }
@@ -556,15 +556,15 @@ impl Transfer {
                 from: self.disk.open(&from, OpenMode::Read)?,
                 to: self.disk.open(&to, OpenMode::CreateNew)?,
                 at: 0,
-                bytes: table.bytes,
+                bytes: sstable.bytes,
             });
         }
-        Ok(self.next == self.tables.len())
+        Ok(self.next == self.sstables.len())
     }
 
     /// Before the first copy: that the file system has room for all of them.
     fn check_room(&self) -> IoResult<()> {
-        let needed = self.tables[self.next..].iter().map(|table| table.bytes).sum::<u64>();
+        let needed = self.sstables[self.next..].iter().map(|sstable| sstable.bytes).sum::<u64>();
         let free = self.disk.free_bytes(&self.to)?;
         if needed <= free {
             return Ok(());

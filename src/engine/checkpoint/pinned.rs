@@ -35,10 +35,10 @@ impl PinnedTables {
     /// sides counts half.
     #[must_use]
     pub fn bytes_before(&self, key: &[u8]) -> (u64, u64) {
-        self.state.tables.values().fold((0, 0), |(before, all), table| {
+        self.state.tables.values().fold((0, 0), |(before, all), sstable| {
             let halves =
-                u64::from(*table.smallest_key < *key) + u64::from(*table.largest_key < *key);
-            (before + table.bytes * halves / 2, all + table.bytes)
+                u64::from(*sstable.smallest_key < *key) + u64::from(*sstable.largest_key < *key);
+            (before + sstable.bytes * halves / 2, all + sstable.bytes)
         })
     }
 
@@ -46,9 +46,9 @@ impl PinnedTables {
     /// copied only if they cannot be hard-linked. Blocks.
     pub fn link_into(&self, dir: &Path) -> Result<(), EngineError> {
         self.disk.create_dir_all(dir)?;
-        let tables = self.state.tables.values().cloned().collect();
+        let sstables = self.state.tables.values().cloned().collect();
         let mut transfer =
-            Transfer::new(Arc::clone(&self.disk), self.from.clone(), dir.into(), tables);
+            Transfer::new(Arc::clone(&self.disk), self.from.clone(), dir.into(), sstables);
         while !transfer.step()? {}
         write_manifest(&self.disk, dir, &self.state)
     }

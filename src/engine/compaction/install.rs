@@ -101,14 +101,14 @@ impl Engine {
             self.not_done(&pick);
         }
         match result {
-            Ok(Compacted { tables, .. }) if !wanted => {
-                self.retire(tables);
+            Ok(Compacted { sstables, .. }) if !wanted => {
+                self.retire(sstables);
                 Ok(())
             }
-            Ok(Compacted { tables, hidden, spent }) => {
+            Ok(Compacted { sstables, hidden, spent }) => {
                 self.compaction.fulls = 0;
                 self.compaction.room = None;
-                let ready = Ready { pick, tables, horizon, hidden, spent, ns };
+                let ready = Ready { pick, sstables, horizon, hidden, spent, ns };
                 self.compaction.stage = Stage::Built(Box::new(ready));
                 Ok(())
             }
@@ -200,7 +200,7 @@ impl Engine {
         // Without a history, no reader needs the tombstones that hid nothing.
         let missed = ready.hidden + self.history_floor().map_or(0, |_| ready.spent);
         let edit = VersionEdit {
-            added: ready.tables.iter().map(|t| t.meta.clone()).collect(),
+            added: ready.sstables.iter().map(|t| t.meta.clone()).collect(),
             removed: ready.pick.inputs().map(|t| (t.meta.level, t.meta.number)).collect(),
             oldest_readable: self.readable_after(missed, ready.horizon),
             ..VersionEdit::default()
@@ -213,12 +213,12 @@ impl Engine {
                 log::error!(
                     "compaction: not installed, its input tables are not compacted until the next start reason={why:?}"
                 );
-                for table in ready.pick.inputs() {
+                for sstable in ready.pick.inputs() {
                     let avoided = Avoided { until: None, why: why.clone() };
-                    self.compaction.avoided.insert(table.meta.number, avoided);
+                    self.compaction.avoided.insert(sstable.meta.number, avoided);
                 }
                 if !ready.pick.moves {
-                    self.retire(ready.tables);
+                    self.retire(ready.sstables);
                 }
             }
         }
@@ -261,8 +261,8 @@ impl Engine {
         if !matches!(self.flush, Flush::Waiting { .. }) {
             self.read_only = None;
         }
-        let Ready { pick, tables, hidden, spent, ns, .. } = *ready;
-        let written = if pick.moves { 0 } else { tables.iter().map(|t| t.meta.bytes).sum() };
+        let Ready { pick, sstables, hidden, spent, ns, .. } = *ready;
+        let written = if pick.moves { 0 } else { sstables.iter().map(|t| t.meta.bytes).sum() };
         let work = Work {
             reason: Some(pick.reason),
             moved: pick.moves,
@@ -270,7 +270,7 @@ impl Engine {
             level: pick.level,
             output: pick.output,
             inputs: pick.inputs().count() as u64,
-            outputs: tables.len() as u64,
+            outputs: sstables.len() as u64,
             read_bytes: if pick.is_edit() { 0 } else { pick.bytes() },
             moved_bytes: if pick.moves { pick.bytes() } else { 0 },
             written_bytes: written,
@@ -282,10 +282,10 @@ impl Engine {
         self.compaction.reclaim.forget_room();
         // New reads use the outputs. Reads in progress keep the inputs, so these are only retired
         // here. A moved sstable keeps its file.
-        self.put_version(self.version.with(&edit.removed, tables));
+        self.put_version(self.version.with(&edit.removed, sstables));
         if !pick.moves {
-            for table in pick.inputs() {
-                self.compaction.avoided.remove(&table.meta.number);
+            for sstable in pick.inputs() {
+                self.compaction.avoided.remove(&sstable.meta.number);
             }
             self.retire(pick.upper.into_iter().chain(pick.lower));
         }

@@ -55,7 +55,7 @@ pub(crate) struct Progress {
 /// The input of a compaction.
 pub(crate) struct CompactJob {
     pub disk: Arc<dyn Disk>,
-    pub tables: Arc<TableCache>,
+    pub sstables: Arc<TableCache>,
     pub dir: PathBuf,
     pub build: BuildOptions,
     pub pick: Pick,
@@ -81,7 +81,7 @@ pub(crate) struct CompactJob {
 /// Sstables that are on the disk and in no manifest yet.
 #[derive(Debug)]
 pub(crate) struct Compacted {
-    pub tables: Vec<Arc<LiveTable>>,
+    pub sstables: Vec<Arc<LiveTable>>,
     /// Versions left out because no reader can want them.
     pub hidden: u64,
     /// Tombstones left out because they hide nothing.
@@ -128,7 +128,7 @@ impl CompactJob {
         // 3. End the last output, sync the directory once for all of them, and open them.
         let result = match merged {
             Ok((hidden, spent)) => match outputs.finish() {
-                Ok(tables) => Ok(Compacted { tables, hidden, spent }),
+                Ok(sstables) => Ok(Compacted { sstables, hidden, spent }),
                 Err(e) => Err(Fault::Output(e)),
             },
             Err(fault) => {
@@ -274,16 +274,16 @@ fn fault_of_output(error: EngineError) -> Fault {
 /// after the other.
 fn sources(pick: &Pick) -> Vec<Source<'static>> {
     let mut sources = Vec::new();
-    let mut level = |tables: &[Arc<LiveTable>]| {
-        if !tables.is_empty() {
-            sources.push(source(tables));
+    let mut level = |sstables: &[Arc<LiveTable>]| {
+        if !sstables.is_empty() {
+            sources.push(source(sstables));
         }
     };
     if pick.level > 0 {
         level(&pick.upper);
     } else {
-        for table in &pick.upper {
-            level(std::slice::from_ref(table));
+        for sstable in &pick.upper {
+            level(std::slice::from_ref(sstable));
         }
     }
     level(&pick.lower);
@@ -306,7 +306,7 @@ struct Below<'a> {
 impl<'a> Below<'a> {
     fn new(job: &'a CompactJob) -> Self {
         let levels = (job.pick.output + 1..MAX_LEVELS).map(|l| (job.version.level(l), 0));
-        let levels = levels.filter(|(tables, _)| !tables.is_empty()).collect();
+        let levels = levels.filter(|(sstables, _)| !sstables.is_empty()).collect();
         Self { levels, is_in_level_0: job.pick.output == 0 }
     }
 
@@ -314,18 +314,18 @@ impl<'a> Below<'a> {
         if self.is_in_level_0 {
             return true;
         }
-        self.levels.iter_mut().any(|(tables, at)| {
-            while tables.get(*at).is_some_and(|t| t.meta.largest_key.as_slice() < key) {
+        self.levels.iter_mut().any(|(sstables, at)| {
+            while sstables.get(*at).is_some_and(|t| t.meta.largest_key.as_slice() < key) {
                 *at += 1;
             }
-            tables.get(*at).is_some_and(|t| t.meta.smallest_key.as_slice() <= key)
+            sstables.get(*at).is_some_and(|t| t.meta.smallest_key.as_slice() <= key)
         })
     }
 }
 
 /// The sstables that the outputs will be merged with one day.
 struct Grandparents<'a> {
-    tables: &'a [Arc<LiveTable>],
+    sstables: &'a [Arc<LiveTable>],
     at: usize,
     /// Bytes of those that the present output overlaps with, about.
     overlap: u64,
@@ -336,16 +336,16 @@ struct Grandparents<'a> {
 impl<'a> Grandparents<'a> {
     fn new(job: &'a CompactJob) -> Self {
         let level = job.pick.output + 1;
-        let tables = if level < MAX_LEVELS { &job.version.level(level)[..] } else { &[] };
-        Self { tables, at: 0, overlap: 0, crossed: false }
+        let sstables = if level < MAX_LEVELS { &job.version.level(level)[..] } else { &[] };
+        Self { sstables, at: 0, overlap: 0, crossed: false }
     }
 
     fn go_to(&mut self, key: &[u8]) {
         self.crossed = false;
-        while let Some(table) = self.tables.get(self.at)
-            && table.meta.largest_key.as_slice() < key
+        while let Some(sstable) = self.sstables.get(self.at)
+            && sstable.meta.largest_key.as_slice() < key
         {
-            self.overlap += table.meta.bytes;
+            self.overlap += sstable.meta.bytes;
             self.crossed = true;
             self.at += 1;
         }
@@ -430,15 +430,15 @@ impl Outputs<'_> {
     /// Ends the last one, makes the names durable, and opens all.
     fn finish(mut self) -> Result<Vec<Arc<LiveTable>>, EngineError> {
         self.end()?;
-        let CompactJob { disk, tables, dir, .. } = self.job;
+        let CompactJob { disk, sstables, dir, .. } = self.job;
         if !self.done.is_empty() && !beachdb_base::planted!(TableDirNotSynced) {
             disk.sync_dir(dir)?;
         }
         let open = |meta| {
-            let table = LiveTable::new(tables, dir, meta);
+            let sstable = LiveTable::new(sstables, dir, meta);
             // What cannot be read back is not installed.
-            table.open()?;
-            Ok(Arc::new(table))
+            sstable.open()?;
+            Ok(Arc::new(sstable))
         };
         self.done.iter().map(open).collect()
     }

@@ -118,7 +118,7 @@ pub(super) enum Stage {
 pub(super) struct Ready {
     pick: Pick,
     /// What comes instead of the inputs.
-    tables: Vec<Arc<LiveTable>>,
+    sstables: Vec<Arc<LiveTable>>,
     horizon: SequenceNumber,
     hidden: u64,
     spent: u64,
@@ -300,11 +300,11 @@ impl Engine {
         }
         // A move or a drop writes no sstable, so it is ready for its edit at once.
         if pick.is_edit() {
-            let tables = pick.upper.iter().filter(|_| pick.moves);
-            let tables = tables.map(|t| Arc::new(t.moved_to(pick.output))).collect();
+            let sstables = pick.upper.iter().filter(|_| pick.moves);
+            let sstables = sstables.map(|t| Arc::new(t.moved_to(pick.output))).collect();
             let dropped = pick.upper.iter().filter(|_| pick.drops);
             let hidden = dropped.map(|t| t.meta.entries).sum();
-            let ready = Ready { pick, tables, horizon, hidden, spent: 0, ns: 0 };
+            let ready = Ready { pick, sstables, horizon, hidden, spent: 0, ns: 0 };
             self.compaction.stage = Stage::Built(Box::new(ready));
             self.go_on();
             return true;
@@ -323,7 +323,7 @@ impl Engine {
         let progress = Arc::<Progress>::default();
         let work = CompactJob {
             disk: Arc::clone(&self.env.disk),
-            tables: Arc::clone(&self.tables),
+            sstables: Arc::clone(&self.sstables),
             dir: self.options.dir.clone(),
             build: self.options.build_options(),
             pick: pick.clone(),
@@ -564,7 +564,7 @@ impl Engine {
             }
             Stage::Built(ready) | Stage::Waiting { then: Some((ready, _)), .. } => {
                 if !ready.pick.moves {
-                    self.retire(ready.tables);
+                    self.retire(ready.sstables);
                 }
             }
             Stage::Failed => self.compaction.stage = Stage::Failed,

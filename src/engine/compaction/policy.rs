@@ -236,10 +236,10 @@ impl CompactionPolicy for Leveled {
     fn shape(&self, version: &Version, options: &CompactionOptions) -> Shape {
         let mut shape = Shape::default();
         for (level, of) in (0u8..).zip(&mut shape.levels) {
-            let tables = version.level(level);
-            of.tables = tables.len();
-            of.bytes = tables.iter().map(|t| t.meta.bytes).sum();
-            shape.entries += tables.iter().map(|t| t.meta.entries).sum::<u64>();
+            let sstables = version.level(level);
+            of.tables = sstables.len();
+            of.bytes = sstables.iter().map(|t| t.meta.bytes).sum();
+            shape.entries += sstables.iter().map(|t| t.meta.entries).sum::<u64>();
         }
         let levels = &mut shape.levels;
         let mut target = levels[usize::from(BOTTOM)].bytes.max(1);
@@ -261,10 +261,10 @@ impl CompactionPolicy for Leveled {
                     let by_bytes = of.bytes as f64 / options.base_bytes.max(1) as f64;
                     let least = options.l0_tables.max(1) as f64;
                     let as_large = below as f64 * of.tables as f64 / of.bytes.max(1) as f64;
-                    let by_tables = of.tables as f64 / as_large.clamp(least, 2.0 * least);
+                    let by_sstables = of.tables as f64 / as_large.clamp(least, 2.0 * least);
                     // Few large sstables wait until there are two: one alone is often moved for
                     // nothing.
-                    if of.tables > 1 { by_tables.max(by_bytes) } else { by_tables }
+                    if of.tables > 1 { by_sstables.max(by_bytes) } else { by_sstables }
                 }
                 (BOTTOM, _) => 0.0,
                 (_, 0) if of.bytes > 0 => {
@@ -341,15 +341,15 @@ pub(super) fn debt(shape: &Shape) -> u64 {
 }
 
 impl View<'_> {
-    pub(super) fn is_avoided(&self, table: &LiveTable) -> bool {
-        self.avoided.contains_key(&table.meta.number)
+    pub(super) fn is_avoided(&self, sstable: &LiveTable) -> bool {
+        self.avoided.contains_key(&sstable.meta.number)
     }
 
     /// The sstables of `level` (below 0) that share keys with `from..=to`.
     fn sharing(&self, level: u8, from: &[u8], to: &[u8]) -> Range<usize> {
-        let tables = self.version.level(level);
-        let start = tables.partition_point(|t| t.meta.largest_key.as_slice() < from);
-        let len = tables[start..].partition_point(|t| t.meta.smallest_key.as_slice() <= to);
+        let sstables = self.version.level(level);
+        let start = sstables.partition_point(|t| t.meta.largest_key.as_slice() < from);
+        let len = sstables[start..].partition_point(|t| t.meta.smallest_key.as_slice() <= to);
         start..start + len
     }
 
@@ -416,12 +416,13 @@ impl View<'_> {
         let mut best: Option<(u64, usize)> = None;
         let mut free = Vec::new();
         let mut free_bytes = 0;
-        for (at, table) in upper.iter().enumerate().filter(|(_, t)| !self.is_avoided(t)) {
-            let below = self.sharing(level + 1, &table.meta.smallest_key, &table.meta.largest_key);
-            if below.is_empty() && self.may_move(table, level + 1) {
+        for (at, sstable) in upper.iter().enumerate().filter(|(_, t)| !self.is_avoided(t)) {
+            let below =
+                self.sharing(level + 1, &sstable.meta.smallest_key, &sstable.meta.largest_key);
+            if below.is_empty() && self.may_move(sstable, level + 1) {
                 if free_bytes < excess {
-                    free_bytes += table.meta.bytes;
-                    free.push(Arc::clone(table));
+                    free_bytes += sstable.meta.bytes;
+                    free.push(Arc::clone(sstable));
                 }
                 continue;
             }
@@ -429,10 +430,10 @@ impl View<'_> {
                 continue;
             }
             let overlap: u64 = lower[below].iter().map(|t| t.meta.bytes).sum();
-            if self.room.is_some_and(|room| overlap + table.meta.bytes > room) {
+            if self.room.is_some_and(|room| overlap + sstable.meta.bytes > room) {
                 continue;
             }
-            let cost = overlap.saturating_mul(1_024) / table.meta.bytes.max(1);
+            let cost = overlap.saturating_mul(1_024) / sstable.meta.bytes.max(1);
             if best.is_none_or(|(least, _)| cost < least) {
                 best = Some((cost, at));
             }
@@ -456,12 +457,12 @@ impl View<'_> {
     /// Sstable `at` of `level` (1 to 5) into the next level, with neighbours that cost nothing
     /// more.
     pub(super) fn down(&self, level: u8, at: usize, reason: Reason) -> Pick {
-        let tables = self.version.level(level);
-        let meta = &tables[at].meta;
+        let sstables = self.version.level(level);
+        let meta = &sstables[at].meta;
         let below = self.sharing(level + 1, &meta.smallest_key, &meta.largest_key);
         let mut end = at + 1;
         let mut bytes = meta.bytes;
-        while let Some(next) = tables.get(end)
+        while let Some(next) = sstables.get(end)
             && !below.is_empty()
             && !self.is_avoided(next)
             && bytes + next.meta.bytes <= 4 * self.options.table_bytes
@@ -475,12 +476,12 @@ impl View<'_> {
             bytes += next.meta.bytes;
             end += 1;
         }
-        let moves = below.is_empty() && self.may_move(&tables[at], level + 1);
+        let moves = below.is_empty() && self.may_move(&sstables[at], level + 1);
         Pick {
             reason,
             level,
             output: level + 1,
-            upper: tables[at..end].to_vec(),
+            upper: sstables[at..end].to_vec(),
             lower: self.version.level(level + 1)[below].to_vec(),
             moves,
             drops: false,
@@ -494,13 +495,13 @@ impl View<'_> {
     }
 
     /// Whether the sstable would not overlap with too much below `output`.
-    fn may_move(&self, table: &LiveTable, output: u8) -> bool {
+    fn may_move(&self, sstable: &LiveTable, output: u8) -> bool {
         if output >= BOTTOM {
             return true;
         }
-        let range = self.sharing(output + 1, &table.meta.smallest_key, &table.meta.largest_key);
+        let range = self.sharing(output + 1, &sstable.meta.smallest_key, &sstable.meta.largest_key);
         let overlap: u64 = self.version.level(output + 1)[range].iter().map(|t| t.meta.bytes).sum();
-        overlap <= MAX_GRANDPARENT_TABLES * self.options.table_bytes.max(table.meta.bytes)
+        overlap <= MAX_GRANDPARENT_TABLES * self.options.table_bytes.max(sstable.meta.bytes)
     }
 
     /// The sstable with the most to gain from losing its tombstones.
@@ -508,10 +509,12 @@ impl View<'_> {
         let age = self.options.min_age.max(self.shape.entries);
         let mut best: Option<(u64, Reason, u8, usize)> = None;
         for level in 0..=BOTTOM {
-            for (at, table) in self.version.level(level).iter().enumerate() {
-                let meta = &table.meta;
+            for (at, sstable) in self.version.level(level).iter().enumerate() {
+                let meta = &sstable.meta;
                 // What a reader may still see past them keeps them alive.
-                if meta.deletes == 0 || meta.largest_seq > self.horizon.0 || self.is_avoided(table)
+                if meta.deletes == 0
+                    || meta.largest_seq > self.horizon.0
+                    || self.is_avoided(sstable)
                 {
                     continue;
                 }
@@ -548,9 +551,9 @@ impl View<'_> {
     /// An sstable of the bottom level with many versions that stayed for pinned snapshots, of which
     /// none is left. Above it they go on their way down.
     fn released(&self) -> Option<Pick> {
-        let tables = self.version.level(BOTTOM).iter().enumerate();
-        let outlived = tables.filter(|(_, table)| {
-            table.meta.has_outlived_snapshots(self.horizon.0) && !self.is_avoided(table)
+        let sstables = self.version.level(BOTTOM).iter().enumerate();
+        let outlived = sstables.filter(|(_, sstable)| {
+            sstable.meta.has_outlived_snapshots(self.horizon.0) && !self.is_avoided(sstable)
         });
         let mut picks = outlived.map(|(at, _)| self.rewrite(BOTTOM, at, Reason::Released));
         picks.find(|pick| self.has_room(pick))
@@ -565,8 +568,8 @@ impl View<'_> {
         let is_covered =
             |t: &&Arc<LiveTable>| self.range_deletes.hide_all_of(&t.meta, self.horizon.0);
         (0..MAX_LEVELS).find_map(|level| {
-            let tables = self.version.level(level).iter().filter(is_covered);
-            let upper: Vec<_> = tables.take(MAX_COVERED_TABLES).cloned().collect();
+            let sstables = self.version.level(level).iter().filter(is_covered);
+            let upper: Vec<_> = sstables.take(MAX_COVERED_TABLES).cloned().collect();
             let reason = Reason::RangeDelete;
             let lower = Vec::new();
             let pick =
@@ -581,12 +584,12 @@ impl View<'_> {
             return None;
         }
         let wants =
-            |table: &LiveTable| self.range_deletes.wants_clearing(&table.meta, self.horizon.0);
+            |sstable: &LiveTable| self.range_deletes.wants_clearing(&sstable.meta, self.horizon.0);
         for level in (0..=BOTTOM).rev() {
-            let tables = self.version.level(level);
-            let found = tables.iter().enumerate().find(|(at, table)| {
-                !self.is_avoided(table)
-                    && wants(table)
+            let sstables = self.version.level(level);
+            let found = sstables.iter().enumerate().find(|(at, sstable)| {
+                !self.is_avoided(sstable)
+                    && wants(sstable)
                     && self.can_go_down(level, *at)
                     && self.fits(level, *at, Reason::RangeDelete)
             });
@@ -607,7 +610,8 @@ impl View<'_> {
             return None;
         }
         let pick = self.level_0(Reason::Quiet, true)?;
-        let bytes = |tables: &[Arc<LiveTable>]| tables.iter().map(|t| t.meta.bytes).sum::<u64>();
+        let bytes =
+            |sstables: &[Arc<LiveTable>]| sstables.iter().map(|t| t.meta.bytes).sum::<u64>();
         (bytes(&pick.lower) <= FAN_OUT * bytes(&pick.upper)).then_some(pick)
     }
 
@@ -628,16 +632,16 @@ impl View<'_> {
     pub(super) fn newer_than(&self, pick: &Pick) -> Vec<Tables> {
         let from = pick.inputs().map(|t| &t.meta.smallest_key).min().expect("a pick has tables");
         let to = pick.inputs().map(|t| &t.meta.largest_key).max().expect("a pick has tables");
-        let may_hide = |table: &&Arc<LiveTable>| {
-            let meta = &table.meta;
+        let may_hide = |sstable: &&Arc<LiveTable>| {
+            let meta = &sstable.meta;
             meta.smallest_key <= *to
                 && *from <= meta.largest_key
                 && meta.smallest_seq <= self.horizon.0
-                && !self.is_avoided(table)
+                && !self.is_avoided(sstable)
         };
         let newest_input = pick.upper[0].meta.number;
         let top = self.version.level(0).iter().take_while(|t| t.meta.number != newest_input);
-        let top = top.filter(may_hide).map(|table| Tables::from([Arc::clone(table)]));
+        let top = top.filter(may_hide).map(|sstable| Tables::from([Arc::clone(sstable)]));
         let run = |level| self.version.level(level).iter().filter(may_hide).cloned().collect();
         top.chain((1..pick.level).map(run)).filter(|run| !run.is_empty()).collect()
     }
@@ -646,8 +650,8 @@ impl View<'_> {
     pub(super) fn can_go_down(&self, level: u8, at: usize) -> bool {
         match level {
             0 => self.level_0(Reason::Score, true).is_some_and(|pick| {
-                let table = &self.version.level(0)[at];
-                pick.upper.iter().any(|t| t.meta.number == table.meta.number)
+                let sstable = &self.version.level(0)[at];
+                pick.upper.iter().any(|t| t.meta.number == sstable.meta.number)
             }),
             BOTTOM => true,
             _ => {

@@ -80,8 +80,8 @@ impl Pressure {
             if x <= from { 0.0 } else { ((x - from) / (to - from)).min(1.0) }
         };
         let mut most = Self { value: part(memtables, MEMTABLES), reason: StallReason::Memtables };
-        if let Some((tables, debt)) = backlog {
-            let l0 = tables as f64 / options.l0_tables.max(1) as f64;
+        if let Some((sstables, debt)) = backlog {
+            let l0 = sstables as f64 / options.l0_tables.max(1) as f64;
             let debt = debt as f64 / options.base_bytes.max(1) as f64;
             for (value, reason) in
                 [(part(l0, L0), StallReason::Level0), (part(debt, DEBT), StallReason::Debt)]
@@ -146,9 +146,9 @@ impl Pressure {
 
 /// How much of level 0 and of the debt is above where it begins to be felt.
 pub(super) fn felt(shape: &Shape, options: &CompactionOptions) -> (usize, u64) {
-    let tables = (L0.0 * options.l0_tables.max(1) as f64) as usize;
+    let sstables = (L0.0 * options.l0_tables.max(1) as f64) as usize;
     let debt = (DEBT.0 * options.base_bytes.max(1) as f64) as u64;
-    (shape.levels[0].tables.saturating_sub(tables), shape.debt.saturating_sub(debt))
+    (shape.levels[0].tables.saturating_sub(sstables), shape.debt.saturating_sub(debt))
 }
 
 #[cfg(test)]
@@ -202,9 +202,9 @@ mod tests {
                 bytes /= FAN_OUT;
                 shape.base -= 1;
             }
-            let tables = 2 * options.l0_tables;
+            let sstables = 2 * options.l0_tables;
             let level_0 = &mut shape.levels[0];
-            level_0.tables = tables;
+            level_0.tables = sstables;
             level_0.bytes = 60 << 20 << 3;
             level_0.score = 1.0;
             shape.debt = debt(&shape);

@@ -58,8 +58,8 @@ pub(super) struct Reclaim {
 }
 
 impl Reclaim {
-    pub fn surveyed(&mut self, table: u64, survey: Survey) {
-        self.surveys.insert(table, survey);
+    pub fn surveyed(&mut self, sstable: u64, survey: Survey) {
+        self.surveys.insert(sstable, survey);
     }
 
     /// A rewrite has failed. The next ones write at most `bytes`.
@@ -79,7 +79,7 @@ impl Reclaim {
         }
         // Level 0 waits for all of its surveys, so that one step takes many sstables.
         let due = self.due(view);
-        if due.is_none_or(|table| table.meta.level > 0)
+        if due.is_none_or(|sstable| sstable.meta.level > 0)
             && let Some(task) = self.level_0(view)
         {
             return Some(task);
@@ -88,33 +88,33 @@ impl Reclaim {
             self.begin_round(view);
             self.due(view)
         });
-        due.map(|table| Task::Survey(alone(table)))
+        due.map(|sstable| Task::Survey(alone(sstable)))
     }
 
     fn begin_round(&mut self, view: &View<'_>) {
         self.round = view.horizon;
-        let numbers = view.version.tables().map(|table| table.meta.number);
+        let numbers = view.version.tables().map(|sstable| sstable.meta.number);
         self.surveys = numbers.filter_map(|n| Some((n, *self.surveys.get(&n)?))).collect();
     }
 
     /// The next sstable to survey in this round, newest first.
     fn due<'a>(&self, view: &View<'a>) -> Option<&'a Arc<LiveTable>> {
         let round = self.round.min(view.horizon);
-        view.version.tables().find(|table| {
-            table.meta.smallest_seq <= view.horizon.0
-                && !view.is_avoided(table)
-                && self.survey(view, table).is_none_or(|survey| survey.horizon < round)
+        view.version.tables().find(|sstable| {
+            sstable.meta.smallest_seq <= view.horizon.0
+                && !view.is_avoided(sstable)
+                && self.survey(view, sstable).is_none_or(|survey| survey.horizon < round)
         })
     }
 
     /// The last survey of an sstable, unless a newly pinned snapshot has lowered the horizon since
     /// then.
-    fn survey(&self, view: &View<'_>, table: &LiveTable) -> Option<&Survey> {
-        self.surveys.get(&table.meta.number).filter(|survey| survey.horizon <= view.horizon)
+    fn survey(&self, view: &View<'_>, sstable: &LiveTable) -> Option<&Survey> {
+        self.surveys.get(&sstable.meta.number).filter(|survey| survey.horizon <= view.horizon)
     }
 
-    fn live_bytes(&self, view: &View<'_>, table: &LiveTable) -> u64 {
-        self.survey(view, table).map_or(table.meta.bytes, |survey| survey.live_bytes)
+    fn live_bytes(&self, view: &View<'_>, sstable: &LiveTable) -> u64 {
+        self.survey(view, sstable).map_or(sstable.meta.bytes, |survey| survey.live_bytes)
     }
 
     fn fits(&self, bytes: u64) -> bool {
@@ -123,23 +123,23 @@ impl Reclaim {
 
     /// Drops an sstable, or rewrites it in its level: the one with the least live data.
     fn in_place(&self, view: &View<'_>) -> Option<Task> {
-        let readable = view.version.tables().filter(|table| !view.is_avoided(table));
-        let sized = readable.map(|table| (self.live_bytes(view, table), table));
-        let worthwhile = sized.filter(|(live, table)| {
-            *live == 0 || (table.meta.level > 0 && is_gain(table.meta.bytes, *live))
+        let readable = view.version.tables().filter(|sstable| !view.is_avoided(sstable));
+        let sized = readable.map(|sstable| (self.live_bytes(view, sstable), sstable));
+        let worthwhile = sized.filter(|(live, sstable)| {
+            *live == 0 || (sstable.meta.level > 0 && is_gain(sstable.meta.bytes, *live))
         });
         match worthwhile.min_by_key(|(live, _)| *live)? {
-            (0, table) => Some(Task::Compact(Pick { drops: true, ..alone(table) })),
-            (live_bytes, table) => {
-                self.fits(live_bytes).then(|| Task::Rewrite { pick: alone(table), live_bytes })
+            (0, sstable) => Some(Task::Compact(Pick { drops: true, ..alone(sstable) })),
+            (live_bytes, sstable) => {
+                self.fits(live_bytes).then(|| Task::Rewrite { pick: alone(sstable), live_bytes })
             }
         }
     }
 
     /// Moves the oldest sstables of level 0 down, as many as there is room for.
     fn level_0(&self, view: &View<'_>) -> Option<Task> {
-        let live_of = |tables: &[Arc<LiveTable>]| -> u64 {
-            tables.iter().map(|table| self.live_bytes(view, table)).sum()
+        let live_of = |sstables: &[Arc<LiveTable>]| -> u64 {
+            sstables.iter().map(|sstable| self.live_bytes(view, sstable)).sum()
         };
         let bytes = view.shape.levels[0].bytes;
         let live = live_of(view.version.level(0));
@@ -169,13 +169,13 @@ const fn is_gain(bytes: u64, live_bytes: u64) -> bool {
 }
 
 /// The pick of one sstable that stays in its level.
-fn alone(table: &Arc<LiveTable>) -> Pick {
-    let level = table.meta.level;
+fn alone(sstable: &Arc<LiveTable>) -> Pick {
+    let level = sstable.meta.level;
     Pick {
         reason: Reason::Released,
         level,
         output: level,
-        upper: vec![Arc::clone(table)],
+        upper: vec![Arc::clone(sstable)],
         lower: Vec::new(),
         moves: false,
         drops: false,

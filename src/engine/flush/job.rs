@@ -29,7 +29,7 @@ const PREFETCHED: usize = 8;
 /// The input of an sstable build.
 pub(crate) struct BuildJob {
     pub disk: Arc<dyn Disk>,
-    pub tables: Arc<TableCache>,
+    pub sstables: Arc<TableCache>,
     pub dir: PathBuf,
     pub number: u64,
     pub memtable: Arc<Memtable>,
@@ -42,7 +42,7 @@ pub(crate) struct BuildJob {
 /// An sstable that is on the disk and in no manifest yet.
 pub(crate) struct Built {
     /// `None`: everything was left out.
-    pub table: Option<Arc<LiveTable>>,
+    pub sstable: Option<Arc<LiveTable>>,
     /// Versions left out.
     pub dropped: u64,
 }
@@ -65,7 +65,7 @@ impl BuildJob {
         if dropped == self.memtable.len() as u64 {
             drop(builder);
             remove_or_warn(&*self.disk, path);
-            return Ok(Built { table: None, dropped });
+            return Ok(Built { sstable: None, dropped });
         }
         // The contents and the name must both be durable before an edit names the sstable.
         let summary = builder.finish()?;
@@ -73,10 +73,10 @@ impl BuildJob {
             self.disk.sync_dir(&self.dir)?;
         }
         let meta = meta_of(self.number, &summary, &self.deletes, self.horizon);
-        let table = LiveTable::new(&self.tables, &self.dir, &meta);
+        let sstable = LiveTable::new(&self.sstables, &self.dir, &meta);
         // What cannot be read back is not installed.
-        table.open()?;
-        Ok(Built { table: Some(Arc::new(table)), dropped })
+        sstable.open()?;
+        Ok(Built { sstable: Some(Arc::new(sstable)), dropped })
     }
 }
 

@@ -48,7 +48,7 @@ pub(super) struct Frozen {
 /// A flush that is on the disk and has yet to be installed.
 pub(super) struct Install {
     change: Change,
-    pub table: Option<Arc<LiveTable>>,
+    pub sstable: Option<Arc<LiveTable>>,
     /// Whether the install also removes the oldest frozen memtable.
     pops: bool,
 }
@@ -63,7 +63,7 @@ pub(super) enum Flush {
     },
     /// The sstable is complete, and another job holds the manifest.
     Built {
-        table: Option<Arc<LiveTable>>,
+        sstable: Option<Arc<LiveTable>>,
         dropped: u64,
         horizon: SequenceNumber,
     },
@@ -154,7 +154,7 @@ impl Engine {
         let Some(oldest) = self.frozen.front() else { return false };
         // Entries that changed no key need no sstable, but the edit must record them as flushed.
         if oldest.memtable.is_empty() {
-            self.flush = Flush::Built { table: None, dropped: 0, horizon: SequenceNumber::ZERO };
+            self.flush = Flush::Built { sstable: None, dropped: 0, horizon: SequenceNumber::ZERO };
             self.go_on();
             return true;
         }
@@ -166,7 +166,7 @@ impl Engine {
         self.next_file += 1;
         let build = BuildJob {
             disk: Arc::clone(&self.env.disk),
-            tables: Arc::clone(&self.tables),
+            sstables: Arc::clone(&self.sstables),
             dir: self.options.dir.clone(),
             number,
             memtable: Arc::clone(&oldest.memtable),
@@ -184,8 +184,8 @@ impl Engine {
             return;
         }
         match std::mem::replace(&mut self.flush, Flush::Idle) {
-            Flush::Built { table, dropped, horizon } => {
-                let install = self.prepare_install(table, dropped, horizon);
+            Flush::Built { sstable, dropped, horizon } => {
+                let install = self.prepare_install(sstable, dropped, horizon);
                 self.submit_install(install);
             }
             flush => self.flush = flush,
@@ -229,9 +229,9 @@ impl Engine {
     ) -> Result<JobOutcome, EngineError> {
         match result {
             Ok(built) => {
-                debug_assert!(built.table.as_ref().is_none_or(|t| t.meta.number == number));
-                let Built { table, dropped } = built;
-                self.flush = Flush::Built { table, dropped, horizon };
+                debug_assert!(built.sstable.as_ref().is_none_or(|t| t.meta.number == number));
+                let Built { sstable, dropped } = built;
+                self.flush = Flush::Built { sstable, dropped, horizon };
                 Ok(JobOutcome::Nothing)
             }
             Err(e) => self.flush_failed(e, None, now),
@@ -241,7 +241,7 @@ impl Engine {
     /// The edit that installs the oldest frozen memtable's sstable.
     fn prepare_install(
         &mut self,
-        table: Option<Arc<LiveTable>>,
+        sstable: Option<Arc<LiveTable>>,
         dropped: u64,
         horizon: SequenceNumber,
     ) -> Install {
@@ -257,19 +257,19 @@ impl Engine {
             oldest_readable: self.readable_after(dropped, horizon),
             ..VersionEdit::default()
         };
-        edit.added.extend(table.iter().map(|t| t.meta.clone()));
+        edit.added.extend(sstable.iter().map(|t| t.meta.clone()));
         edit.range_deletes.extend(oldest.memtable.range_deletes().iter().map(|d| (**d).clone()));
         self.counters.versions_dropped += dropped;
-        self.change_for(edit, table, true)
+        self.change_for(edit, sstable, true)
     }
 
     pub(super) fn change_for(
         &mut self,
         edit: VersionEdit,
-        table: Option<Arc<LiveTable>>,
+        sstable: Option<Arc<LiveTable>>,
         pops: bool,
     ) -> Install {
-        Install { change: self.change_of(edit), table, pops }
+        Install { change: self.change_of(edit), sstable, pops }
     }
 
     pub(super) fn submit_install(&mut self, install: Install) {
@@ -291,12 +291,12 @@ impl Engine {
         self.durable = install.change.state;
         self.flush = Flush::Idle;
         self.read_only = None;
-        let table = install.table.as_ref().map(|t| (t.meta.number, t.meta.bytes));
-        if let Some(table) = install.table {
+        let sstable = install.sstable.as_ref().map(|t| (t.meta.number, t.meta.bytes));
+        if let Some(sstable) = install.sstable {
             self.counters.flushes += 1;
-            self.counters.flushed_bytes += table.meta.bytes;
-            self.counters.note_flush(&table.meta);
-            self.put_version(self.version.with(&[], vec![table]));
+            self.counters.flushed_bytes += sstable.meta.bytes;
+            self.counters.note_flush(&sstable.meta);
+            self.put_version(self.version.with(&[], vec![sstable]));
         }
         self.range_deletes_settled();
         self.look_for_compactions();
@@ -313,7 +313,7 @@ impl Engine {
             });
         }
         let (index, term) = self.durable.applied;
-        Ok(JobOutcome::Flushed { index, term, table })
+        Ok(JobOutcome::Flushed { index, term, table: sstable })
     }
 
     fn flush_failed(

@@ -20,22 +20,22 @@ impl RangeDelete {
     /// Whether the sstable may hold a version that this hides, for all that is known without
     /// reading it.
     #[must_use]
-    pub fn may_hide_in(&self, table: &TableMeta) -> bool {
-        table.smallest_seq < self.seq
-            && table.cleared_to < self.seq
-            && table.overlaps(&self.start, self.end())
+    pub fn may_hide_in(&self, sstable: &TableMeta) -> bool {
+        sstable.smallest_seq < self.seq
+            && sstable.cleared_to < self.seq
+            && sstable.overlaps(&self.start, self.end())
     }
 
     /// Whether an sstable of this version, of those not `removed`, may hold a version that this
     /// hides.
     fn is_needed_by(&self, version: &Version, removed: &[(u8, u64)]) -> bool {
-        let stays = |level, table: &TableMeta| {
-            self.may_hide_in(table) && !removed.contains(&(level, table.number))
+        let stays = |level, sstable: &TableMeta| {
+            self.may_hide_in(sstable) && !removed.contains(&(level, sstable.number))
         };
-        let top = version.level(0).iter().any(|table| stays(0, &table.meta));
+        let top = version.level(0).iter().any(|sstable| stays(0, &sstable.meta));
         top || (1..MAX_LEVELS).any(|level| {
             let range = version.overlapping(level, &self.start, self.end());
-            version.level(level)[range].iter().any(|table| stays(level, &table.meta))
+            version.level(level)[range].iter().any(|sstable| stays(level, &sstable.meta))
         })
     }
 }
@@ -46,45 +46,45 @@ impl RangeDeletes {
     /// that is true of all. That is at least its newest version, so that nothing counts as kept for
     /// a snapshot, unless one that is newer than `horizon` still has something to hide in it.
     #[must_use]
-    pub fn cleared_to(&self, table: &TableMeta, horizon: u64) -> u64 {
-        let uncleared = TableMeta { cleared_to: 0, ..table.clone() };
+    pub fn cleared_to(&self, sstable: &TableMeta, horizon: u64) -> u64 {
+        let uncleared = TableMeta { cleared_to: 0, ..sstable.clone() };
         let mut hiding = self.iter().filter(|delete| delete.may_hide_in(&uncleared));
         if hiding.next().is_none_or(|first| first.seq > horizon) {
             return 0;
         }
         let next = hiding.find(|delete| delete.seq > horizon);
-        if next.is_some_and(|next| next.seq <= table.largest_seq) {
+        if next.is_some_and(|next| next.seq <= sstable.largest_seq) {
             horizon
         } else {
-            horizon.max(table.largest_seq)
+            horizon.max(sstable.largest_seq)
         }
     }
 
     /// Whether one up to `horizon` may hide something in this sstable, so that it is worth to be
     /// rewritten.
     #[must_use]
-    pub fn wants_clearing(&self, table: &TableMeta, horizon: u64) -> bool {
-        let from = table.smallest_seq.max(table.cleared_to) + 1;
+    pub fn wants_clearing(&self, sstable: &TableMeta, horizon: u64) -> bool {
+        let from = sstable.smallest_seq.max(sstable.cleared_to) + 1;
         from <= horizon
-            && self.all.range(from..=horizon).any(|(_, delete)| delete.may_hide_in(table))
+            && self.all.range(from..=horizon).any(|(_, delete)| delete.may_hide_in(sstable))
     }
 
     /// Whether those up to `horizon` hide all that is in this sstable from whoever reads at or
     /// after it. Without reading the sstable, so a few times it says no where the answer is yes.
     #[must_use]
-    pub fn hide_all_of(&self, table: &TableMeta, horizon: u64) -> bool {
-        let Some(first) = self.fragments_through(&table.smallest_key).checked_sub(1) else {
+    pub fn hide_all_of(&self, sstable: &TableMeta, horizon: u64) -> bool {
+        let Some(first) = self.fragments_through(&sstable.smallest_key).checked_sub(1) else {
             return false;
         };
         // All before this key is covered.
-        let mut key = table.smallest_key.as_slice();
+        let mut key = sstable.smallest_key.as_slice();
         for fragment in &self.fragments[first..] {
             let covers = &*fragment.start <= key && fragment.is_below_end(key);
-            if !covers || fragment.newest_at(horizon) <= table.largest_seq {
+            if !covers || fragment.newest_at(horizon) <= sstable.largest_seq {
                 return false;
             }
             match fragment.end.as_deref() {
-                Some(end) if end <= table.largest_key.as_slice() => key = end,
+                Some(end) if end <= sstable.largest_key.as_slice() => key = end,
                 _ => return true,
             }
         }
@@ -168,7 +168,7 @@ impl Engine {
         let removed = &edit.removed;
         let is_needed = |delete: &RangeDelete| {
             !beachdb_base::planted!(RangeDeleteForgottenEarly)
-                && (added.iter().any(|table| delete.may_hide_in(table))
+                && (added.iter().any(|sstable| delete.may_hide_in(sstable))
                     || delete.is_needed_by(&self.version, removed))
         };
         let last = edit.last_seq.unwrap_or(self.durable.last_seq);

@@ -42,13 +42,13 @@ fn check_hidden(deletes: &[RangeDelete], structure: &RangeDeletes, keys: &[Vec<u
     for horizon in 0..=top {
         let newest = |key: &[u8]| structure.covering(key, SequenceNumber(horizon)).0;
         for (smallest, largest) in keys.iter().flat_map(|a| keys.iter().map(move |b| (a, b))) {
-            let table = table(smallest, largest, 5);
-            if smallest <= largest && structure.hide_all_of(&table, horizon) {
+            let sstable = sstable(smallest, largest, 5);
+            if smallest <= largest && structure.hide_all_of(&sstable, horizon) {
                 let mut inside = keys.iter().filter(|key| (smallest..=largest).contains(key));
-                assert!(inside.all(|key| newest(key) > 5), "{table:?} at {horizon}");
+                assert!(inside.all(|key| newest(key) > 5), "{sstable:?} at {horizon}");
             }
             if smallest == largest {
-                assert_eq!(structure.hide_all_of(&table, horizon), newest(smallest) > 5);
+                assert_eq!(structure.hide_all_of(&sstable, horizon), newest(smallest) > 5);
             }
         }
         let superseded = structure.superseded(horizon);
@@ -63,7 +63,7 @@ fn check_hidden(deletes: &[RangeDelete], structure: &RangeDeletes, keys: &[Vec<u
     }
 }
 
-fn table(smallest: &[u8], largest: &[u8], largest_seq: u64) -> TableMeta {
+fn sstable(smallest: &[u8], largest: &[u8], largest_seq: u64) -> TableMeta {
     TableMeta {
         level: 1,
         number: 1,
@@ -82,7 +82,7 @@ fn table(smallest: &[u8], largest: &[u8], largest_seq: u64) -> TableMeta {
 fn neighbours_cover_a_table_together_and_a_gap_of_one_key_is_seen() {
     let both = RangeDeletes::new(&[delete(8, b"a", b"f"), delete(9, b"f", b"m")]);
     let hides = |deletes: &RangeDeletes, smallest: &[u8], largest: &[u8], seq, horizon| {
-        deletes.hide_all_of(&table(smallest, largest, seq), horizon)
+        deletes.hide_all_of(&sstable(smallest, largest, seq), horizon)
     };
     assert!(hides(&both, b"a", b"lz", 7, 9));
     assert!(!hides(&both, b"a", b"m", 7, 9), "the end is not deleted");

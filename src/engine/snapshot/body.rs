@@ -11,8 +11,8 @@
 //! with the files.
 
 use crate::edit::{
-    EditFault, Input, RangeDelete, State, TableMeta, VersionEdit, decode_keyless_table,
-    decode_range_delete, decode_table, encode_range_delete, encode_table,
+    EditFault, Input, RangeDelete, State, TableMeta, VersionEdit, decode_keyless_sstable,
+    decode_range_delete, decode_sstable, encode_range_delete, encode_sstable,
 };
 use beachdb_base::limits::{MAX_FILE_NUMBER, MAX_SNAPSHOT_BODY_BYTES};
 use beachdb_base::{LogIndex, SequenceNumber, Term, checksum, varint};
@@ -109,35 +109,35 @@ impl SnapshotBody {
     /// The description of `state`.
     #[must_use]
     pub fn of(state: &State) -> Self {
-        let tables = state.tables.values().map(|table| TableMeta::clone(table));
-        Self::with_tables(state, tables.collect())
+        let sstables = state.tables.values().map(|sstable| TableMeta::clone(sstable));
+        Self::with_sstables(state, sstables.collect())
     }
 
     /// The same without the first and last keys of its sstables.
     #[must_use]
     pub fn keyless(state: &State) -> Self {
-        let tables = state.tables.values().map(|table| TableMeta {
+        let sstables = state.tables.values().map(|sstable| TableMeta {
             smallest_key: Vec::new(),
             largest_key: Vec::new(),
-            ..**table
+            ..**sstable
         });
-        Self::with_tables(state, tables.collect())
+        Self::with_sstables(state, sstables.collect())
     }
 
-    fn with_tables(state: &State, tables: Vec<TableMeta>) -> Self {
+    fn with_sstables(state: &State, sstables: Vec<TableMeta>) -> Self {
         Self {
             applied_index: state.applied.0,
             applied_term: state.applied.1,
             last_seq: state.last_seq,
             oldest_readable: state.oldest_readable,
-            tables,
+            tables: sstables,
             range_deletes: state.range_deletes.values().cloned().collect(),
         }
     }
 
     /// Whether only the sstables themselves know their first and last keys.
     fn is_keyless(&self) -> bool {
-        self.tables.first().is_some_and(|table| table.smallest_key.is_empty())
+        self.tables.first().is_some_and(|sstable| sstable.smallest_key.is_empty())
     }
 
     /// The oldest format version that can say it.
@@ -147,14 +147,14 @@ impl SnapshotBody {
             return KEYLESS_VERSION;
         }
         let plain = self.range_deletes.is_empty()
-            && self.tables.iter().all(|table| table.level == 0 && table.cleared_to == 0);
+            && self.tables.iter().all(|sstable| sstable.level == 0 && sstable.cleared_to == 0);
         if plain { PLAIN_VERSION } else { FULL_VERSION }
     }
 
     /// Bytes of the stream.
     #[must_use]
     pub fn stream_bytes(&self) -> u64 {
-        self.tables.iter().fold(0, |sum, table| sum.saturating_add(table.bytes))
+        self.tables.iter().fold(0, |sum, sstable| sum.saturating_add(sstable.bytes))
     }
 
     /// The bytes of the description.
@@ -172,12 +172,12 @@ impl SnapshotBody {
         ] {
             out.extend_from_slice(&number.to_be_bytes());
         }
-        let tables = u32::try_from(self.tables.len()).expect("fewer tables than file numbers");
-        out.extend_from_slice(&tables.to_be_bytes());
-        for table in &self.tables {
-            varint::put_slice(&mut out, &encode_table(table));
+        let sstables = u32::try_from(self.tables.len()).expect("fewer tables than file numbers");
+        out.extend_from_slice(&sstables.to_be_bytes());
+        for sstable in &self.tables {
+            varint::put_slice(&mut out, &encode_sstable(sstable));
             if version > PLAIN_VERSION {
-                out.extend_from_slice(&table.cleared_to.to_be_bytes());
+                out.extend_from_slice(&sstable.cleared_to.to_be_bytes());
             }
         }
         if version > PLAIN_VERSION {
@@ -238,16 +238,16 @@ impl SnapshotBody {
         let stream_at = input.at;
         let stream_bytes = input.u64("the length of the stream")?;
         let decode: fn(&mut Input<'_>) -> Result<TableMeta, EditFault> =
-            if version == KEYLESS_VERSION { decode_keyless_table } else { decode_table };
-        let mut tables = Vec::new();
+            if version == KEYLESS_VERSION { decode_keyless_sstable } else { decode_sstable };
+        let mut sstables = Vec::new();
         for _ in 0..input.u32("a number of tables")? {
-            let (at, table) = decode_part(content, &mut input, "a table", decode)?;
-            if version == PLAIN_VERSION && table.level > 0 {
-                let found = table.level;
+            let (at, sstable) = decode_part(content, &mut input, "a table", decode)?;
+            if version == PLAIN_VERSION && sstable.level > 0 {
+                let found = sstable.level;
                 return Err(SnapshotBodyError::Newer { offset: at, what: "level", found });
             }
             let cleared_to = if version == PLAIN_VERSION { 0 } else { input.seq()?.0 };
-            tables.push(TableMeta { cleared_to, ..table });
+            sstables.push(TableMeta { cleared_to, ..sstable });
         }
         let mut range_deletes = Vec::new();
         if version > PLAIN_VERSION {
@@ -260,8 +260,14 @@ impl SnapshotBody {
         if input.at != content.len() {
             return Err(bad(input.at, "the checksum after the last part"));
         }
-        let body =
-            Self { applied_index, applied_term, last_seq, oldest_readable, tables, range_deletes };
+        let body = Self {
+            applied_index,
+            applied_term,
+            last_seq,
+            oldest_readable,
+            tables: sstables,
+            range_deletes,
+        };
         if stream_bytes != body.stream_bytes() {
             return Err(bad(stream_at, "the sum of the tables' lengths"));
         }
@@ -276,29 +282,29 @@ impl SnapshotBody {
         if self.applied_index == LogIndex::ZERO {
             return contradiction("the snapshot contains no entry, its last index is 0".to_owned());
         }
-        let not_newer = |table: &TableMeta, before: &TableMeta| {
+        let not_newer = |sstable: &TableMeta, before: &TableMeta| {
             contradiction(format!(
                 "table {:016x} is not newer than table {:016x} before it",
-                table.number, before.number
+                sstable.number, before.number
             ))
         };
         let mut before: Option<&TableMeta> = None;
         let mut newest: Option<&TableMeta> = None;
-        for table in &self.tables {
-            if let Some(before) = before.filter(|before| before.number >= table.number) {
-                return not_newer(table, before);
+        for sstable in &self.tables {
+            if let Some(before) = before.filter(|before| before.number >= sstable.number) {
+                return not_newer(sstable, before);
             }
-            before = Some(table);
-            if table.level == 0 {
-                if let Some(before) = newest.filter(|b| b.largest_seq >= table.smallest_seq) {
-                    return not_newer(table, before);
+            before = Some(sstable);
+            if sstable.level == 0 {
+                if let Some(before) = newest.filter(|b| b.largest_seq >= sstable.smallest_seq) {
+                    return not_newer(sstable, before);
                 }
-                newest = Some(table);
+                newest = Some(sstable);
             }
-            if table.bytes == 0 || table.number >= MAX_FILE_NUMBER {
+            if sstable.bytes == 0 || sstable.number >= MAX_FILE_NUMBER {
                 return contradiction(format!(
                     "table {:016x} has an invalid number or length ({} bytes)",
-                    table.number, table.bytes
+                    sstable.number, sstable.bytes
                 ));
             }
         }
@@ -315,18 +321,18 @@ impl SnapshotBody {
             ));
         }
         let next_file = before.map_or(1, |last| last.number + 1);
-        let mut tables = self.tables.clone();
+        let mut sstables = self.tables.clone();
         if self.is_keyless() {
             // Whether those of a level overlap is seen when they are here.
-            tables.iter_mut().for_each(|table| table.level = 0);
+            sstables.iter_mut().for_each(|sstable| sstable.level = 0);
         }
-        let state = self.state(next_file, tables);
+        let state = self.state(next_file, sstables);
         state.and_then(|state| state.check_room()).or_else(contradiction)
     }
 
-    /// The durable state that it describes, with `tables` for its own. The error says what
+    /// The durable state that it describes, with `sstables` for its own. The error says what
     /// contradicts what.
-    pub(super) fn state(&self, next_file: u64, tables: Vec<TableMeta>) -> Result<State, String> {
+    pub(super) fn state(&self, next_file: u64, sstables: Vec<TableMeta>) -> Result<State, String> {
         let applied = Some((self.applied_index, self.applied_term));
         let edit = VersionEdit {
             full: true,
@@ -335,7 +341,7 @@ impl SnapshotBody {
             oldest_readable: Some(self.oldest_readable),
             next_file: Some(next_file),
             installed: applied,
-            added: tables,
+            added: sstables,
             range_deletes: self.range_deletes.clone(),
             ..VersionEdit::default()
         };
@@ -368,7 +374,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn table(number: u64, seqs: (u64, u64)) -> TableMeta {
+    fn sstable(number: u64, seqs: (u64, u64)) -> TableMeta {
         TableMeta {
             level: 0,
             number,
@@ -389,7 +395,7 @@ mod tests {
             applied_term: Term(3),
             last_seq: SequenceNumber(20),
             oldest_readable: SequenceNumber(18),
-            tables: vec![table(4, (1, 9)), table(6, (10, 20))],
+            tables: vec![sstable(4, (1, 9)), sstable(6, (10, 20))],
             range_deletes: Vec::new(),
         }
     }
@@ -399,9 +405,9 @@ mod tests {
         let delete = |seq| RangeDelete { seq, start: b"b".to_vec(), end: Vec::new() };
         SnapshotBody {
             tables: vec![
-                TableMeta { level: 6, cleared_to: 7, ..table(3, (1, 9)) },
-                TableMeta { level: 1, ..table(4, (2, 12)) },
-                table(6, (13, 20)),
+                TableMeta { level: 6, cleared_to: 7, ..sstable(3, (1, 9)) },
+                TableMeta { level: 1, ..sstable(4, (2, 12)) },
+                sstable(6, (13, 20)),
             ],
             range_deletes: vec![delete(12), delete(15)],
             ..sample()
@@ -411,9 +417,9 @@ mod tests {
     /// The same without the sstables' keys.
     fn keyless() -> SnapshotBody {
         let mut body = compacted();
-        for table in &mut body.tables {
-            table.smallest_key.clear();
-            table.largest_key.clear();
+        for sstable in &mut body.tables {
+            sstable.smallest_key.clear();
+            sstable.largest_key.clear();
         }
         body
     }

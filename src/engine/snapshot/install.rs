@@ -40,7 +40,7 @@ type Checked = Arc<Mutex<Vec<TableMeta>>>;
 #[derive(Clone)]
 struct Place {
     disk: Arc<dyn Disk>,
-    tables: Arc<TableCache>,
+    sstables: Arc<TableCache>,
     dir: PathBuf,
     /// The number of the first sstable here.
     first_number: u64,
@@ -48,12 +48,12 @@ struct Place {
 
 impl Place {
     /// An sstable under its number here.
-    fn meta(&self, table: usize, sent: &TableMeta) -> TableMeta {
-        TableMeta { number: self.first_number + table as u64, ..sent.clone() }
+    fn meta(&self, sstable: usize, sent: &TableMeta) -> TableMeta {
+        TableMeta { number: self.first_number + sstable as u64, ..sent.clone() }
     }
 
-    fn path(&self, table: usize) -> PathBuf {
-        self.dir.join(table_file_name(self.first_number + table as u64))
+    fn path(&self, sstable: usize) -> PathBuf {
+        self.dir.join(table_file_name(self.first_number + sstable as u64))
     }
 }
 
@@ -90,7 +90,7 @@ impl SnapshotFiles {
         self.written += data.len() as u64;
         let mut start = 0;
         let mut pieces = Vec::new();
-        for (table, meta) in self.body.tables.iter().enumerate() {
+        for (sstable, meta) in self.body.tables.iter().enumerate() {
             let end = start + meta.bytes;
             let from = offset.max(start);
             let to = self.written.min(end);
@@ -98,13 +98,13 @@ impl SnapshotFiles {
                 let data = data.slice((from - offset) as usize..(to - offset) as usize);
                 let steps = |at: u64| (at - start) / SNAPSHOT_SYNC_BYTES;
                 let then = if to == end {
-                    Then::Check(Box::new(self.place.meta(table, meta)))
+                    Then::Check(Box::new(self.place.meta(sstable, meta)))
                 } else if steps(from) < steps(to) {
                     Then::Sync
                 } else {
                     Then::Nothing
                 };
-                pieces.push(Piece { table, at: from - start, data, then });
+                pieces.push(Piece { sstable, at: from - start, data, then });
             }
             start = end;
         }
@@ -114,7 +114,7 @@ impl SnapshotFiles {
 
 /// Part of one sstable.
 struct Piece {
-    table: usize,
+    sstable: usize,
     /// Offset in the sstable's file.
     at: u64,
     data: Bytes,
@@ -146,8 +146,8 @@ impl WriteJob {
         if let Some(fault) = self.fault {
             return Err(InstallFault::Refused(fault));
         }
-        for Piece { table, at, data, then } in self.pieces {
-            let path = tmp(&self.place.path(table));
+        for Piece { sstable, at, data, then } in self.pieces {
+            let path = tmp(&self.place.path(sstable));
             let mode = if at == 0 { OpenMode::CreateNew } else { OpenMode::ReadWrite };
             let file = self.place.disk.open(&path, mode).map_err(EngineError::from)?;
             file.write_at(at, &data).map_err(EngineError::from)?;
@@ -156,7 +156,7 @@ impl WriteJob {
                 Then::Sync if beachdb_base::planted!(InstallNotSynced) => {}
                 Then::Sync => file.sync_data().map_err(EngineError::from)?,
                 Then::Check(meta) => {
-                    let meta = check_table(file, *meta)?;
+                    let meta = check_sstable(file, *meta)?;
                     self.checked.lock().unwrap_or_else(PoisonError::into_inner).push(meta);
                 }
             }
@@ -273,7 +273,7 @@ impl CheckJob {
         place.disk.sync_dir(&place.dir).map_err(EngineError::from)?;
         // 3. Read the internal rows in this job, because the loop needs them and must not block.
         let live =
-            |meta: &Arc<TableMeta>| Arc::new(LiveTable::new(&place.tables, &place.dir, meta));
+            |meta: &Arc<TableMeta>| Arc::new(LiveTable::new(&place.sstables, &place.dir, meta));
         let version = Version::new(state.tables.values().map(live));
         let rows = read_internal_rows(&Memtable::new(), Vec::new(), &version, state.last_seq)
             .collect::<Result<_, _>>()?;
@@ -283,7 +283,7 @@ impl CheckJob {
 
 /// Verifies the sstable against the description and its own properties, and makes it durable. The
 /// result contains the sstable's keys, even if the description omits them.
-fn check_table(file: Arc<dyn File>, mut meta: TableMeta) -> Result<TableMeta, InstallFault> {
+fn check_sstable(file: Arc<dyn File>, mut meta: TableMeta) -> Result<TableMeta, InstallFault> {
     let path = file.path().display().to_string();
     let len = file.len().map_err(EngineError::from)?;
     let wrong = |Difference { what, expected, found }| {
@@ -292,9 +292,9 @@ fn check_table(file: Arc<dyn File>, mut meta: TableMeta) -> Result<TableMeta, In
         ))
     };
     Difference::unless_equal("its length", meta.bytes, len).map_err(wrong)?;
-    let table = Table::open(Arc::clone(&file), meta.number).map_err(EngineError::from)?;
+    let sstable = Table::open(Arc::clone(&file), meta.number).map_err(EngineError::from)?;
     if meta.smallest_key.is_empty() {
-        let Properties { smallest_key, largest_key, .. } = table.properties();
+        let Properties { smallest_key, largest_key, .. } = sstable.properties();
         if smallest_key.is_empty() || smallest_key.len().max(largest_key.len()) > MAX_KEY_BYTES {
             let fault = format!("{path}: the first or last key is empty or too long");
             return Err(InstallFault::Refused(fault));
@@ -302,8 +302,8 @@ fn check_table(file: Arc<dyn File>, mut meta: TableMeta) -> Result<TableMeta, In
         meta.smallest_key = smallest_key.clone();
         meta.largest_key = largest_key.clone();
     }
-    check_properties(&meta, &table).map_err(wrong)?;
-    table.verify().map_err(EngineError::from)?;
+    check_properties(&meta, &sstable).map_err(wrong)?;
+    sstable.verify().map_err(EngineError::from)?;
     if !beachdb_base::planted!(InstallNotSynced) {
         file.sync_data().map_err(EngineError::from)?;
     }
@@ -348,7 +348,7 @@ impl Engine {
         let disk = Arc::clone(&self.env.disk);
         let dir = self.options.dir.clone();
         let checked = Arc::default();
-        let place = Place { disk, tables: Arc::clone(&self.tables), dir, first_number };
+        let place = Place { disk, sstables: Arc::clone(&self.sstables), dir, first_number };
         Ok(SnapshotFiles { place, body, written: 0, checked, alive })
     }
 
@@ -480,8 +480,8 @@ impl Engine {
         // 2. Discard unfinished work. Its sstables belong to the old state, and must never be added
         //    to the new one.
         match std::mem::replace(&mut self.flush, Flush::Idle) {
-            Flush::Waiting { then: Some(install), .. } => self.retire(install.table),
-            Flush::Built { table, .. } => self.retire(table),
+            Flush::Waiting { then: Some(install), .. } => self.retire(install.sstable),
+            Flush::Built { sstable, .. } => self.retire(sstable),
             _ => {}
         }
         self.forget_compaction();

@@ -87,24 +87,24 @@ impl Pin {
     fn open(&self, live: &LiveTable) -> Result<Arc<Table>, EngineError> {
         let number = live.meta.number;
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((of, table)) = &*last
+        if let Some((of, sstable)) = &*last
             && *of == number
         {
-            return Ok(Arc::clone(table));
+            return Ok(Arc::clone(sstable));
         }
-        let table = live.open()?;
-        *last = Some((number, Arc::clone(&table)));
-        Ok(table)
+        let sstable = live.open()?;
+        *last = Some((number, Arc::clone(&sstable)));
+        Ok(sstable)
     }
 
     fn new(applied: (LogIndex, Term), version: &Version) -> Self {
-        let mut tables: Vec<_> = version.tables().cloned().collect();
-        tables.sort_by_key(|table| table.meta.number);
+        let mut sstables: Vec<_> = version.tables().cloned().collect();
+        sstables.sort_by_key(|sstable| sstable.meta.number);
         let mut bytes = 0;
-        let files = tables.into_iter().map(|table| {
+        let files = sstables.into_iter().map(|sstable| {
             let start = bytes;
-            bytes += table.meta.bytes;
-            (start, table)
+            bytes += sstable.meta.bytes;
+            (start, sstable)
         });
         Self { applied, files: files.collect(), bytes, last: Mutex::default() }
     }
@@ -271,8 +271,8 @@ impl Engine {
     }
 
     /// Marks replaced sstables. Their files are removed when they are no longer in use.
-    pub(super) fn retire(&mut self, tables: impl IntoIterator<Item = Arc<LiveTable>>) {
-        self.holds.obsolete.extend(tables);
+    pub(super) fn retire(&mut self, sstables: impl IntoIterator<Item = Arc<LiveTable>>) {
+        self.holds.obsolete.extend(sstables);
     }
 
     /// Removes files that are no longer in use. Must be cheap, because every tick and completion
@@ -282,14 +282,14 @@ impl Engine {
         let looked_at = obsolete.len().min(SWEPT_AT_ONCE);
         // No version contains these sstables, so no new user can appear: a count of one remains
         // one.
-        let free = obsolete.extract_if(..looked_at, |table| LiveTable::is_last(table));
+        let free = obsolete.extract_if(..looked_at, |sstable| LiveTable::is_last(sstable));
         let free: Vec<_> = free.collect();
         // The next sweep begins behind those that stay.
         obsolete.rotate_left(looked_at - free.len());
-        free.iter().for_each(|table| table.give_up());
+        free.iter().for_each(|sstable| sstable.give_up());
         let dir = &self.options.dir;
         let mut paths: Vec<PathBuf> =
-            free.iter().map(|table| dir.join(table_file_name(table.meta.number))).collect();
+            free.iter().map(|sstable| dir.join(table_file_name(sstable.meta.number))).collect();
         for gone in self.holds.received.extract_if(.., |r| r.alive.strong_count() == 0) {
             for number in gone.numbers.filter(|n| !self.durable.tables.contains_key(n)) {
                 let path = dir.join(table_file_name(number));
@@ -307,8 +307,8 @@ impl Engine {
             for path in paths {
                 remove_or_warn(&*disk, &path);
             }
-            for table in &free {
-                table.forget_blocks();
+            for sstable in &free {
+                sstable.forget_blocks();
             }
             drop(free);
             EngineOutput::Dropped

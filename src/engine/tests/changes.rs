@@ -344,8 +344,8 @@ fn changes_do_not_read_tables_that_are_older_or_beside_the_range() {
     }
     rig.reopen().unwrap();
     rig.engine.keep_history(Some(SequenceNumber(1)));
-    for table in rig.table_files() {
-        rig.sim.disk.flip(rig.options.dir.join(table), 20, 0xff);
+    for sstable in rig.sstable_files() {
+        rig.sim.disk.flip(rig.options.dir.join(sstable), 20, 0xff);
     }
     // An sstable that is read makes an error, because all are damaged.
     rig.write(&[("m", Some("2")), ("x", None)]);
@@ -408,10 +408,10 @@ fn search_for_few_changes_costs_less_than_a_walk() {
     };
     let search = fastest(&|| rig.engine.changes(&of).unwrap().run().unwrap().changes.len());
     let walk = fastest(&|| {
-        let tables = rig.engine.version.tables();
+        let sstables = rig.engine.version.tables();
         let mut found = Vec::new();
-        for table in tables {
-            let mut iter = table.iter(beachdb_sstable::Fetch::Scan).unwrap();
+        for sstable in sstables {
+            let mut iter = sstable.iter(beachdb_sstable::Fetch::Scan).unwrap();
             iter.seek_to_first().unwrap();
             while iter.valid() {
                 let (key, trailer) = iter.key();

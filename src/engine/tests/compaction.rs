@@ -35,7 +35,7 @@ impl Rig {
         }
     }
 
-    fn level_tables(&self) -> Vec<u64> {
+    fn level_sstables(&self) -> Vec<u64> {
         self.engine.stats().levels.iter().map(|l| l.tables).collect()
     }
 
@@ -57,7 +57,7 @@ impl Rig {
         }
     }
 
-    pub(super) fn table_files(&self) -> Vec<String> {
+    pub(super) fn sstable_files(&self) -> Vec<String> {
         let names = self.env.disk.list(&self.options.dir).unwrap().into_iter().map(|e| e.name);
         names.filter(|name| name.ends_with(".sst")).collect()
     }
@@ -125,8 +125,8 @@ fn what_is_compacted_reads_the_same_and_every_level_gets_its_turn() {
                 }
                 _ => rig.engine.compact(b"key00200", Some(b"key00700")),
             }
-            for (level, tables) in rig.level_tables().into_iter().enumerate() {
-                levels_seen[level] |= tables > 0;
+            for (level, sstables) in rig.level_sstables().into_iter().enumerate() {
+                levels_seen[level] |= sstables > 0;
             }
             let expected: Vec<_> = model.clone().into_iter().collect();
             assert_eq!(rig.scan(ScanOptions::default()), expected, "{context}");
@@ -165,7 +165,7 @@ fn tombstones_vanish_and_space_comes_back_without_being_asked_for() {
         full.table_bytes
     );
     rig.settle();
-    let on_disk: u64 = rig.table_files().len() as u64;
+    let on_disk: u64 = rig.sstable_files().len() as u64;
     assert_eq!(on_disk, stats.tables, "the files are gone");
     assert_eq!(rig.scan(ScanOptions::default()).len(), 100);
 }
@@ -332,31 +332,31 @@ fn a_read_that_has_begun_goes_on_over_compactions_and_its_files_stay() {
     rig.flush();
     let Scan::NeedsDisk(scan) = rig.engine.scan(&ScanOptions::default()).unwrap() else { panic!() };
     let Get::NeedsDisk(get) = rig.engine.get(b"key00007", None).unwrap() else { panic!() };
-    let held = rig.table_files();
+    let held = rig.sstable_files();
     rig.write_all(&puts(0..300, "w"));
     rig.flush();
     rig.engine.compact(b"", None);
     rig.compact_all();
     assert!(rig.engine.stats().obsolete_tables > 0);
-    assert!(held.iter().all(|file| rig.table_files().contains(file)));
+    assert!(held.iter().all(|file| rig.sstable_files().contains(file)));
     assert_eq!(&get.run().unwrap().unwrap().1[..], b"v-7");
     let slice = scan.run().unwrap();
     assert!(slice.entries.len() == 300 && slice.entries[5].value == "v-5");
     rig.engine.tick(rig.env.clock.now());
     rig.settle();
     assert_eq!(rig.engine.stats().obsolete_tables, 0);
-    assert_eq!(rig.table_files().len() as u64, rig.engine.stats().tables);
+    assert_eq!(rig.sstable_files().len() as u64, rig.engine.stats().tables);
 }
 
 /// One sweep checks a limited number of replaced sstables, and the next one continues after them.
 #[test]
 fn a_sweep_looks_at_a_bounded_number_of_held_tables_and_the_next_one_at_others() {
     let mut rig = Rig::new(1);
-    let table = |number| {
-        let meta = table_meta(1, number, b"a", b"b");
-        Arc::new(LiveTable::new(&rig.engine.tables, &rig.options.dir, &meta))
+    let sstable = |number| {
+        let meta = sstable_meta(1, number, b"a", b"b");
+        Arc::new(LiveTable::new(&rig.engine.sstables, &rig.options.dir, &meta))
     };
-    let mut held: Vec<_> = (0..1_000).map(table).collect();
+    let mut held: Vec<_> = (0..1_000).map(sstable).collect();
     rig.engine.retire(held.clone());
     held.truncate(900);
     let left = [(); 4].map(|()| {
@@ -384,7 +384,12 @@ fn an_output_ends_where_it_would_overlap_with_too_much_of_the_level_below() {
     rig.compact_all();
     let outputs = rig.engine.version.level(5);
     let below = rig.engine.version.level(6);
-    assert_eq!(outputs.iter().map(|t| t.meta.entries).sum::<u64>(), 20, "{:?}", rig.level_tables());
+    assert_eq!(
+        outputs.iter().map(|t| t.meta.entries).sum::<u64>(),
+        20,
+        "{:?}",
+        rig.level_sstables()
+    );
     let largest = below.iter().map(|t| t.meta.bytes).max().unwrap();
     // The sstable with the last key is not counted.
     let most = MAX_GRANDPARENT_TABLES * compaction.table_bytes + largest;
@@ -394,7 +399,7 @@ fn an_output_ends_where_it_would_overlap_with_too_much_of_the_level_below() {
                 && t.meta.smallest_key <= output.meta.largest_key
         };
         let overlap: u64 = below.iter().filter(meets).map(|t| t.meta.bytes).sum();
-        assert!(overlap <= most, "{overlap} of {most} bytes: {:?}", rig.level_tables());
+        assert!(overlap <= most, "{overlap} of {most} bytes: {:?}", rig.level_sstables());
     }
     let all: u64 = below.iter().map(|t| t.meta.bytes).sum();
     assert!(all > 2 * most, "{all} bytes are below, {most} may be: nothing was tried");
@@ -402,7 +407,7 @@ fn an_output_ends_where_it_would_overlap_with_too_much_of_the_level_below() {
 
 #[test]
 fn the_same_input_makes_the_same_bytes() {
-    let tables = |seed: u64| {
+    let sstables = |seed: u64| {
         // The seed decides in which order jobs of different lanes run, and nothing else.
         let mut rig = tiny_rig(seed);
         for round in 0..6 {
@@ -417,9 +422,9 @@ fn the_same_input_makes_the_same_bytes() {
         });
         files.collect::<Vec<_>>()
     };
-    let first = tables(1);
+    let first = sstables(1);
     assert!(first.len() > 5);
-    assert!(first == tables(2), "another seed, other bytes");
+    assert!(first == sstables(2), "another seed, other bytes");
 }
 
 #[test]
@@ -479,7 +484,7 @@ fn a_range_that_only_the_newest_of_many_tables_holds_is_compacted_too() {
     }
     rig.engine.compact(b"i", None);
     rig.compact_all();
-    assert_eq!(rig.level_tables()[0], 0);
+    assert_eq!(rig.level_sstables()[0], 0);
 }
 
 /// Manual and automatic compactions take turns, so writes continue during a manual compaction of
@@ -493,13 +498,13 @@ fn writers_go_on_while_everything_is_compacted_that_was_asked_for() {
         rig.flush();
     }
     rig.compact_all();
-    assert!(rig.level_tables()[6] > 20, "{:?}", rig.level_tables());
+    assert!(rig.level_sstables()[6] > 20, "{:?}", rig.level_sstables());
     rig.engine.compact(b"", None);
     while rig.engine.start_compaction() {
         rig.settle();
         rig.write(&[("key00000", Some("w")), ("key00999", Some("w"))]);
         rig.flush();
-        assert_eq!(rig.engine.write_room(), WriteRoom::Ok, "{:?}", rig.level_tables());
+        assert_eq!(rig.engine.write_room(), WriteRoom::Ok, "{:?}", rig.level_sstables());
     }
     assert!(!rig.engine.is_compacting_range());
 }
@@ -593,10 +598,10 @@ fn what_comes_back_from_a_snapshot_of_another_replica_replaces_a_running_compact
         rig.settle();
         assert_eq!(rig.engine.stats().installs, 1, "held {held}");
         assert_eq!(rig.scan(ScanOptions::default()), leader.scan(ScanOptions::default()));
-        assert_eq!(rig.level_tables(), leader.level_tables(), "levels are kept");
+        assert_eq!(rig.level_sstables(), leader.level_sstables(), "levels are kept");
         rig.engine.tick(rig.env.clock.now());
         rig.settle();
-        assert_eq!(rig.table_files().len() as u64, rig.engine.stats().tables, "nothing is left");
+        assert_eq!(rig.sstable_files().len() as u64, rig.engine.stats().tables, "nothing is left");
         rig.compact_all();
         rig.reopen().unwrap();
         assert_eq!(rig.scan(ScanOptions::default()), leader.scan(ScanOptions::default()));
@@ -613,7 +618,7 @@ fn tombstones_beside_a_gap_that_a_deeper_table_fills_are_compacted_with_it() {
         rig.flush();
     }
     rig.compact_all();
-    assert_eq!(rig.level_tables(), [0, 0, 0, 0, 0, 0, 1]);
+    assert_eq!(rig.level_sstables(), [0, 0, 0, 0, 0, 0, 1]);
     rig.options.compaction.l0_tables = 100;
     rig.reopen().unwrap();
     rig.write(&[("a", Some("1")), ("b", None)]);
@@ -644,9 +649,10 @@ fn a_pick_that_is_no_move_has_every_table_between_its_ends() {
             if let Some(pick) = Leveled.pick(&view).filter(|pick| !pick.moves) {
                 let from = pick.inputs().map(|t| &t.meta.smallest_key).min().unwrap();
                 let to = pick.inputs().map(|t| &t.meta.largest_key).max().unwrap();
-                for table in view.version.level(pick.output).iter() {
-                    let meets = *from <= table.meta.largest_key && table.meta.smallest_key <= *to;
-                    let taken = pick.inputs().any(|t| t.meta.number == table.meta.number);
+                for sstable in view.version.level(pick.output).iter() {
+                    let meets =
+                        *from <= sstable.meta.largest_key && sstable.meta.smallest_key <= *to;
+                    let taken = pick.inputs().any(|t| t.meta.number == sstable.meta.number);
                     assert_eq!(meets, taken, "seed {seed}, step {step}: {pick:#?}");
                 }
             }
@@ -723,7 +729,7 @@ fn level_0_is_merged_when_nobody_writes_and_not_before() {
         rig.sim.clock.advance(ns);
         rig.engine.tick(rig.env.clock.now());
         rig.compact_all();
-        rig.level_tables()[0]
+        rig.level_sstables()[0]
     };
     for round in 0..3 {
         rig.write_all(&puts((0..600).filter(|i| i % 3 == round), "old"));
@@ -760,10 +766,10 @@ fn level_0_waits_until_it_is_as_large_as_what_it_is_merged_with_but_not_for_ever
     while compacted_at.len() < 5 {
         rig.write_all(&puts((0..300).map(|i| i * 100 + round), "value"));
         rig.flush();
-        let tables = rig.level_tables()[0];
+        let sstables = rig.level_sstables()[0];
         rig.compact_all();
-        if rig.level_tables()[0] == 0 {
-            compacted_at.push(tables);
+        if rig.level_sstables()[0] == 0 {
+            compacted_at.push(sstables);
         }
         round += 1;
     }
@@ -782,8 +788,9 @@ fn compactions_use_up_few_file_numbers() {
     }
     let stats = rig.engine.stats();
     let edits = stats.flushes + stats.compactions + stats.tables_moved;
-    let tables: u64 = stats.levels.iter().map(|level| level.written_bytes).sum::<u64>() / (1 << 10);
-    let most = 2 * (edits + tables) + 1_024;
+    let sstables: u64 =
+        stats.levels.iter().map(|level| level.written_bytes).sum::<u64>() / (1 << 10);
+    let most = 2 * (edits + sstables) + 1_024;
     assert!(stats.compactions > 30, "{stats:#?}");
     assert!(rig.engine.next_file < most, "{} numbers, {edits} edits", rig.engine.next_file);
 }
@@ -808,7 +815,7 @@ fn a_check_that_takes_long_holds_no_more_than_the_table_that_it_reads() {
     rig.compact_all();
     rig.settle();
     let live = rig.engine.stats().tables;
-    let files = rig.table_files().len() as u64;
+    let files = rig.sstable_files().len() as u64;
     assert!(files <= live + 1, "{files} files, {live} tables");
     let report = scrub.run();
     assert_eq!((report.damaged, &report.faults[..]), (0, &[][..]));
@@ -826,13 +833,13 @@ fn a_check_tells_a_table_that_was_just_replaced_from_one_that_is_missing() {
     let report = of_dir.run();
     assert_eq!((report.tables, report.damaged), (3, 0), "{report:?}");
     let scrub = rig.engine.scrub(None);
-    let tables: Vec<_> = rig.engine.version.tables().cloned().collect();
-    for table in &tables[..2] {
-        let path = rig.options.dir.join(manifest::table_file_name(table.meta.number));
+    let sstables: Vec<_> = rig.engine.version.tables().cloned().collect();
+    for sstable in &sstables[..2] {
+        let path = rig.options.dir.join(manifest::table_file_name(sstable.meta.number));
         rig.env.disk.remove(&path).unwrap();
     }
     // As when its last reader has gone, and its file with it.
-    tables[0].give_up();
+    sstables[0].give_up();
     let report = scrub.run();
     assert_eq!((report.tables, report.replaced, report.damaged), (1, 1, 1), "{report:?}");
 }

@@ -86,8 +86,8 @@ fn check(rig: &mut Rig, flushed: u64, context: &str) {
     }
     let expected: Vec<_> = model.into_iter().collect();
     assert_eq!(found, expected, "{context}: after {rounds} rounds");
-    let tables = rig.engine.stats().tables;
-    assert_eq!(rig.table_files().len() as u64, tables, "{context}: orphans are removed");
+    let sstables = rig.engine.stats().tables;
+    assert_eq!(rig.sstable_files().len() as u64, sstables, "{context}: orphans are removed");
     rig.compact_all();
     assert_eq!(rig.scan(ScanOptions::default()), expected, "{context}: and compacted");
 }
@@ -372,12 +372,12 @@ fn a_compaction_that_cannot_create_or_read_back_its_output_is_tried_again() {
         assert!(rig.engine.start_compaction());
         rig.settle();
         assert_eq!(rig.engine.stats().compaction_state, "waiting for space", "{op:?}");
-        assert_eq!(rig.table_files().len(), 2, "{op:?}: nothing is left of it");
+        assert_eq!(rig.sstable_files().len(), 2, "{op:?}: nothing is left of it");
         rig.sim.clock.advance(RETRY_NS);
         rig.engine.tick(rig.env.clock.now());
         rig.compact_all();
         rig.settle();
-        assert_eq!((rig.engine.stats().tables, rig.table_files().len()), (1, 1), "{op:?}");
+        assert_eq!((rig.engine.stats().tables, rig.sstable_files().len()), (1, 1), "{op:?}");
     }
 }
 
@@ -419,21 +419,21 @@ fn compacted() -> Rig {
 fn assert_range_is_compacted(rig: &mut Rig, before: &[String]) {
     rig.compact_all();
     assert!(!rig.engine.is_compacting_range());
-    assert_ne!(rig.table_files(), before, "it was written anew");
+    assert_ne!(rig.sstable_files(), before, "it was written anew");
 }
 
 /// A manual compaction retries sstables that it could not write at first.
 #[test]
 fn a_compaction_that_was_asked_for_leaves_out_nothing_that_could_not_be_written_at_first() {
     let mut rig = compacted();
-    let before = rig.table_files();
+    let before = rig.sstable_files();
     let on = FailOn::Matching { op: Some(OpKind::Create), path: ".sst".into(), nth: 0 };
     rig.sim.disk.fail(FailPoint { on, error: FailKind::Eio, forever: false });
     rig.engine.compact(b"", None);
     assert!(rig.engine.start_compaction());
     rig.settle();
     assert_eq!(
-        (rig.engine.stats().compaction_state, rig.table_files()),
+        (rig.engine.stats().compaction_state, rig.sstable_files()),
         ("waiting for space", before.clone())
     );
     rig.sim.clock.advance(RETRY_NS);
@@ -446,7 +446,7 @@ fn a_compaction_that_was_asked_for_leaves_out_nothing_that_could_not_be_written_
 #[test]
 fn a_compaction_that_was_asked_for_leaves_out_nothing_when_a_snapshot_is_not_installed() {
     let mut rig = compacted();
-    let before = rig.table_files();
+    let before = rig.sstable_files();
     let mut leader = tiny_rig(2);
     for _ in 0..3 {
         leader.write(&[("a", Some("3")), ("b", Some("3"))]);
@@ -459,7 +459,7 @@ fn a_compaction_that_was_asked_for_leaves_out_nothing_when_a_snapshot_is_not_ins
     // Nothing of it has come.
     rig.engine.install(files);
     rig.settle();
-    assert_eq!(rig.table_files(), before);
+    assert_eq!(rig.sstable_files(), before);
     assert_range_is_compacted(&mut rig, &before);
 }
 

@@ -328,17 +328,17 @@ fn large_state() -> State {
     let key = |i: u64, end: u8| {
         format!("{i:08}{}{end}", "k".repeat(beachdb_base::limits::MAX_KEY_BYTES - 9)).into_bytes()
     };
-    let table = |number| edit::TableMeta {
+    let sstable = |number| edit::TableMeta {
         smallest_seq: number,
         largest_seq: number,
-        ..table_meta(3, number, &key(number, 0), &key(number, 1))
+        ..sstable_meta(3, number, &key(number, 0), &key(number, 1))
     };
     let edit = VersionEdit {
         applied: Some((LogIndex(9), Term(2))),
         last_seq: Some(SequenceNumber(5_000)),
         next_file: Some(5_000),
         installed: Some((LogIndex(9), Term(2))),
-        added: (1..1_000).map(table).collect(),
+        added: (1..1_000).map(sstable).collect(),
         ..VersionEdit::default()
     };
     let mut state = State::default();
@@ -447,7 +447,7 @@ fn a_table_that_cannot_be_created_or_read_back_is_built_again() {
         rig.sim.clock.advance(RETRY_NS);
         rig.engine.tick(rig.env.clock.now());
         assert_eq!(rig.settle(), [LogIndex(1)], "{op:?}");
-        assert_eq!((rig.engine.read_only_reason(), rig.table_files().len()), (None, 1), "{op:?}");
+        assert_eq!((rig.engine.read_only_reason(), rig.sstable_files().len()), (None, 1), "{op:?}");
     }
 }
 

@@ -30,7 +30,7 @@ fn write(rig: &mut Rig, keys: impl IntoIterator<Item = usize>, value: &str) {
 }
 
 /// No sstable can be opened, read, or written from now on.
-fn break_tables(rig: &Rig) {
+fn break_sstables(rig: &Rig) {
     for op in [OpKind::Open, OpKind::Create, OpKind::Read, OpKind::Write, OpKind::Stat] {
         let on = FailOn::Matching { op: Some(op), path: ".sst".into(), nth: 0 };
         rig.sim.disk.fail(FailPoint { on, error: FailKind::Eio, forever: true });
@@ -46,13 +46,13 @@ fn tables_that_range_deletes_cover_go_without_a_read_or_a_write() {
     rig.delete_range("", "key00500");
     rig.delete_range("key00500", "");
     rig.flush();
-    break_tables(&rig);
+    break_sstables(&rig);
     rig.compact_all();
     let stats = rig.engine.stats();
     assert_eq!((stats.tables, stats.tables_dropped), (0, before.tables), "{:#?}", stats.history);
     assert_eq!(stats.compactions, before.compactions);
     assert_eq!(stats.range_deletes, 0, "nobody needs them any more");
-    assert_eq!(rig.table_files(), [""; 0], "the space is back");
+    assert_eq!(rig.sstable_files(), [""; 0], "the space is back");
     rig.reopen().unwrap();
     assert_eq!((rig.scan(ScanOptions::default()).len(), rig.engine.stats().tables), (0, 0));
 }
@@ -137,7 +137,7 @@ fn a_snapshot_keeps_covered_tables_and_reads_below_are_refused_once_they_are_gon
     drop(sent);
     rig.engine.tick(rig.env.clock.now());
     rig.settle();
-    assert_eq!(rig.table_files(), [""; 0]);
+    assert_eq!(rig.sstable_files(), [""; 0]);
     rig.reopen().unwrap();
     assert!(too_old(&rig));
 }
@@ -177,7 +177,7 @@ fn a_range_delete_brings_space_back_on_a_disk_that_has_none_for_a_compaction() {
     // No time has passed.
     assert!(rig.engine.start_compaction());
     rig.compact_all();
-    assert_eq!((rig.engine.stats().tables, rig.table_files().len()), (0, 0));
+    assert_eq!((rig.engine.stats().tables, rig.sstable_files().len()), (0, 0));
 }
 
 /// Guarantee: X2

@@ -3,10 +3,10 @@
 use super::*;
 
 /// Three sstables of level 0 over the same range, each with every third key.
-fn three_tables() -> Rig {
+fn three_sstables() -> Rig {
     let mut rig = Rig::new(1);
-    for table in 0..3 {
-        let keys: Vec<_> = (0..300).map(|i| format!("key{:04}", 3 * i + table)).collect();
+    for sstable in 0..3 {
+        let keys: Vec<_> = (0..300).map(|i| format!("key{:04}", 3 * i + sstable)).collect();
         let first = [("a", Some("0")), ("z", Some("0"))].into_iter();
         let ops: Vec<_> = first.chain(keys.iter().map(|key| (&**key, Some("value")))).collect();
         rig.write(&ops);
@@ -17,7 +17,7 @@ fn three_tables() -> Rig {
 
 #[test]
 fn each_get_is_counted_with_the_tables_that_filters_spared_it_whether_it_needed_the_disk_or_not() {
-    let rig = three_tables();
+    let rig = three_sstables();
     let mut before = rig.engine.stats().lookups;
     assert_eq!(before, LookupStats::default());
     // The first round opens sstables and reads blocks in jobs, the second one finds all in memory.
@@ -42,7 +42,7 @@ fn each_get_is_counted_with_the_tables_that_filters_spared_it_whether_it_needed_
 
 #[test]
 fn a_get_that_goes_to_the_disk_takes_along_no_open_table_whose_filter_says_no() {
-    let mut rig = three_tables();
+    let mut rig = three_sstables();
     // All sstables are open, and no block is in memory.
     rig.options.cache_bytes = 0;
     rig.reopen().unwrap();
@@ -57,7 +57,7 @@ fn a_get_that_goes_to_the_disk_takes_along_no_open_table_whose_filter_says_no() 
 
 #[test]
 fn what_memtables_answer_is_no_lookup_in_tables() {
-    let mut rig = three_tables();
+    let mut rig = three_sstables();
     rig.write(&[("key0002", None), ("new", Some("1"))]);
     assert_eq!((rig.get("key0002"), rig.get("new").as_deref()), (None, Some("1")));
     assert_eq!(rig.engine.stats().lookups, LookupStats::default());

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 impl Rig {
     /// `count` sstables in level 0, each with a key of its own and with "all".
-    fn with_tables(seed: u64, count: u64, options: &EngineOptions) -> Self {
+    fn with_sstables(seed: u64, count: u64, options: &EngineOptions) -> Self {
         let (env, sim) = sim::env(seed);
         let engine = Engine::open(&env, options.clone()).unwrap();
         let mut rig = Self { env, sim, engine, options: options.clone(), next_index: 1 };
@@ -27,7 +27,7 @@ impl Rig {
         Ok(())
     }
 
-    fn table_paths(&self) -> Vec<std::path::PathBuf> {
+    fn sstable_paths(&self) -> Vec<std::path::PathBuf> {
         let dir = &self.engine.options.dir;
         let numbers = self.engine.durable.tables.keys();
         numbers.map(|&number| dir.join(manifest::table_file_name(number))).collect()
@@ -38,7 +38,7 @@ impl Rig {
 #[test]
 fn an_open_reads_no_table_and_a_get_opens_what_it_needs_in_a_job() {
     let options = options();
-    let mut rig = Rig::with_tables(1, 20, &options);
+    let mut rig = Rig::with_sstables(1, 20, &options);
     // A read of any sstable fails from here on.
     let read = FailOn::Matching { op: Some(OpKind::Read), path: ".sst".into(), nth: 0 };
     rig.sim.disk.fail(FailPoint { on: read, error: FailKind::Eio, forever: true });
@@ -65,7 +65,7 @@ fn an_open_reads_no_table_and_a_get_opens_what_it_needs_in_a_job() {
 #[test]
 fn a_newer_table_that_is_not_in_memory_is_asked_before_an_older_one_that_is() {
     let options = options();
-    let mut rig = Rig::with_tables(1, 3, &options);
+    let mut rig = Rig::with_sstables(1, 3, &options);
     rig.reopen_with(&options).unwrap();
     // The oldest sstable is open, with its block in the cache.
     let oldest = rig.engine.version.tables().last().unwrap().clone();
@@ -159,7 +159,7 @@ fn a_scan_finds_the_same_wherever_a_job_takes_over() {
     let mut slices = 0;
     let mut from_memory = 0;
     for case in 0..500 {
-        rig.engine.version.tables().for_each(|table| table.forget_blocks());
+        rig.engine.version.tables().for_each(|sstable| sstable.forget_blocks());
         let start = any_key(&mut random).into();
         let end = Some(any_key(&mut random).into());
         rig.scan(ScanOptions { start, end, ..ScanOptions::default() });
@@ -194,8 +194,8 @@ fn a_scan_finds_the_same_wherever_a_job_takes_over() {
 #[test]
 fn a_missing_table_or_one_of_another_length_is_fatal_at_open() {
     let options = options();
-    let mut rig = Rig::with_tables(1, 4, &options);
-    for (i, path) in rig.table_paths().into_iter().enumerate() {
+    let mut rig = Rig::with_sstables(1, 4, &options);
+    for (i, path) in rig.sstable_paths().into_iter().enumerate() {
         let whole = rig.sim.disk.read_file(&path).unwrap();
         rig.sim.disk.remove(&path).unwrap();
         let error = rig.reopen_with(&options).unwrap_err();
@@ -216,8 +216,8 @@ fn a_missing_table_or_one_of_another_length_is_fatal_at_open() {
 #[test]
 fn other_damage_is_an_error_of_the_reads_that_meet_it() {
     let options = options();
-    let mut rig = Rig::with_tables(1, 2, &options);
-    let paths = rig.table_paths();
+    let mut rig = Rig::with_sstables(1, 2, &options);
+    let paths = rig.sstable_paths();
     let whole = rig.sim.disk.read_file(&paths[0]).unwrap();
     for at in 0..whole.len() {
         let mut bad = whole.clone();
@@ -244,7 +244,7 @@ fn other_damage_is_an_error_of_the_reads_that_meet_it() {
 #[test]
 fn more_tables_than_may_be_open_are_read_all_the_same() {
     let options = EngineOptions { max_open_tables: 4, ..options() };
-    let mut rig = Rig::with_tables(1, 40, &options);
+    let mut rig = Rig::with_sstables(1, 40, &options);
     rig.reopen_with(&options).unwrap();
     for round in 0..2 {
         for i in 0..40 {
@@ -266,9 +266,9 @@ fn more_tables_than_may_be_open_are_read_all_the_same() {
 fn no_bits_for_a_key_are_no_filter_and_too_many_are_cut() {
     for (bits_per_key, bits) in [(0, None), (64, Some(64)), (u32::MAX, Some(64))] {
         let options = EngineOptions { bits_per_key, ..options() };
-        let mut rig = Rig::with_tables(1, 1, &options);
-        let table = rig.engine.version.tables().next().unwrap().open().unwrap();
-        let found = table.filter().map(|filter| filter.summary());
+        let mut rig = Rig::with_sstables(1, 1, &options);
+        let sstable = rig.engine.version.tables().next().unwrap().open().unwrap();
+        let found = sstable.filter().map(|filter| filter.summary());
         assert_eq!(found.map(|found| found.bits / found.keys), bits, "{bits_per_key}");
         rig.reopen_with(&options).unwrap();
         assert_eq!((rig.get("key0000").as_deref(), rig.get("key")), (Some("value of 0"), None));
@@ -278,7 +278,7 @@ fn no_bits_for_a_key_are_no_filter_and_too_many_are_cut() {
 #[test]
 fn tables_of_both_compressions_are_read_side_by_side() {
     let lz4 = EngineOptions { compression: Compression::Lz4, ..options() };
-    let mut rig = Rig::with_tables(1, 1, &options());
+    let mut rig = Rig::with_sstables(1, 1, &options());
     rig.reopen_with(&lz4).unwrap();
     let text = "the same words again and again ".repeat(20);
     for i in 0..50 {

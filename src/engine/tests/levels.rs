@@ -6,14 +6,14 @@ use beachdb_sstable::BlockCache;
 use std::path::Path;
 
 /// Of sstables with these numbers, levels, and first and last keys. There are no files behind them.
-fn version_of(tables: &[(u64, u8, &str, &str)]) -> Version {
+fn version_of(sstables: &[(u64, u8, &str, &str)]) -> Version {
     let (env, _sim) = sim::env(1);
     let cache = TableCache::new(env.disk, BlockCache::new(0), 1);
-    let tables = tables.iter().map(|&(number, level, smallest, largest)| {
-        let meta = table_meta(level, number, smallest.as_bytes(), largest.as_bytes());
+    let sstables = sstables.iter().map(|&(number, level, smallest, largest)| {
+        let meta = sstable_meta(level, number, smallest.as_bytes(), largest.as_bytes());
         Arc::new(LiveTable::new(&cache, Path::new("db"), &meta))
     });
-    Version::new(tables)
+    Version::new(sstables)
 }
 
 #[test]
@@ -42,7 +42,7 @@ fn a_key_is_looked_for_in_the_tables_around_it_newest_first() {
 #[test]
 fn a_range_meets_the_tables_of_a_level_that_may_hold_a_key_of_it() {
     let version = version_of(&[(1, 3, "c", "e"), (2, 3, "g", "g"), (3, 3, "m", "p")]);
-    for (start, end, tables) in [
+    for (start, end, sstables) in [
         ("", None, 0..3),
         ("e", None, 0..3),
         ("e\0", None, 1..3),
@@ -52,7 +52,7 @@ fn a_range_meets_the_tables_of_a_level_that_may_hold_a_key_of_it() {
         ("q", None, 3..3),
     ] {
         let found = version.overlapping(3, start.as_bytes(), end.map(str::as_bytes));
-        assert_eq!(found, tables, "{start:?}..{end:?}");
+        assert_eq!(found, sstables, "{start:?}..{end:?}");
     }
 }
 

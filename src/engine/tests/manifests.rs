@@ -80,10 +80,10 @@ fn a_bad_edit_is_told_by_its_place_in_the_file() {
 }
 
 /// Manifest 7 with an sstable, and the change that takes it away.
-fn with_a_table(env: &Env) -> (Manifest, Change) {
+fn with_an_sstable(env: &Env) -> (Manifest, Change) {
     env.disk.create_dir_all(Path::new("db")).unwrap();
     let mut state = State { last_seq: SequenceNumber(1), next_file: 8, ..State::default() };
-    let added = vec![table_meta(0, 4, b"a", b"a")];
+    let added = vec![sstable_meta(0, 4, b"a", b"a")];
     state.apply(&VersionEdit { added, ..VersionEdit::default() }).unwrap();
     let mut manifest = Manifest::new(Arc::clone(&env.disk), "db".into());
     manifest.rotate(7, &state).unwrap();
@@ -97,7 +97,7 @@ fn with_a_table(env: &Env) -> (Manifest, Change) {
 #[test]
 fn a_manifest_that_begins_large_is_rotated_when_it_has_grown() {
     let (env, _sim) = sim::env(1);
-    let (mut manifest, change) = with_a_table(&env);
+    let (mut manifest, change) = with_an_sstable(&env);
     manifest.install(&change, 50).unwrap();
     assert_eq!(manifest.number(), Some(7), "it began with more than 50 bytes");
     manifest.install(&change, 50).unwrap();
@@ -111,7 +111,7 @@ fn a_failed_sync_of_a_manifest_is_an_error_whatever_it_was_for() {
     let new = "0000000000000008.manifest.tmp";
     for (nth, rotate_bytes, name) in [(0, u64::MAX, old), (1, u64::MAX, old), (0, 0, new)] {
         let (env, sim) = sim::env(1);
-        let (mut manifest, change) = with_a_table(&env);
+        let (mut manifest, change) = with_an_sstable(&env);
         let on = FailOn::Matching { op: Some(OpKind::Sync), path: ".manifest".into(), nth };
         sim.disk.fail(FailPoint { on, error: FailKind::Eio, forever: false });
         let error = manifest.install(&change, rotate_bytes).unwrap_err();
@@ -123,15 +123,15 @@ fn a_failed_sync_of_a_manifest_is_an_error_whatever_it_was_for() {
 #[test]
 fn what_an_edit_without_a_watermark_took_away_may_return() {
     let (env, sim) = sim::env(1);
-    let (mut manifest, change) = with_a_table(&env);
+    let (mut manifest, change) = with_an_sstable(&env);
     manifest.install(&change, u64::MAX).unwrap();
     let path = Path::new("db").join(LogKind::Manifest.file_name(7));
     let whole = sim.disk.read_file(&path).unwrap();
     // The watermark is a group of its own, without records.
-    for (cut, tables) in [(0, &[][..]), (RECORD_HEADER_BYTES, &[4_u64])] {
+    for (cut, sstables) in [(0, &[][..]), (RECORD_HEADER_BYTES, &[4_u64])] {
         sim.disk.write_file(&path, &whole[..whole.len() - cut]);
         let found = manifest::replay(&*env.disk, &path, Some(7), &mut |_, _| {}).unwrap();
         assert!(found.state.tables.is_empty());
-        assert!(found.may_return.iter().eq(tables), "{:?}", found.may_return);
+        assert!(found.may_return.iter().eq(sstables), "{:?}", found.may_return);
     }
 }

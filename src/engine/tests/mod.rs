@@ -50,7 +50,12 @@ fn tiny() -> CompactionOptions {
 }
 
 /// What the manifest says of an sstable with one entry. There need not be a file.
-fn table_meta(level: u8, number: u64, smallest_key: &[u8], largest_key: &[u8]) -> edit::TableMeta {
+fn sstable_meta(
+    level: u8,
+    number: u64,
+    smallest_key: &[u8],
+    largest_key: &[u8],
+) -> edit::TableMeta {
     edit::TableMeta {
         level,
         number,

@@ -127,7 +127,7 @@ fn what_opens_on_a_full_disk_has_its_manifest_before_there_is_space_for_a_table(
     rig.settle();
     rig.engine.compact(b"", None);
     rig.compact_all();
-    assert_eq!(rig.table_files(), [""; 0]);
+    assert_eq!(rig.sstable_files(), [""; 0]);
 }
 
 #[test]

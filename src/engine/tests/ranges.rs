@@ -230,8 +230,8 @@ fn long_bounds_count_more_so_that_the_bytes_of_live_range_deletes_are_bounded() 
 
 /// All sstables in level 1, side by side.
 fn move_down(rig: &mut Rig) {
-    let tables = rig.engine.version.tables().map(|table| Arc::new(table.moved_to(1)));
-    let version = Version::new(tables.collect::<Vec<_>>());
+    let sstables = rig.engine.version.tables().map(|sstable| Arc::new(sstable.moved_to(1)));
+    let version = Version::new(sstables.collect::<Vec<_>>());
     rig.engine.version = Arc::new(version);
 }
 

@@ -160,6 +160,6 @@ fn compaction_resumes_while_surveys_continue() {
         rig.engine.start_compaction();
         rig.settle();
     }
-    let tables = rig.engine.version.level(0).len();
-    assert!(tables < 8, "{tables} tables in level 0");
+    let sstables = rig.engine.version.level(0).len();
+    assert!(sstables < 8, "{sstables} tables in level 0");
 }

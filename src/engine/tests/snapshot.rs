@@ -83,7 +83,7 @@ impl Rig {
         files.into_iter().map(|f| f.name).collect()
     }
 
-    fn tables_on_disk(&self) -> usize {
+    fn sstables_on_disk(&self) -> usize {
         self.file_names().iter().filter(|name| name.contains(".sst")).count()
     }
 }
@@ -172,7 +172,7 @@ fn an_installed_snapshot_is_what_the_sender_had_flushed_and_nothing_else() {
             assert_eq!(to.engine.flushed_applied(), (LogIndex(6), Term(1)));
             assert_eq!(to.engine.installed_from_snapshot(), Some((LogIndex(6), Term(1))));
             assert_eq!(to.engine.last_seq(), SequenceNumber(12));
-            assert_eq!(to.tables_on_disk(), 3, "{:?}", to.file_names());
+            assert_eq!(to.sstables_on_disk(), 3, "{:?}", to.file_names());
         }
         to.next_index = 7;
         to.write(&[("after", Some("1")), ("shared", None)]);
@@ -199,7 +199,7 @@ fn a_snapshot_of_no_ops_alone_has_no_files() {
     assert_eq!(to.install(files).unwrap().unwrap(), []);
     to.reopen().unwrap();
     assert_eq!(to.engine.applied(), (LogIndex(4), Term(2)));
-    assert_eq!(to.tables_on_disk(), 0);
+    assert_eq!(to.sstables_on_disk(), 0);
 }
 
 #[test]
@@ -220,7 +220,7 @@ fn pitfall_24_a_snapshot_at_or_below_what_is_applied_is_refused() {
     assert_eq!(to.engine.applied().0, LogIndex(6));
     to.engine.tick(Nanos::ZERO);
     to.settle();
-    assert_eq!(to.tables_on_disk(), 1, "{:?}", to.file_names());
+    assert_eq!(to.sstables_on_disk(), 1, "{:?}", to.file_names());
 }
 
 #[test]
@@ -262,7 +262,7 @@ fn pieces_out_of_order_and_past_the_end_are_refused() {
     }
     let reason = to.install(files).unwrap().unwrap_err();
     assert!(reason.contains("10 of"), "{reason}");
-    assert_eq!(to.tables_on_disk(), 1, "what came is gone: {:?}", to.file_names());
+    assert_eq!(to.sstables_on_disk(), 1, "what came is gone: {:?}", to.file_names());
 }
 
 #[test]
@@ -271,15 +271,15 @@ fn an_abandoned_snapshot_leaves_no_files() {
     let snapshot = from.engine.file_snapshot().unwrap();
     let mut to = follower(1);
     let files = send(&mut to, &snapshot, 1_000).unwrap();
-    assert_eq!(to.tables_on_disk(), 4);
+    assert_eq!(to.sstables_on_disk(), 4);
     drop(files);
     to.engine.tick(Nanos::ZERO);
     to.settle();
-    assert_eq!(to.tables_on_disk(), 1, "{:?}", to.file_names());
+    assert_eq!(to.sstables_on_disk(), 1, "{:?}", to.file_names());
 
     let files = send(&mut to, &snapshot, 1_000).unwrap();
     to.reopen().unwrap();
-    assert_eq!(to.tables_on_disk(), 1, "a new process removes them too: {:?}", to.file_names());
+    assert_eq!(to.sstables_on_disk(), 1, "a new process removes them too: {:?}", to.file_names());
     drop(files);
 }
 
@@ -305,7 +305,7 @@ fn a_flipped_byte_anywhere_is_refused_by_file_and_offset() {
     }
     to.engine.tick(Nanos::ZERO);
     to.settle();
-    assert_eq!(to.tables_on_disk(), 1);
+    assert_eq!(to.sstables_on_disk(), 1);
     assert_eq!(to.engine.stats().installs_failed, good.len().div_ceil(7) as u64);
     let files = send(&mut to, &snapshot, 1_000).unwrap();
     to.install(files).unwrap().unwrap();
@@ -370,10 +370,10 @@ fn tables_of_a_level_that_overlap_are_refused_also_when_only_they_know_their_key
     let mut from = leader();
     let snapshot = from.engine.file_snapshot().unwrap();
     let mut body = SnapshotBody::decode(snapshot.body()).unwrap();
-    for table in &mut body.tables {
-        table.level = 1;
-        table.smallest_key.clear();
-        table.largest_key.clear();
+    for sstable in &mut body.tables {
+        sstable.level = 1;
+        sstable.smallest_key.clear();
+        sstable.largest_key.clear();
     }
     let mut to = follower(1);
     let applied = snapshot.applied();
@@ -412,18 +412,18 @@ fn a_pinned_snapshot_stays_readable_while_everything_changes() {
     from.install(files).unwrap().unwrap();
     assert_eq!(from.all(), [("only".to_owned(), "19".to_owned())]);
     assert_eq!(snapshot.read(0, usize::MAX).run().unwrap(), expected);
-    assert_eq!(from.tables_on_disk(), 5, "nothing pinned is unlinked: {:?}", from.file_names());
+    assert_eq!(from.sstables_on_disk(), 5, "nothing pinned is unlinked: {:?}", from.file_names());
     let job = snapshot.read(3, 700);
     drop(snapshot);
     from.engine.tick(Nanos::ZERO);
     from.settle();
-    assert_eq!(from.tables_on_disk(), 5, "the newer one and a read that has begun hold them");
+    assert_eq!(from.sstables_on_disk(), 5, "the newer one and a read that has begun hold them");
     assert_eq!(from.engine.stats().obsolete_tables, 4);
     drop(newer);
     assert_eq!(job.run().unwrap().0, expected.0.slice(3..703));
     from.engine.tick(Nanos::ZERO);
     from.settle();
-    assert_eq!(from.tables_on_disk(), 1, "{:?}", from.file_names());
+    assert_eq!(from.sstables_on_disk(), 1, "{:?}", from.file_names());
     let stats = from.engine.stats();
     assert_eq!((stats.file_snapshots, stats.obsolete_tables, stats.installs), (0, 0, 1));
 }
@@ -439,11 +439,11 @@ fn a_read_that_has_begun_goes_on_over_an_install() {
     let files = send(&mut to, &snapshot, 1_000).unwrap();
     to.install(files).unwrap().unwrap();
     assert_eq!(to.get("old"), None);
-    assert_eq!(to.tables_on_disk(), 4, "its table stays");
+    assert_eq!(to.sstables_on_disk(), 4, "its table stays");
     assert_eq!(get.run().unwrap().unwrap().1, "1");
     to.engine.tick(Nanos::ZERO);
     to.settle();
-    assert_eq!(to.tables_on_disk(), 3);
+    assert_eq!(to.sstables_on_disk(), 3);
 }
 
 #[test]
@@ -504,7 +504,7 @@ fn a_flush_that_runs_ends_before_the_install_and_none_begins() {
         assert!(to.engine.is_flushed() && !to.engine.is_flushing());
         to.engine.tick(Nanos::ZERO);
         to.settle();
-        assert_eq!(to.tables_on_disk(), 3, "{held:?}: {:?}", to.file_names());
+        assert_eq!(to.sstables_on_disk(), 3, "{held:?}: {:?}", to.file_names());
         to.reopen().unwrap();
         assert_eq!(to.all(), leaders_flushed());
     }
@@ -545,7 +545,7 @@ fn a_flush_that_waits_for_space_is_forgotten_by_an_install() {
         let later = to.env.clock.now().plus(10 * RETRY_NS);
         to.engine.tick(later);
         to.settle();
-        assert_eq!(to.tables_on_disk(), 3, "{path}: {:?}", to.file_names());
+        assert_eq!(to.sstables_on_disk(), 3, "{path}: {:?}", to.file_names());
         to.next_index = 7;
         to.write(&[("after", Some("1"))]);
         to.flush();
@@ -613,7 +613,7 @@ fn is_new(rig: &Rig, context: &str) -> bool {
         LogIndex(1) => {
             assert_eq!(rig.all(), old, "{context}");
             assert_eq!(rig.engine.installed_from_snapshot(), None, "{context}");
-            assert_eq!(rig.tables_on_disk(), 1, "{context}: {:?}", rig.file_names());
+            assert_eq!(rig.sstables_on_disk(), 1, "{context}: {:?}", rig.file_names());
             false
         }
         LogIndex(6) => {
@@ -621,7 +621,7 @@ fn is_new(rig: &Rig, context: &str) -> bool {
             assert_eq!(rig.engine.internal_rows().unwrap(), row("r2"), "{context}");
             assert_eq!(rig.engine.last_seq(), SequenceNumber(12), "{context}");
             assert!(rig.engine.installed_from_snapshot().is_some(), "{context}");
-            assert_eq!(rig.tables_on_disk(), 3, "{context}: {:?}", rig.file_names());
+            assert_eq!(rig.sstables_on_disk(), 3, "{context}: {:?}", rig.file_names());
             true
         }
         other => panic!("{context}: neither old nor new: entry {other}"),
@@ -693,7 +693,7 @@ fn an_install_without_space_at_any_change_fails_and_the_old_state_goes_on() {
                 assert_eq!(to.engine.applied().0, LogIndex(2), "{context}");
                 to.engine.tick(Nanos::ZERO);
                 to.settle();
-                assert_eq!(to.tables_on_disk(), 1, "{context}: {:?}", to.file_names());
+                assert_eq!(to.sstables_on_disk(), 1, "{context}: {:?}", to.file_names());
                 // It flushes, and takes the snapshot when there is room.
                 to.flush();
                 let files = send(&mut to, &scene.snapshot, 500).unwrap();

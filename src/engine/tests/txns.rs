@@ -123,18 +123,18 @@ fn versions_count_puts_since_the_last_delete_wherever_they_lie() {
 
 #[test]
 fn tables_without_versions_keep_their_format() {
-    let version_of_table = |rig: &Rig| {
-        let table = rig.engine.version.tables().next().unwrap().open().unwrap();
-        table.verify().unwrap();
-        table.footer().format_version()
+    let version_of_sstable = |rig: &Rig| {
+        let sstable = rig.engine.version.tables().next().unwrap().open().unwrap();
+        sstable.verify().unwrap();
+        sstable.footer().format_version()
     };
     let mut rig = Rig::new(1);
     rig.write(&[("k", Some("1"))]);
     rig.flush();
-    assert_eq!(version_of_table(&rig), 1);
+    assert_eq!(version_of_sstable(&rig), 1);
     rig.txn(&[("k", Some("2"))]);
     rig.flush();
-    assert_eq!(version_of_table(&rig), 2);
+    assert_eq!(version_of_sstable(&rig), 2);
     rig.reopen().unwrap();
     assert_eq!(rig.version("k", None), version(2, 1, 2));
     // A compaction leaves the versioned put out.
@@ -145,7 +145,7 @@ fn tables_without_versions_keep_their_format() {
         rig.settle();
     }
     assert_eq!(rig.engine.version.len(), 1);
-    assert_eq!(version_of_table(&rig), 1);
+    assert_eq!(version_of_sstable(&rig), 1);
 }
 
 #[test]

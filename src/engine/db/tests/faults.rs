@@ -515,20 +515,20 @@ fn a_flipped_byte_in_any_file_is_never_a_wrong_answer() {
 #[test]
 fn a_missing_a_replaced_and_a_shortened_table_are_fatal_and_named() {
     let rig = closed();
-    let table = rig.files("db/engine", ".sst").pop().unwrap();
+    let sstable = rig.files("db/engine", ".sst").pop().unwrap();
     let open = |change: &dyn Fn(&sim::SimDisk)| {
         let disk = rig.sim.disk.fork(1);
         change(&disk);
         let env = Env { disk: Arc::new(disk), ..rig.env.clone() };
         let error = Db::open("db", options(&env)).unwrap_err();
-        assert!(error.to_string().contains(&table), "{error}");
+        assert!(error.to_string().contains(&sstable), "{error}");
         error
     };
-    let missing = open(&|disk| beachdb_env::Disk::remove(disk, Path::new(&table)).unwrap());
+    let missing = open(&|disk| beachdb_env::Disk::remove(disk, Path::new(&sstable)).unwrap());
     assert!(matches!(missing, DbError::Engine(EngineError::MissingTable { .. })));
     let short = open(&|disk| {
-        let bytes = disk.read_file(&table).unwrap();
-        disk.write_file(&table, &bytes[..bytes.len() - 1]);
+        let bytes = disk.read_file(&sstable).unwrap();
+        disk.write_file(&sstable, &bytes[..bytes.len() - 1]);
     });
     assert!(matches!(short, DbError::Engine(EngineError::WrongTable { what: "its length", .. })));
 }
@@ -609,8 +609,8 @@ fn leftovers_of_unfinished_work_are_removed_and_foreign_files_stay() {
     }
     rig.db().put(b"new", b"v").unwrap();
     rig.db().flush().unwrap();
-    let tables = rig.files("db/engine", ".sst");
-    let newest = tables.iter().rfind(|path| !foreign.contains(&path.as_str())).unwrap();
+    let sstables = rig.files("db/engine", ".sst");
+    let newest = sstables.iter().rfind(|path| !foreign.contains(&path.as_str())).unwrap();
     assert!(
         newest.as_str() > "db/engine/00000000000000ff.sst",
         "numbers are never reused: {newest}"

@@ -150,11 +150,11 @@ fn a_table_that_the_writer_removed_is_read_from_what_replaced_it() {
     for file in rig.files("db/engine", "") {
         rig.env.disk.remove(Path::new(&file)).unwrap();
     }
-    let table = rig.files("copy/engine", ".sst").remove(0);
+    let sstable = rig.files("copy/engine", ".sst").remove(0);
     let state = crate::checkpoint::read(&*rig.env.disk, Path::new("copy")).unwrap().1;
     let meta = crate::edit::TableMeta::clone(state.tables.values().next().unwrap());
     let number = meta.number + 40;
-    let bytes = rig.sim.disk.read_file(&table).unwrap();
+    let bytes = rig.sim.disk.read_file(&sstable).unwrap();
     let renamed = format!("db/engine/{}", crate::manifest::table_file_name(number));
     rig.sim.disk.write_file(&renamed, &bytes);
     let mut replaced = state;
