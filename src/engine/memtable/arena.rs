@@ -8,9 +8,8 @@
 //! Invariants:
 //! - An entry never moves and never spans two chunks; its bytes are written once.
 //! - Shared chunks double from 4 KiB to 1 MiB; an entry over [`OWN_CHUNK_BYTES`] has a chunk of its
-//!   own, at offset
-//!   0. So the 4096 chunk numbers hold at least 250 MiB of anything and at most 4 GiB, plus one
-//!      large entry each.
+//!   own, at offset 0. So the 4096 chunk numbers hold at least 250 MiB of anything and at most
+//!   4 GiB, plus one large entry each.
 //! - The pages of large chunks are the system's again when the arena is dropped. An allocator may
 //!   keep them: glibc did, half of a memtable and more.
 //! - [`Arena::has_room`] reserves space for the largest legal batch and its internal rows; the
