@@ -8,11 +8,7 @@
 //! the fuzzer. `BEACH_MAX_LEN=N` cuts them: a short plan takes less time.
 #![expect(clippy::disallowed_methods, reason = "reads the vectors, writes fuzz corpora")]
 
-#[path = "decoders/drivers.rs"]
-mod drivers;
-#[path = "decoders/seeds.rs"]
-mod seeds;
-
+use beach_decoders::{self as drivers, seeds};
 use beachdb_engine::checkpoint::Description;
 use beachdb_env::sim::SimRandom;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -88,7 +88,7 @@ fn dissect(capture: &Capture, fields: &[&str]) -> Option<Vec<Vec<String>>> {
     let output = match command.output() {
         Ok(output) => output,
         Err(e) => {
-            println!("SKIPPED: tshark cannot be run ({e}); Debian: apt-get install tshark");
+            testkit::skip(testkit::Ability::Package("tshark"), e);
             return None;
         }
     };

@@ -34,7 +34,7 @@ fn collect_tests(root: &Path, dir: &Path, out: &mut BTreeSet<String>) {
     });
 }
 
-/// `src/wal/tests.rs` is `wal::tests`, `tools/src/crash/mod.rs` is `tools::crash`.
+/// `src/wal/tests.rs` is `wal::tests`, `tools/sim/src/check/mod.rs` is `tools::sim::check`.
 fn module_of(file: &Path) -> String {
     let file = file.with_extension("");
     let mut parts: Vec<&str> = file.iter().map(|part| part.to_str().unwrap()).collect();
@@ -74,7 +74,7 @@ const CONTRIBUTORS: [&str; 5] = [
 ];
 
 /// The folders to which the paths in these pages are relative.
-const PATHS_BEGIN_IN: [&str; 4] = ["", "src", "src/node", "tools/tests"];
+const PATHS_BEGIN_IN: [&str; 4] = ["", "src", "src/node", "tests"];
 
 /// The texts between backticks, outside of code blocks.
 fn quoted(markdown: &str) -> impl Iterator<Item = &str> {
@@ -239,8 +239,10 @@ fn links_lead_somewhere() {
         checked += links.len();
         broken.extend(links.iter().filter_map(|link| dead(path, link)));
     };
-    let readme = root.join("README.md");
-    check(&readme, &std::fs::read_to_string(&readme).unwrap());
+    let top = std::fs::read_dir(root).unwrap().map(|entry| entry.unwrap().path());
+    for page in top.filter(|path| path.extension().is_some_and(|e| e == "md")) {
+        check(&page, &std::fs::read_to_string(&page).unwrap());
+    }
     for dir in ["docs", "proto-spec", "src", "tests"] {
         files_below(&root.join(dir), "md", &mut check);
     }
@@ -285,5 +287,5 @@ fn a_test_is_named_with_the_module_of_its_file() {
     let page = format!("`{there}`, `{moved}`");
     let missing: Vec<_> = named_tests(&page).into_iter().filter(|n| !tests.contains(*n)).collect();
     assert_eq!(missing, [moved]);
-    assert_eq!(module_of(Path::new("tools/src/crash/mod.rs")), "tools::crash");
+    assert_eq!(module_of(Path::new("tools/sim/src/check/mod.rs")), "tools::sim::check");
 }

@@ -24,8 +24,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "a test that reads the source tree")]
 
-#[path = "common/log_line.rs"]
-mod log_line;
+use testkit::log_line;
 
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use std::fmt;

@@ -6,10 +6,10 @@
 
 #![allow(clippy::disallowed_methods, reason = "a test that reads the repository's own files")]
 
-#[path = "proto_spec/leases.rs"]
-mod leases;
-#[path = "proto_spec/peer.rs"]
-mod peer;
+mod proto_spec {
+    pub mod leases;
+    pub mod peer;
+}
 
 use beachdb::base::access::{AccessChange, Rights, SECRET, Secret, Token, User, Verifier};
 use beachdb::base::batch::{BatchRef, WriteBatch};
@@ -28,6 +28,7 @@ use beachdb::proto::{
     Response, ScanEntry, ScanRange, ScanReply, ScanRequest, Staleness, TraceRequest,
 };
 use bytes::Bytes;
+use proto_spec::leases;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::PathBuf;

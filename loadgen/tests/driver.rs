@@ -202,12 +202,6 @@ const fn measure(ms: u64) -> Until {
     Until::Elapsed { warmup_ns: 0, measure_ns: ms * 1_000_000 }
 }
 
-/// Repeats a check with a time limit, which a stall of this machine may break. The bug that the
-/// test looks for breaks it every time.
-fn holds_once(what: &str, holds: impl Fn() -> bool) {
-    assert!((0..5).any(|_| holds()), "{what}, five times");
-}
-
 #[test]
 fn each_connection_has_as_many_requests_in_flight_as_it_was_told() {
     // There are no replies, so the number of requests sent is the number in flight.
@@ -404,31 +398,61 @@ fn an_open_loop_shows_a_pause_that_a_closed_loop_hides() {
     // One slow request of 3000 does not affect the 99.9th percentile.
     let (closed, _) = drive(pausing(), 1, Pace::Closed, Until::Written { keys: 3000 });
     assert!(p999_us(&closed) < 500_000.0, "{}", p999_us(&closed));
-    holds_once("the others left late by the timer's doing, not the server's", || {
-        let (opened, summary) = drive(pausing(), 1, open(1000.0), measure(1400));
-        assert_eq!(summary.scheduled, 1400);
-        // Requests that were due during the pause waited for its end: about 70 % of all requests,
-        // for up to 1 s.
-        assert!(p999_us(&opened) > 900_000.0, "{}", p999_us(&opened));
-        // Only the request that caused the pause has a long service time.
-        let service = opened.service_times(OpKind::Put);
-        assert!(service.value_at_quantile(0.9) < 500_000_000, "{}", service.value_at_quantile(0.9));
-        // On an idle machine all 1400 requests are sent, because the driver catches up. 400 were
-        // due before or after the pause.
-        service.len() > 700 && opened.pacing_errors().len() <= 500
-    });
+    let mut driver = connect(vec![pausing()], 1, Duration::from_secs(60));
+    let mut opened = Recorder::default();
+    let summary =
+        driver.run(&mut workload(Mix::Put), &mut opened, open(1000.0), measure(1400)).unwrap();
+    assert_eq!((summary.scheduled, opened.successes()), (1400, 1400), "the driver catches up");
+    // Requests that were due during the pause waited for its end: about 70 % of all requests, for
+    // up to 1 s.
+    assert!(p999_us(&opened) > 900_000.0, "{}", p999_us(&opened));
+    // Only the request that caused the pause has a long service time.
+    let service = opened.service_times(OpKind::Put);
+    assert!(service.value_at_quantile(0.9) < 500_000_000, "{}", service.value_at_quantile(0.9));
+}
+
+#[test]
+fn waiting_for_the_server_is_no_pacing_error() {
+    // The first request takes the only slot until after the last one is due.
+    const PAUSE: Duration = Duration::from_secs(3);
+    let address = fake_server(|n| if n == 0 { Act::Pause(PAUSE) } else { Act::Answer });
+    let mut driver = connect(vec![address], 1, Duration::from_secs(60));
+    let mut recorder = Recorder::default();
+    driver.run(&mut workload(Mix::Put), &mut recorder, open(1.0), measure(3000)).unwrap();
+    assert_eq!((recorder.successes(), recorder.pacing_errors().len()), (3, 1));
 }
 
 #[test]
 fn an_open_loop_sleeps_through_no_request() {
-    holds_once("a request was late", || {
-        let address = fake_server(|_| Act::Answer);
-        let (recorder, summary) = drive(address, 4, open(100.0), measure(2500));
-        assert_eq!((summary.scheduled, recorder.successes()), (250, 250), "{summary:?}");
-        assert!(!summary.disconnected, "{summary:?}");
-        // The loop wakes up at least once a second. If it missed a request, it would send it then.
-        recorder.pacing_errors().max() < 400_000_000
+    // Without its timer, the loop would wake up once a second, and send all due requests at once.
+    // A stall of the machine has the same effect, so a second thread counts the ticks that it gets.
+    const TICK: Duration = Duration::from_millis(10);
+    let ticks = Arc::new(AtomicU64::new(0));
+    let longest_gap = Arc::new(AtomicU64::new(0));
+    let address = fake_server({
+        let (ticks, longest_gap) = (ticks.clone(), longest_gap.clone());
+        move |n| {
+            let gap = ticks.swap(0, Ordering::Relaxed);
+            longest_gap.fetch_max(if n == 0 { 0 } else { gap }, Ordering::Relaxed);
+            Act::Answer
+        }
     });
+    let is_over = AtomicBool::new(false);
+    let (recorder, summary) = thread::scope(|scope| {
+        scope.spawn(|| {
+            for _ in (0..6_000).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                thread::sleep(TICK);
+                ticks.fetch_add(1, Ordering::Relaxed);
+            }
+        });
+        let ran = drive(address, 4, open(100.0), measure(2500));
+        is_over.store(true, Ordering::Relaxed);
+        ran
+    });
+    assert_eq!((summary.scheduled, recorder.successes()), (250, 250), "{summary:?}");
+    assert!(!summary.disconnected, "{summary:?}");
+    let gap = longest_gap.load(Ordering::Relaxed);
+    assert!(gap < 40, "{gap} ticks between two requests, which are due one tick apart");
 }
 
 /// Stops the driver's thread for a second after 20 replies.
@@ -619,13 +643,11 @@ fn an_endpoint_that_lets_nobody_in_is_left_after_the_timeout() {
 #[test]
 fn what_the_warm_up_was_late_is_not_reported() {
     const PAUSE: Duration = Duration::from_secs(1);
-    holds_once("the lag of the warm-up is reported", || {
-        let address = fake_server(|n| if n == 5 { Act::Pause(PAUSE) } else { Act::Answer });
-        let until = Until::Elapsed { warmup_ns: 1_800_000_000, measure_ns: 200_000_000 };
-        let (_, summary) = drive(address, 1, open(100.0), until);
-        // The request that waited longest was due just after the sixth one.
-        summary.max_lag_ns < 700_000_000
-    });
+    let address = fake_server(|n| if n == 0 { Act::Pause(PAUSE) } else { Act::Answer });
+    // The second request is half a second late. No request is due during the measurement.
+    let until = Until::Elapsed { warmup_ns: 1_600_000_000, measure_ns: 200_000_000 };
+    let (_, summary) = drive(address, 1, open(2.0), until);
+    assert_eq!((summary.scheduled, summary.max_lag_ns), (0, 0), "{summary:?}");
 }
 
 #[test]

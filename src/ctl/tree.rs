@@ -332,7 +332,7 @@ mod tests {
     #[expect(clippy::disallowed_methods, reason = "a test rewrites its golden file directly")]
     fn golden(name: &str, document: &Value) {
         let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("../../tools/tests/golden/beachctl")
+            .join("../../tests/golden/beachctl")
             .join(name);
         let found = picture(&serde_json::from_value(document.clone()).unwrap());
         if std::env::var_os("BEACH_BLESS").is_some() {

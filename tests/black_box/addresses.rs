@@ -1,10 +1,10 @@
 //! Addresses, lists of them, paths, and names of settings as people type them.
 
-use crate::common::Daemon;
 use beachdb::client::{AdminRequest, Client};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use testkit::Daemon;
 
 /// `beachd` with these words and variables and no others, in this directory: exit code, stdout, and
 /// stderr.

@@ -1,13 +1,12 @@
 //! What a follower that takes nothing costs the others: no write, and little memory.
 
-use crate::common::Daemon;
-use crate::common::cluster::Cluster;
-use crate::common::wait_until;
 use beachdb::base::batch::WriteBatch;
 use beachdb::client::{Client, ScanOptions};
 use bytes::Bytes;
 use std::fs;
 use std::time::Instant;
+use testkit::cluster::Cluster;
+use testkit::{Daemon, wait_until};
 
 /// The log grows by 256 values of 1 MiB, the data by a few: so many keys are written again and
 /// again.

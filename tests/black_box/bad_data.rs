@@ -2,7 +2,6 @@
 //! the file and what to do; a damaged table that is found only by reading fails the reads it must
 //! and no others.
 
-use crate::common::{self, Daemon, copy_dir, files, is_root, program, refused, skip};
 use beachdb::base::checksum::{crc32c, extend};
 use beachdb::proto::{ErrorCode, Request, Response};
 use std::fs;
@@ -10,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
 use std::time::Duration;
+use testkit::{Ability, Daemon, copy_dir, files, is_root, program, refused, skip};
 
 const ARGS: &[&str] = &["--memtable-size", "1MiB"];
 const KEYS: u32 = 6_000;
@@ -28,10 +28,10 @@ fn full_directory(under: &Path) -> PathBuf {
         let pairs: Vec<(Vec<u8>, Vec<u8>)> =
             (first..first + 100).map(|n| (key(n), vec![n as u8; 1_000])).collect();
         let pairs: Vec<(&[u8], &[u8])> = pairs.iter().map(|(k, v)| (&k[..], &v[..])).collect();
-        let batch = common::batch_of(&pairs);
+        let batch = testkit::batch_of(&pairs);
         let opcode = beachdb::proto::Opcode::Write;
         loop {
-            let reply = client.ask(&Request::Write { opcode, batch: common::batch_ref(&batch) });
+            let reply = client.ask(&Request::Write { opcode, batch: testkit::batch_ref(&batch) });
             match reply.response {
                 Response::Written { .. } => break,
                 Response::Error(e) if e.code == ErrorCode::Busy => {
@@ -277,7 +277,7 @@ fn what_is_no_directory_or_not_ours_to_read_is_refused() {
         let nobody = ["--reuid=65534", "--regid=65534", "--clear-groups"];
         let can = program("setpriv").args(nobody).args([beachd, "--version"]).output();
         if !can.is_ok_and(|o| o.status.success()) {
-            return skip("unreadable directory", "setpriv cannot run beachd as nobody here");
+            return skip(Ability::OtherUser, "setpriv cannot run beachd as nobody");
         }
         assert!(
             Command::new("chmod").arg("755").arg(dir.path()).status().is_ok_and(|s| s.success())

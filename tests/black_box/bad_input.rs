@@ -2,7 +2,6 @@
 //! answer, the daemon does not panic and does not grow, and other clients go on. What is random is
 //! in `random_bytes`.
 
-use crate::common::{self, Daemon, frame_of, netcat, seal};
 use beachdb::limits;
 use beachdb::proto::frame::FLAG_NO_CRC;
 use beachdb::proto::peer::{self, PeerFrame};
@@ -10,6 +9,7 @@ use beachdb::proto::{CONNECTION_OPCODE, Effect, ErrorCode, Opcode, REPLY_BIT, Re
 use std::io::Write;
 use std::thread;
 use std::time::{Duration, Instant};
+use testkit::{Daemon, frame_of, netcat, seal};
 
 /// A frame with a patched header and a checksum that fits again.
 fn patched(at: usize, bytes: &[u8]) -> Vec<u8> {
@@ -64,8 +64,8 @@ fn a_broken_frame_is_answered_with_its_reason_and_the_connection_closes() {
 fn requests_before_a_broken_frame_are_still_answered() {
     let (_dir, mut daemon) = daemon();
     let mut client = daemon.connect();
-    let batch = common::batch_of(&[(b"k", b"v")]);
-    let put = Request::Write { opcode: Opcode::Put, batch: common::batch_ref(&batch) };
+    let batch = testkit::batch_of(&[(b"k", b"v")]);
+    let put = Request::Write { opcode: Opcode::Put, batch: testkit::batch_ref(&batch) };
     let mut bad = frame_of(&Request::Ping, 2);
     bad[20] ^= 0xff;
     client.send_raw(&[frame_of(&put, 1), bad].concat());
@@ -101,7 +101,7 @@ fn a_good_frame_with_a_bad_request_is_answered_and_the_connection_goes_on() {
     let ping = frame_of(&Request::Ping, 5);
     client.send_raw(&[ping.clone(), ping.clone()].concat());
     let codes = [client.reply(), client.reply()];
-    let refused = |r: &common::Reply| matches!(&r.response, Response::Error(e) if e.code == ErrorCode::DuplicateRequestId);
+    let refused = |r: &testkit::Reply| matches!(&r.response, Response::Error(e) if e.code == ErrorCode::DuplicateRequestId);
     assert_eq!(codes.iter().filter(|r| refused(r)).count(), 1, "{codes:?}");
     client.put(b"still", b"here").written();
     daemon.assert_well();
@@ -223,8 +223,8 @@ fn an_endless_line_and_an_announced_giant_take_no_memory() {
 fn many_half_sent_giants_are_bounded_together_and_answered_busy() {
     let (_dir, mut daemon) = daemon();
     let value = vec![7; limits::MAX_VALUE_BYTES];
-    let batch = common::batch_of(&[(b"giant", &value)]);
-    let put = Request::Write { opcode: Opcode::Put, batch: common::batch_ref(&batch) };
+    let batch = testkit::batch_of(&[(b"giant", &value)]);
+    let put = Request::Write { opcode: Opcode::Put, batch: testkit::batch_ref(&batch) };
     let frame = frame_of(&put, 1);
     let clients = limits::MAX_INPUT_BYTES / frame.len() + 8;
     let mut giants: Vec<_> = (0..clients).map(|_| daemon.connect()).collect();
@@ -236,14 +236,14 @@ fn many_half_sent_giants_are_bounded_together_and_answered_busy() {
     let rss = daemon.rss_bytes();
     let bound = (limits::MAX_INPUT_BYTES + (160 << 20)) as u64;
     assert!(rss < bound, "{rss} bytes resident, expected less than {bound}");
-    common::wait_until("telling somebody BUSY", || {
+    testkit::wait_until("telling somebody BUSY", || {
         let mut busy = 0;
         for giant in &mut giants {
             // A connection that was told BUSY skips the rest of its frame and goes on.
             giant.socket.set_read_timeout(Some(Duration::from_millis(20))).expect("a timeout");
             if let Ok(Some(reply)) = giant.receive() {
                 assert_eq!(reply.error(), ErrorCode::Busy);
-                giant.socket.set_read_timeout(Some(common::PATIENCE)).expect("a timeout");
+                giant.socket.set_read_timeout(Some(testkit::PATIENCE)).expect("a timeout");
                 giant.send_raw(&frame[frame.len() - 1..]);
                 assert_eq!(giant.ask(&Request::Ping).response, Response::Pong);
                 busy += 1;
@@ -274,8 +274,8 @@ fn requests_that_are_never_finished_make_room_for_those_of_others() {
         stranger.send_raw(&half);
     }
     let all = (strangers.len() * half.len()) as f64;
-    common::wait_until("all of it is held", || {
-        common::metric(&daemon, "beachd_input_held_bytes") >= all
+    testkit::wait_until("all of it is held", || {
+        testkit::metric(&daemon, "beachd_input_held_bytes") >= all
     });
     daemon.connect().put(b"large", &vec![7; limits::MAX_VALUE_BYTES]).written();
     assert_eq!(strangers[0].reply().error(), ErrorCode::Busy, "the first one goes first");
@@ -290,13 +290,19 @@ fn a_burst_of_gets_of_large_values_waits_for_its_reader_and_takes_bounded_memory
     client.put(b"large", &vec![5; 1 << 20]).written();
     let before = daemon.rss_bytes();
     let get = Request::Get { key: b"large", snapshot: Default::default() };
-    let burst: Vec<u8> = (1..=GETS).flat_map(|id| frame_of(&get, 1_000 + id)).collect();
+    // A deadline also runs while its request waits for the reader. The default would give a busy
+    // machine only ten seconds for all replies.
+    let mut burst = Vec::new();
+    for id in 1..=GETS {
+        get.encode(&mut burst, 1_000 + id, limits::MAX_DEADLINE_MS as u32).expect("it fits");
+    }
     client.send_raw(&burst);
     let mut grown = 0;
     for id in 1..=GETS {
         let reply = client.reply();
         assert_eq!(reply.header.request_id, 1_000 + id);
-        assert!(matches!(reply.response, Response::Value { value, .. } if value.len() == 1 << 20));
+        let Response::Value { value, .. } = reply.response else { panic!("{reply:?}") };
+        assert_eq!(value.len(), 1 << 20);
         grown = grown.max(daemon.rss_bytes().saturating_sub(before));
     }
     assert!(grown < 64 << 20, "grew by {grown} bytes for {GETS} replies of 1 MiB");
@@ -317,9 +323,9 @@ fn who_asks_for_more_than_it_takes_is_told_so_and_goes_on() {
     let get = Request::Get { key: b"large", snapshot: Default::default() };
     let burst: Vec<u8> = (1..=GETS).flat_map(|id| frame_of(&get, 1_000 + id)).collect();
     client.send_raw(&burst);
-    common::wait_until("all are answered", || {
-        common::metric(&daemon, "beachd_output_unsent_bytes") > 3e7
-            && common::metric(&daemon, "beachd_queue_requests") < 1.0
+    testkit::wait_until("all are answered", || {
+        testkit::metric(&daemon, "beachd_output_unsent_bytes") > 3e7
+            && testkit::metric(&daemon, "beachd_queue_requests") < 1.0
     });
     let mut busy = 0;
     for _ in 0..GETS {
@@ -331,7 +337,7 @@ fn who_asks_for_more_than_it_takes_is_told_so_and_goes_on() {
     }
     assert!(busy > 0 && busy < GETS, "{busy} of {GETS}");
     // The metric includes replies that the loop has replaced with `BUSY`.
-    let counted = common::metric(&daemon, r#"beachd_requests_total{opcode="GET",outcome="BUSY"}"#);
+    let counted = testkit::metric(&daemon, r#"beachd_requests_total{opcode="GET",outcome="BUSY"}"#);
     assert_eq!(counted, busy as f64);
     assert_eq!(client.get(b"large").map(|value| value.len()), Some(1 << 20));
     daemon.assert_well();
@@ -360,11 +366,11 @@ fn a_client_that_never_reads_is_bounded_and_closed_and_others_go_on() {
     assert!(grown < bound, "grew by {grown} bytes for a client that reads nothing");
     // Sooner or later it is closed: what arrived is not all that was asked for.
     let slow = "beachd_connections_closed_total{reason=\"slow_reader\"}";
-    common::wait_until("closing the deaf one", || common::metric(&daemon, slow) >= 1.0);
+    testkit::wait_until("closing the deaf one", || testkit::metric(&daemon, slow) >= 1.0);
     let mut got = 0;
     let mut chunk = vec![0; 1 << 20];
     loop {
-        match common::read_some(&mut deaf.socket, &mut chunk) {
+        match testkit::read_some(&mut deaf.socket, &mut chunk) {
             Ok(0) | Err(_) => break,
             Ok(n) => got += n,
         }
@@ -393,11 +399,11 @@ fn clients_that_never_read_make_room_for_the_replies_to_others() {
     };
     // What the server says by itself counts as well.
     (0..8).for_each(|_| send(&daemon, "HELP\n".repeat(10_000).as_bytes()));
-    let unsent = || common::metric(&daemon, "beachd_output_unsent_bytes");
-    common::wait_until("leaving 2 MB of help", || unsent() > 2e6);
+    let unsent = || testkit::metric(&daemon, "beachd_output_unsent_bytes");
+    testkit::wait_until("leaving 2 MB of help", || unsent() > 2e6);
     let closed =
-        || common::metric(&daemon, "beachd_connections_closed_total{reason=\"slow_reader\"}");
-    common::wait_until("closing one of them", || {
+        || testkit::metric(&daemon, "beachd_connections_closed_total{reason=\"slow_reader\"}");
+    testkit::wait_until("closing one of them", || {
         send(&daemon, &gets);
         closed() > 0.0
     });

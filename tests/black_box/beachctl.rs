@@ -1,29 +1,22 @@
 //! The real `beachctl` against a real `beachd`: output, exit codes, and JSON.
 
-#![allow(clippy::disallowed_methods, reason = "black-box tests read files and keep time")]
-
-mod common;
-#[path = "beachctl/exit_codes.rs"]
 mod exit_codes;
-#[path = "beachctl/load.rs"]
 mod load;
-#[path = "beachctl/prompt.rs"]
+mod members;
 mod prompt;
-#[path = "beachctl/tables.rs"]
 mod tables;
-#[path = "beachctl/text_files.rs"]
 mod text_files;
-#[path = "beachctl/top.rs"]
 mod top;
-#[path = "beachctl/values.rs"]
+mod users;
 mod values;
+mod watch;
+mod watch_cluster;
 
 use beachdb_base::dump::{self, DumpHeader, DumpReason};
 use beachdb_base::recorder::{TraceEvent, TraceRecord};
 use beachdb_base::{LogIndex, Nanos, NodeId, SequenceNumber};
 use beachdb_proto::inline::{self, InlineCommand};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, HelloReply, Opcode, Response, frame, text};
-use common::{Beachd, Ran, beachctl, signal};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -31,6 +24,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use testkit::{Ability, Beachd, Ran, beachctl, signal, skip};
 
 fn json_lines(ran: Ran) -> Vec<Value> {
     ran.ok().lines().map(|l| serde_json::from_str(l).expect("a JSON line")).collect()
@@ -56,7 +50,7 @@ fn put_get_delete_and_their_exit_codes() {
 #[test]
 fn the_exit_code_is_the_same_when_stderr_takes_nothing() {
     let full = std::fs::File::options().write(true).open("/dev/full").expect("Linux has it");
-    let mut command = common::program(common::beachctl_program());
+    let mut command = testkit::program(testkit::beachctl_program());
     let ended = command.stdin(Stdio::null()).stderr(full).status();
     assert_eq!(ended.expect("it runs").code(), Some(2), "no command was given");
 }
@@ -644,12 +638,12 @@ fn a_monitor_that_is_stopped_and_continued_misses_nothing() {
     signal(&child, libc::SIGSTOP);
     put("meanwhile");
     // The node does not answer, so that the wait for it is what the signals end.
-    daemon.signal(libc::SIGSTOP);
+    daemon.signal("STOP");
     for number in [libc::SIGCONT, libc::SIGSTOP, libc::SIGCONT] {
         signal(&child, number);
         std::thread::sleep(Duration::from_millis(200));
     }
-    daemon.signal(libc::SIGCONT);
+    daemon.signal("CONT");
     put("later");
     let next = lines.find(|line| !line.contains("early")).unwrap();
     assert!(next.contains("meanwhile"), "{next}");
@@ -660,16 +654,16 @@ fn a_monitor_that_is_stopped_and_continued_misses_nothing() {
 /// What `beachctl` prints on a terminal, which util-linux's `script` makes; `None` when there is no
 /// `script`.
 fn on_terminal(daemon: &Beachd, args: &str, terminal: &str, input: &str) -> Option<String> {
-    let beachctl = common::beachctl_program().display();
+    let beachctl = testkit::beachctl_program().display();
     // A prompt that misses its `quit` would wait forever.
     let limit = "timeout --foreground 60";
     let command = format!("{limit} {beachctl} --timeout 20s --endpoints {} {args}", daemon.listen);
-    let mut script = common::program("script");
+    let mut script = testkit::program("script");
     script.args(["-q", "-e", "-c", &command, "/dev/null"]).env("TERM", terminal);
     let mut child = match script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn() {
         Ok(child) => child,
         Err(e) => {
-            println!("SKIPPED: script cannot be run ({e}); Debian: bsdutils");
+            skip(Ability::Package("bsdutils"), e);
             return None;
         }
     };
@@ -696,7 +690,7 @@ fn what_failed_has_failed_whoever_reads_its_output() {
     let unread = |endpoints: &str, args: &[&str]| {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
-        let mut beachctl = common::program(common::beachctl_program());
+        let mut beachctl = testkit::program(testkit::beachctl_program());
         beachctl.args(["--endpoints", endpoints, "--timeout", "20s"]).args(args).stdout(writer);
         let output = beachctl.output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -790,7 +784,8 @@ fn dumps_of_several_nodes_are_one_timeline_that_perfetto_reads() {
     std::fs::write(&three, dump_of(3, 1_797_613_200_004_000_321)).unwrap();
     beachctl(&["trace", "export", "--perfetto", &two, &three, "-o", &out], b"").ok();
     let check = |out: &str, nodes: &[&str]| {
-        let checker = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/check_timeline.py");
+        let checker = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("tests/black_box/beachctl/check_timeline.py");
         let output = Command::new("python3").arg(checker).arg(out).args(nodes).output().ok()?;
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
@@ -818,4 +813,9 @@ fn dumps_of_several_nodes_are_one_timeline_that_perfetto_reads() {
     let dumped = at("dumped");
     daemon.ctl(&["trace", "dump", &dumped]).ok();
     assert!(beachctl(&["trace", "show", &dumped], b"").ok().contains("role=leader"));
+}
+
+#[test]
+fn man_pages_and_completions() {
+    testkit::pages::check(env!("CARGO_BIN_EXE_beachctl"), &["beachctl", "beachd"]);
 }

@@ -1,9 +1,6 @@
 //! Checkpoints of a cluster under load, a new cluster made of one and grown, and checks of files,
 //! with the real binaries.
 
-use crate::common::cluster::Cluster;
-use crate::common::small_disk::SmallDisk;
-use crate::common::{Daemon, PATIENCE, is_root, program, refused, skip, wait_until};
 use beachdb::base::NodeId;
 use beachdb::client::{AdminRequest, Client, ClientOptions, ScanOptions};
 use std::collections::BTreeMap;
@@ -11,6 +8,9 @@ use std::net::SocketAddr;
 use std::process::Output;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
+use testkit::cluster::Cluster;
+use testkit::small_disk::SmallDisk;
+use testkit::{Daemon, PATIENCE, or_skip, program, refused, wait_until};
 
 fn client(at: SocketAddr) -> Client {
     let mut options = ClientOptions::new(&[at.to_string()]);
@@ -204,15 +204,8 @@ fn damage_is_told_by_file_and_offset_with_exit_code_1() {
 /// Guarantee: B9
 #[test]
 fn checkpoint_without_room_is_tried_once() {
-    const TEST: &str = "checkpoint_without_room";
-    if !is_root() {
-        return skip(TEST, "mounting a small file system needs root");
-    }
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let disk = match SmallDisk::new(&dir.path().join("small"), 16) {
-        Ok(disk) => disk,
-        Err(why) => return skip(TEST, &why),
-    };
+    let Some(disk) = or_skip(SmallDisk::new(&dir.path().join("small"), 16)) else { return };
     let wrap = disk.wrap();
     let wrap: Vec<&str> = wrap.iter().map(String::as_str).collect();
     let daemon = Daemon::start_under(&wrap, &dir.path().join("data"), &[]);

@@ -1,8 +1,6 @@
 //! A cluster of real processes: it forms, elects, replicates, fails over, and refuses whom it
 //! should.
 
-use crate::common::cluster::{Cluster, Node, free_address};
-use crate::common::{self, PATIENCE, http_get, netcat, wait_until};
 use beachdb::base::{ClusterUid, LogIndex, NodeId, ReplicaId, Term};
 use beachdb::proto::frame::{self, CrcPolicy, Decoded};
 use beachdb::proto::peer::{self, Lane, PEER_PROTOCOL_VERSION, PeerFrame, PeerHello, PeerMessage};
@@ -13,6 +11,8 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::thread;
 use std::time::Duration;
+use testkit::cluster::{Cluster, Node, free_address};
+use testkit::{PATIENCE, http_get, netcat, wait_until};
 
 /// Guarantee: N1
 #[test]
@@ -208,7 +208,7 @@ fn every_line_of_the_log_has_one_shape_and_none_shows_a_key_or_a_value() {
     });
     logs.extend(cluster.running().map(Node::log));
     // One by one: the last line of each may be half written.
-    logs.iter().for_each(|log| common::assert_log_shape(log));
+    logs.iter().for_each(|log| testkit::assert_log_shape(log));
     let logs = logs.concat();
     for words in ["cluster: formed ", "leadership: leader=", "peers: connected node="] {
         assert!(logs.contains(words), "{words} is not in {logs}");
@@ -439,8 +439,8 @@ fn a_second_node_with_the_same_number_is_refused_by_the_first() {
         "--initial-cluster",
         &list,
     ];
-    let daemon = common::Daemon::spawn(
-        common::command(&[], &node.data, &args),
+    let daemon = testkit::Daemon::spawn(
+        testkit::command(&[], &node.data, &args),
         &node.data,
         node.listen,
         node.http,
@@ -530,7 +530,7 @@ fn strangers_on_the_peer_port_are_told_what_is_wrong() {
     let mut text = String::new();
     http.read_to_string(&mut text).expect("text");
     assert!(text.starts_with("ERR WRONG_PROTOCOL"), "{text}");
-    let mut client = common::Wire::connect(peer).expect("it accepts");
+    let mut client = testkit::Wire::connect(peer).expect("it accepts");
     client.send(&Request::Ping).expect("it reads");
     assert_eq!(client.reply().error(), ErrorCode::WrongPort);
     client.assert_closed();
@@ -577,14 +577,14 @@ fn usage_that_cannot_work_is_refused_before_anything_is_touched() {
         (&["--join", "--initial-cluster", "1=127.0.0.1:1,2=127.0.0.1:2"], "--join"),
         (&["--election-timeout", "10ms"], "--election-timeout"),
     ] {
-        let (code, stderr) = common::refused(data, args);
+        let (code, stderr) = testkit::refused(data, args);
         assert_eq!(code, Some(2), "{args:?}: {stderr}");
         assert!(stderr.contains(why), "{args:?}: {stderr}");
         assert!(!data.exists(), "{args:?}");
     }
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let taken = taken.local_addr().map(|at| (taken, at)).expect("its address");
-    let (code, stderr) = common::refused(data, &["--peer-listen", &taken.1.to_string()]);
+    let (code, stderr) = testkit::refused(data, &["--peer-listen", &taken.1.to_string()]);
     assert_eq!(code, Some(1), "{stderr}");
     assert!(stderr.contains("--peer-listen") && !data.exists(), "{stderr}");
 }

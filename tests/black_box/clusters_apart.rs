@@ -1,12 +1,12 @@
 //! Clusters that have one name and must not mix, on real processes: formed apart, made by
 //! `beachd recover`, or begun from different lists.
 
-use crate::common::cluster::Cluster;
-use crate::common::{self, program, wait_until};
 use beachdb::base::NodeId;
 use beachdb::proto::request::AdminRequest;
 use beachdb::proto::{ErrorCode, Request};
 use std::path::Path;
+use testkit::cluster::Cluster;
+use testkit::{program, wait_until};
 
 /// Waits for these words in a node's log.
 fn wait_for_word(cluster: &Cluster, node: u64, words: &str) {
@@ -171,14 +171,14 @@ fn a_directory_that_is_copied_and_run_twice_is_found_out() {
     cluster.put(b"k", b"v");
     cluster.terminate(3);
     let double = cluster.add_place() as usize - 1;
-    common::copy_dir(&cluster.node(3).data, &cluster.nodes[double].data);
+    testkit::copy_dir(&cluster.node(3).data, &cluster.nodes[double].data);
     cluster.spawn(3);
     let copy = &cluster.nodes[double];
     let (listen, peer, http) =
         (copy.listen.to_string(), copy.peer.to_string(), copy.http.to_string());
     let args = ["--node-id", "3", "--listen", &listen, "--peer-listen", &peer, "--http", &http];
-    let command = common::command(&[], &copy.data, &args);
-    let daemon = common::Daemon::spawn(command, &copy.data, copy.listen, copy.http);
+    let command = testkit::command(&[], &copy.data, &args);
+    let daemon = testkit::Daemon::spawn(command, &copy.data, copy.listen, copy.http);
     cluster.nodes[double].daemon = Some(daemon);
     let words = "two processes run on copies of one data directory";
     wait_until("somebody says so", || {

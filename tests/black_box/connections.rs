@@ -4,11 +4,11 @@
 mod batches;
 mod tcp_options;
 
-use crate::common::{self, Daemon, Wire, skip};
 use beachdb::proto::{ErrorCode, Request, Response};
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
+use testkit::{Ability, Daemon, Wire, has_program, skip};
 
 /// Open files this process may have.
 pub fn descriptors() -> u64 {
@@ -33,8 +33,8 @@ pub fn raise_own_limit() {
 
 /// Waits until it has noticed that everybody is gone, and has their places.
 fn wait_for_nobody(daemon: &Daemon) {
-    common::wait_until("noticing that they are gone", || {
-        common::metric(daemon, "beachd_connections") < 1.0
+    testkit::wait_until("noticing that they are gone", || {
+        testkit::metric(daemon, "beachd_connections") < 1.0
     });
 }
 
@@ -45,22 +45,14 @@ fn ten_thousand_idle_connections_cost_little_and_are_all_served() {
     const WANTED: usize = 10_000;
     raise_own_limit();
     if descriptors() < WANTED as u64 + 2_000 {
-        return skip(
-            "ten_thousand_idle_connections",
-            "the hard limit of open files is below 12000",
-        );
+        return skip(Ability::OpenFiles, "the hard limit of open files is below 12000");
     }
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut daemon = Daemon::start(&dir.path().join("data"), &["--max-connections", "10002"]);
     let before = daemon.rss_bytes();
     let mut clients = Vec::with_capacity(WANTED);
     for _ in 0..WANTED {
-        match Wire::connect(daemon.listen) {
-            Ok(client) => clients.push(client),
-            Err(e) => {
-                return skip("ten_thousand_idle_connections", &format!("cannot connect: {e}"));
-            }
-        }
+        clients.push(daemon.connect());
     }
     // Everyone says something once, all at the same time.
     for client in &mut clients {
@@ -97,11 +89,11 @@ fn the_connection_above_the_limit_is_told_and_a_freed_place_is_used() {
     assert!(matches!(reply.response, Response::Error(e) if e.retry_after_ms > 0));
     fourth.assert_closed();
     // A text client can read it as well.
-    let said = common::netcat(daemon.listen, b"PING\n");
+    let said = testkit::netcat(daemon.listen, b"PING\n");
     assert!(String::from_utf8_lossy(&said).contains("limit of 3 connections"));
     clients.pop();
     let begin = Instant::now();
-    while begin.elapsed() < common::PATIENCE {
+    while begin.elapsed() < testkit::PATIENCE {
         let mut again = daemon.connect();
         if again.send(&Request::Ping).is_ok()
             && matches!(again.receive(), Ok(Some(r)) if r.response == Response::Pong)
@@ -119,8 +111,8 @@ fn the_connection_above_the_limit_is_told_and_a_freed_place_is_used() {
 fn running_out_of_descriptors_does_not_spin_and_heals() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let limited = ["prlimit", "--nofile=48:48"];
-    if !Command::new("prlimit").arg("--version").output().is_ok_and(|o| o.status.success()) {
-        return skip("running_out_of_descriptors", "prlimit (util-linux) is not there");
+    if !has_program("prlimit", "util-linux") {
+        return;
     }
     let mut daemon =
         Daemon::start_under(&limited, &dir.path().join("data"), &["--max-connections", "1000"]);
@@ -148,7 +140,7 @@ fn running_out_of_descriptors_does_not_spin_and_heals() {
         {
             break;
         }
-        assert!(begin.elapsed() < common::PATIENCE, "it did not heal; its log:\n{}", daemon.log());
+        assert!(begin.elapsed() < testkit::PATIENCE, "it did not heal; its log:\n{}", daemon.log());
         thread::sleep(Duration::from_millis(50));
     }
     drop(first);

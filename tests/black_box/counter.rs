@@ -2,7 +2,6 @@
 //! again: no increment that was acknowledged is lost, none counts twice, and no two clients are
 //! told the same number.
 
-use crate::common::{Daemon, Wire, batch_ref};
 use beachdb::base::SequenceNumber;
 use beachdb::base::batch::WriteBatch;
 use beachdb::base::conditions::Expect;
@@ -12,6 +11,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
+use testkit::{Daemon, Wire, batch_ref};
 
 const KEY: &[u8] = b"counter";
 const CLIENTS: u64 = 6;

@@ -1,7 +1,6 @@
 //! The daemon as a person meets it: one command starts it, text lines work in netcat, HTTP pages
 //! tell its state, wrong settings are refused with a reason, and SIGTERM ends it cleanly.
 
-use crate::common::{self, Daemon, Wire, command, http_get, netcat, program, refused};
 use beachdb::proto::{ErrorCode, Opcode, Request, Response};
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,6 +10,7 @@ use std::process::Stdio;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
+use testkit::{Ability, Daemon, Wire, command, http_get, netcat, program, refused, skip};
 
 fn temp() -> tempfile::TempDir {
     tempfile::tempdir().expect("a temporary directory")
@@ -164,8 +164,8 @@ fn the_http_port_is_bounded_and_silent_strangers_keep_nobody_out() {
     let mut silent: Vec<_> =
         (0..3 * beachdb::limits::MAX_HTTP_CONNECTIONS).map(|_| connect()).collect();
     assert!(http_get(daemon.http, "/healthz").starts_with("HTTP/1.1 200"));
-    silent[0].set_read_timeout(Some(common::PATIENCE)).expect("a timeout");
-    let end = common::read_some(&mut silent[0], &mut [0]);
+    silent[0].set_read_timeout(Some(testkit::PATIENCE)).expect("a timeout");
+    let end = testkit::read_some(&mut silent[0], &mut [0]);
     assert_eq!(end.expect("no reset"), 0, "the oldest one made room");
     let garbage = netcat(daemon.http, b"\x00\x01\x02\r\n\r\n");
     assert!(garbage.starts_with(b"HTTP/1.1 400"), "{}", garbage.escape_ascii());
@@ -181,7 +181,7 @@ fn who_has_his_page_and_does_not_close_the_connection_keeps_nobody_from_the_http
     let mut served = Vec::new();
     for _ in 0..2 * beachdb::limits::MAX_HTTP_CONNECTIONS {
         let mut socket = std::net::TcpStream::connect(daemon.http).expect("the HTTP port accepts");
-        socket.set_read_timeout(Some(common::PATIENCE)).expect("a timeout");
+        socket.set_read_timeout(Some(testkit::PATIENCE)).expect("a timeout");
         socket.write_all(b"GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n").expect("it reads");
         let mut page = String::new();
         socket.read_to_string(&mut page).expect("a page");
@@ -489,16 +489,16 @@ fn a_stdout_that_takes_nothing_keeps_nobody_waiting() {
     let (_unread, stdout) = std::io::pipe().expect("a pipe");
     let mut full = stdout.try_clone().expect("a second handle");
     thread::spawn(move || while full.write_all(b"full").is_ok() {});
-    let http = common::ports::free_address();
+    let http = testkit::ports::free_address();
     let mut child = command(&[], &dir.path().join("data"), &["--http", &http.to_string()])
         .stdout(stdout)
         .stderr(Stdio::null())
         .spawn()
         .expect("beachd starts");
     let (begin, mut is_ready) = (Instant::now(), false);
-    while !is_ready && begin.elapsed() < common::PATIENCE {
+    while !is_ready && begin.elapsed() < testkit::PATIENCE {
         thread::sleep(Duration::from_millis(20));
-        let page = common::try_http_get(http, "/readyz");
+        let page = testkit::try_http_get(http, "/readyz");
         is_ready = page.is_ok_and(|page| page.contains("200 OK"));
     }
     child.kill().expect("ours to kill");
@@ -524,9 +524,9 @@ fn a_read_of_these_tests_goes_on_after_a_signal() {
         }
     }
     let (mut from, mut into) = (Interrupted(0), [0; 4]);
-    assert_eq!(common::read_some(&mut from, &mut into).expect("bytes"), 1);
+    assert_eq!(testkit::read_some(&mut from, &mut into).expect("bytes"), 1);
     assert_eq!((from.0, into[0]), (3, 7));
-    let error = common::read_some(&mut from, &mut into).expect_err("a real error is told");
+    let error = testkit::read_some(&mut from, &mut into).expect_err("a real error is told");
     assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
 }
 
@@ -539,9 +539,9 @@ fn sigterm_answers_what_was_admitted_and_exits_0_and_everything_is_there_again()
         let mut daemon = Daemon::start(&data, &[]);
         let mut client = daemon.connect();
         client.put(b"before", b"it").written();
-        let (batch, mut bytes) = (common::batch_of(&[(b"last", signal.as_bytes())]), Vec::new());
+        let (batch, mut bytes) = (testkit::batch_of(&[(b"last", signal.as_bytes())]), Vec::new());
         for id in 100..400 {
-            let put = Request::Write { opcode: Opcode::Put, batch: common::batch_ref(&batch) };
+            let put = Request::Write { opcode: Opcode::Put, batch: testkit::batch_ref(&batch) };
             put.encode(&mut bytes, id, 0).expect("it fits");
         }
         client.send_raw(&bytes);
@@ -596,13 +596,13 @@ fn a_signal_ends_a_start_at_once() {
         libc::fcntl(fd, F_SETSIG, libc::SIGURG) | libc::fcntl(fd, libc::F_SETLEASE, libc::F_WRLCK)
     };
     if failed != 0 {
-        return common::skip("a_signal_ends_a_start_at_once", "the file system has no leases");
+        return skip(Ability::FileLeases, std::io::Error::last_os_error());
     }
     let path = path.to_str().expect("text");
     let starts = command(&[], &data, &["--tls-cert", path, "--tls-key", path]);
     let nowhere = "127.0.0.1:0".parse().expect("an address");
     let mut daemon = Daemon::spawn(starts, &data, nowhere, nowhere);
-    common::wait_until("a handler for SIGUSR1 (10)", || {
+    testkit::wait_until("a handler for SIGUSR1 (10)", || {
         let status = fs::read_to_string(format!("/proc/{}/status", daemon.pid())).expect("it runs");
         let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:"));
         let caught = u64::from_str_radix(caught.expect("a mask").trim(), 16).expect("a number");
@@ -612,16 +612,13 @@ fn a_signal_ends_a_start_at_once() {
     assert_eq!(daemon.wait().and_then(|status| status.code()), Some(0), "{}", daemon.log());
 }
 
+/// With these settings, a stop that waits for a client outlasts the patience of the test.
+const NO_TIMEOUTS: [&str; 4] = ["--drain-timeout", "10min", "--frame-timeout", "10min"];
+
 #[test]
 fn idle_connections_do_not_hold_up_a_stop_and_new_ones_are_refused() {
-    // A busy machine may be slow once.
-    assert!((0..3).any(|_| stops_beside_idle_connections() < Duration::from_secs(3)));
-}
-
-/// How long that took.
-fn stops_beside_idle_connections() -> Duration {
     let dir = temp();
-    let daemon = Daemon::start(&dir.path().join("data"), &[]);
+    let daemon = Daemon::start(&dir.path().join("data"), &NO_TIMEOUTS);
     let mut idle: Vec<Wire> = (0..50).map(|_| daemon.connect()).collect();
     for client in &mut idle {
         assert_eq!(client.ask(&Request::Ping).response, Response::Pong);
@@ -629,7 +626,7 @@ fn stops_beside_idle_connections() -> Duration {
     // Half a request is no reason to wait either.
     idle[0].send_raw(b"\x00\x00");
     let listen = daemon.listen;
-    let (status, took) = daemon.terminate();
+    let (status, _) = daemon.terminate();
     assert_eq!(status.code(), Some(0));
     assert!(Wire::connect(listen).is_err());
     for client in &mut idle {
@@ -638,7 +635,6 @@ fn stops_beside_idle_connections() -> Duration {
         assert_eq!(goodbye.error(), ErrorCode::ShuttingDown);
         assert_eq!(client.receive().expect("no reset").map(|reply| reply.header), None);
     }
-    took
 }
 
 /// A client that sends during a stop receives the outcome of every write, so it can retry at
@@ -648,9 +644,8 @@ fn stops_beside_idle_connections() -> Duration {
 fn a_client_that_sends_through_a_stop_learns_what_became_of_every_write() {
     let dir = temp();
     let data = dir.path().join("data");
-    let mut quickest = common::PATIENCE;
     for round in 0..3 {
-        let daemon = Daemon::start(&data, &[]);
+        let daemon = Daemon::start(&data, &NO_TIMEOUTS);
         let begun = AtomicUsize::new(0);
         let key = |client: usize, id: u64| format!("{round}-{client}-{id}").into_bytes();
         let listen = daemon.listen;
@@ -660,11 +655,11 @@ fn a_client_that_sends_through_a_stop_learns_what_became_of_every_write() {
                 let mut sender = wire.socket.try_clone().expect("a second handle");
                 let sends = scope.spawn(move || {
                     for id in 1.. {
-                        let batch = common::batch_of(&[(&key(client, id), b"v")]);
-                        let batch = common::batch_ref(&batch);
+                        let batch = testkit::batch_of(&[(&key(client, id), b"v")]);
+                        let batch = testkit::batch_ref(&batch);
                         let put = Request::Write { opcode: Opcode::Put, batch };
                         // At the end the server is gone.
-                        if sender.write_all(&common::frame_of(&put, id)).is_err() {
+                        if sender.write_all(&testkit::frame_of(&put, id)).is_err() {
                             return id;
                         }
                     }
@@ -696,10 +691,9 @@ fn a_client_that_sends_through_a_stop_learns_what_became_of_every_write() {
                 (written, sends.join().expect("it ends with an error"))
             };
             let clients: Vec<_> = (0..4).map(|client| scope.spawn(move || sends(client))).collect();
-            common::wait_until("a write of each", || begun.load(Ordering::Relaxed) == 4);
-            let (status, took) = daemon.terminate();
+            testkit::wait_until("a write of each", || begun.load(Ordering::Relaxed) == 4);
+            let (status, _) = daemon.terminate();
             assert_eq!(status.code(), Some(0));
-            quickest = quickest.min(took);
             clients.into_iter().map(|client| client.join().expect("its story")).collect()
         });
         let daemon = Daemon::start(&data, &[]);
@@ -718,8 +712,6 @@ fn a_client_that_sends_through_a_stop_learns_what_became_of_every_write() {
         }
         daemon.terminate();
     }
-    // A busy machine may be slow once.
-    assert!(quickest < Duration::from_secs(5), "{quickest:?}");
 }
 
 #[test]
@@ -736,9 +728,9 @@ fn many_pipelining_clients_at_once_are_all_answered() {
                 let mut bytes = Vec::new();
                 for id in 1..=25_u64 {
                     let key = (n * 100 + id).to_be_bytes();
-                    let batch = common::batch_of(&[(&key, b"value")]);
+                    let batch = testkit::batch_of(&[(&key, b"value")]);
                     let put =
-                        Request::Write { opcode: Opcode::Put, batch: common::batch_ref(&batch) };
+                        Request::Write { opcode: Opcode::Put, batch: testkit::batch_ref(&batch) };
                     put.encode(&mut bytes, id, 0).expect("it fits");
                 }
                 client.send_raw(&bytes);

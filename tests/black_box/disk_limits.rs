@@ -1,23 +1,23 @@
 //! Limits of a disk other than its free bytes: inodes, and the largest file that a process may
 //! write.
 
-use crate::common::small_disk::SmallDisk;
-use crate::common::{self, Daemon, is_root, skip, wait_until};
 use beachdb::proto::{Effect, ErrorCode, Response};
 use std::fs;
+use testkit::small_disk::SmallDisk;
+use testkit::{Ability, Daemon, or_skip, wait_until};
 
 /// Guarantee: F5
 #[test]
 fn disk_without_inodes_is_named_as_that() {
-    const TEST: &str = "disk_without_inodes";
-    if !is_root() {
-        return skip(TEST, "mounting a small file system needs root");
-    }
     let dir = tempfile::tempdir().expect("a directory");
     let small = dir.path().join("small");
-    let disk = match SmallDisk::formatted("mkfs.ext4 -q -F -m 0 -N 256", &small, 400) {
-        Ok(disk) => disk,
-        Err(why) => return skip(TEST, &why),
+    let Some(disk) = or_skip(SmallDisk::formatted(
+        "mkfs.ext4 -q -F -m 0 -N 256",
+        Ability::LoopDevices,
+        &small,
+        400,
+    )) else {
+        return;
     };
     let wrap = disk.wrap();
     let wrap: Vec<&str> = wrap.iter().map(String::as_str).collect();
@@ -76,7 +76,7 @@ fn file_size_limit_is_a_full_disk() {
     assert!(matches!(error.code, ErrorCode::NoSpace | ErrorCode::DeadlineExceeded), "{error}");
     let mut reason = String::new();
     wait_until("a reason", || {
-        let page = common::http_get(daemon.http, "/status");
+        let page = testkit::http_get(daemon.http, "/status");
         let (_, json) = page.split_once("\r\n\r\n").expect("a page");
         let status: serde_json::Value = serde_json::from_str(json).expect("JSON");
         reason = status["read_only"].as_str().unwrap_or_default().to_owned();

@@ -1,8 +1,6 @@
 //! Who comes in: TLS for clients and between nodes, with certificates made by the tests.
 
 use crate::certs::{Authority, NOT_AFTER_S};
-use crate::common::cluster::Cluster;
-use crate::common::{Daemon, http_get, netcat, program, wait_until};
 use beachdb::base::batch::WriteBatch;
 use beachdb::client::{Client, ClientError, ClientOptions, ClientTls, Identity, ScanOptions};
 use beachdb::env::os::OsDisk;
@@ -13,6 +11,8 @@ use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::{Duration, Instant, UNIX_EPOCH};
+use testkit::cluster::Cluster;
+use testkit::{Daemon, http_get, netcat, program, wait_until};
 
 fn temp() -> tempfile::TempDir {
     tempfile::tempdir().expect("a temporary directory")
@@ -163,7 +163,7 @@ fn whoever_does_not_finish_the_handshake_is_cut_off_and_disturbs_nobody() {
     let slow = words.map(|words| {
         let mut socket = TcpStream::connect(daemon.listen).expect("it accepts");
         socket.write_all(words).expect("it reads");
-        socket.set_read_timeout(Some(crate::common::PATIENCE)).expect("a timeout");
+        socket.set_read_timeout(Some(testkit::PATIENCE)).expect("a timeout");
         socket
     });
     let mut witness = client(daemon.listen, &ca.file, Some(&alice), None).expect("she comes in");
@@ -173,7 +173,7 @@ fn whoever_does_not_finish_the_handshake_is_cut_off_and_disturbs_nobody() {
         drop(std::io::copy(&mut socket, &mut std::io::sink()));
     }
     assert!(begin.elapsed() >= Duration::from_nanos(TLS_HANDSHAKE_NS), "{:?}", begin.elapsed());
-    assert!(begin.elapsed() < crate::common::PATIENCE, "they are not cut off");
+    assert!(begin.elapsed() < testkit::PATIENCE, "they are not cut off");
     witness.ping().expect("it goes on");
 }
 

@@ -7,20 +7,16 @@ pub mod json;
 mod misbehaving;
 mod snapshot;
 
-use crate::common::cluster::Cluster;
-use crate::common::{Daemon, PATIENCE, skip};
 use beachdb::proto::{Request, TraceRequest};
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
+use testkit::cluster::Cluster;
+use testkit::{Ability, Daemon, PATIENCE, has_program, skip};
 
-fn has_etcdctl(test: &str) -> bool {
-    let found = Command::new("etcdctl").arg("version").output().is_ok();
-    if !found {
-        skip(test, "etcdctl is not installed (Debian: etcd-client)");
-    }
-    found
+fn has_etcdctl() -> bool {
+    has_program("etcdctl", "etcd-client")
 }
 
 fn etcdctl_command(endpoints: &[SocketAddr], args: &[&str]) -> Command {
@@ -56,7 +52,7 @@ impl Drop for Running {
 /// Guarantee: E1
 #[test]
 fn etcdctl_and_beachdb_clients_share_the_keys() {
-    if !has_etcdctl("etcdctl_and_beachdb_clients_share_the_keys") {
+    if !has_etcdctl() {
         return;
     }
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -77,7 +73,7 @@ fn etcdctl_and_beachdb_clients_share_the_keys() {
 /// Guarantee: E2
 #[test]
 fn etcdctl_watch_gets_every_event_once_while_nodes_fail() {
-    if !has_etcdctl("etcdctl_watch_gets_every_event_once_while_nodes_fail") {
+    if !has_etcdctl() {
         return;
     }
     let mut cluster = Cluster::start(3);
@@ -120,7 +116,7 @@ fn etcdctl_watch_gets_every_event_once_while_nodes_fail() {
 /// Guarantee: E3
 #[test]
 fn etcdctl_logs_in_with_the_token_of_a_user() {
-    if !has_etcdctl("etcdctl_logs_in_with_the_token_of_a_user") {
+    if !has_etcdctl() {
         return;
     }
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -151,7 +147,7 @@ fn etcdctl_logs_in_with_the_token_of_a_user() {
 /// Guarantee: E7
 #[test]
 fn etcdctl_manages_users_roles_and_alarms_through_a_follower() {
-    if !has_etcdctl("etcdctl_manages_users_roles_and_alarms_through_a_follower") {
+    if !has_etcdctl() {
         return;
     }
     let cluster = Cluster::start_patient(3);
@@ -167,7 +163,7 @@ fn etcdctl_manages_users_roles_and_alarms_through_a_follower() {
     fails("put a 1", "database space exceeded");
     let health = |query: &str| {
         let request = format!("GET /health{query} HTTP/1.1\r\nConnection: close\r\n\r\n");
-        String::from_utf8(crate::common::netcat(follower, request.as_bytes())).expect("text")
+        String::from_utf8(testkit::netcat(follower, request.as_bytes())).expect("text")
     };
     assert!(
         health("").contains("ALARM NOSPACE")
@@ -207,7 +203,7 @@ fn etcd_calls_appear_in_the_slow_log_and_the_metrics() {
     let daemon = Daemon::start(dir.path(), &["--slow-log", "0ms"]);
     json::Http::connect(daemon.listen).put("tide", "low");
     assert_eq!(
-        crate::common::metric(&daemon, r#"beachd_requests_total{opcode="TXN",outcome="ok"}"#),
+        testkit::metric(&daemon, r#"beachd_requests_total{opcode="TXN",outcome="ok"}"#),
         1.0
     );
     let log = format!("{:?}", daemon.connect().ask(&Request::Trace(TraceRequest::Slow)).response);
@@ -230,7 +226,7 @@ fn etcd_port_selects_http_2_by_alpn() {
         .args(["-sk", "--noproxy", "*", "--http2", "-w", " HTTP/%{http_version}", &url])
         .output()
     else {
-        return skip("etcd_port_selects_http_2_by_alpn", "curl is not installed");
+        return skip(Ability::Package("curl"), "curl does not start");
     };
     let output = String::from_utf8_lossy(&curl.stdout);
     assert!(output.contains("etcdserver") && output.ends_with(" HTTP/2"), "{output}");
@@ -238,7 +234,7 @@ fn etcd_port_selects_http_2_by_alpn() {
 
 #[test]
 fn etcd_page_is_shortened_at_the_memory_limit() {
-    if !has_etcdctl("etcd_page_is_shortened_at_the_memory_limit") {
+    if !has_etcdctl() {
         return;
     }
     let dir = tempfile::tempdir().expect("a temporary directory");

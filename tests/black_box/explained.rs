@@ -1,8 +1,6 @@
 //! What a request waited for: the flag EXPLAIN, TRACE, and the slow log, asked of real nodes; and
 //! the flight recorder's files.
 
-use crate::common::cluster::Cluster;
-use crate::common::{Daemon, Wire, metric, wait_until};
 use beachdb::base::dump::{self, DumpReason};
 use beachdb::base::recorder::TraceEvent;
 use beachdb::client::{Client, ClientOptions};
@@ -11,6 +9,8 @@ use beachdb::proto::{ErrorCode, Opcode, Request, Response, TraceRequest};
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::time::Duration;
+use testkit::cluster::Cluster;
+use testkit::{Daemon, Wire, metric, wait_until};
 
 fn client(of: SocketAddr) -> Client {
     let mut options = ClientOptions::new([of.to_string()]);

@@ -1,8 +1,6 @@
 //! The client library against a cluster of real processes: it finds the leader, also a new one, and
 //! a session writes once.
 
-use crate::common::cluster::Cluster;
-use crate::common::{PATIENCE, wait_until};
 use beachdb::base::SequenceNumber;
 use beachdb::client::{Client, ClientOptions, Effect};
 use beachdb::proto::{Request, Response};
@@ -10,6 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
+use testkit::cluster::Cluster;
+use testkit::{PATIENCE, wait_until};
 
 fn client(endpoints: &[String]) -> Client {
     let mut options = ClientOptions::new(endpoints);
@@ -166,15 +166,15 @@ fn read_at_a_follower_of_a_frozen_leader_is_not_sent_there() {
 }
 
 /// Both figures, with release binaries and the settings as they are by default:
-/// `cargo test --release --test black_box failover -- --ignored --nocapture`. `BEACH_ROUNDS` (20),
-/// `BEACH_ELECTION_TIMEOUT` (1s).
+/// `cargo test --release --test black_box measure_failover -- --ignored --nocapture`.
+/// `BEACH_ROUNDS` (20), `BEACH_ELECTION_TIMEOUT` (1s).
 ///
 /// One writer puts one value after the other, with a client that follows the leader. The time of a
 /// failover or a hand-over is the longest between two acknowledged writes, from the last one before
 /// SIGKILL or SIGTERM to the leader on.
 #[test]
 #[ignore = "a measurement"]
-fn failovers_and_hand_overs_take() {
+fn measure_failover() {
     let set = |name: &str, default: &str| std::env::var(name).unwrap_or_else(|_| default.into());
     let rounds: usize = set("BEACH_ROUNDS", "20").parse().expect("a number of rounds");
     let timeout = set("BEACH_ELECTION_TIMEOUT", "1s");

@@ -1,7 +1,5 @@
 //! One user's reads, watches, connections, and logins harm neither other clients nor the node.
 
-use crate::common::cgroup::MemoryCgroup;
-use crate::common::{Daemon, Wire, batch_ref, frame_of, metric, skip, wait_until};
 use crate::users::{as_user, guarded, token};
 use beachdb::base::access::Secret;
 use beachdb::base::batch::WriteBatch;
@@ -14,6 +12,8 @@ use beachdb::proto::{
 };
 use std::path::Path;
 use std::time::{Duration, Instant};
+use testkit::cgroup::MemoryCgroup;
+use testkit::{Daemon, Wire, batch_ref, frame_of, metric, or_skip, wait_until};
 
 const NOW: SequenceNumber = SequenceNumber::ZERO;
 
@@ -224,10 +224,7 @@ fn abandoned_scans_do_not_end_the_scan_of_another_user() {
 
 #[test]
 fn slow_readers_of_several_values_do_not_kill_a_small_node() {
-    let group = match MemoryCgroup::new(256 << 20) {
-        Ok(group) => group,
-        Err(why) => return skip("slow readers in a small cgroup", &why),
-    };
+    let Some(group) = or_skip(MemoryCgroup::new(256 << 20)) else { return };
     let _alone = crate::alone();
     let (dir, wrap) = (tempfile::tempdir().unwrap(), group.wrap());
     let args = ["--memtable-size", "4MiB", "--cache", "16MiB"];

@@ -2,24 +2,17 @@
 //! deletes go on, a full node can be restarted, and when there is space again it takes writes again
 //! by itself. Clusters of full and slow disks are in `tools/tests/cluster_history/disks.rs`.
 
-use crate::common::small_disk::SmallDisk;
-use crate::common::{self, Daemon, is_root, skip};
 use beachdb::proto::{Effect, ErrorCode, Response};
 use std::thread;
 use std::time::{Duration, Instant};
+use testkit::small_disk::SmallDisk;
+use testkit::{Ability, Daemon, or_skip};
 
 /// Guarantee: F1
 #[test]
 fn a_full_disk_refuses_writes_serves_reads_and_heals_by_itself() {
-    const TEST: &str = "a_full_disk";
-    if !is_root() {
-        return skip(TEST, "mounting a small file system needs root");
-    }
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let disk = match SmallDisk::new(&dir.path().join("small"), 320) {
-        Ok(disk) => disk,
-        Err(why) => return skip(TEST, &why),
-    };
+    let Some(disk) = or_skip(SmallDisk::new(&dir.path().join("small"), 320)) else { return };
     // Most of it is taken by somebody else, for now.
     disk.fill(170 << 20);
     let wrap = disk.wrap();
@@ -32,7 +25,7 @@ fn a_full_disk_refuses_writes_serves_reads_and_heals_by_itself() {
     let (mut written, mut last_error, mut caught) = (0_u32, None, false);
     // However long it takes in all: since the last one was written.
     let mut begin = Instant::now();
-    while last_error.is_none() && begin.elapsed() < common::PATIENCE {
+    while last_error.is_none() && begin.elapsed() < testkit::PATIENCE {
         match client.put(format!("key{written:06}").as_bytes(), &value).response {
             Response::Written { .. } => (written, begin) = (written + 1, Instant::now()),
             Response::Error(e) if e.code == ErrorCode::Busy => {
@@ -58,7 +51,7 @@ fn a_full_disk_refuses_writes_serves_reads_and_heals_by_itself() {
     client.patiently(|client| client.delete(b"key000000")).written();
     assert_eq!(client.get(b"key000000"), None);
     assert_eq!(client.put(b"more", &value).error(), ErrorCode::NoSpace);
-    let ready = common::http_get(daemon.http, "/status");
+    let ready = testkit::http_get(daemon.http, "/status");
     assert!(ready.contains("\"read_only\":\""), "{ready}");
     // Killed and started again while it is full: everything acknowledged is there.
     daemon.kill();
@@ -77,7 +70,7 @@ fn a_full_disk_refuses_writes_serves_reads_and_heals_by_itself() {
             Response::Error(e) if matches!(e.code, ErrorCode::NoSpace | ErrorCode::Busy) => {}
             other => panic!("{other:?}"),
         }
-        assert!(begin.elapsed() < common::PATIENCE, "it did not heal; its log:\n{}", daemon.log());
+        assert!(begin.elapsed() < testkit::PATIENCE, "it did not heal; its log:\n{}", daemon.log());
         thread::sleep(Duration::from_millis(50));
     }
     daemon.assert_well();
@@ -89,14 +82,14 @@ fn a_full_disk_refuses_writes_serves_reads_and_heals_by_itself() {
 /// Guarantee: F5
 #[test]
 fn full_btrfs_takes_deletes() {
-    const TEST: &str = "full_btrfs";
-    if !is_root() {
-        return skip(TEST, "mounting a small file system needs root");
-    }
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let disk = match SmallDisk::formatted("mkfs.btrfs -q", &dir.path().join("small"), 400) {
-        Ok(disk) => disk,
-        Err(why) => return skip(TEST, &why),
+    let Some(disk) = or_skip(SmallDisk::formatted(
+        "mkfs.btrfs -q",
+        Ability::Btrfs,
+        &dir.path().join("small"),
+        400,
+    )) else {
+        return;
     };
     let wrap = disk.wrap();
     let wrap: Vec<&str> = wrap.iter().map(String::as_str).collect();
@@ -108,7 +101,7 @@ fn full_btrfs_takes_deletes() {
     }
     disk.inside("lsattr \"$0\"/data/raft | awk '$1 !~ /C/ { exit 1 }'");
     disk.inside("dd if=/dev/zero of=\"$0\"/balloon bs=64k 2> /dev/null; true");
-    common::wait_until("a refusal", || {
+    testkit::wait_until("a refusal", || {
         let reply = client.put_patiently(b"more", b"1").response;
         matches!(reply, Response::Error(e) if e.code == ErrorCode::NoSpace)
     });

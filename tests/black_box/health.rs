@@ -1,6 +1,6 @@
 //! `beachd health`, which a container runs: there is no shell and no `curl` in its image.
 
-use crate::common::{Daemon, program};
+use testkit::{Daemon, program};
 
 /// Its exit code and what it says, of the node at `http`.
 fn health(http: &str) -> (Option<i32>, String) {

@@ -1,8 +1,8 @@
 //! Requests on the HTTP port as RFC 9112 has them.
 
-use crate::common::{Daemon, PATIENCE, http_get, netcat};
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use testkit::{Daemon, PATIENCE, http_get, netcat};
 
 /// A connection that keeps what it has read beyond an answer.
 struct Client {

@@ -2,7 +2,6 @@
 //! after the restart, nothing is there that was never sent, a batch is there whole or not at all,
 //! and recovering twice gives the same.
 
-use crate::common::{Daemon, Wire, batch_of, batch_ref};
 use beachdb::limits::{MAX_BATCH_BYTES, MAX_VALUE_BYTES};
 use beachdb::proto::{Opcode, Request, Response, ScanEntry};
 use std::collections::BTreeMap;
@@ -11,6 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
+use testkit::{Daemon, Wire, batch_of, batch_ref};
 
 const WRITERS: u64 = 4;
 const PIPELINE: usize = 16;

@@ -2,13 +2,13 @@
 //! no writes any more, says why, and calls nothing safe that it cannot see. A member of a cluster
 //! hands over, and neither votes nor acknowledges.
 
-use crate::common::cluster::Cluster;
-use crate::common::small_disk::SmallDisk;
-use crate::common::{self, Daemon, is_root, skip, wait_until};
 use beachdb::proto::{Effect, ErrorCode, Response};
 use std::fs;
 use std::path::Path;
 use std::thread;
+use testkit::cluster::Cluster;
+use testkit::small_disk::SmallDisk;
+use testkit::{Daemon, or_skip, wait_until};
 
 /// The smallest, so that a flush comes soon.
 const SMALL: [&str; 2] = ["--memtable-size", "1MiB"];
@@ -16,7 +16,7 @@ const SMALL: [&str; 2] = ["--memtable-size", "1MiB"];
 /// Waits until `/readyz` gives this reason.
 fn wait_for_reason(daemon: &Daemon, reason: &str) {
     wait_until(&format!("{reason:?} in /readyz"), || {
-        let page = common::http_get(daemon.http, "/readyz");
+        let page = testkit::http_get(daemon.http, "/readyz");
         page.starts_with("HTTP/1.1 503") && page.contains(reason)
     });
 }
@@ -31,7 +31,7 @@ fn assert_lost(daemon: Daemon, reason: &str) {
     assert_eq!((error.code, error.effect), (ErrorCode::Internal, Effect::NotApplied), "{error}");
     assert!(error.message.contains(reason), "{error}");
     assert_eq!(client.get(b"before").as_deref(), Some(&b"1"[..]), "reads go on: {reason}");
-    let lost = common::metric(&daemon, "beachd_data_dir_lost");
+    let lost = testkit::metric(&daemon, "beachd_data_dir_lost");
     assert!((lost - 1.0).abs() < f64::EPSILON, "{lost}");
     end(daemon, reason);
 }
@@ -55,7 +55,7 @@ fn start_under(wrap: &[&str], data: &Path) -> Daemon {
     let daemon = Daemon::start_under(wrap, data, &SMALL);
     daemon.connect().put_patiently(b"before", b"1").written();
     wait_until("a spare segment", || {
-        common::http_get(daemon.http, "/status").contains("\"spare_segments\":1")
+        testkit::http_get(daemon.http, "/status").contains("\"spare_segments\":1")
     });
     daemon
 }
@@ -67,7 +67,7 @@ fn remove(dir: &Path) {
 
 /// A file with this extension in a part of the directory.
 fn remove_file(part: &Path, extension: &str) {
-    let files = common::files(part);
+    let files = testkit::files(part);
     let file = files.iter().find(|file| file.extension().is_some_and(|e| e == extension));
     let file = file.unwrap_or_else(|| panic!("no .{extension} in {files:?}"));
     fs::remove_file(file).expect("ours");
@@ -87,7 +87,7 @@ fn removed_files_end_writes() {
         // A copy of the directory in its place is not the one that the node writes to.
         (
             |data| {
-                common::copy_dir(data, &data.with_extension("copy"));
+                testkit::copy_dir(data, &data.with_extension("copy"));
                 remove(data);
                 fs::rename(data.with_extension("copy"), data).expect("ours");
             },
@@ -160,10 +160,6 @@ fn removed_directory_of_a_busy_node_does_not_end_it() {
 /// Guarantee: C11
 #[test]
 fn unmounted_directory_ends_writes() {
-    const TEST: &str = "unmounted_directory";
-    if !is_root() {
-        return skip(TEST, "mounting a small file system needs root");
-    }
     let cases = [
         ("umount -l \"$0\"", "was unmounted"),
         (
@@ -173,10 +169,7 @@ fn unmounted_directory_ends_writes() {
     ];
     for (script, reason) in cases {
         let dir = tempfile::tempdir().expect("a directory");
-        let disk = match SmallDisk::new(&dir.path().join("small"), 320) {
-            Ok(disk) => disk,
-            Err(why) => return skip(TEST, &why),
-        };
+        let Some(disk) = or_skip(SmallDisk::new(&dir.path().join("small"), 320)) else { return };
         let wrap = disk.wrap();
         let wrap: Vec<&str> = wrap.iter().map(String::as_str).collect();
         let daemon = start_under(&wrap, disk.at());

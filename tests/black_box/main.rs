@@ -8,15 +8,11 @@
     reason = "black-box tests use the file system, clocks, and threads"
 )]
 
-#[path = "../common/mod.rs"]
-mod common;
-#[path = "../decoders/seeds.rs"]
-mod seeds;
-
 mod addresses;
 mod backlog;
 mod bad_data;
 mod bad_input;
+mod beachctl;
 mod catch_up;
 mod certs;
 mod checkpoint;
@@ -35,12 +31,14 @@ mod full_disk;
 mod health;
 mod http_requests;
 mod kill;
+mod leases;
 mod lost_directory;
 mod metrics;
 mod monitor;
 mod overload;
 mod random_bytes;
 mod ranges;
+mod regions;
 mod released;
 mod sessions;
 mod settings;

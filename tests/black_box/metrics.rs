@@ -1,11 +1,11 @@
 //! `/metrics` of real nodes, read by a parser of its own: it knows the text format of Prometheus
 //! and nothing of beachd's code.
 
-use crate::common::cluster::Cluster;
-use crate::common::{Daemon, http_get, wait_until};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Instant;
+use testkit::cluster::Cluster;
+use testkit::{Daemon, http_get, wait_until};
 
 /// A sample's name with its labels, in their order.
 type Key = (String, BTreeMap<String, String>);
@@ -169,8 +169,8 @@ fn every_metric_is_described_counters_grow_and_histograms_are_cumulative() {
 }
 
 #[test]
-#[ignore = "a measurement: cargo test --release -p beachdb --test black_box -- --ignored --nocapture what_a_scrape_costs"]
-fn what_a_scrape_costs() {
+#[ignore = "a measurement: cargo test --release --test black_box measure_scrape -- --ignored --nocapture"]
+fn measure_scrape() {
     let dir = tempfile::tempdir().expect("a directory");
     let daemon = Daemon::start(&dir.path().join("data"), &[]);
     let mut wire = daemon.connect();

@@ -1,12 +1,12 @@
 //! MONITOR on a real node: who watches sees what others ask, and nobody waits for who watches.
 
-use crate::common::Daemon;
 use beachdb::limits::MAX_MONITOR_EVENTS;
 use beachdb::proto::{MonitorRequest, Opcode, Request, Response};
 use serde_json::Value;
 use std::time::Instant;
+use testkit::Daemon;
 
-fn look(wire: &mut crate::common::Wire, wanted: &MonitorRequest<'_>) -> Value {
+fn look(wire: &mut testkit::Wire, wanted: &MonitorRequest<'_>) -> Value {
     match wire.ask(&Request::Monitor(*wanted)).response {
         Response::Monitor(text) => serde_json::from_str(&text).expect("JSON"),
         other => panic!("{other:?}"),

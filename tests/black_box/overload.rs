@@ -1,7 +1,6 @@
 //! Clients that ask for more than their share, and what others see of it; and the wire as an
 //! independent program reads it.
 
-use crate::common::{self, Daemon, batch_of, batch_ref, frame_of, netcat, skip};
 use beachdb::limits::MAX_CONNECTION_IN_FLIGHT;
 use beachdb::proto::{Opcode, Request, Response};
 use std::io::{BufRead, BufReader, Write};
@@ -9,6 +8,7 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
+use testkit::{Ability, Daemon, batch_of, batch_ref, frame_of, netcat, skip};
 
 /// Guarantee: M6
 #[test]
@@ -44,7 +44,7 @@ fn one_client_with_a_thousand_puts_in_flight_does_not_starve_another() {
                 answered.fetch_add(1, Ordering::Relaxed);
             }
         });
-        common::wait_until("a full window", || answered.load(Ordering::Relaxed) > 4 * in_flight);
+        testkit::wait_until("a full window", || answered.load(Ordering::Relaxed) > 4 * in_flight);
         let before = answered.load(Ordering::Relaxed);
         for i in 0..POLITE {
             polite.put(b"polite", &i.to_be_bytes()).written();
@@ -79,16 +79,15 @@ fn clients_that_vanish_without_a_word_leave_no_descriptor_behind() {
         })
         .collect();
     // The first ones may be given up before the last one is there.
-    let accepted = || common::metric(&daemon, "beachd_connections_accepted_total");
-    common::wait_until("all are there", || accepted() >= gone.len() as f64);
-    common::wait_until("all are given up", || daemon.sockets() <= before);
+    let accepted = || testkit::metric(&daemon, "beachd_connections_accepted_total");
+    testkit::wait_until("all are there", || accepted() >= gone.len() as f64);
+    testkit::wait_until("all are given up", || daemon.sockets() <= before);
     drop(gone);
     daemon.assert_well();
 }
 
 #[test]
 fn tshark_reads_a_real_capture_with_the_script() {
-    const NAME: &str = "tshark_reads_a_real_capture_with_the_script";
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut daemon = Daemon::start(&dir.path().join("data"), &[]);
     let (port, file) = (daemon.listen.port(), dir.path().join("real.pcap"));
@@ -99,11 +98,13 @@ fn tshark_reads_a_real_capture_with_the_script() {
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn();
-    let Ok(mut capture) = capture else { return skip(NAME, "there is no tshark") };
+    let Ok(mut capture) = capture else {
+        return skip(Ability::Package("tshark"), "tshark does not start");
+    };
     let mut says = BufReader::new(capture.stderr.take().expect("piped")).lines();
     if !says.by_ref().map_while(Result::ok).any(|line| line.contains("Capture started")) {
         capture.wait().expect("our child");
-        return skip(NAME, "tshark may not capture on the loopback device");
+        return skip(Ability::Capture, "tshark may not capture on the loopback device");
     }
     let mut client = daemon.connect();
     client.put(b"beach", b"fine sand").written();
@@ -114,7 +115,7 @@ fn tshark_reads_a_real_capture_with_the_script() {
     // What was captured is written now and then, and at the end.
     let begin = Instant::now();
     let is_last = |part: &[u8]| part == b"GET beach\n";
-    while begin.elapsed() < common::PATIENCE / 3
+    while begin.elapsed() < testkit::PATIENCE / 3
         && !std::fs::read(&file).is_ok_and(|bytes| bytes.windows(10).any(is_last))
     {
         thread::sleep(Duration::from_millis(50));

@@ -5,10 +5,8 @@
 //! `BEACH_SEED` picks other bytes; with `BEACH_SOCKET_SECONDS` each test goes on for so long
 //! (`scripts/nightly.sh socket`).
 
-use crate::common::cluster::{Cluster, Node};
-use crate::common::{self, Daemon, PATIENCE, frame_of, http_get, seal, wait_until};
-use crate::seeds;
 use crate::strangers::{greet, hello};
+use beach_decoders::seeds;
 use beachdb::base::ClusterUid;
 use beachdb::env::sim::SimRandom;
 use beachdb::proto::frame::HEADER_BYTES;
@@ -18,6 +16,8 @@ use std::collections::VecDeque;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
+use testkit::cluster::{Cluster, Node};
+use testkit::{Daemon, PATIENCE, frame_of, http_get, seal, wait_until};
 
 /// What a daemon may grow by, however long it goes on: its memtables are of 1 MiB.
 const GROWTH_BYTES: u64 = 64 << 20;
@@ -96,10 +96,10 @@ fn nearly(random: &mut SimRandom, seeds: &[Vec<u8>]) -> Vec<u8> {
 /// Guarantee: M3
 #[test]
 fn random_bytes_never_harm_the_daemon_or_its_other_clients() {
-    let batch = common::batch_of(&[(b"some key", b"some value")]);
+    let batch = testkit::batch_of(&[(b"some key", b"some value")]);
     let requests = [
         Request::Get { key: b"some key", snapshot: Default::default() },
-        Request::Write { opcode: Opcode::Put, batch: common::batch_ref(&batch) },
+        Request::Write { opcode: Opcode::Put, batch: testkit::batch_ref(&batch) },
         Request::Scan(ScanRequest::new(ScanRange::Prefix(b"some"))),
     ];
     let dir = tempfile::tempdir().expect("a temporary directory");

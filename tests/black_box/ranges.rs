@@ -2,14 +2,14 @@
 //! and changes of the leader, and in a checkpoint. `tools/tests/beachctl.rs` has them by command,
 //! `counter.rs` counts by compare-and-set.
 
-use crate::common::cluster::Cluster;
-use crate::common::{Daemon, PATIENCE, netcat, program, wait_until};
 use beachdb::base::batch::WriteBatch;
 use beachdb::base::conditions::Expect;
 use beachdb::client::{AdminRequest, Client, ClientOptions, ScanOptions};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
+use testkit::cluster::Cluster;
+use testkit::{Daemon, PATIENCE, netcat, program, wait_until};
 
 fn client(endpoints: &[String]) -> Client {
     let mut options = ClientOptions::new(endpoints);

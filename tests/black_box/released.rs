@@ -1,8 +1,6 @@
 //! Data directories of released versions, as `tests/released/make.sh` made them: today's programs
 //! find every key and value in them, know their users, and write on.
 
-use crate::common::cluster::Cluster;
-use crate::common::{Daemon, PATIENCE, program, refused, wait_until};
 use crate::etcd::json::{Http, b64};
 use beachdb::base::NodeId;
 use beachdb::base::access::Token;
@@ -16,6 +14,8 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use testkit::cluster::Cluster;
+use testkit::{Daemon, PATIENCE, program, refused, wait_until};
 
 type Contents = BTreeMap<Vec<u8>, Vec<u8>>;
 

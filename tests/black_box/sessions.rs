@@ -1,7 +1,6 @@
 //! Exactly-once writes on the real `beachd`: retries over cut connections, kill -9, eviction, and
 //! what reads show.
 
-use crate::common::{Daemon, batch_ref};
 use crate::users::user;
 use beachdb::base::access::{Rights, Secret};
 use beachdb::base::batch::{RESERVED_KEY_PREFIX, WriteBatch};
@@ -13,6 +12,7 @@ use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
+use testkit::{Daemon, batch_ref};
 
 fn session_put(id: u64, sequence: u64, acked_below: u64, key: &str, value: &str) -> WriteBatch {
     let mut batch = WriteBatch::new();

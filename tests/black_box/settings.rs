@@ -1,11 +1,11 @@
 //! Settings from the outside: `check-config`, `print-config`, and what SIGHUP changes.
 
-use crate::common::{self, Daemon, Wire};
 use beachdb::proto::{ErrorCode, Request, Response, TraceRequest};
 use serde_json::Value;
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
+use testkit::{Daemon, Wire};
 
 /// `beachd` with these words and this one variable, in an empty directory.
 fn run(dir: &Path, words: &[&str]) -> Output {
@@ -113,7 +113,7 @@ fn sighup_changes_what_can_change_and_a_bad_file_changes_nothing() {
     let mut client = daemon.connect();
     assert_eq!(client.ask(&Request::Ping).response, Response::Pong);
     let told = |what: &str| {
-        common::wait_until(what, || daemon.log().contains(what));
+        testkit::wait_until(what, || daemon.log().contains(what));
     };
 
     write(
@@ -143,8 +143,8 @@ fn sighup_changes_what_can_change_and_a_bad_file_changes_nothing() {
     daemon.signal("HUP");
     told("->8MiB");
     told("max-connections=1->100");
-    common::wait_until("a smaller cache", || {
-        common::metric(&daemon, "beachd_cache_capacity_bytes") == f64::from(8 << 20)
+    testkit::wait_until("a smaller cache", || {
+        testkit::metric(&daemon, "beachd_cache_capacity_bytes") == f64::from(8 << 20)
     });
     let Response::Status(status) = client.ask(&Request::Status).response else {
         panic!("no status");

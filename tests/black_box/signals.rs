@@ -1,7 +1,7 @@
 //! Signals as service managers and `timeout` send them.
 
-use crate::common::{Daemon, wait_until};
 use beachdb::proto::{ErrorCode, Response};
+use testkit::{Daemon, wait_until};
 
 /// Signals that arrive together are one request to stop, because `timeout` sends SIGTERM twice.
 #[test]

@@ -2,18 +2,22 @@
 //!
 //! `strace` delays the syncs; where it may not trace, these tests say that they are skipped.
 
-use crate::common::cluster::Cluster;
-use crate::common::strace::Strace;
-use crate::common::{metric, skip, wait_until};
 use std::thread;
 use std::time::Duration;
+use testkit::cluster::Cluster;
+use testkit::strace::Strace;
+use testkit::{metric, or_skip, wait_until};
 
 /// Much longer than an election timeout here. A process that is killed meanwhile ends only after
 /// it, because `strace` holds it.
 const HANGS: Duration = Duration::from_secs(12);
 
 /// Delays each sync of these nodes while the result lives.
-fn slow_syncs(cluster: &Cluster, nodes: &[u64], delay: Duration) -> Result<Vec<Strace>, String> {
+fn slow_syncs(
+    cluster: &Cluster,
+    nodes: &[u64],
+    delay: Duration,
+) -> Result<Vec<Strace>, testkit::Lack> {
     let what = format!("delay_enter={}", delay.as_micros());
     let pid = |id: &u64| cluster.node(*id).daemon.as_ref().expect("it runs").pid();
     let inject = |id| Strace::inject(pid(id), "fsync,fdatasync", &what, &[]);
@@ -32,9 +36,8 @@ fn set_timing(cluster: &mut Cluster, heartbeat: &str, election_timeout: &str) {
 fn slow_disks_take_writes() {
     let cluster = Cluster::start(3);
     // The election timeout is 500 ms.
-    let _slow = match slow_syncs(&cluster, &[1, 2, 3], Duration::from_millis(700)) {
-        Ok(slow) => slow,
-        Err(why) => return skip("slow disks", &why),
+    let Some(_slow) = or_skip(slow_syncs(&cluster, &[1, 2, 3], Duration::from_millis(700))) else {
+        return;
     };
     for n in 0..5_u8 {
         cluster.put(&[n], b"v");
@@ -52,10 +55,7 @@ fn hung_disk_without_a_successor_serves_reads() {
     cluster.put(b"k", b"v");
     cluster.settle();
     let leader = cluster.leader();
-    let _hung = match slow_syncs(&cluster, &[leader], HANGS) {
-        Ok(hung) => hung,
-        Err(why) => return skip("a hung disk", &why),
-    };
+    let Some(_hung) = or_skip(slow_syncs(&cluster, &[leader], HANGS)) else { return };
     cluster.kill(cluster.follower());
     let mut writer = cluster.node(leader).connect();
     let write = thread::spawn(move || writer.put(b"k", b"w"));
@@ -78,9 +78,8 @@ fn slow_follower_gets_its_data_once() {
     set_timing(&mut cluster, "400ms", "4s");
     cluster.form();
     let (leader, slow) = (cluster.leader(), cluster.follower());
-    let _slow = match slow_syncs(&cluster, &[slow], Duration::from_millis(1_500)) {
-        Ok(slow) => slow,
-        Err(why) => return skip("a slow follower", &why),
+    let Some(_slow) = or_skip(slow_syncs(&cluster, &[slow], Duration::from_millis(1_500))) else {
+        return;
     };
     let daemon = cluster.node(leader).daemon.as_ref().expect("it runs");
     let sent = || metric(daemon, "beachd_peer_sent_bytes_total");

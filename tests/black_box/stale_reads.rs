@@ -1,8 +1,5 @@
 //! Stale reads of real processes say how old they are, also after the process was stopped.
 
-use crate::common::cluster::Cluster;
-use crate::common::preload::{CLOCKS, preload};
-use crate::common::{PATIENCE, skip, wait_until};
 use beachdb::base::SequenceNumber;
 use beachdb::client::{Client, ClientOptions};
 use beachdb::proto::{Request, Response};
@@ -11,6 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
+use testkit::cluster::Cluster;
+use testkit::preload::{CLOCKS, preload};
+use testkit::{PATIENCE, or_skip, wait_until};
 
 const KEY: &[u8] = b"count";
 
@@ -157,10 +157,7 @@ fn stale_read_of_the_only_node_that_is_back_sees_what_was_acknowledged() {
 fn the_time_for_which_the_machine_was_suspended_is_in_the_age() {
     const HOUR: Duration = Duration::from_secs(3_600);
     let mut cluster = Cluster::prepared(2);
-    let library = match preload(cluster.dir.path(), CLOCKS) {
-        Ok(library) => library,
-        Err(why) => return skip("a suspended machine", &why),
-    };
+    let Some(library) = or_skip(preload(cluster.dir.path(), CLOCKS)) else { return };
     let ahead = cluster.dir.path().join("ahead");
     let clock = format!("BOOT_CLOCK={}", ahead.display());
     for node in &mut cluster.nodes {

@@ -1,10 +1,10 @@
 //! For each kind of state, the peak memory of a restart does not exceed that of the previous run.
 
-use crate::common::{Daemon, Wire, batch_of, batch_ref, frame_of};
 use beachdb::base::LeaseId;
 use beachdb::base::batch::WriteBatch;
 use beachdb::limits::{MAX_NEW_SESSIONS, MAX_RANGE_DELETES, MAX_SESSION_WINDOW};
 use beachdb::proto::{ErrorCode, LeaseRequest, Opcode, Request, Response};
+use testkit::{Daemon, Wire, batch_of, batch_ref, frame_of};
 
 /// What two runs of the same work may differ by.
 const SLACK_BYTES: u64 = 2 << 20;
@@ -120,6 +120,6 @@ fn start_with_many_tables() {
         for n in 0..1_600_u32 {
             wire.put_patiently(format!("{n:04000}").as_bytes(), &value).written();
         }
-        assert!(crate::common::metric(daemon, "beachd_flushes_total") >= 50.0);
+        assert!(testkit::metric(daemon, "beachd_flushes_total") >= 50.0);
     });
 }

@@ -3,8 +3,6 @@
 //! then another.
 
 use crate::cluster::admin;
-use crate::common::cluster::Cluster;
-use crate::common::{self, PATIENCE, wait_until};
 use beachdb::base::{ClusterUid, LogIndex, NodeId, ReplicaId, Term};
 use beachdb::proto::ErrorCode;
 use beachdb::proto::frame::{self, CrcPolicy, Decoded};
@@ -14,9 +12,11 @@ use beachdb::proto::peer::{
 use beachdb::proto::request::AdminRequest;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::thread;
 use std::time::Duration;
+use testkit::cluster::Cluster;
+use testkit::preload::{STEADY_CLOCK, preload};
+use testkit::{PATIENCE, or_skip, wait_until};
 
 /// HELLO of node `node` to whoever is there.
 pub fn hello(node: u64, peer_address: &str) -> PeerHello {
@@ -68,31 +68,28 @@ fn refusal(answer: Option<&PeerFrame>) -> Option<ErrorCode> {
     }
 }
 
-/// With a new cluster. A node that stood still for half a second gives up whoever has dialed it,
-/// and with them what `test` needs: after a failure in which node 1 did that, it is done again.
-fn unless_it_stood_still(start: impl Fn() -> Cluster, test: impl Fn(&mut Cluster)) {
-    let stood_still = |cluster: &Cluster| {
-        let daemon = cluster.node(1).daemon.as_ref().expect("it runs");
-        common::metric(daemon, "beachd_loop_stood_still_total")
-    };
-    for _ in 0..5 {
-        let mut cluster = start();
-        let before = stood_still(&cluster);
-        let Err(failure) = catch_unwind(AssertUnwindSafe(|| test(&mut cluster))) else { return };
-        if stood_still(&cluster) <= before {
-            resume_unwind(failure);
-        }
+/// Places for nodes that do not notice a stall of the machine. After a stall of half a second, a
+/// node would close the peer connections that these tests hold open.
+fn steady_places(nodes: u64) -> Option<Cluster> {
+    let mut cluster = Cluster::prepared(nodes);
+    let library = or_skip(preload(cluster.dir.path(), STEADY_CLOCK))?;
+    for node in &mut cluster.nodes {
+        node.wrap = vec!["env".to_owned(), library.clone()];
     }
-    panic!("it stood still in each of five tries");
+    Some(cluster)
+}
+
+/// A cluster of such nodes.
+fn steady_cluster(nodes: u64) -> Option<Cluster> {
+    let mut cluster = steady_places(nodes)?;
+    cluster.form();
+    Some(cluster)
 }
 
 /// Guarantee: N9
 #[test]
 fn strangers_have_few_places_and_a_member_always_finds_one() {
-    unless_it_stood_still(|| Cluster::start(3), strangers_come_before_a_member);
-}
-
-fn strangers_come_before_a_member(cluster: &mut Cluster) {
+    let Some(mut cluster) = steady_cluster(3) else { return };
     cluster.put(b"k", b"1");
     let at = cluster.node(1).peer;
     let mut held = Vec::new();
@@ -147,10 +144,7 @@ fn half_a_frame(bytes: usize) -> Vec<u8> {
 /// Guarantee: N9
 #[test]
 fn halves_of_frames_from_strangers_are_bounded_together() {
-    unless_it_stood_still(|| Cluster::start(1), strangers_send_halves_of_frames);
-}
-
-fn strangers_send_halves_of_frames(cluster: &mut Cluster) {
+    let Some(cluster) = steady_cluster(1) else { return };
     let daemon = cluster.node(1).daemon.as_ref().expect("it runs");
     let before = daemon.rss_bytes();
     let mut strangers = Vec::new();
@@ -169,7 +163,7 @@ fn strangers_send_halves_of_frames(cluster: &mut Cluster) {
     wait_until("it says why", || {
         cluster.node(1).log().contains("disconnected, too many bytes of incomplete frames node=1")
     });
-    let refused = || common::metric(daemon, "beachd_peer_refused_total");
+    let refused = || testkit::metric(daemon, "beachd_peer_refused_total");
     wait_until("most of them are refused", || refused() >= 14.0);
     assert!(refused() <= 16.0, "{} were refused", refused());
     cluster.put(b"still", b"here");
@@ -195,17 +189,9 @@ fn whoever_goes_on_before_hello_is_answered_is_refused_and_not_welcomed_after_al
 /// Guarantee: N9
 #[test]
 fn not_everybody_who_says_hello_is_dialed() {
-    let start = || {
-        let mut cluster = Cluster::prepared(1);
-        cluster.spawn_with(1, &["--join"]);
-        let reason = || cluster.node(1).field("not_ready_reason");
-        wait_until("it waits", || reason().contains("member add 1"));
-        cluster
-    };
-    unless_it_stood_still(start, strangers_ask_to_be_dialed);
-}
-
-fn strangers_ask_to_be_dialed(cluster: &mut Cluster) {
+    let Some(mut cluster) = steady_places(1) else { return };
+    cluster.spawn_with(1, &["--join"]);
+    wait_until("it waits", || cluster.node(1).field("not_ready_reason").contains("member add 1"));
     let mut held = Vec::new();
     for node in 100..160 {
         // Names that nobody has, and that take a resolver its time.
@@ -217,7 +203,7 @@ fn strangers_ask_to_be_dialed(cluster: &mut Cluster) {
         || cluster.node(1).status().map_or(0, |s| s["links"].as_array().map_or(0, Vec::len));
     wait_until("some are dialed", || links() > 0);
     assert_eq!(links(), 32, "as many as a cluster has members");
-    let metrics = common::http_get(cluster.node(1).http, "/metrics");
+    let metrics = testkit::http_get(cluster.node(1).http, "/metrics");
     assert!(!metrics.contains("{node="), "they choose their numbers: {metrics}");
     wait_until("the others are told of", || {
         cluster.node(1).log().contains("not connecting to a node that is not a member")
@@ -236,10 +222,7 @@ fn say(socket: &mut TcpStream, frame: &PeerFrame) {
 /// Guarantee: N9
 #[test]
 fn whoever_comes_to_belong_to_another_cluster_is_not_heard_any_more() {
-    unless_it_stood_still(|| Cluster::start(1), a_stranger_comes_to_belong_to_another_cluster);
-}
-
-fn a_stranger_comes_to_belong_to_another_cluster(cluster: &mut Cluster) {
+    let Some(cluster) = steady_cluster(1) else { return };
     let node = cluster.node(1);
     let dropped = || node.status().map_or(0, |s| s["peers"]["other_cluster"].as_u64().unwrap_or(0));
     let (mut socket, answer) = greet(node.peer, hello(9, ""));
@@ -312,10 +295,7 @@ fn a_node_that_answers_and_breaks_off_is_not_counted_on() {
 /// Guarantee: N9
 #[test]
 fn a_wiped_node_that_was_removed_is_told_to_be_added_and_not_to_be_replaced() {
-    unless_it_stood_still(|| Cluster::start(3), a_wiped_node_is_removed);
-}
-
-fn a_wiped_node_is_removed(cluster: &mut Cluster) {
+    let Some(mut cluster) = steady_cluster(3) else { return };
     let wiped = if cluster.leader() == 2 { 3 } else { 2 };
     cluster.kill(wiped);
     std::fs::remove_dir_all(&cluster.node(wiped).data).expect("its disk is wiped");
@@ -325,7 +305,7 @@ fn a_wiped_node_is_removed(cluster: &mut Cluster) {
     wait_until("it finds out", || is_told("member replace"));
     let links = || node.status().unwrap_or_default()["links"].clone();
     let since = links()[0]["connected_ms"].as_u64();
-    admin(cluster, AdminRequest::Remove(NodeId(wiped)));
+    admin(&cluster, AdminRequest::Remove(NodeId(wiped)));
     wait_until("it is told anew", || is_told("member add"));
     let links = links();
     let up = |link: &serde_json::Value| link["connected_ms"].as_u64() > since;

@@ -1,20 +1,19 @@
 //! What the system answers to a daemon is changed by `strace`, by limits, or in its C library: each
 //! fault has the consequence that `docs/testing.md` lists, and nothing acknowledged is lost.
 
-use crate::common::cgroup::MemoryCgroup;
-use crate::common::cluster::Cluster;
-use crate::common::preload::{CLOCKS, HANGING_SPACE, SHORT_WRITES, preload};
-use crate::common::strace::{Strace, killed_at, missing};
-use crate::common::{self, Daemon, PATIENCE, Reply, Wire, files, skip, wait_until};
 use beachdb::base::SequenceNumber;
 use beachdb::limits::MAX_VALUE_BYTES;
 use beachdb::proto::{Effect, ErrorCode, Opcode, Request, Response};
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
+use testkit::cgroup::MemoryCgroup;
+use testkit::cluster::Cluster;
+use testkit::preload::{CLOCKS, HANGING_SPACE, SHORT_WRITES, preload};
+use testkit::strace::{Strace, killed_at, probe};
+use testkit::{Daemon, PATIENCE, Reply, Wire, files, has_program, or_skip, wait_until};
 
 const ARGS: &[&str] = &["--memtable-size", "1MiB"];
 
@@ -60,12 +59,12 @@ fn a_failed_sync_stops_the_daemon_and_is_not_tried_again() {
     let mut daemon = Daemon::start(&data, ARGS);
     let mut client = daemon.connect();
     fill(&mut client, 0..50);
-    let strace = match Strace::inject(daemon.pid(), "fsync,fdatasync", "error=EIO", &[]) {
-        Ok(strace) => strace,
-        Err(why) => return skip("a failed sync", &why),
+    let Some(strace) = or_skip(Strace::inject(daemon.pid(), "fsync,fdatasync", "error=EIO", &[]))
+    else {
+        return;
     };
-    let batch = common::batch_of(&[(b"not durable", b"")]);
-    let put = Request::Write { opcode: Opcode::Put, batch: common::batch_ref(&batch) };
+    let batch = testkit::batch_of(&[(b"not durable", b"")]);
+    let put = Request::Write { opcode: Opcode::Put, batch: testkit::batch_ref(&batch) };
     client.send(&put).expect("it reads");
     // It may say so before it ends, or just end.
     if let Ok(Some(reply)) = client.receive() {
@@ -84,9 +83,10 @@ fn a_failed_sync_of_the_manifest_or_of_a_table_stops_the_daemon_as_well() {
         let data = dir.path().join("data");
         let mut daemon = Daemon::start(&data, ARGS);
         let only = [data.join("engine").join(file)];
-        let strace = match Strace::inject(daemon.pid(), "fsync,fdatasync", "error=EIO", &only) {
-            Ok(strace) => strace,
-            Err(why) => return skip("a failed sync of the engine", &why),
+        let Some(strace) =
+            or_skip(Strace::inject(daemon.pid(), "fsync,fdatasync", "error=EIO", &only))
+        else {
+            return;
         };
         let acknowledged = fill_large(&daemon, 0, 1_000);
         assert_stopped_by_a_sync(&mut daemon, &strace);
@@ -96,32 +96,28 @@ fn a_failed_sync_of_the_manifest_or_of_a_table_stops_the_daemon_as_well() {
 
 #[test]
 fn a_slow_sync_holds_up_its_write_and_no_read() {
-    const DELAY: Duration = Duration::from_millis(1_500);
     let dir = tempfile::tempdir().expect("a temporary directory");
     let data = dir.path().join("data");
     let mut daemon = Daemon::start(&data, &["--heartbeat", "1s", "--election-timeout", "10s"]);
     let (mut writer, mut reader) = (daemon.connect(), daemon.connect());
     fill(&mut writer, 0..10);
-    let delay = format!("delay_enter={}", DELAY.as_micros());
-    let strace = match Strace::inject(daemon.pid(), "fsync,fdatasync", &delay, &[]) {
-        Ok(strace) => strace,
-        Err(why) => return skip("a slow sync", &why),
+    // The sync lasts until strace detaches.
+    let Some(strace) =
+        or_skip(Strace::inject(daemon.pid(), "fsync,fdatasync", "delay_enter=600000000", &[]))
+    else {
+        return;
     };
-    let batch = common::batch_of(&[(&key(10), b"acknowledged")]);
-    let put = Request::Write { opcode: Opcode::Put, batch: common::batch_ref(&batch) };
-    // Whether all reads were quicker than the sync; a busy machine may be slow once.
-    let mut is_held_up_alone = || {
-        let begin = Instant::now();
-        writer.send(&put).expect("it reads");
-        (0..10).for_each(|n| assert!(reader.get(&key(n)).is_some()));
-        let read = begin.elapsed();
-        writer.reply().written();
-        let written = begin.elapsed();
-        assert!(DELAY <= written, "written after {written:?}");
-        read < DELAY
-    };
-    assert!((0..5).any(|_| is_held_up_alone()), "reads waited for the sync, five times");
+    let batch = testkit::batch_of(&[(&key(10), b"acknowledged")]);
+    let put = Request::Write { opcode: Opcode::Put, batch: testkit::batch_ref(&batch) };
+    writer.send(&put).expect("it reads");
+    wait_until("the sync", || strace.has_entered());
+    (0..10).for_each(|n| assert!(reader.get(&key(n)).is_some()));
+    writer.socket.set_nonblocking(true).expect("a socket");
+    let early = writer.receive().map_err(|e| e.kind());
+    assert!(matches!(early, Err(std::io::ErrorKind::WouldBlock)), "before the sync: {early:?}");
+    writer.socket.set_nonblocking(false).expect("a socket");
     drop(strace);
+    writer.reply().written();
     daemon.assert_well();
 }
 
@@ -129,10 +125,7 @@ fn a_slow_sync_holds_up_its_write_and_no_read() {
 #[test]
 fn a_stop_does_not_wait_for_a_helper_thread() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let library = match preload(dir.path(), HANGING_SPACE) {
-        Ok(library) => library,
-        Err(why) => return skip("a helper thread that hangs", &why),
-    };
+    let Some(library) = or_skip(preload(dir.path(), HANGING_SPACE)) else { return };
     let daemon = Daemon::start_under(&["env", &library], &dir.path().join("data"), ARGS);
     wait_until("a thread hangs", || daemon.log().contains("hangs"));
     let (status, took) = daemon.terminate();
@@ -148,9 +141,8 @@ fn no_space_for_the_log_refuses_writes_until_there_is_some() {
     fill(&mut client, 0..50);
     let calls = "pwrite64,pwritev,write,fallocate,ftruncate";
     let logs: Vec<PathBuf> = files(&data.join("raft"));
-    let strace = match Strace::inject(daemon.pid(), calls, "error=ENOSPC", &logs) {
-        Ok(strace) => strace,
-        Err(why) => return skip("no space", &why),
+    let Some(strace) = or_skip(Strace::inject(daemon.pid(), calls, "error=ENOSPC", &logs)) else {
+        return;
     };
     // The first one is in the log's hands before it is known: it waits for space.
     let mut refused = client.put(b"more", b"").response;
@@ -195,9 +187,10 @@ fn a_failed_read_of_a_table_is_an_error_of_that_read_only() {
     let mut daemon = Daemon::start(&data, ARGS);
     let mut client = daemon.connect();
     client.put(b"newer", b"in memory").written();
-    let strace = match Strace::inject(daemon.pid(), "pread64,preadv", "error=EIO", &tables()) {
-        Ok(strace) => strace,
-        Err(why) => return skip("a failed read", &why),
+    let Some(strace) =
+        or_skip(Strace::inject(daemon.pid(), "pread64,preadv", "error=EIO", &tables()))
+    else {
+        return;
     };
     let reply = get(&mut client, 7).response;
     let Response::Error(error) = reply else { panic!("{reply:?}") };
@@ -212,8 +205,8 @@ fn a_failed_read_of_a_table_is_an_error_of_that_read_only() {
 
 #[test]
 fn killed_in_its_first_syncs_and_in_later_ones_it_loses_nothing_acknowledged() {
-    if let Some(why) = missing() {
-        return skip("killed in a sync", &why);
+    if or_skip(probe()).is_none() {
+        return;
     }
     let dir = tempfile::tempdir().expect("a temporary directory");
     let data = dir.path().join("data");
@@ -225,8 +218,8 @@ fn killed_in_its_first_syncs_and_in_later_ones_it_loses_nothing_acknowledged() {
         let Ok(mut daemon) = Daemon::try_start(&wrap, &data, ARGS) else { continue };
         let mut client = daemon.connect();
         let mut put = |n| {
-            let batch = common::batch_of(&[(&key(n), b"acknowledged")]);
-            let put = Request::Write { opcode: Opcode::Put, batch: common::batch_ref(&batch) };
+            let batch = testkit::batch_of(&[(&key(n), b"acknowledged")]);
+            let put = Request::Write { opcode: Opcode::Put, batch: testkit::batch_ref(&batch) };
             client.send(&put).is_ok() && matches!(client.receive(), Ok(Some(_)))
         };
         while put(acknowledged) {
@@ -243,10 +236,7 @@ fn killed_in_its_first_syncs_and_in_later_ones_it_loses_nothing_acknowledged() {
 fn writes_that_are_cut_short_are_completed_and_nothing_is_lost() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let data = dir.path().join("data");
-    let library = match preload(dir.path(), SHORT_WRITES) {
-        Ok(library) => library,
-        Err(why) => return skip("short writes", &why),
-    };
+    let Some(library) = or_skip(preload(dir.path(), SHORT_WRITES)) else { return };
     let mut daemon = Daemon::start_under(&["env", &library], &data, ARGS);
     let mut client = daemon.connect();
     fill(&mut client, 0..50);
@@ -276,8 +266,8 @@ fn fill_large(daemon: &Daemon, first: u32, many: u32) -> u32 {
     let Ok(mut client) = Wire::connect(daemon.listen) else { return 0 };
     let (begin, mut done) = (Instant::now(), 0);
     while done < many {
-        let batch = common::batch_of(&[(&key(first + done), &[7; 60_000])]);
-        let put = Request::Write { opcode: Opcode::Put, batch: common::batch_ref(&batch) };
+        let batch = testkit::batch_of(&[(&key(first + done), &[7; 60_000])]);
+        let put = Request::Write { opcode: Opcode::Put, batch: testkit::batch_ref(&batch) };
         match client.send(&put).and_then(|_| client.receive()) {
             Ok(Some(Reply { response: Response::Written { .. }, .. })) => done += 1,
             // It asks for patience.
@@ -293,8 +283,8 @@ fn fill_large(daemon: &Daemon, first: u32, many: u32) -> u32 {
 #[test]
 fn without_enough_memory_it_says_so_and_loses_nothing_acknowledged() {
     const WRITES: u32 = 100;
-    if let Err(e) = Command::new("prlimit").arg("--version").output() {
-        return skip("little memory", &format!("prlimit: {e}"));
+    if !has_program("prlimit", "util-linux") {
+        return;
     }
     let dir = tempfile::tempdir().expect("a temporary directory");
     let data = dir.path().join("data");
@@ -335,10 +325,7 @@ fn without_enough_memory_it_says_so_and_loses_nothing_acknowledged() {
 
 #[test]
 fn killed_for_the_memory_of_its_cgroup_it_loses_nothing_acknowledged() {
-    let group = match MemoryCgroup::new(64 << 20) {
-        Ok(group) => group,
-        Err(why) => return skip("a cgroup without memory", &why),
-    };
+    let Some(group) = or_skip(MemoryCgroup::new(64 << 20)) else { return };
     let dir = tempfile::tempdir().expect("a temporary directory");
     let data = dir.path().join("data");
     let wrap = group.wrap();
@@ -356,10 +343,7 @@ fn killed_for_the_memory_of_its_cgroup_it_loses_nothing_acknowledged() {
 /// is.
 #[test]
 fn clients_that_send_much_and_take_nothing_do_not_have_it_killed_for_the_memory_of_its_cgroup() {
-    let group = match MemoryCgroup::new(512 << 20) {
-        Ok(group) => group,
-        Err(why) => return skip("rude clients in a cgroup with little memory", &why),
-    };
+    let Some(group) = or_skip(MemoryCgroup::new(512 << 20)) else { return };
     let _alone = crate::alone();
     let dir = tempfile::tempdir().expect("a temporary directory");
     let wrap = group.wrap();
@@ -369,11 +353,11 @@ fn clients_that_send_much_and_take_nothing_do_not_have_it_killed_for_the_memory_
     let largest = vec![7; MAX_VALUE_BYTES];
     daemon.connect().put_patiently(b"largest", &largest).written();
     let get = Request::Get { key: b"largest", snapshot: SequenceNumber::ZERO };
-    let gets: Vec<u8> = (1..=4).flat_map(|id| common::frame_of(&get, id)).collect();
+    let gets: Vec<u8> = (1..=4).flat_map(|id| testkit::frame_of(&get, id)).collect();
     let put = |id, value: &[u8]| {
-        let batch = common::batch_of(&[(b"large", value)]);
-        let put = Request::Write { opcode: Opcode::Put, batch: common::batch_ref(&batch) };
-        common::frame_of(&put, id)
+        let batch = testkit::batch_of(&[(b"large", value)]);
+        let put = Request::Write { opcode: Opcode::Put, batch: testkit::batch_ref(&batch) };
+        testkit::frame_of(&put, id)
     };
     let puts: Vec<u8> = (1..=8).flat_map(|id| put(id, &largest[..1 << 20])).collect();
     let mut half = put(1, &largest);
@@ -389,8 +373,8 @@ fn clients_that_send_much_and_take_nothing_do_not_have_it_killed_for_the_memory_
         }
     }
     wait_until("answering all, and closing some of those who take no replies", || {
-        common::metric(&daemon, r#"beachd_connections_closed_total{reason="slow_reader"}"#) >= 1.0
-            && common::metric(&daemon, "beachd_queue_requests") < 1.0
+        testkit::metric(&daemon, r#"beachd_connections_closed_total{reason="slow_reader"}"#) >= 1.0
+            && testkit::metric(&daemon, "beachd_queue_requests") < 1.0
     });
     daemon.assert_well();
     assert_eq!(group.killed(), Some(0), "{}", daemon.log());
@@ -404,10 +388,7 @@ fn a_cluster_whose_wall_clocks_jump_goes_on_and_only_its_logs_show_it() {
     const JUMPS: [(&str, &str); 3] =
         [("3155760000", "[21"), ("-1577880000", "[19"), ("3155760000", "[21")];
     let mut cluster = Cluster::prepared(3);
-    let library = match preload(cluster.dir.path(), CLOCKS) {
-        Ok(library) => library,
-        Err(why) => return skip("jumps of the wall clock", &why),
-    };
+    let Some(library) = or_skip(preload(cluster.dir.path(), CLOCKS)) else { return };
     let dir = cluster.dir.path().to_owned();
     let clock = |id: u64| dir.join(format!("clock{id}"));
     for node in &mut cluster.nodes {

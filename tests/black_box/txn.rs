@@ -1,8 +1,6 @@
 //! Transactions over the wire: as typed into netcat, as a file of `beachctl`, and through the
 //! client library.
 
-use crate::common::cluster::Cluster;
-use crate::common::{Daemon, PATIENCE, netcat, wait_until};
 use beachdb::base::SequenceNumber;
 use beachdb::base::limits::DEFAULT_TXN_OPS;
 use beachdb::base::txn::{OpResult, Txn, TxnOp, TxnResult};
@@ -11,6 +9,8 @@ use beachdb::proto::ErrorCode;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use testkit::cluster::Cluster;
+use testkit::{Daemon, PATIENCE, netcat, wait_until};
 
 fn client(at: SocketAddr) -> Client {
     let mut options = ClientOptions::new([at.to_string()]);

@@ -1,23 +1,23 @@
 //! Real input: Unicode's `UnicodeData.txt` (34,000 lines in Debian's package `unicode-data`), keyed
 //! by code point. Where the file is not installed the tests say so and pass.
 
-use crate::common::{Daemon, batch_of, batch_ref, program, skip};
 use beachdb::client::Client;
 use beachdb::proto::{Opcode, Request, Response, ScanRange};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+use testkit::{Ability, Daemon, batch_of, batch_ref, program, skip};
 
 const FILE: &str = "/usr/share/unicode/UnicodeData.txt";
 const LINES_PER_BATCH: usize = 100;
 const PIPELINE: usize = 8;
 
 /// Code point to the rest of its line. `None`, said on stderr, where the file is not there.
-fn lines(test: &str) -> Option<Vec<(String, String)>> {
+fn lines() -> Option<Vec<(String, String)>> {
     let text = match fs::read_to_string(FILE) {
         Ok(text) => text,
         Err(e) => {
-            skip(test, &format!("{FILE}: {e}; `apt-get install unicode-data` brings it"));
+            skip(Ability::Package("unicode-data"), e);
             return None;
         }
     };
@@ -53,7 +53,7 @@ fn load(daemon: &Daemon, lines: &[(String, String)], dir: &Path) {
 
 #[test]
 fn ranges_and_prefixes_of_unicode_data_are_those_of_the_file() {
-    let Some(lines) = lines("ranges_and_prefixes_of_unicode_data") else { return };
+    let Some(lines) = lines() else { return };
     let model: BTreeMap<&str, &str> = lines.iter().map(|(k, v)| (&k[..], &v[..])).collect();
     assert!(model.len() > 30_000);
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -105,7 +105,7 @@ fn ranges_and_prefixes_of_unicode_data_are_those_of_the_file() {
 
 #[test]
 fn kill_9_in_mid_load_keeps_every_acknowledged_line() {
-    let Some(lines) = lines("kill_9_in_mid_load") else { return };
+    let Some(lines) = lines() else { return };
     let batches: Vec<_> = lines.chunks(LINES_PER_BATCH).collect();
     for stop_after in [3, batches.len() / 3, batches.len() - 20] {
         let dir = tempfile::tempdir().expect("a temporary directory");

@@ -2,8 +2,6 @@
 //! others.
 
 use crate::certs::Authority;
-use crate::common::cluster::Cluster;
-use crate::common::{Daemon, batch_of, batch_ref, frame_of, netcat, wait_until};
 use beachdb::base::SequenceNumber;
 use beachdb::base::access::{AccessChange, Rights, Secret, Token, User, Verifier};
 use beachdb::base::batch::{BatchRef, WriteBatch};
@@ -20,6 +18,8 @@ use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use testkit::cluster::Cluster;
+use testkit::{Daemon, batch_of, batch_ref, frame_of, netcat, wait_until};
 
 pub fn token(of: &str) -> Token {
     Token::parse(&format!("the-secret-token-of-{of}")).expect("a token")
@@ -38,7 +38,7 @@ pub fn user(name: &str, admin: bool, rights: Rights) -> AccessChange {
 
 fn client(at: SocketAddr, login: Option<(&str, Token)>) -> Result<Client, ClientError> {
     let mut options = ClientOptions::new([at.to_string()]);
-    options.timeout = crate::common::PATIENCE;
+    options.timeout = testkit::PATIENCE;
     options.login = login.map(|(user, token)| Login { user: user.to_owned(), token });
     Client::with_options(options)
 }
@@ -293,7 +293,7 @@ fn a_client_is_whom_his_certificate_names() {
     ] {
         let identity = ca.issue(names[0], names);
         let mut options = ClientOptions::new([daemon.listen.to_string()]);
-        options.timeout = crate::common::PATIENCE;
+        options.timeout = testkit::PATIENCE;
         let tls = ClientTls::load(&OsDisk::new(), Some(&ca.file), Some(&identity), None);
         options.tls = Some(tls.expect("good files"));
         let mut client = Client::with_options(options).expect("TLS takes all of them");

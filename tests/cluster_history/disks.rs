@@ -1,15 +1,15 @@
 //! Disks that are full, or slow. Full ones are small file systems (as root); a slow one is a node
 //! whose syncs `strace` delays.
 
-use crate::black_box::cluster::{Cluster, Place};
-use crate::black_box::small_disk::SmallDisk;
-use crate::black_box::strace::Strace;
-use crate::black_box::{is_root, skip, wait_until};
 use crate::faults::{move_leader, piece};
 use crate::load::{ELECTION_TIMEOUT, Load, client, run_on};
 use beachdb_client::ErrorCode;
 use std::thread;
 use std::time::{Duration, Instant};
+use testkit::cluster::{Cluster, Place};
+use testkit::small_disk::SmallDisk;
+use testkit::strace::Strace;
+use testkit::{or_skip, wait_until};
 
 /// Each node's disk: a few segments of the log, memtables, their tables, and the reserve.
 const DISK_MIB: u32 = 320;
@@ -27,21 +27,10 @@ fn wait_for_another(cluster: &Cluster, old: u64) {
 }
 
 /// A cluster whose nodes have small disks, not started; `None` where there can be none.
-fn on_small_disks(test: &str) -> Option<(Vec<SmallDisk>, Cluster)> {
-    if !is_root() {
-        skip(test, "mounting a small file system needs root");
-        return None;
-    }
+fn on_small_disks() -> Option<(Vec<SmallDisk>, Cluster)> {
     let dir = tempfile::tempdir().expect("a directory");
-    let disks: Result<Vec<SmallDisk>, String> =
-        (1..=3).map(|n| SmallDisk::new(&dir.path().join(format!("disk{n}")), DISK_MIB)).collect();
-    let disks = match disks {
-        Ok(disks) => disks,
-        Err(why) => {
-            skip(test, &why);
-            return None;
-        }
-    };
+    let disk = |n| SmallDisk::new(&dir.path().join(format!("disk{n}")), DISK_MIB);
+    let disks: Vec<SmallDisk> = or_skip((1..=3).map(disk).collect())?;
     let mut cluster = Cluster::at(disks.iter().map(|disk| Place::wrapped(disk.wrap())));
     cluster.dir = dir;
     for (node, disk) in cluster.nodes.iter_mut().zip(&disks) {
@@ -72,7 +61,7 @@ fn is_back(cluster: &Cluster, node: u64) {
 
 #[test]
 fn a_follower_whose_disk_is_full_says_so_and_comes_back_by_itself() {
-    let Some((disks, mut cluster)) = on_small_disks("a follower's full disk") else { return };
+    let Some((disks, mut cluster)) = on_small_disks() else { return };
     run_on("a full follower", &mut cluster, |cluster, load| {
         let victim = cluster.follower();
         disk(&disks, victim).fill(0);
@@ -100,7 +89,7 @@ fn a_follower_whose_disk_is_full_says_so_and_comes_back_by_itself() {
 
 #[test]
 fn a_leader_whose_disk_is_full_lets_one_with_space_lead() {
-    let Some((disks, mut cluster)) = on_small_disks("a leader's full disk") else { return };
+    let Some((disks, mut cluster)) = on_small_disks() else { return };
     // One without space may be elected all the same, when the others miss their leader for a
     // moment.
     cluster.args.extend(["--election-timeout", "3s"].map(str::to_owned));
@@ -130,7 +119,7 @@ fn a_leader_whose_disk_is_full_lets_one_with_space_lead() {
 
 #[test]
 fn when_all_disks_are_full_writes_are_refused_at_once_and_the_first_with_space_leads() {
-    let Some((disks, mut cluster)) = on_small_disks("all disks full") else { return };
+    let Some((disks, mut cluster)) = on_small_disks() else { return };
     run_on("all full", &mut cluster, |cluster, load| {
         disks.iter().for_each(|disk| disk.fill(24 << 20));
         (1..=3).for_each(|node| is_full(cluster, node, "are reserved"));
@@ -163,7 +152,7 @@ fn when_all_disks_are_full_writes_are_refused_at_once_and_the_first_with_space_l
 }
 
 /// Delays the syncs of a process while the result lives; `Err` says why it cannot.
-pub fn slow_syncs(pid: u32, delay: Duration) -> Result<Strace, String> {
+pub fn slow_syncs(pid: u32, delay: Duration) -> Result<Strace, testkit::Lack> {
     let delay = format!("delay_enter={}", delay.as_micros());
     Strace::inject(pid, "fsync,fdatasync,sync_file_range", &delay, &[])
 }
@@ -174,12 +163,10 @@ fn a_slow_disk_costs_the_leader_the_lead_and_not_the_cluster_its_writes() {
     let mut cluster = Cluster::prepared(3);
     let mut ran = Ok(());
     run_on("a slow leader", &mut cluster, |cluster, load| ran = slow_leader(cluster, load));
-    if let Err(why) = ran {
-        skip("a slow disk", &why);
-    }
+    or_skip(ran);
 }
 
-fn slow_leader(cluster: &Cluster, load: &Load) -> Result<(), String> {
+fn slow_leader(cluster: &Cluster, load: &Load) -> Result<(), testkit::Lack> {
     let old = cluster.leader();
     let pid = cluster.node(old).daemon.as_ref().expect("it runs").pid();
     let slow = slow_syncs(pid, 3 * ELECTION_TIMEOUT)?;

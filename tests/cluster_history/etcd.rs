@@ -13,7 +13,6 @@ mod notes;
 mod users;
 mod watcher;
 
-use crate::black_box::cluster::Cluster;
 use crate::load::{Stop, any_seed, given_seed, run};
 use crate::partitions::{others, run_apart};
 use beachdb_env::sim::SimRandom;
@@ -21,6 +20,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread;
 use std::time::Duration;
+use testkit::cluster::Cluster;
 use users::Users;
 use watcher::Watcher;
 

@@ -1,14 +1,13 @@
 //! What is done to a cluster under load, by more than one test.
 
-use crate::black_box::cluster::{Cluster, Node};
-use crate::black_box::{PATIENCE, wait_until};
-use crate::common::{Ran, beachctl};
 use crate::load::{Load, client};
 use beachdb_base::batch::WriteBatch;
 use beachdb_client::Client;
 use std::fs;
 use std::thread;
 use std::time::{Duration, Instant};
+use testkit::cluster::{Cluster, Node};
+use testkit::{PATIENCE, Ran, wait_until};
 
 /// What one [`piece`] adds to the log.
 const PIECE: usize = 1 << 20;
@@ -16,18 +15,12 @@ const PIECE: usize = 1 << 20;
 /// Entries that a node misses with each [`piece`], and more than one at a time.
 const SMALL: usize = 32;
 
-/// Runs beachctl with the endpoints of all.
-pub fn ctl(cluster: &Cluster, args: &[&str]) -> Ran {
-    let all = cluster.endpoints().join(",");
-    beachctl(&[&["--endpoints", &all, "--timeout", "10s"], args].concat(), b"")
-}
-
-/// The same, again while it fails: an election or a change that is on its way passes.
+/// Runs beachctl, again while it fails: an election or a change that is on its way passes.
 pub fn ctl_until_done(cluster: &Cluster, args: &[&str]) -> String {
     let mut last = String::new();
     let begin = Instant::now();
     loop {
-        let Ran { code, stdout, stderr } = ctl(cluster, args);
+        let Ran { code, stdout, stderr } = cluster.ctl(args);
         if code == Some(0) {
             return stdout;
         }
@@ -139,14 +132,14 @@ pub fn remove_and_return(cluster: &mut Cluster, load: &Load, victim: u64, after:
 }
 
 fn ctl_until_removed(cluster: &Cluster, victim: u64) {
-    let is_member = |node: &crate::black_box::cluster::Node| {
+    let is_member = |node: &testkit::cluster::Node| {
         let status = node.status().unwrap_or_default();
         let members = status["members"].as_array().cloned().unwrap_or_default();
         members.iter().any(|member| member["node"].as_u64() == Some(victim))
     };
     wait_until("the removal", || {
         // Perhaps an earlier try did it, whose answer was lost.
-        let removed = ctl(cluster, &["member", "remove", &victim.to_string()]).code == Some(0);
+        let removed = cluster.ctl(&["member", "remove", &victim.to_string()]).code == Some(0);
         let others = cluster.running().filter(|node| node.id != victim);
         removed || others.filter(|node| node.field("role") == "leader").any(|n| !is_member(n))
     });

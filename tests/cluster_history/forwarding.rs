@@ -1,12 +1,12 @@
 //! Clients without sessions that write through followers while the leader fails.
 
-use crate::black_box::cluster::Cluster;
 use crate::load::{Load, Notes, Stop, client_for, run, staying_client};
 use crate::partitions::{others, run_apart};
 use beachdb_client::Client;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
+use testkit::cluster::Cluster;
 
 /// Long enough for several elections on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);

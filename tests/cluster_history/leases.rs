@@ -4,8 +4,6 @@
 //! change with the time of its arrival. A watcher sees the end of a lease after it has happened, so
 //! an end that is seen early was early.
 
-use crate::black_box::cluster::Cluster;
-use crate::black_box::{Wire, batch_ref, wait_until};
 use crate::load::{Load, Stop, client, receipt, run, staying_client};
 use crate::partitions::{others, run_apart};
 use beachdb_base::batch::WriteBatch;
@@ -20,6 +18,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
+use testkit::cluster::Cluster;
+use testkit::{Wire, batch_ref, wait_until};
 
 const TTL: Duration = Duration::from_secs(2);
 /// The lease clock counts whole milliseconds.

@@ -2,12 +2,9 @@
 
 mod txns;
 
-use crate::black_box::cluster::Cluster;
-use crate::black_box::{PROGRAM, try_http_get, wait_until};
-use crate::common;
 use beach_register::{Action, Operation};
-use beach_tools::sim::check::history::{CHECKED, GAVE_UP, History};
-use beach_tools::sim::hooks::Verdict;
+use beach_sim::check::history::{CHECKED, GAVE_UP, History};
+use beach_sim::hooks::Verdict;
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::conditions::Expect;
@@ -23,6 +20,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
+use testkit::cluster::Cluster;
+use testkit::{try_http_get, wait_until};
 
 /// Every second one writes in a session.
 pub const USERS: usize = 6;
@@ -31,7 +30,7 @@ pub const KEYS: u64 = 8;
 const FLOOR: u64 = 200;
 /// When clients give up.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// What the nodes of `black_box::cluster` are set to.
+/// What the nodes of `testkit::cluster` are set to.
 pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
 /// Writes that must succeed between a fault and the next.
 const BETWEEN: u64 = 20;
@@ -617,8 +616,6 @@ pub fn run_seeded(
     cluster: &mut Cluster,
     faults: impl FnOnce(&mut Cluster, &Load),
 ) -> Notes {
-    // Set once, because all tests of this binary share it.
-    PROGRAM.get_or_init(|| common::beachd_program().to_owned());
     println!("{name}: BEACH_SEED={seed}");
     cluster.form();
     let load = Load { habits, ..Load::default() };

@@ -2,10 +2,10 @@
 //! simulator's own checker.
 //!
 //! ```text
-//!   users (threads) ──► beachd 1, 2, 3 ◄── faults: kill -9, SIGSTOP, SIGTERM, transfer, remove, partitions
+//!   users (threads) ──► beachd 1, 2, 3 ◄── kill -9, SIGSTOP, SIGTERM, transfer, remove, partitions
 //!     │ asked at tick 7, answered at tick 9
 //!     ▼
-//!   Load ── per key ──► sim::check: linearizable?      and then once more with a planted stale read: rejected?
+//!   Load ── per key ──► beach_sim::check: linearizable?  And with a planted stale read: rejected?
 //! ```
 //!
 //! - One clock for all: a counter that is drawn from before an operation is sent and after its
@@ -26,11 +26,6 @@
     clippy::disallowed_methods,
     reason = "black-box tests start programs, threads, and clocks"
 )]
-
-#[path = "../../../tests/common/mod.rs"]
-mod black_box;
-#[path = "../common/mod.rs"]
-mod common;
 
 mod disks;
 mod etcd;

@@ -1,12 +1,12 @@
 //! Who belongs to the cluster, and who leads it, changes under load.
 
-use crate::black_box::cluster::Cluster;
-use crate::black_box::wait_until;
 use crate::faults::{
     ctl_until_done, fall_behind, installed, joined, move_leader, wipe_and_replace,
 };
 use crate::load::{run, run_on};
 use serde_json::Value;
+use testkit::cluster::Cluster;
+use testkit::wait_until;
 
 #[test]
 fn leadership_moves_and_the_leader_is_removed_under_load() {

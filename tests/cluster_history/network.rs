@@ -2,10 +2,10 @@
 //! `scripts/lib/netswitch.py`.
 //!
 //! ```text
-//!   namespace 1        namespace 2        namespace 3        namespace 4
-//!   beachd             beachd             beachd             all threads of the test: Network::inside
-//!   10.77.0.1          10.77.0.2          10.77.0.3          10.77.0.4
-//!      └───── TUN ────────┴─────── netswitch.py ┴─────── TUN ─────┘   ◄── cut, join, loss, delay, heal
+//!   namespace 1    namespace 2    namespace 3    namespace 4
+//!   beachd         beachd         beachd         the test's threads: Network::inside
+//!   10.77.0.1      10.77.0.2      10.77.0.3      10.77.0.4
+//!      └─── TUN ──────┴─ netswitch.py ┴─── TUN ─────┘   ◄── cut, join, loss, delay, heal
 //! ```
 //!
 //! - Nothing of it is seen outside: every network has the same addresses, and tests run side by
@@ -17,8 +17,6 @@
 //! - It needs root, `ip`, `python3`, and `/dev/net/tun`. Where something is missing,
 //!   [`Network::open`] says what.
 
-use crate::black_box::cluster::Place;
-use crate::black_box::{PATIENCE, is_root, skip, wait_until};
 use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
@@ -29,11 +27,13 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use tempfile::TempDir;
+use testkit::cluster::Place;
+use testkit::{Ability, PATIENCE, is_root, or_skip, wait_until};
 
-const SWITCH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/lib/netswitch.py");
+const SWITCH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/lib/netswitch.py");
 const NETWORK: &str = "10.77.0";
 
-/// See the module.
+/// Network namespaces that are connected through a switch, which can drop and delay packets.
 pub struct Network {
     /// Of the nodes by their numbers, and then of the clients.
     namespaces: Vec<String>,
@@ -44,12 +44,8 @@ pub struct Network {
 
 impl Network {
     /// For this many nodes; `None`, having said why, where there can be none.
-    pub fn open(test: &str, nodes: u64) -> Option<Self> {
-        let missing = missing();
-        if let Some(why) = &missing {
-            skip(test, why);
-        }
-        missing.is_none().then(|| Self::start(nodes))
+    pub fn open(nodes: u64) -> Option<Self> {
+        or_skip(probe()).map(|()| Self::start(nodes))
     }
 
     fn start(nodes: u64) -> Self {
@@ -169,26 +165,24 @@ impl Drop for Network {
     }
 }
 
-/// What namespaces need and is not here.
-pub fn missing() -> Option<String> {
+/// Checks that the machine can have such a network.
+pub fn probe() -> Result<(), testkit::Lack> {
     if !is_root() {
-        return Some("network namespaces need root".into());
+        return Err(Ability::NetworkNamespaces.lacking("this user is not root"));
     }
     if !Path::new("/dev/net/tun").exists() {
-        return Some("there is no /dev/net/tun".into());
+        return Err(Ability::NetworkNamespaces.lacking("there is no /dev/net/tun"));
     }
-    for program in ["ip", "python3"] {
+    for (program, package) in [("ip", "iproute2"), ("python3", "python3")] {
         let version = Command::new(program).arg("-V").output();
-        if !version.is_ok_and(|output| output.status.success()) {
-            return Some(format!("there is no {program}"));
-        }
+        version.map_err(|e| Ability::Package(package).lacking(e))?;
     }
-    None
+    Ok(())
 }
 
 #[test]
 fn a_network_goes_away_with_a_test_that_is_killed() {
-    let Some(mut network) = Network::open("the end of a network", 1) else { return };
+    let Some(mut network) = Network::open(1) else { return };
     let there = |namespace: &String| Path::new("/run/netns").join(namespace).exists();
     assert!(network.namespaces.iter().all(there));
     let mut left = Command::new("ip")

@@ -1,8 +1,6 @@
 //! The network between the nodes breaks; the clients reach them all. Where there can be no such
 //! network, the tests say so and pass.
 
-use crate::black_box::cluster::Cluster;
-use crate::black_box::wait_until;
 use crate::faults::move_leader;
 use crate::load::{
     ELECTION_TIMEOUT, KEYS, Load, Notes, Writer, client_for, judge, key, number, run_on,
@@ -13,6 +11,8 @@ use beachdb_client::Client;
 use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
+use testkit::cluster::Cluster;
+use testkit::wait_until;
 
 /// Longest time without an acknowledged write, whatever breaks that leaves a majority connected:
 /// several election timeouts, and in each of them votes that wait for slow syncs. What is looked
@@ -29,7 +29,7 @@ pub fn run_apart(
     nodes: u64,
     faults: impl FnOnce(&mut Cluster, &Load, &Network) + Send,
 ) -> Option<Notes> {
-    let network = Network::open(name, nodes)?;
+    let network = Network::open(nodes)?;
     Some(network.inside(|| {
         let mut cluster = Cluster::at(network.places());
         run_on(name, &mut cluster, |cluster, load| faults(cluster, load, &network))
@@ -116,7 +116,7 @@ fn a_leader_that_hears_nobody_steps_down() {
 #[test]
 fn a_leader_that_is_cut_off_and_too_patient_answers_no_stale_read() {
     let name = "a patient leader";
-    let Some(network) = Network::open(name, 3) else { return };
+    let Some(network) = Network::open(3) else { return };
     network.inside(|| {
         let mut cluster = Cluster::at(network.places());
         // Longer than the others need to elect a leader and to write, even on a slow disk.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   seed ─► one of each kind, shuffled ─► step, step, … ─► shuffled again
-//!   step: the network breaks, or something happens to nodes, or both ─► a while ─► all is well again
+//!   step: a fault of the network, of nodes, or of both ─► a while ─► the fault ends
 //! ```
 //!
 //! Who leads is known only when a step begins, so a plan says *the leader*; everything else is a

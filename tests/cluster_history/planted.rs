@@ -34,7 +34,7 @@ const STALLED: u64 = 3;
 #[ignore = "it needs a build with planted bugs: bash scripts/planted.sh --wire"]
 fn planted_bugs_are_seen_over_the_wire() {
     // Left out, the faults that some bugs need would be waited for without end.
-    assert_eq!(network::missing(), None, "there is no network that can be broken");
+    assert_eq!(network::probe(), Ok(()), "there is no network that can be broken");
     let text = |name: &str| std::env::var(name).ok().filter(|text| !text.is_empty());
     let program = text("BEACH_PLANTED_SIM").expect("BEACH_PLANTED_SIM, a beach-sim with the bugs");
     let seconds = text("BEACH_PLANTED_SECONDS").map_or(SECONDS, |n| n.parse().expect("seconds"));
@@ -191,7 +191,7 @@ fn unseen(bug: Bug) -> Option<&'static str> {
         Bug::HalfATxn | Bug::NestedPutTwice => {
             "these clients send no transaction that must be refused"
         }
-        _ if beach_tools::sim::regions::BUGS.contains(&bug) => "these rounds do not split",
+        _ if beach_sim::regions::BUGS.contains(&bug) => "these rounds do not split",
         Bug::HeaderHasLastRevision => "the clients of these rounds do not use etcd's API",
         Bug::ProposalOfOldTerm => {
             "no fault delays a message until its receiver has won another election"

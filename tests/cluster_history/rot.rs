@@ -1,10 +1,7 @@
 //! Bit rot: bytes of one node's files change, while it is stopped or while it runs. The damage is
 //! found and never served, the node says what to do, that works, and the others serve throughout.
 
-use crate::black_box::cluster::{Cluster, Node};
-use crate::black_box::{PATIENCE, files, program, wait_until};
-use crate::common::{Ran, beachctl, beachd_program};
-use crate::faults::{ctl, ctl_until_done, fall_behind, installed, move_leader};
+use crate::faults::{ctl_until_done, fall_behind, installed, move_leader};
 use crate::load::{Load, client, client_for, run_on};
 use beachdb_client::ErrorCode;
 use beachdb_sstable::format::MAGIC;
@@ -13,6 +10,8 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use testkit::cluster::{Cluster, Node};
+use testkit::{PATIENCE, Ran, beachctl, beachd_program, files, program, wait_until};
 
 /// Values that end up in tables.
 const LARGE: u32 = 40;
@@ -170,7 +169,7 @@ fn a_running_node_never_serves_the_rot_of_its_tables_and_says_what_to_do() {
         let named = |kind: &&str| (stdout.clone() + &stderr).contains(*kind);
         let kinds = [".sst", ".rlog", ".manifest"];
         assert!(code == Some(1) && kinds.iter().all(named), "{stdout}{stderr}");
-        let told = ctl(cluster, &["doctor"]);
+        let told = cluster.ctl(&["doctor"]);
         // Its lines are broken anywhere.
         let said = told.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
         let advice = format!("beachctl member replace {victim}");

@@ -8,15 +8,11 @@
 mod engine;
 mod raft;
 
-use crate::black_box::cluster::{Cluster, Node, Place};
-use crate::black_box::strace::Strace;
-use crate::black_box::{PATIENCE, PROGRAM, batch_of, copy_dir, program, wait_until};
-use crate::common::{beachctl, beachd_program};
 use crate::disks::slow_syncs;
-use crate::faults::{ctl, fall_behind, joined, move_leader};
+use crate::faults::{fall_behind, joined, move_leader};
 use crate::load::client;
 use crate::rot::{of_kind, rot};
-use beach_tools::crash::power::{FileSystem, Volume};
+use beach_crash::power::{FileSystem, Volume};
 use beachdb_base::access::Secret;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::conditions::Expect;
@@ -29,8 +25,11 @@ use std::fs;
 use std::path::PathBuf;
 use std::thread;
 use std::time::{Duration, Instant};
+use testkit::cluster::{Cluster, Node, Place};
+use testkit::strace::Strace;
+use testkit::{PATIENCE, batch_of, beachctl, beachd_program, copy_dir, program, wait_until};
 
-/// See the module.
+/// A test that gets the words which start each node with a planted bug.
 pub type Scenario = fn(&[String]);
 
 /// What is written, acknowledged, and looked for.
@@ -69,8 +68,6 @@ pub fn of(bug: Bug) -> Option<Scenario> {
 
 /// A cluster whose nodes `wrap` runs, not started.
 fn prepared(nodes: u64, wrap: &[String]) -> Cluster {
-    // Set once, because all tests of this binary share it.
-    PROGRAM.get_or_init(|| beachd_program().to_owned());
     Cluster::at((0..nodes).map(|_| Place::wrapped(wrap.to_vec())))
 }
 
@@ -308,7 +305,7 @@ fn there_is_one_session_too_many(wrap: &[String]) {
     let (each, rest) = ((MAX_SESSIONS - 1) / users.len(), (MAX_SESSIONS - 1) % users.len());
     assert_eq!(rest, 0);
     for user in users {
-        let secret = ctl(&cluster, &["user", "add", user, "--admin"]).ok();
+        let secret = cluster.ctl(&["user", "add", user, "--admin"]).ok();
         let auth = AuthRequest { user, token: Secret(secret.trim().as_bytes()) };
         let mut wire = cluster.node(1).connect();
         assert_eq!(wire.ask(&Request::Auth(auth)).response, Response::LoggedIn);
@@ -371,7 +368,7 @@ fn a_scan_goes_on_after_a_compaction(wrap: &[String]) {
     let first = wire.ask(&Request::Scan(ScanRequest { limit: 1, ..all })).response;
     let Response::Scan(first) = first else { panic!("no page: {first:?}") };
     put_all(b"new");
-    ctl(&cluster, &["compact"]).ok();
+    cluster.ctl(&["compact"]).ok();
     let resume = first.resume.expect("there is more");
     let rest = ScanRequest { resume: &resume, snapshot: first.snapshot, ..all };
     let rest = wire.ask(&Request::Scan(rest)).response;

@@ -3,9 +3,9 @@
 //!
 //! ```text
 //!   round = a new cluster of three, four, or five nodes
-//!           step of the plan ─► all is well again, all nodes ready, writes go on ─► next step …
-//!           until there are enough operations, and enough faults that took effect ─► read back, judge
-//!   seed of a round = the seed + its number, so one round can be run alone: --seed (that of the round)
+//!           step of the plan ─► the fault ends, all nodes are ready, writes go on ─► next step …
+//!           until enough operations and faults have taken effect ─► read back, judge
+//!   seed of a round = the seed + its number, so --seed can run one round alone
 //! ```
 //!
 //! A round's seed is its whole [`Plan`]. When a fault meets which message is the machine's, so a
@@ -13,9 +13,6 @@
 //! (each step, and whether it took effect), `history` (each operation, with its call and return),
 //! and the nodes' logs and data.
 
-use crate::black_box::cluster::{Cluster, Node};
-use crate::black_box::preload::{CLOCKS, preload};
-use crate::black_box::{is_root, wait_until};
 use crate::disks::slow_syncs;
 use crate::faults::{fall_behind, installed, move_leader, remove_and_return, wipe_and_replace};
 use crate::load::{Habits, Load, any_seed, given_seed, run_seeded};
@@ -31,6 +28,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
+use testkit::cluster::{Cluster, Node};
+use testkit::preload::{CLOCKS, preload};
+use testkit::{is_root, wait_until};
 
 /// Steps of a round that must have taken effect, at least.
 pub const FAULTS: u64 = 12;
@@ -209,14 +209,14 @@ impl Round<'_> {
             Some((nodes, faults)) => (*nodes, Plan::only(self.seed, *nodes, faults)),
             None => (nodes, Plan::new(self.seed, nodes)),
         };
-        let network = Network::open("partitions", nodes);
+        let network = Network::open(nodes);
         let mut cluster = network
             .as_ref()
             .map_or_else(|| Cluster::prepared(nodes), |network| Cluster::at(network.places()));
         cluster.args = SETTINGS.map(str::to_owned).to_vec();
         // Each look at a clock is a few system calls then.
         let clocks = match self.only {
-            None => preload(cluster.dir.path(), CLOCKS),
+            None => preload(cluster.dir.path(), CLOCKS).map_err(String::from),
             Some(_) => Err("only some faults are wanted".to_owned()),
         };
         for node in &mut cluster.nodes {

@@ -1,32 +1,32 @@
 //! Rolling upgrades, from a `beachd` that is built of an earlier commit.
 //!
 //! ```text
-//!   git archive OLD ─► target/upgrade/OLD/src ─► cargo build ─► target/upgrade/build/debug/beachd ─► target/upgrade/OLD/beachd
+//!   git archive OLD ─► target/upgrade/OLD/src ─► cargo build ─► target/upgrade/OLD/beachd
 //! ```
 //!
 //! The rule is in `proto-spec/peer.md` (*Versions and features*): two versions whose HELLO ranges
 //! meet run in one cluster, so nodes are upgraded one by one, and one can go back as long as
 //! nothing new was used.
 
-use crate::black_box::cluster::Cluster;
-use crate::black_box::skip;
 use crate::load::{Habits, any_seed, client, given_seed, run_seeded};
 use beachdb_base::{NodeId, RegionId};
 use beachdb_client::RegionRequest;
 use beachdb_client::table::{RowRange, Table};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use testkit::cluster::Cluster;
+use testkit::{Ability, or_skip};
 
 /// The commit to come from: the first release.
 const OLD: &str = "6bc37d919fdc2195577f9407781b53921ebbfe41";
 
 fn repository() -> &'static Path {
-    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
+    Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
 /// `beachd` of an earlier commit, with `beachctl` beside it; built now, unless an earlier run did.
 /// `Err` says why it cannot be.
-fn build(commit: &str) -> Result<PathBuf, String> {
+fn build(commit: &str) -> Result<PathBuf, testkit::Lack> {
     let upgrade = repository().join("target/upgrade");
     let (at, program) = (upgrade.join(commit), upgrade.join(commit).join("beachd"));
     if program.exists() {
@@ -39,7 +39,7 @@ fn build(commit: &str) -> Result<PathBuf, String> {
     };
     let there = git(&["cat-file", "-e", &format!("{commit}^{{commit}}")]).status();
     if !there.is_ok_and(|status| status.success()) {
-        return Err(format!("commit {commit} is not here: no git, or a clone without history"));
+        return Err(Ability::GitHistory.lacking(format!("commit {commit} is missing")));
     }
     let sources = at.join("src");
     std::fs::create_dir_all(&sources).expect("a directory below target");
@@ -53,12 +53,11 @@ fn build(commit: &str) -> Result<PathBuf, String> {
     cargo.args(["build", "--quiet", "--locked", "--package", "beachdb", "--bin", "beachd"]);
     cargo.args(["--package", "beach-tools", "--bin", "beachctl"]);
     cargo.arg("--target-dir").arg(&target).current_dir(&sources);
-    // Most dependencies are built already.
+    // Without optimization, most dependencies are built already. The old `beach-register` is not
+    // mistaken for ours, because ours is optimized and therefore has another hash.
     cargo.arg("--config").arg(format!("build.build-dir={:?}", repository().join("target")));
-    cargo.args(["--config", "profile.dev.package.beachdb.opt-level=0"]);
-    // Its crates must not be taken for ours of the same name: another profile gives them another
-    // hash.
-    cargo.args(["--config", "profile.dev.package.beach-register.opt-level=0"]);
+    cargo.args(["--config", "profile.dev.opt-level=0", "--config", "profile.dev.debug=false"]);
+    cargo.args(["--config", "profile.dev.package.crc32c.opt-level=1"]);
     assert!(cargo.status().expect("cargo runs").success(), "beachd of {commit} does not build");
     for name in ["beachctl", "beachd"] {
         std::fs::rename(target.join("debug").join(name), at.join(name)).expect("the program");
@@ -77,10 +76,7 @@ fn restart(cluster: &mut Cluster, node: u64, program: Option<PathBuf>) {
 #[test]
 #[ignore = "it builds beachd of an earlier commit: bash .ci/run upgrade"]
 fn a_cluster_is_upgraded_node_by_node_under_load_and_one_goes_back() {
-    let old = match build(OLD) {
-        Ok(old) => old,
-        Err(why) => return skip("a rolling upgrade", &why),
-    };
+    let Some(old) = or_skip(build(OLD)) else { return };
     let mut cluster = Cluster::prepared(3);
     // The least that the old one takes.
     cluster.args.extend(["--segment-size", "32MiB"].map(str::to_owned));

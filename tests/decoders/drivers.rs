@@ -1,8 +1,9 @@
 //! One driver for each decoder: it takes any bytes, and panics when a promise of the decoder does
 //! not hold.
 //!
-//! Two callers share this file: `tests/decoders.rs` (mutated seeds, stable toolchain, in every test
-//! run) and `tests/fuzz` (cargo-fuzz, coverage-guided). What is checked besides "does not panic":
+//! Two callers share this crate: `tests/decoders.rs` (mutated seeds, stable toolchain, in every
+//! test run) and `tests/fuzz` (cargo-fuzz, coverage-guided). What is checked besides "does not
+//! panic":
 //! - what decodes also encodes, and gives the same bytes or the same value again;
 //! - what verifies can be read in full, in order.
 //!
@@ -15,6 +16,7 @@
 //! Drivers whose input is a plan and not what a decoder reads are in [`structured`].
 
 pub mod etcd;
+pub mod seeds;
 pub mod structured;
 
 use beachdb_base::batch::{BatchRef, Op, WriteBatch};

@@ -1,5 +1,6 @@
 //! Good inputs for each decoder, from the vectors of `proto-spec` and from the encoders, and how
 //! they are mutated.
+#![expect(clippy::disallowed_methods, reason = "reads the vectors")]
 
 use beachdb_base::access::{AccessChange, Rights, User, Verifier};
 use beachdb_base::batch::{BatchRef, WriteBatch};
@@ -184,7 +185,7 @@ fn http_requests() -> Vec<Vec<u8>> {
 }
 
 fn vectors(name: &str) -> Value {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("proto-spec/vectors").join(name);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../proto-spec/vectors").join(name);
     let text = std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
     serde_json::from_str(&text).unwrap()
 }
@@ -440,7 +441,7 @@ fn trace_dump() -> Vec<u8> {
 
 /// The worked examples of proto-spec/checkpoint.md.
 fn checkpoints() -> Vec<Vec<u8>> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("proto-spec/checkpoint.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../proto-spec/checkpoint.md");
     let page = std::fs::read_to_string(path).unwrap();
     let blocks = page.split("```").skip(1).step_by(2);
     let texts =

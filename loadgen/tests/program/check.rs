@@ -1,9 +1,6 @@
 //! `--check` against a correct server, and against servers with occasional wrong replies.
-#![expect(clippy::disallowed_methods, reason = "a server on threads")]
 
 mod others;
-#[path = "../../../tests/common/program.rs"]
-mod program;
 mod schema;
 mod server;
 

@@ -1,11 +1,7 @@
 //! Runs `beach-loadgen compare` and checks its exit codes, which scripts use.
-#![expect(clippy::disallowed_methods, reason = "writes reports for the program to read")]
 
-#[path = "../../tests/common/program.rs"]
-mod program;
-
-use program::program;
 use std::path::{Path, PathBuf};
+use testkit::program;
 
 /// Writes a file of runs with these 99th percentiles.
 fn runs(dir: &Path, name: &str, p99s: &[f64]) -> PathBuf {

@@ -1,12 +1,5 @@
 //! The outputs of `beach-loadgen`, from runs of the program against a server with Redis' protocol.
-#![expect(clippy::disallowed_methods, reason = "a server on threads, and files to read")]
 
-#[path = "../../tools/tests/common/pages.rs"]
-mod pages;
-#[path = "../../tests/common/program.rs"]
-mod program;
-
-use program::program;
 use serde_json::Value;
 use std::ffi::OsStr;
 use std::io::{Read, Write};
@@ -18,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
+use testkit::program;
 
 /// A server that replies to every SET and GET with `+OK`.
 fn server() -> SocketAddr {
@@ -383,6 +377,6 @@ fn sizes_that_cannot_be_are_wrong_usage_of_beach_bench() {
 
 #[test]
 fn every_program_has_man_pages_and_completions() {
-    pages::check(env!("CARGO_BIN_EXE_beach-loadgen"), &["beach-loadgen"]);
-    pages::check(env!("CARGO_BIN_EXE_beach-bench"), &["beach-bench"]);
+    testkit::pages::check(env!("CARGO_BIN_EXE_beach-loadgen"), &["beach-loadgen"]);
+    testkit::pages::check(env!("CARGO_BIN_EXE_beach-bench"), &["beach-bench"]);
 }

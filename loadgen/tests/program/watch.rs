@@ -1,14 +1,9 @@
 //! `beach-loadgen` reports the flushes and stalls of a server with the protocol of beachd.
-#![expect(clippy::disallowed_methods, reason = "a server on threads, and files to read")]
-
-#[path = "../../tests/common/program.rs"]
-mod program;
 
 use beach_loadgen::server_process::build_of;
 use beachdb_base::{LogIndex, NodeId, SequenceNumber};
 use beachdb_proto::frame::{self, CrcPolicy, Decoded};
 use beachdb_proto::{HelloReply, Opcode, Response};
-use program::program;
 use serde_json::{Value, json};
 use std::fs::File;
 use std::io::{Read, Write};
@@ -19,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
+use testkit::program;
 
 /// Replies to each put with a short delay, so that the load generator does not use a whole core.
 /// Each STATS reply contains one more flush.

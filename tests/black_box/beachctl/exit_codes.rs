@@ -141,7 +141,7 @@ fn exit_code_of_a_write_whose_output_fails() {
         (&["get", "k"], 1),
     ] {
         let full = std::fs::File::options().write(true).open("/dev/full").expect("Linux has it");
-        let mut command = super::common::program(super::common::beachctl_program());
+        let mut command = testkit::program(testkit::beachctl_program());
         command.args(["--endpoints", &daemon.listen]).args(args).stdout(full);
         let ran = command.output().expect("it runs");
         assert_eq!(ran.status.code(), Some(code), "{args:?}: {ran:?}");

@@ -7,6 +7,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
+use testkit::{Ability, skip};
 
 const UNICODE_DATA: &str = "/usr/share/unicode/UnicodeData.txt";
 
@@ -71,17 +72,17 @@ fn a_load_tries_again_however_long_its_input_took() {
     let written = Response::Written { index, first_seq, last_seq };
     let mut answers = [Response::Error(busy), written].into_iter();
     let endpoint = serve(move |_| answers.next());
-    let beachctl = crate::common::beachctl_program().display();
+    let beachctl = testkit::beachctl_program().display();
     let load = format!("'{beachctl}' --endpoints {endpoint} --timeout 3s load --tsv -");
     let slowly = format!("(sleep 4; printf 'k\\tv\\n') | {load}");
-    let output = crate::common::program("sh").args(["-c", &slowly]).output().expect("sh");
+    let output = testkit::program("sh").args(["-c", &slowly]).output().expect("sh");
     assert!(output.status.success(), "{output:?}");
 }
 
 /// The file as `load --tsv` takes it, by key: what README's `awk` makes of it.
 fn unicode_data() -> Option<(String, BTreeMap<String, String>)> {
     let Ok(text) = std::fs::read_to_string(UNICODE_DATA) else {
-        println!("SKIPPED: {UNICODE_DATA} is not there; Debian: apt-get install unicode-data");
+        skip(Ability::Package("unicode-data"), UNICODE_DATA);
         return None;
     };
     let tsv: String = text.lines().map(|l| l.replacen(';', "\t", 1) + "\n").collect();

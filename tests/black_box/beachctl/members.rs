@@ -1,127 +1,47 @@
 //! The real `beachctl` against clusters of real `beachd`: members, leadership, a wiped disk, and
 //! the status of all nodes.
 
-#![allow(clippy::disallowed_methods, reason = "black-box tests start programs and keep time")]
-
-mod common;
-
-use common::ports::free_address;
-use common::{Ran, SMALL_SEGMENTS, beachctl, beachd_program, program};
 use serde_json::Value;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::path::PathBuf;
-use std::process::{Child, Stdio};
-use std::time::{Duration, Instant};
+use testkit::cluster::{Cluster, Node, Place};
+use testkit::{Ran, beachctl, wait_until};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+/// A transfer of the leadership has one election timeout, so this is long enough for a busy
+/// machine.
+const JOIN: [&str; 5] = ["--join", "--heartbeat", "20ms", "--election-timeout", "3s"];
 
-struct Node {
-    id: u64,
-    data: PathBuf,
-    listen: SocketAddr,
-    peer: SocketAddr,
-    process: Option<Child>,
+/// Three nodes with one key.
+fn three_nodes() -> Cluster {
+    let cluster = Cluster::start_patient(3);
+    cluster.put(b"beach", b"sand");
+    cluster
 }
 
-impl Node {
-    fn new(directory: &std::path::Path, id: u64) -> Self {
-        let data = directory.join(format!("n{id}"));
-        Self { id, data, listen: free_address(), peer: free_address(), process: None }
-    }
-
-    fn start(&mut self, args: &[&str]) {
-        let log = std::fs::File::create(self.data.with_extension("log")).expect("a log");
-        let own = [
-            ("--node-id", self.id.to_string()),
-            ("--listen", self.listen.to_string()),
-            ("--peer-listen", self.peer.to_string()),
-            ("--http", "off".to_owned()),
-            ("--heartbeat", "20ms".to_owned()),
-            // A transfer has as long as this, and so has a sync of the leader's disk, also on a
-            // busy machine.
-            ("--election-timeout", "3s".to_owned()),
-        ];
-        let child = program(beachd_program())
-            .args(SMALL_SEGMENTS)
-            .arg("--data-dir")
-            .arg(&self.data)
-            .args(own.iter().flat_map(|(name, value)| [*name, value.as_str()]))
-            .args(args)
-            .stdout(Stdio::null())
-            .stderr(log)
-            .spawn();
-        self.process = Some(child.expect("beachd starts"));
-    }
-
-    fn kill(&mut self) {
-        if let Some(mut process) = self.process.take() {
-            process.kill().expect("it runs");
-            process.wait().expect("it ends");
-        }
-    }
+/// A node that waits to be added, and that is not among the cluster's endpoints.
+fn joining(directory: &std::path::Path, id: u64) -> Node {
+    let mut node = Node::new(directory, id, Place::wrapped(Vec::new()));
+    node.spawn(&JOIN);
+    node
 }
 
-impl Drop for Node {
-    fn drop(&mut self) {
-        self.kill();
-    }
+fn ctl_at(endpoints: &str, args: &[&str]) -> Ran {
+    beachctl(&[&["--endpoints", endpoints, "--timeout", "10s"], args].concat(), b"")
 }
 
-/// Three nodes that have formed a cluster.
-struct Cluster {
-    nodes: Vec<Node>,
-    directory: tempfile::TempDir,
+/// The output of `member list`, once it names a leader.
+fn members(cluster: &Cluster) -> Value {
+    let mut document = Value::Null;
+    wait_until("an election", || {
+        let ran = cluster.ctl(&["--json", "member", "list"]);
+        document = serde_json::from_str(&ran.stdout).unwrap_or_default();
+        document["leader"].is_u64()
+    });
+    document
 }
 
-impl Cluster {
-    fn start() -> Self {
-        let directory = tempfile::tempdir().expect("a directory");
-        let mut nodes: Vec<Node> = (1..=3).map(|id| Node::new(directory.path(), id)).collect();
-        let list: Vec<String> = nodes.iter().map(|n| format!("{}={}", n.id, n.peer)).collect();
-        for node in &mut nodes {
-            node.start(&["--initial-cluster", &list.join(",")]);
-        }
-        let cluster = Self { nodes, directory };
-        wait("a cluster", || cluster.ctl(&["put", "beach", "sand"]).code == Some(0));
-        cluster
-    }
-
-    fn node(&mut self, id: u64) -> &mut Node {
-        &mut self.nodes[id as usize - 1]
-    }
-
-    /// Runs beachctl with the endpoints of all.
-    fn ctl(&self, args: &[&str]) -> Ran {
-        let all: Vec<String> = self.nodes.iter().map(|node| node.listen.to_string()).collect();
-        Self::ctl_at(&all.join(","), args)
-    }
-
-    fn ctl_at(endpoints: &str, args: &[&str]) -> Ran {
-        beachctl(&[&["--endpoints", endpoints, "--timeout", "10s"], args].concat(), b"")
-    }
-
-    fn members(&self) -> Value {
-        let mut document = Value::Null;
-        wait("a leader", || {
-            let ran = self.ctl(&["--json", "member", "list"]);
-            document = serde_json::from_str(&ran.stdout).unwrap_or_default();
-            document["leader"].is_u64()
-        });
-        document
-    }
-
-    fn leader(&self) -> u64 {
-        self.members()["leader"].as_u64().expect("a leader")
-    }
-}
-
-fn wait(what: &str, mut done: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !done() {
-        assert!(begun.elapsed() < PATIENCE, "{what} did not come");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+fn listed_leader(cluster: &Cluster) -> u64 {
+    members(cluster)["leader"].as_u64().expect("a leader")
 }
 
 fn roles(document: &Value) -> Vec<(u64, String)> {
@@ -131,45 +51,45 @@ fn roles(document: &Value) -> Vec<(u64, String)> {
 
 #[test]
 fn a_node_is_added_promoted_made_the_leader_and_removed() {
-    let mut cluster = Cluster::start();
-    let mut fourth = Node::new(cluster.directory.path(), 4);
+    let mut cluster = three_nodes();
+    let mut fourth = Node::new(cluster.dir.path(), 4, Place::wrapped(Vec::new()));
     let nobody = cluster.ctl(&["member", "add", &format!("4={}", fourth.peer)]);
     assert_eq!(nobody.code, Some(1));
     assert!(nobody.stderr.contains("not_applied"), "{nobody:?}");
-    fourth.start(&["--join"]);
+    fourth.spawn(&JOIN);
     let other = cluster.node(2).peer;
     let wrong = cluster.ctl(&["member", "add", &format!("4={other}")]);
     assert!(wrong.code == Some(1) && wrong.stderr.contains("node 2"), "{wrong:?}");
     // By the command that it names itself.
     let at = fourth.listen.to_string();
-    wait("the new node", || {
-        let said = Cluster::ctl_at(&at, &["--json", "status"]).stdout;
+    wait_until("the new node", || {
+        let said = ctl_at(&at, &["--json", "status"]).stdout;
         let (_, rest) = said.split_once("beachctl member add ").unwrap_or_default();
         let member = rest.split('"').next().unwrap_or_default();
         cluster.ctl(&["member", "add", member]).code == Some(0)
     });
     cluster.ctl(&["member", "promote", "4"]).ok();
     cluster.nodes.push(fourth);
-    wait("four voters", || {
-        let voters = roles(&cluster.members());
+    wait_until("four voters", || {
+        let voters = roles(&members(&cluster));
         voters.len() == 4 && voters.iter().all(|(_, role)| role == "voter")
     });
     let two = format!("{},{}", cluster.nodes[0].listen, cluster.nodes[1].listen);
-    wait("status to list each member once", || {
-        let listed = Cluster::ctl_at(&two, &["status"]).stdout;
+    wait_until("status to list each member once", || {
+        let listed = ctl_at(&two, &["status"]).stdout;
         cluster.nodes.iter().all(|node| listed.matches(&format!("{} ", node.listen)).count() == 1)
     });
     // On a slow machine it may come too late for the command, which says so.
-    wait("the transfer", || {
-        cluster.ctl(&["transfer-leader", "4"]).code == Some(0) || cluster.leader() == 4
+    wait_until("the transfer", || {
+        cluster.ctl(&["transfer-leader", "4"]).code == Some(0) || listed_leader(&cluster) == 4
     });
-    wait("the new leader", || cluster.leader() == 4);
+    wait_until("the new leader", || listed_leader(&cluster) == 4);
     // A client that only knows a follower is redirected to the leader.
     let follower = cluster.nodes[0].listen.to_string();
-    Cluster::ctl_at(&follower, &["put", "k", "v"]).ok();
+    ctl_at(&follower, &["put", "k", "v"]).ok();
     cluster.ctl(&["member", "remove", "4"]).ok();
-    wait("another leader", || cluster.leader() != 4);
-    wait("three members", || roles(&cluster.members()).len() == 3);
+    wait_until("another leader", || listed_leader(&cluster) != 4);
+    wait_until("three members", || roles(&members(&cluster)).len() == 3);
     assert_eq!(cluster.ctl(&["get", "k"]).ok(), "v\n");
 }
 
@@ -210,17 +130,16 @@ fn losing_answers(node: SocketAddr) -> String {
 /// A change of members can be repeated after its reply was lost.
 #[test]
 fn the_members_are_changed_although_every_answer_is_lost() {
-    let mut cluster = Cluster::start();
-    let mut fourth = Node::new(cluster.directory.path(), 4);
-    fourth.start(&["--join"]);
-    let leader = cluster.leader();
+    let cluster = three_nodes();
+    let fourth = joining(cluster.dir.path(), 4);
+    let leader = listed_leader(&cluster);
     let at = losing_answers(cluster.node(leader).listen);
     let member = format!("4={}", fourth.peer);
-    wait("the new node", || Cluster::ctl_at(&at, &["member", "add", &member]).code == Some(0));
-    Cluster::ctl_at(&at, &["member", "promote", "4"]).ok();
-    wait("its vote", || roles(&cluster.members()).contains(&(4, "voter".to_owned())));
-    Cluster::ctl_at(&at, &["member", "remove", "4"]).ok();
-    wait("three members", || roles(&cluster.members()).len() == 3);
+    wait_until("the new node", || ctl_at(&at, &["member", "add", &member]).code == Some(0));
+    ctl_at(&at, &["member", "promote", "4"]).ok();
+    wait_until("its vote", || roles(&members(&cluster)).contains(&(4, "voter".to_owned())));
+    ctl_at(&at, &["member", "remove", "4"]).ok();
+    wait_until("three members", || roles(&members(&cluster)).len() == 3);
 }
 
 /// A relay to `to` that closes its first `lost` connections without a reply.
@@ -246,30 +165,27 @@ fn closing_at_first(lost: usize, to: SocketAddr) -> SocketAddr {
 
 #[test]
 fn a_node_is_added_although_the_first_probes_of_it_are_cut() {
-    let cluster = Cluster::start();
-    let mut fourth = Node::new(cluster.directory.path(), 4);
-    fourth.start(&["--join"]);
+    let cluster = three_nodes();
+    let fourth = joining(cluster.dir.path(), 4);
     let at = fourth.listen.to_string();
-    wait("the new node", || {
-        Cluster::ctl_at(&at, &["--json", "status"]).stdout.contains("member add")
-    });
-    cluster.leader();
+    wait_until("the new node", || ctl_at(&at, &["--json", "status"]).stdout.contains("member add"));
+    listed_leader(&cluster);
     let add_behind = |lost| {
         cluster.ctl(&["member", "add", &format!("4={}", closing_at_first(lost, fourth.peer))])
     };
     let never = add_behind(usize::MAX);
     assert!(never.code == Some(1) && never.stderr.contains("closed the connection"), "{never:?}");
     add_behind(2).ok();
-    assert!(roles(&cluster.members()).contains(&(4, "learner".to_owned())));
+    assert!(roles(&members(&cluster)).contains(&(4, "learner".to_owned())));
 }
 
 #[test]
 fn a_wiped_node_is_replaced_by_one_command_and_one_that_is_only_down_is_not() {
-    let mut cluster = Cluster::start();
-    let wiped = 1 + cluster.leader() % 3;
-    cluster.node(wiped).kill();
+    let mut cluster = three_nodes();
+    let wiped = 1 + listed_leader(&cluster) % 3;
+    cluster.kill(wiped);
     let name = wiped.to_string();
-    wait("the silence", || cluster.ctl(&["member", "list"]).stdout.contains("unreachable"));
+    wait_until("the silence", || cluster.ctl(&["member", "list"]).stdout.contains("unreachable"));
     let down = cluster.ctl(&["member", "replace", &name]);
     assert!(down.code == Some(1) && down.stderr.contains("nothing was changed"), "{down:?}");
     // The leader checks the new address before it removes the member.
@@ -281,44 +197,39 @@ fn a_wiped_node_is_replaced_by_one_command_and_one_that_is_only_down_is_not() {
             "{wrong:?}"
         );
     }
-    assert_eq!(roles(&cluster.members()).len(), 3);
+    assert_eq!(roles(&members(&cluster)).len(), 3);
     let data = cluster.node(wiped).data.clone();
     std::fs::rename(&data, data.with_extension("old")).unwrap();
     // A node that has formed its own cluster cannot replace the member, so the member is not
     // removed.
     let others = cluster.nodes.iter().filter(|node| node.id != wiped);
     let others: Vec<String> = others.map(|node| node.listen.to_string()).collect();
-    cluster.node(wiped).start(&[]);
-    wait("a cluster of its own", || {
-        let ran = Cluster::ctl_at(&others.join(","), &["member", "replace", &name]);
+    cluster.spawn_with(wiped, &[]);
+    wait_until("a cluster of its own", || {
+        let ran = ctl_at(&others.join(","), &["member", "replace", &name]);
         assert!(ran.code == Some(1) && ran.stderr.contains("nothing was changed"), "{ran:?}");
         ran.stderr.contains("has formed a cluster of its own")
     });
-    cluster.node(wiped).kill();
+    cluster.kill(wiped);
     std::fs::remove_dir_all(&data).unwrap();
-    cluster.node(wiped).start(&["--join"]);
-    wait("the new life", || {
+    cluster.spawn_with(wiped, &["--join"]);
+    wait_until("the new life", || {
         let ran = cluster.ctl(&["member", "replace", &name]);
         assert!(ran.code == Some(0) || ran.stderr.contains("does not reply"), "{ran:?}");
         ran.code == Some(0)
     });
     let again = cluster.ctl(&["member", "replace", &name]).ok();
     assert!(again.contains("nothing to replace"), "{again}");
-    assert!(roles(&cluster.members()).iter().all(|(_, role)| role == "voter"));
+    assert!(roles(&members(&cluster)).iter().all(|(_, role)| role == "voter"));
     let at = cluster.node(wiped).listen.to_string();
-    assert_eq!(
-        Cluster::ctl_at(&at, &["get", "beach"]).ok(),
-        "sand\n",
-        "linearizable, on a follower"
-    );
+    assert_eq!(ctl_at(&at, &["get", "beach"]).ok(), "sand\n", "linearizable, on a follower");
     // Its next life is somewhere else.
-    cluster.node(wiped).kill();
-    let directory = cluster.directory.path().join("elsewhere");
+    cluster.kill(wiped);
+    let directory = cluster.dir.path().join("elsewhere");
     std::fs::create_dir(&directory).unwrap();
-    let mut elsewhere = Node::new(&directory, wiped);
-    elsewhere.start(&["--join"]);
+    let elsewhere = joining(&directory, wiped);
     let peer = elsewhere.peer.to_string();
-    wait("the next life", || {
+    wait_until("the next life", || {
         let ran = cluster.ctl(&["member", "replace", &name, "--peer", &peer]);
         ran.code == Some(0) && ran.stdout.contains("is replaced and votes")
     });
@@ -326,25 +237,25 @@ fn a_wiped_node_is_replaced_by_one_command_and_one_that_is_only_down_is_not() {
 
 #[test]
 fn status_of_one_endpoint_shows_every_member_and_marks_who_does_not_answer() {
-    let mut cluster = Cluster::start();
-    let leader = cluster.leader();
+    let mut cluster = three_nodes();
+    let leader = listed_leader(&cluster);
     let dead = 1 + leader % 3;
-    cluster.node(dead).kill();
+    cluster.kill(dead);
     let at = cluster.node(leader).listen.to_string();
-    let status = Cluster::ctl_at(&at, &["status"]);
+    let status = ctl_at(&at, &["status"]);
     assert_eq!(status.code, Some(0), "{status:?}");
     let lines: Vec<&str> = status.stdout.lines().collect();
     assert_eq!(lines.len(), 4, "{status:?}");
     let of_dead = cluster.node(dead).listen.to_string();
     let line = lines.iter().find(|line| line.starts_with(&of_dead)).expect("its line");
     assert!(line.contains("unreachable"), "{line}");
-    let status = Cluster::ctl_at(&at, &["--json", "status"]);
+    let status = ctl_at(&at, &["--json", "status"]);
     let document: Value = serde_json::from_str(&status.stdout).unwrap();
     let nodes = document["nodes"].as_array().unwrap();
     assert_eq!(nodes.iter().filter(|node| node["error"].is_object()).count(), 1);
-    wait("both to know who leads", || {
-        let leader = cluster.leader();
-        let status = Cluster::ctl_at(&at, &["--json", "status"]);
+    wait_until("both to know who leads", || {
+        let leader = listed_leader(&cluster);
+        let status = ctl_at(&at, &["--json", "status"]);
         let document: Value = serde_json::from_str(&status.stdout).unwrap();
         let nodes = document["nodes"].as_array().unwrap();
         nodes.iter().filter(|node| node["status"]["leader"] == leader).count() == 2
@@ -353,9 +264,9 @@ fn status_of_one_endpoint_shows_every_member_and_marks_who_does_not_answer() {
     // two wrote.
     let last = (1..=3).find(|id| *id != leader && *id != dead).unwrap();
     let at = cluster.node(last).listen.to_string();
-    let stale = || Cluster::ctl_at(&at, &["get", "--stale", "beach"]);
-    wait("the last node to have it", || stale().stdout == "sand\n");
-    cluster.node(leader).kill();
+    let stale = || ctl_at(&at, &["get", "--stale", "beach"]);
+    wait_until("the last node to have it", || stale().stdout == "sand\n");
+    cluster.kill(leader);
     let stale = stale();
     assert_eq!(stale.stdout, "sand\n", "{stale:?}");
     let fresh = beachctl(&["--endpoints", &at, "--timeout", "1s", "get", "beach"], b"");
@@ -364,7 +275,7 @@ fn status_of_one_endpoint_shows_every_member_and_marks_who_does_not_answer() {
 
 #[test]
 fn new_cluster_notice_only_in_status_and_doctor() {
-    let cluster = Cluster::start();
+    let cluster = three_nodes();
     assert_eq!(cluster.ctl(&["get", "nothing"]).stderr, "beachctl: key nothing not found\n");
     assert!(cluster.ctl(&["status"]).stderr.contains("was formed"));
     assert!(cluster.ctl(&["doctor", "--window", "100ms"]).stdout.contains("formed a new cluster"));
@@ -372,11 +283,11 @@ fn new_cluster_notice_only_in_status_and_doctor() {
 
 #[test]
 fn doctor_tells_that_a_node_is_down_and_top_shows_everybody() {
-    let mut cluster = Cluster::start();
-    let leader = cluster.leader();
+    let mut cluster = three_nodes();
+    let leader = listed_leader(&cluster);
     let at = cluster.node(leader).listen.to_string();
     // One endpoint is enough: the others are found in the membership.
-    let ask = |args: &[&str]| Cluster::ctl_at(&at, &[&["--json"], args].concat());
+    let ask = |args: &[&str]| ctl_at(&at, &[&["--json"], args].concat());
     let findings = |ran: &Ran| {
         let document: Value = serde_json::from_str(&ran.stdout).expect("JSON");
         assert_eq!(document["nodes"].as_array().map(Vec::len), Some(3), "{ran:?}");
@@ -386,11 +297,11 @@ fn doctor_tells_that_a_node_is_down_and_top_shows_everybody() {
         all.iter().any(|finding| finding["rule"] == rule && finding["level"] == level)
     };
     // What they said then is looked at: a moment later a busy machine may be slow.
-    let saved = cluster.directory.path().join("said.json");
+    let saved = cluster.dir.path().join("said.json");
     let saved = saved.to_str().expect("a name");
     let save = ["doctor", "--window", "100ms", "--save", saved];
     let mut well = ask(&save);
-    wait("three well nodes", || {
+    wait_until("three well nodes", || {
         well = ask(&save);
         well.code == Some(0)
     });
@@ -400,16 +311,16 @@ fn doctor_tells_that_a_node_is_down_and_top_shows_everybody() {
 
     let parts = ["3 of 3 nodes answered", "leader", "follower", "P50 / P99", "respond", "2/2"];
     let mut top = String::new();
-    wait("a picture of everybody", || {
-        top = Cluster::ctl_at(&at, &["top", "--interval", "200ms"]).ok();
+    wait_until("a picture of everybody", || {
+        top = ctl_at(&at, &["top", "--interval", "200ms"]).ok();
         parts.iter().all(|part| top.contains(part))
     });
     assert!(!top.contains('\x1b'), "no terminal, no colours: {top}");
 
     let dead = 1 + leader % 3;
-    cluster.node(dead).kill();
+    cluster.kill(dead);
     let mut ill = ask(&save);
-    wait("the leader to notice", || {
+    wait_until("the leader to notice", || {
         ill = ask(&save);
         has(&findings(&ill), "down", "now")
     });
@@ -421,15 +332,15 @@ fn doctor_tells_that_a_node_is_down_and_top_shows_everybody() {
 
 #[test]
 fn verify_checks_every_endpoint() {
-    let mut cluster = Cluster::start();
+    let mut cluster = three_nodes();
     let mut checked = String::new();
-    wait("three checks", || {
+    wait_until("three checks", || {
         let ran = cluster.ctl(&["verify"]);
         checked = ran.stdout;
         ran.code == Some(0)
     });
     assert!((1..=3).all(|node| checked.contains(&format!("OK node {node}:"))), "{checked}");
-    cluster.node(2).kill();
+    cluster.kill(2);
     let ran = cluster.ctl(&["verify"]);
     let missing = format!("{} was not checked", cluster.node(2).listen);
     assert!(ran.code != Some(0) && ran.stderr.contains(&missing), "{ran:?}");
@@ -438,11 +349,11 @@ fn verify_checks_every_endpoint() {
 
 #[test]
 fn doctor_tells_a_stopped_node_from_a_killed_one() {
-    let mut cluster = Cluster::start();
-    let node = cluster.leader() % 3 + 1;
-    common::signal(cluster.node(node).process.as_ref().expect("it runs"), libc::SIGSTOP);
+    let mut cluster = three_nodes();
+    let node = listed_leader(&cluster) % 3 + 1;
+    cluster.node(node).daemon.as_ref().expect("it runs").signal("STOP");
     let remedy = |cluster: &Cluster| cluster.ctl(&["--json", "doctor"]).stdout;
-    wait("the remedy for a stopped node", || remedy(&cluster).contains("kill -CONT"));
-    cluster.node(node).kill();
-    wait("the remedy for a killed node", || remedy(&cluster).contains("its port is closed"));
+    wait_until("the remedy for a stopped node", || remedy(&cluster).contains("kill -CONT"));
+    cluster.kill(node);
+    wait_until("the remedy for a killed node", || remedy(&cluster).contains("its port is closed"));
 }

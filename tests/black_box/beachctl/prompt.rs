@@ -1,6 +1,6 @@
 //! The prompt on a terminal, and a script of commands on standard input.
 
-use super::{Beachd, common, on_terminal, write};
+use super::{Beachd, on_terminal, write};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, Stdio};
@@ -14,10 +14,10 @@ struct Dialog(Child);
 impl Dialog {
     /// `None` where there is no `script`.
     fn open(daemon: &Beachd) -> Option<Self> {
-        let beachctl = common::beachctl_program().display();
+        let beachctl = testkit::beachctl_program().display();
         let command = format!("exec {beachctl} --timeout 20s --endpoints {}", daemon.listen);
-        common::program("script").arg("--version").output().ok()?;
-        let mut script = common::program("timeout");
+        testkit::program("script").arg("--version").output().ok()?;
+        let mut script = testkit::program("timeout");
         script.args(["120", "script", "-q", "-e", "-c", &command, "/dev/null"]);
         script.env("TERM", "xterm").env_remove("XDG_STATE_HOME").env("HOME", daemon.scratch());
         let mut dialog = Self(script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().ok()?);
@@ -179,7 +179,7 @@ fn script_whose_reader_has_ended() {
     let run = |script: &str| {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
-        let mut child = common::program(common::beachctl_program())
+        let mut child = testkit::program(testkit::beachctl_program())
             .args(["--endpoints", &daemon.listen, "--timeout", "20s"])
             .stdin(Stdio::piped())
             .stdout(writer)
@@ -200,7 +200,7 @@ fn script_whose_reader_has_ended() {
 fn script_answers_each_command_at_once() {
     let daemon = Beachd::start();
     let file = write(&daemon.scratch().join("value"), "no line end");
-    let mut child = common::program(common::beachctl_program())
+    let mut child = testkit::program(testkit::beachctl_program())
         .args(["--endpoints", &daemon.listen, "--timeout", "20s"])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

@@ -1,6 +1,6 @@
 //! `beachctl table`, and the library's tables.
 
-use super::{Beachd, Ran, common, on_terminal, write};
+use super::{Beachd, Ran, on_terminal, write};
 use beachdb_base::batch::WriteBatch;
 use beachdb_client::table::{Part, Row, Table};
 use beachdb_client::{Client, ClientOptions};
@@ -278,7 +278,7 @@ fn load_shows_progress_while_it_checks() {
 #[test]
 fn load_shows_progress_of_a_slow_pipe() {
     let daemon = with_readings();
-    let mut load = common::program(common::beachctl_program());
+    let mut load = testkit::program(testkit::beachctl_program());
     load.args(["--endpoints", &daemon.listen, "--timeout", "20s"]);
     load.args(["table", "load", "readings", "--dry-run"]);
     load.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());

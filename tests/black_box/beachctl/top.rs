@@ -3,6 +3,7 @@
 use super::Beachd;
 use std::io::{Read, Write};
 use std::process::{Command, Stdio};
+use testkit::{Ability, skip};
 
 /// Types this when the first picture is there. What was shown, with the exit code at the end;
 /// `None` where there is no `script`.
@@ -12,7 +13,7 @@ fn top(daemon: &Beachd, typed: &[u8]) -> Option<String> {
     let command = format!(
         "trap : INT; stty -a > {}; {} --timeout 20s --endpoints {} top --interval 50ms; echo code=$?; stty -a > {}",
         before.display(),
-        crate::common::beachctl_program().display(),
+        testkit::beachctl_program().display(),
         daemon.listen,
         after.display()
     );
@@ -21,7 +22,7 @@ fn top(daemon: &Beachd, typed: &[u8]) -> Option<String> {
     let mut child = match script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn() {
         Ok(child) => child,
         Err(e) => {
-            println!("SKIPPED: script cannot be run ({e}); Debian: bsdutils");
+            skip(Ability::Package("bsdutils"), e);
             return None;
         }
     };

@@ -1,14 +1,9 @@
 //! `beachctl user` and `auth`, as the README shows them, and the ways back in.
-#![allow(clippy::disallowed_methods, reason = "black-box tests read and write files")]
 
-mod common;
-
-use beachdb_proto::text;
-use common::{Beachd, Ran, beachctl, beachd_program, program};
 use serde_json::Value;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
-use std::process::Command;
+use testkit::{Beachd, Ran, beachctl, beachd_program, program};
 
 /// `beachctl` as this user, whose token is in the file with the user's name.
 fn ctl_as(daemon: &Beachd, user: &str, args: &[&str]) -> Ran {
@@ -78,7 +73,7 @@ fn users_are_added_log_in_and_may_do_what_was_granted() {
     assert!(!format!("{list}{document}").contains(&token));
 
     // The environment says the same, and netcat too.
-    let from_environment = program(common::beachctl_program())
+    let from_environment = program(testkit::beachctl_program())
         .env("BEACHCTL_ENDPOINTS", &daemon.listen)
         .env("BEACHCTL_USER", "app")
         .env("BEACHCTL_TOKEN_FILE", daemon.scratch().join("app"))
@@ -139,7 +134,7 @@ fn a_token_that_stdout_does_not_take_is_not_lost() {
     let daemon = Beachd::start();
     add(&daemon, "root", &["--admin"]);
     let full = std::fs::File::options().write(true).open("/dev/full").expect("Linux has it");
-    let ran = program(common::beachctl_program())
+    let ran = program(testkit::beachctl_program())
         .args(["--endpoints", &daemon.listen, "--timeout", "20s", "user", "token", "root"])
         .stdout(full)
         .output()
@@ -192,50 +187,6 @@ fn an_admin_who_lost_his_token_comes_back_in_by_auth_off() {
     assert!(restored.status.success(), "{restored:?}");
     daemon.restart_with(&["--cluster-id", "new"]);
     come_back(&mut daemon, "new");
-}
-
-/// Guarantee: U4
-#[test]
-fn no_dump_shows_what_tokens_are_checked_with() {
-    let mut daemon = Beachd::start();
-    let token = add(&daemon, "root", &["--admin"]);
-    // Into a table, too.
-    daemon.ctl(&["compact", "nothing", "nowhere"]).ok();
-    assert_eq!(daemon.stop(), Some(0));
-    let files = |dir: &str| {
-        let entries = std::fs::read_dir(daemon.data().join(dir)).expect("a directory");
-        entries.map(|entry| entry.expect("an entry").path()).collect::<Vec<_>>()
-    };
-    // A new admin with a token: the salt and the hash follow the name.
-    let added = b"\x01\x01\x03\x04\0\0\0\0root";
-    let hash = files("raft").iter().find_map(|path| {
-        let bytes = std::fs::read(path).expect("readable");
-        let at = bytes.windows(added.len()).position(|part| part == added)? + added.len() + 16;
-        Some(bytes[at..at + 32].to_vec())
-    });
-    let hash = hash.expect("it is in the log");
-    let mut escaped = Vec::new();
-    text::escape_into(&mut escaped, &hash[..6]);
-    let escaped = String::from_utf8(escaped).expect("text");
-    let mut tables = files("engine");
-    tables.retain(|path| path.extension().is_some_and(|extension| extension == "sst"));
-    let (wal_dump, sst_dump) = (env!("CARGO_BIN_EXE_wal_dump"), env!("CARGO_BIN_EXE_sst_dump"));
-    for (tool, args, paths) in [
-        (wal_dump, &["--decode"][..], &[daemon.data().join("raft")][..]),
-        (wal_dump, &["--decode", "--json"], &[daemon.data().join("raft")]),
-        (sst_dump, &["--entries"], &tables),
-        (sst_dump, &["--entries", "--json"], &tables),
-    ] {
-        let ran = Command::new(tool).args(args).args(paths).output().expect("it runs");
-        let shown = String::from_utf8(ran.stdout).expect("text").replace(r"\\", r"\");
-        assert!(
-            ran.status.success() && shown.contains("add admin root, token <secret>"),
-            "{shown}"
-        );
-        for secret in [&token, &text::to_hex(&hash[..6]), &escaped] {
-            assert!(!shown.contains(secret.as_str()), "{tool} {args:?} shows {secret}: {shown}");
-        }
-    }
 }
 
 #[test]

@@ -1,15 +1,12 @@
 //! `beachctl watch` and `history`, and WATCH in netcat, against a real node.
-#![allow(clippy::disallowed_methods, reason = "black-box tests keep time")]
 
-mod common;
-
-use common::{Beachd, Ran, beachctl, signal};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, ChildStderr, ChildStdout};
 use std::time::{Duration, Instant};
+use testkit::{Beachd, Ran, beachctl, signal};
 
 /// A watch that ends this late after its output was closed is not ended by that.
 const SOON: Duration = Duration::from_secs(30);

@@ -1,16 +1,11 @@
 //! Watches of a cluster whose nodes crash one after another.
-#![allow(clippy::disallowed_methods, reason = "black-box tests start programs and threads")]
-
-#[path = "../../tests/common/mod.rs"]
-mod black_box;
-mod common;
 
 use beachdb_base::NodeId;
 use beachdb_base::change::{Change, ChangeKind};
 use beachdb_client::{AdminRequest, Client, ClientError, ClientOptions, ErrorCode, WatchOptions};
-use black_box::cluster::Cluster;
 use std::sync::mpsc;
 use std::time::Duration;
+use testkit::cluster::Cluster;
 
 /// Writes before and after each crash.
 const WRITES: u64 = 20;
@@ -43,15 +38,10 @@ fn watch(mut client: Client, begun: &mpsc::Sender<()>) -> Result<Vec<u64>, Clien
     Ok(values)
 }
 
-fn cluster() -> Cluster {
-    black_box::PROGRAM.get_or_init(|| common::beachd_program().into());
-    Cluster::start(3)
-}
-
 /// A removed node still runs and replies, but it no longer receives changes.
 #[test]
 fn watch_leaves_a_node_that_was_removed() {
-    let cluster = cluster();
+    let cluster = Cluster::start(3);
     let endpoints = cluster.endpoints();
     let mut writer = client(&endpoints, 0);
     writer.changes(&WatchOptions::key(b"tide")).expect("a leader");
@@ -68,7 +58,7 @@ fn watch_leaves_a_node_that_was_removed() {
 /// Guarantee: H4, H5
 #[test]
 fn past_is_read_on_every_node_back_to_the_floor() {
-    let cluster = cluster();
+    let cluster = Cluster::start(3);
     let endpoints = cluster.endpoints();
     let mut writer = client(&endpoints, 0);
     writer.changes(&WatchOptions::key(b"tide")).expect("a leader");
@@ -89,7 +79,7 @@ fn past_is_read_on_every_node_back_to_the_floor() {
 /// Guarantee: H1, H3
 #[test]
 fn watches_return_every_write_once_while_each_node_crashes() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::start(3);
     let endpoints = cluster.endpoints();
     std::thread::scope(|scope| {
         let (begun, has_begun) = mpsc::channel();

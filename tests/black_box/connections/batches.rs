@@ -1,10 +1,10 @@
 //! Connections that share their system calls through io_uring get the same answers as without it,
 //! even if it fails.
 
-use crate::common::strace::{self, Strace};
-use crate::common::{self, Daemon, PATIENCE, skip};
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
+use testkit::strace::{self, Strace};
+use testkit::{Ability, Daemon, PATIENCE, or_skip, skip};
 
 /// More than one batch.
 const CLIENTS: usize = 40;
@@ -37,7 +37,7 @@ fn assert_lines(client: &mut TcpStream, beginning: &str, count: usize) {
 fn get_together(daemon: &Daemon, clients: &mut Vec<TcpStream>) {
     let gets = |client: usize| if client % 7 == 3 { 700 + client } else { 1 + client };
     daemon.signal("STOP");
-    common::wait_until("the stop", || daemon.is_stopped());
+    testkit::wait_until("the stop", || daemon.is_stopped());
     clients.pop();
     for (n, client) in clients.iter_mut().enumerate() {
         let requests = format!("GET k{n}\n").repeat(gets(n));
@@ -79,25 +79,25 @@ fn failed_batch_loses_no_request_and_no_answer() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let daemon = Daemon::start(&dir.path().join("data"), &[]);
         if !has_ring(&daemon) {
-            return skip("a failed batch", UNAVAILABLE);
+            return skip(Ability::IoUring, UNAVAILABLE);
         }
         let mut clients = connect(&daemon);
         let fault = format!("error=ENOMEM:when={failing}");
-        let strace = match Strace::inject(daemon.pid(), "io_uring_enter", &fault, &[]) {
-            Ok(strace) => strace,
-            Err(why) => return skip("a failed batch", &why),
+        let Some(strace) = or_skip(Strace::inject(daemon.pid(), "io_uring_enter", &fault, &[]))
+        else {
+            return;
         };
         (0..2).for_each(|_| get_together(&daemon, &mut clients));
         assert_eq!(strace.injected().len(), 1);
-        common::wait_until("the warning", || daemon.log().contains("io_uring has failed"));
+        testkit::wait_until("the warning", || daemon.log().contains("io_uring has failed"));
         assert!(!has_ring(&daemon));
     }
 }
 
 #[test]
 fn daemon_runs_where_io_uring_is_forbidden() {
-    if let Some(why) = strace::missing() {
-        return skip("a forbidden io_uring", &why);
+    if or_skip(strace::probe()).is_none() {
+        return;
     }
     for call in ["io_uring_setup", "io_uring_enter"] {
         let dir = tempfile::tempdir().expect("a temporary directory");

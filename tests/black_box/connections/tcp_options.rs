@@ -1,13 +1,13 @@
 //! TCP as few clients use it: connections that fail before they are accepted, and urgent bytes.
 
-use crate::common::cluster::Cluster;
-use crate::common::strace::Strace;
-use crate::common::{self, Daemon, PATIENCE, http_get, skip};
 use crate::strangers::{greet, hello};
 use beachdb::proto::peer::{self, Lane, PeerFrame, PeerHello};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::fd::AsRawFd;
+use testkit::cluster::Cluster;
+use testkit::strace::Strace;
+use testkit::{Daemon, PATIENCE, http_get, or_skip};
 
 fn send_urgent(socket: &TcpStream) {
     // SAFETY: one byte is read from a string of one byte.
@@ -21,9 +21,9 @@ fn accept_error_of_one_connection_does_not_pause_any_port() {
     let node = cluster.node(1);
     let pid = node.daemon.as_ref().expect("it runs").pid();
     // Every second call.
-    let strace = match Strace::inject(pid, "accept4", "error=ECONNABORTED:when=1+2", &[]) {
-        Ok(strace) => strace,
-        Err(why) => return skip("accept_error_of_one_connection", &why),
+    let Some(strace) = or_skip(Strace::inject(pid, "accept4", "error=ECONNABORTED:when=1+2", &[]))
+    else {
+        return;
     };
     for _ in 0..3 {
         cluster.put(b"k", b"v");
@@ -38,7 +38,7 @@ fn accept_error_of_one_connection_does_not_pause_any_port() {
 /// Sends `what`, an urgent byte, and `what` again while the daemon cannot read.
 fn send_around_urgent_byte(daemon: &Daemon, socket: &mut TcpStream, what: &[u8]) {
     daemon.signal("STOP");
-    common::wait_until("the stop", || daemon.is_stopped());
+    testkit::wait_until("the stop", || daemon.is_stopped());
     socket.write_all(what).expect("the kernel takes it");
     send_urgent(socket);
     socket.write_all(what).expect("the kernel takes it");

@@ -1,9 +1,9 @@
 //! The services Lock and Election.
 
 use super::json::{Http, b64, start, text};
-use crate::common::wait_until;
 use beachdb::proto::{Request, Response};
 use serde_json::{Value, json};
+use testkit::wait_until;
 
 fn lease(http: &mut Http) -> Value {
     http.ok("lease/grant", &json!({"TTL": 600}))["ID"].take()
@@ -79,7 +79,7 @@ fn etcd_election_shows_each_leader_and_refuses_an_old_one() {
 /// Guarantee: E8
 #[test]
 fn etcd_canceled_waiter_on_a_paused_node_does_not_release_the_lock_of_its_retry() {
-    let cluster = crate::common::cluster::Cluster::start_patient(3);
+    let cluster = testkit::cluster::Cluster::start_patient(3);
     let (leader, paused) = (cluster.node(cluster.leader()), cluster.node(cluster.follower()));
     let mut http = Http::connect(leader.listen);
     let held = http.ok("lock/lock", &json!({"name": b64("q")}));

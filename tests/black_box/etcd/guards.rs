@@ -4,12 +4,12 @@ use super::json::{Http, b64};
 use super::misbehaving::{
     DATA, END_HEADERS, END_STREAM, HEADERS, PING, PREFACE, SETTINGS, frame, head_of, next_frame,
 };
-use crate::common::{Daemon, PATIENCE, metric, wait_until};
 use crate::users::{guarded, token};
 use beachdb::base::batch::WriteBatch;
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use testkit::{Ability, Daemon, PATIENCE, metric, skip, wait_until};
 
 fn small_node() -> (tempfile::TempDir, Daemon) {
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -226,7 +226,7 @@ fn etcd_idle_connections_have_a_memory_limit() {
     let _alone = crate::alone();
     crate::connections::raise_own_limit();
     if crate::connections::descriptors() < 4_000 {
-        return crate::common::skip("idle HTTP/2 connections", "the open-file limit is below 4000");
+        return skip(Ability::OpenFiles, "the open-file limit is below 4000");
     }
     let dir = tempfile::tempdir().expect("a temporary directory");
     guarded(dir.path()).terminate();

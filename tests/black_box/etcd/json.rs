@@ -1,12 +1,12 @@
 //! etcd's JSON over HTTP/1.1.
 
-use crate::common::{Daemon, PATIENCE, wait_until};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use beachdb::base::batch::WriteBatch;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use testkit::{Daemon, PATIENCE, wait_until};
 
 /// One connection.
 pub struct Http(BufReader<TcpStream>);
@@ -347,7 +347,7 @@ fn etcd_watch_has_previous_values_and_the_keys_of_a_deleted_range() {
 
     watch.request(&json!({"cancel_request": {}}));
     assert_eq!(watch.next()["canceled"], true);
-    let watches = || crate::common::netcat(daemon.listen, b"STATS\n");
+    let watches = || testkit::netcat(daemon.listen, b"STATS\n");
     wait_until("the watch leaves the node", || {
         serde_json::from_slice::<Value>(&watches()).expect("JSON")["reads"]["watches"] == 0
     });

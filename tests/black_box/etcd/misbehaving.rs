@@ -2,10 +2,10 @@
 //! server grow without a bound.
 
 use super::json::Http;
-use crate::common::Daemon;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
+use testkit::Daemon;
 
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub const DATA: u8 = 0;
@@ -60,7 +60,7 @@ fn etcd_clients_that_stall_are_disconnected() {
         start(&[frame(SETTINGS, 0, 0, b"\0\x04\0\0\0\0"), range(1)]),
     ] {
         let mut socket = TcpStream::connect(daemon.listen).expect("beachd listens");
-        socket.set_read_timeout(Some(crate::common::PATIENCE)).expect("a timeout");
+        socket.set_read_timeout(Some(testkit::PATIENCE)).expect("a timeout");
         socket.write_all(&stalled).expect("it is open");
         socket
             .read_to_end(&mut Vec::new())
@@ -126,7 +126,7 @@ fn etcd_health_service_reports_serving() {
     ]
     .concat();
     let mut socket = TcpStream::connect(daemon.listen).expect("beachd listens");
-    socket.set_read_timeout(Some(crate::common::PATIENCE)).expect("a timeout");
+    socket.set_read_timeout(Some(testkit::PATIENCE)).expect("a timeout");
     socket
         .write_all(&[PREFACE.into(), frame(SETTINGS, 0, 0, b""), call].concat())
         .expect("it is open");
@@ -153,7 +153,7 @@ fn etcd_calls_of_one_burst_are_all_answered() {
     let mut open: std::collections::BTreeSet<u32> = (0..500).map(|n| 2 * n + 1).collect();
     let calls = open.iter().copied().flat_map(range).collect();
     let mut socket = TcpStream::connect(daemon.listen).expect("beachd listens");
-    socket.set_read_timeout(Some(crate::common::PATIENCE)).expect("a timeout");
+    socket.set_read_timeout(Some(testkit::PATIENCE)).expect("a timeout");
     socket
         .write_all(&[PREFACE.into(), frame(SETTINGS, 0, 0, b""), calls].concat())
         .expect("it is open");

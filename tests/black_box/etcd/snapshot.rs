@@ -1,11 +1,11 @@
 //! A snapshot of BeachDB becomes a real etcd.
 
 use super::{Running, etcdctl, has_etcdctl};
-use crate::common::{Daemon, skip, wait_until};
 use beachdb::base::batch::WriteBatch;
 use serde_json::Value;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use testkit::{Daemon, has_program, wait_until};
 
 /// Sockets in the working directory of the test.
 const CLIENT_URL: &str = "unix://client:0";
@@ -39,11 +39,7 @@ fn restore(dir: &Path) -> Running {
 
 #[test]
 fn etcd_is_restored_from_a_snapshot() {
-    const TEST: &str = "etcd_is_restored_from_a_snapshot";
-    if Command::new("etcd").arg("--version").output().is_err() {
-        return skip(TEST, "etcd is not installed (Debian: etcd-server)");
-    }
-    if !has_etcdctl(TEST) {
+    if !has_program("etcd", "etcd-server") || !has_etcdctl() {
         return;
     }
     let dir = tempfile::tempdir().expect("a temporary directory");

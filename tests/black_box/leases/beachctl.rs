@@ -1,12 +1,11 @@
 //! `beachctl lease`, `put` with a lease, `lock`, and `elect`.
 
-use crate::black_box::wait_until;
-use crate::common::{Beachd, beachctl, beachctl_program, program, signal};
-use crate::proxy::Proxy;
-use crate::{LONG, client};
+use super::proxy::Proxy;
+use super::{LONG, client};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, ChildStdout, Stdio};
+use testkit::{Beachd, beachctl, beachctl_program, program, signal, wait_until};
 
 /// A command that ignores SIGTERM, with a child that does so, too. Both have the output open, and
 /// end by themselves after a minute.

@@ -1,13 +1,14 @@
 //! The requests about leases, and the handle that renews itself.
 
-use crate::common::Beachd;
-use crate::proxy::Proxy;
-use crate::{LONG, SHORT, black_box, client, client_of, cluster};
+use super::proxy::Proxy;
+use super::{LONG, SHORT, client, client_of};
 use beachdb_base::change::ChangeKind;
 use beachdb_base::txn::OpResult;
 use beachdb_client::{ErrorCode, Lease, LeaseState, WatchOptions};
 use beachdb_proto::Opcode;
 use std::time::{Duration, Instant};
+use testkit::Beachd;
+use testkit::cluster::Cluster;
 
 #[test]
 fn lease_without_renewals_ends_after_its_ttl_with_all_its_keys() {
@@ -59,15 +60,15 @@ fn lease_is_revoked_when_its_handle_is_dropped() {
 
 #[test]
 fn lease_is_renewed_across_a_killed_leader() {
-    let mut cluster = cluster(3);
+    let mut cluster = Cluster::start(3);
     let mut client = client_of(&cluster.endpoints());
     let lease = client.lease(2 * SHORT).unwrap();
     let unrenewed = client.grant_lease(2 * SHORT).unwrap().id;
     let txn = client.txn().put_with_lease(b"kept", b"", lease.id());
     let seq = txn.put_with_lease(b"left", b"", unrenewed).commit().unwrap().seq;
     // After a renewal, the thread has a connection to the leader.
-    black_box::wait_until("a third of the TTL", || lease.time_left() < SHORT + SHORT / 6);
-    black_box::wait_until("a renewal", || lease.time_left() > SHORT + SHORT / 6);
+    testkit::wait_until("a third of the TTL", || lease.time_left() < SHORT + SHORT / 6);
+    testkit::wait_until("a renewal", || lease.time_left() > SHORT + SHORT / 6);
     cluster.kill(cluster.leader());
     let killed = Instant::now();
     let mut watch = client.watch(WatchOptions::key(b"left").from(seq.next()));
@@ -77,7 +78,7 @@ fn lease_is_renewed_across_a_killed_leader() {
     assert_eq!(lease.wait_known(LONG), LeaseState::Held);
     assert!(client.get(b"kept").unwrap().is_some());
     let daemon = cluster.node(cluster.leader()).daemon.as_ref().unwrap();
-    assert_eq!(black_box::metric(daemon, "beachd_leases"), 1.0);
+    assert_eq!(testkit::metric(daemon, "beachd_leases"), 1.0);
 }
 
 /// Guarantee: L6
@@ -87,7 +88,7 @@ fn lease_is_in_doubt_before_it_ends_if_the_network_hangs() {
     let (proxy, mut direct) = (Proxy::to(&daemon.listen), client(&daemon.listen));
     let lease = client(&proxy.listen).lease(SHORT).unwrap();
     direct.put_with_lease(b"k", b"", lease.id()).unwrap();
-    black_box::wait_until("a renewal", || proxy.count(Opcode::LeaseRenew) > 0);
+    testkit::wait_until("a renewal", || proxy.count(Opcode::LeaseRenew) > 0);
     proxy.hang(true);
     loop {
         let (exists, state) = (direct.get(b"k").unwrap().is_some(), lease.state());
@@ -124,7 +125,7 @@ fn leases_of_many_clients_share_their_requests() {
 fn lease_in_netcat() {
     let daemon = Beachd::start();
     let netcat = |lines: String| {
-        let replies = black_box::netcat(daemon.listen.parse().unwrap(), lines.as_bytes());
+        let replies = testkit::netcat(daemon.listen.parse().unwrap(), lines.as_bytes());
         String::from_utf8(replies).unwrap()
     };
     let granted = netcat("LEASE GRANT 60\nQUIT\n".into());

@@ -1,10 +1,11 @@
 //! What many leases cost a node.
 
-use crate::black_box::{Wire, metric};
-use crate::{client, cluster};
+use super::client;
 use beachdb_client::Lease;
 use beachdb_proto::{LeaseIds, LeaseRequest, Request, Response};
 use std::time::{Duration, Instant};
+use testkit::cluster::Cluster;
+use testkit::{Wire, metric};
 
 const LEASES: u32 = 10_000;
 const TTL: Duration = Duration::from_secs(10);
@@ -19,8 +20,8 @@ const IN_FLIGHT: usize = 16;
 /// the same times show what part of this any request costs.
 #[test]
 #[ignore = "a measurement of one minute"]
-fn cost_of_ten_thousand_leases() {
-    let cluster = cluster(1);
+fn measure_ten_thousand_leases() {
+    let cluster = Cluster::start(1);
     let (node, endpoint) = (cluster.node(1), &cluster.endpoints()[0]);
     let daemon = node.daemon.as_ref().unwrap();
     let measure = |what: &str| {

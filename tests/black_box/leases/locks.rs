@@ -1,8 +1,7 @@
 //! Locks and elections of the Rust client.
 
-use crate::common::Beachd;
-use crate::proxy::Proxy;
-use crate::{LONG, SHORT, client, client_of, cluster};
+use super::proxy::Proxy;
+use super::{LONG, SHORT, client, client_of};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::MAX_SCAN_ENTRIES;
 use beachdb_client::{ClientError, Election, ScanOptions};
@@ -10,13 +9,15 @@ use beachdb_proto::Opcode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::{Duration, Instant};
+use testkit::Beachd;
+use testkit::cluster::Cluster;
 
 /// Guarantee: L5
 #[test]
 fn lock_is_exclusive_with_rising_fences_while_the_leader_is_killed() {
     const CONTENDERS: usize = 4;
     const TURNS: usize = 8;
-    let mut cluster = cluster(3);
+    let mut cluster = Cluster::start(3);
     let endpoints = cluster.endpoints();
     let (is_taken, fences) = (AtomicBool::new(false), Mutex::new(Vec::new()));
     std::thread::scope(|scope| {
@@ -34,7 +35,7 @@ fn lock_is_exclusive_with_rising_fences_while_the_leader_is_killed() {
                 }
             });
         }
-        crate::black_box::wait_until("some turns", || fences.lock().unwrap().len() >= TURNS);
+        testkit::wait_until("some turns", || fences.lock().unwrap().len() >= TURNS);
         cluster.kill(cluster.leader());
     });
     let fences = fences.into_inner().unwrap();

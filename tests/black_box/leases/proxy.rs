@@ -18,7 +18,8 @@ struct Faults {
     to_lose: Mutex<Vec<u8>>,
 }
 
-/// See the module. Its threads end with the test program.
+/// A relay between a client and a node, which a test can interrupt. Its threads end with the test
+/// program.
 pub struct Proxy {
     pub listen: String,
     faults: Arc<Faults>,

@@ -1,13 +1,13 @@
 //! The advice of `beachctl` and `beachd` about regions, followed to its end.
 
-use crate::cluster::{rules, split, three_nodes};
-use crate::common::{Ran, beachctl, beachd_program, program};
-use crate::harness::{Node, fails, until};
-use crate::one_node::node;
+use super::cluster::{rules, split, three_nodes};
+use super::harness::{Node, fails};
+use super::one_node::node;
 use beachdb_base::RegionId;
 use serde_json::{Value, json};
 use std::ffi::OsStr;
 use std::path::Path;
+use testkit::{Ability, Ran, beachctl, beachd_program, program, skip, wait_until};
 
 fn run(path: impl AsRef<OsStr>, args: &[&str]) -> Option<Ran> {
     let output = program(path).args(args).output().ok()?;
@@ -59,7 +59,7 @@ fn members(node: &Node) -> Vec<Value> {
 }
 
 fn wait_for_leaders(node: &Node) {
-    until("each region has a leader", || {
+    wait_until("each region has a leader", || {
         !node.ctl(&["region", "list"]).stderr.contains("no leader")
     });
 }
@@ -100,7 +100,7 @@ fn etcdctl_after_a_split() {
     let at = ["--dial-timeout=30s", "--command-timeout=30s", "--endpoints", &node.address(1)];
     let etcdctl = |args: &[&str]| run("etcdctl", &[&at, args].concat());
     let Some(health) = etcdctl(&["endpoint", "health"]) else {
-        return println!("SKIPPED: there is no etcdctl; Debian: etcd-client");
+        return skip(Ability::Package("etcd-client"), "etcdctl does not start");
     };
     health.ok();
     let file = directory.path().join("keys.db");
@@ -156,7 +156,7 @@ fn restore_of_one_region_after_the_other() {
         let named = ["--cluster-id", "bay.2"];
         let advice = restore(&path("after.2"), (&node, 2), &node.data.join("regions/2"), &named);
         start_as_advised(&mut node, &advice);
-        until("doctor is content", || doctor(&node, &[]).code == Some(0));
+        wait_until("doctor is content", || doctor(&node, &[]).code == Some(0));
         assert_eq!(node.ctl(&["get", "z"]).ok(), "zz\n");
     }
 }
@@ -207,12 +207,12 @@ fn lost_disk_after_the_first_region_moved() {
 
     nodes[2].kill();
     let mut advice = String::new();
-    until("each region has a leader", || {
+    wait_until("each region has a leader", || {
         advice = root(&nodes[0], &["region", "repair"]).stderr;
         advice.matches("start it on an empty one with --join").count() == 2
     });
     let command = advised(&advice, "run beachctl ");
-    until("the leaders miss the node", || {
+    wait_until("the leaders miss the node", || {
         root(&nodes[0], &command).stderr.contains("so nothing was changed")
     });
     wipe(&mut nodes[2], &["--join"]);

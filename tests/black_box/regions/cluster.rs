@@ -1,9 +1,9 @@
 //! Clusters with several regions, under load.
 
-use crate::common::beachctl;
-use crate::harness::{Counters, Node, fails, router, until};
+use super::harness::{Counters, Node, fails, router};
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use testkit::{beachctl, wait_until};
 
 const KEYS: [&str; 3] = ["b", "k", "x"];
 
@@ -21,7 +21,7 @@ pub fn three_nodes() -> (TempDir, Vec<Node>, Vec<String>) {
 
 pub fn split(node: &Node, args: &[&str]) {
     // A member may not have caught up yet, on a busy machine.
-    until("the split is accepted", || {
+    wait_until("the split is accepted", || {
         node.ctl(&[&["region", "split", "--dry-run"], args].concat()).code == Some(0)
     });
     node.ctl(&[&["region", "split"], args].concat()).ok();
@@ -49,7 +49,7 @@ pub fn splits_under_load_survive_a_lost_node_and_a_wiped_disk() {
     let load = Counters::start(&endpoints, &KEYS);
     split(&nodes[0], &["h"]);
     split(&nodes[0], &["t"]);
-    until("each node leads one region", || {
+    wait_until("each node leads one region", || {
         nodes[0].ctl(&["region", "balance", "--yes"]);
         let leaders: Vec<u64> =
             nodes[0].regions().iter().map(|region| region["leader"].as_u64().unwrap()).collect();
@@ -78,7 +78,7 @@ pub fn splits_under_load_survive_a_lost_node_and_a_wiped_disk() {
 
     std::fs::remove_dir_all(&nodes[2].data).unwrap();
     nodes[2].start(&["--join"]);
-    until("the leader misses node 3", || {
+    wait_until("the leader misses node 3", || {
         nodes[0].ctl(&["member", "list"]).stdout.contains("unreachable")
     });
     nodes[0].ctl(&["member", "replace", "3"]).ok();
@@ -101,13 +101,15 @@ fn users_are_changed_in_every_region_and_a_missing_replica_is_repaired() {
     nodes[2].kill();
     std::fs::remove_dir_all(nodes[2].data.join("regions/2")).unwrap();
     nodes[2].start(&[]);
-    until("doctor misses the replica", || rules(&nodes[0]).contains(&"replica_missing".to_owned()));
+    wait_until("doctor misses the replica", || {
+        rules(&nodes[0]).contains(&"replica_missing".to_owned())
+    });
     fails(
         &nodes[0].ctl(&["region", "list"]),
         1,
         "the replica of region 2 on node 3 is down or missing",
     );
-    until("it is rebuilt", || nodes[0].ctl(&["region", "repair"]).code == Some(0));
+    wait_until("it is rebuilt", || nodes[0].ctl(&["region", "repair"]).code == Some(0));
     nodes[0].regions();
 
     let login = |name: &str, flags: &[&str]| {
@@ -121,7 +123,7 @@ fn users_are_changed_in_every_region_and_a_missing_replica_is_repaired() {
     root(&["auth", "enable"]).ok();
     app(&["--exactly-once", "put", "x", "1"]).ok();
     fails(&app(&["put", "y", "1"]), 1, "PERMISSION_DENIED");
-    until("region 2 requires a login", || {
+    wait_until("region 2 requires a login", || {
         beachctl(&["--endpoints", &nodes[1].address(2), "get", "x"], b"")
             .stderr
             .contains("UNAUTHENTICATED")
@@ -174,11 +176,11 @@ fn six_nodes_move_every_replica_under_load() {
     for old in &mut nodes[..3] {
         for dir in ["", "regions/2", "regions/3"].map(|dir| old.data.join(dir)) {
             assert!(std::fs::read_to_string(dir.join("IDENTITY")).unwrap().contains("removed yes"));
-            until("the files are deleted", || {
+            wait_until("the files are deleted", || {
                 std::fs::read_dir(dir.join("raft")).unwrap().count() == 0
             });
         }
-        assert_eq!(old.stop(libc::SIGTERM), Some(0));
+        assert_eq!(old.stop("TERM"), Some(0));
     }
     nodes[4].kill();
     nodes[4].start(&["--cluster-id", "beachdb.3"]);
@@ -204,7 +206,7 @@ fn node_starts_after_its_first_region_has_moved_away_and_takes_it_back() {
         "--join --cluster-id beachdb",
     );
     ctl(&["region", "move", "1", "--from", "1", "--to", "2", "--peer", &two.peer.to_string()]).ok();
-    assert_eq!(one.stop(libc::SIGTERM), Some(0));
+    assert_eq!(one.stop("TERM"), Some(0));
     one.start(&[]);
     assert_eq!(ctl(&["get", "a"]).ok(), "1\n");
     ctl(&["region", "add", "1", "--to", "1"]).ok();

@@ -1,41 +1,39 @@
 //! Nodes whose further regions find their ports free, and a load that notices lost and repeated
 //! writes.
 
-use crate::common::{Ran, SMALL_SEGMENTS, beachctl, beachd_program, program, signal};
 use beachdb_base::RegionId;
 use beachdb_base::conditions::Expect;
 use beachdb_client::{Client, ClientOptions, Regions};
 use serde_json::Value;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::path::Path;
+use std::process::Stdio;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use testkit::cluster::{self, Place};
+use testkit::{PATIENCE, Ran, beachctl, wait_until};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+/// A node that may have several regions.
+pub struct Node(cluster::Node);
 
-pub struct Node {
-    pub id: u64,
-    pub data: PathBuf,
-    pub listen: SocketAddr,
-    pub peer: SocketAddr,
-    process: Option<Child>,
+impl std::ops::Deref for Node {
+    type Target = cluster::Node;
+
+    fn deref(&self) -> &cluster::Node {
+        &self.0
+    }
+}
+
+impl std::ops::DerefMut for Node {
+    fn deref_mut(&mut self) -> &mut cluster::Node {
+        &mut self.0
+    }
 }
 
 impl Node {
-    /// The system picks the ports. Each node has a loopback address of its own, so the ports above
-    /// them are free, too.
     pub fn new(directory: &Path, id: u64) -> Self {
-        static NEXT: AtomicU8 = AtomicU8::new(1);
-        let [.., high, low] = std::process::id().to_be_bytes();
-        let host = Ipv4Addr::new(127, high.max(1), low, NEXT.fetch_add(1, Ordering::Relaxed));
-        let pick = || TcpListener::bind((host, 0)).unwrap().local_addr().unwrap();
-        let listen = pick();
-        let peer =
-            (0..100).map(|_| pick()).find(|peer| peer.port() % 100 != listen.port() % 100).unwrap();
-        Self { id, data: directory.join(format!("n{id}")), listen, peer, process: None }
+        Self(cluster::Node::new(directory, id, Place::for_regions()))
     }
 
     /// Starts it, and waits until a port answers.
@@ -44,27 +42,14 @@ impl Node {
     }
 
     pub fn start_on(&mut self, stdin: Stdio, args: &[&str]) {
-        let log = std::fs::File::options()
-            .create(true)
-            .append(true)
-            .open(self.data.with_extension("log"))
-            .unwrap();
-        let child = program(beachd_program())
-            .args(SMALL_SEGMENTS)
-            .args(["--data-dir", self.data.to_str().unwrap(), "--node-id", &self.id.to_string()])
-            .args(["--listen", &self.listen.to_string(), "--peer-listen", &self.peer.to_string()])
-            .args(["--http", "off", "--heartbeat", "50ms"])
-            .args(args)
-            .stdin(stdin)
-            .stdout(Stdio::null())
-            .stderr(log)
-            .spawn();
-        self.process = Some(child.unwrap());
+        let mut command = self.command(&[&["--heartbeat", "50ms"], args].concat());
+        command.stdin(stdin);
+        self.0.spawn_command(command);
         let options = |n| ClientOptions {
             timeout: Duration::from_millis(100),
             ..ClientOptions::new([self.address(n)])
         };
-        until("a port answers", || (1..=3).any(|n| Client::with_options(options(n)).is_ok()));
+        wait_until("a port answers", || (1..=3).any(|n| Client::with_options(options(n)).is_ok()));
     }
 
     pub fn address(&self, region: u64) -> String {
@@ -82,7 +67,7 @@ impl Node {
     /// The lines of `region list`, once it finds nothing wrong.
     pub fn regions(&self) -> Vec<Value> {
         let mut lines = String::new();
-        until("all regions are whole", || {
+        wait_until("all regions are whole", || {
             let ran = self.ctl(&["--json", "region", "list"]);
             lines = ran.stdout;
             ran.code == Some(0)
@@ -91,40 +76,14 @@ impl Node {
     }
 
     pub fn kill(&mut self) {
-        if let Some(mut child) = self.process.take() {
-            child.kill().unwrap();
-            child.wait().unwrap();
-        }
+        self.0.daemon = None;
     }
 
     /// Sends the signal, and returns the exit code.
-    pub fn stop(&mut self, with: i32) -> Option<i32> {
-        let child = self.process.as_mut().unwrap();
-        signal(child, with);
-        until("the process ends", || child.try_wait().unwrap().is_some());
-        self.process.take().unwrap().wait().unwrap().code()
-    }
-
-    pub fn log(&self) -> String {
-        std::fs::read_to_string(self.data.with_extension("log")).unwrap_or_default()
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        self.kill();
-        if std::thread::panicking() {
-            eprintln!("node {}:\n{}", self.id, self.log());
-        }
-    }
-}
-
-#[track_caller]
-pub fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !is_so() {
-        assert!(Instant::now() < deadline, "timed out: {what}");
-        std::thread::sleep(Duration::from_millis(20));
+    pub fn stop(&mut self, signal: &str) -> Option<i32> {
+        let mut daemon = self.0.daemon.take().expect("it runs");
+        daemon.signal(signal);
+        daemon.wait().expect("the process ends").code()
     }
 }
 

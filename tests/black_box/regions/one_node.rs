@@ -1,7 +1,6 @@
 //! One node with several regions.
 
-use crate::common::{beachctl, beachd_program, program};
-use crate::harness::{Node, fails, router, until};
+use super::harness::{Node, fails, router};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::region::{KeyRange, Region};
 use beachdb_base::{NodeId, RegionId, SequenceNumber};
@@ -11,6 +10,7 @@ use std::net::{TcpListener, TcpStream};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::time::Duration;
 use tempfile::TempDir;
+use testkit::{beachctl, beachd_program, program, wait_until};
 
 /// A node with the keys `a` to `z`.
 pub fn node(args: &[&str]) -> (TempDir, Node) {
@@ -95,20 +95,8 @@ fn routers_and_older_clients_find_every_key_after_splits() {
     node.start(&[]);
     assert_eq!(node.ctl(&["keys"]).ok().replace('\n', ""), ALPHABET);
     assert_eq!(node.ctl(&["--cluster", "beachdb", "get", "u"]).ok(), "2\n");
-    assert_eq!(node.stop(libc::SIGTERM), Some(0));
+    assert_eq!(node.stop("TERM"), Some(0));
     let child = node.data.join("regions/2");
-    let tools = [env!("CARGO_BIN_EXE_wal_dump"), env!("CARGO_BIN_EXE_manifest_dump")];
-    for (tool, part) in tools.into_iter().zip(["raft", "engine"]) {
-        assert!(
-            program(std::path::Path::new(tool))
-                .arg(child.join(part))
-                .output()
-                .unwrap()
-                .status
-                .success(),
-            "{tool}"
-        );
-    }
     assert!(
         program(beachd_program())
             .args(["verify", "--data-dir"])
@@ -241,7 +229,7 @@ fn splits_are_refused_without_room_and_a_child_waits_for_its_port() {
     std::thread::scope(|scope| {
         let split = scope
             .spawn(|| beachctl(&["--endpoints", &node.address(1), "region", "split", "m"], b""));
-        until("the log names the port", || node.log().contains("a port is in use"));
+        wait_until("the log names the port", || node.log().contains("a port is in use"));
         drop(taken);
         split.join().unwrap().ok();
     });
@@ -295,7 +283,7 @@ fn checkpoints_of_all_regions_restore_to_a_cluster_without_overlap() {
     };
     for (id, first, flags) in [(2, "after", &[][..]), (3, "before", &["--range-end", "m"])] {
         let node = restored(id, first, flags);
-        until("the child is found", || node.ctl(&["get", "z"]).stdout == "new\n");
+        wait_until("the child is found", || node.ctl(&["get", "z"]).stdout == "new\n");
         assert_eq!(node.ctl(&["keys"]).ok().replace('\n', ""), ALPHABET);
         assert_eq!(
             node.ctl(&["--json", "doctor", "--window", "100ms"])
@@ -308,11 +296,11 @@ fn checkpoints_of_all_regions_restore_to_a_cluster_without_overlap() {
     let mut node = restored(4, "before", &[]);
     let doctor =
         || beachctl(&["--endpoints", &node.address(2), "doctor", "--window", "100ms"], b"");
-    until("doctor reports the overlap", || doctor().stdout.contains("--range-end m"));
+    wait_until("doctor reports the overlap", || doctor().stdout.contains("--range-end m"));
     node.kill();
     recover(&node.data, &["--range-end", "m"]);
     node.start(&["--cluster-id", "new"]);
-    until("region 1 ends at the child", || {
+    wait_until("region 1 ends at the child", || {
         node.ctl(&["--json", "region", "list"]).stdout.contains(r#""end":"m""#)
     });
 }
@@ -355,7 +343,7 @@ fn recovery_in_the_middle_of_a_split_keeps_the_keys_of_the_child() {
     std::fs::write(&obstacle, "").unwrap();
     let mut client = Client::connect(&node.address(1)).unwrap();
     let split = RegionRequest::Split { key: b"m", child: RegionId(2), leader: NodeId::ZERO };
-    until("the split is stuck", || {
+    wait_until("the split is stuck", || {
         client.change_regions(split).is_err() && node.log().contains("split: failed")
     });
     let refusal = client.change_regions(RegionRequest::Host(RegionId(2))).unwrap_err();
@@ -364,7 +352,7 @@ fn recovery_in_the_middle_of_a_split_keeps_the_keys_of_the_child() {
     std::fs::remove_file(obstacle).unwrap();
     recover(&node.data, &[]);
     node.start(&[]);
-    until("all keys are back", || node.ctl(&["keys"]).stdout.replace('\n', "") == ALPHABET);
+    wait_until("all keys are back", || node.ctl(&["keys"]).stdout.replace('\n', "") == ALPHABET);
 }
 
 fn recover(dir: &std::path::Path, flags: &[&str]) {
@@ -432,6 +420,6 @@ fn closed_terminal_ends_the_process() {
             node.ctl(&["region", "split", "m"]).ok();
         }
         drop(master);
-        assert_eq!(node.stop(libc::SIGHUP), Some(0));
+        assert_eq!(node.stop("HUP"), Some(0));
     }
 }

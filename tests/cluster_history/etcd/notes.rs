@@ -1,18 +1,19 @@
 //! [`Notes`]: what the clients of etcd's API saw, and whether it can be true.
 //!
-//! | rule | what must hold |
-//! |---|---|
-//! | `linearizability` | the calls on each key have an order |
-//! | `revisions-keep-real-time` | a call's revision is not below that of an earlier response, and that of a change is above it |
-//! | `header-is-mod-revision` | reads and events show a value with the revision in the header of its write |
-//! | `events-once-in-order` | the events of a watcher ascend by revision and key |
-//! | `no-event-is-lost` | each watcher has every acknowledged change |
-//! | `no-event-is-invented` | each other event belongs to a write with an unknown outcome |
-//! | `events-explain-reads` | a watcher's events up to the revision of a read give exactly its result |
+//! - `linearizability`: the calls on each key have an order
+//! - `revisions-keep-real-time`: a call's revision is not below that of an earlier response, and
+//!   that of a change is above it
+//! - `header-is-mod-revision`: reads and events show a value with the revision in the header of its
+//!   write
+//! - `events-once-in-order`: the events of a watcher ascend by revision and key
+//! - `no-event-is-lost`: each watcher has every acknowledged change
+//! - `no-event-is-invented`: each other event belongs to a write with an unknown outcome
+//! - `events-explain-reads`: a watcher's events up to the revision of a read give exactly its
+//!   result
 
 use crate::load::{judge, number, with_a_stale_read};
 use beach_register::Operation;
-use beach_tools::sim::hooks::{Verdict, Violation};
+use beach_sim::hooks::{Verdict, Violation};
 use beachdb_etcd::messages::{Event, KeyValue};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -55,7 +56,7 @@ pub struct Read {
     pub found: Vec<Change>,
 }
 
-/// See the module.
+/// The record of all gRPC calls and events of a run, and the rules that check it.
 #[derive(Clone, Default)]
 pub struct Notes {
     pub history: Vec<(Vec<u8>, Operation)>,

@@ -1,17 +1,15 @@
 //! [`Users`]: clients of the service KV. Every value is written once, and no write is retried.
 //!
-//! | call | on success, for each key | with an unknown outcome |
-//! |---|---|---|
-//! | Range | a read | nothing |
-//! | Put | a write | an open write |
-//! | DeleteRange with `prev_kv` | a swap from the previous value, or a read of nothing | an open delete |
-//! | Txn: if `mod_revision` is unchanged, put, else read | a swap, or a read | an open swap |
+//! - Range is a read.
+//! - Put is a write.
+//! - DeleteRange with `prev_kv` is a swap from the previous value, or a read of nothing.
+//! - The Txn puts if `mod_revision` is unchanged, and reads otherwise. It is a swap or a read.
+//! - After an unknown outcome, the write, delete, or swap stays open in the history.
 //!
 //! A write that was refused must leave no trace.
 
 use super::grpc::{Connection, Failure};
 use super::notes::{Change, Notes, Read, key};
-use crate::black_box::{PATIENCE, wait_until};
 use crate::load::KEYS;
 use beach_register::{Action, Operation};
 use beachdb_env::sim::SimRandom;
@@ -26,6 +24,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::thread;
 use std::time::Duration;
+use testkit::{PATIENCE, wait_until};
 
 /// Changes that must be acknowledged between a fault and the next.
 const BETWEEN: usize = 40;

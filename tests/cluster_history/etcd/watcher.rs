@@ -1,11 +1,11 @@
-//! [`Watcher`]: a client that watches the keys of the users, and resumes at the next node as etcd's Go client does.
+//! [`Watcher`]: a client that watches the keys of the users, and resumes at the next node as etcd's
+//! Go client does.
 //!
 //! It resumes after the revision of its last event or progress notification. It moves to the next
 //! node when its stream breaks or is silent. Sometimes it moves even if the stream works.
 
 use super::grpc::{Connection, Failure};
 use super::notes::{Change, key};
-use crate::black_box::PATIENCE;
 use crate::load::KEYS;
 use beachdb_env::sim::SimRandom;
 use beachdb_etcd::messages::{Empty, WatchCreateRequest, WatchRequest, WatchResponse};
@@ -13,13 +13,14 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
+use testkit::PATIENCE;
 
 /// It leaves a node that sends nothing for this long.
 const SILENCE: Duration = Duration::from_secs(1);
 /// Most responses that it takes from one node.
 const RESPONSES: u64 = 100;
 
-/// See the module.
+/// A gRPC client that watches the keys of a run.
 pub struct Watcher {
     random: SimRandom,
     /// The first revision whose events it does not have.

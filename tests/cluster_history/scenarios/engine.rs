@@ -4,11 +4,7 @@
 //! edit of the manifest, say.
 
 use super::{KEY, SMALL_MEMTABLE, Scenario, VALUE, delay, formed, has_it, in_session, prepared};
-use crate::black_box::cluster::{Cluster, Node};
-use crate::black_box::preload::{LITTLE_SPACE, preload};
-use crate::black_box::strace::Strace;
-use crate::black_box::{batch_of, wait_until};
-use crate::faults::{ctl, fall_behind, installed};
+use crate::faults::{fall_behind, installed};
 use crate::load::client;
 use crate::rot::of_kind;
 use beachdb_base::batch::WriteBatch;
@@ -18,6 +14,10 @@ use beachdb_client::AdminRequest;
 use beachdb_proto::{ErrorCode, Request, Response};
 use serde_json::Value;
 use std::time::Duration;
+use testkit::cluster::{Cluster, Node};
+use testkit::preload::{LITTLE_SPACE, preload};
+use testkit::strace::Strace;
+use testkit::{batch_of, wait_until};
 
 /// Bytes of a value that fills a small memtable.
 const LARGE: usize = 2 << 20;
@@ -92,7 +92,7 @@ fn a_compaction_is_killed_before_its_edit(wrap: &[String]) {
     cluster.put(KEY, VALUE);
     // It is in the last level then, which the next compaction rewrites. There is nothing to flush
     // before.
-    ctl(&cluster, &["compact"]).ok();
+    cluster.ctl(&["compact"]).ok();
     let held = hold_edits(cluster.node(1));
     begin_compaction(&cluster);
     wait_until("its output is there", || {
@@ -110,7 +110,7 @@ fn a_compaction_is_killed_before_its_edit(wrap: &[String]) {
 fn a_key_is_deleted_while_there_is_little_space(wrap: &[String]) {
     let mut cluster = formed(1, wrap);
     cluster.put(KEY, &vec![7_u8; 3 * LARGE]);
-    ctl(&cluster, &["compact"]).ok();
+    cluster.ctl(&["compact"]).ok();
     cluster.kill(1);
     let library = preload(cluster.dir.path(), LITTLE_SPACE).expect("a C compiler");
     cluster.nodes[0].wrap.splice(0..0, ["env".to_owned(), library]);
@@ -126,11 +126,11 @@ fn a_key_is_deleted_while_there_is_little_space(wrap: &[String]) {
 fn a_range_of_a_table_is_deleted(wrap: &[String]) {
     let cluster = formed(1, wrap);
     cluster.put(KEY, VALUE);
-    ctl(&cluster, &["compact"]).ok();
+    cluster.ctl(&["compact"]).ok();
     let mut batch = WriteBatch::new();
     batch.delete_range(KEY, b"l").expect("a range");
     cluster.node(1).connect().write(&batch).written();
-    ctl(&cluster, &["compact"]).ok();
+    cluster.ctl(&["compact"]).ok();
     assert_eq!(cluster.get(1, KEY), None, "a deleted key");
 }
 
@@ -142,7 +142,7 @@ fn a_read_comes_too_late(wrap: &[String]) {
     let first = wire.put(KEY, VALUE).response;
     let Response::Written { last_seq: snapshot, .. } = first else { panic!("{first:?}") };
     wire.put(KEY, b"newer").written();
-    ctl(&cluster, &["compact"]).ok();
+    cluster.ctl(&["compact"]).ok();
     let read = wire.ask(&Request::Get { key: KEY, snapshot }).response;
     let too_old = matches!(&read, Response::Error(e) if e.code == ErrorCode::SnapshotTooOld);
     assert!(too_old, "a read as of {snapshot}, when there was a value: {read:?}");

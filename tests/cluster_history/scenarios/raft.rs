@@ -10,10 +10,6 @@
 use super::{
     HANGS, KEY, SMALL_MEMTABLE, Scenario, VALUE, WATCHED, delay, flush, formed, has_it, prepared,
 };
-use crate::black_box::cluster::Cluster;
-use crate::black_box::strace::Strace;
-use crate::black_box::{PATIENCE, PROGRAM, Reply, Wire, batch_of, batch_ref, frame_of, wait_until};
-use crate::common::beachd_program;
 use crate::disks::slow_syncs;
 use crate::faults::{joined, move_leader};
 use crate::load::client;
@@ -28,6 +24,9 @@ use beachdb_proto::{Opcode, Request, Response};
 use serde_json::Value;
 use std::thread;
 use std::time::{Duration, Instant};
+use testkit::cluster::Cluster;
+use testkit::strace::Strace;
+use testkit::{PATIENCE, Reply, Wire, batch_of, batch_ref, frame_of, wait_until};
 
 /// Nobody is elected because the machine is busy, and large entries are not sent again all the
 /// time.
@@ -312,10 +311,8 @@ fn what_is_being_written_is_cut_off(wrap: &[String]) {
 /// follower had answered node 1 before that is lost, and TCP sends it again. It comes when node 1
 /// wants to know whether it may answer a read, and says nothing about that.
 fn an_old_answer_comes_late(wrap: &[String]) {
-    let network = Network::open("an old answer", 3).expect("a network that can be broken");
+    let network = Network::open(3).expect("a network that can be broken");
     network.inside(|| {
-        // Set once, because all tests of this binary share it.
-        PROGRAM.get_or_init(|| beachd_program().to_owned());
         let mut cluster = Cluster::at(network.places());
         for node in &mut cluster.nodes {
             node.wrap.extend_from_slice(wrap);

@@ -1,7 +1,3 @@
 #![no_main]
 
-#[path = "../../decoders/drivers.rs"]
-#[allow(dead_code, reason = "each target uses one driver")]
-mod drivers;
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| drivers::frame(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| beach_decoders::frame(data));

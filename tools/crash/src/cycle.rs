@@ -363,7 +363,7 @@ fn judge(target: &mut dyn Target, artifact: &Artifact, path: &Path) -> Result<Su
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::crash::power::FileSystem;
+    use crate::power::FileSystem;
     use std::sync::mpsc::channel;
 
     const WORKLOAD: Workload = Workload { seed: 9, writers: 1, keys_per_writer: 10 };

@@ -26,8 +26,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 
-/// Small, so that a few hundred writes flush; the smallest segment that the daemon takes.
-const SETTINGS: [&str; 4] = ["--memtable-size", "1MiB", "--segment-size", "2MiB"];
+/// Small, so that a few hundred writes flush.
+const SETTINGS: [&str; 2] = ["--memtable-size", "1MiB"];
 /// Keys in one read: a reply has room for this many of the largest values.
 const KEYS_AT_ONCE: usize = 256;
 
@@ -62,10 +62,8 @@ impl DaemonTarget {
             let beachd = self.beachd.clone();
             Command::new(beachd.map_or_else(|| sibling_program("beachd"), Ok)?)
         };
-        command.arg("--data-dir").arg(self.ground.data()).args(SETTINGS);
-        for port in ["--listen", "--peer-listen", "--http"] {
-            command.args([port, "127.0.0.1:0"]);
-        }
+        testkit::place_settings(&mut command, &self.ground.data(), &[]);
+        command.args(SETTINGS);
         Process::start(command, "beachd", &self.stderr)
     }
 }
@@ -82,8 +80,7 @@ pub fn serve(strike: Strike, arguments: Vec<OsString>) -> Result<(), String> {
 
 /// The address in `beachd ready node=1 role=leader listen=127.0.0.1:7400 …`.
 fn endpoint_of(line: &str) -> Option<String> {
-    let words = line.strip_prefix("beachd ready ")?;
-    words.split(' ').find_map(|word| word.strip_prefix("listen=")).map(String::from)
+    testkit::ready_field(line, "listen").map(String::from)
 }
 
 /// Sends the endpoint when the daemon is ready, and then reads on so that it never blocks on a full

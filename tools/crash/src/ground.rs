@@ -21,7 +21,7 @@ pub enum Mode {
     Power,
 }
 
-/// See the module.
+/// The place of the database's files, and the way in which a crash affects them.
 #[derive(Debug)]
 pub struct Ground {
     data: PathBuf,

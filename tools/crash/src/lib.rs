@@ -2,9 +2,8 @@
 //! the acknowledged writes.
 //!
 //! ```text
-//!             ┌──────────────── one cycle ─────────────────────────────────────────────────────────────┐
-//!  writers ──►│ write ─► kill -9 ─► copy files ─► recover ─► verify ─► kill -9 ─► recover ─► same digest?│──► next
-//!             └─────────────────────────────────────────────────────────────────────────────────────────┘
+//!  one cycle: write ─► kill -9 ─► copy files ─► recover ─► verify
+//!                   ─► kill -9 ─► recover ─► same digest? ─► next cycle
 //! ```
 //!
 //! Two targets: the embedded engine (`beachdb_engine::Db` in a worker process that reports on a
@@ -30,6 +29,10 @@
     clippy::disallowed_methods,
     reason = "this tool starts processes, waits, and copies files"
 )]
+
+// The standard `eprintln!` panics if stderr is closed.
+#[macro_use]
+extern crate beachdb_terminal;
 
 pub mod artifact;
 pub mod cycle;

@@ -1,15 +1,15 @@
-//! `beach-crash`: tests recovery after crashes. See `beach_tools::crash`.
+//! `beach-crash`: tests recovery after crashes. See `beach_crash`.
 
 #![expect(clippy::disallowed_methods, reason = "an entry point chooses its seed and directory")]
 
-use beach_tools::crash::cycle::{self, Summary};
-use beach_tools::crash::ground::Mode;
-use beach_tools::crash::oracle::Violation;
-use beach_tools::crash::point::Point;
-use beach_tools::crash::power::FileSystem;
-use beach_tools::crash::strike::Strike;
-use beach_tools::crash::workload::Workload;
-use beach_tools::crash::{Plant, RunOptions, TargetKind, daemon, engine, stop_when_asked};
+use beach_crash::cycle::{self, Summary};
+use beach_crash::ground::Mode;
+use beach_crash::oracle::Violation;
+use beach_crash::point::Point;
+use beach_crash::power::FileSystem;
+use beach_crash::strike::Strike;
+use beach_crash::workload::Workload;
+use beach_crash::{Plant, RunOptions, TargetKind, daemon, engine, stop_when_asked};
 use beachdb_env::Random;
 use beachdb_env::os::OsRandom;
 use beachdb_terminal::eprintln;
@@ -213,7 +213,7 @@ fn main() -> ExitCode {
 
 #[cfg(beach_planted)]
 fn planted(only: &[String], cycles: u64, seed: u64) -> ExitCode {
-    use beach_tools::crash::planted::{PREY, hunt};
+    use beach_crash::planted::{PREY, hunt};
     let settings = RunOptions {
         seed,
         cycles,

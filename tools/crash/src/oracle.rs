@@ -6,7 +6,7 @@
 //! then on what must stay.
 //!
 //! ```text
-//! begin(op 7) ─ ack(op 7) ─ begin(op 8) ─ kill -9 ─ verify: state after 7, or after 8, never between
+//! begin(op 7) ─ ack(op 7) ─ begin(op 8) ─ kill -9 ─ verify: the state after 7, or after 8
 //! ```
 //!
 //! When the power fails, a write that did not ask to be synced may be lost, although it was

@@ -6,9 +6,13 @@
 //! the production code.
 //!
 //! ```text
-//!  write *.wal ─ sync ─ (acknowledge)      lane-flush: write *.sst ─ sync ─ sync dir ─▶ write *.manifest ─ sync ─▶ remove *.sst
-//!        wal_after_append  wal_after_sync       flush_mid_table  │   flush_before_publish  │     flush_after_publish
-//!                                                flush_after_table_sync          manifest_after_append
+//!  a write:  write *.wal        wal_after_append
+//!            sync               wal_after_sync, then the acknowledgement
+//!  a flush:  write *.sst        flush_mid_table
+//!            sync               flush_after_table_sync
+//!            sync directory     flush_before_publish
+//!            write *.manifest   manifest_after_append
+//!            sync               flush_after_publish, then obsolete files are removed
 //! ```
 
 use beachdb_env::Lane;

@@ -1,8 +1,9 @@
 //! [`Volume`]: a real file system that can lose its power.
 //!
 //! ```text
-//!   DIR/NAME.img ─ loop device ─ ext4 or xfs at DIR/NAME        cut: the file system's own shutdown, without a log flush
-//!                                                                    (what was not synced is gone) ─ unmount ─ mount: replay
+//!   DIR/NAME.img ─ loop device ─ ext4 or xfs at DIR/NAME
+//!   cut: the file system shuts down without a log flush ─ unmount ─ mount: replay
+//!        (data that was not synced is lost)
 //! ```
 //!
 //! It is mounted in a mount namespace of this process, and is invisible to others. The kernel
@@ -54,7 +55,7 @@ impl FileSystem {
     }
 }
 
-/// See the module. Unmounted when it is dropped.
+/// A file system on a loop device that can lose its unsynced data. Unmounted when it is dropped.
 #[derive(Debug)]
 pub struct Volume {
     image: PathBuf,

@@ -93,7 +93,7 @@ impl Fate {
     }
 }
 
-/// See the module.
+/// A disk that ends the process at the planned point.
 #[derive(Debug)]
 struct StrikingDisk {
     inner: OsDisk,

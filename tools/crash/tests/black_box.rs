@@ -1,19 +1,15 @@
 //! `beach-crash` as people run it: it passes on the real thing, finds planted bugs, and replays
-//! what it found.
+//! what it found. Some tests also need `beachd`, which `cargo test --workspace` builds.
 
 #![expect(clippy::disallowed_methods, reason = "a test that starts a program and reads its files")]
 
-#[path = "../../tests/common/mod.rs"]
-mod black_box;
-mod common;
-
 use beachdb_env::sim::SimRandom;
-use black_box::cluster::Cluster;
-use black_box::program;
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
+use testkit::cluster::Cluster;
+use testkit::{Ability, program, skip};
 
 fn beach_crash(args: &[&str]) -> Output {
     program(env!("CARGO_BIN_EXE_beach-crash")).args(args).output().expect("start beach-crash")
@@ -37,7 +33,7 @@ fn the_engine_keeps_its_promises_when_it_is_killed() {
 
 #[test]
 fn the_daemon_keeps_its_promises_when_it_is_killed() {
-    let beachd = common::beachd_program().to_str().expect("UTF-8");
+    let beachd = testkit::beachd_program().to_str().expect("UTF-8");
     let run = ["run", "--target", "daemon", "--cycles", "5", "--seed", "11", "--beachd", beachd];
     let output = beach_crash(&run);
     assert!(output.status.success(), "{}", text(&output));
@@ -84,15 +80,17 @@ fn it_is_killed_at_the_points_that_are_asked_for() {
     let points = text(&beach_crash(&["points"]));
     assert!(points.contains("\nflush_after_publish ") && points.contains("\nwal_after_sync "));
     let run = ["run", "--target", "engine", "--cycles", "3", "--seed", "2"];
-    let mut said = String::new();
-    // On a slow disk it does not get there before its time is over, and is killed all the same.
-    let reached = (0..5).any(|_| {
-        let output = beach_crash(&[&run[..], &["--at", "flush_after_publish"]].concat());
-        said = text(&output);
-        assert!(output.status.success(), "{said}");
-        said.contains("reached in 3 of 3 cycles")
-    });
-    assert!(reached, "{said}");
+    // This point comes before the process is ready, and so before the two seconds that a cycle
+    // has for its writes. How many flushes fit in that time depends on the disk.
+    for (point, result) in [
+        ("current_after_rename", "reached in 3 of 3 cycles"),
+        ("flush_after_publish", " of 3 cycles"),
+    ] {
+        let output = beach_crash(&[&run[..], &["--at", point]].concat());
+        let said = text(&output);
+        let is_reported = said.lines().any(|line| line.contains(point) && line.ends_with(result));
+        assert!(output.status.success() && is_reported, "{said}");
+    }
     let output = beach_crash(&["run", "--at", "snapshot_mid_install"]);
     assert_eq!(output.status.code(), Some(2), "{}", text(&output));
 }
@@ -101,7 +99,6 @@ fn it_is_killed_at_the_points_that_are_asked_for() {
 /// with the seeds that follow (`scripts/nightly.sh kill`).
 #[test]
 fn a_follower_that_is_killed_at_each_step_of_a_snapshot_catches_up() {
-    black_box::PROGRAM.get_or_init(|| common::beachd_program().into());
     let set =
         |name: &str| std::env::var(name).map_or(1_u64, |text| text.parse().expect("a number"));
     let first = set("BEACH_SEED");
@@ -155,7 +152,7 @@ fn without_power(args: &[&str]) -> Option<Output> {
     }
     let why = text(&output);
     assert!(why.contains("run it as root") && !why.contains("passed"), "{why}");
-    black_box::skip("power mode", why.trim_end());
+    skip(Ability::LoopDevices, why.trim_end());
     None
 }
 
@@ -200,7 +197,7 @@ fn without_power_it_keeps_what_was_synced_and_the_machine_is_as_before() {
     assert!(output.status.success(), "{}", text(&output));
     assert_eq!(last_line(&output), "4 passed, 0 failed");
     assert!(text(&output).contains(": power failure "), "{}", text(&output));
-    black_box::wait_until("the loop device goes", || loop_devices(dir.path()).is_empty());
+    testkit::wait_until("the loop device goes", || loop_devices(dir.path()).is_empty());
 }
 
 /// Ctrl-C ends it after the cycle, and SIGKILL at once: either way the kernel takes file system and
@@ -222,10 +219,10 @@ fn whatever_ends_a_run_it_leaves_no_file_system_and_no_process() {
         if !heard.any(|line| line.contains("cycle 1/100")) {
             let ended = run.wait().expect("our child");
             assert_eq!(ended.code(), Some(3), "{said:?}");
-            return black_box::skip("power mode", "it cannot be here");
+            return skip(Ability::LoopDevices, said.join(" "));
         }
         // There is none while the file system is mounted again.
-        black_box::wait_until("a loop device", || loop_devices(dir.path()).len() == 1);
+        testkit::wait_until("a loop device", || loop_devices(dir.path()).len() == 1);
         let pid = run.id().to_string();
         assert!(Command::new("kill").args(["-s", signal, &pid]).status().expect("kill").success());
         let rest: Vec<String> = lines.collect();
@@ -234,12 +231,12 @@ fn whatever_ends_a_run_it_leaves_no_file_system_and_no_process() {
             assert!(last_line(&output).ends_with(" passed, 0 failed"), "{rest:?}");
             assert!(rest.iter().any(|line| line.contains("stopped by a signal")), "{rest:?}");
         }
-        black_box::wait_until("the loop device goes", || loop_devices(dir.path()).is_empty());
+        testkit::wait_until("the loop device goes", || loop_devices(dir.path()).is_empty());
         let uses = |entry: &std::fs::DirEntry| {
             let words = std::fs::read(entry.path().join("cmdline")).unwrap_or_default();
             String::from_utf8_lossy(&words).contains(at)
         };
-        black_box::wait_until("its processes end", || {
+        testkit::wait_until("its processes end", || {
             !std::fs::read_dir("/proc").expect("Linux").map_while(Result::ok).any(|e| uses(&e))
         });
     }
@@ -263,4 +260,9 @@ fn a_bad_artifact_is_refused_with_its_name() {
     let output = beach_crash(&["replay", path.to_str().expect("UTF-8")]);
     assert_eq!(output.status.code(), Some(1));
     assert!(text(&output).contains("artifact.json: missing field"), "{}", text(&output));
+}
+
+#[test]
+fn man_pages_and_completions() {
+    testkit::pages::check(env!("CARGO_BIN_EXE_beach-crash"), &["beach-crash"]);
 }

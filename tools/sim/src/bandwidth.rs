@@ -2,7 +2,8 @@
 //! other, and heartbeats wait behind a large one.
 //!
 //! ```text
-//!  sent ─► the delay, and what was sent before it ─► a part, every 10 ms: `Event::PartArrived` ─► the last byte: `Event::Peer`
+//!  sent ─► the delay, and what was sent before it ─► a part, every 10 ms: `Event::PartArrived`
+//!                                                 ─► the last byte: `Event::Peer`
 //! ```
 //!
 //! Real large entries would make runs slow, so one in [`LARGE_EVERY`] counts as if it were of the
@@ -126,9 +127,9 @@ impl Core {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::shape::RunOptions;
-    use crate::sim::steady;
-    use crate::sim::world::World;
+    use crate::shape::RunOptions;
+    use crate::steady;
+    use crate::world::World;
 
     /// Three nodes without faults, on links of which this seed has made slow ones.
     fn slow() -> World {

@@ -2,8 +2,8 @@
 //! the node has replied.
 //!
 //! ```text
-//!  ADMIN checkpoint ─▶ node ─▶ "done, up to entry i" ─▶ a copy of the disk loses its power ─▶ `restore`, which may crash on
-//!  the way ─▶ a node opens what came of it ─▶ all its rows are what the model has at that place
+//!  ADMIN checkpoint ─▶ node ─▶ "done, up to entry i" ─▶ a copy of the disk loses its power
+//!    ─▶ `restore`, which may crash ─▶ a node opens the result ─▶ its rows equal the model at i
 //! ```
 //!
 //! The copy is made at the moment of the reply, so it only has what was durable then. The node
@@ -77,7 +77,7 @@ impl Core {
 }
 
 impl World {
-    /// See the module.
+    /// Restores a checkpoint, and compares its rows with the model.
     pub(super) fn check_copy(&mut self, copy: &Copy) -> Verdict {
         let Copy { slot, disk, from, index, rotten } = copy;
         let mut random = SimRandom::new(self.core.random.next_u64());

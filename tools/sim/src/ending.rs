@@ -60,7 +60,7 @@ pub const GIVEN_UP: &str = "cluster not formed after a lost disk";
 type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
 impl World {
-    /// See the module. Called once, when the time of the faults is over.
+    /// Runs the steps of the ending. Called once, when the time of the faults is over.
     pub fn finish(&mut self) -> Verdict {
         self.calm();
         if self.core.recovers {
@@ -99,7 +99,7 @@ impl World {
         self.observer.finish(&self.core)
     }
 
-    /// See the module: 3.
+    /// Step 3 of the ending.
     fn converge(&mut self) -> Verdict {
         if !self.wait_for(CONVERGENCE_TIMEOUTS, |world| world.converged())? {
             let what = format!(
@@ -111,7 +111,7 @@ impl World {
         Ok(())
     }
 
-    /// See the module: 4. The observer reports a lease that is late.
+    /// Step 4 of the ending. The observer reports a lease that is late.
     fn let_leases_end(&mut self) -> Verdict {
         let (calm_since, pause) = (self.core.now, self.core.shape.heartbeat_ns);
         let limit = calm_since.plus(CONVERGENCE_TIMEOUTS * 2 * self.core.shape.election_timeout_ns);
@@ -125,7 +125,7 @@ impl World {
         Ok(())
     }
 
-    /// See the module: 2. Only if another voter is up that could become the leader.
+    /// Step 2 of the ending. Only if another voter is up that could become the leader.
     fn damage_leader(&mut self, core: &[usize]) -> Verdict {
         let Some(leader) = self.core.leader() else { return Ok(()) };
         let Some(node) = &self.core.slots[leader].node else { return Ok(()) };
@@ -382,7 +382,7 @@ impl World {
             })
     }
 
-    /// See the module: 4.
+    /// Step 4 of the ending.
     fn give_up_log(&mut self) -> Verdict {
         if !self.keeps_log() {
             return Ok(());
@@ -475,10 +475,10 @@ fn difference(left: &Rows, right: &Rows) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::faults::{Fault, TimedFault};
-    use crate::sim::hooks::{Harness, Nobody, Setup};
-    use crate::sim::run::run;
-    use crate::sim::shape::RunOptions;
+    use crate::faults::{Fault, TimedFault};
+    use crate::hooks::{Harness, Nobody, Setup};
+    use crate::run::run;
+    use crate::shape::RunOptions;
 
     fn silence(_: &Setup) -> Harness {
         Harness { observer: Box::new(Nobody), clients: Box::new(Nobody) }

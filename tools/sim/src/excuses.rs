@@ -1,12 +1,13 @@
 //! When a node may stop itself, refuse to start, or fail to read: after a failure that the world
 //! injected, and for that reason.
 //!
-//! | its disk | excused |
-//! |---|---|
-//! | crashed just now | every error of a part that uses it |
-//! | failed with EIO | an error that names it; also later read errors, because several readers may share a page |
-//! | is full | a refusal to start that names it |
-//! | has a flipped bit | an error that names damage, until it is rebuilt |
+//! The state of its disk decides which errors are excused:
+//!
+//! - crashed just now: every error of a part that uses it
+//! - failed with EIO: an error that names it; also later read errors, because several readers may
+//!   share a page
+//! - is full: a refusal to start that names it
+//! - has a flipped bit: an error that names damage, until it is rebuilt
 //!
 //! Never excused: what raft calls fatal (two leaders in one term, a difference below the commit
 //! index), an entry or a row that cannot be understood, and an engine and a log that do not fit

@@ -4,9 +4,9 @@
 //! random source of their own, so that a seed stays a seed.
 //!
 //! ```text
-//!  Clients ── ClientPort::send ──► (latency, loss) ──► Node::step ──► Action::Reply ──► (latency) ──► Clients::reply
-//!                                                          │
-//!                            Observer::after_step ◄────────┘   every step, with its effects and the whole world
+//!  Clients ── ClientPort::send ──► (latency, loss) ──► Node::step ──► Observer::after_step
+//!                                                          │          (effects, whole world)
+//!  Clients::reply ◄── (latency) ◄── Action::Reply ◄────────┘
 //! ```
 
 use super::shape::Begin;

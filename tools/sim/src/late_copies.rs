@@ -1,4 +1,5 @@
-//! [`LateCopies`]: the network delivers a proposal once more, when its receiver leads again in a later term.
+//! [`LateCopies`]: the network delivers a proposal once more, when its receiver leads again in a
+//! later term.
 //!
 //! A leader forgets the proposals of its earlier terms, so only the term protects against such a
 //! copy. Random delays are too short to span two elections. Where connections are simulated, no
@@ -14,7 +15,7 @@ use std::collections::BTreeMap;
 /// The mark of such a copy.
 pub const LATE_COPY: &str = "proposal delivered again in a later term";
 
-/// See the module.
+/// Keeps proposals, so that they can arrive again in a later term.
 #[derive(Debug, Default)]
 pub struct LateCopies {
     /// The last proposal with writes, by receiver and sender.

@@ -1,23 +1,26 @@
 //! `beach-sim`: whole clusters of real nodes in a world that is made up from one seed.
 //!
-//! | module | what |
-//! |---|---|
-//! | [`shape`], [`faults`] | what follows from the seed before the run begins: timings, limits, the schedule of faults |
-//! | [`world`], [`slot`], [`net`] | the world: events in virtual time, machines with nodes on them, the links between them |
-//! | [`bandwidth`] | links on which bytes take their time |
-//! | [`late_copies`] | proposals that arrive again in a later term |
-//! | [`links`], [`recover`] | connections, where a cluster forms itself; a node that becomes a cluster of its own |
-//! | [`strike`], [`rot`], [`operator`] | faults carried out within what the cluster can survive; flipped bits and rebuilt nodes; membership changes |
-//! | [`copies`] | checkpoints, each restored and compared |
-//! | [`logins`] | new users that log in at all nodes at once |
-//! | [`excuses`] | when a node may stop itself |
-//! | [`hooks`], [`check`] | the interfaces of observers and clients, and the real ones |
-//! | [`slow_disks`] | disks that are slow on all nodes |
-//! | [`small_disks`] | disks that the history fills |
-//! | [`ending`] | the end of a run: is the cluster available, and are all nodes equal? |
-//! | [`regions`] | a world of its own, in which machines have several regions |
-//! | [`mod@run`], [`trace`], [`api`] | one run, its report, its hash, and its text |
-//! | [`child`], [`swarm`], [`shrink`], [`artifact`] | many runs in processes of their own, and what is kept of a failure |
+//! - [`shape`], [`faults`]: what follows from the seed before the run begins: timings, limits, the
+//!   schedule of faults
+//! - [`world`], [`slot`], [`net`]: the world: events in virtual time, machines with nodes on them,
+//!   the links between them
+//! - [`bandwidth`]: links on which bytes take their time
+//! - [`late_copies`]: proposals that arrive again in a later term
+//! - [`links`], [`recover`]: connections, where a cluster forms itself; a node that becomes a
+//!   cluster of its own
+//! - [`strike`], [`rot`], [`operator`]: faults carried out within what the cluster can survive;
+//!   flipped bits and rebuilt nodes; membership changes
+//! - [`copies`]: checkpoints, each restored and compared
+//! - [`logins`]: new users that log in at all nodes at once
+//! - [`excuses`]: when a node may stop itself
+//! - [`hooks`], [`check`]: the interfaces of observers and clients, and the real ones
+//! - [`slow_disks`]: disks that are slow on all nodes
+//! - [`small_disks`]: disks that the history fills
+//! - [`ending`]: the end of a run: is the cluster available, and are all nodes equal?
+//! - [`regions`]: a world of its own, in which machines have several regions
+//! - [`mod@run`], [`trace`], [`api`]: one run, its report, its hash, and its text
+//! - [`child`], [`swarm`], [`shrink`], [`artifact`]: many runs in processes of their own, and what
+//!   is kept of a failure
 //!
 //! Invariant: a run follows from its options and plan. Nothing here looks at a clock of the
 //! machine, at threads, or at the order of a hash map, but for [`child`] and [`swarm`], which are
@@ -25,6 +28,10 @@
 //!
 //! What it does not simulate: sockets, the bytes of peer messages, and damage after the log's last
 //! watermark, which one node cannot distinguish from a torn write.
+
+// The standard `eprintln!` panics if stderr is closed.
+#[macro_use]
+extern crate beachdb_terminal;
 
 pub mod api;
 pub mod artifact;

@@ -5,9 +5,9 @@
 //! ```text
 //!  A                                             B
 //!  dial ── HELLO: who I am, blank?, my cluster ─▶ may they meet? ──no──▶ nothing (A dials again)
-//!                                                 │ what it says of itself is of the *beginning* of this turn
-//!  up: Event::PeerUp(facts) ◀────── WELCOME ──────┘
-//!  ── BEGIN, messages (with A's cluster) ───────▶ taken while B's process lives and A has not dialed again since
+//!                                                 │ B describes itself as it was at the
+//!  up: Event::PeerUp(facts) ◀────── WELCOME ──────┘ *beginning* of this turn
+//!  ── BEGIN, messages (with A's cluster) ───────▶ taken until B's process ends or A dials again
 //!  ── PING ─────────────────────────────────────▶
 //!  Event::PeerUp again, if the facts changed ◀─── PONG
 //! ```
@@ -104,7 +104,7 @@ struct Link {
     accepted: Vec<(u64, ReplicaId, u64)>,
 }
 
-/// See the module.
+/// The simulated connections between the nodes.
 #[derive(Debug)]
 pub struct Links {
     nodes: usize,

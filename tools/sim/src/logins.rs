@@ -2,7 +2,8 @@
 //! has the reply.
 //!
 //! ```text
-//!  ADMIN access ─▶ leader ─▶ applied there ─▶ "done, by entry i" ─▶ AUTH at every node: some have not applied i, or have not heard of it
+//!  ADMIN access ─▶ leader ─▶ applied there ─▶ "done, by entry i"
+//!    ─▶ AUTH at every node: some have not applied i, or have not received it
 //! ```
 //!
 //! A node that does not know the user yet may reply so, and clients try the next node. It must not
@@ -79,10 +80,10 @@ impl Core {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::check;
-    use crate::sim::faults::{Fault, TimedFault};
-    use crate::sim::run::run;
-    use crate::sim::shape::RunOptions;
+    use crate::check;
+    use crate::faults::{Fault, TimedFault};
+    use crate::run::run;
+    use crate::shape::RunOptions;
 
     #[test]
     fn a_new_user_logs_in_at_the_leader_and_is_told_to_ask_again_elsewhere() {

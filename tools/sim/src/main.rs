@@ -1,11 +1,11 @@
-//! `beach-sim`: simulated clusters with injected faults. See `beach_tools::sim`.
+//! `beach-sim`: simulated clusters with injected faults. See `beach_sim`.
 
-use beach_tools::sim::artifact::Artifact;
-use beach_tools::sim::check::harness;
-use beach_tools::sim::child::{self, Job, Worker};
-use beach_tools::sim::run::run;
-use beach_tools::sim::shape::{Begin, MAX_NODES, RunOptions};
-use beach_tools::sim::swarm::{Summary, SwarmOptions, swarm};
+use beach_sim::artifact::Artifact;
+use beach_sim::check::harness;
+use beach_sim::child::{self, Job, Worker};
+use beach_sim::run::run;
+use beach_sim::shape::{Begin, MAX_NODES, RunOptions};
+use beach_sim::swarm::{Summary, SwarmOptions, swarm};
 use beachdb_terminal::eprintln;
 use clap::{Args, Parser, Subcommand};
 use std::path::PathBuf;
@@ -255,7 +255,7 @@ fn main() -> ExitCode {
 /// `planted`. Exit code 1 if a bug is not found.
 #[cfg(beach_planted)]
 fn planted(args: &PlantedArgs) -> ExitCode {
-    use beach_tools::sim::planted::{HuntOptions, hunt_all, prey, table};
+    use beach_sim::planted::{HuntOptions, hunt_all, prey, table};
     use beachdb_base::planted::Bug;
     let mut bugs = Vec::new();
     for name in &args.only {

@@ -1,12 +1,12 @@
 //! The network between the nodes: every message is lost, copied, or delayed on its own.
 //!
-//! | fault | what a link does |
-//! |---|---|
-//! | loss, duplication | odds per message |
-//! | delay, reordering | a delay per message from a range, now and then a long one; without reordering a link is a queue |
-//! | partition, one way or both; bridge; flapping | blocked links lose what is sent on them |
-//! | clogging | a clogged link keeps what is sent on it and delivers it all when it is released |
-//! | bandwidth | where there is little of it, a link is a queue, and each message takes its time; see [`super::bandwidth`] |
+//! - loss, duplication: odds per message
+//! - delay, reordering: a delay per message from a range, now and then a long one; without
+//!   reordering a link is a queue
+//! - partition, one way or both; bridge; flapping: blocked links lose what is sent on them
+//! - clogging: a clogged link keeps what is sent on it and delivers it all when it is released
+//! - bandwidth: where there is little of it, a link is a queue, and each message takes its time;
+//!   see [`super::bandwidth`]
 
 use beachdb_base::Nanos;
 use beachdb_env::sim::SimRandom;
@@ -49,7 +49,7 @@ struct Link {
     last_arrival: Nanos,
 }
 
-/// See the module.
+/// Decides whether and when each message between nodes arrives.
 #[derive(Clone, Debug)]
 pub struct Net {
     nodes: usize,

@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 /// How long an answer to a request is waited for.
 const DEADLINE_MS: u32 = 20_000;
 
-/// See the module.
+/// The simulated operator, who changes the membership.
 #[derive(Debug, Default)]
 pub struct Operator {
     next_request: u64,

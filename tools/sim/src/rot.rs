@@ -5,9 +5,10 @@
 //! that is itself durable, since a later group names it. Damage after it looks like a torn write.
 //!
 //! ```text
-//!  newest segment:  header ▒ group ▒▒▒▒▒▒▒▒▒▒ group ▒▒▒▒▒▒▒▒▒▒ group ▒▒▒▒▒
-//!                          └─ a bit may flip ─┤ says: durable  │ says: durable
-//!                                             │ to its start ◀─┘ to its start: the group before stays, too
+//!  newest segment:
+//!    header ▒ group ▒▒▒▒▒▒▒▒▒▒ group ▒▒▒▒▒▒▒▒▒▒ group ▒▒▒▒▒
+//!           └─ a bit may flip ─┤ says: durable  │ says: durable
+//!                              │ to its start ◀─┘ to its start: the group before stays, too
 //! ```
 //!
 //! The whole log may also be missing: an operator removed it, or it is on a separate disk that is
@@ -273,10 +274,10 @@ fn throw_away(disk: &SimDisk, dir: &Path) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::faults::{Fault, TimedFault};
-    use crate::sim::run::run;
-    use crate::sim::shape::RunOptions;
-    use crate::sim::steady;
+    use crate::faults::{Fault, TimedFault};
+    use crate::run::run;
+    use crate::shape::RunOptions;
+    use crate::steady;
 
     #[test]
     fn a_node_without_its_log_is_refused_and_comes_back_as_another_one() {

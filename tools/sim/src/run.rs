@@ -102,7 +102,7 @@ impl World {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::steady;
+    use crate::steady;
 
     fn options(seed: u64, nodes: usize) -> RunOptions {
         RunOptions::given(seed, nodes, 0.2)

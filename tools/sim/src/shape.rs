@@ -83,7 +83,7 @@ impl RunOptions {
     }
 }
 
-/// See the module.
+/// The timings and limits that follow from a run's seed.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Shape {
     /// The shortest election timeout.

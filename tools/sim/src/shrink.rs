@@ -94,8 +94,8 @@ fn attempt(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::faults::Fault;
-    use crate::sim::hooks::Marks;
+    use crate::faults::Fault;
+    use crate::hooks::Marks;
 
     /// A world that fails when slot 1 crashes and, later, slot 2 is paused; at 5,000 ms.
     fn broken(job: &Job) -> Option<Violation> {

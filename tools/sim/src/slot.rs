@@ -134,7 +134,7 @@ pub struct CrashPlan {
     pub down_ms: u64,
 }
 
-/// See the module.
+/// A simulated machine, and the node that runs on it.
 pub struct Slot {
     /// From 0.
     pub number: usize,

@@ -87,8 +87,8 @@ impl World {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::shape::RunOptions;
-    use crate::sim::steady;
+    use crate::shape::RunOptions;
+    use crate::steady;
     use beachdb_base::Nanos;
 
     /// A cluster commits writes even if every sync takes longer than an election timeout.

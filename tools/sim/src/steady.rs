@@ -23,7 +23,7 @@ struct User {
     writes: u64,
 }
 
-/// See the module.
+/// Simple clients that count up their own keys.
 struct Steady {
     random: SimRandom,
     users: Vec<User>,

@@ -1,12 +1,15 @@
 //! Carries out faults (flipped bits: [`super::rot`]), within the limits of what the cluster can
 //! survive.
 //!
-//! | fault | limit |
-//! |---|---|
-//! | partitions, pauses, slow and hung disks, full disks, crashes with or without loss of un-synced data | none: all nodes at once, temporarily |
-//! | wiped disk, lost log, flipped bits, a member that leaves | a minority of the slots at once, each until it is a voter again; of two members one may leave, which loses nothing |
-//! | flipped bits in the log | in its last two segments only where opening must notice ([`super::rot`]) |
-//! | clocks | while reads may use a lease, within the drift that the lease assumes, and no jumps |
+//! Each fault has a limit:
+//!
+//! - partitions, pauses, slow and hung disks, full disks, crashes with or without loss of un-synced
+//!   data: all nodes at once, temporarily
+//! - wiped disk, lost log, flipped bits, a member that leaves: a minority of the slots at once,
+//!   each until it is a voter again; of two members one may leave, which loses nothing
+//! - flipped bits in the log: in its last two segments only where opening must notice
+//!   ([`super::rot`])
+//! - clocks: while reads may use a lease, within the drift that the lease assumes, and no jumps
 
 use super::faults::Fault;
 use super::hooks::{SlotState, StopKind, Verdict};

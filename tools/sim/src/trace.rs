@@ -9,7 +9,7 @@ use beachdb_base::Nanos;
 use beachdb_node::Action;
 use std::fmt;
 
-/// See the module.
+/// Hashes the events of a run, and prints them on request.
 #[derive(Debug)]
 pub struct Tracer {
     hash: u64,

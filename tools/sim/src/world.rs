@@ -2,11 +2,10 @@
 //! ordered by (virtual time, sequence number). One thread, one seed, no other source of anything.
 //!
 //! ```text
-//!             ┌───────────── events by (time, sequence) ──────────────┐
-//!             ▼                                                       │
-//!  arrival ─► inbox of a slot ─► turn: step each item, tick if due, EndOfTurn ─► effects ─► network, clients
-//!                                                │                                            (later arrivals)
-//!                                                └─► new jobs ─► lane: run at one time, reported at a later one
+//!  events by (time, sequence) ◄──────────────────────────────────────────────────┐
+//!    ▼                                                                           │
+//!  inbox of a slot ─► turn: step each item, tick if due, EndOfTurn ─► effects ─► network, clients
+//!                       └─► new jobs ─► lane: run at one time, reported at a later one
 //! ```
 //!
 //! A turn is what the server's loop does between two waits: whatever arrived while the last turn
@@ -136,7 +135,7 @@ pub struct Core {
     pub(super) recovers: bool,
 }
 
-/// See the module.
+/// The machines, the network, and the events of a run, in virtual time.
 pub struct World {
     pub(super) core: Core,
     pub(super) observer: Box<dyn Observer>,

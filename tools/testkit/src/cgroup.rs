@@ -1,5 +1,6 @@
 //! [`MemoryCgroup`]: a memory cgroup for one daemon, which the kernel kills when it needs more.
 
+use crate::{Ability, Lack};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -19,8 +20,9 @@ pub struct MemoryCgroup {
 
 impl MemoryCgroup {
     /// Makes one, as near to that of this process as can be; `Err` says why there can be none.
-    pub fn new(bytes: u64) -> Result<Self, String> {
-        let own = fs::read_to_string("/proc/self/cgroup").map_err(|e| format!("cgroups: {e}"))?;
+    pub fn new(bytes: u64) -> Result<Self, Lack> {
+        let own = fs::read_to_string("/proc/self/cgroup")
+            .map_err(|e| Ability::MemoryCgroups.lacking(e))?;
         let (root, path, files) = match own.lines().find_map(|line| line.split_once(":memory:")) {
             Some((_, path)) => ("/sys/fs/cgroup/memory", path, VERSION_1),
             None => ("/sys/fs/cgroup", own.trim_end().trim_start_matches("0::"), VERSION_2),
@@ -37,7 +39,7 @@ impl MemoryCgroup {
                 Err(e) => why = format!("no memory cgroup in {}: {e}", parent.display()),
             }
         }
-        Err(why)
+        Err(Ability::MemoryCgroups.lacking(why))
     }
 
     fn make(&self, bytes: u64) -> io::Result<()> {

@@ -9,13 +9,15 @@
 pub use super::ports::free_address;
 
 use super::{
-    Daemon, PATIENCE, Wire, beachd_program, command_of, http_get, try_http_get, wait_until,
+    Daemon, PATIENCE, Ran, Wire, beachctl, beachd_program, command_of, http_get, try_http_get,
+    wait_until,
 };
 use beachdb_client::{Client, ScanEntry, ScanOptions};
 use beachdb_proto::{ErrorCode, HelloRequest, Request, Response};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -43,7 +45,8 @@ impl Patience {
     /// Whether it lasts when nodes are so far.
     fn lasts(&mut self, now: Vec<String>) -> bool {
         if self.seen != now && self.begin.elapsed() < 10 * PATIENCE {
-            (self.seen, self.since) = (now, Instant::now());
+            self.seen = now;
+            self.since = Instant::now();
         }
         self.since.elapsed() < PATIENCE
     }
@@ -65,6 +68,24 @@ pub struct Place {
 impl Place {
     fn on_loopback() -> Self {
         Self::wrapped(Vec::new())
+    }
+
+    /// On a loopback address of its own, so that the ports of further regions are free, too.
+    pub fn for_regions() -> Self {
+        static NEXT: AtomicU16 = AtomicU16::new(1);
+        let [.., high, low] = std::process::id().to_be_bytes();
+        let last = u8::try_from(NEXT.fetch_add(1, Ordering::Relaxed)).expect("at most 255 places");
+        let host = Ipv4Addr::new(127, high.max(1), low, last);
+        let pick = || TcpListener::bind((host, 0)).and_then(|l| l.local_addr()).expect("a port");
+        // The ports of two regions differ by a multiple of 100, so the last two digits must differ.
+        let mut ports = vec![pick()];
+        while ports.len() < 3 {
+            let next = pick();
+            if ports.iter().all(|port| port.port() % 100 != next.port() % 100) {
+                ports.push(next);
+            }
+        }
+        Self { listen: ports[0], peer: ports[1], http: ports[2], wrap: Vec::new() }
     }
 
     /// On loopback, run by this program.
@@ -100,7 +121,8 @@ pub struct Node {
 }
 
 impl Node {
-    fn new(dir: &std::path::Path, id: u64, place: Place) -> Self {
+    /// A node that has not been started, with its data below `dir`.
+    pub fn new(dir: &std::path::Path, id: u64, place: Place) -> Self {
         let Place { listen, peer, http, wrap } = place;
         let data = dir.join(format!("n{id}"));
         let (daemon, program, own, args) = (None, None, Vec::new(), Vec::new());
@@ -123,6 +145,16 @@ impl Node {
         let wrap: Vec<&str> = self.wrap.iter().map(String::as_str).collect();
         let program = self.program.as_deref().unwrap_or_else(|| beachd_program());
         command_of(program, &wrap, &self.data, &all)
+    }
+
+    /// Starts the process with these settings besides, and does not wait for it.
+    pub fn spawn(&mut self, args: &[&str]) {
+        self.spawn_command(self.command(args));
+    }
+
+    /// Starts a [`Node::command`] that the test has adjusted.
+    pub fn spawn_command(&mut self, command: Command) {
+        self.daemon = Some(Daemon::spawn(command, &self.data, self.listen, self.http));
     }
 
     /// A document of its HTTP port; `None` while nobody listens there.
@@ -172,7 +204,7 @@ impl Node {
     }
 }
 
-/// See the module.
+/// Nodes that know each other, each with its own directory and ports.
 pub struct Cluster {
     /// The nodes, by their numbers from 1 on.
     pub nodes: Vec<Node>,
@@ -245,6 +277,12 @@ impl Cluster {
         self.nodes.iter().map(|node| node.listen.to_string()).collect()
     }
 
+    /// Runs `beachctl` with the endpoints of all places.
+    pub fn ctl(&self, args: &[&str]) -> Ran {
+        let all = self.endpoints().join(",");
+        beachctl(&[&["--endpoints", &all, "--timeout", "10s"], args].concat(), b"")
+    }
+
     /// One more place.
     pub fn add_place(&mut self) -> u64 {
         let id = self.nodes.len() as u64 + 1;
@@ -260,14 +298,12 @@ impl Cluster {
 
     /// Starts a node with these settings, without waiting for it.
     pub fn spawn_with(&mut self, id: u64, args: &[&str]) {
-        let node = &self.nodes[id as usize - 1];
+        let node = &mut self.nodes[id as usize - 1];
         let common = self.args.chunks(2).filter(|setting| !node.own.contains(&setting[0]));
         let settings = common.flatten().chain(&node.own).map(String::as_str);
         let all: Vec<&str> = settings.chain(args.iter().copied()).collect();
-        let daemon = Daemon::spawn(node.command(&all), &node.data, node.listen, node.http);
-        let args = args.iter().map(|arg| (*arg).to_owned()).collect();
-        let node = &mut self.nodes[id as usize - 1];
-        (node.daemon, node.args) = (Some(daemon), args);
+        node.spawn_command(node.command(&all));
+        node.args = args.iter().map(|arg| (*arg).to_owned()).collect();
     }
 
     /// Waits until these nodes serve. One whose port another process has for the moment is started

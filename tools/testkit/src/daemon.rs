@@ -1,46 +1,15 @@
-//! The black-box tests' hands: start the real `beachd`, speak its protocol byte by byte, stop it or
-//! kill it.
-//!
-//! Every daemon has its own temporary directory and ports picked by the system, and is killed by
-//! its own handle, so that tests run side by side and clean up after a failure.
+//! [`Daemon`]: one `beachd` process, from its command line to its end.
 
-#![allow(dead_code, reason = "each test binary uses its own part of this module")]
-#![allow(
-    clippy::disallowed_methods,
-    reason = "black-box tests use the file system, clocks, and threads"
-)]
-
-pub mod cgroup;
-pub mod cluster;
-pub mod log_line;
-pub mod ports;
-pub mod preload;
-pub mod program;
-pub mod small_disk;
-pub mod strace;
-
-pub use program::program;
-
-use beachdb_base::SequenceNumber;
-use beachdb_base::batch::{BatchRef, WriteBatch};
-use beachdb_proto::frame::{self, FrameHeader};
-use beachdb_proto::{
-    ErrorCode, Opcode, REPLY_BIT, Request, Response, ScanEntry, ScanRange, ScanRequest,
-};
-use bytes::Bytes;
+use crate::{PATIENCE, Wire, beachd_program, files, log_line, program, unique, wait_until};
+use beachdb_proto::{Request, Response};
 use std::fs;
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::io::{BufRead, BufReader, Read};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::sync::OnceLock;
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
-
-/// How long anything may take before a test gives up: generous, because CI machines stall, and an
-/// election or a restart waits for one slow sync after the other.
-pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A running `beachd`.
 pub struct Daemon {
@@ -52,17 +21,6 @@ pub struct Daemon {
     /// The `ready` line.
     pub ready: String,
     log: PathBuf,
-}
-
-/// The `beachd` to test, when it is not this package's: tests of another package say where it is
-/// before they start one.
-pub static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
-
-fn beachd_program() -> &'static Path {
-    PROGRAM.get_or_init(|| match option_env!("CARGO_BIN_EXE_beachd") {
-        Some(own) => own.into(),
-        None => panic!("a test of another package did not set PROGRAM"),
-    })
 }
 
 /// `beachd` with system-picked ports, `data`, and no setting from the environment. `wrap`: a
@@ -83,18 +41,26 @@ pub fn command_of(beachd: &Path, wrap: &[&str], data: &Path, args: &[&str]) -> C
     };
     // It takes the same settings, behind it.
     command.args(args.iter().filter(|arg| **arg == "restore"));
-    for port in ["--listen", "--peer-listen", "--http"] {
-        if !args.contains(&port) {
-            command.args([port, "127.0.0.1:0"]);
-        }
-    }
-    command.arg("--data-dir").arg(data);
+    place_settings(&mut command, data, args);
     command.args(args.iter().filter(|arg| **arg != "restore")).stdin(Stdio::null());
-    if !args.contains(&"--segment-size") {
-        // The smallest: less to fill with zeros for each of many daemons.
-        command.args(["--segment-size", "2MiB"]);
-    }
     command
+}
+
+/// Adds the settings that keep a daemon apart from all others: its directory, and ports that the
+/// system picks. Leaves out the settings that `args` has.
+pub fn place_settings(command: &mut Command, data: &Path, args: &[&str]) {
+    command.arg("--data-dir").arg(data);
+    let any = "127.0.0.1:0";
+    // Each daemon fills its segments with zeros, so they have the smallest size.
+    let defaults =
+        [["--listen", any], ["--peer-listen", any], ["--http", any], ["--segment-size", "2MiB"]];
+    command.args(defaults.iter().filter(|[name, _]| !args.contains(name)).flatten());
+}
+
+/// A field of the line `beachd ready node=1 role=leader listen=127.0.0.1:7400 …`.
+pub fn ready_field<'a>(line: &'a str, name: &str) -> Option<&'a str> {
+    let mut words = line.strip_prefix("beachd ready ")?.split_whitespace();
+    words.find_map(|word| word.strip_prefix(name)?.strip_prefix('='))
 }
 
 /// Runs `beachd` on `data` when it is expected not to start: its exit code and what it wrote to
@@ -169,15 +135,14 @@ impl Daemon {
             return Err(fs::read_to_string(&log).unwrap_or_default());
         }
         let field = |name: &str| {
-            let value = line.split_whitespace().find_map(|word| word.strip_prefix(name));
-            value.unwrap_or_else(|| panic!("no {name} in {line:?}")).to_owned()
+            ready_field(&line, name).unwrap_or_else(|| panic!("no {name} in {line:?}"))
         };
         assert!(line.starts_with("beachd ready node=") && line.ends_with('\n'), "{line:?}");
         let address = |name: &str| field(name).parse().expect("an address");
         Ok(Self {
             child,
-            listen: address("listen="),
-            http: address("http="),
+            listen: address("listen"),
+            http: address("http"),
             ready: line.trim_end().to_owned(),
             log,
         })
@@ -331,6 +296,11 @@ impl Drop for Daemon {
             drop(self.child.kill());
             drop(self.child.wait());
         }
+        if thread::panicking() {
+            let log = self.log();
+            let start = log.rmatch_indices('\n').nth(40).map_or(0, |(at, _)| at + 1);
+            eprintln!("the end of {}:\n{}", self.log.display(), &log[start..]);
+        }
     }
 }
 
@@ -349,310 +319,4 @@ pub fn assert_log_shape(stderr: &str) {
         let said = line.split_once("] ").map_or("", |(_, said)| said);
         assert_eq!(log_line::check(said), Ok(()), "{line}");
     }
-}
-
-fn unique() -> u64 {
-    use std::sync::atomic::{AtomicU64, Ordering};
-    static NEXT: AtomicU64 = AtomicU64::new(0);
-    NEXT.fetch_add(1, Ordering::Relaxed)
-}
-
-/// A client that says exactly what the test wants.
-pub struct Wire {
-    /// The socket, for tests that write bytes of their own.
-    pub socket: TcpStream,
-    next_id: u64,
-    input: Vec<u8>,
-}
-
-/// A reply frame.
-#[derive(Debug)]
-pub struct Reply {
-    /// Its header.
-    pub header: FrameHeader,
-    /// Its body, decoded; for a connection error too.
-    pub response: Response,
-}
-
-impl Reply {
-    /// The error's code; panics on success.
-    pub fn error(&self) -> ErrorCode {
-        match &self.response {
-            Response::Error(error) => error.code,
-            other => panic!("expected an error, got {other:?}"),
-        }
-    }
-
-    /// Asserts that a write was acknowledged.
-    pub fn written(&self) {
-        assert!(matches!(self.response, Response::Written { .. }), "{:?}", self.response);
-    }
-}
-
-/// A read that a signal does not end: a child that stops, or `SIGTERM` to the process group, may
-/// interrupt it.
-pub fn read_some(from: &mut impl Read, into: &mut [u8]) -> io::Result<usize> {
-    loop {
-        match from.read(into) {
-            Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-            read => return read,
-        }
-    }
-}
-
-impl Wire {
-    /// Connects to the client port.
-    pub fn connect(to: SocketAddr) -> io::Result<Self> {
-        let socket = TcpStream::connect(to)?;
-        socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(PATIENCE))?;
-        socket.set_write_timeout(Some(PATIENCE))?;
-        Ok(Self { socket, next_id: 0, input: Vec::new() })
-    }
-
-    /// Sends bytes as they are.
-    pub fn send_raw(&mut self, bytes: &[u8]) {
-        self.socket.write_all(bytes).expect("beachd reads");
-    }
-
-    /// Sends a request; returns its id.
-    pub fn send(&mut self, request: &Request<'_>) -> io::Result<u64> {
-        self.next_id += 1;
-        self.socket.write_all(&frame_of(request, self.next_id))?;
-        Ok(self.next_id)
-    }
-
-    /// The next reply; `None` at the end of the stream, an error when the connection was reset.
-    pub fn receive(&mut self) -> io::Result<Option<Reply>> {
-        loop {
-            match frame::decode(&self.input, frame::CrcPolicy::Required) {
-                Ok(frame::Decoded::Frame { header, body, consumed }) => {
-                    let body = Bytes::copy_from_slice(body);
-                    self.input.drain(..consumed);
-                    let response = Response::decode(&header, &body).expect("a well-formed reply");
-                    return Ok(Some(Reply { header, response }));
-                }
-                Ok(frame::Decoded::Incomplete { .. }) => {}
-                Err(e) => panic!(
-                    "beachd sent {e}: {}",
-                    self.input[..self.input.len().min(100)].escape_ascii()
-                ),
-            }
-            let mut chunk = [0; 64 << 10];
-            let n = read_some(&mut self.socket, &mut chunk)?;
-            if n == 0 {
-                assert!(self.input.is_empty(), "the stream ended inside a reply");
-                return Ok(None);
-            }
-            self.input.extend_from_slice(&chunk[..n]);
-        }
-    }
-
-    /// The next reply, which must come.
-    pub fn reply(&mut self) -> Reply {
-        self.receive().expect("no reset").expect("a reply, not the end of the stream")
-    }
-
-    /// Asserts that the server closes the connection and says nothing more.
-    pub fn assert_closed(&mut self) {
-        match self.receive() {
-            Ok(None) => {}
-            Ok(Some(reply)) => panic!("expected the end of the stream, got {reply:?}"),
-            Err(e) => assert_eq!(e.kind(), io::ErrorKind::ConnectionReset, "{e}"),
-        }
-    }
-
-    /// One request, one reply.
-    pub fn ask(&mut self, request: &Request<'_>) -> Reply {
-        let id = self.send(request).expect("beachd reads");
-        let reply = self.reply();
-        assert_eq!(
-            (reply.header.request_id, reply.header.opcode & REPLY_BIT),
-            (id, REPLY_BIT),
-            "{reply:?}"
-        );
-        reply
-    }
-
-    /// PUT.
-    pub fn put(&mut self, key: &[u8], value: &[u8]) -> Reply {
-        let batch = batch_of(&[(key, value)]);
-        self.ask(&Request::Write { opcode: Opcode::Put, batch: batch_ref(&batch) })
-    }
-
-    /// PUT, [patiently](Self::patiently).
-    pub fn put_patiently(&mut self, key: &[u8], value: &[u8]) -> Reply {
-        self.patiently(|wire| wire.put(key, value))
-    }
-
-    /// Asks again while it is answered `BUSY`: a slow disk may have to flush and compact first.
-    pub fn patiently(&mut self, mut ask: impl FnMut(&mut Self) -> Reply) -> Reply {
-        let begin = Instant::now();
-        loop {
-            let reply = ask(self);
-            let busy = matches!(&reply.response, Response::Error(e) if e.code == ErrorCode::Busy);
-            if !busy || begin.elapsed() > PATIENCE {
-                return reply;
-            }
-            thread::sleep(Duration::from_millis(10));
-        }
-    }
-
-    /// DELETE.
-    pub fn delete(&mut self, key: &[u8]) -> Reply {
-        let mut batch = WriteBatch::new();
-        batch.delete(key).expect("a short key");
-        self.ask(&Request::Write { opcode: Opcode::Delete, batch: batch_ref(&batch) })
-    }
-
-    /// WRITE.
-    pub fn write(&mut self, batch: &WriteBatch) -> Reply {
-        self.ask(&Request::Write { opcode: Opcode::Write, batch: batch_ref(batch) })
-    }
-
-    /// REGISTER: the id of a new session.
-    pub fn register(&mut self) -> u64 {
-        match self.ask(&Request::Register).response {
-            Response::Registered(session) => session.client_id,
-            other => panic!("{other:?}"),
-        }
-    }
-
-    /// GET: the value, if there is one.
-    pub fn get(&mut self, key: &[u8]) -> Option<Vec<u8>> {
-        match self.ask(&Request::Get { key, snapshot: SequenceNumber::ZERO }).response {
-            Response::Value { value, .. } => Some(value.to_vec()),
-            Response::NotFound { .. } => None,
-            other => panic!("GET {}: {other:?}", key.escape_ascii()),
-        }
-    }
-
-    /// Every entry of a range, page by page at one snapshot.
-    pub fn scan(&mut self, range: ScanRange<'_>) -> Vec<ScanEntry> {
-        let (mut found, mut resume, mut snapshot) = (Vec::new(), Vec::new(), SequenceNumber::ZERO);
-        loop {
-            let request = ScanRequest { resume: &resume, snapshot, ..ScanRequest::new(range) };
-            let page = match self.ask(&Request::Scan(request)).response {
-                Response::Scan(page) => page,
-                other => panic!("not a page: {other:?}"),
-            };
-            snapshot = page.snapshot;
-            found.extend(page.entries);
-            match page.resume {
-                Some(next) => resume = next,
-                None => return found,
-            }
-        }
-    }
-
-    /// Everything there is.
-    pub fn dump(&mut self) -> Vec<ScanEntry> {
-        self.scan(ScanRange::Prefix(b""))
-    }
-}
-
-/// A request as the bytes of its frame.
-pub fn frame_of(request: &Request<'_>, id: u64) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    request.encode(&mut bytes, id, 0).expect("it fits");
-    bytes
-}
-
-/// Puts the checksum of a frame right.
-pub fn seal(frame: &mut [u8]) {
-    let (head, body) = frame.split_first_chunk().expect("a header");
-    let crc = frame::frame_crc(head, body);
-    frame[20..24].copy_from_slice(&crc.to_be_bytes());
-}
-
-/// A batch of puts.
-pub fn batch_of(pairs: &[(&[u8], &[u8])]) -> WriteBatch {
-    let mut batch = WriteBatch::new();
-    for (key, value) in pairs {
-        batch.put(key, value).expect("it fits");
-    }
-    batch
-}
-
-/// A batch as a request carries it.
-pub fn batch_ref(batch: &WriteBatch) -> BatchRef<'_> {
-    BatchRef::parse(batch.as_bytes()).expect("a WriteBatch is a valid batch")
-}
-
-/// `GET path` on the HTTP port: the whole answer.
-pub fn http_get(to: SocketAddr, path: &str) -> String {
-    try_http_get(to, path).expect("the HTTP port answers")
-}
-
-/// The same of a node that may not be there.
-pub fn try_http_get(to: SocketAddr, path: &str) -> std::io::Result<String> {
-    let mut socket = TcpStream::connect(to)?;
-    socket.set_read_timeout(Some(PATIENCE))?;
-    write!(socket, "GET {path} HTTP/1.1\r\nHost: x\r\n\r\n")?;
-    let mut text = String::new();
-    socket.read_to_string(&mut text)?;
-    Ok(text)
-}
-
-/// A figure of `/metrics`.
-pub fn metric(daemon: &Daemon, name: &str) -> f64 {
-    let text = http_get(daemon.http, "/metrics");
-    let line = text.lines().find_map(|l| l.strip_prefix(name).filter(|rest| rest.starts_with(' ')));
-    line.and_then(|l| l.trim().parse().ok()).unwrap_or_else(|| panic!("no {name} in {text}"))
-}
-
-/// Waits until `done`; panics with `what` after a long time.
-pub fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
-    let begin = Instant::now();
-    while !done() {
-        assert!(begin.elapsed() < PATIENCE, "{what} does not happen");
-        thread::sleep(Duration::from_millis(20));
-    }
-}
-
-/// A text session: sends `input`, closes our end, returns everything that was answered.
-pub fn netcat(to: SocketAddr, input: &[u8]) -> Vec<u8> {
-    let mut socket = TcpStream::connect(to).expect("the client port accepts");
-    socket.set_read_timeout(Some(PATIENCE)).expect("a timeout");
-    // Who is refused may be cut off before everything is said.
-    drop(socket.write_all(input).and_then(|()| socket.shutdown(std::net::Shutdown::Write)));
-    let mut output = Vec::new();
-    // A reset after the last byte is the end, too.
-    drop(socket.read_to_end(&mut output));
-    output
-}
-
-/// Copies a data directory.
-pub fn copy_dir(from: &Path, to: &Path) {
-    fs::create_dir_all(to).expect("a new directory");
-    for entry in fs::read_dir(from).expect("a directory") {
-        let entry = entry.expect("an entry");
-        let target = to.join(entry.file_name());
-        if entry.file_type().expect("a type").is_dir() {
-            copy_dir(&entry.path(), &target);
-        } else {
-            fs::copy(entry.path(), &target).expect("a copy");
-        }
-    }
-}
-
-/// Every file below `dir`.
-pub fn files(dir: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(dir).expect("a directory") {
-        let path = entry.expect("an entry").path();
-        if path.is_dir() { found.extend(files(&path)) } else { found.push(path) }
-    }
-    found.sort();
-    found
-}
-
-/// Says on stderr that a test could not run here, and why.
-pub fn skip(test: &str, why: &str) {
-    eprintln!("SKIPPED {test}: {why}");
-}
-
-/// Whether we may mount and change users.
-pub fn is_root() -> bool {
-    Command::new("id").arg("-u").output().is_ok_and(|Output { stdout, .. }| stdout == b"0\n")
 }

@@ -34,7 +34,7 @@ pub fn check(program: &str, names: &[&str]) {
         // Every warning but those about lines that are too long to fill a terminal well.
         let words = ["-man", "-Kutf8", "-Tutf8", "-z", "-ww", "-Wbreak", path(&page)];
         let Some(read) = run("groff", &words) else {
-            eprintln!("SKIPPED: there is no groff to read {}", page.display());
+            crate::skip(crate::Ability::Package("groff-base"), "groff does not start");
             break;
         };
         let complaints = String::from_utf8_lossy(&read.stderr).into_owned();

@@ -2,6 +2,7 @@
 //!
 //! For what `strace` cannot do: it says that a call has done something, but then nothing was done.
 
+use crate::{Ability, Lack};
 use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -69,20 +70,44 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
 }
 "#;
 
+/// The node's clock advances by at most 400 ms between two readings. So the node does not notice
+/// that the machine has stalled.
+pub const STEADY_CLOCK: &str = r#"
+#include <pthread.h>
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+
+int clock_gettime(clockid_t clock, struct timespec *now) {
+  static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
+  static long long last, hidden;
+  const long long second = 1000000000, most = 400000000;
+  if (clock != CLOCK_BOOTTIME) return syscall(SYS_clock_gettime, clock, now);
+  pthread_mutex_lock(&lock);
+  int failed = syscall(SYS_clock_gettime, clock, now);
+  long long real = now->tv_sec * second + now->tv_nsec;
+  if (last && real - last > most) hidden += real - last - most;
+  last = real;
+  *now = (struct timespec){(real - hidden) / second, (real - hidden) % second};
+  pthread_mutex_unlock(&lock);
+  return failed;
+}
+"#;
+
 /// Compiles `source` into `dir`; returns the word with which `env` loads it into a program. `Err`
 /// says why it cannot be done here.
-pub fn preload(dir: &Path, source: &str) -> Result<String, String> {
+pub fn preload(dir: &Path, source: &str) -> Result<String, Lack> {
     let library = dir.join(format!("preload-{}.so", super::unique()));
     let mut cc = Command::new("cc")
         .args(["-shared", "-fPIC", "-x", "c", "-", "-o"])
         .arg(&library)
         .stdin(Stdio::piped())
         .spawn()
-        .map_err(|e| format!("cc: {e}"))?;
+        .map_err(|e| Ability::Package("gcc").lacking(e))?;
     let sent = cc.stdin.take().expect("piped").write_all(source.as_bytes());
     let ended = cc.wait().expect("our child");
     if sent.is_err() || !ended.success() {
-        return Err(format!("cc makes no library here: {ended}"));
+        return Err(Ability::Package("libc6-dev").lacking(format!("cc: {ended}")));
     }
     Ok(format!("LD_PRELOAD={}", library.display()))
 }

@@ -1,15 +1,16 @@
 //! [`SmallDisk`]: a small file system for one daemon, which a test fills and empties.
 //!
 //! ```text
-//!   unshare --mount ─► image file ─► ext4 on a loop device (its syncs are real)      beachd under nsenter:
-//!                      or, where there are no loop devices, a tmpfs            ◄──── its directory is on it
-//!                      or only what the test asks for
-//!                      balloon: all that the daemon shall not have
+//!   unshare --mount ─► ext4 in an image on a loop device  ◄── beachd under nsenter has its
+//!                      (a tmpfs without loop devices,         directory there
+//!                      or the file system that a test names)
+//!                      balloon: a file that takes the space that the daemon must not have
 //! ```
 //!
 //! It is mounted in a namespace of its own, so it needs root, nobody else sees it, and it goes away
 //! with the test.
 
+use crate::{Ability, Lack};
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -18,7 +19,7 @@ use std::process::{Child, Command, Stdio};
 /// What the balloon is filled up with at the end.
 const PIECE: usize = 4 << 10;
 
-/// See the module.
+/// A small file system that only the processes in its mount namespace see.
 pub struct SmallDisk {
     /// Keeps the namespace.
     holder: Child,
@@ -27,23 +28,23 @@ pub struct SmallDisk {
 
 impl SmallDisk {
     /// Mounts one at a new directory; `Err` says why there can be none.
-    pub fn new(at: &Path, mib: u32) -> Result<Self, String> {
+    pub fn new(at: &Path, mib: u32) -> Result<Self, Lack> {
         Self::mounted_by(
             "truncate -s \"$2\"m \"$1\" && mkfs.ext4 -q -F -m 0 \"$1\" && mount -o loop \"$1\" \"$0\" && rmdir \"$0\"/lost+found \
              || mount -t tmpfs -o size=\"$2\"m small \"$0\"",
             at,
             mib,
         )
-        .map_err(|_| "neither an ext4 image nor a tmpfs can be mounted here".into())
+        .map_err(|_| Ability::Mounts.lacking("neither ext4 nor tmpfs can be mounted"))
     }
 
     /// The same with the file system that this command makes of a file, and no other.
-    pub fn formatted(mkfs: &str, at: &Path, mib: u32) -> Result<Self, String> {
+    pub fn formatted(mkfs: &str, needs: Ability, at: &Path, mib: u32) -> Result<Self, Lack> {
         let script = format!(
             "truncate -s \"$2\"m \"$1\" && {mkfs} \"$1\" > /dev/null && mount -o loop \"$1\" \"$0\" && rm -rf \"$0\"/lost+found"
         );
         Self::mounted_by(&script, at, mib)
-            .map_err(|_| format!("what {mkfs} makes cannot be mounted here"))
+            .map_err(|_| needs.lacking(format!("the image of {mkfs} cannot be mounted")))
     }
 
     /// `script` mounts it at `$0`, with `$2` MiB in the file `$1`.

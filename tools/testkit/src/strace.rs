@@ -1,6 +1,6 @@
 //! [`Strace`]: system calls of a daemon that fail, take long, or are its last ones.
 
-use super::PATIENCE;
+use crate::{Ability, Lack, PATIENCE};
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
@@ -18,7 +18,7 @@ pub struct Strace {
 impl Strace {
     /// Does `what` to these `calls` of a process, and of `files` only, if there are any:
     /// `error=EIO`, `delay_enter=300000` (microseconds), … `Err` says why it cannot be done here.
-    pub fn inject(pid: u32, calls: &str, what: &str, files: &[PathBuf]) -> Result<Self, String> {
+    pub fn inject(pid: u32, calls: &str, what: &str, files: &[PathBuf]) -> Result<Self, Lack> {
         let log = std::env::temp_dir().join(format!("beachd-{pid}-{}.strace", super::unique()));
         let mut strace = Command::new("strace");
         strace.args(["-f", "-q", "-y", "-e", &format!("trace={calls}")]);
@@ -30,7 +30,7 @@ impl Strace {
             .stderr(Stdio::piped())
             .stdout(Stdio::null())
             .spawn()
-            .map_err(|e| format!("strace: {e}"))?;
+            .map_err(|e| Ability::Package("strace").lacking(e))?;
         let mut strace = Self { child, log };
         // It traces all threads soon, or ends.
         let begin = Instant::now();
@@ -39,14 +39,19 @@ impl Strace {
                 let mut why = String::new();
                 let stderr = strace.child.stderr.take().expect("piped");
                 drop(BufReader::new(stderr).read_line(&mut why));
-                return Err(format!("strace cannot trace here: {}", why.trim_end()));
+                return Err(Ability::Ptrace.lacking(why.trim_end()));
             }
             if traces_all(pid) {
                 return Ok(strace);
             }
             thread::sleep(Duration::from_millis(5));
         }
-        Err("strace does not attach".into())
+        panic!("strace does not attach")
+    }
+
+    /// Whether the process has entered one of the calls, which need not have returned.
+    pub fn has_entered(&self) -> bool {
+        fs::read_to_string(&self.log).is_ok_and(|log| log.contains('('))
     }
 
     /// The calls so far to which it did it, with the paths of their files.
@@ -85,12 +90,14 @@ pub fn killed_at(calls: &str, nth: u32) -> Vec<String> {
     strace.map(str::to_owned).to_vec()
 }
 
-/// Why no process can be started under `strace` here.
-pub fn missing() -> Option<String> {
+/// Checks that a process can be started under `strace`.
+pub fn probe() -> Result<(), Lack> {
     let tried = Command::new("strace").args(["-qq", "-o", "/dev/null", "true"]).output();
     match tried {
-        Ok(output) if output.status.success() => None,
-        Ok(output) => Some(String::from_utf8_lossy(&output.stderr).trim_end().to_owned()),
-        Err(e) => Some(format!("strace: {e}")),
+        Ok(output) if output.status.success() => Ok(()),
+        Ok(output) => {
+            Err(Ability::Ptrace.lacking(String::from_utf8_lossy(&output.stderr).trim_end()))
+        }
+        Err(e) => Err(Ability::Package("strace").lacking(e)),
     }
 }

@@ -1,11 +1,11 @@
 //! A run does not overwrite foreign keys on the server, and deletes its own keys with `--clean-up`.
 
-use super::program::program;
 use super::server::{Lie, Store, server};
 use bytes::Bytes;
 use std::net::SocketAddr;
 use std::process::Output;
 use std::sync::{Arc, Mutex};
+use testkit::program;
 
 /// A short run on 20 keys, whose results do not matter.
 fn run(endpoint: SocketAddr, more: &[&str]) -> (Option<i32>, String) {

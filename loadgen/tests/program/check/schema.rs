@@ -1,18 +1,18 @@
 //! Reports of every kind match `report.schema.json`, and the schema describes every field.
 
-use crate::program::program;
-use crate::server::{Lie, Store, server};
+use super::server::{Lie, Store, server};
 use serde_json::{Map, Value, json};
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use testkit::program;
 
 /// Implements the part of JSON Schema that the file uses.
 struct Schema(Value);
 
 impl Schema {
     fn read() -> Self {
-        Self(serde_json::from_str(include_str!("../../report.schema.json")).unwrap())
+        Self(serde_json::from_str(include_str!("../../../report.schema.json")).unwrap())
     }
 
     /// The errors in `value`, with their locations.

@@ -1,9 +1,8 @@
 //! The real `manifest_dump` on the manifest of `proto-spec/vectors/manifest.json`, whole and
 //! damaged.
 //!
-//! `BEACH_BLESS=1 cargo test -p beach-tools --test manifest_dump` rewrites the golden outputs and
+//! `BEACH_BLESS=1 cargo test -p beach-dump manifest_dump` rewrites the golden outputs and
 //! the vector.
-#![expect(clippy::disallowed_methods, reason = "tests read and write files directly")]
 
 use beachdb_base::{LogIndex, SequenceNumber, Term};
 use beachdb_engine::edit::{RangeDelete, State, TableMeta, VersionEdit};
@@ -244,7 +243,7 @@ fn the_tree_is_shown_edit_by_edit_as_it_grows_and_is_compacted() {
 fn the_vector_of_the_specification_is_what_the_engine_writes() {
     let dir = tempfile::tempdir().unwrap();
     build(dir.path());
-    let path = here("../proto-spec/vectors/manifest.json");
+    let path = here("../../proto-spec/vectors/manifest.json");
     let hex = |bytes: &[u8]| -> Vec<String> {
         let row = |row: &[u8]| row.iter().map(|b| format!("{b:02x}")).collect();
         bytes.chunks(16).map(row).collect()

@@ -1,7 +1,6 @@
 //! The real `sst_dump` on the table of `proto-spec/vectors/sstable_table.json`, whole and damaged.
 //!
-//! `BEACH_BLESS=1 cargo test -p beach-tools --test sst_dump` rewrites the golden outputs.
-#![expect(clippy::disallowed_methods, reason = "tests read and write files directly")]
+//! `BEACH_BLESS=1 cargo test -p beach-dump sst_dump` rewrites the golden outputs.
 
 use beachdb_base::internal_key::{ValueKind, pack_trailer};
 use beachdb_base::{KeyVersion, LeaseId, SequenceNumber};
@@ -23,7 +22,7 @@ fn vector() -> Vec<u8> {
 }
 
 fn vector_in(name: &str) -> Vec<u8> {
-    let text = std::fs::read_to_string(here("../proto-spec/vectors").join(name)).unwrap();
+    let text = std::fs::read_to_string(here("../../proto-spec/vectors").join(name)).unwrap();
     let vector: Value = serde_json::from_str(&text).unwrap();
     let rows = vector["file_hex"].as_array().unwrap().iter();
     let hex: String = rows.map(|row| row.as_str().unwrap()).collect();

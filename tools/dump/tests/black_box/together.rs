@@ -1,6 +1,5 @@
 //! The three real dump tools on data that a real database wrote: together they account for every
 //! write, and each names the file and the offset of a flipped byte in its kind of file.
-#![expect(clippy::disallowed_methods, reason = "tests read and write files directly")]
 
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::{LogIndex, NodeId, Term};

@@ -1,7 +1,6 @@
 //! The real `wal_dump` on small logs: whole, torn, damaged, and foreign.
 //!
-//! `BEACH_BLESS=1 cargo test -p beach-tools --test wal_dump` rewrites the golden outputs.
-#![expect(clippy::disallowed_methods, reason = "tests read and write files directly")]
+//! `BEACH_BLESS=1 cargo test -p beach-dump wal_dump` rewrites the golden outputs.
 
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::lease::{LeaseChange, Renewals};

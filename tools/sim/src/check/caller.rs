@@ -1,7 +1,8 @@
-//! [`Caller`]: the connection of a simulated client to a random node, with the requests that wait for a reply.
+//! [`Caller`]: the connection of a simulated client to a random node, with the requests that wait
+//! for a reply.
 
 use super::users::millis;
-use crate::sim::hooks::ClientPort;
+use crate::hooks::ClientPort;
 use beachdb_base::Nanos;
 use beachdb_env::sim::SimRandom;
 use beachdb_node::Origin;
@@ -11,7 +12,8 @@ use std::collections::BTreeMap;
 /// How long after the request's deadline a client waits for a reply.
 const PATIENCE_MS: u64 = 300;
 
-/// See the module. `T` is what the client keeps of a request.
+/// The connection and the pending request of one simulated client. `T` is what the client keeps of
+/// a request.
 pub struct Caller<T> {
     random: SimRandom,
     conn: Option<u64>,

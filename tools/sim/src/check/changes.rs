@@ -1,17 +1,19 @@
-//! [`ChangeLog`]: the changes of all clients in the order of the log, and the history floor. What a watch returns is compared with them.
+//! [`ChangeLog`]: the changes of all clients in the order of the log, and the history floor. What a
+//! watch returns is compared with them.
 //!
-//! | reply to a watch of a range from N on | must be |
-//! |---|---|
-//! | changes, complete through M | exactly the changes of the range from N through M |
-//! | no change through M | the same: there was none. M is below N if the node lags |
-//! | `SNAPSHOT_TOO_OLD`, also to a read | N is below the history floor, or a node without disk space may have dropped it |
+//! For a watch of a range from N on, each reply implies the following:
+//!
+//! - changes, complete through M: exactly the changes of the range from N through M
+//! - no change through M: there was none. M is below N if the node lags
+//! - `SNAPSHOT_TOO_OLD`, also to a read: N is below the history floor, or a node without disk space
+//!   may have dropped it
 
-use crate::sim::hooks::{Verdict, Violation};
+use crate::hooks::{Verdict, Violation};
 use beachdb_base::SequenceNumber;
 use beachdb_base::change::{Change, ChangeKind, Changes};
 use bytes::Bytes;
 
-/// See the module.
+/// The model's changes, with which the replies to watches are compared.
 #[derive(Debug, Default)]
 pub struct ChangeLog {
     /// Sorted by sequence number. Those of a transaction are in the order of its operations.

@@ -11,7 +11,7 @@
 //! node that has yet to hear of the newest membership: its leader counts by that one.
 
 use super::model::Model;
-use crate::sim::hooks::{SimNode, Step, Verdict, Violation};
+use crate::hooks::{SimNode, Step, Verdict, Violation};
 use beachdb_base::{LogIndex, Membership, Nanos, ReplicaId, Term};
 use beachdb_node::Origin;
 use beachdb_raft::Message;
@@ -45,7 +45,7 @@ impl Known {
     }
 }
 
-/// See the module.
+/// Checks that a leader confirmed each read while it was still the leader.
 #[derive(Debug, Default)]
 pub struct Confirmed {
     /// When each request arrived, and what was known then.

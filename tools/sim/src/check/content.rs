@@ -1,12 +1,12 @@
-//! [`Sampler`]: compares all that a state machine holds with the model, now and then: after an installed snapshot, after
-//! a restart, at the end of a run, and regularly in between.
+//! [`Sampler`]: compares all that a state machine holds with the model, now and then: after an
+//! installed snapshot, after a restart, at the end of a run, and regularly in between.
 //!
 //! User rows are compared with the model, one by one. Rows under the reserved prefix (sessions,
 //! membership) have no model; their hash at an applied index must be the same on every replica.
 //! Each key with a lease must have its link, and no link may outlive its lease.
 
 use super::model::Model;
-use crate::sim::hooks::{SimNode, SlotView, Verdict, Violation};
+use crate::hooks::{SimNode, SlotView, Verdict, Violation};
 use beachdb_base::batch::RESERVED_KEY_END;
 use beachdb_base::hash::key_hash;
 use beachdb_base::lease::{LINKS_END, LINKS_START, links_of};
@@ -21,7 +21,7 @@ const ONE_IN: u64 = 2_000;
 /// Hashes of internal rows remembered.
 const KEPT_HASHES: usize = 2_000;
 
-/// See the module.
+/// Samples the rows of the nodes and compares them with the model.
 pub struct Sampler {
     random: SimRandom,
     internal: BTreeMap<LogIndex, (u64, ReplicaId)>,

@@ -1,4 +1,5 @@
-//! [`EtcdClients`]: clients of etcd's API. Each has one connection at a time, with a stream of watches and one other call.
+//! [`EtcdClients`]: clients of etcd's API. Each has one connection at a time, with a stream of
+//! watches and one other call.
 //!
 //! ```text
 //!  client ─ gRPC messages ─▶ beachdb_etcd::Calls ─ requests ─▶ (latency, loss) ─▶ node
@@ -22,7 +23,7 @@ mod watches;
 use super::history::History;
 use super::marks;
 use super::users::millis;
-use crate::sim::hooks::{ClientPort, Clients, Setup, Verdict, Violation};
+use crate::hooks::{ClientPort, Clients, Setup, Verdict, Violation};
 use beachdb_base::{LeaseId, LogIndex, Nanos, SequenceNumber};
 use beachdb_env::sim::SimRandom;
 use beachdb_etcd::messages::{self, LeaseResponse, ResponseHeader};
@@ -42,7 +43,7 @@ const THINK_MS: u64 = 300;
 /// How long a client waits for the end of a call. Every deadline is shorter.
 const PATIENCE_MS: u64 = 5_500;
 
-/// See the module.
+/// The simulated clients of etcd's API.
 pub struct EtcdClients {
     history: Rc<RefCell<History>>,
     clients: Vec<Client>,

@@ -1,16 +1,19 @@
-//! [`Formation`]: the rules for the formation of clusters, and for their uids in the whole run. It checks nothing if nodes are
-//! given their members, because such clusters have no uid.
+//! [`Formation`]: the rules for the formation of clusters, and for their uids in the whole run. It
+//! checks nothing if nodes are given their members, because such clusters have no uid.
 //!
-//! | rule | how it is checked |
-//! |---|---|
-//! | one beginning | nodes that are up are of one cluster; of two only when the disk of the one that formed the first was lost before |
-//! | one M0 | every node of a uid has begun with the same first members |
-//! | begins as a member | a node that sends the first members of a cluster is one of them, as is the receiver, and belongs to that cluster |
-//! | belongs once | a replica that has sent or acknowledged anything (a vote, an append, a snapshot) in one cluster never leaves it, even after a power loss |
-//! | joins unasked | only the recovered node belongs to a cluster that `recover` made, because no members are added there |
-//! | hears no other | a node that belongs to a cluster neither answers a message of another cluster nor adopts its term |
+//! - one beginning: nodes that are up are of one cluster; of two only when the disk of the one that
+//!   formed the first was lost before
+//! - one M0: every node of a uid has begun with the same first members
+//! - begins as a member: a node that sends the first members of a cluster is one of them, as is the
+//!   receiver, and belongs to that cluster
+//! - belongs once: a replica that has sent or acknowledged anything (a vote, an append, a snapshot)
+//!   in one cluster never leaves it, even after a power loss
+//! - joins unasked: only the recovered node belongs to a cluster that `recover` made, because no
+//!   members are added there
+//! - hears no other: a node that belongs to a cluster neither answers a message of another cluster
+//!   nor adopts its term
 
-use crate::sim::hooks::{
+use crate::hooks::{
     Harness, Marks, Nobody, Observer, Setup, SimNode, Step, StepKind, StopKind, Verdict, Violation,
     WorldView,
 };
@@ -41,7 +44,7 @@ struct Shown {
     term: Term,
 }
 
-/// See the module.
+/// Checks the rules for nodes that form their cluster themselves.
 #[derive(Debug)]
 pub struct Formation {
     shown: Vec<Shown>,

@@ -1,16 +1,18 @@
 //! [`Fresh`]: what a node says that depends on how far it is.
 //!
-//! | it says | and then |
-//! |---|---|
-//! | a stale read is so old | all that this node had applied so long ago is in it: the time that the read took is in its age |
-//! | this token is wrong | it is ready, and has the entry that added the user neither applied nor in its log: all tokens here are good ([`crate::sim::logins`]) |
+//! Each statement of a node implies the following:
+//!
+//! - a stale read is so old: all that this node had applied so long ago is in it: the time that the
+//!   read took is in its age
+//! - this token is wrong: it is ready, and has the entry that added the user neither applied nor in
+//!   its log: all tokens here are good ([`crate::logins`])
 //!
 //! What it does not do: judge whether a node should have heard more. How long a word was on its way
 //! is in no age.
 
 use super::marks::{self, Watch};
 use super::model::Model;
-use crate::sim::hooks::{SimNode, Step, Verdict, Violation, WorldView};
+use crate::hooks::{SimNode, Step, Verdict, Violation, WorldView};
 use beachdb_base::{LogIndex, Nanos};
 use beachdb_node::Action;
 use beachdb_proto::{ErrorCode, Response, Staleness};
@@ -28,7 +30,7 @@ struct Slot {
     applied: VecDeque<(Nanos, LogIndex)>,
 }
 
-/// See the module.
+/// Checks what nodes report about the age of their data, and about tokens.
 #[derive(Debug)]
 pub struct Fresh {
     slots: Vec<Slot>,

@@ -1,5 +1,5 @@
-//! [`History`]: the requests and replies of all clients, in real time, and the checks that need them: floors on the total
-//! order, and linearizability per key at the end.
+//! [`History`]: the requests and replies of all clients, in real time, and the checks that need
+//! them: floors on the total order, and linearizability per key at the end.
 //!
 //! *Floors.* Everything that was acknowledged before an operation began precedes it in the one
 //! total order (linearizability, in the words of sequence numbers). So an operation remembers at
@@ -16,7 +16,7 @@ use super::lifetimes::Lifetimes;
 use super::marks;
 use super::model::{Model, WriteId};
 use super::users::KEY_PREFIX;
-use crate::sim::hooks::{Marks, Verdict, Violation};
+use crate::hooks::{Marks, Verdict, Violation};
 use beach_register::{Action, Answer, Operation};
 use beachdb_base::txn::{Txn, TxnResult};
 use beachdb_base::{LogIndex, Nanos, SequenceNumber};
@@ -61,7 +61,7 @@ struct Attempts {
     applied: u32,
 }
 
-/// See the module.
+/// The requests and replies of all clients, with the committed entries.
 #[derive(Debug, Default)]
 pub struct History {
     /// The cluster as it must be.
@@ -299,5 +299,4 @@ impl History {
 }
 
 #[cfg(test)]
-#[path = "history_tests.rs"]
 mod tests;

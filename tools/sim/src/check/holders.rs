@@ -13,7 +13,7 @@ mod calls;
 use super::caller::Caller;
 use super::history::History;
 use super::users::{millis, value};
-use crate::sim::hooks::{ClientPort, Clients, Setup};
+use crate::hooks::{ClientPort, Clients, Setup};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::txn::{Compare, CompareIs, CompareTarget, Txn, TxnOp};
 use beachdb_base::{LeaseId, LogIndex, Nanos};
@@ -40,7 +40,7 @@ const MAX_TTL_MS: u64 = 9_000;
 /// again. No sequence number is as high.
 const CHOSEN_IDS: std::ops::Range<u64> = 1 << 50..(1 << 50) + 3;
 
-/// See the module.
+/// The simulated clients that hold leases.
 pub struct Holders {
     history: Rc<RefCell<History>>,
     holders: Vec<Holder>,

@@ -1,10 +1,11 @@
-//! [`HungDisk`]: a leader whose disk completes nothing any more gives up the lead, if a majority can elect and serve without it.
+//! [`HungDisk`]: a leader whose disk completes nothing any more gives up the lead, if a majority
+//! can elect and serve without it.
 //!
 //! The answers of the other nodes show that: they arrive, and appends become durable there in much
 //! less time. Where all disks are as slow, or a majority cannot be reached, the leader leads on.
 //! The rule is the node's own, so it must have held for a while: a leader looks at each heartbeat.
 
-use crate::sim::hooks::{SimNode, Step, StepKind, Verdict, Violation};
+use crate::hooks::{SimNode, Step, StepKind, Verdict, Violation};
 use beachdb_base::{Nanos, ReplicaId};
 use beachdb_raft::{ProgressState, Role};
 
@@ -12,7 +13,7 @@ use beachdb_raft::{ProgressState, Role};
 /// leader has seen it before.
 const SLOWER_BY: u64 = 5;
 
-/// See the module.
+/// Checks how the cluster reacts to a hung disk.
 pub struct HungDisk {
     /// Since when each slot's leader should have stepped down, by its own clock.
     since: Vec<Option<(ReplicaId, Nanos)>>,

@@ -1,31 +1,44 @@
-//! [`Judge`]: what must hold after every step of every node, checked at every step, each rule in constant time or in time
-//! proportional to what the step did.
+//! [`Judge`]: what must hold after every step of every node, checked at every step, each rule in
+//! constant time or in time proportional to what the step did.
 //!
-//! | rule | how it is checked |
-//! |---|---|
-//! | election safety | one leader per term; it had the votes of a majority, as *sent*; one vote per replica and term, over all its lives |
-//! | log matching | an (index, term) has one payload and one predecessor, in every append that was ever sent |
-//! | leader completeness | a new leader has the last entry that was committed in an older term |
-//! | commit | never goes back in a life; a leader's moves only to an entry of its own term, which a majority of its voters acknowledged in this term (counted here, not asked) |
-//! | durable before said | what a message promised (a term, a vote, entries up to *matched*) is there again after every crash |
-//! | a follower's commit | in a step with an append: at most the smaller of the leader's and the last entry that this append verified (Figure 2) |
-//! | state-machine safety | [`super::model`]: same entry, same outcome, same sequence number per applied index |
-//! | exactly once | [`super::model`]: a session's write is applied once; [`super::sessions`]: refused, repeated, and evicted by the rules only |
-//! | writes through any node | [`super::history`]: each is applied at most once; [`super::pipelines`]: in order, and visible on the node that acknowledged it |
-//! | transactions | [`super::txns`]: the branches, changes, and reads are those of the place in the log, and all changes have one number |
-//! | watches | [`super::changes`]: each change of the range once, in order; only what is below the history floor is too old |
-//! | leases | [`super::leases`]: the log decides which leases end, each under one number with its keys; [`super::lifetimes`]: none ends early, and all end |
-//! | etcd's API | [`super::etcd`]: the rules above hold for its responses, and a header has the revision of its own call |
-//! | membership | one per entry; a leader begins a change when the one before and an entry of its own term are committed; the one in force is that of an entry in the log |
-//! | pre-vote | a candidate had pre-votes of a majority, as sent, except in a leadership transfer |
-//! | hung disk | [`super::hung_disk`]: a leader whose disk hangs steps down if another node can lead |
-//! | reads | [`super::confirmed`]: a majority answered in one term after the read arrived, or a lease holds; at a leader that is the only voter none waits |
-//! | applied | is committed, even after a restart, and durable on the same node |
-//! | formation | [`super::formation`]: a cluster is formed once, and a replica belongs to one cluster |
-//! | a full disk | [`super::space`]: a node without space takes nothing but deletes |
-//! | rest | [`super::rest`]: a node without work sleeps |
-//! | accurate reports | [`super::fresh`]: the age of a stale read, and the refusal of a token |
-//! | bounded | uncommitted bytes, messages of one step |
+//! - election safety: one leader per term; it had the votes of a majority, as *sent*; one vote per
+//!   replica and term, over all its lives
+//! - log matching: an (index, term) has one payload and one predecessor, in every append that was
+//!   ever sent
+//! - leader completeness: a new leader has the last entry that was committed in an older term
+//! - commit: never goes back in a life; a leader's moves only to an entry of its own term, which a
+//!   majority of its voters acknowledged in this term (counted here, not asked)
+//! - durable before said: what a message promised (a term, a vote, entries up to *matched*) is
+//!   there again after every crash
+//! - a follower's commit: in a step with an append: at most the smaller of the leader's and the
+//!   last entry that this append verified (Figure 2)
+//! - state-machine safety: [`super::model`]: same entry, same outcome, same sequence number per
+//!   applied index
+//! - exactly once: [`super::model`]: a session's write is applied once; [`super::sessions`]:
+//!   refused, repeated, and evicted by the rules only
+//! - writes through any node: [`super::history`]: each is applied at most once;
+//!   [`super::pipelines`]: in order, and visible on the node that acknowledged it
+//! - transactions: [`super::txns`]: the branches, changes, and reads are those of the place in the
+//!   log, and all changes have one number
+//! - watches: [`super::changes`]: each change of the range once, in order; only what is below the
+//!   history floor is too old
+//! - leases: [`super::leases`]: the log decides which leases end, each under one number with its
+//!   keys; [`super::lifetimes`]: none ends early, and all end
+//! - etcd's API: [`super::etcd`]: the rules above hold for its responses, and a header has the
+//!   revision of its own call
+//! - membership: one per entry; a leader begins a change when the one before and an entry of its
+//!   own term are committed; the one in force is that of an entry in the log
+//! - pre-vote: a candidate had pre-votes of a majority, as sent, except in a leadership transfer
+//! - hung disk: [`super::hung_disk`]: a leader whose disk hangs steps down if another node can lead
+//! - reads: [`super::confirmed`]: a majority answered in one term after the read arrived, or a
+//!   lease holds; at a leader that is the only voter none waits
+//! - applied: is committed, even after a restart, and durable on the same node
+//! - formation: [`super::formation`]: a cluster is formed once, and a replica belongs to one
+//!   cluster
+//! - a full disk: [`super::space`]: a node without space takes nothing but deletes
+//! - rest: [`super::rest`]: a node without work sleeps
+//! - accurate reports: [`super::fresh`]: the age of a stale read, and the refusal of a token
+//! - bounded: uncommitted bytes, messages of one step
 //!
 //! A leader that counted itself *promised* its own entries: the next power loss shows whether they
 //! were durable.
@@ -39,7 +52,7 @@ use super::hung_disk::HungDisk;
 use super::marks;
 use super::rest::Rest;
 use super::space::Space;
-use crate::sim::hooks::{
+use crate::hooks::{
     Marks, Observer, Setup, SimNode, SlotView, Step, StepKind, StopKind, Verdict, Violation,
     WorldView,
 };
@@ -89,7 +102,7 @@ struct Shown {
     leads: bool,
 }
 
-/// See the module.
+/// Checks the rules of Raft after every step of every node.
 pub struct Judge {
     history: Rc<RefCell<History>>,
     leaders: BTreeMap<Term, ReplicaId>,

@@ -1,16 +1,17 @@
-//! [`Leases`]: the leases as the log made them, by sequence number. [`lifetimes`](super::lifetimes) judges them in real time.
+//! [`Leases`]: the leases as the log made them, by sequence number. [`lifetimes`](super::lifetimes)
+//! judges them in real time.
 //!
-//! | entry | effect |
-//! |---|---|
-//! | grant | a lease begins, unless its id is in use. Without an id, it gets the sequence number of the entry |
-//! | revoke | the lease ends, if it exists |
-//! | clock | the listed leases and the new ones get a deadline. Then all leases end whose deadline has passed, the earliest first |
+//! - grant: a lease begins, unless its id is in use. Without an id, it gets the sequence number of
+//!   the entry
+//! - revoke: the lease ends, if it exists
+//! - clock: the listed leases and the new ones get a deadline. Then all leases end whose deadline
+//!   has passed, the earliest first
 //!
 //! Each lease ends under a sequence number of its own, which deletes the keys that still have this
 //! lease.
 
 use super::versions::Versions;
-use crate::sim::hooks::{Verdict, Violation};
+use crate::hooks::{Verdict, Violation};
 use beachdb_base::lease::LeaseChange;
 use beachdb_base::{LeaseId, SequenceNumber};
 use beachdb_node::EntryOutcome;
@@ -47,7 +48,7 @@ pub enum LeaseEvent {
     },
 }
 
-/// See the module.
+/// The model of the leases and their keys.
 #[derive(Debug, Default)]
 pub struct Leases {
     clock_ms: u64,
@@ -198,7 +199,7 @@ impl Leases {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::check::versions::Value;
+    use crate::check::versions::Value;
     use beachdb_base::lease::Renewals;
 
     const fn written(seq: u64) -> EntryOutcome {

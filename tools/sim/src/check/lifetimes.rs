@@ -1,24 +1,25 @@
 //! [`Lifetimes`]: when leases end, in real time. The times in the log have no part in it.
 //!
-//! | rule | how it is checked |
-//! |---|---|
-//! | a renewal is committed | before it is acknowledged, an entry with its lease was applied after it was sent |
-//! | a lease lasts | it expires no earlier than its TTL after a grant or renewal was *sent* that was acknowledged |
-//! | a lease ends | without faults, it ends within its TTL and [`LATE_TIMEOUTS`] election timeouts after its last renewal was applied |
+//! - a renewal is committed: before it is acknowledged, an entry with its lease was applied after
+//!   it was sent
+//! - a lease lasts: it expires no earlier than its TTL after a grant or renewal was *sent* that was
+//!   acknowledged
+//! - a lease ends: without faults, it ends within its TTL and [`LATE_TIMEOUTS`] election timeouts
+//!   after its last renewal was applied
 //!
 //! Clocks drift and jump, so the first two rules measure with
-//! [`WorldView::fastest_clock`](crate::sim::hooks::WorldView::fastest_clock).
+//! [`WorldView::fastest_clock`](crate::hooks::WorldView::fastest_clock).
 
 use super::leases::{Lease, LeaseEvent};
-use crate::sim::faults::MAX_CLOCK_ERROR_PPM;
-use crate::sim::hooks::{Verdict, Violation};
+use crate::faults::MAX_CLOCK_ERROR_PPM;
+use crate::hooks::{Verdict, Violation};
 use beachdb_base::Nanos;
 use std::collections::BTreeMap;
 
 /// A lease may end this many shortest election timeouts late.
 pub const LATE_TIMEOUTS: u64 = 3;
 
-/// See the module.
+/// Checks that each lease ends neither too early nor too late.
 #[derive(Debug, Default)]
 pub struct Lifetimes {
     /// When each live lease was last granted or renewed by an entry, in virtual time.

@@ -1,7 +1,7 @@
 //! Marks: rare events that a swarm must have covered. Each is counted where it can be observed from
 //! outside. A swarm in which one of [`ALL`] never happens fails.
 
-use crate::sim::hooks::{Marks, Setup, SimNode, SlotView, Step, StepKind, StopKind, WorldView};
+use crate::hooks::{Marks, Setup, SimNode, SlotView, Step, StepKind, StopKind, WorldView};
 use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
 use beachdb_env::Lane;
 use beachdb_node::{Action, EntryOutcome, Observed, StateMachine as _};

@@ -1,11 +1,11 @@
 //! What judges a simulated run, and what gives it something to do.
 //!
 //! ```text
-//!   all clients ────── requests ──► world ──► nodes ── effects ──► Judge ── every step: elections, log, commit, promises
-//!     │                                                              │
-//!     └── what was asked and answered ──► History ◄── what was committed and applied
-//!                                           │ Model: the one log, every key's versions: each reply at its place
-//!                                           └ register: linearizability of each key, at the end
+//!   all clients ── requests ──► world ──► nodes ── effects ──► Judge: checks every step
+//!     │                                                          │
+//!     └── requests and replies ──► History ◄── committed and applied entries
+//!                                    ├ Model: the one log, and each reply at its place in it
+//!                                    └ register: linearizability of each key, at the end
 //! ```
 //!
 //! Two kinds of checks, on purpose: the black box ([`beach_register`]) knows only questions,
@@ -67,9 +67,9 @@ pub fn harness(setup: &Setup) -> Harness {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::faults::{Fault, TimedFault};
-    use crate::sim::run::run;
-    use crate::sim::shape::RunOptions;
+    use crate::faults::{Fault, TimedFault};
+    use crate::run::run;
+    use crate::shape::RunOptions;
 
     #[test]
     fn nodes_that_are_alone_keep_every_rule() {

@@ -1,5 +1,5 @@
-//! [`Model`]: what the cluster must be, kept beside it: the one committed log, and every key's versions by sequence
-//! number, built by this file's own few lines and not by the engine.
+//! [`Model`]: what the cluster must be, kept beside it: the one committed log, and every key's
+//! versions by sequence number, built by this file's own few lines and not by the engine.
 //!
 //! The first replica that commits or applies an index sets what stands there; every other one must
 //! agree (state-machine safety). Replies carry their place in the one total order, so each is
@@ -14,7 +14,7 @@ use super::leases::{LeaseEvent, Leases};
 use super::sessions::Sessions;
 use super::txns::{Before, Execution, KeyChanges, change_of};
 use super::versions::{Value, Versions};
-use crate::sim::hooks::{Verdict, Violation};
+use crate::hooks::{Verdict, Violation};
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::change::{Change, ChangeKind, Changes};
 use beachdb_base::conditions::first_failed;
@@ -47,7 +47,7 @@ struct Committed {
     last_seq: Option<(SequenceNumber, ReplicaId)>,
 }
 
-/// See the module.
+/// The expected state after each entry of the log.
 #[derive(Debug, Default)]
 pub struct Model {
     /// By index.
@@ -712,5 +712,4 @@ fn show(found: Option<(SequenceNumber, &Bytes)>) -> String {
 }
 
 #[cfg(test)]
-#[path = "model_tests.rs"]
 mod tests;

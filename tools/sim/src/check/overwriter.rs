@@ -1,10 +1,10 @@
-//! [`Overwriter`]: a client that fills [small disks](crate::sim::small_disks) with old values of one
+//! [`Overwriter`]: a client that fills [small disks](crate::small_disks) with old values of one
 //! key. It writes only when the world asks for it.
 
 use super::caller::Caller;
 use super::history::{Floor, History};
 use super::model::WriteId;
-use crate::sim::hooks::{ClientPort, Clients, Setup};
+use crate::hooks::{ClientPort, Clients, Setup};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::{LogIndex, Nanos};
 use beachdb_env::sim::SimRandom;

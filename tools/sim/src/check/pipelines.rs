@@ -1,10 +1,12 @@
-//! [`Pipelines`]: clients that send several writes at once to any node, without a session and without retries.
+//! [`Pipelines`]: clients that send several writes at once to any node, without a session and
+//! without retries.
 //!
-//! | rule | how it is checked |
-//! |---|---|
-//! | in order | of the acknowledged writes of a connection, the one that was sent later has the later entry |
-//! | its own entry | no two writes are acknowledged as the same entry, although all these clients often write equal bytes |
-//! | read your writes | a stale read on the same connection sees all writes that were acknowledged there before it was sent |
+//! - in order: of the acknowledged writes of a connection, the one that was sent later has the
+//!   later entry
+//! - its own entry: no two writes are acknowledged as the same entry, although all these clients
+//!   often write equal bytes
+//! - read your writes: a stale read on the same connection sees all writes that were acknowledged
+//!   there before it was sent
 //!
 //! [`History`] checks that each write is applied at most once.
 
@@ -13,7 +15,7 @@ use super::history::{Floor, History};
 use super::marks;
 use super::model::WriteId;
 use super::users::{millis, value};
-use crate::sim::hooks::{ClientPort, Clients, Setup, Verdict, Violation};
+use crate::hooks::{ClientPort, Clients, Setup, Verdict, Violation};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::{LogIndex, Nanos, SequenceNumber};
 use beachdb_env::sim::SimRandom;
@@ -33,7 +35,7 @@ const THINK_MS: u64 = 600;
 /// The key that all of them write.
 const KEY: &[u8] = b"pipeline";
 
-/// See the module.
+/// Checks the order of the writes of each connection.
 pub struct Pipelines {
     history: Rc<RefCell<History>>,
     pipelines: Vec<Pipeline>,

@@ -5,7 +5,7 @@ use super::history::{Floor, History};
 use super::model::WriteId;
 use super::txn_source::{KeyValue, events, snapshots};
 use super::users::{What, key, number_of};
-use crate::sim::hooks::{Verdict, Violation};
+use crate::hooks::{Verdict, Violation};
 use beach_register::Action;
 use beachdb_base::SequenceNumber;
 use beachdb_base::txn::{Txn, TxnResult};

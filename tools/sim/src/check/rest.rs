@@ -1,15 +1,16 @@
-//! [`Rest`]: a node without work sleeps. Otherwise its loop would keep a processor busy, which no reply shows.
+//! [`Rest`]: a node without work sleeps. Otherwise its loop would keep a processor busy, which no
+//! reply shows.
 //!
 //! A node waits for a job, a message, or a time in the future. Work in slices, such as an apply or
 //! a scan, ends after a few turns. So a node must not request another turn immediately after many
 //! turns without input or work.
 
-use crate::sim::hooks::{SimNode, Step, StepKind, Verdict, Violation, WorldView};
+use crate::hooks::{SimNode, Step, StepKind, Verdict, Violation, WorldView};
 
 /// The limit of such turns.
 const MAX_IDLE_TURNS: u32 = 50;
 
-/// See the module.
+/// Checks that idle nodes stay idle.
 #[derive(Debug)]
 pub struct Rest {
     /// How many there were until now, by slot.

@@ -1,16 +1,15 @@
-//! [`Sessions`]: what an entry must come to by the rules of sessions, from nothing but the log and the number of sessions
-//! that have room. Nothing of a node is believed: not that a write is refused, not which session
-//! makes room.
+//! [`Sessions`]: what an entry must come to by the rules of sessions, from nothing but the log and
+//! the number of sessions that have room. Nothing of a node is believed: not that a write is
+//! refused, not which session makes room.
 //!
-//! | entry | outcome |
-//! |---|---|
-//! | REGISTER | registered under its index; the session goes whose last use (its registration, or the last write applied in its name) is the oldest, if all places are taken |
-//! | a write of a session that is not there | refused: unknown |
-//! | … below what its client has acknowledged | refused: stale |
-//! | … with a sequence that was applied | a duplicate of that entry |
-//! | any other | written, or refused by the state. The session remembers both |
+//! - REGISTER: registered under its index; the session goes whose last use (its registration, or
+//!   the last write applied in its name) is the oldest, if all places are taken
+//! - a write of a session that is not there: refused: unknown
+//! - … below what its client has acknowledged: refused: stale
+//! - … with a sequence that was applied: a duplicate of that entry
+//! - any other: written, or refused by the state. The session remembers both
 
-use crate::sim::hooks::{Verdict, Violation};
+use crate::hooks::{Verdict, Violation};
 use beachdb_base::LogIndex;
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::limits::MAX_SESSIONS;
@@ -26,7 +25,7 @@ struct Session {
     applied: BTreeMap<u64, LogIndex>,
 }
 
-/// See the module.
+/// The model of the client sessions.
 #[derive(Clone, Debug)]
 pub struct Sessions {
     most: usize,

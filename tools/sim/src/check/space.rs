@@ -1,4 +1,5 @@
-//! [`Space`]: what a node does while it has no space for writes, and when it has some again (pitfall 44).
+//! [`Space`]: what a node does while it has no space for writes, and when it has some again
+//! (pitfall 44).
 //!
 //! It refuses writes that need space, but serves reads, and also deletes, for which it has a
 //! reserve. So every write that it acknowledges in this state must only delete. Later it accepts
@@ -6,8 +7,8 @@
 //! that they happen.
 
 use super::marks::{self, Watch};
-use crate::sim::hooks::{Step, StepKind, Verdict, Violation, WorldView};
-use crate::sim::logins::LOGIN_CONN;
+use crate::hooks::{Step, StepKind, Verdict, Violation, WorldView};
+use crate::logins::LOGIN_CONN;
 use beachdb_base::LogIndex;
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::lease::LeaseChange;
@@ -18,7 +19,7 @@ use std::collections::BTreeSet;
 /// Requests that are remembered of a node; those of lost connections are dropped gradually.
 const MAX_REMEMBERED: usize = 1_000;
 
-/// See the module.
+/// Checks how nodes behave on full disks.
 #[derive(Debug)]
 pub struct Space {
     slots: Vec<Slot>,

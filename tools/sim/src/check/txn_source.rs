@@ -1,4 +1,5 @@
-//! [`TxnSource`]: random transactions of simulated clients. Their compares often hold, and often do not.
+//! [`TxnSource`]: random transactions of simulated clients. Their compares often hold, and often do
+//! not.
 
 use super::history::History;
 use super::users::{KEYS, key, number_of, value};
@@ -14,7 +15,7 @@ const DEPTH: u64 = 3;
 /// Most operations of a transaction.
 pub const MAX_OPS: usize = 100;
 
-/// See the module.
+/// Generates random transactions.
 pub struct TxnSource<'a> {
     /// Where everything random comes from.
     pub random: &'a mut SimRandom,

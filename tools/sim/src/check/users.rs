@@ -1,10 +1,10 @@
-//! [`Users`]: a handful of logical clients that write, read, scan, retry, and believe nothing: every answer goes to
-//! [`History`], which judges it.
+//! [`Users`]: a handful of logical clients that write, read, scan, retry, and believe nothing:
+//! every answer goes to [`History`], which judges it.
 //!
-//! | client | writes | in flight | after an unknown outcome |
-//! |---|---|---|---|
-//! | even | under a session (`Session`) | up to `PIPELINE` | sends the same write again, elsewhere, until it is answered |
-//! | odd | without one | one | forgets it: it may take effect at any time, or never |
+//! - An even client writes under a `Session`, with up to `PIPELINE` writes in flight. After an
+//!   unknown outcome, it sends the same write to other nodes until it gets a reply.
+//! - An odd client has no session and one write in flight. After an unknown outcome, it forgets the
+//!   write, which may take effect at any time, or never
 //!
 //! Most clients write through any node. The last [`REDIRECTED`] ask for `NOT_LEADER` instead, and
 //! search for the leader.
@@ -19,7 +19,7 @@ use super::replies::{
     check_refusal, is_refusal_of_apply, multi_got, read, read_txn, scanned, wrote_txn,
 };
 use super::txn_source::{TxnSource, possible_changes};
-use crate::sim::hooks::{ClientPort, Clients, Setup, Violation};
+use crate::hooks::{ClientPort, Clients, Setup, Violation};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::conditions::Expect;
 use beachdb_base::txn::Txn;
@@ -55,7 +55,7 @@ const PATIENCE_MS: u64 = 300;
 /// Entries wanted in a page of a scan.
 const PAGE: u32 = 4;
 
-/// See the module.
+/// The simulated clients that read and write keys.
 pub struct Users {
     history: Rc<RefCell<History>>,
     nodes: u64,

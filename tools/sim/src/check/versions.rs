@@ -1,4 +1,5 @@
-//! [`Versions`]: every key's values by sequence number, as the log made them. The engine has no part in it.
+//! [`Versions`]: every key's values by sequence number, as the log made them. The engine has no
+//! part in it.
 
 use beachdb_base::{LeaseId, SequenceNumber};
 use bytes::Bytes;
@@ -17,7 +18,7 @@ pub struct Value {
     pub lease: LeaseId,
 }
 
-/// See the module.
+/// The model's versions of each key.
 #[derive(Debug, Default)]
 pub struct Versions {
     /// By key: sequence number and value, ascending; `None` is a tombstone.

@@ -1,9 +1,11 @@
-//! [`Watchers`]: clients that watch a key, a prefix, a range, or everything, and trim the history now and then.
+//! [`Watchers`]: clients that watch a key, a prefix, a range, or everything, and trim the history
+//! now and then.
 //!
 //! ```text
-//!  begin: from now on, from the floor, or from any number ──► WATCH from N ──► changes through M ──► WATCH from M + 1, perhaps at another node
-//!         ▲                                                       │ no answer: the same at another node
-//!         └────────────────── SNAPSHOT_TOO_OLD ───────────────────┘
+//!  begin: from now on, from the floor, or from any number ◄── SNAPSHOT_TOO_OLD ──┐
+//!    └─► WATCH from N ───────────────────────────────────────────────────────────┘
+//!          ├─► changes through M ──► WATCH from M + 1, perhaps at another node
+//!          └─► no answer ──► the same request at another node
 //! ```
 //!
 //! Each answer is compared with [`ChangeLog`]. Because a watch continues after what was answered,
@@ -13,7 +15,7 @@ use super::changes::{ChangeLog, KeyRange};
 use super::history::History;
 use super::users::{KEYS, key, millis};
 use super::{holders, marks};
-use crate::sim::hooks::{ClientPort, Clients, Setup, Violation};
+use crate::hooks::{ClientPort, Clients, Setup, Violation};
 use beachdb_base::change::ChangeKind;
 use beachdb_base::{LogIndex, Nanos, SequenceNumber};
 use beachdb_env::sim::SimRandom;
@@ -32,7 +34,7 @@ const PATIENCE_MS: u64 = 300;
 /// One of this many requests trims the history.
 const TRIMS_ONE_IN: u64 = 60;
 
-/// See the module.
+/// The simulated clients that watch keys.
 pub struct Watchers {
     history: Rc<RefCell<History>>,
     watchers: Vec<Watcher>,

@@ -21,7 +21,7 @@ const CLIENTS: u64 = 6;
 const ATTEMPTS: u32 = 12;
 const VALUE_BYTES: usize = 120;
 
-/// See the module.
+/// The simulated clients of a cluster with regions.
 pub struct Clients {
     clients: Vec<Client>,
     history: History,

@@ -15,7 +15,7 @@ use beachdb_raft::LogView;
 /// creates a child makes most of them.
 const AIMED_CHANGES: u64 = 70;
 
-/// See the module.
+/// The faults of a run with regions.
 pub struct Faults {
     /// Faults that wait until their machine reaches the split of this parent.
     aimed: Vec<(NodeId, RegionId, Aimed)>,

@@ -1,4 +1,5 @@
-//! [`Judge`]: a model of each region, which follows its log, and the rules that the replicas must keep.
+//! [`Judge`]: a model of each region, which follows its log, and the rules that the replicas must
+//! keep.
 //!
 //! The first replica that applies an entry adds it to the model, and all others must agree. A
 //! child's model begins as a copy of its parent's before the split. Each value is a number that was
@@ -6,7 +7,7 @@
 
 use super::machine::ELECTION_TIMEOUT_MS;
 use super::{KEYS, Verdict, key};
-use crate::sim::hooks::SimNode;
+use crate::hooks::SimNode;
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::hash::key_hash;
 use beachdb_base::region::{Birth, KeyRange, KeysChange, Region, RegionMap};
@@ -34,7 +35,7 @@ struct Model {
     writes: BTreeMap<(u64, u64), LogIndex>,
 }
 
-/// See the module.
+/// Checks the nodes and the replies of each region against its model.
 pub struct Judge {
     models: BTreeMap<RegionId, Model>,
     /// The newest range of each region.

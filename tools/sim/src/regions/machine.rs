@@ -1,7 +1,7 @@
 //! [`Machine`]: a disk and a process. The process does for its regions what `server::regions` does.
 
-use crate::sim::hooks::SimNode;
-use crate::sim::slot::{CLUSTER, new_disk};
+use crate::hooks::SimNode;
+use crate::slot::{CLUSTER, new_disk};
 use beachdb_base::region::RegionMap;
 use beachdb_base::{ClusterUid, Member, MemberRole, Membership, NodeId, RegionId, ReplicaId};
 use beachdb_env::Random;
@@ -35,7 +35,7 @@ pub struct Replica {
     published: Option<RegionVersion>,
 }
 
-/// See the module.
+/// A disk and a process, with one node for each of its regions.
 pub struct Machine {
     pub id: NodeId,
     pub disk: SimDisk,

@@ -1,14 +1,14 @@
 //! A simulated cluster that splits and moves regions: `beach-sim swarm --begin regions`.
 //!
-//! | module | what |
-//! |---|---|
-//! | `machine` | a disk and a process, with one real node for each of its regions. A crash stops all of them |
-//! | `world` | the machines and the network, in steps of a millisecond |
-//! | `clients` | routers with the real [`RegionMap`](beachdb_base::region::RegionMap), and clients that know no regions |
-//! | `operator` | splits, moves, and repairs, by the requests that `beachctl region` sends |
-//! | `faults` | crashes, power losses, full disks, and partitions, most of them aimed at a split |
-//! | `judge` | a model of each region, and the rules |
-//! | `ending` | after the faults: every key has a leader, and no acknowledged write is lost |
+//! - `machine`: a disk and a process, with one real node for each of its regions. A crash stops all
+//!   of them
+//! - `world`: the machines and the network, in steps of a millisecond
+//! - `clients`: routers with the real [`RegionMap`](beachdb_base::region::RegionMap), and clients
+//!   that know no regions
+//! - `operator`: splits, moves, and repairs, by the requests that `beachctl region` sends
+//! - `faults`: crashes, power losses, full disks, and partitions, most of them aimed at a split
+//! - `judge`: a model of each region, and the rules
+//! - `ending`: after the faults: every key has a leader, and no acknowledged write is lost
 //!
 //! The nodes have no users, transactions, watches, or clock drift here. The simulation of one
 //! region covers these.

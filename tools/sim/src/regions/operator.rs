@@ -15,7 +15,7 @@ const CONN: u64 = 100;
 const LOOK_MS: u64 = 15;
 const MOST_SPLITS: u64 = 4;
 
-/// See the module.
+/// The simulated operator, who splits, moves, and repairs regions.
 pub struct Operator {
     /// When the next splits begin, the last one first.
     split_at_ms: Vec<u64>,

@@ -1,11 +1,12 @@
-//! [`World`]: the machines, and what is on its way between them. Time advances in steps of a millisecond.
+//! [`World`]: the machines, and what is on its way between them. Time advances in steps of a
+//! millisecond.
 
 use super::Verdict;
 use super::judge::Judge;
 use super::machine::{Machine, Replica, Sizes, member};
-use crate::sim::api::{describe, digest};
-use crate::sim::hooks::Marks;
-use crate::sim::shape::RunOptions;
+use crate::api::{describe, digest};
+use crate::hooks::Marks;
+use crate::shape::RunOptions;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::{
     ClusterUid, MemberRole, Membership, Nanos, NodeId, RegionId, ReplicaId, SequenceNumber,
@@ -57,7 +58,7 @@ enum Parcel {
     Request { origin: Origin, ask: Ask, is_router: bool },
 }
 
-/// See the module.
+/// The machines, the clients, and the events of a run with regions.
 pub struct World {
     pub now_ms: u64,
     pub random: SimRandom,

@@ -1,8 +1,9 @@
-//! [`Connection`]: the real [`Calls`] of one connection. It does the job of the server's HTTP/2 transport.
+//! [`Connection`]: the real [`Calls`] of one connection. It does the job of the server's HTTP/2
+//! transport.
 
 use super::unfit;
-use crate::sim::check::users::millis;
-use crate::sim::hooks::{ClientPort, Violation};
+use crate::check::users::millis;
+use crate::hooks::{ClientPort, Violation};
 use beachdb_base::Nanos;
 use beachdb_etcd::messages::Message;
 use beachdb_etcd::{Backend, CallId, Calls, Head, NodeView, Output, route};
@@ -12,7 +13,7 @@ use beachdb_proto::{Request, Response};
 /// The flag for compression, and the length of a gRPC message.
 const PREFIX_BYTES: usize = 5;
 
-/// See the module.
+/// One client's connection through the layer `etcd`.
 pub struct Connection {
     /// Its number in the world.
     pub conn: u64,

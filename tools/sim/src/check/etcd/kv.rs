@@ -1,4 +1,5 @@
-//! [`KvCall`]: a random Range, Put, DeleteRange, or Txn. [`History`] judges it like a transaction of BeachDB's own protocol.
+//! [`KvCall`]: a random Range, Put, DeleteRange, or Txn. [`History`] judges it like a transaction
+//! of BeachDB's own protocol.
 //!
 //! The revision in the header counts as the sequence number of the transaction. It must therefore
 //! name the call's own entry.
@@ -6,13 +7,13 @@
 use super::connection::{Connection, decode};
 use super::txns::{request_of, result_of};
 use super::{check_passing, revision};
-use crate::sim::check::history::{Fate, Floor, History};
-use crate::sim::check::marks;
-use crate::sim::check::model::WriteId;
-use crate::sim::check::replies::{check_refusal, is_refusal_of_apply, read_txn, wrote_txn};
-use crate::sim::check::txn_source::{MAX_OPS, TxnSource, possible_changes, snapshots};
-use crate::sim::check::users::What;
-use crate::sim::hooks::Verdict;
+use crate::check::history::{Fate, Floor, History};
+use crate::check::marks;
+use crate::check::model::WriteId;
+use crate::check::replies::{check_refusal, is_refusal_of_apply, read_txn, wrote_txn};
+use crate::check::txn_source::{MAX_OPS, TxnSource, possible_changes, snapshots};
+use crate::check::users::What;
+use crate::hooks::Verdict;
 use beachdb_base::Nanos;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::txn::Txn;
@@ -32,7 +33,7 @@ const REFUSALS: [(Status, ErrorCode); 4] = [
     (Status::COMPACTED, ErrorCode::SnapshotTooOld),
 ];
 
-/// See the module.
+/// A call of etcd's KV service.
 pub struct KvCall {
     /// Its number in the history.
     operation: u64,

@@ -2,7 +2,7 @@
 //! the opposite directions.
 
 use super::unfit;
-use crate::sim::hooks::Violation;
+use crate::hooks::Violation;
 use beachdb_base::txn::{
     Compare, CompareIs, CompareTarget, Entry, OpResult, Txn, TxnOp, TxnResult,
 };

@@ -1,4 +1,5 @@
-//! [`Watches`]: the watches of one client. They share a stream, and resume after the revision of their last response.
+//! [`Watches`]: the watches of one client. They share a stream, and resume after the revision of
+//! their last response.
 //!
 //! | response with the revision R | must have |
 //! |---|---|
@@ -8,12 +9,12 @@
 
 use super::connection::Connection;
 use super::{revision, unfit};
-use crate::sim::check::history::History;
-use crate::sim::check::marks;
-use crate::sim::check::model::Model;
-use crate::sim::check::users::{KEYS, key};
-use crate::sim::check::versions::Value;
-use crate::sim::hooks::{Verdict, Violation};
+use crate::check::history::History;
+use crate::check::marks;
+use crate::check::model::Model;
+use crate::check::users::{KEYS, key};
+use crate::check::versions::Value;
+use crate::hooks::{Verdict, Violation};
 use beachdb_base::change::ChangeKind;
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_env::sim::SimRandom;
@@ -32,7 +33,7 @@ const NO_WATCH: i64 = -1;
 const PUT: i32 = 0;
 const DELETE: i32 = 1;
 
-/// See the module.
+/// The watches of a client of etcd's API.
 pub struct Watches {
     random: SimRandom,
     stream: Option<CallId>,

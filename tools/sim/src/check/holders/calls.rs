@@ -1,11 +1,11 @@
 //! [`Call`]: a request of a client that holds leases, and what its reply must say.
 
-use crate::sim::check::caller::Caller;
-use crate::sim::check::history::{Floor, History};
-use crate::sim::check::marks;
-use crate::sim::check::model::WriteId;
-use crate::sim::check::replies::is_refusal_of_apply;
-use crate::sim::hooks::{ClientPort, Verdict, Violation};
+use crate::check::caller::Caller;
+use crate::check::history::{Floor, History};
+use crate::check::marks;
+use crate::check::model::WriteId;
+use crate::check::replies::is_refusal_of_apply;
+use crate::hooks::{ClientPort, Verdict, Violation};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::lease::LeaseChange;
 use beachdb_base::txn::Txn;
@@ -14,7 +14,7 @@ use beachdb_proto::{
     Effect, ErrorCode, ErrorReply, LeaseIds, LeaseReply, LeaseRequest, Opcode, Request, Response,
 };
 
-/// See the module.
+/// A request of a lease holder.
 #[derive(Clone, Debug)]
 pub enum Call {
     /// The server makes `ttl_ms` of `asked_ms`.

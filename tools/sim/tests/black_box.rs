@@ -135,7 +135,7 @@ fn an_artifact_replays_its_own_plan() {
 /// Artifacts of failures that were found and mended, each named for what it showed.
 #[test]
 fn failures_of_the_past_pass_now() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/sim");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
     let entries = std::fs::read_dir(&dir).expect("the artifacts");
     let artifacts: Vec<_> = entries.map(|entry| entry.expect("a file").path()).collect();
     assert!(!artifacts.is_empty());
@@ -149,4 +149,9 @@ fn failures_of_the_past_pass_now() {
             replay.stdout
         );
     }
+}
+
+#[test]
+fn man_pages_and_completions() {
+    testkit::pages::check(env!("CARGO_BIN_EXE_beach-sim"), &["beach-sim"]);
 }

@@ -1,0 +1,23 @@
+//! Runs the dump programs. The tests in `daemon` also need `beachd` and `beachctl`, which
+//! `cargo test --workspace` builds.
+#![expect(clippy::disallowed_methods, reason = "tests read and write files directly")]
+
+mod daemon;
+mod manifest_dump;
+mod sst_dump;
+mod together;
+mod wal_dump;
+
+#[test]
+fn man_pages_and_completions() {
+    let programs = [
+        (env!("CARGO_BIN_EXE_manifest_dump"), "manifest_dump"),
+        (env!("CARGO_BIN_EXE_sst_dump"), "sst_dump"),
+        (env!("CARGO_BIN_EXE_wal_dump"), "wal_dump"),
+    ];
+    for (program, name) in programs {
+        testkit::pages::check(program, &[name]);
+    }
+    let sources = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/bin")).unwrap();
+    assert_eq!(sources.count(), programs.len(), "a program is missing in this test");
+}
