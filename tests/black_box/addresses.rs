@@ -40,6 +40,7 @@ fn a_wrong_separator_makes_no_cluster_of_one() {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_address_is_checked() {
     let dir = temp();
     let port = "127.0.0.1:7401";

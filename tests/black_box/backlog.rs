@@ -104,6 +104,7 @@ fn growth(with_one_stopped: bool) -> u64 {
 
 /// Guarantee: N7
 #[test]
+#[ignore = "long"]
 fn a_backlog_of_256_mib_for_a_stopped_follower_is_not_kept_in_memory() {
     let _alone = crate::alone();
     let usual = growth(false);

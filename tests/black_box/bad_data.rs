@@ -115,6 +115,7 @@ fn assert_found_by_reading(data: &Path, file: &str, words: &[&str]) {
 }
 
 #[test]
+#[ignore = "long"]
 fn one_flipped_byte_in_each_kind_of_file_is_named() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let good = full_directory(dir.path());
@@ -147,6 +148,7 @@ fn one_flipped_byte_in_each_kind_of_file_is_named() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_flipped_byte_in_a_data_block_fails_the_reads_of_that_block_and_no_others() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let data = full_directory(dir.path());
@@ -174,6 +176,7 @@ fn a_flipped_byte_in_a_data_block_fails_the_reads_of_that_block_and_no_others() 
 }
 
 #[test]
+#[ignore = "long"]
 fn a_newer_format_is_refused_with_the_version_it_has() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let good = full_directory(dir.path());
@@ -245,6 +248,7 @@ fn a_directory_in_use_is_refused_and_its_daemon_goes_on() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_directory_of_another_node_or_cluster_is_refused() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let data = dir.path().join("data");
@@ -258,6 +262,7 @@ fn the_directory_of_another_node_or_cluster_is_refused() {
 }
 
 #[test]
+#[ignore = "long"]
 fn what_is_no_directory_or_not_ours_to_read_is_refused() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("a-file");

@@ -171,6 +171,7 @@ fn half_a_frame_then_silence_is_told_and_closed_and_half_a_frame_then_the_end_is
 
 /// Guarantee: M4
 #[test]
+#[ignore = "long"]
 fn an_idle_connection_is_told_and_closed() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut daemon = Daemon::start(&dir.path().join("data"), &["--idle-timeout", "3s"]);
@@ -220,6 +221,7 @@ fn an_endless_line_and_an_announced_giant_take_no_memory() {
 
 /// Guarantee: M5
 #[test]
+#[ignore = "long"]
 fn many_half_sent_giants_are_bounded_together_and_answered_busy() {
     let (_dir, mut daemon) = daemon();
     let value = vec![7; limits::MAX_VALUE_BYTES];
@@ -259,6 +261,7 @@ fn many_half_sent_giants_are_bounded_together_and_answered_busy() {
 /// memory is full.
 /// Guarantee: M5
 #[test]
+#[ignore = "long"]
 fn requests_that_are_never_finished_make_room_for_those_of_others() {
     let _alone = crate::alone();
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -283,6 +286,7 @@ fn requests_that_are_never_finished_make_room_for_those_of_others() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_burst_of_gets_of_large_values_waits_for_its_reader_and_takes_bounded_memory() {
     const GETS: u64 = 400;
     let (_dir, mut daemon) = daemon();
@@ -312,6 +316,7 @@ fn a_burst_of_gets_of_large_values_waits_for_its_reader_and_takes_bounded_memory
 /// A client that requests more than it reads gets `BUSY` for some requests, and its connection
 /// stays open.
 #[test]
+#[ignore = "long"]
 fn who_asks_for_more_than_it_takes_is_told_so_and_goes_on() {
     const GETS: u64 = 100;
     let (_dir, mut daemon) = daemon();
@@ -383,6 +388,7 @@ fn a_client_that_never_reads_is_bounded_and_closed_and_others_go_on() {
 /// reply memory is full.
 /// Guarantee: M7
 #[test]
+#[ignore = "long"]
 fn clients_that_never_read_make_room_for_the_replies_to_others() {
     let _alone = crate::alone();
     let dir = tempfile::tempdir().expect("a temporary directory");

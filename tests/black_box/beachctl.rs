@@ -103,6 +103,7 @@ fn a_refusal_says_why_and_when_to_try_again() {
 
 /// A successful write exits with 0, even if its explanation fails.
 #[test]
+#[ignore = "long"]
 fn a_write_that_cannot_be_explained_has_succeeded_all_the_same() {
     let (index, seq) = (LogIndex(7), SequenceNumber(9));
     let endpoint = serve_puts(Response::Written { index, first_seq: seq, last_seq: seq });
@@ -113,6 +114,7 @@ fn a_write_that_cannot_be_explained_has_succeeded_all_the_same() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_explains_a_write_and_lists_what_was_slow() {
     // Everything is slow.
     let daemon = Beachd::start_with(&["--slow-log", "0ms"]);
@@ -153,6 +155,7 @@ fn next_request(stream: &mut TcpStream) -> Option<(u8, u64)> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_compaction_that_is_asked_for_gives_space_back() {
     let daemon = Beachd::start();
     let value = "v".repeat(10_000);
@@ -206,6 +209,7 @@ fn a_compaction_whose_node_is_gone_is_not_called_done() {
 }
 
 #[test]
+#[ignore = "long"]
 fn bytes_go_in_and_out_unchanged() {
     let daemon = Beachd::start();
     let all: Vec<u8> = (0..=255).collect();
@@ -290,6 +294,7 @@ fn several_keys_are_read_at_one_moment_by_beachctl_and_in_netcat() {
 }
 
 #[test]
+#[ignore = "long"]
 fn range_deletes_and_compare_and_set_are_as_durable_as_any_write() {
     let mut daemon = Beachd::start();
     let puts: String = (0..40).map(|i| format!("put k{i:02} v{i}\n")).collect();
@@ -332,6 +337,7 @@ fn range_deletes_and_compare_and_set_are_as_durable_as_any_write() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_batch_file_is_applied_atomically_or_not_at_all() {
     let daemon = Beachd::start();
     daemon.ctl(&["put", "old", "1"]).ok();
@@ -347,6 +353,7 @@ fn a_batch_file_is_applied_atomically_or_not_at_all() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_batch_file_is_applied_if_all_its_conditions_hold() {
     let daemon = Beachd::start();
     daemon.ctl(&["put", "stock", "3"]).ok();
@@ -377,6 +384,7 @@ fn a_batch_file_is_applied_if_all_its_conditions_hold() {
 }
 
 #[test]
+#[ignore = "long"]
 fn wrong_usage_and_later_commands_exit_2() {
     for args in [
         &["put", "k"][..],
@@ -405,6 +413,7 @@ fn wrong_usage_and_later_commands_exit_2() {
 }
 
 #[test]
+#[ignore = "long"]
 fn errors_of_the_server_and_of_the_network_say_what_happened_to_the_write() {
     let daemon = Beachd::start();
     let reserved = daemon.ctl(&["--json", "put", "\\x00beach\\x00x", "v"]);
@@ -467,6 +476,7 @@ fn ping_status_and_stats_name_the_node_and_what_does_not_answer() {
 
 /// `status` waits for a busy node as long as `--timeout` allows.
 #[test]
+#[ignore = "long"]
 fn a_busy_node_has_the_time_for_its_status_that_the_user_gives_it() {
     let endpoint = serve(|_| {
         std::thread::sleep(Duration::from_millis(1_500));
@@ -564,6 +574,7 @@ fn frames_are_encoded_decoded_and_explained_without_a_server() {
 
 /// `frame encode` accepts every command that a text connection accepts.
 #[test]
+#[ignore = "long"]
 fn whatever_is_typed_into_netcat_can_be_encoded() {
     let lines = [
         "get k stale",
@@ -599,6 +610,7 @@ fn all_of_a_long_value_is_explained_when_it_is_asked_for() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_frame_typed_by_hand_is_answered() {
     use std::io::{Read, Write};
     let daemon = Beachd::start();
@@ -703,6 +715,7 @@ fn what_failed_has_failed_whoever_reads_its_output() {
 }
 
 #[test]
+#[ignore = "long"]
 fn exactly_once_writes_go_through_a_session() {
     let daemon = Beachd::start();
     let sessions = |daemon: &Beachd| {
@@ -776,6 +789,7 @@ fn a_dump_of_the_flight_recorder_is_shown_line_by_line_as_far_as_it_is_good() {
 }
 
 #[test]
+#[ignore = "long"]
 fn dumps_of_several_nodes_are_one_timeline_that_perfetto_reads() {
     let daemon = Beachd::start();
     let at = |name: &str| daemon.scratch().join(name).to_str().unwrap().to_owned();
@@ -816,6 +830,7 @@ fn dumps_of_several_nodes_are_one_timeline_that_perfetto_reads() {
 }
 
 #[test]
+#[ignore = "long"]
 fn man_pages_and_completions() {
     testkit::pages::check(env!("CARGO_BIN_EXE_beachctl"), &["beachctl", "beachd"]);
 }

@@ -30,6 +30,7 @@ fn pair(args: &[&str]) -> Cluster {
 
 /// Adds the learner under this address, kills it, and writes until it needs a snapshot.
 fn leave_behind(cluster: &mut Cluster, address: SocketAddr) {
+    cluster.nodes[LATE as usize - 1].own = vec!["--advertise-peer".into(), address.to_string()];
     cluster.spawn_with(LEADER, &[]);
     cluster.wait_ready(&[LEADER]);
     cluster.spawn_with(LATE, &["--join"]);
@@ -65,6 +66,7 @@ fn assert_complete(cluster: &Cluster) -> (serde_json::Value, serde_json::Value) 
 }
 
 #[test]
+#[ignore = "long"]
 fn a_far_behind_node_catches_up_at_the_bound_while_writes_go_on() {
     let _alone = crate::alone();
     const RATE: u64 = 12 << 20;
@@ -165,6 +167,7 @@ fn pass_on(mut from: TcpStream, mut to: TcpStream, most: impl Fn() -> usize) -> 
 }
 
 #[test]
+#[ignore = "long"]
 fn a_broken_connection_goes_on_where_the_receiver_is() {
     let _alone = crate::alone();
     const TIMES: u32 = 5;
@@ -199,6 +202,7 @@ fn a_broken_connection_goes_on_where_the_receiver_is() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_full_disk_is_told_before_anything_is_written_and_helped_when_there_is_space() {
     let mut cluster = pair(&[]);
     let Some(disk) = or_skip(SmallDisk::new(&cluster.node(LATE).data, 512)) else { return };

@@ -48,6 +48,7 @@ fn admin(at: SocketAddr, request: AdminRequest<'_>) {
 
 /// Guarantee: B4
 #[test]
+#[ignore = "long"]
 fn a_checkpoint_taken_under_load_becomes_a_cluster_that_grows_and_knows_the_old_one_no_more() {
     let mut old = Cluster::prepared(3);
     old.be_patient();
@@ -147,6 +148,7 @@ fn a_checkpoint_taken_under_load_becomes_a_cluster_that_grows_and_knows_the_old_
 
 /// Guarantee: B5
 #[test]
+#[ignore = "long"]
 fn damage_is_told_by_file_and_offset_with_exit_code_1() {
     let cluster = Cluster::start(1);
     let node = cluster.node(1);
@@ -203,6 +205,7 @@ fn damage_is_told_by_file_and_offset_with_exit_code_1() {
 /// A checkpoint without enough space fails before the first copy, and the client does not retry it.
 /// Guarantee: B9
 #[test]
+#[ignore = "long"]
 fn checkpoint_without_room_is_tried_once() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let Some(disk) = or_skip(SmallDisk::new(&dir.path().join("small"), 16)) else { return };

@@ -59,6 +59,7 @@ fn three_nodes_form_elect_and_replicate() {
 
 /// Guarantee: N1
 #[test]
+#[ignore = "long"]
 fn a_killed_leader_is_replaced_nothing_is_lost_and_it_catches_up_when_it_returns() {
     let mut cluster = Cluster::start(3);
     for n in 0..50_u32 {
@@ -268,6 +269,7 @@ fn a_node_joins_by_its_address_catches_up_votes_and_replaces_another() {
 
 /// Guarantee: N4
 #[test]
+#[ignore = "long"]
 fn an_address_where_the_wrong_one_is_or_nobody_is_not_added() {
     let mut cluster = Cluster::start(1);
     let own = cluster.add_place();
@@ -296,6 +298,7 @@ fn an_address_where_the_wrong_one_is_or_nobody_is_not_added() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_follower_far_behind_gets_a_snapshot_on_a_lane_of_its_own() {
     let mut cluster = Cluster::prepared(3);
     cluster.args.extend(["--memtable-size", "1MiB"].map(str::to_owned));

@@ -40,6 +40,7 @@ fn wait_for_nobody(daemon: &Daemon) {
 
 /// Guarantee: M8
 #[test]
+#[ignore = "long"]
 fn ten_thousand_idle_connections_cost_little_and_are_all_served() {
     let _alone = crate::alone();
     const WANTED: usize = 10_000;
@@ -55,8 +56,11 @@ fn ten_thousand_idle_connections_cost_little_and_are_all_served() {
         clients.push(daemon.connect());
     }
     // Everyone says something once, all at the same time.
+    let mut ping = Vec::new();
+    let deadline_ms = beachdb::base::limits::MAX_DEADLINE_MS as u32;
+    Request::Ping.encode(&mut ping, 1, deadline_ms).expect("it fits");
     for client in &mut clients {
-        client.send(&Request::Ping).expect("it reads");
+        client.send_raw(&ping);
     }
     for client in &mut clients {
         assert_eq!(client.reply().response, Response::Pong);

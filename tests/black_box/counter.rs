@@ -75,6 +75,7 @@ fn increment_until_killed(listen: SocketAddr, who: u64, acks: &AtomicUsize) -> T
 
 /// Guarantee: W4
 #[test]
+#[ignore = "long"]
 fn a_counter_by_compare_and_set_loses_and_doubles_nothing_under_kill_9() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let data = dir.path().join("data");

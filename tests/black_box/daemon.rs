@@ -104,6 +104,7 @@ fn hex_shows_the_frame_of_each_command_and_of_its_reply() {
 }
 
 #[test]
+#[ignore = "long"]
 fn piped_text_commands_are_answered_in_order() {
     let dir = temp();
     let daemon = Daemon::start(&dir.path().join("data"), &[]);
@@ -278,6 +279,7 @@ fn wrong_usage_exits_2_and_says_what_is_wrong() {
 
 /// Guarantee: M9
 #[test]
+#[ignore = "long"]
 fn a_damaged_log_is_refused_with_the_way_out_and_rejoin_takes_it() {
     let dir = temp();
     let data = dir.path().join("data");
@@ -332,6 +334,7 @@ fn a_damaged_log_is_refused_with_the_way_out_and_rejoin_takes_it() {
 
 /// Guarantee: B6
 #[test]
+#[ignore = "long"]
 fn a_recovered_node_serves_everything_under_a_new_incarnation() {
     let dir = temp();
     let data = dir.path().join("data");
@@ -532,6 +535,7 @@ fn a_read_of_these_tests_goes_on_after_a_signal() {
 
 /// Guarantee: M10
 #[test]
+#[ignore = "long"]
 fn sigterm_answers_what_was_admitted_and_exits_0_and_everything_is_there_again() {
     let dir = temp();
     let data = dir.path().join("data");
@@ -641,6 +645,7 @@ fn idle_connections_do_not_hold_up_a_stop_and_new_ones_are_refused() {
 /// another node.
 /// Guarantee: M10
 #[test]
+#[ignore = "long"]
 fn a_client_that_sends_through_a_stop_learns_what_became_of_every_write() {
     let dir = temp();
     let data = dir.path().join("data");

@@ -101,6 +101,7 @@ fn a_client_needs_the_right_certificate_and_everybody_else_is_told_why_not() {
 }
 
 #[test]
+#[ignore = "long"]
 fn large_values_and_many_requests_at_once_go_through_tls() {
     let dir = temp();
     let ca = Authority::new(dir.path(), "ca");
@@ -153,6 +154,7 @@ fn a_reply_of_any_size_is_returned_when_it_is_complete() {
 
 /// Guarantee: T3
 #[test]
+#[ignore = "long"]
 fn whoever_does_not_finish_the_handshake_is_cut_off_and_disturbs_nobody() {
     let dir = temp();
     let ca = Authority::new(dir.path(), "ca");

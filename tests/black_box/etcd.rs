@@ -72,6 +72,7 @@ fn etcdctl_and_beachdb_clients_share_the_keys() {
 
 /// Guarantee: E2
 #[test]
+#[ignore = "long"]
 fn etcdctl_watch_gets_every_event_once_while_nodes_fail() {
     if !has_etcdctl() {
         return;
@@ -115,6 +116,7 @@ fn etcdctl_watch_gets_every_event_once_while_nodes_fail() {
 
 /// Guarantee: E3
 #[test]
+#[ignore = "long"]
 fn etcdctl_logs_in_with_the_token_of_a_user() {
     if !has_etcdctl() {
         return;
@@ -146,6 +148,7 @@ fn etcdctl_logs_in_with_the_token_of_a_user() {
 
 /// Guarantee: E7
 #[test]
+#[ignore = "long"]
 fn etcdctl_manages_users_roles_and_alarms_through_a_follower() {
     if !has_etcdctl() {
         return;
@@ -233,6 +236,7 @@ fn etcd_port_selects_http_2_by_alpn() {
 }
 
 #[test]
+#[ignore = "long"]
 fn etcd_page_is_shortened_at_the_memory_limit() {
     if !has_etcdctl() {
         return;

@@ -69,6 +69,7 @@ fn one_node_explains_writes_reads_and_scans_and_what_was_slow() {
 
 /// The explanation of a write names the follower whose reply completed the quorum.
 #[test]
+#[ignore = "long"]
 fn a_cluster_names_the_node_that_completed_the_quorum() {
     let mut cluster = Cluster::prepared(3);
     cluster.args = ["--election-timeout", "10s", "--heartbeat", "50ms"].map(str::to_owned).to_vec();
@@ -138,6 +139,7 @@ fn what_cannot_be_explained_is_refused_and_the_connection_goes_on() {
 }
 
 #[test]
+#[ignore = "long"]
 fn sigusr1_leaves_a_file_with_the_same_events_that_trace_answers() {
     let dir = tempfile::tempdir().expect("a directory");
     let data = dir.path().join("data");

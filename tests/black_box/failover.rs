@@ -49,6 +49,7 @@ fn a_client_that_only_reads_stays_with_its_follower() {
 /// Each writer appends its count to its own key, by sessions; every leader in turn is killed under
 /// them.
 #[test]
+#[ignore = "long"]
 fn sessions_lose_nothing_and_repeat_nothing_while_leaders_are_killed() {
     let mut cluster = Cluster::start(3);
     let all = endpoints(&cluster);

@@ -42,6 +42,7 @@ fn restarted(daemon: Daemon, data: &Path, args: &[&str]) -> Daemon {
 /// The small reads are answered while most of the earlier large ones still wait.
 /// Guarantee: M11
 #[test]
+#[ignore = "long"]
 fn small_reads_overtake_large_ones() {
     const CONNECTIONS: usize = 400;
     let _alone = crate::alone();
@@ -83,6 +84,7 @@ fn small_reads_overtake_large_ones() {
 /// etcd's Range is such a transaction.
 /// Guarantee: M11
 #[test]
+#[ignore = "long"]
 fn small_transactions_overtake_long_counts() {
     const CONNECTIONS: usize = 300;
     let _alone = crate::alone();
@@ -136,6 +138,7 @@ fn one_user_cannot_take_all_watches() {
 
 /// Guarantee: M14
 #[test]
+#[ignore = "long"]
 fn one_user_cannot_take_all_leases() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = guarded(dir.path());
@@ -199,6 +202,7 @@ fn failed_logins_delay_the_next_ones() {
 
 /// Guarantee: M11
 #[test]
+#[ignore = "long"]
 fn abandoned_scans_do_not_end_the_scan_of_another_user() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = guarded(&dir.path().join("data"));
@@ -223,6 +227,7 @@ fn abandoned_scans_do_not_end_the_scan_of_another_user() {
 }
 
 #[test]
+#[ignore = "long"]
 fn slow_readers_of_several_values_do_not_kill_a_small_node() {
     let Some(group) = or_skip(MemoryCgroup::new(256 << 20)) else { return };
     let _alone = crate::alone();

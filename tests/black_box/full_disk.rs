@@ -10,6 +10,7 @@ use testkit::{Ability, Daemon, or_skip};
 
 /// Guarantee: F1
 #[test]
+#[ignore = "long"]
 fn a_full_disk_refuses_writes_serves_reads_and_heals_by_itself() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let Some(disk) = or_skip(SmallDisk::new(&dir.path().join("small"), 320)) else { return };

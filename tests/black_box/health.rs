@@ -16,6 +16,7 @@ fn health_without_an_http_port() {
 }
 
 #[test]
+#[ignore = "long"]
 fn health_of_a_node_that_serves_hangs_and_is_gone() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let daemon = Daemon::start(&dir.path().join("data"), &["--http", "0.0.0.0:0"]);

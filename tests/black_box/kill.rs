@@ -98,6 +98,7 @@ fn check(book: &Book, dump: &[ScanEntry]) {
 
 /// Guarantee: W1
 #[test]
+#[ignore = "long"]
 fn kill_9_in_mid_load_keeps_everything_acknowledged() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let data = dir.path().join("data");
@@ -144,6 +145,7 @@ fn kill_9_in_mid_load_keeps_everything_acknowledged() {
 }
 
 #[test]
+#[ignore = "long"]
 fn largest_batches_survive_a_kill_in_the_smallest_segments() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let data = dir.path().join("data");

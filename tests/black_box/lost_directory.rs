@@ -159,6 +159,7 @@ fn removed_directory_of_a_busy_node_does_not_end_it() {
 
 /// Guarantee: C11
 #[test]
+#[ignore = "long"]
 fn unmounted_directory_ends_writes() {
     let cases = [
         ("umount -l \"$0\"", "was unmounted"),

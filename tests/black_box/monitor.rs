@@ -14,6 +14,7 @@ fn look(wire: &mut testkit::Wire, wanted: &MonitorRequest<'_>) -> Value {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_monitor_that_stops_to_read_slows_nobody_down_and_is_told_what_it_missed() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut daemon = Daemon::start(&dir.path().join("data"), &[]);

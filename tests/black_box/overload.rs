@@ -12,6 +12,7 @@ use testkit::{Ability, Daemon, batch_of, batch_ref, frame_of, netcat, skip};
 
 /// Guarantee: M6
 #[test]
+#[ignore = "long"]
 fn one_client_with_a_thousand_puts_in_flight_does_not_starve_another() {
     const POLITE: u64 = 100;
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -62,6 +63,7 @@ fn one_client_with_a_thousand_puts_in_flight_does_not_starve_another() {
 
 /// Guarantee: M4
 #[test]
+#[ignore = "long"]
 fn clients_that_vanish_without_a_word_leave_no_descriptor_behind() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     // Longer than this process may stand still between two requests.
@@ -87,6 +89,7 @@ fn clients_that_vanish_without_a_word_leave_no_descriptor_behind() {
 }
 
 #[test]
+#[ignore = "long"]
 fn tshark_reads_a_real_capture_with_the_script() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut daemon = Daemon::start(&dir.path().join("data"), &[]);

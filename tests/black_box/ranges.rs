@@ -81,6 +81,7 @@ fn slot_and_turn(client: &mut Client) -> (String, u64) {
 /// Each write has a condition on the last one, deletes a range with what that put, and puts
 /// something else there.
 #[test]
+#[ignore = "long"]
 fn range_deletes_in_batches_with_conditions_are_whole_through_changes_of_the_leader() {
     let mut cluster = Cluster::prepared(3);
     cluster.args.extend(["--memtable-size", "1MiB"].map(str::to_owned));

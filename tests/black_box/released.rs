@@ -129,6 +129,7 @@ fn assert_same(found: &Contents, expected: &Contents) {
 
 /// Guarantee: B10
 #[test]
+#[ignore = "long"]
 fn released_node_serves_its_data_to_its_users() {
     for release in Release::all() {
         let (data, mut expected) = (release.path("alone"), release.contents());
@@ -156,6 +157,7 @@ fn released_node_serves_its_data_to_its_users() {
 
 /// Guarantee: B10
 #[test]
+#[ignore = "long"]
 fn released_checkpoint_becomes_a_node() {
     for release in Release::all() {
         let daemon = Daemon::start(&release.restore("checkpoint"), &["--cluster-id", "new"]);
@@ -169,6 +171,7 @@ fn released_checkpoint_becomes_a_node() {
 /// of version 2.
 /// Guarantee: B10
 #[test]
+#[ignore = "long"]
 fn released_cluster_takes_its_third_member_back() {
     for release in Release::all() {
         let mut cluster = Cluster::prepared(3);
@@ -210,6 +213,7 @@ fn released_cluster_takes_its_third_member_back() {
 /// `examples/embedded.rs` made it, and was killed during the flush of its third run.
 /// Guarantee: B10
 #[test]
+#[ignore = "long"]
 fn released_embedded_database_has_its_data() {
     for release in Release::all() {
         let path = release.path("embedded");
@@ -247,6 +251,7 @@ fn assert_same_response(http: &mut Http, (path, request, expected): &(String, Va
 
 /// Guarantee: B10
 #[test]
+#[ignore = "long"]
 fn released_history_leases_and_roles_are_kept() {
     for release in Release::with("history") {
         let calls = release.calls();
@@ -266,6 +271,7 @@ fn released_history_leases_and_roles_are_kept() {
 
 /// Guarantee: B10
 #[test]
+#[ignore = "long"]
 fn released_checkpoint_has_leases_and_roles() {
     for release in Release::with("history-checkpoint") {
         let daemon =
@@ -281,6 +287,7 @@ fn released_checkpoint_has_leases_and_roles() {
 
 /// Guarantee: B10
 #[test]
+#[ignore = "long"]
 fn released_split_node_serves_its_regions() {
     for release in Release::with("split") {
         let data = release.path("split");

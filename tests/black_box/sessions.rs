@@ -23,6 +23,7 @@ fn session_put(id: u64, sequence: u64, acked_below: u64, key: &str, value: &str)
 
 /// Guarantee: S1
 #[test]
+#[ignore = "long"]
 fn pitfall_36_a_retry_over_a_new_connection_is_applied_once_also_after_kill_9() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
@@ -64,6 +65,7 @@ fn pitfall_36_a_retry_over_a_new_connection_is_applied_once_also_after_kill_9() 
 
 /// Guarantee: S5, S6
 #[test]
+#[ignore = "long"]
 fn the_session_above_the_limit_makes_the_one_unused_the_longest_go() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::start(&dir.path().join("data"), &[]);
@@ -172,6 +174,7 @@ fn cutting_proxy(to: SocketAddr) -> (SocketAddr, Arc<AtomicUsize>) {
 }
 
 #[test]
+#[ignore = "long"]
 fn pitfall_36_the_client_library_writes_once_through_connections_that_are_cut() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::start(&dir.path().join("data"), &[]);

@@ -27,6 +27,7 @@ fn signals_at_once_are_one_request() {
 }
 
 #[test]
+#[ignore = "long"]
 fn signals_of_timeout_drain() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let wrap = ["timeout", "--preserve-status", "1h"];

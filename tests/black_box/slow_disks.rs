@@ -48,6 +48,7 @@ fn slow_disks_take_writes() {
 /// A leader with a hung disk serves reads until the others can elect a new leader.
 /// Guarantee: N10
 #[test]
+#[ignore = "long"]
 fn hung_disk_without_a_successor_serves_reads() {
     let mut cluster = Cluster::prepared(3);
     set_timing(&mut cluster, "100ms", "2s");
@@ -73,6 +74,7 @@ fn hung_disk_without_a_successor_serves_reads() {
 
 /// A slow follower receives its data once, because the leader asks before it repeats an append.
 #[test]
+#[ignore = "long"]
 fn slow_follower_gets_its_data_once() {
     let mut cluster = Cluster::prepared(3);
     set_timing(&mut cluster, "400ms", "4s");

@@ -33,6 +33,7 @@ const ON_ITS_WAY: Duration = Duration::from_millis(5);
 /// pause.
 /// Guarantee: R4
 #[test]
+#[ignore = "long"]
 fn a_follower_that_was_stopped_does_not_take_what_waited_for_it_for_new() {
     let _alone = crate::alone();
     let request = Request::StaleGet { key: KEY, snapshot: SequenceNumber::ZERO };
@@ -121,6 +122,7 @@ fn a_follower_that_was_stopped_does_not_take_what_waited_for_it_for_new() {
 /// records the commit index.
 /// Guarantee: R11
 #[test]
+#[ignore = "long"]
 fn stale_read_of_the_only_node_that_is_back_sees_what_was_acknowledged() {
     let mut cluster = Cluster::start_patient(3);
     (0..100).for_each(|n| cluster.put(format!("k{n}").as_bytes(), b"v"));

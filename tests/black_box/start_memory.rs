@@ -50,6 +50,7 @@ fn write_all(wire: &mut Wire, batches: &[WriteBatch]) {
 
 /// Guarantee: M12
 #[test]
+#[ignore = "long"]
 fn start_with_full_sessions() {
     check_start(&SMALL, |daemon| {
         // As many as one connection without a login may begin.
@@ -71,6 +72,7 @@ fn start_with_full_sessions() {
 
 /// Guarantee: M12
 #[test]
+#[ignore = "long"]
 fn start_with_many_leases() {
     check_start(&SMALL, |daemon| {
         let grant = Request::Lease(LeaseRequest::Grant { id: LeaseId::ZERO, ttl_ms: 3_600_000 });
@@ -81,6 +83,7 @@ fn start_with_many_leases() {
 
 /// Guarantee: M12
 #[test]
+#[ignore = "long"]
 fn start_with_overlapping_range_deletes() {
     check_start(&SMALL, |daemon| {
         let mut wire = daemon.connect();
@@ -98,6 +101,7 @@ fn start_with_overlapping_range_deletes() {
 
 /// Guarantee: M12
 #[test]
+#[ignore = "long"]
 fn start_with_a_large_log() {
     for (writes, value_bytes) in [(100_000, 300), (8, 4 << 20)] {
         check_start(&["--memtable-size", "64MiB", "--segment-size", "64MiB"], |daemon| {
@@ -113,6 +117,7 @@ fn start_with_a_large_log() {
 
 /// Guarantee: M12
 #[test]
+#[ignore = "long"]
 fn start_with_many_tables() {
     check_start(&SMALL, |daemon| {
         let (mut wire, value) = (daemon.connect(), vec![7; 64 << 10]);

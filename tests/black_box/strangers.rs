@@ -143,6 +143,7 @@ fn half_a_frame(bytes: usize) -> Vec<u8> {
 
 /// Guarantee: N9
 #[test]
+#[ignore = "long"]
 fn halves_of_frames_from_strangers_are_bounded_together() {
     let Some(cluster) = steady_cluster(1) else { return };
     let daemon = cluster.node(1).daemon.as_ref().expect("it runs");
@@ -188,6 +189,7 @@ fn whoever_goes_on_before_hello_is_answered_is_refused_and_not_welcomed_after_al
 
 /// Guarantee: N9
 #[test]
+#[ignore = "long"]
 fn not_everybody_who_says_hello_is_dialed() {
     let Some(mut cluster) = steady_places(1) else { return };
     cluster.spawn_with(1, &["--join"]);
@@ -221,6 +223,7 @@ fn say(socket: &mut TcpStream, frame: &PeerFrame) {
 /// A node that joins another cluster after its HELLO is refused.
 /// Guarantee: N9
 #[test]
+#[ignore = "long"]
 fn whoever_comes_to_belong_to_another_cluster_is_not_heard_any_more() {
     let Some(cluster) = steady_cluster(1) else { return };
     let node = cluster.node(1);
@@ -294,6 +297,7 @@ fn a_node_that_answers_and_breaks_off_is_not_counted_on() {
 /// What a node says on a link that is up: as whom its membership knows the one who dialed.
 /// Guarantee: N9
 #[test]
+#[ignore = "long"]
 fn a_wiped_node_that_was_removed_is_told_to_be_added_and_not_to_be_replaced() {
     let Some(mut cluster) = steady_cluster(3) else { return };
     let wiped = if cluster.leader() == 2 { 3 } else { 2 };

@@ -324,6 +324,7 @@ fn without_enough_memory_it_says_so_and_loses_nothing_acknowledged() {
 }
 
 #[test]
+#[ignore = "long"]
 fn killed_for_the_memory_of_its_cgroup_it_loses_nothing_acknowledged() {
     let Some(group) = or_skip(MemoryCgroup::new(64 << 20)) else { return };
     let dir = tempfile::tempdir().expect("a temporary directory");

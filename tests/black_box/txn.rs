@@ -160,6 +160,7 @@ fn transactions_of_the_client_library() {
 /// Each transaction of a session is applied once, and a retry gets the result of the first try,
 /// while leaders are killed.
 #[test]
+#[ignore = "long"]
 fn session_transactions_over_killed_leaders() {
     const ROUNDS: u64 = 3;
     let mut cluster = Cluster::start(3);

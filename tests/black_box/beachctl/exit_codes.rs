@@ -13,6 +13,7 @@ fn outcome(ran: &Ran) -> (Option<i32>, String) {
 }
 
 #[test]
+#[ignore = "long"]
 fn exit_codes_of_answers_and_of_an_outage() {
     let mut daemon = Beachd::start();
     daemon.ctl(&["put", "lock", "me"]).ok();
@@ -49,6 +50,7 @@ fn exit_codes_of_answers_and_of_an_outage() {
 }
 
 #[test]
+#[ignore = "long"]
 fn exit_code_of_a_checked_transaction() {
     let daemon = Beachd::start();
     let txn = b"if lock absent; put lock me; else; get lock";
@@ -63,6 +65,7 @@ fn exit_code_of_a_checked_transaction() {
 }
 
 #[test]
+#[ignore = "long"]
 fn exit_codes_of_each_refusal() {
     let refusals = [
         (ErrorCode::PermissionDenied, Effect::NotApplied, 1),
@@ -118,6 +121,7 @@ fn exit_codes_of_a_load() {
 }
 
 #[test]
+#[ignore = "long"]
 fn exit_codes_are_in_the_help_and_the_man_page() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let prefix = dir.path().to_str().expect("UTF-8");

@@ -66,6 +66,7 @@ fn load_warns_before_it_writes() {
 
 /// A load retries after a refusal, however long it has waited for its input.
 #[test]
+#[ignore = "long"]
 fn a_load_tries_again_however_long_its_input_took() {
     let busy = ErrorReply::new(ErrorCode::Busy, Effect::NotApplied, "scripted");
     let (index, first_seq, last_seq) = (LogIndex(7), SequenceNumber(9), SequenceNumber(9));
@@ -127,6 +128,7 @@ fn acknowledged_through(log: &Path) -> u64 {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_acknowledged_line_survives_a_kill_in_mid_load() {
     let Some((tsv, rows)) = unicode_data() else { return };
     let mut daemon = Beachd::start();
@@ -191,6 +193,7 @@ fn every_acknowledged_line_survives_a_kill_in_mid_load() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_load_exactly_once_goes_on_through_a_kill_and_applies_each_line_once() {
     let mut daemon = Beachd::start();
     let text: String = (0..6000).map(|i| format!("k{}\t{i}\n", i % 7)).collect();

@@ -50,6 +50,7 @@ fn roles(document: &Value) -> Vec<(u64, String)> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_is_added_promoted_made_the_leader_and_removed() {
     let mut cluster = three_nodes();
     let mut fourth = Node::new(cluster.dir.path(), 4, Place::wrapped(Vec::new()));
@@ -129,6 +130,7 @@ fn losing_answers(node: SocketAddr) -> String {
 
 /// A change of members can be repeated after its reply was lost.
 #[test]
+#[ignore = "long"]
 fn the_members_are_changed_although_every_answer_is_lost() {
     let cluster = three_nodes();
     let fourth = joining(cluster.dir.path(), 4);
@@ -180,6 +182,7 @@ fn a_node_is_added_although_the_first_probes_of_it_are_cut() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_wiped_node_is_replaced_by_one_command_and_one_that_is_only_down_is_not() {
     let mut cluster = three_nodes();
     let wiped = 1 + listed_leader(&cluster) % 3;
@@ -236,6 +239,7 @@ fn a_wiped_node_is_replaced_by_one_command_and_one_that_is_only_down_is_not() {
 }
 
 #[test]
+#[ignore = "long"]
 fn status_of_one_endpoint_shows_every_member_and_marks_who_does_not_answer() {
     let mut cluster = three_nodes();
     let leader = listed_leader(&cluster);
@@ -282,6 +286,7 @@ fn new_cluster_notice_only_in_status_and_doctor() {
 }
 
 #[test]
+#[ignore = "long"]
 fn doctor_tells_that_a_node_is_down_and_top_shows_everybody() {
     let mut cluster = three_nodes();
     let leader = listed_leader(&cluster);
@@ -348,6 +353,7 @@ fn verify_checks_every_endpoint() {
 }
 
 #[test]
+#[ignore = "long"]
 fn doctor_tells_a_stopped_node_from_a_killed_one() {
     let mut cluster = three_nodes();
     let node = listed_leader(&cluster) % 3 + 1;

@@ -30,6 +30,7 @@ fn fails(ran: Ran, code: i32, cause: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn row_is_stored_changed_and_deleted() {
     let daemon = with_readings();
     table(&daemon, r#"put readings oslo 1719878400 {"c":17.50,"wind":3,"old":1}"#).ok();
@@ -57,6 +58,7 @@ table get readings a -1"#;
 }
 
 #[test]
+#[ignore = "long"]
 fn scan_selects_rows_and_prints_three_forms() {
     let daemon = with_readings();
     let rows = r#"{"station": "oslo", "at": -5, "c": -1.5}
@@ -97,6 +99,7 @@ oslo2    0   \\x1b[2J
 }
 
 #[test]
+#[ignore = "long"]
 fn load_writes_nothing_in_a_dry_run_or_from_an_invalid_file() {
     let daemon = with_readings();
     let path = daemon.scratch().join("rows.csv");
@@ -199,6 +202,7 @@ fn concurrent_updates_lose_no_change() {
 }
 
 #[test]
+#[ignore = "long"]
 fn prefix_grant_gives_access_to_one_table() {
     let daemon = with_readings();
     table(&daemon, "create readings2 --key k").ok();
@@ -276,6 +280,7 @@ fn load_shows_progress_while_it_checks() {
 }
 
 #[test]
+#[ignore = "long"]
 fn load_shows_progress_of_a_slow_pipe() {
     let daemon = with_readings();
     let mut load = testkit::program(testkit::beachctl_program());

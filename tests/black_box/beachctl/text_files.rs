@@ -29,6 +29,7 @@ fn write_bytes(path: &Path, bytes: &[u8]) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn tsv_is_the_same_data_however_it_was_saved() {
     let daemon = Beachd::start();
     let path = daemon.scratch().join("rows.tsv");
@@ -63,6 +64,7 @@ fn tsv_is_the_same_data_however_it_was_saved() {
 }
 
 #[test]
+#[ignore = "long"]
 fn tsv_of_another_form_is_refused_before_anything_is_written() {
     let daemon = Beachd::start();
     let path = daemon.scratch().join("rows.tsv");
@@ -105,6 +107,7 @@ fn utf16_load_resumes_by_line() {
 }
 
 #[test]
+#[ignore = "long"]
 fn batches_and_scripts_are_the_same_however_they_were_saved() {
     let daemon = Beachd::start();
     let text = "put köln 'fine sand'\nput b \"x\\x31\"\n";

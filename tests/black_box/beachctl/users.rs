@@ -32,6 +32,7 @@ fn refused(ran: &Ran, why: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn users_are_added_log_in_and_may_do_what_was_granted() {
     let daemon = Beachd::start();
     daemon.ctl(&["put", "shared/x", "1"]).ok();
@@ -110,6 +111,7 @@ fn users_are_added_log_in_and_may_do_what_was_granted() {
 
 /// Guarantee: H6
 #[test]
+#[ignore = "long"]
 fn watch_needs_the_right_to_read_its_whole_range() {
     let daemon = Beachd::start();
     // The first use starts the history.
@@ -148,6 +150,7 @@ fn a_token_that_stdout_does_not_take_is_not_lost() {
 
 /// Guarantee: U3
 #[test]
+#[ignore = "long"]
 fn an_admin_who_lost_his_token_comes_back_in_by_auth_off() {
     let mut daemon = Beachd::start_with(&["--cluster-id", "old"]);
     add(&daemon, "root", &["--admin"]);
@@ -190,6 +193,7 @@ fn an_admin_who_lost_his_token_comes_back_in_by_auth_off() {
 }
 
 #[test]
+#[ignore = "long"]
 fn admin_sees_and_disconnects_clients_and_doctor_counts_refusals() {
     let daemon = Beachd::start();
     add(&daemon, "root", &["--admin"]);

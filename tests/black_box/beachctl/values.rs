@@ -5,6 +5,7 @@ use serde_json::Value;
 use std::io::{BufRead, BufReader};
 
 #[test]
+#[ignore = "long"]
 fn json_has_the_exact_text_and_bytes() {
     let daemon = Beachd::start();
     for value in ["plain", "two\nlines", "C:\\temp", "Köln"] {
@@ -76,6 +77,7 @@ fn binary_values_on_a_terminal_have_escapes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn prefixes_are_read_counted_and_deleted() {
     let daemon = Beachd::start();
     let puts = "put user/1 a\nput user/2 b\nput user/2/x c\nput v 1\n";

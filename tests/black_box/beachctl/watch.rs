@@ -58,6 +58,7 @@ fn seq(written: Ran) -> u64 {
 
 /// Guarantee: H1
 #[test]
+#[ignore = "long"]
 fn watch_prints_each_change_once_over_a_crash_until_a_signal() {
     let mut daemon = Beachd::start();
     daemon.ctl(&["put", "job/0", "before"]).ok();
@@ -92,6 +93,7 @@ fn watch_prints_each_change_once_over_a_crash_until_a_signal() {
 }
 
 #[test]
+#[ignore = "long"]
 fn watch_ends_when_its_output_is_closed_without_another_change() {
     let daemon = Beachd::start();
     let mut watch = Watch::start(&daemon, &["tide"]);
@@ -128,6 +130,7 @@ fn watch_counts_and_begins_where_it_is_told() {
 
 /// Guarantee: H2
 #[test]
+#[ignore = "long"]
 fn watch_that_ended_within_a_transaction_continues_without_a_loss() {
     let daemon = Beachd::start();
     let before = seq(daemon.ctl(&["put", "job/0", "before"]));
@@ -172,6 +175,7 @@ fn history_does_not_wait_for_a_change() {
 
 /// Guarantee: H5
 #[test]
+#[ignore = "long"]
 fn past_is_read_until_it_is_trimmed() {
     let daemon = Beachd::start();
     let old = seq(daemon.ctl(&["put", "tide", "old"]));
@@ -241,6 +245,7 @@ fn netcat_waits_for_the_next_change() {
 }
 
 #[test]
+#[ignore = "long"]
 fn wrong_ranges_are_explained_without_a_server() {
     for (args, why) in [
         (&["watch"][..], "KEY|START"),

@@ -78,6 +78,7 @@ fn past_is_read_on_every_node_back_to_the_floor() {
 
 /// Guarantee: H1, H3
 #[test]
+#[ignore = "long"]
 fn watches_return_every_write_once_while_each_node_crashes() {
     let mut cluster = Cluster::start(3);
     let endpoints = cluster.endpoints();

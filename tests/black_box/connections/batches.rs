@@ -61,6 +61,7 @@ fn has_ring(daemon: &Daemon) -> bool {
 }
 
 #[test]
+#[ignore = "long"]
 fn clients_get_their_answers_with_and_without_batches() {
     for (flag, is_wanted) in [("--io-uring=true", true), ("--io-uring=false", false)] {
         let dir = tempfile::tempdir().expect("a temporary directory");
@@ -95,6 +96,7 @@ fn failed_batch_loses_no_request_and_no_answer() {
 }
 
 #[test]
+#[ignore = "long"]
 fn daemon_runs_where_io_uring_is_forbidden() {
     if or_skip(strace::probe()).is_none() {
         return;

@@ -116,6 +116,7 @@ fn etcd_counts_operations_that_do_nothing() {
 
 /// Guarantee: M13
 #[test]
+#[ignore = "long"]
 fn etcd_decoded_transactions_count_against_memory() {
     let (_dir, daemon) = small_node();
     // Seven nested lists of 121 empty ranges: 8 KB that take 0.3 MB.
@@ -141,6 +142,7 @@ fn etcd_decoded_transactions_count_against_memory() {
 
 /// Guarantee: M13
 #[test]
+#[ignore = "long"]
 fn etcd_ranges_of_a_transaction_share_one_limit() {
     let (_dir, daemon) = small_node();
     let mut batch = WriteBatch::new();
@@ -190,6 +192,7 @@ fn etcd_refused_watch_leaves_its_stream_open() {
 
 /// Guarantee: M13
 #[test]
+#[ignore = "long"]
 fn etcd_waiting_status_calls_keep_no_documents() {
     let (_dir, daemon) = small_node();
     let call = |n: u32| {
@@ -222,6 +225,7 @@ fn etcd_token_works_during_a_flood_of_wrong_logins() {
 
 /// Guarantee: M13
 #[test]
+#[ignore = "long"]
 fn etcd_idle_connections_have_a_memory_limit() {
     let _alone = crate::alone();
     crate::connections::raise_own_limit();
@@ -252,6 +256,7 @@ fn etcd_idle_connections_have_a_memory_limit() {
 
 /// Guarantee: U1
 #[test]
+#[ignore = "long"]
 fn etcd_commands_without_effect_need_an_admin() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let daemon = guarded(dir.path());

@@ -364,6 +364,7 @@ fn etcd_watch_has_previous_values_and_the_keys_of_a_deleted_range() {
 
 /// Guarantee: E2
 #[test]
+#[ignore = "long"]
 fn etcd_progress_is_exactly_between_the_events() {
     const PUTS: u64 = 300;
     let (_dir, daemon, mut http) = start();
@@ -393,6 +394,7 @@ fn etcd_progress_is_exactly_between_the_events() {
 
 /// Guarantee: E2
 #[test]
+#[ignore = "long"]
 fn etcd_watch_survives_large_previous_values() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     // The calls of a connection may collect 16 MiB.

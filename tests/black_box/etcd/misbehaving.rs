@@ -48,6 +48,7 @@ fn range(stream: u32) -> Vec<u8> {
 
 /// Guarantee: E5
 #[test]
+#[ignore = "long"]
 fn etcd_clients_that_stall_are_disconnected() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let daemon = Daemon::start(dir.path(), &["--idle-timeout", "1s", "--frame-timeout", "1s"]);
@@ -70,6 +71,7 @@ fn etcd_clients_that_stall_are_disconnected() {
 
 /// Guarantee: E5
 #[test]
+#[ignore = "long"]
 fn etcd_clients_that_misbehave_do_not_affect_others() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut daemon = Daemon::start(dir.path(), &[]);

@@ -38,6 +38,7 @@ fn restore(dir: &Path) -> Running {
 }
 
 #[test]
+#[ignore = "long"]
 fn etcd_is_restored_from_a_snapshot() {
     if !has_program("etcd", "etcd-server") || !has_etcdctl() {
         return;

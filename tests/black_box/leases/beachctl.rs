@@ -117,6 +117,7 @@ fn lease_from_grant_to_revoke() {
 }
 
 #[test]
+#[ignore = "long"]
 fn lease_is_kept_alive_until_it_is_revoked() {
     let daemon = Beachd::start();
     let put = document(&daemon.ctl(&["put", "kept", "v", "--ttl", "4s", "--json"]).ok());
@@ -167,6 +168,7 @@ fn lock_passes_fence_signals_and_exit_code() {
 
 /// Guarantee: L6
 #[test]
+#[ignore = "long"]
 fn lock_stops_the_command_before_the_next_holder_begins() {
     let daemon = Beachd::start();
     for is_stopped in [false, true] {

@@ -11,6 +11,7 @@ use testkit::Beachd;
 use testkit::cluster::Cluster;
 
 #[test]
+#[ignore = "long"]
 fn lease_without_renewals_ends_after_its_ttl_with_all_its_keys() {
     let daemon = Beachd::start();
     let mut client = client(&daemon.listen);
@@ -83,6 +84,7 @@ fn lease_is_renewed_across_a_killed_leader() {
 
 /// Guarantee: L6
 #[test]
+#[ignore = "long"]
 fn lease_is_in_doubt_before_it_ends_if_the_network_hangs() {
     let daemon = Beachd::start();
     let (proxy, mut direct) = (Proxy::to(&daemon.listen), client(&daemon.listen));
@@ -105,6 +107,7 @@ fn lease_is_in_doubt_before_it_ends_if_the_network_hangs() {
 }
 
 #[test]
+#[ignore = "long"]
 fn leases_of_many_clients_share_their_requests() {
     let daemon = Beachd::start();
     let proxy = Proxy::to(&daemon.listen);

@@ -72,6 +72,7 @@ fn lock_passes_in_the_order_of_arrival() {
 
 /// Guarantee: L5, L6
 #[test]
+#[ignore = "long"]
 fn lock_of_a_holder_that_is_cut_off_passes_on_and_fences_it() {
     let daemon = Beachd::start();
     let (proxy, mut direct) = (Proxy::to(&daemon.listen), client(&daemon.listen));

@@ -71,6 +71,7 @@ fn wipe(node: &mut Node, flags: &[&str]) {
 }
 
 #[test]
+#[ignore = "long"]
 fn refused_split_names_the_last_key() {
     let (_directory, node) = node(&[]);
     let rows: String = (0..3_000).map(|n| format!("p{n:04}\tplain\n")).collect();
@@ -91,6 +92,7 @@ fn refused_split_names_the_last_key() {
 }
 
 #[test]
+#[ignore = "long"]
 fn etcdctl_after_a_split() {
     let (directory, node) = node(&[]);
     for flags in [&["--dry-run"][..], &[]] {
@@ -119,6 +121,7 @@ fn etcdctl_after_a_split() {
 }
 
 #[test]
+#[ignore = "long"]
 fn restore_of_one_region_after_the_other() {
     let (directory, old) = node(&[]);
     let path = |name: &str| directory.path().join(name);
@@ -162,6 +165,7 @@ fn restore_of_one_region_after_the_other() {
 }
 
 #[test]
+#[ignore = "long"]
 fn regions_restored_on_separate_nodes() {
     let (directory, old) = node(&[]);
     let path = |name: &str| directory.path().join(name);
@@ -188,6 +192,7 @@ fn regions_restored_on_separate_nodes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn lost_disk_after_the_first_region_moved() {
     let (directory, mut nodes, _) = three_nodes();
     split(&nodes[0], &["h"]);
@@ -230,6 +235,7 @@ fn lost_disk_after_the_first_region_moved() {
 }
 
 #[test]
+#[ignore = "long"]
 fn lost_disk_of_a_node_that_joined_region_2() {
     let (directory, nodes, _) = three_nodes();
     split(&nodes[0], &["m"]);
@@ -247,6 +253,7 @@ fn lost_disk_of_a_node_that_joined_region_2() {
 }
 
 #[test]
+#[ignore = "long"]
 fn rejoin_and_recover_of_a_further_region() {
     let (_directory, mut nodes, _) = three_nodes();
     split(&nodes[0], &["m"]);

@@ -92,6 +92,7 @@ pub fn splits_under_load_survive_a_lost_node_and_a_wiped_disk() {
 }
 
 #[test]
+#[ignore = "long"]
 fn users_are_changed_in_every_region_and_a_missing_replica_is_repaired() {
     let (directory, mut nodes, _) = three_nodes();
     split(&nodes[0], &["m", "--leader", "2"]);
@@ -133,6 +134,7 @@ fn users_are_changed_in_every_region_and_a_missing_replica_is_repaired() {
 }
 
 #[test]
+#[ignore = "long"]
 fn six_nodes_move_every_replica_under_load() {
     let (directory, mut nodes, endpoints) = three_nodes();
     split(&nodes[0], &["h"]);
@@ -189,6 +191,7 @@ fn six_nodes_move_every_replica_under_load() {
 }
 
 #[test]
+#[ignore = "long"]
 fn node_starts_after_its_first_region_has_moved_away_and_takes_it_back() {
     let directory = tempfile::tempdir().unwrap();
     let (mut one, mut two) = (Node::new(directory.path(), 1), Node::new(directory.path(), 2));

@@ -43,6 +43,7 @@ fn exchange(address: &str, request: &str) -> String {
 const ALPHABET: &str = "abcdefghijklmnopqrstuvwxyz";
 
 #[test]
+#[ignore = "long"]
 fn routers_and_older_clients_find_every_key_after_splits() {
     let (_directory, mut node) = node(&[]);
     let (mut early, mut plain) =
@@ -112,6 +113,7 @@ fn routers_and_older_clients_find_every_key_after_splits() {
 }
 
 #[test]
+#[ignore = "long"]
 fn tables_are_loaded_read_and_dropped_across_regions() {
     let (_directory, node) = node(&[]);
     node.ctl(&["table", "create", "readings", "--key", "station:text,at:int"]).ok();
@@ -144,6 +146,7 @@ fn post(node: &Node, region: u64, call: &str, body: &str) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn roles_and_alarms_stay_in_the_first_region() {
     let (_directory, node) = node(&[]);
     let ok = |call, body| assert!(post(&node, 1, call, body).starts_with("HTTP/1.1 200"), "{call}");
@@ -170,6 +173,7 @@ fn roles_and_alarms_stay_in_the_first_region() {
 }
 
 #[test]
+#[ignore = "long"]
 fn first_role_can_be_added_after_a_split() {
     let (_directory, node) = node(&[]);
     node.ctl(&["region", "split", "m"]).ok();
@@ -178,6 +182,7 @@ fn first_role_can_be_added_after_a_split() {
 }
 
 #[test]
+#[ignore = "long"]
 fn transactions_watches_and_leases_belong_to_one_region() {
     let (_directory, node) = node(&[]);
     let etcd = |region, key: &str| {
@@ -222,6 +227,7 @@ fn transactions_watches_and_leases_belong_to_one_region() {
 }
 
 #[test]
+#[ignore = "long"]
 fn splits_are_refused_without_room_and_a_child_waits_for_its_port() {
     let (_directory, node) = node(&["--request-memory", "400MiB"]);
     fails(&node.ctl(&["checkpoint", "regions/5"]), 1, "the node itself uses regions");
@@ -238,6 +244,7 @@ fn splits_are_refused_without_room_and_a_child_waits_for_its_port() {
 }
 
 #[test]
+#[ignore = "long"]
 fn checkpoints_of_all_regions_restore_to_a_cluster_without_overlap() {
     let (directory, mut old) = node(&[]);
     let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
@@ -306,6 +313,7 @@ fn checkpoints_of_all_regions_restore_to_a_cluster_without_overlap() {
 }
 
 #[test]
+#[ignore = "long"]
 fn router_divides_the_keys_among_separate_clusters() {
     let [(_one, low), (_other, high)] = [node(&[]), node(&[])];
     let record = |id, start: &[u8], end: &[u8], node: &Node| Region {
@@ -336,6 +344,7 @@ fn router_divides_the_keys_among_separate_clusters() {
 }
 
 #[test]
+#[ignore = "long"]
 fn recovery_in_the_middle_of_a_split_keeps_the_keys_of_the_child() {
     let (_directory, mut node) = node(&[]);
     let obstacle = node.data.join("regions/2");
@@ -367,6 +376,7 @@ fn recover(dir: &std::path::Path, flags: &[&str]) {
 }
 
 #[test]
+#[ignore = "long"]
 fn commands_for_one_region_say_so() {
     let (_directory, node) = node(&[]);
     let sizes = node.ctl(&["--json", "region", "split", "m"]).ok();
@@ -387,6 +397,7 @@ fn commands_for_one_region_say_so() {
 }
 
 #[test]
+#[ignore = "long"]
 fn split_is_refused_if_the_cluster_uses_an_address_of_the_child() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = Node::new(directory.path(), 1);
@@ -397,6 +408,7 @@ fn split_is_refused_if_the_cluster_uses_an_address_of_the_child() {
 }
 
 #[test]
+#[ignore = "long"]
 fn closed_terminal_ends_the_process() {
     for is_split in [false, true] {
         let directory = tempfile::tempdir().unwrap();

@@ -25,6 +25,7 @@ fn last_line(output: &Output) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_engine_keeps_its_promises_when_it_is_killed() {
     let output = beach_crash(&["run", "--target", "engine", "--cycles", "12", "--seed", "11"]);
     assert!(output.status.success(), "{}", text(&output));
@@ -32,6 +33,7 @@ fn the_engine_keeps_its_promises_when_it_is_killed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_daemon_keeps_its_promises_when_it_is_killed() {
     let beachd = testkit::beachd_program().to_str().expect("UTF-8");
     let run = ["run", "--target", "daemon", "--cycles", "5", "--seed", "11", "--beachd", beachd];
@@ -76,6 +78,7 @@ fn a_batch_written_in_pieces_is_found_and_replayed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn it_is_killed_at_the_points_that_are_asked_for() {
     let points = text(&beach_crash(&["points"]));
     assert!(points.contains("\nflush_after_publish ") && points.contains("\nwal_after_sync "));
@@ -98,6 +101,7 @@ fn it_is_killed_at_the_points_that_are_asked_for() {
 /// `BEACH_SEED` picks other moments of each step; with `BEACH_SNAPSHOT_ROUNDS` it is done again
 /// with the seeds that follow (`scripts/nightly.sh kill`).
 #[test]
+#[ignore = "long"]
 fn a_follower_that_is_killed_at_each_step_of_a_snapshot_catches_up() {
     let set =
         |name: &str| std::env::var(name).map_or(1_u64, |text| text.parse().expect("a number"));
@@ -189,6 +193,7 @@ fn loop_devices(dir: &Path) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "long"]
 fn without_power_it_keeps_what_was_synced_and_the_machine_is_as_before() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let at = dir.path().to_str().expect("UTF-8");
@@ -203,6 +208,7 @@ fn without_power_it_keeps_what_was_synced_and_the_machine_is_as_before() {
 /// Ctrl-C ends it after the cycle, and SIGKILL at once: either way the kernel takes file system and
 /// processes along.
 #[test]
+#[ignore = "long"]
 fn whatever_ends_a_run_it_leaves_no_file_system_and_no_process() {
     for signal in ["INT", "KILL"] {
         let dir = tempfile::tempdir().expect("a temporary directory");

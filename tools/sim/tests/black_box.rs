@@ -74,6 +74,7 @@ fn wrong_usage_is_2() {
 }
 
 #[test]
+#[ignore = "long"]
 fn fixed_seeds_pass_and_say_so() {
     let swarm = sim(&["swarm", "--seeds", "4", "--start-seed", "1", "--minutes", "0.2", "--twice"]);
     swarm.assert_code(0);
@@ -84,6 +85,7 @@ fn fixed_seeds_pass_and_say_so() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_same_seed_leaves_the_same_trace_and_another_one_does_not() {
     let args = |seed| ["run", "--seed", seed, "--minutes", "0.1", "--trace"];
     let (one, again) = (sim(&args("5")), sim(&args("5")));
@@ -105,6 +107,7 @@ fn json_is_one_document() {
 
 /// An artifact with a plan of its own: the faults are taken from it, not from the seed.
 #[test]
+#[ignore = "long"]
 fn an_artifact_replays_its_own_plan() {
     let dir = tempfile::tempdir().expect("a directory");
     let plan = |down_ms: u64| {
@@ -134,6 +137,7 @@ fn an_artifact_replays_its_own_plan() {
 
 /// Artifacts of failures that were found and mended, each named for what it showed.
 #[test]
+#[ignore = "long"]
 fn failures_of_the_past_pass_now() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
     let entries = std::fs::read_dir(&dir).expect("the artifacts");

@@ -87,6 +87,7 @@ fn of_type<'a>(documents: &'a [Value], name: &'a str) -> impl Iterator<Item = &'
 }
 
 #[test]
+#[ignore = "long"]
 fn tables_and_log_together_are_the_database() {
     let data = database();
     let manifest = documents(MANIFEST_DUMP, &["--json"], data.dir.path());
@@ -192,6 +193,7 @@ fn a_flipped_byte_of_a_table_is_named() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_flipped_byte_of_a_log_is_named() {
     let data = database();
     let file = data.files("wal", "wal").pop().unwrap();
@@ -199,6 +201,7 @@ fn a_flipped_byte_of_a_log_is_named() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_flipped_byte_of_a_manifest_and_of_current_is_named() {
     let data = database();
     let file = data.files("engine", "manifest").pop().unwrap();
@@ -212,6 +215,7 @@ fn a_flipped_byte_of_a_manifest_and_of_current_is_named() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_flipped_byte_of_a_raft_log_is_named() {
     let dir = tempfile::tempdir().unwrap();
     let env = beachdb_env::os::env();

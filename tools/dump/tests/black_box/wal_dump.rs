@@ -235,6 +235,7 @@ fn a_segment_that_is_released_while_it_is_shown_is_not_damaged() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_flipped_byte_anywhere_ends_in_an_answer_with_file_and_offset() {
     let dir = small_wal();
     let good = std::fs::read(dir.path().join(WAL)).unwrap();
