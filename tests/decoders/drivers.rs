@@ -8,7 +8,7 @@
 //! - what verifies can be read in full, in order.
 //!
 //! Random bytes do not get past a checksum, so files and frames are tried twice: as they are, and
-//! with their checksums put right ([`both`]), as if somebody had forged them.
+//! with their checksums put right (`both`), as if somebody had forged them.
 //!
 //! A fuzzer runs each of them many million times: no work is done twice, and no log, table, or
 //! cache is larger than what is checked needs.

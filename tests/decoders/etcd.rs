@@ -80,7 +80,7 @@ fn h2_frame(kind: u8, flags: u8, stream: u8, body: &[u8]) -> Vec<u8> {
     [&(body.len() as u32).to_be_bytes()[1..], &[kind, flags, 0, 0, 0, stream], body].concat()
 }
 
-/// The bytes of a client that sends `message` to one of [`CALLS`].
+/// The bytes of a client that sends `message` to one of `CALLS`.
 fn conversation(call: usize, is_grpc: bool, message: &[u8]) -> Vec<u8> {
     let (grpc, json) = CALLS[call % CALLS.len()];
     if !is_grpc {

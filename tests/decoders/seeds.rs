@@ -1,6 +1,5 @@
 //! Good inputs for each decoder, from the vectors of `proto-spec` and from the encoders, and how
 //! they are mutated.
-#![expect(clippy::disallowed_methods, reason = "reads the vectors")]
 
 use beachdb_base::access::{AccessChange, Rights, User, Verifier};
 use beachdb_base::batch::{BatchRef, WriteBatch};

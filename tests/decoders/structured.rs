@@ -1,7 +1,7 @@
 //! Drivers whose input is not what a decoder reads, but a plan: which batch to build, what to do
 //! with a database, how a client's bytes are cut.
 //!
-//! Each byte is a choice ([`Plan`]). So every input is a valid plan, and a fuzzer that changes,
+//! Each byte is a choice (`Plan`). So every input is a valid plan, and a fuzzer that changes,
 //! adds, or removes bytes changes, adds, or removes steps.
 
 use beachdb_base::batch::{BatchRef, Op, WriteBatch};

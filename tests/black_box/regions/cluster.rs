@@ -44,7 +44,8 @@ fn status(address: &str) -> Value {
 }
 
 #[test]
-pub fn splits_under_load_survive_a_lost_node_and_a_wiped_disk() {
+#[ignore = "long"]
+fn splits_under_load_survive_a_lost_node_and_a_wiped_disk() {
     let (_directory, mut nodes, endpoints) = three_nodes();
     let load = Counters::start(&endpoints, &KEYS);
     split(&nodes[0], &["h"]);

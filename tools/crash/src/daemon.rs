@@ -62,7 +62,7 @@ impl DaemonTarget {
             let beachd = self.beachd.clone();
             Command::new(beachd.map_or_else(|| sibling_program("beachd"), Ok)?)
         };
-        testkit::place_settings(&mut command, &self.ground.data(), &[]);
+        testkit::place_settings(&mut command, self.ground.data(), &[]);
         command.args(SETTINGS);
         Process::start(command, "beachd", &self.stderr)
     }
