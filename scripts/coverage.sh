@@ -29,6 +29,8 @@ if [ $# = 0 ] || [ "$1" = --lib ]; then
   test=(cargo test --locked -p beachdb -p 'beachdb-*' "${tests[@]}")
   "${test[@]}" --no-run --message-format=json 2> $OUT/build.log > $OUT/build.json || { tail -n 40 $OUT/build.log; exit 1; }
   "${test[@]}" > $OUT/tests.log 2>&1 || { tail -n 60 $OUT/tests.log; exit 1; }
+  [ $# != 0 ] || cargo test --locked -p beachdb -p 'beachdb-*' --test black_box -- --ignored --skip ::measure_ >> $OUT/tests.log 2>&1 ||
+    { tail -n 60 $OUT/tests.log; exit 1; }
   mapfile -t programs < <(python3 -c '
 import json, sys
 for line in open(sys.argv[1]):

@@ -76,7 +76,7 @@ part_kill() {
     go env TMPDIR="$(realpath -m "$1/files")" target/release/beach-crash run --seed $((SEED * 1000000 + 999)) --cycles 10 --at "$point" || return
   done
   # Only a follower that receives a snapshot reaches the remaining points, which a test with clusters covers.
-  go env BEACH_SEED=$((SEED * 1000000 + 999)) BEACH_SNAPSHOT_ROUNDS=10 cargo test --locked --package beach-tools --test crash_loop -- \
+  go env BEACH_SEED=$((SEED * 1000000 + 999)) BEACH_SNAPSHOT_ROUNDS=10 cargo test --locked --test black_box -- --include-ignored \
     --exact a_follower_that_is_killed_at_each_step_of_a_snapshot_catches_up --nocapture
 }
 part_power() {
@@ -97,7 +97,7 @@ part_fuzz() {
   go bash scripts/fuzz.sh --seed $((SEED * 1000 + $3)) --seconds $(($2 / ${#targets[@]} + 1))
 }
 part_socket() {
-  go env BEACH_SEED=$((SEED * 1000 + $3)) BEACH_SOCKET_SECONDS="$2" cargo test --locked --test black_box -- random_bytes:: --nocapture --test-threads 3
+  go env BEACH_SEED=$((SEED * 1000 + $3)) BEACH_SOCKET_SECONDS="$2" cargo test --locked --test black_box -- --include-ignored random_bytes:: --nocapture --test-threads 3
 }
 part_mutants() { # small samples until the time is over
   local end=$((SECONDS + $2)) seed=$((SEED * 1000000 + $3 * 1000))
@@ -108,8 +108,8 @@ part_mutants() { # small samples until the time is over
   done
 }
 part_faults() {
-  go cargo test --locked --test black_box -- syscalls:: full_disk:: bad_data:: --nocapture &&
-    go cargo test --locked --package beach-tools --test cluster_history -- disks:: rot:: --nocapture
+  go cargo test --locked --test black_box -- --include-ignored syscalls:: full_disk:: bad_data:: --nocapture &&
+    go cargo test --locked --test cluster_history -- disks:: rot:: --nocapture
 }
 # Always start with the simulator's first seed. So if a bug is no longer found, the cause is a change of the code and not chance.
 part_planted() { go bash scripts/planted.sh && go bash scripts/planted.sh --crash; }

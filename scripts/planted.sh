@@ -2,7 +2,7 @@
 # planted.sh: checks that the tests find planted bugs (src/base/planted.rs), and prints a table.
 #
 #   bash scripts/planted.sh                      with the simulator, at most 300 seconds each (all but three need less than 60). Bugs that only
-#                                                unit tests find are left out (`prey` in tools/src/sim/planted.rs)
+#                                                unit tests find are left out (`prey` in tools/sim/src/planted.rs)
 #   bash scripts/planted.sh --only AckBeforeSync --seconds 60
 #   bash scripts/planted.sh --crash [--only LogNotSynced]
 #                                                with beach-crash: bugs that appear after SIGKILL or a power loss (as root) on a real file system
@@ -17,7 +17,7 @@ set -euo pipefail
 cd "$ROOT"
 help_if_asked "$@"
 marker='this program carries planted bugs'
-RUSTFLAGS='--cfg beach_planted' cargo build --release --target-dir target/planted -p beach-tools --bin beach-sim --bin beach-crash
+RUSTFLAGS='--cfg beach_planted' cargo build --release --target-dir target/planted -p beach-sim -p beach-crash
 grep -aq "$marker" target/planted/release/beach-sim || { echo "planted.sh: the new build has no planted bugs" >&2; exit 1; }
 for program in target/release/beachd target/release/beach-sim target/release/beach-crash; do
     if [ -e "$program" ] && grep -aq "$marker" "$program"; then
@@ -41,7 +41,7 @@ if [ "${1:-}" = --wire ]; then
     done
     export BEACH_PLANTED_SIM=$PWD/target/planted/release/beach-sim
     log=target/planted/wire.log
-    cargo test --package beach-tools --test cluster_history -- --ignored --exact planted::planted_bugs_are_seen_over_the_wire --nocapture | tee "$log"
+    cargo test --test cluster_history -- --ignored --exact planted::planted_bugs_are_seen_over_the_wire --nocapture | tee "$log"
     # cargo test also succeeds if the test does not exist.
     grep -q '^[1-9][0-9]* found, 0 not found$' "$log" || { echo "planted.sh: no bug was tested, or some were not found" >&2; exit 1; }
     exit

@@ -16,7 +16,7 @@ START_SEED=${START_SEED:-$(( (RANDOM << 15 | RANDOM) * 1000 ))}
 JOBS=${JOBS:-2}
 OUT=${OUT:-target/swarm}
 
-[ "${BUILD:-yes}" = no ] || cargo build --release --package beach-tools --bin beach-sim
+[ "${BUILD:-yes}" = no ] || cargo build --release --package beach-sim
 mkdir -p "$OUT"
 echo "start seed $START_SEED, $SECONDS_TOTAL s, $JOBS processes, log in $OUT/swarm.log" | tee "$OUT/swarm.log"
 verdict=0 seed=$START_SEED share=$((SECONDS_TOTAL / 4))

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 #[cfg(beach_planted)]
-compile_error!("beachd is never built with planted bugs: build -p beach-tools --bin beach-sim");
+compile_error!("beachd is never built with planted bugs: build -p beach-sim");
 
 /// The longest time that the end of the process waits until its error is written.
 const STDERR_TIMEOUT: Duration = Duration::from_secs(1);

@@ -23,7 +23,7 @@ SECONDS_EACH=${SECONDS_EACH:-8}
 OUT=${OUT:-target/catch-up}
 BIN=${BIN:-target/release}
 PORT=${PORT:-17800}
-if [ "${BUILD:-yes}" != no ]; then cargo build --release -p beachdb -p beach-loadgen -p beach-tools --bins; fi
+if [ "${BUILD:-yes}" != no ]; then cargo build --release -p beachdb -p beach-loadgen --bins; fi
 mkdir -p "$OUT"
 export BIN DIR=$OUT/cluster BASE_PORT=$PORT BEACHD_FLAGS="${RATE:+--snapshot-rate $RATE }${FLAGS:-}"
 cluster() { bash scripts/cluster.sh "$@"; }

@@ -26,7 +26,7 @@
 //! 2. Hunt it: `bash scripts/planted.sh --only Name`. If no seed finds it, a judge of the simulator
 //!    lacks a rule, or no fault leads to it.
 //! 3. Name the faults that show it to clients, or why they cannot see it, in
-//!    `tools/tests/cluster_history/planted.rs`.
+//!    `tests/cluster_history/planted.rs`.
 //!
 //! Which seed finds a bug changes with everything that is added to the simulated worlds.
 //! `LongerLogWins`, `LeadsWithHungDisk`, and `ChangeSurvivesTruncation` can need 300 s: they show

@@ -1,6 +1,6 @@
 //! A full disk, on a small file system of its own: writes are refused with a reason, reads and
 //! deletes go on, a full node can be restarted, and when there is space again it takes writes again
-//! by itself. Clusters of full and slow disks are in `tools/tests/cluster_history/disks.rs`.
+//! by itself. Clusters of full and slow disks are in `tests/cluster_history/disks.rs`.
 
 use beachdb::proto::{Effect, ErrorCode, Response};
 use std::thread;

@@ -1,6 +1,6 @@
 //! Range deletes and compare-and-set over the wire, with the real binaries: over kill -9, restarts,
-//! and changes of the leader, and in a checkpoint. `tools/tests/beachctl.rs` has them by command,
-//! `counter.rs` counts by compare-and-set.
+//! and changes of the leader, and in a checkpoint. `tests/black_box/beachctl.rs` has them by
+//! command, `counter.rs` counts by compare-and-set.
 
 use beachdb::base::batch::WriteBatch;
 use beachdb::base::conditions::Expect;

@@ -1,4 +1,4 @@
-//! The encodings. Tests with a server are in `tools/tests/beachctl/tables.rs`.
+//! The encodings. Tests with a server are in `tests/black_box/beachctl/tables.rs`.
 
 use super::*;
 use beachdb_base::limits::MAX_KEY_BYTES;

@@ -1,4 +1,4 @@
-//! How files become rows. Tests with a server are in `tools/tests/beachctl/tables.rs`.
+//! How files become rows. Tests with a server are in `tests/black_box/beachctl/tables.rs`.
 
 use super::args::{Decimal, Load};
 use super::input::Input;
