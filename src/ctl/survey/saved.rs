@@ -18,8 +18,7 @@ pub(crate) struct Untyped {
 
 /// Three healthy nodes on one machine, as `doctor --save` wrote them. Node 1 leads.
 pub(crate) fn three_nodes() -> Survey {
-    let path =
-        concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/golden/beachctl/doctor.json");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/golden/beachctl/doctor.json");
     let text = std::fs::read_to_string(path).unwrap();
     Survey::from_json(&serde_json::from_str(&text).unwrap()).unwrap()
 }

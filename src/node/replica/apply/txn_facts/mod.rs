@@ -492,6 +492,7 @@ pub(crate) fn outside_reserved<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::StateMachine;
     use crate::replica::engine_machine::EngineMachine;
     use beachdb_base::batch::{BatchRef, WriteBatch};
     use beachdb_base::txn::CompareIs;
