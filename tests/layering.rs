@@ -66,8 +66,8 @@ const TERMINAL_CRATES: [&str; 2] = ["src/ctl", "src/terminal"];
 /// The owners inside of `node`, the lowest first: each uses only those before it.
 const NODE_OWNERS: [&str; 5] = ["replica", "requests", "cluster", "node", "directory"];
 
-/// Types that hold many features, each with the only file that may implement it. A method in another
-/// file would reach the state of all those features.
+/// Types that hold many features, each with the only file that may implement it. A method in
+/// another file would reach the state of all those features.
 const ONE_FILE: [(&str, &str); 3] = [
     ("Requests", "src/node/requests/mod.rs"),
     ("Replica", "src/node/replica/mod.rs"),

@@ -344,6 +344,7 @@ fn a_named_leader_that_is_dead_is_passed_over() {
 
 #[test]
 fn nodes_that_name_each_other_are_asked_at_the_rate_of_the_pauses() {
+    const REFUSALS: usize = 60;
     // Each must know the other's address before it serves.
     let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     let names = listeners.each_ref().map(|l| l.local_addr().unwrap().to_string());
@@ -353,7 +354,10 @@ fn nodes_that_name_each_other_are_asked_at_the_rate_of_the_pauses() {
         let asked = Arc::clone(&asked);
         serve_on(listener, move |_, mut peer| {
             while let Some((opcode, id, _)) = peer.request() {
-                asked.fetch_add(1, Ordering::SeqCst);
+                if asked.fetch_add(1, Ordering::SeqCst) == REFUSALS {
+                    peer.reply(opcode, id, &error(ErrorCode::BadRequest, Effect::NotApplied));
+                    continue;
+                }
                 let answer = ErrorReply {
                     leader: other.clone(),
                     ..ErrorReply::new(ErrorCode::NotLeader, Effect::NotApplied, "it leads")
@@ -363,18 +367,13 @@ fn nodes_that_name_each_other_are_asked_at_the_rate_of_the_pauses() {
         });
     }
     let mut client = client(&names[0]);
-    client.set_timeout(Duration::from_secs(1));
-    // Pauses of 5 ms and more that double up to 100 ms and more: about 13 in a second, three
-    // requests between two of them.
-    let mut is_so = || {
-        let before = asked.load(Ordering::SeqCst);
-        let e = client.put(b"k", b"v").unwrap_err();
-        let asked = asked.load(Ordering::SeqCst) - before;
-        assert!(asked <= 60, "{asked} requests in a second");
-        asked >= 6 && (e.code(), e.effect()) == (Some(ErrorCode::NotLeader), Effect::NotApplied)
-    };
-    // A busy machine may stand still in the middle of it.
-    assert!((0..5).any(|_| is_so()));
+    client.set_timeout(Duration::from_secs(60));
+    let begin = Instant::now();
+    assert_eq!(client.put(b"k", b"v").unwrap_err().code(), Some(ErrorCode::BadRequest));
+    assert_eq!(asked.load(Ordering::SeqCst), REFUSALS + 1);
+    // Pauses of 5 ms and more that double up to 100 ms and more, with three requests between two of
+    // them. A stall only makes the call longer.
+    assert!(begin.elapsed() >= Duration::from_secs(1), "{:?}", begin.elapsed());
 }
 
 #[test]

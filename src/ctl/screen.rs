@@ -149,7 +149,9 @@ mod tests {
         let name = "screen::tests::panic_on_a_screen";
         let command = format!("{} --ignored --nocapture --exact {name}", test.display());
         let ran = Command::new("script").args(["-q", "-c", &command, "/dev/null"]).output();
-        let Ok(ran) = ran else { return println!("SKIPPED: there is no script; Debian: bsdutils") };
+        let Ok(ran) = ran else {
+            return testkit::skip(testkit::Ability::Package("bsdutils"), "script does not start");
+        };
         let shown = String::from_utf8_lossy(&ran.stdout);
         let at = |text: &str| shown.find(text).unwrap_or_else(|| panic!("{text:?}: {shown:?}"));
         assert!(at("\x1b[?1049h") < at("\x1b[?1049l"), "{shown:?}");

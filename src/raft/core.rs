@@ -533,5 +533,4 @@ impl Raft {
 }
 
 #[cfg(test)]
-#[path = "core_tests.rs"]
 mod tests;

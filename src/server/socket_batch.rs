@@ -112,7 +112,7 @@ mod tests {
     fn open() -> Option<SocketBatch> {
         let batch = Some(SocketBatch::open()).filter(SocketBatch::is_on);
         if batch.is_none() {
-            eprintln!("SKIPPED: this system has no io_uring");
+            testkit::skip(testkit::Ability::IoUring, "the ring cannot be opened");
         }
         batch
     }

@@ -3,13 +3,15 @@
 use super::*;
 use beachdb_base::limits::{TLS_HANDSHAKE_COST_BYTES, TLS_READ_BYTES};
 use beachdb_env::sim::SimHandles;
-use certificates::{files, identity};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
+use testkit::certificates::files;
 
-#[path = "test_certificates.rs"]
-mod certificates;
+/// The paths under which `files` stores this name.
+fn identity(name: &str) -> Identity {
+    Identity { cert: format!("/{name}.pem").into(), key: format!("/{name}.key").into() }
+}
 
 /// One end of a socket that takes `room` more bytes and then would block.
 #[derive(Default)]

@@ -11,17 +11,15 @@ use beach_loadgen::stats::Recorder;
 use beach_loadgen::workload::{Keys, Mix, OpKind, Workload, WorkloadOptions};
 use beach_peers::driver::{Driver, DriverOptions};
 use beachdb_client::TlsArgs;
-use ports::free_address;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
-
-#[path = "../../../tests/common/ports.rs"]
-mod ports;
+use std::time::Duration;
+use testkit::ports::free_address;
+use testkit::{Ability, skip, wait_until};
 
 /// An etcd process, which is killed when this is dropped.
 struct Etcd {
@@ -67,27 +65,13 @@ fn start_etcd_with(certificates: Option<&Path>) -> Option<Etcd> {
     let process = match etcd.spawn() {
         Ok(process) => process,
         Err(e) => {
-            // Not with `eprintln!`, because the test harness hides its output if the test passes.
-            let mut stderr = std::io::stderr();
-            writeln!(
-                stderr,
-                "SKIPPED: etcd does not start here ({e}); apt-get install etcd-server"
-            )
-            .unwrap();
+            skip(Ability::Package("etcd-server"), e);
             return None;
         }
     };
     let etcd = Etcd { process, address, metrics, _data: data };
     wait_until("a healthy etcd", || page(metrics, "/health").contains("\"health\":\"true\""));
     Some(etcd)
-}
-
-fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
-    let begin = Instant::now();
-    while !done() {
-        assert!(begin.elapsed() < Duration::from_secs(60), "{what} does not come");
-        std::thread::sleep(Duration::from_millis(50));
-    }
 }
 
 /// The response, or the part of it that was received.
@@ -217,21 +201,16 @@ fn a_server_with_tls_is_spoken_to_by_tls() {
 #[test]
 fn an_open_loop_keeps_its_rate_and_counts_a_pause_of_the_server_in_full() {
     let Some(etcd) = start_etcd() else { return };
-    // A busy machine may stall during a run.
-    assert!((0..5).any(|_| counts_a_pause_in_full(&etcd)), "five times");
-}
-
-fn counts_a_pause_in_full(etcd: &Etcd) -> bool {
     let driver = Driver::connect(options(etcd.address, 1)).unwrap();
     let pid = etcd.process.id().to_string();
     let signal = move |name: &str| {
         let sent = Command::new("kill").args(["-s", name, &pid]).status().unwrap();
         assert!(sent.success());
     };
+    // The pause begins before the first request, and outlasts the last one's due time.
+    signal("STOP");
     let pauser = std::thread::spawn(move || {
-        std::thread::sleep(Duration::from_millis(300));
-        signal("STOP");
-        std::thread::sleep(Duration::from_millis(500));
+        std::thread::sleep(Duration::from_millis(2_500));
         signal("CONT");
     });
     let pace = Pace::Open { rate: 200.0, arrivals: Arrivals::Constant };
@@ -241,16 +220,13 @@ fn counts_a_pause_in_full(etcd: &Etcd) -> bool {
     pauser.join().unwrap();
     assert_eq!(summary.scheduled, 400);
     assert!(summary.client_cpu > 0.0, "{summary:?}");
-    // Requests that were due during the pause waited for the server, not for this program.
-    let on_time = recorder.pacing_errors().len();
-    // 100 requests were due during the pause, and 8 of them could be sent. The others waited for a
-    // free client.
-    let meant = recorder.latencies(OpKind::Get);
-    let sent = recorder.service_times(OpKind::Get);
-    let slow = meant.value_at_quantile(0.85);
+    assert_eq!(recorder.successes(), 400, "{summary:?}");
+    // Only the 8 clients could send their requests on time. The others waited for the server, which
+    // is no pacing error, and their latencies include the wait.
+    assert!(recorder.pacing_errors().len() < 200, "{}", recorder.pacing_errors().len());
+    let (meant, sent) = (recorder.latencies(OpKind::Get), recorder.service_times(OpKind::Get));
     let [meant, sent] = [meant, sent].map(|all| all.count_between(200_000_000, u64::MAX));
-    println!("{on_time} on time, 85 % within {slow} ns, {meant} and {sent} slow, {summary:?}");
-    summary.sent > 350 && (100..=350).contains(&on_time) && slow > 100_000_000 && meant > sent + 20
+    assert!(meant > sent + 20, "{meant} slow latencies and {sent} slow service times");
 }
 
 #[test]

@@ -5,14 +5,16 @@
 use super::*;
 use beachdb_env::Clock;
 use beachdb_tls::{Identity, ServerTls};
-use certificates::{files, identity};
 use std::net::TcpListener;
 use std::path::Path;
 use std::thread;
 use std::time::Instant;
+use testkit::certificates::files;
 
-#[path = "../../tls/test_certificates.rs"]
-mod certificates;
+/// The paths under which `files` stores this name.
+fn identity(name: &str) -> Identity {
+    Identity { cert: format!("/{name}.pem").into(), key: format!("/{name}.key").into() }
+}
 
 const SOON: Duration = Duration::from_secs(10);
 

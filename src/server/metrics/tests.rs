@@ -124,7 +124,7 @@ fn alerts_fire_when_they_should_and_only_then() {
     let output = match promtool.args(["test", "rules"]).arg(tests).output() {
         Ok(output) => output,
         Err(e) => {
-            return println!("SKIPPED: promtool cannot be run ({e}); it is in Debian's prometheus");
+            return testkit::skip(testkit::Ability::Package("prometheus"), e);
         }
     };
     let said = [output.stdout, output.stderr].concat();

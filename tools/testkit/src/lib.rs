@@ -11,6 +11,8 @@
 //! that, the test calls [`skip()`] or [`or_skip`].
 #![expect(clippy::disallowed_methods, reason = "tests use the file system, clocks, and threads")]
 
+#[cfg(feature = "certificates")]
+pub mod certificates;
 pub mod cgroup;
 pub mod cluster;
 mod ctl;

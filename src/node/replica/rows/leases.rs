@@ -8,8 +8,8 @@
 //!    └─ REVOKE ─────────────────────────────▶ ended, with its keys
 //! ```
 //!
-//! The clock, each lease, and each [attachment](crate::replica::apply::txn_facts::attachments) of a key
-//! have one row. `proto-spec/leases.md` has the layouts.
+//! The clock, each lease, and each [attachment](crate::replica::apply::txn_facts::attachments) of a
+//! key have one row. `proto-spec/leases.md` has the layouts.
 //!
 //! Invariants:
 //! - What is in memory is a function of the rows, and the rows change in the same apply as the

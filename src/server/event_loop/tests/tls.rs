@@ -5,13 +5,15 @@ use crate::peers::PEER_TURN_BYTES;
 use crate::tls_config::{PeerPort, PeerTls, TlsFiles};
 use beachdb_base::limits::{MAX_TLS_HANDSHAKES, TLS_HANDSHAKE_COST_BYTES, TLS_READ_BYTES};
 use beachdb_tls::{ClientTls, Identity, Session};
-use certificates::{files, identity};
 use std::io::{ErrorKind, IoSlice};
 use std::path::Path;
 use std::time::Instant;
+use testkit::certificates::files;
 
-#[path = "../../../tls/test_certificates.rs"]
-mod certificates;
+/// The paths under which `files` stores this name.
+fn identity(name: &str) -> Identity {
+    Identity { cert: format!("/{name}.pem").into(), key: format!("/{name}.key").into() }
+}
 
 const CA: &str = "/ca.pem";
 

@@ -9,7 +9,8 @@
 //! - Every key with a lease has its attachment.
 //! - A lease has at most [`MAX_LEASE_KEYS`] attachments with [`MAX_LEASE_KEY_BYTES`]. The
 //!   transaction that would exceed this removes the stale attachments first, so only keys that have
-//!   the lease count against a client. The search for them is [not repeated](super::stale_attachments).
+//!   the lease count against a client. The search for them is [not
+//!   repeated](super::stale_attachments).
 
 use super::{Answer, Attempt, Before, CACHED_KEYS, Missing, Step, TxnFacts, read_all};
 use crate::replica::machine::Reader;

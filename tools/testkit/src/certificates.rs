@@ -1,13 +1,7 @@
-//! Certificates on a simulated disk. The tests of this crate and of those above it include this
-//! file.
+//! Certificates on a simulated disk.
 
-use super::Identity;
 use beachdb_env::sim::{self, SimHandles};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
-
-pub fn identity(name: &str) -> Identity {
-    Identity { cert: format!("/{name}.pem").into(), key: format!("/{name}.key").into() }
-}
 
 /// A disk with `ca.pem`, and for each name `NAME.pem` and `NAME.key`.
 pub fn files(names: &[&str]) -> SimHandles {
@@ -21,8 +15,8 @@ pub fn files(names: &[&str]) -> SimHandles {
         params.distinguished_name.push(DnType::CommonName, *name);
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &ca).unwrap();
-        handles.disk.write_file(identity(name).cert, certificate.pem().as_bytes());
-        handles.disk.write_file(identity(name).key, key.serialize_pem().as_bytes());
+        handles.disk.write_file(format!("/{name}.pem"), certificate.pem().as_bytes());
+        handles.disk.write_file(format!("/{name}.key"), key.serialize_pem().as_bytes());
     }
     handles
 }
