@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures regions on this machine. docs/scaling.md has the results.
+"""Measures regions on this machine.
 
     python3 scripts/bench/regions.py split      three nodes split 1 GB under load: the pause, the child's first reply, and a restart
     python3 scripts/bench/regions.py memory     one node with 1 GB: the peak memory with eight regions and with one

@@ -1,6 +1,6 @@
-//! Makes a Markdown table from the results, for `docs/benchmarks.md`. It has medians over the
-//! rounds, and medians of the ratios *within* a round. Each row also has its target. In a large run
-//! the targets for ratios are 20 % lower.
+//! Makes a Markdown table from the results. It has medians over the rounds, and medians of the
+//! ratios *within* a round. Each row also has its target. In a large run the targets for ratios are
+//! 20 % lower.
 
 use crate::Kind;
 use crate::turns::{Row, Step};

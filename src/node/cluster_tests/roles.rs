@@ -67,7 +67,7 @@ fn with_follower() -> (Cluster, u64, u64) {
 /// A node that restarts after a flush reads the roles and alarms from their rows.
 fn assert_rows_are_complete(cluster: &mut Cluster, node: u64) {
     let state = |cluster: &Cluster| {
-        let replicated: &Replicated = &cluster.node(node).cx.replica.rows();
+        let replicated: &Replicated = cluster.node(node).cx.replica.rows();
         (replicated.users().clone(), replicated.alarms().clone())
     };
     let before = state(cluster);
