@@ -86,9 +86,9 @@ impl World {
         sim.jobs.abandon();
         drop(driver);
         sim.disk.restart();
-        let wishes = NewCluster::default();
+        let settings = NewCluster::default();
         let fresh = (incarnation, ClusterUid(incarnation));
-        let recovery = Recovery::prepare(&env, &config.dir, fresh, &wishes).unwrap();
+        let recovery = Recovery::prepare(&env, &config.dir, fresh, &settings).unwrap();
         recovery.carry_out().unwrap();
         let opened = Node::open(config.clone(), env.clone()).unwrap();
         let driver = SimDriver::new(opened, &sim);

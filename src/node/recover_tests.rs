@@ -370,7 +370,7 @@ fn a_copy_without_its_identity_becomes_a_cluster_when_somebody_says_whose_it_is(
             node_id: node,
             ..NewCluster::default()
         };
-        let prepare = |wishes| Recovery::prepare(&machine(&disk).0, dir(), fresh(NEW), &wishes);
+        let prepare = |settings| Recovery::prepare(&machine(&disk).0, dir(), fresh(NEW), &settings);
         for (node, name, why) in [
             (None, Some("beach"), "--node-id N and"),
             (Some(NodeId(3)), None, "--node-id N and"),
@@ -388,7 +388,7 @@ fn a_copy_without_its_identity_becomes_a_cluster_when_somebody_says_whose_it_is(
 #[test]
 fn a_new_name_is_the_new_clusters_and_an_interrupted_run_keeps_it() {
     let disk = minority();
-    let wishes = |name: &str| NewCluster {
+    let settings = |name: &str| NewCluster {
         range_end: None,
         cluster_id: Some(name.into()),
         node_id: None,
@@ -396,17 +396,17 @@ fn a_new_name_is_the_new_clusters_and_an_interrupted_run_keeps_it() {
         client_address: None,
     };
     let run =
-        |wishes| Recovery::prepare(&machine(&disk).0, dir(), fresh(NEW), &wishes)?.carry_out();
-    let error = run(wishes("two words")).unwrap_err().to_string();
+        |settings| Recovery::prepare(&machine(&disk).0, dir(), fresh(NEW), &settings)?.carry_out();
+    let error = run(settings("two words")).unwrap_err().to_string();
     assert!(error.starts_with("cluster-id: must be 1 to 255"), "{error}");
     disk.crash_at(disk.op_count() + 12);
-    run(wishes("lake")).unwrap_err();
+    run(settings("lake")).unwrap_err();
     disk.crash(CrashKind::Process);
     disk.restart();
     assert!(identity(&disk).contains("cluster-id lake\n"), "it was begun");
-    let error = run(wishes("pond")).unwrap_err().to_string();
+    let error = run(settings("pond")).unwrap_err().to_string();
     assert!(error.contains("named the new cluster lake, not pond"), "{error}");
-    let plan = run(wishes("lake")).unwrap();
+    let plan = run(settings("lake")).unwrap();
     assert_eq!((plan.identity.cluster_id.as_str(), plan.resumed), ("lake", true));
     assert_eq!(plan.member.peer_address, "a:7401");
     let error = open(&disk).map(|_| ()).unwrap_err().to_string();

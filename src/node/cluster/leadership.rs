@@ -81,4 +81,6 @@ impl LeadershipOffers {
     }
 }
 
+// Offers need no wakeup, because a leader gets a tick for each heartbeat. The node calls
+// `offer_lead` itself, because an offer must precede the proposals of that tick.
 impl<L, S> Feature<L, S> for LeadershipOffers {}

@@ -508,9 +508,9 @@ impl Cluster {
         slot.sim.disk.restart();
         let last = LogImage::read(&slot.env, RAFT_DIR.as_ref()).expect("a whole log").last().0;
         let dir = &slot.config.dir;
-        let wishes = NewCluster::default();
+        let settings = NewCluster::default();
         let fresh = (incarnation(node, life), ClusterUid(life));
-        let recovery = Recovery::prepare(&slot.env, dir, fresh, &wishes)?;
+        let recovery = Recovery::prepare(&slot.env, dir, fresh, &settings)?;
         let plan = recovery.carry_out()?;
         slot.sim.disk.crash(CrashKind::PowerLoss);
         Ok((plan, last))

@@ -187,8 +187,8 @@ fn an_admin_who_is_deleted_while_a_node_is_asked_does_not_add_it() {
     assert_eq!(code(&change(&mut cluster, leader, ROOT, &add("eve", true, ""))), None);
     assert_eq!(log_in(&mut cluster, leader, EVE, "eve", &token("eve")), Response::LoggedIn);
     let origin = Origin { conn: EVE, request_id: cluster.next_request() };
-    let wish = AdminRequest::Add { node: NodeId(9), peer_address: "eve.example:7401" };
-    cluster.driver(leader).request(origin, Request::Admin(wish), 10_000);
+    let add = AdminRequest::Add { node: NodeId(9), peer_address: "eve.example:7401" };
+    cluster.driver(leader).request(origin, Request::Admin(add), 10_000);
     let (token, ..) = cluster.driver(leader).introductions.pop().unwrap();
     let delete = AccessChange::Delete("eve".into());
     assert_eq!(code(&change(&mut cluster, leader, ROOT, &delete)), None);

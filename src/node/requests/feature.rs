@@ -1,7 +1,15 @@
 //! [`Feature`]: the contract between the node and each of its features.
 //!
 //! To add a feature, give its state a module, implement the methods that it needs, and add a field
-//! to [`Requests`](super::Requests). The node then calls it.
+//! to the `features!` list of `Requests` (for clients) or `Cluster` (for operators and for the
+//! node's own housekeeping). The node then calls it.
+//!
+//! A timer needs both `next_wakeup` and `tick`. There is no call for a change of role: a leader's
+//! feature reads `cx.replica.leads()`, and `cx.replica.io().leads_since()` identifies the
+//! leadership.
+//!
+//! While the data directory is in doubt, the node only serves reads. `Cluster` then gets no ticks,
+//! and only the wakeups in `Requests::next_wakeup_in_doubt` count.
 
 use crate::replica::apply::Applied;
 use crate::requests::context::Context;
