@@ -172,7 +172,7 @@ pub fn route(
         },
     };
     if method == Method::Unknown && !is_grpc {
-        return refuse(Code::NotFound.http(), "Not RangePage\n");
+        return refuse(Code::NotFound.http(), "Not Found\n");
     }
     if head.method() != http_method {
         return refuse((405, "Method Not Allowed"), "Method Not Allowed\n");

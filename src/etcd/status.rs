@@ -47,7 +47,7 @@ impl Code {
             }
             Self::Unauthenticated => (401, "Unauthorized"),
             Self::PermissionDenied => (403, "Forbidden"),
-            Self::NotFound => (404, "Not RangePage"),
+            Self::NotFound => (404, "Not Found"),
             Self::ResourceExhausted => (429, "Too Many Requests"),
             Self::Unknown | Self::Internal => (500, "Internal Server Error"),
             Self::Unimplemented => (501, "Not Implemented"),
