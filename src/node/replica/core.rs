@@ -21,7 +21,6 @@ pub(crate) struct Core<L, S> {
     pub cluster_uid: ClusterUid,
     pub env: Env,
     pub jobs: OwnedJobs,
-    /// It only advances.
     pub phase: Phase,
     /// Only [`Replica`](super::Replica) steps it.
     pub raft: Raft,

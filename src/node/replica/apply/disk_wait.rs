@@ -76,7 +76,7 @@ impl DiskWait {
         self.fault.as_deref()
     }
 
-    /// An entry was applied.
+    /// The failed job has now succeeded, or an entry was applied without it.
     pub fn forget_fault(&mut self) {
         self.fault = None;
     }

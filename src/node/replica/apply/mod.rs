@@ -407,9 +407,11 @@ impl Applier {
             return Ok(self.txn_read_done(core, step.now, done));
         }
         if owner.is::<Splitting>() {
-            if let Some(reason) = self.split.job_done(step, done)?
-                && let Some(entries) = self.wait.end(Need::Child)
-            {
+            let Some(reason) = self.split.job_done(step, done)? else {
+                self.wait.forget_fault();
+                return Ok(None);
+            };
+            if let Some(entries) = self.wait.end(Need::Child) {
                 self.wait.fail(step.now, entries, reason);
             }
             return Ok(None);
@@ -432,6 +434,7 @@ impl Applier {
         let unread = self.conditions.job_done(done);
         let entries = self.wait.end(Need::ConditionKeys)?;
         if self.conditions.can_judge(core, &entries[0]) {
+            self.wait.forget_fault();
             return Some(entries);
         }
         match unread.into_iter().find(|(key, _)| conditions::names(&entries[0], key)) {

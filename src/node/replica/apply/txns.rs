@@ -6,7 +6,6 @@
 //!                     ▲                  └─ a fact is not in memory ─▶ a job reads it
 //!                     └───────────────── apply waits at 41 ─────────────┘
 //! ```
-//! ```
 //!
 //! If apply reaches an entry whose keys are still being read ahead, it waits for that job, which
 //! serves many entries at once.
