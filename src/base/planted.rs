@@ -100,7 +100,7 @@ bugs! {
     SessionsNotInstalled: "an installed snapshot brings no sessions",
     DuplicateApplied: "a retry that the session remembers is applied again",
     EvictedApplied: "a write that its session refuses is applied",
-    ConditionAtPropose: "the apply step trusts that the conditions of a batch held when it was proposed",
+    ConditionAtPropose: "a condition overlooks the write just before it, as if it were judged when it was proposed",
     ConditionIgnoresTables: "a key that is only in tables is absent to a condition",
     BranchAtPropose: "a transaction is judged by the state before the last change, as it might have been when it was proposed",
     CompareSeesOwnChanges: "a compare in a nested transaction sees the changes of the operations before it",

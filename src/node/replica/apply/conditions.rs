@@ -172,8 +172,10 @@ impl Conditions {
         core: &Core<impl LogStore, impl Prefetcher>,
         batch: &BatchRef<'_>,
     ) -> Option<Option<FailedCondition>> {
-        let verdict =
-            self.verdict(core, batch).ok()?.filter(|_| !beachdb_base::planted!(ConditionAtPropose));
+        let verdict = self.verdict(core, batch).ok()?.filter(|failed| {
+            !(beachdb_base::planted!(ConditionAtPropose)
+                && failed.present == Some(core.machine.last_seq()))
+        });
         self.stats.judged += 1;
         self.stats.failed += u64::from(verdict.is_some());
         Some(verdict)
