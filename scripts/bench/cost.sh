@@ -10,9 +10,8 @@
 #
 # Both servers run at the same time, and are loaded in turn for SECONDS_EACH (2) seconds in each of ROUNDS (21) rounds. The result is the median of
 # the ratios. Processor time is also printed. It is more reliable than throughput if other programs use the machine, or if the load generator used a
-# whole core (then there is a message on stderr). Both servers count stages and metrics. To measure these too, use BASE=FILE for a beachd without
-# them, such as one built at 1dc0324~1. Other variables: BIN (target/release), CLIENTS (16), PIPELINE (32), OUT (target/cost). The script stops only
-# processes that it started.
+# whole core (then there is a message on stderr). Both servers count stages and metrics. Other variables: BIN (target/release), CLIENTS (16),
+# PIPELINE (32), OUT (target/cost). The script stops only processes that it started.
 set -euo pipefail
 . "$(dirname "$0")/../lib/launch.sh"
 cd "$ROOT"

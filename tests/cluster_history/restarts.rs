@@ -1,5 +1,5 @@
-//! Nodes that are stopped in order and started again: their clients see neither an unknown outcome
-//! nor a long pause.
+//! Nodes that are stopped in order and started again: their clients never see an unknown outcome.
+//! The longest pause is printed.
 
 use crate::load::run_on;
 use testkit::cluster::{Cluster, Node};

@@ -41,6 +41,9 @@ pub(crate) trait Feature<L, S> {
     }
 
     /// An entry was applied. The state may already include later entries of the same slice.
+    ///
+    /// Entries that a snapshot replaces are never reported. State that must survive a snapshot
+    /// belongs in the replica's rows.
     fn applied(&mut self, _cx: &mut Context<L, S>, _entry: &Applied) {}
 
     /// A connection is closed. Admission drops the replies to its requests in any case.
