@@ -117,7 +117,7 @@ impl fmt::Display for Violation {
 
 /// An operation, and when it was under way, in events of the oracle.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Told {
+pub struct Acknowledgment {
     /// Its number.
     pub number: u64,
     /// When it began.
@@ -134,7 +134,7 @@ pub struct WriterState {
     /// When the last operation began that is in `keys`.
     pub kept_at: u64,
     /// Acknowledged since, and to be lost with the power; the oldest first.
-    pub unsynced: Vec<Told>,
+    pub unsynced: Vec<Acknowledgment>,
     /// The last operation that was begun.
     pub begun: u64,
     /// When that was.
@@ -237,7 +237,7 @@ impl Oracle {
         let (workload, acked_at) = (self.workload, self.events);
         let lasts = !self.loses_unsynced || workload.operation(writer, number).wants_sync();
         let state = self.end(writer, number)?;
-        state.unsynced.push(Told { number, begun_at: state.begun_at, acked_at });
+        state.unsynced.push(Acknowledgment { number, begun_at: state.begun_at, acked_at });
         if lasts {
             for told in std::mem::take(&mut state.unsynced) {
                 apply(&mut state.keys, &workload.operation(writer, told.number));
@@ -293,7 +293,7 @@ impl Oracle {
             state.unsynced.clear();
             state.in_flight = None;
         }
-        let gap = |(writer, told): (u32, Told)| {
+        let gap = |(writer, told): (u32, Acknowledgment)| {
             let (operation, kept_writer) = (told.number, kept.1);
             (told.acked_at < kept.0).then_some(Violation::Gap { writer, operation, kept_writer })
         };
