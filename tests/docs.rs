@@ -273,7 +273,7 @@ fn a_name_without_a_test_is_noticed() {
 #[test]
 fn a_path_without_a_file_is_noticed() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let page = "`src/lib.rs`, `node/node.rs`, `node/no_such_file.rs`, `/readyz`, `N/A`\n```\n`src/x.rs`\n```";
+    let page = "`src/lib.rs`, `node/types.rs`, `node/no_such_file.rs`, `/readyz`, `N/A`\n```\n`src/x.rs`\n```";
     let missing: Vec<_> = named_paths(page).into_iter().filter(|p| !is_there(root, p)).collect();
     assert_eq!(missing, ["node/no_such_file.rs"]);
 }

@@ -805,7 +805,7 @@ fn dumps_of_several_nodes_are_one_timeline_that_perfetto_reads() {
         Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };
     let Some(counted) = check(&out, &["2", "3"]) else {
-        return eprintln!("skipped: there is no python3");
+        return skip(Ability::Package("python3"), "python3 does not start");
     };
     assert_eq!(
         counted, "10 24",

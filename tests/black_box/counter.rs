@@ -19,7 +19,7 @@ const ROUNDS: usize = 5;
 
 /// What a client was told until the daemon died.
 #[derive(Default)]
-struct Told {
+struct Replies {
     /// Numbers that it was told it has set.
     set: Vec<u64>,
     /// The one that was on its way, of unknown effect.
@@ -41,8 +41,8 @@ fn read(client: &mut Wire) -> Option<Option<(u64, SequenceNumber)>> {
     }
 }
 
-fn increment_until_killed(listen: SocketAddr, who: u64, acks: &AtomicUsize) -> Told {
-    let mut told = Told::default();
+fn increment_until_killed(listen: SocketAddr, who: u64, acks: &AtomicUsize) -> Replies {
+    let mut told = Replies::default();
     let Ok(mut client) = Wire::connect(listen) else { return told };
     // Values are long, so that memtables fill and are flushed and compacted meanwhile.
     let padding = vec![who as u8; 2_000];
@@ -86,7 +86,7 @@ fn a_counter_by_compare_and_set_loses_and_doubles_nothing_under_kill_9() {
     for round in 0..ROUNDS {
         let daemon = Daemon::start(&data, &args);
         let acks = AtomicUsize::new(0);
-        let told: Vec<Told> = thread::scope(|scope| {
+        let told: Vec<Replies> = thread::scope(|scope| {
             let clients: Vec<_> = (0..CLIENTS)
                 .map(|who| {
                     let (acks, listen) = (&acks, daemon.listen);

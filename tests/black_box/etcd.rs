@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use testkit::cluster::Cluster;
-use testkit::{Ability, Daemon, PATIENCE, has_program, skip};
+use testkit::{Ability, Daemon, PATIENCE, has_program, signal, skip, wait_until};
 
 fn has_etcdctl() -> bool {
     has_program("etcdctl", "etcd-client")
@@ -42,6 +42,14 @@ fn etcdctl(at: SocketAddr, args: &[&str]) -> Result<String, String> {
 /// A process that ends with the test.
 struct Running(Child);
 
+impl Running {
+    /// Waits for the first line of its output. The pipe stays open.
+    fn first_line(&mut self) -> String {
+        let output = BufReader::new(self.0.stdout.as_mut().expect("it is piped"));
+        output.lines().next().expect("a line").expect("text")
+    }
+}
+
 impl Drop for Running {
     fn drop(&mut self) {
         drop(self.0.kill());
@@ -68,6 +76,37 @@ fn etcdctl_and_beachdb_clients_share_the_keys() {
     let refused =
         etcdctl(daemon.listen, &["member", "remove", "1"]).expect_err("not through this API");
     assert!(refused.contains("use beachctl member"), "{refused}");
+}
+
+/// Replaces etcd's own tests of these commands, which sleep instead of waiting for the key.
+///
+/// Guarantee: E8
+#[test]
+fn etcdctl_lock_and_elect_pass_to_the_waiter() {
+    if !has_etcdctl() {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = Daemon::start(dir.path(), &[]);
+    for args in [&["lock", "door"][..], &["elect", "chair", "me"]] {
+        let prefix = format!("{}/", args[1]);
+        let queue = || -> Vec<String> {
+            let list = ["get", "--prefix", &prefix, "--keys-only", "--sort-by=CREATE"];
+            let keys = etcdctl(daemon.listen, &list).expect("the keys");
+            keys.split_whitespace().map(str::to_owned).collect()
+        };
+        let [mut holder, mut waiter] = [1, 2].map(|length| {
+            let child = etcdctl_command(&[daemon.listen], args).stdout(Stdio::piped()).spawn();
+            let running = Running(child.expect("etcdctl runs"));
+            wait_until("its key is in the queue", || queue().len() == length);
+            running
+        });
+        let keys = queue();
+        assert_eq!(holder.first_line(), keys[0], "{args:?}");
+        signal(&holder.0, libc::SIGINT);
+        assert_eq!(waiter.first_line(), keys[1], "{args:?}");
+        assert_eq!(queue(), keys[1..], "{args:?}");
+    }
 }
 
 /// Guarantee: E2

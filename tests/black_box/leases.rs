@@ -4,7 +4,7 @@ mod beachctl;
 mod client;
 mod cost;
 mod locks;
-mod proxy;
+pub mod proxy;
 
 use beachdb_client::{Client, ClientOptions};
 use std::time::Duration;

@@ -15,7 +15,7 @@ use beachdb_client::table::{RowRange, Table};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use testkit::cluster::Cluster;
-use testkit::{Ability, or_skip};
+use testkit::{Ability, beachctl, or_skip};
 
 /// The commit to come from: the first release.
 const OLD: &str = "6bc37d919fdc2195577f9407781b53921ebbfe41";
@@ -88,6 +88,7 @@ fn a_cluster_is_upgraded_node_by_node_under_load_and_one_goes_back() {
     let habits = Habits { old: true, ..Habits::default() };
     let notes = run_seeded("a rolling upgrade", seed, habits, &mut cluster, |cluster, load| {
         assert_tables_work(&cluster.endpoints());
+        assert_new_client_reads_old_reports(&cluster.endpoints());
         // The followers first, and then the leader.
         let leader = cluster.leader();
         let order = (1..=3).filter(|node| *node != leader).chain([leader]);
@@ -132,6 +133,18 @@ fn assert_tables_work(endpoints: &[String]) {
     assert_eq!(Table::list(&mut client).collect::<Vec<_>>(), [Ok(table.clone())]);
     table.destroy(&mut client).unwrap();
     assert_eq!(Table::list(&mut client).count(), 0);
+}
+
+/// STATUS, STATS, and MEMBERS of the released servers lack the fields that were added later.
+fn assert_new_client_reads_old_reports(endpoints: &[String]) {
+    let endpoints = endpoints.join(",");
+    let run = |args: &[&str]| {
+        beachctl(&[&["--timeout", "30s", "--endpoints", &endpoints], args].concat(), b"")
+    };
+    let status = run(&["status"]).ok();
+    assert!(status.contains("leader") && status.contains("follower"), "{status}");
+    assert_eq!(run(&["member", "list"]).ok().matches("voter").count(), 3);
+    assert!(run(&["stats"]).ok().contains("memtable"));
 }
 
 /// The released client writes and reads through each node, after a transaction has begun the

@@ -1,5 +1,7 @@
 //! `beachctl watch` and `history`, and WATCH in netcat, against a real node.
 
+use crate::leases::proxy::Proxy;
+use beachdb_proto::{Opcode, Request};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -164,13 +166,15 @@ fn history_does_not_wait_for_a_change() {
     daemon.kill();
     daemon.restart();
     daemon.ctl(&["put", "surf", "down"]).ok();
-    // A wait takes 5 s each time. A busy machine is not slow three times in a row.
-    let took = [(); 3].map(|()| {
-        let begun = Instant::now();
-        assert_eq!(daemon.ctl(&["history", "tide"]).ok(), format!("{written}\tput\ttide\tlow\n"));
-        begun.elapsed()
-    });
-    assert!(took.iter().any(|took| *took < Duration::from_secs(4)), "{took:?}");
+    let proxy = Proxy::to(&daemon.listen);
+    let history = beachctl(&["--endpoints", &proxy.listen, "history", "tide"], b"");
+    assert_eq!(history.ok(), format!("{written}\tput\ttide\tlow\n"));
+    let watches = proxy.requests(Opcode::Watch);
+    assert!(!watches.is_empty());
+    for body in watches {
+        let request = Request::decode(Opcode::Watch.byte(), &body);
+        assert!(matches!(request, Ok(Request::Watch { wait_ms: 0, .. })), "{request:?}");
+    }
 }
 
 /// Guarantee: H5

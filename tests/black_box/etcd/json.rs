@@ -139,7 +139,7 @@ fn fill(daemon: &Daemon, keys: usize) {
 /// Guarantee: E1
 #[test]
 fn etcd_json_has_the_form_of_the_gateway() {
-    let (_dir, _daemon, mut http) = start();
+    let (_dir, daemon, mut http) = start();
     assert_eq!((http.put("foo", "bar"), http.put("foo", "baz")), (2, 3));
     let found = http.ok("kv/range", &json!({"key": "Zm9v", "revision": 2}));
     let kv = json!({"key": "Zm9v", "create_revision": "2", "mod_revision": "2", "version": "1", "value": "YmFy"});

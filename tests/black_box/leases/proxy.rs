@@ -1,6 +1,7 @@
 //! [`Proxy`]: a network between clients and one node that can hang, and lose a reply.
 
 use beachdb_proto::Opcode;
+use beachdb_proto::frame::HEADER_BYTES;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -12,8 +13,8 @@ const OPCODE_AT: usize = 5;
 #[derive(Default)]
 struct Faults {
     hangs: AtomicBool,
-    /// The opcodes of the requests so far.
-    requests: Mutex<Vec<u8>>,
+    /// The frames so far, in both directions.
+    frames: Mutex<Vec<Vec<u8>>>,
     /// The next reply to each of these is lost.
     to_lose: Mutex<Vec<u8>>,
 }
@@ -58,10 +59,16 @@ impl Proxy {
             .push(opcode.byte() | beachdb_proto::REPLY_BIT);
     }
 
+    /// The bodies of such requests that were forwarded.
+    pub fn requests(&self, opcode: Opcode) -> Vec<Vec<u8>> {
+        let frames = self.faults.frames.lock().expect("no panic");
+        let requests = frames.iter().filter(|frame| frame.get(OPCODE_AT) == Some(&opcode.byte()));
+        requests.map(|frame| frame[HEADER_BYTES..].to_vec()).collect()
+    }
+
     /// How many such requests were forwarded.
     pub fn count(&self, opcode: Opcode) -> usize {
-        let requests = self.faults.requests.lock().expect("no panic");
-        requests.iter().filter(|byte| **byte == opcode.byte()).count()
+        self.requests(opcode).len()
     }
 }
 
@@ -75,7 +82,7 @@ impl Faults {
                 continue;
             }
             let opcode = frame[OPCODE_AT];
-            self.requests.lock().expect("no panic").push(opcode);
+            self.frames.lock().expect("no panic").push(frame[..read].to_vec());
             let mut to_lose = self.to_lose.lock().expect("no panic");
             let is_lost = to_lose.extract_if(.., |byte| *byte == opcode).next().is_some();
             drop(to_lose);
