@@ -372,4 +372,4 @@ fn request_memory(memory: Option<u64>) -> u64 {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

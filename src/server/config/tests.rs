@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// As [`Given::read`], but the settings in the user's environment are no part of a test.
-fn read(
+pub fn read(
     words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
 ) -> Result<(Cli, Given), clap::Error> {
     Given::read_by(without_environment(Cli::command()), words)

@@ -3,7 +3,7 @@
 
 use super::{PATIENT, Running, hear_all, send};
 use crate::caller::Caller;
-use crate::config::Given;
+use crate::config;
 use crate::refused_clients::{Cause, RefusedClients};
 use crate::request_records::{RequestRecord, RequestRecords};
 
@@ -95,7 +95,7 @@ fn follower(member: &node::MemberStatus) -> node::MemberStatus {
 fn status_fields_are_written() {
     let healthy = single_node().node.status(NOW);
     let why = || Some("a reason".to_owned());
-    let (_, given) = Given::read(["beachd"]).unwrap();
+    let (_, given) = config::tests::read(["beachd"]).unwrap();
     let config = given.load(&sim::env(1).1.disk).unwrap();
     let waiting = node::WaitingStatus { to: 2, failures: 1, reason: why(), retry_ms: 5 };
     let sending = node::TransferStatus { to: 2, index: 1, bytes: 9, acked: 4, bytes_per_s: 2 };
