@@ -114,18 +114,16 @@ fn what_the_server_reports_meanwhile_is_in_the_json_the_text_and_the_plots() {
         event(1, "stall", "stalled writes for 7 ms (memtables)"),
         event(1, "flush", "flushed a memtable in 30 ms"),
     ];
-    let expected = json!(expected);
-    // A query without a quick reply is skipped, which may happen on a busy machine.
-    let mut runs = (0..5).map(|_| run(&json, &html));
-    let is_whole = |report: &Value| report["valid"] == true && report["events"] == expected;
-    let (text, report) = runs.find(|(_, report)| is_whole(report)).expect("a whole one");
+    let (text, report) = run(&json, &html);
+    assert_eq!(report["events"], json!(expected));
     let server = &report["servers"][0];
     assert_eq!((&server["node"], &server["role"]), (&json!(3), &json!("leader")));
     assert_eq!(server["settings"], json!({"cache": "33MiB"}));
     let total =
         json!({"stage": "total", "count": 4, "mean_us": 300.0, "p50_us": 303.1, "p99_us": 303.1});
     assert_eq!(server["stages"][1], total);
-    assert!(server["command"].as_str().unwrap().contains("watch"), "this process: {server}");
+    let this_program = std::env::args().next().unwrap();
+    assert!(server["command"].as_str().unwrap().starts_with(&this_program), "{server}");
     let build = build_of(&File::open("/proc/self/exe").unwrap()).unwrap();
     assert_eq!(server["build"], json!(build));
     assert!(text.contains(&format!(", build {build}\n")), "{text}");
