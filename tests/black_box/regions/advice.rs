@@ -198,6 +198,8 @@ fn lost_disk_after_the_first_region_moved() {
     split(&nodes[0], &["h"]);
     split(&nodes[0], &["t"]);
     nodes[0].ctl(&["put", "x", "1"]).ok();
+    // A leader that has not reached every member since its start refuses the first session.
+    nodes[0].ctl(&["--exactly-once", "put", "k", "0"]).ok();
     let mut fourth = Node::new(directory.path(), 4);
     fourth.start(&["--join"]);
     let peer = fourth.peer.to_string();
