@@ -447,7 +447,7 @@ mod tests {
 
     #[test]
     fn the_lock_is_held_until_the_last_job_is_done() {
-        let dir = tempfile::tempdir_in(".").unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
         let env = os::env();
         let node = Node::open(NodeConfig::new(&data, "beach", NodeId(1), 7), env.clone()).unwrap();
