@@ -1,5 +1,5 @@
 //! Watches the servers during a run, on a separate thread: their processor time and memory, and for
-//! beachd also its STATUS and STATS ([`crate::told`]).
+//! beachd also its STATUS and STATS ([`crate::node_stats`]).
 //!
 //! ```text
 //!   warmup │ 0 s      │ 1 s      │ 2 s  …  the end
