@@ -69,8 +69,12 @@ impl InFlight {
 
     /// Takes out the request with this id.
     pub fn remove(&mut self, id: u64) -> Option<Unanswered> {
-        let at = self.requests.iter().position(|request| request.id == id)?;
-        let request = self.requests.remove(at)?;
+        let request = if self.requests.front()?.id == id {
+            self.requests.pop_front()?
+        } else {
+            let at = self.requests.iter().position(|request| request.id == id)?;
+            self.requests.remove(at)?
+        };
         self.bytes -= request.bytes as usize;
         self.watches -= usize::from(request.is_watch);
         Some(request)

@@ -131,8 +131,9 @@ impl Throttle {
     pub fn pressure(&self, replica: &Replica<impl LogStore, impl MachineState>) -> Pressure {
         let own = replica.machine().pressure();
         // A node that is alone is a majority, and receives no replies that could change the last
-        // value.
-        if replica.raft().membership().voter_count() > 1 { own.max(self.followers) } else { own }
+        // value. Each write asks, so the voters are counted only if it matters.
+        let is_alone = || replica.raft().membership().voter_count() <= 1;
+        if self.followers.value() <= own.value() || is_alone() { own } else { self.followers }
     }
 
     /// How long a write would be held that arrives now, after `ahead` bytes of others.
