@@ -187,6 +187,7 @@ fn six_nodes_move_every_replica_under_load() {
     }
     nodes[4].kill();
     nodes[4].start(&["--cluster-id", "beachdb.3"]);
+    nodes[4].wait_for_replicas(beachdb_base::RegionId(3));
     nodes[5].kill();
     assert_eq!(nodes[4].ctl(&["keys"]).ok().lines().collect::<Vec<_>>(), ["b", "first", "k", "x"]);
 }

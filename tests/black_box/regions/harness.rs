@@ -45,11 +45,16 @@ impl Node {
         let mut command = self.command(&[&["--heartbeat", "50ms"], args].concat());
         command.stdin(stdin);
         self.0.spawn_command(command);
-        let options = |n| ClientOptions {
-            timeout: Duration::from_millis(100),
-            ..ClientOptions::new([self.address(n)])
-        };
-        wait_until("a port answers", || (1..=3).any(|n| Client::with_options(options(n)).is_ok()));
+        wait_until("a port answers", || (1..=3).any(|region| answers(self.address(region))));
+    }
+
+    /// Waits for regions 1 to 3 on a node whose configured port is that of `first`. A replica that
+    /// has joined and was killed may refuse clients until a leader contacts it.
+    pub fn wait_for_replicas(&self, first: RegionId) {
+        for region in [1, 2, 3].map(RegionId) {
+            let address = first.address_of(region, &self.listen.to_string()).unwrap();
+            wait_until("the replica knows its region", || answers(address.clone()));
+        }
     }
 
     pub fn address(&self, region: u64) -> String {
@@ -136,4 +141,9 @@ impl Counters {
             assert!(thread.join().expect("no write is lost or repeated") > 10);
         }
     }
+}
+
+fn answers(address: String) -> bool {
+    let timeout = Duration::from_millis(100);
+    Client::with_options(ClientOptions { timeout, ..ClientOptions::new([address]) }).is_ok()
 }
