@@ -113,9 +113,9 @@ const fn head_mask(len: usize) -> Head {
     }
 }
 
-/// The head of the key that shares `shared` bytes with one whose head is `before`, and goes on with
-/// the first `len` bytes of `rest`. Bytes of `rest` behind them do not matter, but when there are
-/// enough nothing is copied.
+/// The head of a key that consists of `shared` bytes of the key whose head is `before`, followed by
+/// the first `len` bytes of `rest`. Later bytes of `rest` do not change the result, but a long
+/// `rest` avoids a copy.
 #[inline]
 #[must_use]
 pub fn next_head(before: Head, shared: usize, rest: &[u8], len: usize) -> Head {

@@ -21,8 +21,8 @@ pub const MAX_BATCH_RANGE_DELETES: usize = 32;
 /// the number that overlap.
 pub const MAX_RANGE_DELETES: usize = 1_024;
 /// The same limit on a replica that applies writes which the leader has admitted. Above it the
-/// replica applies no more entries until its own compaction, which may be slower than the leader's,
-/// has applied some.
+/// replica stops applying entries until its own compaction has removed some range deletes. That
+/// compaction may be slower than the leader's.
 pub const MAX_APPLIED_RANGE_DELETES: usize = 2 * MAX_RANGE_DELETES;
 /// See [`MAX_RANGE_DELETES`].
 pub const RANGE_DELETE_UNIT_BYTES: usize = 1 << 10;

@@ -1,7 +1,7 @@
 //! Planted bugs: one-line mutants of known kinds that the simulator must find, or the simulator has
 //! a hole.
 //!
-//! A mutant stands in the real code as `if beachdb_base::planted!(Name) { wrong } else { right }`.
+//! In the real code, a mutant is `if beachdb_base::planted!(Name) { wrong } else { right }`.
 //! In every normal build `planted!` is the constant `false` and nothing of it is left in the
 //! program. A build with `RUSTFLAGS='--cfg beach_planted'` (never a cargo feature: features unify,
 //! and one dependent would switch them on for all) carries them all, asleep, and `select` wakes one

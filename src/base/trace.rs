@@ -140,9 +140,9 @@ impl StageStats {
         }
     }
 
-    /// The samples of a stage that took at most each of `bounds` (ascending nanoseconds) and longer
-    /// than the one before; behind them those that took longer than all. A sample within a
-    /// hundredth of a bound may be on either side of it.
+    /// Counts the samples of a stage in buckets whose upper limits are `bounds` (ascending
+    /// nanoseconds). The last count has the samples above all bounds. A sample within a hundredth
+    /// of a bound may be on either side of it.
     #[must_use]
     pub fn split(&self, stage: Stage, bounds: &[u64]) -> Vec<u64> {
         let mut counts = vec![0; bounds.len() + 1];

@@ -117,9 +117,9 @@ impl Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        // The rest of a request that failed must not be sent now, because its caller was told that
-        // the server cannot have it. Otherwise sends a close_notify, without waiting for a peer
-        // that does not read.
+        // The rest of a request that failed must not be sent now, because its error says that
+        // the server cannot have it. In all other cases, this sends a close_notify, without waiting
+        // for a peer that does not read.
         if let Some(tls) = self.tls.as_mut().filter(|tls| !tls.is_unsent())
             && let Err(e) =
                 self.stream.set_nonblocking(true).and_then(|()| tls.close(&mut self.stream))

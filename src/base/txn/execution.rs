@@ -1,5 +1,5 @@
-//! What a transaction has executed, for its reply: which reads, of which state, and the results
-//! around them.
+//! The record from which a transaction's reply is built: its reads, the state that each one sees,
+//! and the other results.
 //!
 //! A read sees the changes before it and not those after it. Two states exist: the one before the
 //! transaction, and the one after all of its changes. So a range is read in parts:

@@ -28,8 +28,8 @@ pub(super) struct Manual {
 }
 
 impl Manual {
-    /// A pick that begins at `first` was not done: it goes on there. In level 0 there is no place
-    /// to return to, and one that was asked for meanwhile is still there.
+    /// Resumes at `first`, because the pick that begins there was not done. Level 0 has no
+    /// position to resume at. A compaction that was requested meanwhile is kept.
     pub fn return_to(&mut self, first: &[u8]) {
         if self.level > 0 {
             self.cursor = first.max(&self.start).to_vec();

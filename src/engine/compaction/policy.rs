@@ -543,7 +543,7 @@ impl View<'_> {
             BOTTOM => self.rewrite(level, at, reason),
             _ => self.down(level, at, reason),
         };
-        // At the bottom they vanish, if the sstable is written anew. (`down` has one sstable then:
+        // At the bottom they vanish, if the sstable is rewritten. (`down` has one sstable then:
         // nothing lies between.)
         Some(Pick { moves: pick.moves && pick.output < BOTTOM, ..pick })
     }
