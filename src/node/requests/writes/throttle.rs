@@ -31,6 +31,7 @@
 //!   writes are not held here. They are charged to the pace at once, and their node pauses until
 //!   the local writes have had their turn.
 
+use super::checks::whole_ms;
 use crate::replica::Replica;
 use crate::replica::machine::MachineState;
 use crate::replica::pace::Pace;
@@ -88,8 +89,7 @@ impl Throttle {
             return Ok(());
         }
         // By then, the pace would admit this write, too.
-        let ms = (wait_ns + self.pressure(&cx.replica).ns_for(bytes as u64)).div_ceil(1_000_000);
-        let ms = u32::try_from(ms).unwrap_or(u32::MAX);
+        let ms = whole_ms(wait_ns + self.pressure(&cx.replica).ns_for(bytes as u64));
         let (reason, least, message) = if is_stalled {
             (
                 BusyReason::Stall,
