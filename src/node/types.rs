@@ -150,6 +150,15 @@ pub const FEATURE_REGIONS: u64 = 1_024;
 pub const FEATURE_ROLES: u64 = 2_048;
 /// The feature of nodes that give users equal shares of the sessions.
 pub const FEATURE_SESSION_SHARES: u64 = 4_096;
+/// The feature of nodes that assign sequence numbers only to changes of keys.
+pub const FEATURE_REVISIONS: u64 = 1 << 13;
+/// The feature of nodes that store login tokens and slow password hashes.
+pub const FEATURE_LOGIN_TOKENS: u64 = 1 << 14;
+/// The feature of nodes that apply transactions of etcd's size, which may delete any number of
+/// keys.
+pub const FEATURE_LARGE_TXNS: u64 = 1 << 15;
+/// The feature of nodes that derive the ids of leases from a random base.
+pub const FEATURE_LEASE_IDS: u64 = 1 << 16;
 
 /// The features that log entries may need. A node that lacks one cannot be a member.
 pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
@@ -162,7 +171,11 @@ pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
     | FEATURE_LEASES
     | FEATURE_REGIONS
     | FEATURE_ROLES
-    | FEATURE_SESSION_SHARES;
+    | FEATURE_SESSION_SHARES
+    | FEATURE_REVISIONS
+    | FEATURE_LOGIN_TOKENS
+    | FEATURE_LARGE_TXNS
+    | FEATURE_LEASE_IDS;
 /// All features of this software, as announced in the HELLO between nodes.
 pub const FEATURES: u64 = LOG_FEATURES | FEATURE_PRESSURE | FEATURE_PROPOSE;
 const _: () = assert!(FEATURES >> LEASE_SHIFT == 0, "a feature's bit is a part of that number");

@@ -1,10 +1,17 @@
 //! etcd's API on the client port: through `etcdctl`, as JSON, and with clients that misbehave.
 //! `scripts/compat/etcd-e2e.sh` runs etcd's own tests.
 
+mod connections;
+mod deletes;
 mod election;
 mod guards;
 pub mod json;
+mod leases;
+mod logins;
 mod misbehaving;
+mod outages;
+mod ranges;
+mod revisions;
 mod snapshot;
 
 use beachdb::proto::{Request, TraceRequest};

@@ -1,0 +1,1 @@
+//! TLS, host names, and WebSocket.

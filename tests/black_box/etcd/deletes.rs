@@ -1,0 +1,1 @@
+//! Large deletes and transactions.

@@ -1,0 +1,1 @@
+//! The ids, renewals, and expiry of leases.

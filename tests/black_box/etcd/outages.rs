@@ -1,0 +1,1 @@
+//! Nodes that start, stop, or are cut off.

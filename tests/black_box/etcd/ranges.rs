@@ -1,0 +1,1 @@
+//! Large and sorted ranges, and large revisions in watches.
