@@ -48,6 +48,8 @@ pub const BATCH_VERSION: u8 = 1;
 pub const FLAG_CONDITIONS: u8 = 0x01;
 /// Flag: at least one operation deletes a range.
 pub const FLAG_RANGE_DELETES: u8 = 0x02;
+/// Flag of a no-op: it is the [first entry](WriteBatch::creation) of a new cluster.
+pub const FLAG_CREATION: u8 = 0x10;
 /// Flag of a no-op: from this entry on, users have equal shares of the sessions.
 pub const FLAG_SESSION_SHARES: u8 = 0x04;
 /// Keys with this prefix hold replicated internal state (sessions, membership); user requests
@@ -363,6 +365,15 @@ impl WriteBatch {
     pub fn session_shares() -> Self {
         let mut batch = Self::no_op();
         batch.bytes[1] = FLAG_SESSION_SHARES;
+        batch
+    }
+
+    /// The first entry of a new cluster. It begins the history, and after it only changes of keys
+    /// get sequence numbers.
+    #[must_use]
+    pub fn creation() -> Self {
+        let mut batch = Self::no_op();
+        batch.bytes[1] = FLAG_CREATION;
         batch
     }
 

@@ -231,8 +231,14 @@ pub const MAX_FROZEN_MEMTABLES: usize = 4;
 /// Log entries that are kept below the last flush (in whole segments), so that a follower with a
 /// small lag needs no snapshot.
 pub const LOG_TAIL_ENTRIES: u64 = 1_024;
-/// Default for how long old versions stay readable, once a client has asked for history.
+/// The time for which an automatic history keeps old versions, even beyond its budget.
 pub const DEFAULT_HISTORY_NS: u64 = 600_000_000_000;
+/// In place of a time, this value keeps old versions until a client compacts them, or until they
+/// exceed [`HISTORY_BUDGET_BYTES`].
+pub const AUTO_HISTORY_NS: u64 = u64::MAX;
+/// The size of an automatic history, unless a tenth of the disk is smaller. It is etcd's default
+/// quota.
+pub const HISTORY_BUDGET_BYTES: u64 = 2 << 30;
 /// If an open finds more log segments than this, it flushes their data, even if it is little. Each
 /// start after a write leaves one segment, and each open reads all of them. A node's log may have
 /// one more for each of its [`LOG_TAIL_ENTRIES`].

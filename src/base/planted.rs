@@ -149,6 +149,8 @@ bugs! {
     FloorNotInstalled: "an installed snapshot brings no history floor",
     ChangesLostAfterJob: "a watch that found nothing in the tables continues at the present, not where its search ended",
     ProgressOvertakesChange: "a watch whose time ends reports that there was no change, although one was just applied",
+    RowTakesRevision: "an entry that changes only internal rows, such as a lease renewal, takes a sequence number",
+    HistoryBeginsLate: "a new cluster keeps no history before its first watch, transaction, or lease",
     HalfATxn: "a transaction whose later operation is refused keeps its earlier changes",
     NestedPutTwice: "a nested transaction may put a key that the one around it puts",
     RenewalAckedEarly: "the renewal of a lease is acknowledged when the leader receives it, before its entry is committed",

@@ -14,9 +14,12 @@
 //! - When the newest at or below the horizon is a tombstone, it goes as well if nothing older of
 //!   its key can be anywhere else: then it hides nothing, and every reader finds the same without
 //!   it. That alone does not raise `oldest_readable_seq`.
+//! - Rows under the reserved prefix have no history, so only pinned snapshots bound their horizon.
+//!   Of their versions with the same sequence number, only the newest stays.
 
 use super::range_delete::{Cover, RangeDeletes};
 use beachdb_base::SequenceNumber;
+use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::internal_key::ValueKind;
 use std::sync::Arc;
 
@@ -35,6 +38,10 @@ pub(super) enum Verdict {
 #[derive(Debug)]
 pub(super) struct Keep {
     horizon: SequenceNumber,
+    /// The horizon of rows. It is at least `horizon`.
+    row_horizon: SequenceNumber,
+    /// The last version of a row above its horizon.
+    last_row: (Vec<u8>, u64),
     /// What range deletes at or below the horizon hide.
     cover: Cover,
     /// The last key of which a version at or below the horizon was met: its older versions are
@@ -45,7 +52,18 @@ pub(super) struct Keep {
 impl Keep {
     pub fn new(horizon: SequenceNumber, deletes: &Arc<RangeDeletes>) -> Self {
         let cover = Cover::new(Arc::clone(deletes), horizon);
-        Self { horizon, cover, settled: Vec::new() }
+        Self {
+            horizon,
+            row_horizon: horizon,
+            last_row: (Vec::new(), 0),
+            cover,
+            settled: Vec::new(),
+        }
+    }
+
+    /// No reader needs the rows that are hidden at `row_horizon`.
+    pub fn with_row_horizon(self, row_horizon: SequenceNumber) -> Self {
+        Self { row_horizon: row_horizon.max(self.horizon), ..self }
     }
 
     /// What becomes of the next version. `elsewhere` says whether an older version of its key may
@@ -53,7 +71,14 @@ impl Keep {
     pub fn judge(&mut self, key: &[u8], trailer: u64, elsewhere: impl FnOnce() -> bool) -> Verdict {
         let seq = trailer >> 8;
         if seq > self.horizon.0 {
-            return Verdict::Keep;
+            if !key.starts_with(RESERVED_KEY_PREFIX) {
+                return Verdict::Keep;
+            }
+            if seq > self.row_horizon.0 {
+                let is_replaced = self.last_row.0 == key && self.last_row.1 == seq;
+                self.last_row = (key.to_vec(), seq);
+                return if is_replaced { Verdict::Hidden } else { Verdict::Keep };
+            }
         }
         if self.settled == key {
             return Verdict::Hidden;

@@ -93,6 +93,11 @@ impl Engine {
         floor.max(self.oldest_readable_seq().next())
     }
 
+    /// The horizon of the rows under the reserved prefix, which have no history.
+    pub(super) fn row_horizon(&self) -> SequenceNumber {
+        self.oldest_pin().unwrap_or(self.last_seq)
+    }
+
     /// Nobody can ask for what is hidden at this sequence number: the smallest of `last`, the
     /// oldest pin, and the number before the floor.
     pub(super) fn horizon(&self, last: SequenceNumber) -> SequenceNumber {

@@ -20,6 +20,7 @@
 //! | [`compaction`] | merging sstables into deeper levels, and the pressure on writers |
 //! | `gc` | which versions may go: the one rule of flush and compaction |
 //! | `history` | which versions stay readable although newer ones exist |
+//! | `superseded` | how large the history is |
 //! | `level_iter` | the sstables of a level as one source |
 //! | `lookups` | counts how gets went |
 //! | `merge`, `run`, `visible` | what a reader sees of all sources, forwards and backwards |
@@ -46,6 +47,8 @@
 //!   decreases.
 //! - Sequence numbers are assigned at apply, one per operation or transaction, in log order, and
 //!   depend on nothing else.
+//! - Only rows under the reserved prefix can have several versions with one sequence number
+//!   ([`Engine::number_keys_only`]). Each of them is in a different memtable or sstable.
 //! - All data in sstables is older than all data in frozen memtables, which is older than all data
 //!   in the active memtable. Sstables are ordered as [`version`] describes. So the first version
 //!   found is the newest.
@@ -80,6 +83,7 @@ mod scrub;
 pub mod snapshot;
 mod state;
 mod stats;
+mod superseded;
 #[cfg(test)]
 mod tests;
 pub mod version;
@@ -106,6 +110,7 @@ pub use scan::{Scan, ScanEntry, ScanJob, ScanOptions, ScanSlice};
 pub use scrub::{Scrub, ScrubReport};
 pub use snapshot::{FileSnapshot, InstallFault, SnapshotFiles};
 pub use stats::{EngineStats, FrozenSize, LevelStats, StallStats, Work};
+pub use superseded::HistorySample;
 
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::internal_key::ValueKind;
@@ -247,6 +252,8 @@ pub struct Engine {
     applied: (LogIndex, Term),
     /// The last assigned sequence number. It is never below `durable.last_seq`.
     last_seq: SequenceNumber,
+    /// Whether internal operations and rows take sequence numbers.
+    numbers_rows: bool,
     /// The state in the manifest. It changes only after an edit is synced.
     durable: Arc<State>,
     /// The lowest unused file number. It is never below `durable.next_file`.
@@ -323,8 +330,9 @@ impl Engine {
     /// check conditions; the owner has checked them. The user's batch is applied first. `None`
     /// means that the entry changes no user data: it is a duplicate write, or a condition failed.
     /// The changed rows under the reserved prefix follow. Each operation gets the next sequence
-    /// number. Returns the sequence numbers of the batch. Entries must come in log order; an entry
-    /// that was applied before is an error of the owner and stops the process.
+    /// number, but see [`Engine::number_keys_only`]. Returns the sequence numbers of the batch.
+    /// Entries must come in log order; an entry that was applied before is an error of the owner
+    /// and stops the process.
     pub fn apply(
         &mut self,
         index: LogIndex,
@@ -357,12 +365,12 @@ impl Engine {
                 | Op::Access(_)
                 | Op::Floor(_)
                 | Op::Lease(_)
-                | Op::Keys(_) => {}
+                | Op::Keys(_) => self.last_seq.0 -= u64::from(!self.numbers_rows),
             }
         }
         let applied = Applied { first_seq, last_seq: self.last_seq };
         for op in internal {
-            self.last_seq = self.last_seq.next();
+            self.last_seq.0 += u64::from(self.numbers_rows);
             self.set_row(op);
         }
         self.applied = (index, term);
@@ -395,7 +403,8 @@ impl Engine {
     ) -> Applied {
         let before = self.last_seq;
         let seq = before.next();
-        if !changes.is_empty() || !internal.is_empty() {
+        let numbers_rows = self.numbers_rows || beachdb_base::planted!(RowTakesRevision);
+        if !changes.is_empty() || numbers_rows && !internal.is_empty() {
             self.last_seq = seq;
         }
         let mut stored = Vec::new();
@@ -440,7 +449,15 @@ impl Engine {
             Some(value) => (ValueKind::Put, &value[..]),
             None => (ValueKind::Delete, &[][..]),
         };
-        self.active.insert(op.key(), self.last_seq, kind, value);
+        self.active.replace(op.key(), self.last_seq, kind, value);
+    }
+
+    /// From now on, only changes of keys take sequence numbers. A row under the reserved prefix
+    /// carries the last one, and replaces an earlier version with the same number.
+    ///
+    /// This mode is not on the disk. The owner sets it again after [`Engine::open`].
+    pub const fn number_keys_only(&mut self) {
+        self.numbers_rows = false;
     }
 
     /// Skips the sequence numbers up to `last`. This is a part of applying the last entry, and must

@@ -10,6 +10,9 @@
 //!
 //! Backwards is the reverse of internal-key order: keys descend, and of each key the oldest version
 //! comes first.
+//!
+//! Several sources may have a row under the reserved prefix with the same sequence number. The
+//! sources are therefore listed newest first, and their order decides between such versions.
 
 use super::error::EngineError;
 use super::level_iter::LevelIter;
@@ -166,7 +169,7 @@ pub struct Merge<'a> {
 }
 
 impl<'a> Merge<'a> {
-    /// A merge of `sources`, at no position: seek first.
+    /// A merge of `sources`, which are listed newest first, at no position: seek first.
     #[must_use]
     pub const fn new(sources: Vec<Source<'a>>) -> Self {
         Self { sources, order: Vec::new(), back: false }
@@ -194,7 +197,8 @@ impl<'a> Merge<'a> {
     ) -> Result<(), EngineError> {
         self.order.clear();
         self.back = back;
-        for (i, source) in self.sources.iter_mut().enumerate() {
+        // Sstables come first: one that is not in memory ends a seek before the memtables are read.
+        for (i, source) in self.sources.iter_mut().enumerate().rev() {
             seek(source)?;
             if let Some(head) = source.head() {
                 self.order.push(Place { head, source: i });
@@ -358,8 +362,9 @@ impl<'a> Merge<'a> {
     fn less_in_full(&self, a: Place, b: Place) -> bool {
         let current = |place: Place| self.sources[place.source].current();
         match (current(a), current(b)) {
-            (Some(a), Some(b)) => {
-                let order = internal_key::compare(a, b);
+            (Some((key_a, trailer_a)), Some((key_b, trailer_b))) => {
+                let order = internal_key::compare((key_a, trailer_a >> 8), (key_b, trailer_b >> 8));
+                let order = order.then(a.source.cmp(&b.source));
                 order == if self.back { Ordering::Greater } else { Ordering::Less }
             }
             (a, b) => a.is_some() && b.is_none(),

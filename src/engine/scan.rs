@@ -153,6 +153,7 @@ pub struct ScanJob {
     /// Keys from here on are not in `run`; in reverse, keys before this one.
     run_end: Option<Vec<u8>>,
     deletes: Arc<RangeDeletes>,
+    /// Oldest first.
     frozen: Vec<Arc<Memtable>>,
     /// Of level 0.
     sstables: Vec<Arc<LiveTable>>,
@@ -214,16 +215,15 @@ impl ScanJob {
         fetch: Fetch,
         most: (usize, usize),
     ) -> Result<SearchEnd, EngineError> {
-        // Sstables first: one that is not in memory ends it before anything is sought.
-        let mut sources = Vec::new();
+        let mut sources = vec![active];
+        let frozen = self.frozen.iter().rev();
+        sources.extend(frozen.map(|t| Source::Frozen(MemIter::new(Arc::clone(t)))));
         for sstable in &self.sstables {
             sources.push(Source::Table(sstable.iter(fetch)?));
         }
         sources.extend(self.levels.iter().map(|(sstables, range)| {
             Source::Level(LevelIter::new(Arc::clone(sstables), range.clone(), fetch))
         }));
-        sources.extend(self.frozen.iter().map(|t| Source::Frozen(MemIter::new(Arc::clone(t)))));
-        sources.push(active);
         let (mut steps, most_bytes) = most;
         self.found.looked += SEEK_STEPS * sources.len() + steps;
         let deletes = Arc::clone(&self.deletes);

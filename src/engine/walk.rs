@@ -107,7 +107,7 @@ impl Engine {
     ) -> Visible<'static> {
         let mut sources = vec![Source::Run(RunIter::new(Arc::default()))];
         let is_wanted = |m: &&Arc<Memtable>| !m.is_empty() && end.is_none_or(|end| start < end);
-        let frozen = self.frozen.iter().map(|frozen| &frozen.memtable).filter(is_wanted);
+        let frozen = self.frozen.iter().rev().map(|frozen| &frozen.memtable).filter(is_wanted);
         sources.extend(frozen.map(|m| Source::Frozen(MemIter::new(Arc::clone(m)))));
         let wanted = self.version.level(0).iter();
         let wanted = wanted.filter(|t| t.meta.smallest_seq <= seq.0 && t.overlaps(start, end));

@@ -86,6 +86,8 @@ pub struct Raft {
     pub(super) followed_in: u64,
     /// See [`Raft::trust_leases`].
     pub(super) trusts_leases: bool,
+    /// See [`Raft::mark_creation`].
+    pub(super) marks_creation: bool,
     /// See [`Raft::log_is_full`].
     pub(super) log_full: bool,
     /// It said [`Action::Fatal`] and is silent since.
@@ -129,6 +131,7 @@ impl Raft {
             sessions: 0,
             followed_in: 0,
             trusts_leases: true,
+            marks_creation: false,
             log_full: false,
             failed: false,
         }

@@ -102,7 +102,15 @@ impl Raft {
         self.timers.heartbeat = ctx.now.plus(self.settings.heartbeat_ns);
         self.role_changed("a majority voted for it", ctx);
         self.follow_membership(ctx);
-        self.append(vec![Bytes::from(WriteBatch::no_op().into_bytes())], ctx);
+        let is_creation = self.marks_creation && self.last.0 == LogIndex::ZERO;
+        let no_op = if is_creation { WriteBatch::creation() } else { WriteBatch::no_op() };
+        self.append(vec![Bytes::from(no_op.into_bytes())], ctx);
+    }
+
+    /// Whether a leader with an empty log begins it with [`WriteBatch::creation`] instead of a
+    /// plain no-op. By default it does not.
+    pub const fn mark_creation(&mut self, marks: bool) {
+        self.marks_creation = marks;
     }
 
     /// Everything that a leadership holds ends with it.

@@ -185,6 +185,9 @@ fn unseen(bug: Bug) -> Option<&'static str> {
         | Bug::FloorNotInstalled
         | Bug::ChangesLostAfterJob
         | Bug::ProgressOvertakesChange => "these clients neither watch nor read the past",
+        Bug::RowTakesRevision | Bug::HistoryBeginsLate => {
+            "these clients do not count revisions, and watch only from the present"
+        }
         Bug::RenewalAckedEarly | Bug::LeaseEndsByOwnClock | Bug::LeaseEndDeletesMovedKey => {
             "the clients of these rounds hold no leases"
         }

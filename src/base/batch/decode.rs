@@ -91,7 +91,8 @@ impl<'a> BatchRef<'a> {
         };
         expect("version", bytes[0].into(), BATCH_VERSION.into())?;
         let is_no_op = bytes[BATCH_HEADER_BYTES..] == [kind::NO_OP];
-        let optional = FLAG_CONDITIONS | if is_no_op { FLAG_SESSION_SHARES } else { 0 };
+        let optional =
+            FLAG_CONDITIONS | if is_no_op { FLAG_SESSION_SHARES | super::FLAG_CREATION } else { 0 };
         expect("flags", (bytes[1] & !(optional | FLAG_RANGE_DELETES)).into(), 0)?;
         let ops = BigEndian::read_u32(&bytes[4..8]);
         if ops as usize > MAX_BATCH_OPS {
@@ -264,6 +265,12 @@ impl<'a> BatchRef<'a> {
     #[must_use]
     pub const fn begins_session_shares(&self) -> bool {
         self.bytes[1] & FLAG_SESSION_SHARES != 0
+    }
+
+    /// Whether it is the [first entry](super::WriteBatch::creation) of a new cluster.
+    #[must_use]
+    pub const fn is_creation(&self) -> bool {
+        self.bytes[1] & super::FLAG_CREATION != 0
     }
 
     /// Whether an operation deletes a range.

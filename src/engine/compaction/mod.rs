@@ -329,6 +329,7 @@ impl Engine {
             pick: pick.clone(),
             version: Arc::clone(&self.version),
             horizon,
+            row_horizon: self.row_horizon(),
             deletes: Arc::clone(&self.range_deletes),
             numbers: numbers.clone(),
             table_bytes,

@@ -36,6 +36,7 @@ pub(crate) struct BuildJob {
     /// Those live when the flush began, all of the memtable's among them.
     pub deletes: Arc<RangeDeletes>,
     pub horizon: SequenceNumber,
+    pub row_horizon: SequenceNumber,
     pub options: BuildOptions,
 }
 
@@ -84,7 +85,7 @@ impl BuildJob {
 fn add_visible(job: &BuildJob, builder: &mut TableBuilder) -> Result<u64, EngineError> {
     let BuildJob { memtable, horizon, .. } = job;
     let mut dropped = 0;
-    let mut keep = Keep::new(*horizon, &job.deletes);
+    let mut keep = Keep::new(*horizon, &job.deletes).with_row_horizon(job.row_horizon);
     let mut iter = MemIter::new(Arc::clone(memtable));
     iter.seek_to_first();
     let mut ahead = MemIter::new(Arc::clone(memtable));

@@ -172,6 +172,7 @@ impl Engine {
             memtable: Arc::clone(&oldest.memtable),
             deletes: Arc::clone(&self.range_deletes),
             horizon,
+            row_horizon: self.row_horizon(),
             options: self.options.build_options(),
         };
         let job = self.submit(Lane::Flush, move || EngineOutput::Built(build.run()));

@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - Entries are in internal-key order: user key ascending, newest version first. Nothing is
-//!   removed or changed.
+//!   removed. Only a row under the reserved prefix can be replaced.
 //! - A tombstone is an entry like any other: a lookup that finds one stops there.
 //! - [`Memtable::memory_bytes`] counts everything it has reserved: arena chunks, tree nodes, and
 //!   their sstables.
@@ -76,6 +76,26 @@ impl Memtable {
         self.tree.insert(&self.arena, key, trailer, loc);
         self.payload_bytes += key.len() + value.len();
         self.deletes += usize::from(kind == ValueKind::Delete);
+    }
+
+    /// Like [`Memtable::insert`], but it replaces a version of `key` with the same sequence number.
+    /// Only [`Memtable::since`] still returns the replaced version.
+    pub(crate) fn replace(
+        &mut self,
+        key: &[u8],
+        seq: SequenceNumber,
+        kind: ValueKind,
+        value: &[u8],
+    ) {
+        let cursor = self.tree.seek(&self.arena, key, seek_trailer(seq));
+        let same = self.entry(cursor).filter(|old| old.key == key && old.trailer >> 8 == seq.0);
+        let Some(old) = same else { return self.insert(key, seq, kind, value) };
+        let was_delete = old.trailer as u8 == ValueKind::Delete as u8;
+        self.payload_bytes = self.payload_bytes - old.value.len() + value.len();
+        self.deletes =
+            self.deletes - usize::from(was_delete) + usize::from(kind == ValueKind::Delete);
+        let loc = self.arena.push(key, pack_trailer(seq, kind), value);
+        self.tree.replace(cursor, loc);
     }
 
     /// Keeps a range delete for the flush.

@@ -220,6 +220,12 @@ impl Tree {
         self.insert_separator(arena, &path, separator, right_id);
     }
 
+    /// Replaces the entry at `cursor` by the one at `loc`, which has the same key and sequence
+    /// number. A separator may keep the old entry, because no other entry sorts between the two.
+    pub fn replace(&mut self, cursor: Cursor, loc: Loc) {
+        self.leaves.get_mut(cursor.leaf).loc[cursor.at as usize] = loc;
+    }
+
     /// The first entry at or after (`key`, `trailer`).
     pub fn seek(&self, arena: &Arena, key: &[u8], trailer: u64) -> Cursor {
         let Some(common) = &self.common else { return Cursor::END };

@@ -274,9 +274,9 @@ impl SnapshotBody {
         Ok(body)
     }
 
-    /// What holds between the parts. Sstables of level 0 are disjoint in time, oldest first: that
-    /// is the order in which they hide each other's versions, and the installer numbers them by it.
-    /// What else a state checks, it checks.
+    /// What holds between the parts. Sstables of level 0 follow each other in time, oldest first:
+    /// that is the order in which they hide each other's versions, and the installer numbers them
+    /// by it. Neighbors may share a sequence number, because rows carry the last one. What else a state checks, it checks.
     fn check(&self) -> Result<(), SnapshotBodyError> {
         let contradiction = |what| Err(SnapshotBodyError::Contradiction(what));
         if self.applied_index == LogIndex::ZERO {
@@ -296,7 +296,7 @@ impl SnapshotBody {
             }
             before = Some(sstable);
             if sstable.level == 0 {
-                if let Some(before) = newest.filter(|b| b.largest_seq >= sstable.smallest_seq) {
+                if let Some(before) = newest.filter(|b| b.largest_seq > sstable.smallest_seq) {
                     return not_newer(sstable, before);
                 }
                 newest = Some(sstable);

@@ -15,6 +15,7 @@ mod open_crash;
 mod opening;
 mod ranges;
 mod reclaim;
+mod rows;
 mod snapshot;
 mod txns;
 mod versions;

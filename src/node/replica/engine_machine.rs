@@ -162,6 +162,15 @@ impl StateMachine for EngineMachine {
         self.engine.skip_seqs(last);
     }
 
+    fn number_keys_only(&mut self) {
+        self.engine.number_keys_only();
+    }
+
+    fn sample_history(&self, budget_bytes: u64) -> Option<crate::DiskRead<SequenceNumber>> {
+        let job = self.engine.sample_history(budget_bytes)?;
+        Some(Box::new(move || Ok(job.run()?)))
+    }
+
     fn internal_rows(&self) -> Result<Vec<(Vec<u8>, Bytes)>, ReadFault> {
         Ok(self.engine.internal_rows()?)
     }

@@ -4,8 +4,8 @@
 //! checkpoint. Every [`StateMachine`] has all of these traits, and documents their methods.
 
 use crate::replica::state_machine::{
-    Lookup, ReadFault, SeqLookup, Slice, SliceRange, SnapshotSink, SnapshotSource, StateMachine,
-    Versioned, VersionedSlice,
+    DiskRead, Lookup, ReadFault, SeqLookup, Slice, SliceRange, SnapshotSink, SnapshotSource,
+    StateMachine, Versioned, VersionedSlice,
 };
 use beachdb_base::batch::BatchRef;
 use beachdb_base::change::{Changes, ChangesOf};
@@ -101,7 +101,9 @@ derived! {
         fn continue_entry(&mut self, keys: &[(Vec<u8>, Change)], rows: &[InternalOp]) -> Applied;
         fn freeze(&mut self);
         fn skip_seqs(&mut self, last: SequenceNumber);
+        fn number_keys_only(&mut self);
         fn keep_history(&mut self, floor: Option<SequenceNumber>);
+        fn sample_history(&self, budget_bytes: u64) -> Option<DiskRead<SequenceNumber>>;
     }
 
     /// Snapshots for other replicas, and from them.

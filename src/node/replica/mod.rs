@@ -174,6 +174,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         {
             self.core.raft.trust_leases(self.peers.keep_read_leases(&self.core));
             self.core.raft.log_is_full(self.space.log_is_full());
+            self.core.raft.mark_creation(self.peers.may_mark_creation(&self.core));
             let mut actions = self.io.step(&mut self.core, step.now, event);
             for action in actions.drain(..) {
                 self.carry_out(step, action);

@@ -83,6 +83,9 @@ pub trait StateMachine {
     /// Leaves out the sequence numbers up to `last`, as a part of applying the last entry: nothing
     /// comes between the two calls.
     fn skip_seqs(&mut self, last: SequenceNumber);
+    /// From now on, only changes of keys take sequence numbers. A row carries the last one. After
+    /// an open or an install, the owner calls this again.
+    fn number_keys_only(&mut self) {}
     /// The present rows under the reserved prefix, by ascending key, without the attachments of
     /// leases. Blocks on the disk, so it is called only at open.
     fn internal_rows(&self) -> Result<Vec<(Vec<u8>, Bytes)>, ReadFault>;
@@ -170,6 +173,11 @@ pub trait StateMachine {
     /// open or an install the owner sets the floor again before it calls
     /// [`StateMachine::maintain`].
     fn keep_history(&mut self, floor: Option<SequenceNumber>);
+    /// The job that estimates the lowest floor at which the history has at most `budget_bytes`;
+    /// `None` if it is known to be smaller.
+    fn sample_history(&self, _budget_bytes: u64) -> Option<DiskRead<SequenceNumber>> {
+        None
+    }
     /// Reads every change of a range from a sequence number on. The answer never splits a sequence
     /// number. It may end before [`ChangesOf::through`], and the next question then begins after
     /// [`Changes::through`].

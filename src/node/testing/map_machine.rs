@@ -53,6 +53,8 @@ pub struct MapMachine {
     lanes: Option<Lanes>,
     flushing: Option<JobId>,
     installing: Option<(JobId, Arc<SnapshotMeta>)>,
+    /// Whether only changes of keys take sequence numbers.
+    numbers_keys_only: bool,
 }
 
 /// No row has this key. Each of its versions is a range delete, encoded as a list of one change.
@@ -161,6 +163,7 @@ impl MapMachine {
     fn store(&mut self, key: &[u8], stored: Option<Stored>) {
         let seq = self.content.last_seq;
         let versions = self.content.versions.entry(Bytes::copy_from_slice(key)).or_default();
+        versions.pop_if(|(at, _)| *at == seq && key.starts_with(RESERVED_KEY_PREFIX));
         versions.push((seq, stored));
     }
 
@@ -364,12 +367,13 @@ impl StateMachine for MapMachine {
                 | Op::Access(_)
                 | Op::Floor(_)
                 | Op::Lease(_)
-                | Op::Keys(_) => self.content.last_seq = self.content.last_seq.next(),
+                | Op::Keys(_) => self.content.last_seq.0 += u64::from(!self.numbers_keys_only),
             }
         }
         let applied = Applied { first_seq, last_seq: self.content.last_seq };
         for op in internal {
-            self.add(op.key(), op.value().cloned());
+            self.content.last_seq.0 += u64::from(!self.numbers_keys_only);
+            self.set(op.key(), op.value().cloned());
         }
         self.content.applied = (index, term);
         applied
@@ -398,7 +402,7 @@ impl StateMachine for MapMachine {
     ) -> Applied {
         let first_seq = self.content.last_seq.next();
         let last_seq = if changes.is_empty() { self.content.last_seq } else { first_seq };
-        if !changes.is_empty() || !internal.is_empty() {
+        if !changes.is_empty() || !self.numbers_keys_only && !internal.is_empty() {
             self.content.last_seq = first_seq;
         }
         for (key, change) in changes {
@@ -420,6 +424,10 @@ impl StateMachine for MapMachine {
             self.set(op.key(), op.value().cloned());
         }
         Applied { first_seq, last_seq }
+    }
+
+    fn number_keys_only(&mut self) {
+        self.numbers_keys_only = true;
     }
 
     fn skip_seqs(&mut self, last: SequenceNumber) {

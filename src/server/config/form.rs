@@ -35,6 +35,8 @@ pub enum Form {
     Time,
     /// `100ms`, or `off`, which is [`Duration::MAX`].
     Threshold,
+    /// `10m`, or `auto`, which is [`Duration::MAX`].
+    Retention,
 }
 
 /// A value that was read.
@@ -48,7 +50,7 @@ pub enum Value {
     Path(PathBuf),
     /// Of [`Form::Number`], [`Form::Count`], [`Form::Bytes`], and [`Form::Rate`].
     Number(u64),
-    /// Of [`Form::Time`] and [`Form::Threshold`].
+    /// Of [`Form::Time`], [`Form::Threshold`], and [`Form::Retention`].
     Time(Duration),
 }
 
@@ -67,7 +69,10 @@ impl Form {
             Self::Rate if text == "off" => Value::Number(0),
             Self::Bytes | Self::Rate => Value::Number(parse_bytes(text).map_err(why)?),
             Self::Threshold if text == "off" => Value::Time(Duration::MAX),
-            Self::Time | Self::Threshold => Value::Time(parse_duration(text).map_err(why)?),
+            Self::Retention if text == "auto" => Value::Time(Duration::MAX),
+            Self::Time | Self::Threshold | Self::Retention => {
+                Value::Time(parse_duration(text).map_err(why)?)
+            }
         })
     }
 
@@ -110,6 +115,7 @@ impl Form {
     /// Formats the value for the config file. Bytes of a path that are not UTF-8 are replaced.
     pub fn show(self, value: &Value) -> toml::Value {
         match (self, value) {
+            (Self::Retention, Value::Time(Duration::MAX)) => "auto".into(),
             (Self::Rate, Value::Number(0)) | (_, Value::Time(Duration::MAX)) => "off".into(),
             (Self::Bytes | Self::Rate, Value::Number(bytes)) => show_bytes(*bytes).into(),
             // TOML has no larger numbers.

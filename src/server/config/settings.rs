@@ -9,7 +9,9 @@
 //! `--config` must list the setting.
 
 use super::ConfigError;
-use super::form::Form::{Bytes, Choice, Count, Number, Path, Rate, Switch, Text, Threshold, Time};
+use super::form::Form::{
+    Bytes, Choice, Count, Number, Path, Rate, Retention, Switch, Text, Threshold, Time,
+};
 use super::form::{Form, Value};
 use crate::{logging, tls_config::PEER_NAME};
 use beachdb_base::limits;
@@ -200,10 +202,12 @@ settings! {
     CACHE: u64 = { name: "cache", range: (0, 1 << 40, "0 to 1TiB"), is_live: true,
         default: Computed("1/16 of the memory of the machine or cgroup, from 64MiB to 1GiB"),
         help: "Memory for table blocks, and for the indexes and filters of open tables; 0 to 1TiB", ..SIZE }
-    HISTORY: Duration = { name: "history", range: (0, 365 * 86_400_000, "0s to a year"), default: Fixed("10m"), is_live: true,
-        help: "How long the cluster keeps overwritten and deleted values for watches and for reads of the past; 0s for as short as possible. \
-               It begins to keep them with the first watch, transaction, or lease. The leader's value counts",
-        manual: "How long the cluster keeps overwritten and deleted values, after the first watch, transaction, or lease. The leader's value counts",
+    HISTORY: Duration = { name: "history", form: Retention, metavar: "TIME|auto", default: Fixed("auto"),
+        range: (0, 365 * 86_400_000, "0s to a year, or auto"), is_live: true,
+        help: "How long the cluster keeps overwritten and deleted values for watches and historical reads; 0s for as short as possible. \
+               With auto, they stay until a client compacts them, or until they exceed 2GiB or a tenth of the disk and are older than ten \
+               minutes. The leader's value counts",
+        manual: "How long the cluster keeps [old values](concepts.md#data). The leader's value counts",
         ..TIME }
     REQUEST_MEMORY: u64 = { name: "request-memory", default: Computed("half the memory of the machine or cgroup, at most 2GiB"),
         range: (limits::MIN_REQUEST_MEMORY_BYTES, 64 << 30, "160MiB (enough for the largest requests) to 64GiB"),
@@ -243,6 +247,7 @@ impl Setting {
         let (number, shown) = match value {
             Value::Text(text) => return (self.check)(text).map_err(|why| bad(text.clone(), why)),
             Value::Number(0) if matches!(self.form, Rate) => return Ok(()),
+            Value::Time(Duration::MAX) => return Ok(()),
             Value::Number(number) => (*number, number.to_string()),
             Value::Time(time) => {
                 (u64::try_from(time.as_millis()).unwrap_or(u64::MAX), show_duration(*time))

@@ -8,16 +8,19 @@
 //! range delete at the floor.
 //!
 //! ```text
-//!  first transaction or lease ───────────────────────▶ apply: floor = number of this entry
-//!  first WATCH ──▶ the leader proposes FLOOR ────────▶ the same
+//!  first entry of a new cluster ─────────────────────▶ apply: floor = 1
 //!  writes ──▶ marks (time, sequence number) ──▶ a mark is older than `--history`
 //!         ──▶ the leader proposes FLOOR ─────────────▶ apply: floor = number of the mark
 //! ```
 //!
+//! With `--history auto`, the floor follows the marks of ten minutes ago, but only as far as the
+//! [`Budget`] requires.
+//!
+//! A cluster that an earlier version has created may have no floor yet. Its first transaction or
+//! lease begins the history, and so does the FLOOR that the leader proposes for the first WATCH.
+//!
 //! Invariants:
-//! - Without a WATCH, a TXN, or a lease there is no floor, and the log has no FLOOR. Flushes and
-//!   compactions then drop versions as if this file did not exist. A read of a snapshot that is
-//!   gone does not begin the history, because it may be the next page of a slow SCAN.
+//! - Without a floor, flushes and compactions drop versions as if this file did not exist.
 //! - The floor never decreases, and is never above the last applied entry.
 //! - Apply alone sets the floor. The clock only decides when the leader proposes it.
 //! - Nothing is proposed if nothing was written since the last floor. A FLOOR entry itself does not
@@ -33,13 +36,14 @@
 //! Every node keeps marks, so a new leader continues where the old one stopped. After a restart the
 //! marks begin again, and versions live longer by this.
 
+use super::history_budget::Budget;
 use crate::replica::core::Core;
 use crate::replica::disk::space::Space;
 use crate::replica::machine::Writer;
 use crate::replica::raft::peers::Peers;
 use crate::types::FEATURE_HISTORY;
 use beachdb_base::batch::WriteBatch;
-use beachdb_base::limits::MAX_RANGE_DELETES;
+use beachdb_base::limits::{AUTO_HISTORY_NS, DEFAULT_HISTORY_NS, MAX_RANGE_DELETES};
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_raft::LogStore;
 use std::collections::VecDeque;
@@ -74,6 +78,7 @@ pub(crate) struct History {
     next_shortening: Nanos,
     /// The last sequence number when this replica last tried to drop a part of its history.
     shortened_at: SequenceNumber,
+    budget: Budget,
 }
 
 impl History {
@@ -116,6 +121,11 @@ impl History {
         let old = self.marks.partition_point(|(at, _)| at.plus(keep_ns) <= now);
         let old = if is_short { old.max(self.marks.len().div_ceil(2)) } else { old };
         old.checked_sub(1).map(|last| self.marks[last].1)
+    }
+
+    /// Takes the completion of the job that measures the history.
+    pub fn job_done(&mut self, done: beachdb_env::Completion) {
+        self.budget.job_done(done);
     }
 
     /// A watch waits for the first FLOOR.
@@ -164,7 +174,8 @@ impl History {
         peers: &Peers,
         now: Nanos,
     ) -> Option<WriteBatch> {
-        let keep_ns = core.config.history_ns;
+        let is_auto = core.config.history_ns == AUTO_HISTORY_NS;
+        let keep_ns = if is_auto { DEFAULT_HISTORY_NS } else { core.config.history_ns };
         let floor = core.replicated.floor();
         // Old versions need disk space, and a range delete counts towards the limit until the floor
         // has passed it.
@@ -188,6 +199,11 @@ impl History {
         }
         let next = match floor {
             None => self.is_awaited(core).then_some(SequenceNumber::ZERO),
+            Some(floor) if is_auto && !is_short => {
+                let aged = self.due(now, keep_ns, false)?;
+                let needed = self.budget.floor(core, space, now);
+                Some(aged.min(needed)).filter(|next| *next > floor)
+            }
             Some(_) => self.due(now, keep_ns, is_short),
         };
         let next = next.filter(|_| peers.lacks(core, FEATURE_HISTORY).is_none())?;

@@ -58,6 +58,7 @@ pub mod condition_keys;
 pub mod conditions;
 pub mod disk_wait;
 pub mod history;
+pub mod history_budget;
 pub mod lease_clock;
 pub mod split;
 pub mod txn_facts;
@@ -390,6 +391,7 @@ impl Applier {
             || owner.is::<Conditions>()
             || owner.is::<Txns>()
             || owner.is::<Splitting>()
+            || owner.is::<History>()
     }
 
     /// Takes the completion of a job. Returns the entries with which apply continues.
@@ -405,6 +407,10 @@ impl Applier {
         }
         if owner.is::<Txns>() {
             return Ok(self.txn_read_done(core, step.now, done));
+        }
+        if owner.is::<History>() {
+            self.history.job_done(done);
+            return Ok(None);
         }
         if owner.is::<Splitting>() {
             let Some(reason) = self.split.job_done(step, done)? else {
@@ -596,12 +602,14 @@ impl Applier {
             (_, Judged::Leases(_, endings)) => {
                 // The ends of leases have the last sequence numbers of the entry.
                 let last = core.machine.last_seq();
-                for (ending, back) in endings.iter().zip((0..endings.len() as u64).rev()) {
-                    self.keys_changed(core, SequenceNumber(last.0 - back), ending.changes());
+                let numbers_keys_only = core.replicated.numbers_keys_only();
+                let mut numbered: Vec<_> = endings.iter().map(|ending| ending.changes()).collect();
+                numbered.retain(|changes| !numbers_keys_only || !changes.is_empty());
+                let first = last.0 + 1 - numbered.len() as u64;
+                for (changes, seq) in numbered.into_iter().zip(first..) {
+                    self.keys_changed(core, SequenceNumber(seq), changes);
                 }
-                // Their rows have old versions, too.
                 self.history.changed(last);
-
                 None
             }
             (Outcome::Duplicate(_), _) => core.replicated.kept_txn(batch).cloned(),

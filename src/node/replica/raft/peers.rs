@@ -2,9 +2,11 @@
 
 use crate::replica::core::Core;
 use crate::replica::machine::MachineState;
-use crate::types::{FEATURE_PRESSURE, FEATURE_PROPOSE, FEATURE_SESSIONS, PeerFacts};
+use crate::types::{
+    FEATURE_PRESSURE, FEATURE_PROPOSE, FEATURE_REVISIONS, FEATURE_SESSIONS, PeerFacts,
+};
 use beachdb_base::limits::NEW_CLUSTER_MS;
-use beachdb_base::{Member, Membership, Nanos, NodeId, ReplicaId};
+use beachdb_base::{LogIndex, Member, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_proto::peer::LEASE_SHIFT;
 use beachdb_raft::{LogStore, Raft};
 use std::collections::BTreeMap;
@@ -102,6 +104,11 @@ impl Peers {
                 || linked.is_some_and(|facts| (facts.features >> LEASE_SHIFT) >= lasts_ms)
         };
         core.config.raft.lease_drift_ppm.is_some() && core.raft.membership().members().all(keeps)
+    }
+
+    /// Whether the log is empty, and all members can apply the first entry of a new cluster.
+    pub fn may_mark_creation(&self, core: &Core<impl LogStore, impl MachineState>) -> bool {
+        core.log.last().0 == LogIndex::ZERO && self.lacks(core, FEATURE_REVISIONS).is_none()
     }
 
     /// Why the log cannot have entries that need this feature yet. *Every* member must be able to

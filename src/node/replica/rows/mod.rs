@@ -44,7 +44,8 @@ use crate::replica::rows::sessions::{
 use crate::replica::rows::users::{REQUIRED_ROW, Users, features_of};
 use crate::types::{
     EntryOutcome, FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_RANGE_DELETES,
-    FEATURE_SEQ_STEP, FEATURE_SESSION_SHARES, FEATURE_TXNS, LOG_FEATURES, error_reply,
+    FEATURE_REVISIONS, FEATURE_SEQ_STEP, FEATURE_SESSION_SHARES, FEATURE_TXNS, LOG_FEATURES,
+    error_reply,
 };
 use beachdb_base::access::{AccessChange, AccessRefusal, Secret, USER_ROWS};
 use beachdb_base::batch::{BatchRef, Op, RESERVED_KEY_PREFIX};
@@ -378,6 +379,12 @@ impl Replicated {
         self.features
     }
 
+    /// Whether only changes of keys take sequence numbers. This holds after the first entry of a
+    /// new cluster, or after the first write through etcd's API.
+    pub(crate) const fn numbers_keys_only(&self) -> bool {
+        self.features & FEATURE_REVISIONS != 0
+    }
+
     /// Reads below this sequence number are refused. Before `beachd recover` or `restore`, such a
     /// number may have named a different state.
     pub(crate) const fn history_from(&self) -> SequenceNumber {
@@ -426,6 +433,10 @@ impl Replicated {
         batch: BatchRef<'_>,
         judged: &Judged,
     ) -> Result<Outcome, RowError> {
+        // The entry that records the feature still has the old numbering.
+        if self.numbers_keys_only() {
+            machine.number_keys_only();
+        }
         if let Judged::Misplaced(outcome) = judged {
             self.apply_rows(machine, (index, term));
             return Ok(*outcome);
@@ -491,6 +502,16 @@ impl Replicated {
                 self.rows.clear();
                 Ok(Outcome::Floor { index, seq: machine.last_seq(), floor })
             }
+            Some(Op::NoOp) if batch.is_creation() => {
+                self.uses(FEATURE_REVISIONS);
+                if !beachdb_base::planted!(HistoryBeginsLate) {
+                    self.need_history(machine);
+                }
+                // These rows still take a number, so a new cluster is at revision 1.
+                machine.apply_txn(index, term, &[], &self.rows);
+                self.rows.clear();
+                Ok(Outcome::Changed { index, seq: machine.last_seq() })
+            }
             _ => {
                 self.note_features(&batch, judged);
                 let Applied { first_seq, last_seq } =
@@ -513,15 +534,16 @@ impl Replicated {
         machine.keep_history(self.local_floor());
     }
 
-    /// The first transaction or lease begins the history under its own sequence number.
+    /// Begins the history under the sequence number of this entry. In a cluster that an earlier
+    /// version has created, this happens at the first transaction or lease.
     fn need_history(&mut self, machine: &mut impl Writer) {
         if self.floor.is_none() {
             self.set_floor(machine, machine.last_seq().next());
         }
     }
 
-    /// Applies an entry about leases. Each lease that ends gets a sequence number, after the one
-    /// for the other rows.
+    /// Applies an entry about leases. The keys of each lease that ends are deleted under a sequence
+    /// number of their own.
     fn apply_leases(
         &mut self,
         machine: &mut impl Writer,
@@ -531,7 +553,7 @@ impl Replicated {
     ) -> Outcome {
         self.uses(FEATURE_LEASES);
         self.need_history(machine);
-        let seq = machine.last_seq().next();
+        let seq = SequenceNumber(machine.last_seq().0 + u64::from(!self.numbers_keys_only()));
         let outcome = match change {
             LeaseChange::Grant { id, ttl_ms, owner } => {
                 let granted =

@@ -1,0 +1,134 @@
+//! [`HistorySample`]: estimates how far the history floor must rise to fit a budget of bytes.
+//!
+//! The size of the history is the bytes of the versions that only the history keeps. No write knows
+//! what it supersedes, so a job samples the sstables at equal distances:
+//!
+//! ```text
+//!  a sampled version ─▶ the change that ended it: the next version of its key, or a range delete
+//!  the samples that ended last and fit the budget stay ─▶ the floor passes the others
+//! ```
+//!
+//! The cost depends on the number of samples, not on the size of the database. The estimate needs
+//! no stored state, so it survives restarts. A change counts after its flush; a range delete counts
+//! immediately.
+
+use super::Engine;
+use super::edit::MAX_LEVELS;
+use super::error::EngineError;
+use super::level_iter::LevelIter;
+use super::merge::{Merge, Source};
+use super::range_delete::RangeDeletes;
+use super::version::{LiveTable, Version};
+use beachdb_base::SequenceNumber;
+use beachdb_base::batch::RESERVED_KEY_PREFIX;
+use beachdb_base::internal_key::ValueKind;
+use beachdb_sstable::Fetch;
+use std::sync::Arc;
+
+/// A budget is measured by this many samples.
+const SAMPLES_PER_BUDGET: u64 = 256;
+/// The most samples of one job.
+const MAX_SAMPLES: u64 = 4_096;
+
+/// The job that measures the history.
+#[derive(Debug)]
+pub struct HistorySample {
+    version: Arc<Version>,
+    deletes: Arc<RangeDeletes>,
+    budget_bytes: u64,
+}
+
+impl Engine {
+    /// The job that finds the floor for a history of `budget_bytes`; `None` if all sstables
+    /// together are smaller.
+    #[must_use]
+    pub fn sample_history(&self, budget_bytes: u64) -> Option<HistorySample> {
+        (self.version.bytes() > budget_bytes).then(|| HistorySample {
+            version: Arc::clone(&self.version),
+            deletes: Arc::clone(&self.range_deletes),
+            budget_bytes,
+        })
+    }
+}
+
+impl HistorySample {
+    /// The lowest floor at which the history fits the budget; 0 if all of it fits. Blocks on the
+    /// disk.
+    ///
+    /// # Errors
+    /// An sstable cannot be read.
+    pub fn run(self) -> Result<SequenceNumber, EngineError> {
+        let step = self.budget_bytes / SAMPLES_PER_BUDGET;
+        let step = step.max(self.version.bytes() / MAX_SAMPLES).max(1);
+        let mut all = self.merge();
+        let mut ends = Vec::new();
+        let mut offset = step / 2;
+        for sstable in self.version.tables() {
+            while offset < sstable.meta.bytes {
+                if let Some((key, trailer)) = version_at(sstable, offset)? {
+                    ends.extend(self.end_of(&mut all, &key, trailer)?);
+                }
+                offset += step;
+            }
+            offset -= sstable.meta.bytes;
+        }
+        ends.sort_unstable();
+        let excess = ends.iter().rev().nth((self.budget_bytes / step) as usize);
+        // A change at the floor still has its previous version.
+        Ok(excess.map_or(SequenceNumber::ZERO, |end| end.next()))
+    }
+
+    fn merge(&self) -> Merge<'static> {
+        let top = self.version.level(0).iter().map(|sstable| [Arc::clone(sstable)].into());
+        let runs = top.chain((1..MAX_LEVELS).map(|level| Arc::clone(self.version.level(level))));
+        let source = |run: Arc<[_]>| {
+            let all = 0..run.len();
+            Source::Level(LevelIter::new(run, all, Fetch::Once))
+        };
+        Merge::new(runs.filter(|run| !run.is_empty()).map(source).collect())
+    }
+
+    /// The change from which on only the history keeps a version; `None` if the version is live.
+    fn end_of(
+        &self,
+        all: &mut Merge<'_>,
+        key: &[u8],
+        trailer: u64,
+    ) -> Result<Option<SequenceNumber>, EngineError> {
+        let seq = trailer >> 8;
+        if key.starts_with(RESERVED_KEY_PREFIX) {
+            return Ok(None);
+        }
+        if trailer as u8 == ValueKind::Delete as u8 {
+            return Ok(Some(SequenceNumber(seq)));
+        }
+        all.seek_for_prev(key, (seq + 1) << 8)?;
+        let next = all.key().filter(|(found, _)| *found == key).map(|(_, next)| next >> 8);
+        let deletes = self.deletes.iter().filter(|delete| {
+            delete.seq > seq
+                && *delete.start <= *key
+                && (delete.end.is_empty() || *key < *delete.end)
+        });
+        Ok(deletes.map(|delete| delete.seq).chain(next).min().map(SequenceNumber))
+    }
+}
+
+/// The key and trailer of the version at about this offset of an sstable.
+fn version_at(sstable: &LiveTable, offset: u64) -> Result<Option<(Vec<u8>, u64)>, EngineError> {
+    let table = sstable.open()?;
+    // The first block that ends after the offset. Blocks differ in size.
+    let mut block = 0;
+    let mut end = table.data_blocks();
+    while block < end {
+        let middle = block.midpoint(end);
+        let (.., handle) = table.index_entry(middle);
+        if handle.offset + handle.len <= offset { block = middle + 1 } else { end = middle }
+    }
+    if block == table.data_blocks() {
+        return Ok(None);
+    }
+    // A large entry is more likely to end its block, so the last entry represents the bytes.
+    let mut last = None;
+    table.for_each_in_block(block, &mut |key, trailer, _| last = Some((key.to_vec(), trailer)))?;
+    Ok(last)
+}

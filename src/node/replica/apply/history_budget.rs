@@ -1,0 +1,65 @@
+//! [`Budget`]: how far the floor must rise, so that an automatic history fits its size.
+//!
+//! Only the leader measures, and only while a part of the history is older than ten minutes. A
+//! measurement stays valid, because the history from a given floor on never shrinks.
+
+use super::history::History;
+use crate::ReadFault;
+use crate::replica::core::Core;
+use crate::replica::disk::space::Space;
+use crate::replica::jobs::JobOwner;
+use crate::replica::machine::Writer;
+use beachdb_base::limits::HISTORY_BUDGET_BYTES;
+use beachdb_base::{LogIndex, Nanos, SequenceNumber};
+use beachdb_env::{Completion, JobId, JobOutput, Lane};
+use beachdb_raft::LogStore;
+
+/// The shortest time between two measurements.
+const MEASURE_EVERY_NS: u64 = 30_000_000_000;
+/// The history takes at most one of this many parts of the disk.
+const DISK_SHARE: u64 = 10;
+
+/// The last measurement of the history, and the next one.
+#[derive(Debug, Default)]
+pub(crate) struct Budget {
+    /// The lowest floor at which the history fits; 0 if all of it fits.
+    floor: SequenceNumber,
+    job: Option<JobId>,
+    next_job: Nanos,
+    /// The last sequence number and the last flushed entry that the last job has seen.
+    measured: (SequenceNumber, LogIndex),
+}
+
+impl Budget {
+    /// The floor that the budget requires. Starts a new measurement if one is due.
+    pub fn floor(
+        &mut self,
+        core: &mut Core<impl LogStore, impl Writer>,
+        space: &Space,
+        now: Nanos,
+    ) -> SequenceNumber {
+        let state = (core.machine.last_seq(), core.machine.durable_applied().0);
+        if self.job.is_none() && self.next_job <= now && self.measured != state {
+            self.measured = state;
+            self.next_job = now.plus(MEASURE_EVERY_NS);
+            let share = space.total_bytes().map_or(u64::MAX, |bytes| bytes / DISK_SHARE);
+            self.job = core.machine.sample_history(share.min(HISTORY_BUDGET_BYTES)).map(|read| {
+                let job = Box::new(move || Box::new(read()) as JobOutput);
+                core.jobs.submit(JobOwner::of::<History>(), Lane::Checkpoint, job)
+            });
+        }
+        self.floor
+    }
+
+    pub fn job_done(&mut self, done: Completion) {
+        // A snapshot may have replaced the state that the job has measured.
+        if self.job.take_if(|job| *job == done.id).is_none() {
+            return;
+        }
+        let floor = done.output.downcast::<Result<SequenceNumber, ReadFault>>();
+        match *floor.expect("the output of a history sample") {
+            Ok(floor) => self.floor = floor,
+            Err(fault) => log::warn!("history: cannot be measured error={:?}", fault.to_string()),
+        }
+    }
+}
