@@ -15,7 +15,7 @@ use crate::{Code, Codec, NodeView, Opening, Output, Status};
 use beachdb_base::access::{AccessChange, Secret};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::change::Change;
-use beachdb_base::limits::{DEFAULT_DEADLINE_MS, MAX_BATCH_BYTES, MAX_BATCH_OPS, MAX_TXN_LISTS};
+use beachdb_base::limits::{DEFAULT_DEADLINE_MS, MAX_BATCH_BYTES, MAX_BATCH_OPS};
 use beachdb_base::txn::{Txn, TxnResult};
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_proto::{
@@ -30,8 +30,8 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::Poll;
 
-/// The size limit of a request without values. Such a request has at most two keys.
-const MAX_SHORT_MESSAGE_BYTES: usize = 64 << 10;
+/// The size limit of a request without values. etcd has this limit for all requests.
+const MAX_SHORT_MESSAGE_BYTES: usize = 3 << 19;
 /// A slow network may delay the request of a unary call. Its deadline is therefore extended by one
 /// second for each of this many received bytes.
 const BYTES_PER_S: usize = 64 << 10;
@@ -149,6 +149,8 @@ pub(crate) struct CallState {
     pub is_full: bool,
     /// The tasks that wait until `is_full` is false.
     pub writers: Vec<TaskId>,
+    /// While a response is sent in pieces, the other responses of the call wait here.
+    pub deferred: Option<Vec<Output>>,
     pub has_sent: bool,
     /// The node has accepted one of its requests.
     pub is_served: bool,
@@ -481,8 +483,9 @@ impl Call {
     pub async fn room(&self) {
         self.wait(|shared, task| {
             let call = shared.call(self.id)?;
-            call.writers.extend(call.is_full.then_some(task));
-            (!call.is_full).then_some(())
+            let is_full = call.is_full || call.deferred.is_some();
+            call.writers.extend(is_full.then_some(task));
+            (!is_full).then_some(())
         })
         .await;
     }
@@ -495,7 +498,7 @@ impl Call {
     fn take_message<M: Message>(&self, shared: &mut Shared) -> Result<Option<(M, usize)>, Status> {
         let limits = MessageLimits {
             bytes: if self.method.has_values() { MAX_BATCH_BYTES } else { MAX_SHORT_MESSAGE_BYTES },
-            items: shared.view.max_txn_ops.saturating_mul(MAX_TXN_LISTS).min(MAX_BATCH_OPS),
+            list_items: shared.view.max_txn_ops,
             is_txn: self.method == Method::Txn,
         };
         let Some(call) = shared.call(self.id) else { return Ok(None) };
@@ -512,7 +515,7 @@ impl Call {
         Ok(self.message_with_len().await?.map(|(message, _)| message))
     }
 
-    async fn message_with_len<M: Message>(&self) -> Result<Option<(M, usize)>, Status> {
+    pub async fn message_with_len<M: Message>(&self) -> Result<Option<(M, usize)>, Status> {
         self.wait(|shared, task| {
             let message = self.take_message(shared);
             let call = shared.call(self.id)?;
@@ -550,6 +553,12 @@ impl Call {
         Ok(())
     }
 
+    /// The same call with a new deadline, for one page of a large response.
+    pub fn with_new_deadline(&self) -> Self {
+        let deadline = self.deadline.max(self.now().plus(DEFAULT_DEADLINE_MS * 1_000_000));
+        Self { deadline, ..self.clone() }
+    }
+
     pub fn send(&self, message: &impl Message) {
         let bytes = self.codec.encode(message, self.is_stream);
         self.output(match self.codec {
@@ -561,6 +570,9 @@ impl Call {
     pub fn output(&self, output: Output) {
         let shared = &mut *self.shared();
         if let Some(call) = shared.call(self.id) {
+            if let Some(deferred) = &mut call.deferred {
+                return deferred.push(output);
+            }
             call.is_full = true;
             call.has_sent = true;
             shared.outputs.push_back((self.id, output));

@@ -403,10 +403,11 @@ async fn serve(call: Call, opening: Opening) -> Result<(), Status> {
 /// The calls that need a login if the cluster requires one.
 async fn serve_user(call: &Call, method: Method) -> Result<(), Status> {
     match method {
-        Method::Range => call.unary(range::range).await,
+        Method::Range => call.unary_in_pieces(range::serve).await,
+        Method::RangeStream => Box::pin(range::stream(call)).await,
         Method::Put => call.unary(kv::put).await,
-        Method::DeleteRange => call.unary(kv::delete_range).await,
-        Method::Txn => call.unary(kv::txn).await,
+        Method::DeleteRange => call.unary_in_pieces(kv::serve_delete_range).await,
+        Method::Txn => call.unary_in_pieces(kv::serve_txn).await,
         Method::Compact => call.unary(kv::compact).await,
         Method::Watch => Box::pin(watch::stream(call)).await,
         Method::LeaseGrant => call.unary(lease::grant).await,

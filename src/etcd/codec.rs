@@ -6,16 +6,23 @@
 //!        a stream of responses:  {"result":…} and a newline for each
 //! ```
 
+mod body;
+
+pub(crate) use body::{Body, PagedList, Pages, Reply, Sender, list_bytes};
+
 use crate::json::Json;
 use crate::messages::Message;
 use crate::{Code, Status};
+use beachdb_base::limits::MAX_BATCH_OPS;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 const PREFIX_BYTES: usize = 5;
-/// The maximum number of JSON values in one compare or operation.
-const VALUES_PER_ITEM: usize = 16;
-/// The maximum number of JSON values in a message, regardless of `--max-txn-ops`.
-const MAX_VALUES: usize = 100_000;
+/// The text before and after each response of a JSON stream.
+const IN_STREAM: (&str, &str) = ("{\"result\":", "}\n");
+/// The maximum number of JSON values in a transaction, regardless of `--max-txn-ops`.
+const MAX_TXN_VALUES: usize = 200_000;
+/// The same for any other message.
+const MAX_VALUES: usize = 16 << 10;
 
 /// The encoding of a call's requests and responses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,8 +39,8 @@ pub enum Codec {
 pub(crate) struct MessageLimits {
     /// In JSON, a message may have a third more, because of base64.
     pub bytes: usize,
-    /// The compares and operations of a transaction, nested ones included.
-    pub items: usize,
+    /// The length of each list of a transaction.
+    pub list_items: usize,
     /// Only a transaction has lists of messages.
     pub is_txn: bool,
 }
@@ -102,9 +109,12 @@ impl Input {
         }
         self.bytes.advance(PREFIX_BYTES);
         let message = self.bytes.split_to(len).freeze();
-        if limits.is_txn && len > 2 * limits.items {
+        // An item of a list has at least two bytes.
+        if limits.is_txn && len > 2 * limits.list_items {
             let malformed = || bad_request("the transaction is not valid protobuf");
-            if txn_items(&message, 0).ok_or_else(malformed)? > limits.items {
+            let mut size = TxnSize::default();
+            size.add(&message, 0).ok_or_else(malformed)?;
+            if size.longest() > limits.list_items || size.items > MAX_BATCH_OPS {
                 return Err(Status::TOO_MANY_OPS);
             }
         }
@@ -112,7 +122,7 @@ impl Input {
     }
 
     fn next_json(&mut self, limits: MessageLimits) -> Result<Option<Bytes>, Status> {
-        let max_values = MAX_VALUES.min(VALUES_PER_ITEM * (limits.items + 1));
+        let max_values = if limits.is_txn { MAX_TXN_VALUES } else { MAX_VALUES };
         let scan = &mut self.scan;
         while let Some(&byte) = self.bytes.get(scan.at) {
             scan.at += 1;
@@ -147,34 +157,65 @@ fn bad_request(why: impl std::fmt::Display) -> Status {
     Status::own(Code::InvalidArgument, format!("bad request: {why}"))
 }
 
-/// The number of compares and operations in an encoded transaction, nested ones included. Returns
-/// `None` if the transaction is malformed. prost would notice that a list overruns its parent only
-/// after it has decoded the list.
-fn txn_items(mut bytes: &[u8], depth: usize) -> Option<usize> {
-    use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
-    /// prost refuses deeper messages.
-    const MAX_DEPTH: usize = 100;
-    if depth > MAX_DEPTH {
-        return None;
+/// The lengths of the lists of an encoded transaction.
+#[derive(Debug, Default)]
+struct TxnSize {
+    /// The compares, and the operations of each branch.
+    lists: [usize; 3],
+    /// The greatest [`TxnSize::longest`] of a nested transaction.
+    nested: usize,
+    /// All compares and operations, nested ones included.
+    items: usize,
+}
+
+impl TxnSize {
+    /// The number that etcd limits: the longest list, plus the same for a nested transaction.
+    fn longest(&self) -> usize {
+        self.lists.into_iter().max().unwrap_or_default() + self.nested
     }
-    // The levels alternate between a transaction, whose fields 2 and 3 are operations, and an
-    // operation, whose field 4 is a transaction.
-    let is_txn = depth.is_multiple_of(2);
-    let mut items = 0;
+
+    /// Counts the fields of a transaction. Returns `None` if it is malformed. prost would notice
+    /// that a list overruns its parent only after it has decoded the list.
+    fn add(&mut self, txn: &[u8], depth: usize) -> Option<()> {
+        /// prost refuses deeper transactions.
+        const MAX_DEPTH: usize = 50;
+        const REQUEST_TXN: u32 = 4;
+        if depth > MAX_DEPTH {
+            return None;
+        }
+        for_each_message(txn, |tag, item| {
+            let Some(list) = self.lists.get_mut(tag as usize - 1) else { return Some(()) };
+            *list += 1;
+            let mut nested = Self::default();
+            if tag > 1 {
+                for_each_message(item, |tag, field| match tag {
+                    REQUEST_TXN => nested.add(field, depth + 1),
+                    _ => Some(()),
+                })?;
+            }
+            self.nested = self.nested.max(nested.longest());
+            self.items += 1 + nested.items;
+            Some(())
+        })
+    }
+}
+
+/// Visits the number and the content of each field that has a length.
+fn for_each_message(
+    mut bytes: &[u8],
+    mut visit: impl FnMut(u32, &[u8]) -> Option<()>,
+) -> Option<()> {
+    use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
     while !bytes.is_empty() {
         let (tag, wire_type) = decode_key(&mut bytes).ok()?;
         let mut field = bytes;
         skip_field(wire_type, tag, &mut bytes, DecodeContext::default()).ok()?;
-        if wire_type != WireType::LengthDelimited {
-            continue;
-        }
-        items += usize::from(is_txn);
-        if matches!((is_txn, tag), (true, 2 | 3) | (false, 4)) {
+        if wire_type == WireType::LengthDelimited {
             decode_varint(&mut field).ok()?;
-            items += txn_items(&field[..field.len() - bytes.len()], depth + 1)?;
+            visit(tag, &field[..field.len() - bytes.len()])?;
         }
     }
-    Some(items)
+    Some(())
 }
 
 impl Codec {
@@ -199,7 +240,7 @@ impl Codec {
                 out.into()
             }
             Self::Json => {
-                let (before, after) = if in_stream { ("{\"result\":", "}\n") } else { ("", "") };
+                let (before, after) = if in_stream { IN_STREAM } else { ("", "") };
                 let mut out = before.to_owned();
                 message.write(&[], &mut out);
                 (out + after).into()
@@ -234,6 +275,10 @@ mod tests {
         // The operation ends after the length of its transaction. An unknown field covers the list.
         let overrun = [b"\x12\x04\x22\x68\x7a\x02", &b"\x7a\x64"[..], &ops].concat();
         let valid = [&b"\x12\x66\x22\x64"[..], &ops].concat();
-        assert_eq!([overrun, valid].map(|message| txn_items(&message, 0)), [None, Some(51)]);
+        let longest = |message: Vec<u8>| {
+            let mut size = TxnSize::default();
+            size.add(&message, 0).map(|()| size.longest())
+        };
+        assert_eq!([overrun, valid].map(longest), [None, Some(51)]);
     }
 }

@@ -2,35 +2,45 @@
 //!
 //! Two kinds of events need the state before their revision: those with `prev_kv`, and those for a
 //! range delete of BeachDB's own protocol. Both read at the sequence number before the change.
-//! These reads can make the events much larger than the changes, so a batch may end early.
+//! These reads can make the events much larger than the changes, so a batch may end early. A single
+//! revision that exceeds a batch is read in pages while it is sent.
 
 use crate::call::{Call, MemoryReservation};
-use crate::messages::{Event, KeyValue, WatchCreateRequest};
-use crate::range::{RangePage, Read, bound, check_memory, key_value, memory_bytes};
+use crate::codec::{Body, PagedList, Pages, Sender, list_bytes};
+use crate::messages::{Event, KeyValue, WatchCreateRequest, WatchResponse};
+use crate::range::{RangePage, Read, Scan, bound, key_value};
 use crate::{Code, Status};
 use beachdb_base::SequenceNumber;
 use beachdb_base::change::{Change, ChangeKind, Changes};
-use beachdb_base::limits::MAX_TXN_READS;
+use beachdb_base::limits::{MAX_SCAN_ENTRIES, MAX_TXN_READS};
 use beachdb_base::txn::{Entry, Txn};
+use prost::Message;
+use std::cell::Cell;
+use std::rc::Rc;
 
 const PUT: i32 = 0;
 const DELETE: i32 = 1;
 /// No further revision is added to a batch that exceeds this size.
 const BATCH_BYTES: usize = 1 << 20;
+/// A revision with more bytes of events is not kept in memory.
+const REVISION_BYTES: usize = 4 << 20;
+/// A fragment is smaller than this, unless it has only one event. etcd has the same limit.
+const FRAGMENT_BYTES: u64 = 2 << 20;
 
-/// Selects the events of a watch, and whether they have `prev_kv`.
+/// Selects the events of a watch, and their form.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EventFilter {
     puts: bool,
     deletes: bool,
     prev_kv: bool,
+    fragment: bool,
 }
 
 impl EventFilter {
     pub fn of(request: &WatchCreateRequest) -> Self {
         // In etcd, a filter has the same number as the type of event that it omits.
         let [puts, deletes] = [PUT, DELETE].map(|kind| !request.filters.contains(&kind));
-        Self { puts, deletes, prev_kv: request.prev_kv }
+        Self { puts, deletes, prev_kv: request.prev_kv, fragment: request.fragment }
     }
 }
 
@@ -40,160 +50,297 @@ fn deleted(key: bytes::Bytes, seq: SequenceNumber, prev_kv: Option<KeyValue>) ->
 }
 
 /// The events of whole revisions.
-struct Batch<'a> {
-    call: &'a Call,
-    filter: EventFilter,
+pub(crate) struct Batch {
     events: Vec<Event>,
-    /// The revision of the first change. It is never left out, so that a watch advances.
-    first: SequenceNumber,
-    /// The last revision whose events are complete.
-    through: SequenceNumber,
-    held: MemoryReservation,
+    /// Instead of `events`: a revision that is too large for memory.
+    large: Option<EventPages>,
+    fragment: bool,
+    _held: MemoryReservation,
 }
 
 /// The events of the changes, and the last revision that they cover. Fails with
-/// [`Status::COMPACTED`] if the events of the first revision are too large or can no longer be
-/// read. A client then reads the keys again.
+/// [`Status::COMPACTED`] if the events of the first revision can no longer be read. A client then
+/// reads the keys again.
 pub(crate) async fn events(
     call: &Call,
-    Changes { changes, through }: Changes,
+    Changes { changes, mut through }: Changes,
     filter: EventFilter,
-) -> Result<(Vec<Event>, SequenceNumber), Status> {
+) -> Result<(Batch, SequenceNumber), Status> {
     let first = changes.first().map_or(through, |change| change.seq);
-    let held = call.hold(changes.iter().map(Change::size).sum());
-    let mut batch =
-        Batch { call, filter, events: Vec::with_capacity(changes.len()), first, through, held };
-    // The positions of the events that lack their `prev_kv`, each with the read that fetches it.
-    let mut lacking = Vec::new();
-    for Change { seq, key, kind } in changes {
-        let event = match kind {
-            _ if seq > batch.through => break,
-            ChangeKind::Put { value, version, created, lease } if filter.puts => {
-                let kv = key_value(Entry { key, value, version, created, modified: seq, lease });
-                Event { kind: PUT, kv: Some(kv), prev_kv: None }
+    let change_bytes = changes.iter().map(Change::size).sum();
+    let mut held = call.hold(change_bytes);
+    let oldest = call.view().oldest_seq;
+    let end = changes.len();
+    let changes = Rc::new(changes);
+    let mut pages = EventPages { changes, at: 0, end, filter, oldest, deleted: None };
+    let mut events = Vec::new();
+    let mut large = None;
+    while let Some(revision) = pages.revision() {
+        let bytes = held.add(0) - change_bytes;
+        if bytes > BATCH_BYTES && revision > first {
+            through = revision.prev();
+            break;
+        }
+        if bytes > REVISION_BYTES {
+            let end = pages.changes.partition_point(|change| change.seq == first);
+            large = Some(EventPages { at: 0, end, deleted: None, ..pages });
+            through = first;
+            events = Vec::new();
+            held = call.hold(change_bytes);
+            break;
+        }
+        match pages.next(call).await {
+            Ok(page) => {
+                let page = page.unwrap_or_default();
+                held.add(memory_bytes(&page));
+                if events.is_empty() { events = page } else { events.extend(page) }
             }
-            ChangeKind::Delete if filter.deletes => deleted(key, seq, None),
-            // The deleted keys could use up the memory that the earlier events still need.
-            ChangeKind::DeleteRange { .. } if !lacking.is_empty() && seq > first => {
-                batch.end_before(seq)?;
+            Err(status) if status != Status::COMPACTED => return Err(status),
+            Err(_) if call.view().oldest_seq > pages.oldest => {
+                pages.oldest = call.view().oldest_seq
+            }
+            Err(_) if revision > first => {
+                through = revision.prev();
                 break;
             }
-            ChangeKind::DeleteRange { end } if filter.deletes => {
-                Box::pin(batch.add_deleted_range(seq, &key, &end)).await?;
-                continue;
-            }
-            _ => continue,
-        };
-        // Version 1 does not show that a key is new: BeachDB's own PUT resets the version.
-        if let Some(kv) = event.kv.as_ref().filter(|_| filter.prev_kv) {
-            lacking.push((batch.events.len(), Read::all((kv.key.to_vec(), None), seq.prev())));
+            Err(status) => return Err(status),
         }
-        batch.events.push(event);
     }
-    if !lacking.is_empty() {
-        Box::pin(batch.add_previous(&lacking)).await?;
-    }
-    let Batch { mut events, through, .. } = batch;
-    retain_through(&mut events, through);
-    Ok((events, through))
+    let mut batch = Batch { events, large, fragment: filter.fragment, _held: held };
+    batch.retain_through(through);
+    Ok((batch, through))
 }
 
-/// Drops the events after a revision, and those without a key.
-pub(crate) fn retain_through(events: &mut Vec<Event>, revision: SequenceNumber) {
-    events.retain(|event| event.kv.as_ref().is_some_and(|kv| kv.mod_revision as u64 <= revision.0));
+fn memory_bytes(events: &[Event]) -> usize {
+    let bytes = |kv: &KeyValue| kv.key.len() + kv.value.len();
+    let kvs = events.iter().flat_map(|event| event.kv.iter().chain(&event.prev_kv));
+    size_of_val(events) + kvs.map(bytes).sum::<usize>()
 }
 
-impl Batch<'_> {
-    /// Leaves out a revision and all later ones.
-    fn end_before(&mut self, revision: SequenceNumber) -> Result<(), Status> {
-        self.through = self.through.min(revision.prev());
-        if revision > self.first { Ok(()) } else { Err(Status::COMPACTED) }
+impl Batch {
+    pub const fn is_empty(&self) -> bool {
+        self.events.is_empty() && self.large.is_none()
     }
 
-    /// Whether more may be read for a revision. If not, the batch ends before it.
-    fn has_room(&mut self, revision: SequenceNumber) -> Result<bool, Status> {
-        let bytes = self.held.add(0);
-        match check_memory(self.call, bytes) {
-            _ if bytes <= BATCH_BYTES => {}
-            _ if revision > self.first => self.end_before(revision)?,
-            Err(status) if is_too_large(&status) => self.end_before(revision)?,
-            result => result?,
-        }
-        Ok(revision <= self.through)
+    /// Drops the events after a revision.
+    pub fn retain_through(&mut self, revision: SequenceNumber) {
+        let is_kept = |kv: &KeyValue| kv.mod_revision as u64 <= revision.0;
+        self.events.retain(|event| event.kv.as_ref().is_some_and(is_kept));
+        self.large.take_if(|pages| pages.revision() > Some(revision));
     }
 
-    async fn add_deleted_range(
-        &mut self,
-        seq: SequenceNumber,
-        start: &[u8],
-        end: &[u8],
+    /// Sends the events as one response, or in fragments if the watch has asked for them.
+    pub async fn send(
+        self,
+        call: &Call,
+        watch_id: i64,
+        through: SequenceNumber,
     ) -> Result<(), Status> {
-        if !self.has_room(seq)? {
+        let head = WatchResponse { header: call.header(through), watch_id, ..Default::default() };
+        let room = || {
+            FRAGMENT_BYTES - WatchResponse { fragment: true, ..head.clone() }.encoded_len() as u64
+        };
+        if self.large.is_none() && !(self.fragment && list_bytes(&self.events) >= room()) {
+            call.send(&WatchResponse { events: self.events, ..head });
             return Ok(());
         }
-        let keys = (start.to_vec(), Some(bound(end).unwrap_or_default()));
-        let read = Read { keys_only: !self.filter.prev_kv, ..Read::all(keys, seq.prev()) };
-        let found = match read.page(self.call, true).await {
-            Ok((first, _)) => {
-                self.held.add(memory_bytes(&first.entries));
-                read.complete(self.call, first, seq, &mut self.held).await
+        let room = room();
+        Box::pin(self.send_large(call, head, room)).await
+    }
+
+    /// `room` is the limit on the events of a fragment.
+    async fn send_large(self, call: &Call, head: WatchResponse, room: u64) -> Result<(), Status> {
+        let mut list = None;
+        if let Some(pages) = self.large.clone().filter(|_| !self.fragment) {
+            let mut measured = pages.clone();
+            let mut bytes = 0;
+            while let Some(page) = measured.next(call).await? {
+                bytes += list_bytes(&page);
             }
-            Err(status) => Err(status),
-        };
-        let entries = match found {
-            Err(status) if status == Status::COMPACTED || is_too_large(&status) => {
-                return self.end_before(seq);
-            }
-            found => found?.entries,
-        };
-        for entry in entries {
-            self.events.push(deleted(
-                entry.key.clone(),
-                seq,
-                self.filter.prev_kv.then(|| key_value(entry)),
-            ));
+            list = Some(PagedList { pages, bytes });
         }
+        // A canceled watch must not leave a part of a response, so another task sends it.
+        let sender = Sender::new(call).await;
+        let watch = call.shared().running;
+        let is_sent = Rc::new(Cell::new(false));
+        let report = Rc::clone(&is_sent);
+        call.spawn(async move {
+            let call = sender.call.clone();
+            let batch = self;
+            let sent = match list {
+                Some(_) => {
+                    Body::new(call.codec, &head).with_list((11, "events"), list).send(sender).await
+                }
+                None => batch.send_fragments(sender, head, room).await,
+            };
+            report.set(true);
+            call.shared().ready.push_back(watch);
+            // The client resumes its watches on a new stream.
+            sent.map_err(|status| Status::own(Code::Unavailable, status.message))
+        });
+        call.wait(|_, _| is_sent.get().then_some(())).await;
         Ok(())
     }
 
-    /// Fills in `prev_kv` of the events at these positions.
-    async fn add_previous(&mut self, mut lacking: &[(usize, Read)]) -> Result<(), Status> {
-        let call = self.call;
-        let mut most = MAX_TXN_READS.min(call.view().max_txn_ops);
-        loop {
-            // As in etcd, an event has no `prev_kv` if that is compacted.
-            let oldest = call.view().oldest_seq;
-            lacking = &lacking[lacking.partition_point(|(_, read)| read.snapshot < oldest)..];
-            let part = &lacking[..lacking.len().min(most)];
-            match part.first() {
-                Some((_, read)) if self.has_room(read.snapshot.next())? => {}
-                _ => return Ok(()),
-            }
-            let txn = Txn {
-                then_ops: part.iter().map(|(_, read)| read.op()).collect(),
-                ..Txn::default()
-            };
-            match call.commit(txn, true).await {
-                Ok(result) => {
-                    self.held.add(result.entry_bytes());
-                    for ((at, _), found) in part.iter().zip(result.ops) {
-                        let event = &mut self.events[*at];
-                        event.prev_kv = RangePage::of(Some(found))?.entries.pop().map(key_value);
-                        // BeachDB's own protocol may delete a key that does not exist. etcd has no
-                        // such event.
-                        event.kv.take_if(|_| event.kind == DELETE && event.prev_kv.is_none());
-                    }
-                    lacking = &lacking[part.len()..];
+    async fn send_fragments(
+        mut self,
+        sender: Sender,
+        head: WatchResponse,
+        room: u64,
+    ) -> Result<(), Status> {
+        let call = sender.call.clone();
+        let mut response = WatchResponse { fragment: true, ..head };
+        let mut bytes = 0;
+        let mut page = Some(std::mem::take(&mut self.events));
+        while let Some(events) = page {
+            let _held = call.hold(memory_bytes(&response.events) + memory_bytes(&events));
+            for event in events {
+                let event_bytes = list_bytes(std::slice::from_ref(&event));
+                if bytes > 0 && bytes + event_bytes >= room {
+                    let encoded = call.codec.encode(&response, true);
+                    response.events.clear();
+                    bytes = 0;
+                    sender.send(encoded).await?;
                 }
-                Err(status) if status == Status::COMPACTED && call.view().oldest_seq > oldest => {}
-                Err(status) if is_too_large(&status) && part.len() > 1 => most = part.len() / 2,
-                Err(status) => return Err(status),
+                bytes += event_bytes;
+                response.events.push(event);
             }
+            page = match &mut self.large {
+                Some(pages) => pages.next(&call).await?,
+                None => None,
+            };
         }
+        response.fragment = false;
+        sender.send(call.codec.encode(&response, true)).await?;
+        sender.finish();
+        Ok(())
     }
 }
 
-/// Whether the result of a read does not fit into a reply or into memory.
-fn is_too_large(status: &Status) -> bool {
-    status.code == Code::ResourceExhausted && *status != Status::TOO_MANY_REQUESTS
+/// A cursor over the events of some changes. It does not move if a read fails.
+#[derive(Clone)]
+struct EventPages {
+    changes: Rc<Vec<Change>>,
+    /// The changes that are left.
+    at: usize,
+    end: usize,
+    filter: EventFilter,
+    /// As in etcd, an event has no `prev_kv` if that is older than this revision.
+    oldest: SequenceNumber,
+    /// The remaining keys of the range delete at `at`.
+    deleted: Option<Scan>,
+}
+
+impl EventPages {
+    /// The revision of the next event; `None` after the last change.
+    fn revision(&self) -> Option<SequenceNumber> {
+        self.changes[..self.end].get(self.at).map(|change| change.seq)
+    }
+
+    /// The next page of the range delete at the cursor.
+    async fn of_range(&mut self, call: &Call, end: &[u8]) -> Result<Vec<Event>, Status> {
+        let Change { seq, key, .. } = &self.changes[self.at];
+        let prev_kv = self.filter.prev_kv;
+        let scan = self.deleted.get_or_insert_with(|| {
+            let end = bound(end).unwrap_or_default();
+            let start = bound(key).filter(|start| end.is_empty() || *start < end);
+            let read = |start| Read::all((start, Some(end)), seq.prev());
+            Scan::new(Vec::from_iter(
+                start.map(read).map(|read| Read { keys_only: !prev_kv, ..read }),
+            ))
+        });
+        let Some(entries) = scan.next(call, usize::MAX).await? else {
+            self.deleted = None;
+            self.at += 1;
+            return Ok(Vec::new());
+        };
+        let event =
+            |entry: Entry| deleted(entry.key.clone(), *seq, prev_kv.then(|| key_value(entry)));
+        Ok(entries.into_iter().map(event).collect())
+    }
+
+    /// Whether the watch gets an event for this change of a single key.
+    const fn has_event(&self, change: &Change) -> bool {
+        match change.kind {
+            ChangeKind::Put { .. } => self.filter.puts,
+            ChangeKind::Delete => self.filter.deletes,
+            ChangeKind::DeleteRange { .. } => false,
+        }
+    }
+
+    /// Version 1 does not show that a key is new: BeachDB's own PUT resets the version.
+    fn needs_previous(&self, change: &Change) -> bool {
+        self.filter.prev_kv && self.has_event(change) && change.seq.prev() >= self.oldest
+    }
+
+    /// The previous entries of the changes that need one, as far as they fit in one reply.
+    async fn previous(
+        &self,
+        call: &Call,
+        changes: &[Change],
+    ) -> Result<Vec<Option<Entry>>, Status> {
+        let read = |change: &Change| Read::all((change.key.to_vec(), None), change.seq.prev()).op();
+        let lacking = changes.iter().filter(|change| self.needs_previous(change));
+        let txn = Txn { then_ops: lacking.map(read).collect(), ..Txn::default() };
+        let mut entries = Vec::new();
+        if !txn.then_ops.is_empty() {
+            for result in call.commit(txn, true).await?.ops {
+                let mut page = RangePage::of(Some(result))?;
+                if page.more {
+                    break;
+                }
+                entries.push(page.entries.pop());
+            }
+        }
+        Ok(entries)
+    }
+}
+
+impl Pages for EventPages {
+    type Item = Event;
+
+    async fn next(&mut self, call: &Call) -> Result<Option<Vec<Event>>, Status> {
+        let all = Rc::clone(&self.changes);
+        let changes = &all[self.at..self.end];
+        let is_range = |change: &Change| matches!(change.kind, ChangeKind::DeleteRange { .. });
+        match changes.first().map(|change| &change.kind) {
+            None => return Ok(None),
+            Some(ChangeKind::DeleteRange { end }) if self.filter.deletes => {
+                return Box::pin(self.of_range(call, end)).await.map(Some);
+            }
+            Some(_) => {}
+        }
+        let most = match self.filter.prev_kv {
+            true => MAX_TXN_READS.min(call.view().max_txn_ops),
+            false => MAX_SCAN_ENTRIES,
+        };
+        let len = changes.iter().take(most).take_while(|change| !is_range(change)).count();
+        let changes = &changes[..len.max(1)];
+        let mut previous = match self.filter.prev_kv {
+            true => Box::pin(self.previous(call, changes)).await?.into_iter(),
+            false => Vec::new().into_iter(),
+        };
+        let mut events = Vec::with_capacity(changes.len());
+        for change in changes {
+            let needs_previous = self.needs_previous(change);
+            let Some(previous) = (if needs_previous { previous.next() } else { Some(None) }) else {
+                break;
+            };
+            self.at += 1;
+            if !self.has_event(change) {
+                continue;
+            }
+            let prev_kv = previous.map(key_value);
+            let Change { seq, key, kind } = change.clone();
+            if let ChangeKind::Put { value, version, created, lease } = kind {
+                let kv = key_value(Entry { key, value, version, created, modified: seq, lease });
+                events.push(Event { kind: PUT, kv: Some(kv), prev_kv });
+            } else if prev_kv.is_some() || !needs_previous {
+                // BeachDB's own protocol may delete a key that does not exist. etcd has no such
+                // event.
+                events.push(deleted(key, seq, prev_kv));
+            }
+        }
+        Ok(Some(events))
+    }
 }

@@ -8,24 +8,42 @@
 //! ```
 
 use crate::call::{Ask, Call, MemoryReservation, unexpected};
+use crate::codec::{Body, PagedList, Reply};
 use crate::messages::{
-    self, CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, HeaderResponse, KeyValue,
-    PutRequest, PutResponse, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest,
-    TxnResponse,
+    self, CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, Empty, HeaderResponse,
+    LeaseTimeToLiveRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
+    ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
-use crate::range::{self, RangePage, Read, key_value, keys, memory_bytes};
-use crate::{Code, NodeView, Status};
-use beachdb_base::txn::{Compare, CompareIs, CompareTarget, OpResult, Txn, TxnOp, TxnResult};
+use crate::range::{self, KVS, RangePage, Read, Selection, bound, key_value, keys, memory_bytes};
+use crate::{Code, Codec, NodeView, Status, lease};
+use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
+use beachdb_base::txn::{
+    Compare, CompareIs, CompareTarget, OpResult, ReadPart, Txn, TxnOp, TxnResult, TxnSummary,
+};
 use beachdb_base::{LeaseId, SequenceNumber};
 use beachdb_proto::{AdminRequest, Request};
+use std::collections::BTreeMap;
 
+/// The field `prev_kvs` of a response.
+const PREV_KVS: (u32, &str) = (3, "prev_kvs");
+/// The revision of a new cluster.
+const FIRST_REVISION: SequenceNumber = SequenceNumber(1);
 /// While a connection holds too much memory, it refuses transactions whose lists exceed this size.
 const FEW_OPS_BYTES: usize = 8 << 10;
 
 pub(crate) async fn put(call: &Call, request: PutRequest) -> Result<PutResponse, Status> {
     let mut txn = Txn::default();
     translate_put(&request, &mut txn.then_ops)?;
-    let TxnResult { seq, ops, .. } = call.commit(txn, false).await?;
+    let TxnResult { seq, ops, .. } = match call.commit(txn, false).await {
+        // Outside a transaction, etcd reports a missing lease before a missing key.
+        Err(status) if status == Status::KEY_NOT_FOUND && request.lease != 0 => {
+            let lease = LeaseTimeToLiveRequest { id: request.lease, keys: false };
+            let found = Box::pin(lease::time_to_live(call, lease)).await;
+            let is_missing = found.is_ok_and(|lease| lease.ttl < 0);
+            return Err(if is_missing { Status::LEASE_NOT_FOUND } else { status });
+        }
+        result => result?,
+    };
     let previous = request.prev_kv.then(|| RangePage::of(ops.into_iter().next())).transpose()?;
     let prev_kv = previous.and_then(|mut found| found.entries.pop()).map(key_value);
     Ok(PutResponse { header: change_header(call, seq), prev_kv })
@@ -40,17 +58,86 @@ fn change_header(call: &Call, seq: SequenceNumber) -> Option<ResponseHeader> {
     }
 }
 
+/// The lists of a response that are not in memory, by the number of their operation. Operations
+/// are numbered in the order of execution, and a nested transaction has no number of its own.
+type Lists = BTreeMap<usize, PagedList<Selection>>;
+
+/// KV.DeleteRange.
+pub(crate) async fn serve_delete_range(
+    call: &Call,
+    request: DeleteRangeRequest,
+) -> Result<Reply<DeleteRangeResponse, Selection>, Status> {
+    let op = RequestOp { request_delete_range: Some(request), ..RequestOp::default() };
+    let request = TxnRequest { success: vec![op], ..TxnRequest::default() };
+    let (mut response, mut lists) = txn(call, request).await?;
+    let deleted = response.responses.pop().and_then(|op| op.response_delete_range);
+    let response =
+        DeleteRangeResponse { header: response.header, ..deleted.ok_or_else(unexpected)? };
+    Ok(match lists.remove(&0) {
+        None => Reply::Whole(response),
+        list => Reply::InPieces(Body::new(call.codec, &response).with_list(PREV_KVS, list)),
+    })
+}
+
+/// A delete without `prev_kv`, for other calls.
 pub(crate) async fn delete_range(
     call: &Call,
     request: DeleteRangeRequest,
 ) -> Result<DeleteRangeResponse, Status> {
-    let op = RequestOp { request_delete_range: Some(request), ..RequestOp::default() };
-    let mut response = txn(call, TxnRequest { success: vec![op], ..TxnRequest::default() }).await?;
-    let deleted = response.responses.pop().and_then(|op| op.response_delete_range);
-    Ok(DeleteRangeResponse { header: response.header, ..deleted.ok_or_else(unexpected)? })
+    match serve_delete_range(call, request).await? {
+        Reply::Whole(response) => Ok(response),
+        Reply::InPieces(_) => Err(unexpected()),
+    }
 }
 
-pub(crate) async fn txn(call: &Call, request: TxnRequest) -> Result<TxnResponse, Status> {
+/// KV.Txn.
+pub(crate) async fn serve_txn(
+    call: &Call,
+    request: TxnRequest,
+) -> Result<Reply<TxnResponse, Selection>, Status> {
+    let (response, mut lists) = txn(call, request).await?;
+    Ok(match lists.is_empty() {
+        true => Reply::Whole(response),
+        false => Reply::InPieces(body(call.codec, response, &mut lists, &mut (0..))),
+    })
+}
+
+/// Inserts the lists into a response. `numbers` yields the numbers of its operations.
+fn body(
+    codec: Codec,
+    mut response: TxnResponse,
+    lists: &mut Lists,
+    numbers: &mut std::ops::RangeFrom<usize>,
+) -> Body<Selection> {
+    let of_op = |op: ResponseOp| {
+        let outer = Body::new(codec, &Empty {});
+        if let Some(txn) = op.response_txn {
+            return outer.with_message((4, "response_txn"), body(codec, txn, lists, numbers));
+        }
+        let list = numbers.next().and_then(|number| lists.remove(&number));
+        match (&op.response_range, &op.response_delete_range) {
+            (Some(range), _) => {
+                let range = Body::new(codec, range).with_list(KVS, list);
+                outer.with_message((1, "response_range"), range)
+            }
+            (_, Some(delete)) => {
+                let delete = Body::new(codec, delete).with_list(PREV_KVS, list);
+                outer.with_message((3, "response_delete_range"), delete)
+            }
+            _ => match (&op.response_put, list) {
+                (Some(put), Some(list)) => {
+                    let put = Body::new(codec, put).with_item((2, "prev_kv"), list);
+                    outer.with_message((2, "response_put"), put)
+                }
+                _ => Body::new(codec, &op),
+            },
+        }
+    };
+    let ops = std::mem::take(&mut response.responses).into_iter().map(of_op).collect();
+    Body::new(codec, &response).with_messages((3, "responses"), ops)
+}
+
+async fn txn(call: &Call, request: TxnRequest) -> Result<(TxnResponse, Lists), Status> {
     let NodeView { max_txn_ops, max_held_bytes, .. } = call.view();
     check_lists(&request, max_txn_ops)?;
     let list_bytes = list_bytes(&request);
@@ -58,17 +145,40 @@ pub(crate) async fn txn(call: &Call, request: TxnRequest) -> Result<TxnResponse,
     if list_bytes > FEW_OPS_BYTES && call.shared().held_bytes > max_held_bytes {
         return Err(Status::TOO_MANY_REQUESTS);
     }
-    let result = call.commit(translate(&request)?, is_serializable(call, &request)).await?;
+    let is_compacted = call.view().floor > Some(FIRST_REVISION);
+    let translation = Translation { is_compacted };
+    let result = match call
+        .commit(translation.txn(&request)?, is_serializable(call, &request))
+        .await
+    {
+        Err(status) if status == Status::FUTURE_REVISION && translation.has_negative(&request) => {
+            return Err(Status::COMPACTED);
+        }
+        result => result?,
+    };
     held.add(result_bytes(&result));
-    let seq = result.seq;
-    let changes = changes(&result);
-    let mut results = Results { call, seq, changed: 0, changes, held };
+    let executed = match has_more(&result) {
+        true => Some(Box::new((translation.txn(&request)?, summary(&result)))),
+        false => None,
+    };
+    let mut results = Results {
+        call,
+        translation,
+        executed,
+        seq: result.seq,
+        changed: 0,
+        changes: changes(&result),
+        ops: 0,
+        reads: 0,
+        lists: Lists::new(),
+        held,
+    };
     let response = results.of_txn(&request, result).await?;
     let header = match results.changes {
         0 => call.header(results.seq),
         _ => change_header(call, results.seq),
     };
-    Ok(TxnResponse { header, ..response })
+    Ok((TxnResponse { header, ..response }, results.lists))
 }
 
 /// Checks etcd's limit on the lists of a transaction. For a nested transaction, the limit is
@@ -100,6 +210,31 @@ fn result_bytes(result: &TxnResult) -> usize {
     result.ops.iter().map(of_op).sum()
 }
 
+/// Whether a read has left out entries.
+fn has_more(result: &TxnResult) -> bool {
+    result.ops.iter().any(|op| match op {
+        OpResult::Read { more, .. } => *more,
+        OpResult::Txn(result) => has_more(result),
+        OpResult::Put | OpResult::Deleted { .. } => false,
+    })
+}
+
+fn summary(result: &TxnResult) -> TxnSummary {
+    let mut all = TxnSummary { succeeded: vec![result.succeeded], deleted: Vec::new() };
+    for op in &result.ops {
+        match op {
+            OpResult::Deleted { count } => all.deleted.push(*count),
+            OpResult::Txn(result) => {
+                let nested = summary(result);
+                all.succeeded.extend(nested.succeeded);
+                all.deleted.extend(nested.deleted);
+            }
+            OpResult::Put | OpResult::Read { .. } => {}
+        }
+    }
+    all
+}
+
 /// Whether the transaction has reads, and all of them accept stale data.
 fn is_serializable(call: &Call, request: &TxnRequest) -> bool {
     let mut ops = request.success.iter().chain(&request.failure).peekable();
@@ -111,78 +246,116 @@ fn is_serializable(call: &Call, request: &TxnRequest) -> bool {
         })
 }
 
-fn translate(request: &TxnRequest) -> Result<Txn, Status> {
-    let mut txn = Txn::default();
-    for compare in &request.compare {
-        txn.compares.extend(translate_compare(compare)?);
+/// Translates a request into a transaction of the node.
+#[derive(Clone, Copy)]
+struct Translation {
+    /// Whether the history has ever been compacted.
+    is_compacted: bool,
+}
+
+impl Translation {
+    /// Within a transaction, etcd compares a negative revision with the compacted one, which is -1
+    /// at first.
+    const fn is_too_old(self, range: &RangeRequest) -> bool {
+        range.revision < if self.is_compacted { 0 } else { -1 }
     }
-    for (ops, list) in
-        [(&request.success, &mut txn.then_ops), (&request.failure, &mut txn.else_ops)]
-    {
-        ops.iter().try_for_each(|op| translate_op(op, list))?;
+
+    fn has_negative(self, request: &TxnRequest) -> bool {
+        let ops = request.success.iter().chain(&request.failure);
+        ops.filter_map(|op| op.request_range.as_ref()).any(|range| self.is_too_old(range))
+            || nested(request).any(|txn| self.has_negative(txn))
     }
-    Ok(txn)
+
+    /// The read of a range, and whether its range is empty. The node has no negative revisions, so
+    /// a revision that it never reaches makes it refuse the branch.
+    fn read(self, range: &RangeRequest) -> Result<(Option<Read>, bool), Status> {
+        let snapshot = match self.is_too_old(range) {
+            true => SequenceNumber::MAX,
+            false => SequenceNumber(range.revision.max(0) as u64),
+        };
+        Ok(match Read::of(range)? {
+            Some(read) => (Some(Read { snapshot, ..read }), false),
+            None => (Read::of_empty(range, snapshot), true),
+        })
+    }
+
+    fn txn(self, request: &TxnRequest) -> Result<Txn, Status> {
+        let mut txn = Txn::default();
+        for compare in &request.compare {
+            txn.compares.extend(translate_compare(compare)?);
+        }
+        for (ops, list) in
+            [(&request.success, &mut txn.then_ops), (&request.failure, &mut txn.else_ops)]
+        {
+            ops.iter().try_for_each(|op| self.op(op, list))?;
+        }
+        Ok(txn)
+    }
+
+    fn op(self, op: &RequestOp, ops: &mut Vec<TxnOp>) -> Result<(), Status> {
+        match op {
+            RequestOp { request_range: Some(range), .. } => {
+                ops.extend(self.read(range)?.0.as_ref().map(Read::op))
+            }
+            RequestOp { request_put: Some(put), .. } => translate_put(put, ops)?,
+            RequestOp { request_delete_range: Some(delete), .. } => {
+                let previous = previous(delete.prev_kv, &delete.key, &delete.range_end)?;
+                ops.extend(previous.as_ref().map(Read::op));
+                ops.extend(keys(&delete.key, &delete.range_end)?.map(|keys| match keys {
+                    (key, None) => TxnOp::Delete { key },
+                    (start, Some(end)) => TxnOp::DeleteEach { start, end },
+                }));
+            }
+            RequestOp { request_txn: Some(txn), .. } => ops.push(TxnOp::Txn(self.txn(txn)?)),
+            _ => return Err(Status::KEY_NOT_FOUND),
+        }
+        Ok(())
+    }
 }
 
 /// Returns `None` if the compare always holds.
 fn translate_compare(compare: &messages::Compare) -> Result<Option<Compare>, Status> {
-    let unknown = || Status::own(Code::InvalidArgument, "unknown result or target of a compare");
-    let is = [CompareIs::Equal, CompareIs::Greater, CompareIs::Less, CompareIs::NotEqual];
-    let is = *is.get(compare.result as usize).ok_or_else(unknown)?;
-    let (number, target): (i64, fn(u64) -> CompareTarget) = match compare.target {
-        0 => (compare.version, CompareTarget::Version),
-        1 => (compare.create_revision, |n| CompareTarget::Created(SequenceNumber(n))),
-        2 => (compare.mod_revision, |n| CompareTarget::Modified(SequenceNumber(n))),
-        3 => (0, CompareTarget::Version),
-        4 => (compare.lease, |n| CompareTarget::Lease(LeaseId(n))),
-        _ => return Err(unknown()),
-    };
-    let target = if compare.target == 3 {
-        CompareTarget::Value(compare.value.to_vec())
-    } else {
-        target(number as u64)
-    };
-    let is_negative = number < 0 && !matches!(target, CompareTarget::Lease(_));
-    let holds = match keys(&compare.key, &compare.range_end)? {
+    use CompareIs::{Equal, Greater, Less, NotEqual};
+    const VALUE: i32 = 3;
+    let keys = keys(&compare.key, &compare.range_end)?;
+    // No key has the greatest version. These compares still need the right to read the keys.
+    let constant = |holds| (CompareTarget::Version(u64::MAX), if holds { Less } else { Equal });
+    let is = [Equal, Greater, Less, NotEqual].get(compare.result as usize).copied();
+    let of_number = |is, number: i64, target: fn(u64) -> CompareTarget| match number {
         // No version or revision is negative.
-        _ if is_negative => matches!(is, CompareIs::Greater | CompareIs::NotEqual),
-        Some((start, end)) => return Ok(Some(Compare { start, end, target, is })),
-        None => Compare { start: Vec::new(), end: None, target, is }.holds(None),
+        ..0 => constant(matches!(is, Greater | NotEqual)),
+        _ => (target(number as u64), is),
     };
-    let never = || Compare {
-        start: compare.key.to_vec(),
-        end: None,
-        target: CompareTarget::Version(0),
-        is: CompareIs::Less,
+    let (target, is) = match (is, compare.target) {
+        // In etcd, an unknown operator holds unless a value is missing.
+        (None, VALUE) => (CompareTarget::Version(0), Greater),
+        (None, _) => constant(true),
+        (Some(is), 0) => of_number(is, compare.version, CompareTarget::Version),
+        (Some(is), 1) => {
+            of_number(is, compare.create_revision, |n| CompareTarget::Created(SequenceNumber(n)))
+        }
+        (Some(is), 2) => {
+            of_number(is, compare.mod_revision, |n| CompareTarget::Modified(SequenceNumber(n)))
+        }
+        (Some(is), VALUE) => (CompareTarget::Value(compare.value.to_vec()), is),
+        // An empty range has lease 0, and lease ids have a sign.
+        (Some(is), 4) if keys.is_none() => of_number(is, compare.lease, CompareTarget::Version),
+        (Some(is), 4) => (CompareTarget::Lease(LeaseId(compare.lease as u64)), is),
+        // An unknown target counts as equal.
+        (Some(is), _) => constant(is == Equal),
     };
-    Ok((!holds).then(never))
+    if let Some((start, end)) = keys {
+        return Ok(Some(Compare { start, end, target, is }));
+    }
+    let holds = Compare { start: Vec::new(), end: None, target, is }.holds(None);
+    let (target, is) = constant(false);
+    Ok((!holds).then(|| Compare { start: compare.key.to_vec(), end: None, target, is }))
 }
 
 /// The read of the entries that a change replaces, if the client has set `prev_kv`.
 fn previous(prev_kv: bool, key: &[u8], range_end: &[u8]) -> Result<Option<Read>, Status> {
     let keys = if prev_kv { keys(key, range_end)? } else { None };
     Ok(keys.map(|keys| Read::all(keys, SequenceNumber::ZERO)))
-}
-
-fn translate_op(op: &RequestOp, ops: &mut Vec<TxnOp>) -> Result<(), Status> {
-    match op {
-        RequestOp { request_range: Some(range), .. } => {
-            ops.extend(Read::of(range)?.as_ref().map(Read::op))
-        }
-        RequestOp { request_put: Some(put), .. } => translate_put(put, ops)?,
-        RequestOp { request_delete_range: Some(delete), .. } => {
-            ops.extend(
-                previous(delete.prev_kv, &delete.key, &delete.range_end)?.as_ref().map(Read::op),
-            );
-            ops.extend(keys(&delete.key, &delete.range_end)?.map(|keys| match keys {
-                (key, None) => TxnOp::Delete { key },
-                (start, Some(end)) => TxnOp::DeleteEach { start, end },
-            }));
-        }
-        RequestOp { request_txn: Some(txn), .. } => ops.push(TxnOp::Txn(translate(txn)?)),
-        _ => return Err(Status::KEY_NOT_FOUND),
-    }
-    Ok(())
 }
 
 fn translate_put(put: &PutRequest, ops: &mut Vec<TxnOp>) -> Result<(), Status> {
@@ -218,6 +391,13 @@ fn changes(result: &TxnResult) -> usize {
 /// Turns the results of a transaction into responses, in the order of execution.
 struct Results<'a> {
     call: &'a Call,
+    translation: Translation,
+    /// The node's transaction and its outcome, if a read may need further pages.
+    executed: Option<Box<(Txn, TxnSummary)>>,
+    /// The client's operations and the node's reads so far.
+    ops: usize,
+    reads: usize,
+    lists: Lists,
     seq: SequenceNumber,
     /// How many of the operations so far have changed something. `changes` is the total.
     changed: usize,
@@ -254,7 +434,7 @@ impl Results<'_> {
         })
     }
 
-    /// Consumes the results of the operations into which [`translate_op`] has translated `op`.
+    /// Consumes the results of the operations into which [`Translation::op`] has translated `op`.
     async fn of_op(
         &mut self,
         op: &RequestOp,
@@ -262,19 +442,19 @@ impl Results<'_> {
     ) -> Result<ResponseOp, Status> {
         let mut response = ResponseOp::default();
         if let Some(request) = &op.request_range {
-            let found = self.found(Read::of(request)?, results).await?;
-            response.response_range =
-                Some(RangeResponse { header: self.header(), ..range::response(request, found) });
+            let (read, is_empty) = self.translation.read(request)?;
+            let found = self.found(request, read, results).await?;
+            let found = if is_empty { RangeResponse::default() } else { found };
+            response.response_range = Some(RangeResponse { header: self.header(), ..found });
         } else if let Some(put) = &op.request_put {
-            let prev_kv =
-                self.previous(previous(put.prev_kv, &put.key, &[])?, results).await?.pop();
+            let read = previous(put.prev_kv, &put.key, &[])?;
+            let prev_kv = self.found(&RangeRequest::default(), read, results).await?.kvs.pop();
             results.next();
             self.changed += 1;
             response.response_put = Some(PutResponse { header: self.header(), prev_kv });
         } else if let Some(delete) = &op.request_delete_range {
-            let prev_kvs = self
-                .previous(previous(delete.prev_kv, &delete.key, &delete.range_end)?, results)
-                .await?;
+            let read = previous(delete.prev_kv, &delete.key, &delete.range_end)?;
+            let prev_kvs = self.found(&RangeRequest::default(), read, results).await?.kvs;
             let deleted = match keys(&delete.key, &delete.range_end)?.and_then(|_| results.next()) {
                 Some(OpResult::Deleted { count }) => count as i64,
                 _ => 0,
@@ -285,48 +465,60 @@ impl Results<'_> {
         } else if let (Some(txn), Some(OpResult::Txn(result))) = (&op.request_txn, results.next()) {
             response.response_txn = Some(Box::pin(self.of_txn(txn, result)).await?);
         }
+        self.ops += usize::from(response.response_txn.is_none());
         Ok(response)
     }
 
-    async fn previous(
-        &mut self,
-        read: Option<Read>,
-        results: &mut std::vec::IntoIter<OpResult>,
-    ) -> Result<Vec<KeyValue>, Status> {
-        Ok(self.found(read, results).await?.entries.into_iter().map(key_value).collect())
-    }
-
+    /// Consumes the result of a read, and completes it. A long list is added to `lists` instead.
     async fn found(
         &mut self,
+        request: &RangeRequest,
         read: Option<Read>,
         results: &mut std::vec::IntoIter<OpResult>,
-    ) -> Result<RangePage, Status> {
-        let Some(read) = read else { return Ok(RangePage::default()) };
+    ) -> Result<RangeResponse, Status> {
+        let Some(read) = read else { return Ok(RangeResponse::default()) };
         let found = RangePage::of(results.next())?;
+        self.reads += 1;
         if !read.lacks(&found) {
-            return Ok(found);
+            return Ok(range::response(request, found));
         }
-        // Only the states before and after a transaction can be read again.
-        let is_between =
-            read.snapshot == SequenceNumber::ZERO && (1..self.changes).contains(&self.changed);
-        let revision = self.revision();
-        let completed = match is_between {
-            true => Err(Status::own(
-                Code::ResourceExhausted,
-                "a range between two writes of a transaction is too large; set a limit, or read it in a separate call",
-            )),
-            false => Box::pin(read.complete(self.call, found, revision, &mut self.held)).await,
-        };
-        completed.map_err(|status| match self.changes {
-            0 => status,
-            _ => Status::own(
+        let parts = self.parts(&read).ok_or_else(unexpected)?;
+        self.held.add(parts.iter().map(Read::memory_bytes).sum());
+        let selection = Selection::new(request, parts, found, self.changes > 0);
+        match Box::pin(selection.complete(self.call, &mut self.held)).await {
+            Ok((response, list)) => {
+                self.lists.extend(list.map(|list| (self.ops, list)));
+                Ok(response)
+            }
+            Err(status) if self.changes == 0 => Err(status),
+            Err(Status { message, .. }) => Err(Status::own(
                 Code::Internal,
-                format!(
-                    "the transaction was applied, but its result cannot be read: {}",
-                    status.message
-                ),
-            ),
-        })
+                format!("the transaction was applied, but its result cannot be read: {message}"),
+            )),
+        }
+    }
+
+    /// The last read, divided into parts that show the state before or after the transaction.
+    fn parts(&self, read: &Read) -> Option<Vec<Read>> {
+        let (txn, summary) = self.executed.as_deref()?;
+        let before = if self.changes > 0 { self.seq.prev() } else { self.seq };
+        let of_part = |ReadPart { start, end, after }| {
+            let snapshot = match read.snapshot {
+                SequenceNumber::ZERO if after => self.seq,
+                SequenceNumber::ZERO => before,
+                snapshot => snapshot,
+            };
+            let end = match end {
+                // A bound may not name the reserved keys, and a read passes over them.
+                Some(end) if end == RESERVED_KEY_PREFIX => RESERVED_KEY_END.to_vec(),
+                end => end.and_then(|end| bound(&end)).unwrap_or_default(),
+            };
+            let start = bound(&start).filter(|start| end.is_empty() || *start < end)?;
+            let keys = if read.keys.1.is_none() { read.keys.clone() } else { (start, Some(end)) };
+            Some(Read { keys_only: read.keys_only, ..Read::all(keys, snapshot) })
+        };
+        let parts = txn.executed_ops(summary)?.read(self.reads - 1)?.parts;
+        Some(parts.into_iter().filter_map(of_part).collect())
     }
 }
 
@@ -344,6 +536,9 @@ pub(crate) async fn compact(
     }
     let is_compacted = || call.view().floor.map(|floor| revision <= floor);
     match is_compacted() {
+        _ if request.revision < 0 => return Err(Status::COMPACTED),
+        // The history of a new cluster begins at this floor, but nobody has compacted it.
+        Some(true) if call.view().floor == Some(FIRST_REVISION) => {}
         // Without a history, no older revision is kept.
         None => {}
         Some(true) => return Err(Status::COMPACTED),

@@ -102,6 +102,10 @@ messages! {
         [bool, tag = "3"] more: bool,
         [int64, tag = "4"] count: i64,
     }
+    /// A part of the result of KV.RangeStream. Only the last one has `header`, `more`, and `count`.
+    RangeStreamResponse {
+        [message, optional, tag = "1"] range_response: Option<RangeResponse>,
+    }
     /// KV.Put.
     PutRequest {
         [bytes = "bytes", tag = "1"] key: Bytes,
@@ -186,6 +190,7 @@ messages! {
         [int32, repeated, tag = "5"] filters: Vec<i32>; FILTERS,
         [bool, tag = "6"] prev_kv: bool,
         [int64, tag = "7"] watch_id: i64,
+        [bool, tag = "8"] fragment: bool,
     }
     /// Ends a watch.
     WatchCancelRequest {
@@ -199,6 +204,7 @@ messages! {
         [bool, tag = "4"] canceled: bool,
         [int64, tag = "5"] compact_revision: i64,
         [string, tag = "6"] cancel_reason: String,
+        [bool, tag = "7"] fragment: bool,
         [message, repeated, tag = "11"] events: Vec<Event>,
     }
     /// Lease.LeaseGrant.

@@ -1,27 +1,39 @@
 //! KV.Range, alone and within a transaction.
 //!
-//! One read of the node returns one page. A longer range is continued at the same revision. etcd
-//! sorts and filters the whole range before it applies the limit, and so does this module.
+//! One read of the node returns one page. A longer range is continued at the same revision, which
+//! the node pins. etcd sorts and filters the whole range before it applies the limit, and so does
+//! this module.
 
-use crate::call::{Call, MemoryReservation, unexpected};
-use crate::messages::{KeyValue, RangeRequest, RangeResponse};
+mod selection;
+
+pub(crate) use selection::{Scan, Selection};
+
+use crate::call::{Call, unexpected};
+use crate::codec::{Body, Pages, Reply, Sender, list_bytes};
+use crate::messages::{KeyValue, RangeRequest, RangeResponse, RangeStreamResponse};
 use crate::watch::FIRST_CHANGE;
 use crate::{Code, Status};
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::prefix_end;
 use beachdb_base::limits::MAX_KEY_BYTES;
 use beachdb_base::txn::{Entry, OpResult, Txn, TxnOp};
+use std::cmp::Ordering;
 use std::collections::VecDeque;
 
-/// The maximum size of one response. gRPC sends the length of a response first, so all of it
-/// is in memory at once.
+/// The maximum memory of one response. A larger one is read twice.
 const MAX_RANGE_BYTES: usize = 64 << 20;
+/// The size of a message of RangeStream, unless a single entry is larger.
+const CHUNK_BYTES: u64 = 1 << 20;
 /// The memory of an entry in a response, besides its bytes in a reply.
 const ENTRY_BYTES: usize = 96;
 /// The number of paged lists whose counts are cached.
 const CACHED_COUNTS: usize = 16;
 
+/// The field `kvs` of a response.
+pub(crate) const KVS: (u32, &str) = (2, "kvs");
+
 pub(crate) const NO_ORDER: i32 = 0;
+const ASCEND: i32 = 1;
 pub(crate) const DESCEND: i32 = 2;
 const BY_KEY: i32 = 0;
 const BY_VERSION: i32 = 1;
@@ -77,7 +89,7 @@ pub(crate) struct Read {
     pub snapshot: SequenceNumber,
 }
 
-/// The entries that a read has returned. [`Read::complete`] appends further pages.
+/// The entries that a read has returned. A [`Selection`] reads further pages.
 #[derive(Default)]
 pub(crate) struct RangePage {
     pub entries: Vec<Entry>,
@@ -108,9 +120,7 @@ impl Read {
     /// The read that a request needs; `None` if its range is empty.
     pub fn of(request: &RangeRequest) -> Result<Option<Self>, Status> {
         let keys = keys(&request.key, &request.range_end)?;
-        if !(NO_ORDER..=DESCEND).contains(&request.sort_order)
-            || !(BY_KEY..=BY_VALUE).contains(&request.sort_target)
-        {
+        if is_sorted(request) && !(BY_KEY..=BY_VALUE).contains(&request.sort_target) {
             return Err(Status::BAD_SORT);
         }
         let limit = match request.limit {
@@ -122,6 +132,16 @@ impl Read {
         let snapshot = SequenceNumber(request.revision.max(0) as u64);
         // A read of all entries needs no count.
         Ok(keys.map(|keys| Self { keys, limit, keys_only, count: limit != usize::MAX, snapshot }))
+    }
+
+    /// The read for an empty range. It only makes the node check the revision, if there is one.
+    pub fn of_empty(request: &RangeRequest, snapshot: SequenceNumber) -> Option<Self> {
+        let read = || Self { keys_only: true, ..Self::all((request.key.to_vec(), None), snapshot) };
+        (snapshot != SequenceNumber::ZERO).then(read)
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        size_of::<Self>() + self.keys.0.len() + self.keys.1.as_ref().map_or(0, Vec::len)
     }
 
     pub fn op(&self) -> TxnOp {
@@ -151,63 +171,21 @@ impl Read {
     pub const fn lacks(&self, found: &RangePage) -> bool {
         found.more && found.entries.len() < self.limit
     }
-
-    /// Appends the remaining pages to the first one. They are read at `seq`, unless the read has
-    /// its own sequence number. A read with a limit ends early if it needs too much memory.
-    ///
-    /// `held` counts the memory of the whole response. It already includes the first page, and this
-    /// function adds the others.
-    pub async fn complete(
-        mut self,
-        call: &Call,
-        mut found: RangePage,
-        seq: SequenceNumber,
-        held: &mut MemoryReservation,
-    ) -> Result<RangePage, Status> {
-        if self.snapshot == SequenceNumber::ZERO {
-            self.snapshot = seq;
-        }
-        while self.lacks(&found) {
-            match check_memory(call, held.add(0)) {
-                // A client that reads in pages continues after the last key.
-                Err(_) if self.limit != usize::MAX => break,
-                result => result?,
-            }
-            let start = after(found.entries.last().ok_or_else(unexpected)?);
-            let limit = self.limit - found.entries.len();
-            let next =
-                Self { keys: (start, self.keys.1.clone()), limit, count: false, ..self.clone() };
-            // This node has applied the revision, so a stale read is exact.
-            let (page, _) = next.page(call, true).await?;
-            held.add(memory_bytes(&page.entries));
-            found.entries.extend(page.entries);
-            found.more = page.more;
-        }
-        Ok(found)
-    }
 }
 
-/// Fails if a task that has collected `bytes` for one response must stop.
-/// The error is [`Status::TOO_MANY_REQUESTS`] if other calls of the connection hold most of the
-/// memory, because a retry may then succeed.
-pub(crate) fn check_memory(call: &Call, bytes: usize) -> Result<(), Status> {
+/// Whether a task may keep `bytes` for one response.
+pub(crate) fn has_memory(call: &Call, bytes: usize) -> bool {
     let most = call.view().max_held_bytes;
-    if bytes <= MAX_RANGE_BYTES && call.shared().held_bytes <= most {
-        return Ok(());
-    }
-    if bytes <= MAX_RANGE_BYTES.min(most / 2) {
-        return Err(Status::TOO_MANY_REQUESTS);
-    }
-    let message = format!(
-        "the response, together with the other calls of its connection, needs more than {} bytes: read it in pages, with a limit and without sorting",
-        most.min(MAX_RANGE_BYTES)
-    );
-    Err(Status::own(Code::ResourceExhausted, message))
+    bytes <= MAX_RANGE_BYTES && call.shared().held_bytes <= most
 }
 
 /// The first key after that of an entry.
 pub(crate) fn after(entry: &Entry) -> Vec<u8> {
-    let successor = [&entry.key[..], b"\0"].concat();
+    successor(&entry.key)
+}
+
+fn successor(key: &[u8]) -> Vec<u8> {
+    let successor = [key, b"\0"].concat();
     bound(&successor).unwrap_or(successor)
 }
 
@@ -218,47 +196,63 @@ const fn is_filtered(request: &RangeRequest) -> bool {
         || request.max_create_revision != 0
 }
 
-/// Whether the request asks for an order other than ascending keys.
+/// Whether the request asks for an order other than ascending keys. etcd ignores an unknown order.
 const fn is_sorted(request: &RangeRequest) -> bool {
-    request.sort_target != BY_KEY || request.sort_order == DESCEND
+    match request.sort_order {
+        NO_ORDER | ASCEND => request.sort_target != BY_KEY,
+        order => order == DESCEND,
+    }
 }
 
-/// The response to a request whose read is complete, without a header.
+const fn limit(request: &RangeRequest) -> usize {
+    if request.limit > 0 { request.limit as usize } else { usize::MAX }
+}
+
+/// Whether an entry passes the filters.
+fn is_selected(request: &RangeRequest, entry: &Entry) -> bool {
+    let is_within = |revision: SequenceNumber, min: i64, max: i64| {
+        revision.0 as i64 >= min && (max == 0 || revision.0 as i64 <= max)
+    };
+    is_within(entry.modified, request.min_mod_revision, request.max_mod_revision)
+        && is_within(entry.created, request.min_create_revision, request.max_create_revision)
+}
+
+/// The order of a sorted range. Ties are in ascending order of their keys.
+fn order(request: &RangeRequest, a: &Entry, b: &Entry) -> Ordering {
+    let order = match request.sort_target {
+        BY_VERSION => a.version.cmp(&b.version),
+        BY_CREATE => a.created.cmp(&b.created),
+        BY_MOD => a.modified.cmp(&b.modified),
+        BY_VALUE => a.value.cmp(&b.value),
+        _ => a.key.cmp(&b.key),
+    };
+    let order = if request.sort_order == DESCEND { order.reverse() } else { order };
+    order.then_with(|| a.key.cmp(&b.key))
+}
+
+/// The entries as the client receives them.
+fn selected(request: &RangeRequest, entries: Vec<Entry>) -> Vec<KeyValue> {
+    let mut kvs: Vec<KeyValue> = entries.into_iter().map(key_value).collect();
+    if request.keys_only {
+        kvs.iter_mut().for_each(|kv| kv.value = bytes::Bytes::new());
+    }
+    kvs
+}
+
+/// The response to a request that needs only one page, without a header.
 pub(crate) fn response(request: &RangeRequest, found: RangePage) -> RangeResponse {
-    let count = found.count.unwrap_or(found.entries.len() as u64) as i64;
+    let RangePage { mut entries, more, count } = found;
+    let count = count.unwrap_or(entries.len() as u64) as i64;
     if request.count_only {
         return RangeResponse { count, ..RangeResponse::default() };
     }
-    let mut kvs: Vec<KeyValue> = found.entries.into_iter().map(key_value).collect();
-    let is_within =
-        |revision: i64, min: i64, max: i64| revision >= min && (max == 0 || revision <= max);
-    kvs.retain(|kv| {
-        is_within(kv.mod_revision, request.min_mod_revision, request.max_mod_revision)
-            && is_within(
-                kv.create_revision,
-                request.min_create_revision,
-                request.max_create_revision,
-            )
-    });
+    entries.retain(|entry| is_selected(request, entry));
     if is_sorted(request) {
-        kvs.sort_by(|a, b| {
-            let order = match request.sort_target {
-                BY_VERSION => a.version.cmp(&b.version),
-                BY_CREATE => a.create_revision.cmp(&b.create_revision),
-                BY_MOD => a.mod_revision.cmp(&b.mod_revision),
-                BY_VALUE => a.value.cmp(&b.value),
-                _ => a.key.cmp(&b.key),
-            };
-            if request.sort_order == DESCEND { order.reverse() } else { order }
-        });
+        entries.sort_unstable_by(|a, b| order(request, a, b));
     }
-    let limit = if request.limit > 0 { request.limit as usize } else { usize::MAX };
-    let more = found.more || kvs.len() > limit;
-    kvs.truncate(limit);
-    if request.keys_only {
-        kvs.iter_mut().for_each(|kv| kv.value.clear());
-    }
-    RangeResponse { header: None, kvs, more, count }
+    let more = more || entries.len() > limit(request);
+    entries.truncate(limit(request));
+    RangeResponse { header: None, kvs: selected(request, entries), more, count }
 }
 
 /// The number of remaining keys of each recent paged list. Each page reports this number, and
@@ -297,11 +291,17 @@ pub(crate) fn check_kept(call: &Call, revision: i64) -> Result<(), Status> {
     }
 }
 
-pub(crate) async fn range(call: &Call, request: RangeRequest) -> Result<RangeResponse, Status> {
+/// Reads the first page of a range, and returns it with the last revision. Unless the range is
+/// empty, it also returns the read, with the revision at which the page was read.
+async fn first_page(
+    call: &Call,
+    request: &RangeRequest,
+) -> Result<(Option<Read>, RangePage, SequenceNumber), Status> {
     check_kept(call, if request.serializable { request.revision } else { 0 })?;
-    let Some(mut read) = Read::of(&request)? else {
-        let seq = call.commit(Txn::default(), request.serializable).await?.seq;
-        return Ok(RangeResponse { header: call.header(seq), ..RangeResponse::default() });
+    let Some(mut read) = Read::of(request)? else {
+        let read = Read::of_empty(request, SequenceNumber(request.revision.max(0) as u64));
+        let txn = Txn { then_ops: read.iter().map(Read::op).collect(), ..Txn::default() };
+        return Ok((None, RangePage::default(), call.commit(txn, request.serializable).await?.seq));
     };
     let known = call.shared().counts.take(&read);
     read.count &= known.is_none();
@@ -323,12 +323,77 @@ pub(crate) async fn range(call: &Call, request: RangeRequest) -> Result<RangeRes
         result => result?,
     };
     found.count = found.count.or(known);
-    let end = read.keys.1.clone();
-    let at = if request.revision > 0 { read.snapshot } else { seq };
-    let mut held = call.hold(memory_bytes(&found.entries));
-    let found = read.complete(call, found, seq, &mut held).await?;
-    if let (true, Some(count), Some(last)) = (found.more, found.count, found.entries.last()) {
-        call.shared().counts.add(((after(last), end), at), count - found.entries.len() as u64);
+    if read.snapshot == SequenceNumber::ZERO {
+        read.snapshot = seq;
     }
-    Ok(RangeResponse { header: call.header(seq), ..response(&request, found) })
+    Ok((Some(read), found, seq))
+}
+
+/// KV.Range.
+pub(crate) async fn serve(
+    call: &Call,
+    request: RangeRequest,
+) -> Result<Reply<RangeResponse, Selection>, Status> {
+    let (read, found, seq) = first_page(call, &request).await?;
+    let header = call.header(seq);
+    let Some(read) = read else {
+        return Ok(Reply::Whole(RangeResponse { header, ..RangeResponse::default() }));
+    };
+    let is_counted = found.count.is_some();
+    let (response, list) = if read.lacks(&found) {
+        let selection = Selection::new(&request, vec![read.clone()], found, false);
+        Box::pin(selection.complete(call, &mut call.hold(0))).await?
+    } else {
+        (response(&request, found), None)
+    };
+    if let Some(last) = response.kvs.last().filter(|_| response.more && is_counted) {
+        let rest = ((successor(&last.key), read.keys.1), read.snapshot);
+        call.shared().counts.add(rest, response.count as u64 - response.kvs.len() as u64);
+    }
+    let response = RangeResponse { header, ..response };
+    Ok(match list {
+        None => Reply::Whole(response),
+        list => Reply::InPieces(Body::new(call.codec, &response).with_list(KVS, list)),
+    })
+}
+
+/// A range with a small result, for other calls.
+pub(crate) async fn range(call: &Call, request: RangeRequest) -> Result<RangeResponse, Status> {
+    match serve(call, request).await? {
+        Reply::Whole(response) => Ok(response),
+        // The other calls of the connection hold its memory.
+        Reply::InPieces(_) => Err(Status::TOO_MANY_REQUESTS),
+    }
+}
+
+/// KV.RangeStream.
+pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
+    let (request, len): (RangeRequest, _) = call.message_with_len().await?.unwrap_or_default();
+    let _request = call.hold(len);
+    if is_sorted(&request) || is_filtered(&request) {
+        let why = "RangeStream cannot sort or filter; use Range";
+        return Err(Status::own(Code::Unimplemented, why));
+    }
+    let (read, found, seq) = first_page(call, &request).await?;
+    let mut selection = Selection::new(&request, Vec::from_iter(read), found, false);
+    let message = |response| RangeStreamResponse { range_response: Some(response) };
+    let sender = Sender::new(call).await;
+    let mut kvs = Vec::new();
+    let mut bytes = 0;
+    while let Some(page) = selection.next(call).await? {
+        let _page = call.hold((CHUNK_BYTES + list_bytes(&page)) as usize + size_of_val(&page[..]));
+        for kv in page {
+            let kv_bytes = list_bytes(std::slice::from_ref(&kv));
+            if bytes > 0 && bytes + kv_bytes > CHUNK_BYTES {
+                let chunk = RangeResponse { kvs: std::mem::take(&mut kvs), ..Default::default() };
+                sender.send(call.codec.encode(&message(chunk), true)).await?;
+                bytes = 0;
+            }
+            bytes += kv_bytes;
+            kvs.push(kv);
+        }
+    }
+    sender.finish();
+    call.send(&message(RangeResponse { header: call.header(seq), kvs, ..selection.summary() }));
+    Ok(())
 }

@@ -37,6 +37,7 @@ macro_rules! methods {
 
 methods! {
     Range "/etcdserverpb.KV/Range" "kv/range";
+    RangeStream "/etcdserverpb.KV/RangeStream";
     Put "/etcdserverpb.KV/Put" "kv/put";
     DeleteRange "/etcdserverpb.KV/DeleteRange" "kv/deleterange";
     Txn "/etcdserverpb.KV/Txn" "kv/txn";
@@ -88,6 +89,7 @@ const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
 impl Method {
     pub const fn is_stream(self) -> bool {
         matches!(self, Self::Watch | Self::LeaseKeepAlive | Self::Snapshot | Self::Observe)
+            || matches!(self, Self::RangeStream)
     }
 
     /// Whether its request may contain values.

@@ -18,7 +18,7 @@
 //! - `created` responses are in the order of their requests.
 
 use crate::call::{Ask, Call, TaskId, unexpected};
-use crate::events::{EventFilter, events, retain_through};
+use crate::events::{EventFilter, events};
 use crate::messages::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::range::keys;
 use crate::{Code, Status};
@@ -352,7 +352,7 @@ impl Watch {
         if let Some(limit) = self.stream.borrow().limit() {
             // The later events are read again after the progress response.
             through = through.min(limit);
-            retain_through(&mut events, limit);
+            events.retain_through(limit);
         }
         let now = self.call.now();
         let has_begun = through.next() >= self.next;
@@ -360,12 +360,7 @@ impl Watch {
             self.sent_at.is_some_and(|at| now.since(at) >= u64::from(PROGRESS_MS) * 1_000_000);
         if !events.is_empty() || is_due && has_begun {
             self.sent_at = self.sent_at.map(|_| now);
-            self.call.send(&WatchResponse {
-                header: self.call.header(through),
-                watch_id: self.id,
-                events,
-                ..WatchResponse::default()
-            });
+            events.send(&self.call, self.id, through).await?;
         }
         self.next = self.next.max(through.next());
         Ok(())

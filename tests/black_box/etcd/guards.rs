@@ -79,7 +79,7 @@ fn etcd_stranger_is_refused_before_its_message_arrives() {
     let mut response = String::new();
     socket.read_to_string(&mut response).expect("a response");
     assert!(response.contains("user name is empty"), "{response}");
-    let long = json!({"name": "root", "password": "x".repeat(100_000)});
+    let long = json!({"name": "root", "unknown": vec![0; 17_000]});
     let (_, refused) = Http::connect(daemon.listen).post("auth/authenticate", &long);
     assert_eq!(refused["message"], "etcdserver: request is too large");
 }

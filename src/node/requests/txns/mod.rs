@@ -20,6 +20,8 @@
 //! - The states are pinned in the event in which the transaction is applied. No flush or compaction
 //!   can begin in between, so nothing that the reads need is gone.
 //! - If a read fails after changes were applied, the reply says that they were applied.
+//! - If a read does not fit in the reply, its state stays pinned. Stale transactions can then read
+//!   the other pages, even if the history floor passes that state.
 
 use crate::NodeConfig;
 use crate::replica::Replica;
@@ -38,6 +40,7 @@ use crate::requests::freshness::StaleView;
 use crate::requests::leases;
 use crate::requests::reads::Reads;
 use crate::requests::reads::size::ReadSize;
+use crate::requests::reads::wire_snapshots::WireSnapshots;
 use crate::requests::reads::{ReadWork, aged, fault_code, value_bytes};
 use crate::requests::writes::Writes;
 use crate::types::error_reply;
@@ -79,6 +82,8 @@ pub(crate) struct Txns {
     queues: [ReplyQueue; 2],
     /// The replies that wait for a job.
     parked: BTreeMap<JobId, TxnReply>,
+    /// The states that are pinned for the further pages of reads.
+    paged: WireSnapshots,
 }
 
 /// The replies that share one set of limits.
@@ -131,6 +136,8 @@ struct Reading {
     further: u64,
     /// The bytes of all entries so far.
     bytes: usize,
+    /// A read has ended before its limit, because the reply is full.
+    is_cut: bool,
 }
 
 /// What a job found.
@@ -216,6 +223,27 @@ impl Txns {
         self.run_waiting(cx);
     }
 
+    /// Releases the states of a finished reply. If further pages will be read, the oldest state
+    /// stays pinned, which also keeps the later ones.
+    fn release_pins(&mut self, cx: &mut Context<impl LogStore, impl Reader>, reply: &mut TxnReply) {
+        let mut pins = std::mem::take(&mut reply.pins);
+        pins.sort_unstable_by(|a, b| b.cmp(a));
+        if let (Some(&oldest), ReplyStage::Read(reading)) = (pins.last(), &reply.stage) {
+            // A page of the state after a transaction also renews the state before it.
+            for seq in [oldest, oldest.prev()] {
+                if reply.stale.is_some() && self.paged.begin_use(seq, cx.now) {
+                    self.paged.end_use(seq, cx.now);
+                }
+            }
+            if reading.is_cut {
+                pins.pop();
+                let user = cx.user_of(reply.ticket.origin.conn);
+                pins.extend(self.paged.keep(oldest, cx.now, user.map_or("", |user| &user.name)));
+            }
+        }
+        pins.into_iter().for_each(|seq| cx.replica.machine_mut().release_snapshot(seq));
+    }
+
     fn run_waiting(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
         while let Some(reply) = self.next(cx.replica.config()) {
             self.run(cx, reply, Next::Continue);
@@ -233,7 +261,7 @@ impl Txns {
     ) {
         for _ in 0..SLICES_PER_TURN {
             if matches!(next, Next::Continue) && cx.admission.is_open(&reply.ticket) {
-                next = reply.step(&mut cx.replica);
+                next = reply.step(&mut cx.replica, self.paged.oldest());
             }
         }
         let read: ReadJob = match next {
@@ -242,9 +270,7 @@ impl Txns {
                 Box::new(|| Ok(JobResult::Nothing))
             }
             next => {
-                for seq in std::mem::take(&mut reply.pins) {
-                    cx.replica.machine_mut().release_snapshot(seq);
-                }
+                self.release_pins(cx, &mut reply);
                 if let Next::Done(response) = next {
                     let stale = reply.stale.filter(|_| !matches!(response, Response::Error(_)));
                     let first = cx.out.len();
@@ -328,12 +354,19 @@ impl TxnReply {
         Ok(Self { ticket, txn, changed, after, before, pins, stage, stale: None, is_small: false })
     }
 
-    /// Reads one more slice.
-    fn step<L: LogStore, S: Reader>(&mut self, replica: &mut Replica<L, S>) -> Next {
+    /// Reads one more slice. `paged` is the oldest state that is pinned for further pages.
+    fn step<L: LogStore, S: Reader>(
+        &mut self,
+        replica: &mut Replica<L, S>,
+        paged: Option<SequenceNumber>,
+    ) -> Next {
         // A watch from the floor may need the state before its first change. A stale read cannot
         // rely on the latest floor anyway.
         let oldest = match self.stale {
-            Some(_) => replica.first_change().prev(),
+            Some(_) => {
+                let pinned = paged.filter(|seq| *seq >= replica.machine().oldest_readable_seq());
+                replica.first_change().prev().min(pinned.unwrap_or(SequenceNumber::MAX))
+            }
             None => replica.oldest_readable_seq(),
         };
         let reading = match &mut self.stage {
@@ -394,7 +427,9 @@ impl TxnReply {
 
 impl Reading {
     const fn new(summary: Arc<TxnSummary>) -> Self {
-        Self { summary, results: Vec::new(), read: None, entries: Vec::new(), further: 0, bytes: 0 }
+        let results = Vec::new();
+        let entries = Vec::new();
+        Self { summary, results, read: None, entries, further: 0, bytes: 0, is_cut: false }
     }
 
     /// Ends the reads that are complete, and returns the one whose first part is read next.
@@ -411,6 +446,7 @@ impl Reading {
         let Some(read) = self.read.take() else { return };
         let entries = std::mem::take(&mut self.entries);
         let further = std::mem::take(&mut self.further);
+        self.is_cut |= further > 0 && (read.limit == 0 || entries.len() < read.limit as usize);
         let count = read.count.then_some(entries.len() as u64 + further);
         self.results.push(OpResult::Read { entries, more: further > 0, count });
     }
@@ -514,7 +550,13 @@ fn other_write() -> Response {
 
 impl<L: LogStore, S: Reader> Feature<L, S> for Txns {
     fn next_wakeup(&self, _cx: &Context<L, S>) -> Option<Nanos> {
-        self.has_runnable.then_some(Nanos::ZERO)
+        self.has_runnable.then_some(Nanos::ZERO).or_else(|| self.paged.next_expiry())
+    }
+
+    fn tick(&mut self, cx: &mut Context<L, S>) {
+        for seq in self.paged.expire(cx.now) {
+            cx.replica.machine_mut().release_snapshot(seq);
+        }
     }
 
     /// Answers the transactions whose deadline passed, and returns the earliest deadline of the
