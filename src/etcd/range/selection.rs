@@ -141,7 +141,8 @@ impl Selection {
         call: &Call,
         held: &mut MemoryReservation,
     ) -> Result<(RangeResponse, Option<PagedList<Self>>), Status> {
-        let others = call.shared().held_bytes.saturating_sub(held.add(0));
+        let own = held.add(0);
+        let others = call.shared().held_bytes.saturating_sub(own);
         if !self.is_owed && others > call.view().max_held_bytes {
             return Err(Status::TOO_MANY_REQUESTS);
         }

@@ -100,6 +100,7 @@ impl Watches {
         };
         self.last_id += 1;
         let request = WatchCreateRequest {
+            fragment: false,
             key: key(a.min(b)),
             range_end: if random.chance(1, 4) { Bytes::new() } else { key(a.max(b) + 1) },
             start_revision: start_revision as i64,
