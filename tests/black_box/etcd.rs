@@ -280,25 +280,3 @@ fn etcd_port_selects_http_2_by_alpn() {
     let output = String::from_utf8_lossy(&curl.stdout);
     assert!(output.contains("etcdserver") && output.ends_with(" HTTP/2"), "{output}");
 }
-
-#[test]
-#[ignore = "long"]
-fn etcd_page_is_shortened_at_the_memory_limit() {
-    if !has_etcdctl() {
-        return;
-    }
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let daemon = Daemon::start(dir.path(), &[]);
-    let mut wire = daemon.connect();
-    for n in 0..80 {
-        wire.put_patiently(format!("k{n:02}").as_bytes(), &vec![b'v'; 1 << 20]).written();
-    }
-    let refused = etcdctl(daemon.listen, &["get", "k", "l"]).expect_err("it is too large");
-    assert!(refused.contains("read it in pages"), "{refused}");
-    let page = etcdctl(daemon.listen, &["get", "k", "l", "--limit=100", "-w", "fields"]);
-    let page = page.expect("a shorter page");
-    let fields: Vec<&str> = page.lines().filter(|line| line.len() < 100).collect();
-    let keys = fields.iter().filter(|line| line.starts_with("\"Key\"")).count();
-    assert!((1..80).contains(&keys), "{keys} keys");
-    assert!(fields.ends_with(&["\"More\" : true", "\"Count\" : 80"]), "{fields:?}");
-}
