@@ -50,6 +50,9 @@ pub const FLAG_CONDITIONS: u8 = 0x01;
 pub const FLAG_RANGE_DELETES: u8 = 0x02;
 /// Flag of a no-op: from this entry on, users have equal shares of the sessions.
 pub const FLAG_SESSION_SHARES: u8 = 0x04;
+/// Flag of a transaction: it has the limits and the lease compares of etcd
+/// ([`WriteBatch::large_txn`]).
+pub const FLAG_LARGE_TXN: u8 = 0x08;
 /// Keys with this prefix hold replicated internal state (sessions, membership); user requests
 /// cannot name them.
 pub const RESERVED_KEY_PREFIX: &[u8] = b"\x00beach\x00";
@@ -556,6 +559,20 @@ impl WriteBatch {
         batch.bytes.push(kind::TXN);
         varint::put_slice(&mut batch.bytes, &encoded);
         batch.set_ops(1);
+        Ok(batch)
+    }
+
+    /// The same for a *large transaction*, which differs in four ways:
+    /// - Its lists have the limits of [`Txn::check_large`].
+    /// - It may delete any number of keys. Watches see the largest ranges as range deletes.
+    /// - It compares leases as signed numbers.
+    /// - A read that finds no room in the reply has no entries and sets `more`.
+    ///
+    /// # Errors
+    /// As for [`WriteBatch::txn`].
+    pub fn large_txn(txn: &Txn) -> Result<Self, BatchError> {
+        let mut batch = Self::txn(txn)?;
+        batch.bytes[1] = FLAG_LARGE_TXN;
         Ok(batch)
     }
 

@@ -150,6 +150,7 @@ bugs! {
     ChangesLostAfterJob: "a watch that found nothing in the tables continues at the present, not where its search ended",
     ProgressOvertakesChange: "a watch whose time ends reports that there was no change, although one was just applied",
     HalfATxn: "a transaction whose later operation is refused keeps its earlier changes",
+    SharedRangeDeleteLost: "of the range deletes that share a sequence number, only the first one hides keys",
     NestedPutTwice: "a nested transaction may put a key that the one around it puts",
     RenewalAckedEarly: "the renewal of a lease is acknowledged when the leader receives it, before its entry is committed",
     LeaseEndsByOwnClock: "a node ends leases by its own clock, not by the clock in the log",

@@ -23,6 +23,7 @@
 //! This module reads no data: [`Plan::new`] judges a transaction by what its caller knows.
 
 mod changes;
+mod covered;
 mod execution;
 mod plan;
 mod refusal;
@@ -331,9 +332,22 @@ impl Txn {
         if reads.saturating_mul(ops) > MAX_BATCH_OPS {
             return Err(BatchError::TooManyTxnOps { limit: MAX_BATCH_OPS / reads });
         }
+        self.check_changes()
+    }
+
+    /// [`Txn::check_user`] for a [large transaction](crate::batch::WriteBatch::large_txn). A list
+    /// may have a read before each of its `max_ops` changes. Only the encoding limits the total of
+    /// all lists.
+    pub fn check_large(&self, max_ops: usize) -> Result<(), BatchError> {
+        let limit = max_ops.saturating_mul(2);
+        self.check_items(limit, limit)?;
+        self.check_changes()
+    }
+
+    fn check_changes(&self) -> Result<(), BatchError> {
         let (bytes, has_ranges) = self.changed();
         if has_ranges && bytes > MAX_TXN_BYTES_WITH_RANGES {
-            return Err(BatchError::TooLarge { ops: ops as u64, bytes: bytes as u64 });
+            return Err(BatchError::TooLarge { ops: self.sizes().1 as u64, bytes: bytes as u64 });
         }
         changes::check(self)
     }

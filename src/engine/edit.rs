@@ -11,8 +11,10 @@ use beachdb_base::{LogIndex, SequenceNumber, Term};
 
 pub use super::state::State;
 
-/// The format version this code writes and reads.
+/// The format version of an edit in which no range deletes share a sequence number.
 pub const EDIT_VERSION: u8 = 1;
+/// The format version of the other edits.
+const SHARED_VERSION: u8 = 2;
 /// Levels that this version knows, 0 to 6. New sstables are in level 0, compaction moves them down.
 pub const MAX_LEVELS: u8 = 7;
 const FLAG_FULL: u8 = 1;
@@ -86,7 +88,8 @@ impl TableMeta {
 /// something in was rewritten or is gone.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Serialize)]
 pub struct RangeDelete {
-    /// The sequence number of the operation, its name here: no two have the same.
+    /// The sequence number of the operation. The range deletes of one transaction share it. They
+    /// are added in order by one edit, and removed together.
     pub seq: u64,
     /// The first key; empty = the first of all.
     #[serde(serialize_with = "as_escaped_text")]
@@ -151,11 +154,22 @@ pub enum EditFault {
     },
 }
 
+/// Whether neighbors in the list have the same sequence number.
+pub(super) fn share_a_seq(deletes: &[RangeDelete]) -> bool {
+    deletes.windows(2).any(|pair| pair[0].seq == pair[1].seq)
+}
+
 impl VersionEdit {
+    /// The oldest format version that can encode it.
+    #[must_use]
+    pub fn version(&self) -> u8 {
+        if share_a_seq(&self.range_deletes) { SHARED_VERSION } else { EDIT_VERSION }
+    }
+
     /// The bytes of the edit.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = vec![EDIT_VERSION, if self.full { FLAG_FULL } else { 0 }];
+        let mut out = vec![self.version(), if self.full { FLAG_FULL } else { 0 }];
         if let Some(applied) = self.applied {
             put_field(&mut out, tag::APPLIED, &encode_entry(applied));
         }
@@ -199,7 +213,7 @@ impl VersionEdit {
     pub fn decode(bytes: &[u8]) -> Result<Self, EditFault> {
         let mut input = Input { bytes, at: 0 };
         let version = input.u8("a format version")?;
-        if version != EDIT_VERSION {
+        if !(EDIT_VERSION..=SHARED_VERSION).contains(&version) {
             return Err(EditFault::Newer { offset: 0, what: "edit version", found: version });
         }
         let flags = input.u8("flags")?;
@@ -224,6 +238,10 @@ impl VersionEdit {
             if field.at != end {
                 return Err(EditFault::Bad { offset: field.at, expected: "the end of the field" });
             }
+        }
+        if edit.version() != version {
+            let expected = "the oldest format version that can encode the rest";
+            return Err(EditFault::Bad { offset: 0, expected });
         }
         Ok(edit)
     }
@@ -591,7 +609,7 @@ mod tests {
             Err(EditFault::Newer { what, found, .. }) => (what, found),
             other => panic!("{other:?}"),
         };
-        assert_eq!(newer(&[2, 0]), ("edit version", 2));
+        assert_eq!(newer(&[3, 0]), ("edit version", 3));
         assert_eq!(newer(&[1, 4]), ("edit flags", 4));
         assert_eq!(newer(&[1, 0, 0x20, 0]), ("edit field", 0x20));
         let mut level = sstable(1);

@@ -399,9 +399,7 @@ impl Engine {
             self.last_seq = seq;
         }
         let mut stored = Vec::new();
-        let is_sorted = changes.is_sorted_by_key(|(key, _)| key);
-        for (n, (key, change)) in changes.iter().enumerate() {
-            let position = if is_sorted { 0 } else { n as u32 };
+        for ((key, change), position) in changes.iter().zip(changes::positions(changes)) {
             self.counters.user_bytes += key.len() as u64;
             stored.clear();
             match change {
@@ -416,6 +414,7 @@ impl Engine {
                     beachdb_base::key_version::encode_position(position, &mut stored);
                     self.active.insert(key, seq, ValueKind::Delete, &stored);
                 }
+                TxnChange::DeleteRange { end } => self.delete_range(key, end),
             }
         }
         internal.iter().for_each(|op| self.set_row(op));

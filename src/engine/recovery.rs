@@ -120,7 +120,7 @@ impl Engine {
         (sstables, version): (Arc<TableCache>, Version),
         manifest: Manifest,
     ) -> Self {
-        let range_deletes = RangeDeletes::new(state.range_deletes.values());
+        let range_deletes = RangeDeletes::new(state.all_range_deletes());
         let mut engine = Self {
             env: env.clone(),
             active: Memtable::new(),

@@ -8,7 +8,8 @@
 //!   level are disjoint;
 //! - an edit removes what is there and adds what is not; removals come first, so that one edit
 //!   moves an sstable;
-//! - a range delete is there at most once, and there are at most [`MAX_STORED_RANGE_DELETES`].
+//! - one edit adds all range deletes of a sequence number, and there are at most
+//!   [`MAX_STORED_RANGE_DELETES`].
 //!
 //! An edit costs what it changes, not what there is: a manifest with many edits over many sstables
 //! opens in their sum. And what is said of an sstable is shared: the loop copies the state for each
@@ -45,8 +46,11 @@ pub struct State {
     pub installed: Option<(LogIndex, Term)>,
     /// The live sstables by number. Changed by [`State::apply`] only.
     pub tables: BTreeMap<u64, Arc<TableMeta>>,
-    /// The range deletes that may still hide something in an sstable, by sequence number.
+    /// The range deletes that may still hide something in an sstable: the first one of each
+    /// sequence number. [`State::all_range_deletes`] also has the others.
     pub range_deletes: BTreeMap<u64, RangeDelete>,
+    /// The others, in order. No list is empty.
+    pub(crate) further_range_deletes: BTreeMap<u64, Vec<RangeDelete>>,
     /// The sstables of each level below 0.
     pub(crate) sorted: [BTreeSet<ByFirstKey>; MAX_LEVELS as usize],
 }
@@ -127,14 +131,15 @@ impl State {
             self.add_sstable(sstable)?;
         }
         for seq in &edit.forgotten {
+            self.further_range_deletes.remove(seq);
             if self.range_deletes.remove(seq).is_none() {
                 return Err(format!(
                     "the edit removes the range delete with sequence number {seq}, which does not exist"
                 ));
             }
         }
-        for delete in &edit.range_deletes {
-            self.add_range_delete(delete)?;
+        for deletes in edit.range_deletes.chunk_by(|a, b| a.seq == b.seq) {
+            self.add_range_deletes(&deletes[0], &deletes[1..])?;
         }
         if self.oldest_readable > self.last_seq {
             return Err(format!(
@@ -205,7 +210,12 @@ impl State {
         Ok(())
     }
 
-    fn add_range_delete(&mut self, delete: &RangeDelete) -> Result<(), String> {
+    /// Adds the range deletes of one sequence number.
+    fn add_range_deletes(
+        &mut self,
+        delete: &RangeDelete,
+        further: &[RangeDelete],
+    ) -> Result<(), String> {
         let seq = delete.seq;
         if seq > self.last_seq.0 {
             return Err(format!(
@@ -216,13 +226,22 @@ impl State {
         if self.range_deletes.insert(seq, delete.clone()).is_some() {
             return Err(format!("the range delete of sequence number {seq} is added twice"));
         }
-        if self.range_deletes.len() > MAX_STORED_RANGE_DELETES {
-            return Err(format!(
-                "{} range deletes, the limit is {MAX_STORED_RANGE_DELETES}",
-                self.range_deletes.len()
-            ));
+        if !further.is_empty() {
+            self.further_range_deletes.insert(seq, further.to_vec());
+        }
+        let further: usize = self.further_range_deletes.values().map(Vec::len).sum();
+        let count = self.range_deletes.len() + further;
+        if count > MAX_STORED_RANGE_DELETES {
+            return Err(format!("{count} range deletes, the limit is {MAX_STORED_RANGE_DELETES}"));
         }
         Ok(())
+    }
+
+    /// The range deletes, in the order in which they were applied.
+    pub fn all_range_deletes(&self) -> impl Iterator<Item = &RangeDelete> {
+        self.range_deletes.iter().flat_map(|(seq, first)| {
+            std::iter::once(first).chain(self.further_range_deletes.get(seq).into_iter().flatten())
+        })
     }
 
     /// The sstables of a level below 0 by ascending key; those of level 0 by number, oldest first.
@@ -282,7 +301,7 @@ impl State {
             installed: self.installed,
             added: self.tables.values().map(|sstable| TableMeta::clone(sstable)).collect(),
             removed: Vec::new(),
-            range_deletes: self.range_deletes.values().cloned().collect(),
+            range_deletes: self.all_range_deletes().cloned().collect(),
             forgotten: Vec::new(),
         }
     }

@@ -680,9 +680,9 @@ impl Call {
     /// Executes a transaction. With `is_stale`, a read-only transaction reads this node's state
     /// without asking the leader.
     pub async fn commit(&self, txn: Txn, is_stale: bool) -> Result<TxnResult, Status> {
-        txn.check_user(self.view().max_txn_ops.min(MAX_BATCH_OPS))?;
-        let ask =
-            Ask::Txn { batch: WriteBatch::txn(&txn)?, is_stale: is_stale && !txn.has_changes() };
+        txn.check_large(self.view().max_txn_ops.min(MAX_BATCH_OPS))?;
+        let batch = WriteBatch::large_txn(&txn)?;
+        let ask = Ask::Txn { batch, is_stale: is_stale && !txn.has_changes() };
         drop(txn);
         match self.ask(ask).await? {
             Response::Txn(result) => Ok(result),

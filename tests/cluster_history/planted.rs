@@ -188,6 +188,7 @@ fn unseen(bug: Bug) -> Option<&'static str> {
         Bug::RenewalAckedEarly | Bug::LeaseEndsByOwnClock | Bug::LeaseEndDeletesMovedKey => {
             "the clients of these rounds hold no leases"
         }
+        Bug::SharedRangeDeleteLost => "these clients delete too few keys for a range delete",
         Bug::HalfATxn | Bug::NestedPutTwice => {
             "these clients send no transaction that must be refused"
         }

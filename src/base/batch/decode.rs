@@ -2,9 +2,9 @@
 //! fail. Layout: `proto-spec/batch.md`.
 
 use super::{
-    BATCH_HEADER_BYTES, BATCH_VERSION, BatchError, FLAG_CONDITIONS, FLAG_RANGE_DELETES,
-    FLAG_SESSION_SHARES, RESERVED_KEY_PREFIX, check_bound_len, check_key_len, check_range,
-    check_session, check_value_len, kind, range_delete_cost,
+    BATCH_HEADER_BYTES, BATCH_VERSION, BatchError, FLAG_CONDITIONS, FLAG_LARGE_TXN,
+    FLAG_RANGE_DELETES, FLAG_SESSION_SHARES, RESERVED_KEY_PREFIX, check_bound_len, check_key_len,
+    check_range, check_session, check_value_len, kind, range_delete_cost,
 };
 use crate::SequenceNumber;
 use crate::access::Secret;
@@ -90,8 +90,11 @@ impl<'a> BatchRef<'a> {
             }
         };
         expect("version", bytes[0].into(), BATCH_VERSION.into())?;
-        let is_no_op = bytes[BATCH_HEADER_BYTES..] == [kind::NO_OP];
-        let optional = FLAG_CONDITIONS | if is_no_op { FLAG_SESSION_SHARES } else { 0 };
+        let optional = match bytes[BATCH_HEADER_BYTES..] {
+            [kind::NO_OP] => FLAG_CONDITIONS | FLAG_SESSION_SHARES,
+            [kind::TXN, ..] if bytes[1] & FLAG_CONDITIONS == 0 => FLAG_LARGE_TXN,
+            _ => FLAG_CONDITIONS,
+        };
         expect("flags", (bytes[1] & !(optional | FLAG_RANGE_DELETES)).into(), 0)?;
         let ops = BigEndian::read_u32(&bytes[4..8]);
         if ops as usize > MAX_BATCH_OPS {
@@ -221,6 +224,12 @@ impl<'a> BatchRef<'a> {
     #[must_use]
     pub fn is_txn(&self) -> bool {
         self.bytes.get(self.ops_at) == Some(&kind::TXN)
+    }
+
+    /// Whether it contains a [large transaction](super::WriteBatch::large_txn).
+    #[must_use]
+    pub const fn is_large_txn(&self) -> bool {
+        self.bytes[1] & FLAG_LARGE_TXN != 0
     }
 
     /// The encoded bytes.

@@ -217,6 +217,8 @@ fn parts(ops: &[&TxnOp], at: usize, start: &[u8], end: Option<&[u8]>) -> VecDequ
         let later = isize::from(n > at);
         let cover = Cover { later, deleted: 1 - later, reserved: 0 };
         match op {
+            TxnOp::Put { key, .. } | TxnOp::Update { key, .. } | TxnOp::Delete { key }
+                if key.as_slice() < start || end.is_some_and(|end| key.as_slice() >= end) => {}
             TxnOp::Put { key, .. } | TxnOp::Update { key, .. } if n > at => {
                 add(key, Some(after(key)), cover)
             }

@@ -1,6 +1,9 @@
 //! Judges a transaction: which branches are executed, and what they change.
 
+use super::covered::Covered;
 use super::{Compare, CompareIs, CompareTarget, Txn, TxnOp, TxnRefusal};
+use crate::batch::range_delete_cost;
+use crate::limits::MAX_RANGE_DELETES;
 use crate::reader::Reader;
 use crate::{KeyVersion, LeaseId, SequenceNumber, varint};
 use std::cmp::Ordering;
@@ -25,6 +28,15 @@ pub trait State {
     fn snapshots(&self) -> RangeInclusive<SequenceNumber>;
     /// The keys of a range that have a value, except reserved keys, each with its lease.
     fn keys(&mut self, start: &[u8], end: &[u8]) -> Result<Vec<(Vec<u8>, LeaseId)>, Self::Missing>;
+    /// Whether the transaction is [large](crate::batch::WriteBatch::large_txn).
+    fn is_large(&self) -> bool {
+        false
+    }
+    /// The number of [`State::keys`] in a range that a large transaction deletes, if they are too
+    /// many for tombstones. After `None`, the caller asks for the keys.
+    fn count_if_many(&mut self, _start: &[u8], _end: &[u8]) -> Result<Option<u64>, Self::Missing> {
+        Ok(None)
+    }
 }
 
 /// What a transaction does to a key.
@@ -41,6 +53,12 @@ pub enum Change {
     },
     /// Deletes it. It had a value.
     Delete,
+    /// Deletes all keys from this one on, with a range delete. At least one had a value. Only a
+    /// large transaction has this change, and none of its other changes is in the range.
+    DeleteRange {
+        /// The first key after the range; empty = there is none.
+        end: Vec<u8>,
+    },
 }
 
 /// What a transaction comes to. It follows from the transaction and the state before it.
@@ -51,12 +69,18 @@ pub struct Plan {
     /// The changes in the order of the operations, at most one for each key.
     pub changes: Vec<(Vec<u8>, Change)>,
     /// The keys that lose their lease, with this lease: they are deleted, or put with another one
-    /// or with none.
+    /// or with none. The keys of a [`Change::DeleteRange`] are not listed.
     pub detached: Vec<(Vec<u8>, LeaseId)>,
     /// The keys among `changes` that are deleted.
     deleted: BTreeSet<Vec<u8>>,
+    /// Of a large transaction: the keys that its deletes have named.
+    covered: Covered,
+    /// The cost of the range deletes among `changes`.
+    range_deletes: usize,
     /// The first error of an executed operation.
     refusal: Option<TxnRefusal>,
+    /// The first error of a read in a large transaction. As in etcd, other errors come before it.
+    read_refusal: Option<TxnRefusal>,
 }
 
 /// What was decided when a transaction was applied: all of the result that the transaction itself
@@ -100,8 +124,10 @@ impl Plan {
     pub fn new<S: State>(txn: &Txn, state: &mut S) -> Result<Result<Self, TxnRefusal>, S::Missing> {
         let mut plan = Self::default();
         plan.execute(txn, state)?;
-        let refusal =
-            plan.refusal.filter(|_| !crate::planted!(HalfATxn) || plan.changes.is_empty());
+        let refusal = plan
+            .refusal
+            .or(plan.read_refusal)
+            .filter(|_| !crate::planted!(HalfATxn) || plan.changes.is_empty());
         Ok(refusal.map_or(Ok(plan), Err))
     }
 
@@ -145,20 +171,29 @@ impl Plan {
                 }
             },
             TxnOp::Delete { key } => {
-                let existing = state.version(key)?.map(|before| (key.clone(), before.lease));
-                self.delete(existing);
+                let is_new = !state.is_large() || self.covered.add_key(key);
+                let existing = state.version(key)?.filter(|_| is_new);
+                let count = self.delete(existing.map(|before| (key.clone(), before.lease)));
+                self.summary.deleted.push(count);
+            }
+            TxnOp::DeleteEach { start, end } if state.is_large() => {
+                let parts = self.covered.add(start, end).into_iter();
+                let counts: Vec<_> = parts.map(|part| self.delete_part(part, state)).collect();
+                self.summary.deleted.push(counts.into_iter().sum::<Result<_, _>>()?);
             }
             TxnOp::DeleteEach { start, end } => {
-                let existing = state.keys(start, end)?;
-                self.delete(existing);
+                let count = self.delete(state.keys(start, end)?);
+                self.summary.deleted.push(count);
             }
             TxnOp::Read { snapshot: SequenceNumber::ZERO, .. } => {}
             TxnOp::Read { snapshot, .. } => {
                 let (oldest, last) = state.snapshots().into_inner();
+                let first =
+                    if state.is_large() { &mut self.read_refusal } else { &mut self.refusal };
                 if *snapshot < oldest {
-                    self.refuse(TxnRefusal::SnapshotTooOld(oldest));
+                    first.get_or_insert(TxnRefusal::SnapshotTooOld(oldest));
                 } else if *snapshot > last {
-                    self.refuse(TxnRefusal::SnapshotTooNew(last));
+                    first.get_or_insert(TxnRefusal::SnapshotTooNew(last));
                 }
             }
             TxnOp::Txn(txn) => self.execute(txn, state)?,
@@ -187,9 +222,29 @@ impl Plan {
         self.changes.push((key.to_vec(), Change::Put { value, before, lease }));
     }
 
-    /// Deletes keys that had a value before the transaction. An earlier operation may have deleted
-    /// some of them already.
-    fn delete(&mut self, keys: impl IntoIterator<Item = (Vec<u8>, LeaseId)>) {
+    /// Deletes a range that no earlier delete has named, and returns the number of its keys.
+    fn delete_part<S: State>(
+        &mut self,
+        (start, end): (Vec<u8>, Vec<u8>),
+        state: &mut S,
+    ) -> Result<u64, S::Missing> {
+        let Some(count) = state.count_if_many(&start, &end)? else {
+            return Ok(self.delete(state.keys(&start, &end)?));
+        };
+        if count > 0 {
+            // The apply step pauses only between entries, so one entry must not add too many.
+            self.range_deletes += range_delete_cost(&start, &end);
+            if self.range_deletes > MAX_RANGE_DELETES {
+                self.refuse(TxnRefusal::TooManyKeys);
+            }
+            self.changes.push((start, Change::DeleteRange { end }));
+        }
+        Ok(count)
+    }
+
+    /// Deletes keys that had a value before the transaction, and returns their number. It skips
+    /// those that an earlier operation has deleted.
+    fn delete(&mut self, keys: impl IntoIterator<Item = (Vec<u8>, LeaseId)>) -> u64 {
         let mut deleted = 0;
         for (key, lease) in keys {
             if self.deleted.insert(key.clone()) {
@@ -198,7 +253,7 @@ impl Plan {
                 deleted += 1;
             }
         }
-        self.summary.deleted.push(deleted);
+        deleted
     }
 
     fn detach(&mut self, key: &[u8], lease: LeaseId) {
@@ -223,6 +278,13 @@ impl Compare {
     /// gets `None`.
     #[must_use]
     pub fn holds(&self, found: Option<(KeyVersion, &[u8])>) -> bool {
+        self.holds_in(false, found)
+    }
+
+    /// The same within a transaction. A [large](crate::batch::WriteBatch::large_txn) one compares
+    /// leases as signed numbers.
+    #[must_use]
+    pub fn holds_in(&self, is_large: bool, found: Option<(KeyVersion, &[u8])>) -> bool {
         let version = found.map(|(version, _)| version);
         let seq = |seq: Option<SequenceNumber>| seq.unwrap_or(SequenceNumber::ZERO);
         let ordering = match &self.target {
@@ -233,6 +295,9 @@ impl Compare {
             CompareTarget::Version(operand) => version.map_or(0, |v| v.version).cmp(operand),
             CompareTarget::Created(operand) => seq(version.map(|v| v.created)).cmp(operand),
             CompareTarget::Modified(operand) => seq(version.map(|v| v.modified)).cmp(operand),
+            CompareTarget::Lease(operand) if is_large => {
+                (version.map_or(0, |v| v.lease.0) as i64).cmp(&(operand.0 as i64))
+            }
             CompareTarget::Lease(operand) => {
                 version.map_or(LeaseId::ZERO, |v| v.lease).cmp(operand)
             }

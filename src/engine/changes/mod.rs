@@ -39,9 +39,29 @@ use beachdb_base::SequenceNumber;
 use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use beachdb_base::change::{Changes, ChangesOf};
 use beachdb_base::limits::SCAN_SLICE_STEPS;
+use beachdb_base::txn::Change as TxnChange;
 use beachdb_sstable::Fetch;
 use smallest::Smallest;
 use std::sync::Arc;
+
+/// The distance between the positions of a transaction's range deletes. It exceeds the number of
+/// its changes.
+const RANGE_POSITION_STEP: u32 = 1 << 20;
+
+/// The [positions](beachdb_base::key_version::position) of the changes of a transaction.
+///
+/// A range delete stores no position. The k-th one of its sequence number, counted from 1, is at k
+/// steps of [`RANGE_POSITION_STEP`]. The positions of the later changes include these steps.
+pub(super) fn positions(changes: &[(Vec<u8>, TxnChange)]) -> impl Iterator<Item = u32> {
+    let is_range = |change: &TxnChange| matches!(change, TxnChange::DeleteRange { .. });
+    let is_sorted = changes.is_sorted_by_key(|(key, _)| key)
+        && !changes.iter().any(|(_, change)| is_range(change));
+    let mut steps = 0;
+    changes.iter().zip(0..).map(move |((_, change), n)| {
+        steps += u32::from(is_range(change)) * RANGE_POSITION_STEP;
+        if is_sorted { 0 } else { steps + n }
+    })
+}
 
 /// The changes of a range, or the work that finds them.
 #[derive(Debug)]
@@ -139,7 +159,12 @@ impl Engine {
         } else {
             found.add_memtable(&self.active, SCAN_SLICE_STEPS);
         }
-        self.range_deletes.between(of.from, through).for_each(|d| found.add_range_delete(d));
+        let mut last = (0, 0);
+        for delete in self.range_deletes.between(of.from, through) {
+            let before = if last.0 == delete.seq { last.1 } else { 0 };
+            last = (delete.seq, before + RANGE_POSITION_STEP);
+            found.add_range_delete(delete, last.1);
+        }
         if !needs_job {
             return Ok(ChangesRead::Ready(found.finish()));
         }

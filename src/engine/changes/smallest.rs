@@ -99,7 +99,7 @@ impl Smallest {
     }
 
     /// Shows a range delete. Its part in the range counts.
-    pub fn add_range_delete(&mut self, delete: &RangeDelete) {
+    pub fn add_range_delete(&mut self, delete: &RangeDelete, position: u32) {
         if !self.wanted().contains(&delete.seq) {
             return;
         }
@@ -109,7 +109,7 @@ impl Smallest {
             kind: ChangeKind::DeleteRange { end: Bytes::copy_from_slice(&delete.end) },
         };
         if let Some(change) = change.within(&self.start, self.end.as_deref()) {
-            self.keep(change, 0);
+            self.keep(change, position);
         }
     }
 

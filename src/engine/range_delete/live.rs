@@ -66,7 +66,9 @@ impl RangeDeletes {
     pub fn wants_clearing(&self, sstable: &TableMeta, horizon: u64) -> bool {
         let from = sstable.smallest_seq.max(sstable.cleared_to) + 1;
         from <= horizon
-            && self.all.range(from..=horizon).any(|(_, delete)| delete.may_hide_in(sstable))
+            && self
+                .between(SequenceNumber(from), SequenceNumber(horizon))
+                .any(|delete| delete.may_hide_in(sstable))
     }
 
     /// Whether those up to `horizon` hide all that is in this sstable from whoever reads at or
@@ -95,7 +97,7 @@ impl RangeDeletes {
     /// cover all their keys.
     pub(super) fn superseded(&self, horizon: u64) -> BTreeSet<u64> {
         let mut superseded: BTreeSet<u64> =
-            self.all.range(..=horizon).map(|(seq, _)| *seq).collect();
+            self.all.range(..=(horizon, usize::MAX)).map(|((seq, _), _)| *seq).collect();
         for fragment in &self.fragments {
             superseded.remove(&fragment.newest_at(horizon));
         }
@@ -180,7 +182,8 @@ impl Engine {
             if has_history && delete.seq > horizon.0 {
                 return true;
             }
-            let is_needed = is_needed(delete);
+            let seq = SequenceNumber(delete.seq);
+            let is_needed = self.range_deletes.between(seq, seq).any(|same| is_needed(same));
             let stays = is_needed && !superseded.contains(&delete.seq);
             ends_reads |= !stays && (is_needed || has_history);
             stays
@@ -208,7 +211,7 @@ impl Engine {
 
     /// All that counts is what the manifest says: at open, and when a snapshot is installed.
     pub(crate) fn load_range_deletes(&mut self) {
-        self.range_deletes = Arc::new(RangeDeletes::new(self.durable.range_deletes.values()));
+        self.range_deletes = Arc::new(RangeDeletes::new(self.durable.all_range_deletes()));
         // The node that sent a snapshot may have kept any of them for its own readers.
         self.range_deletes_kept_above = self.history_floor().map(|_| SequenceNumber::ZERO);
     }

@@ -13,6 +13,9 @@
 //!   covering(f, at 8) = 7, covering(f, at 9) = 9, covering(b, at 8) = nothing
 //! ```
 //!
+//! The range deletes of a large transaction share their sequence number with each other and with
+//! its other changes. They are disjoint, and are kept and forgotten together.
+//!
 //! Life of one:
 //! - apply adds it to the active memtable's list and to the structure (`live`);
 //! - a flush leaves out what it hides from everybody, and takes it into the manifest if an sstable
@@ -49,8 +52,8 @@ use std::sync::Arc;
 /// [`Arc::make_mut`], which copies it only when a reader holds it.
 #[derive(Clone, Debug, Default)]
 pub struct RangeDeletes {
-    /// By sequence number.
-    all: BTreeMap<u64, Arc<RangeDelete>>,
+    /// By sequence number, and then in the order of their insertion.
+    all: BTreeMap<(u64, usize), Arc<RangeDelete>>,
     fragments: Vec<Fragment>,
     cost: usize,
 }
@@ -150,22 +153,26 @@ impl RangeDeletes {
         first: SequenceNumber,
         last: SequenceNumber,
     ) -> impl Iterator<Item = &Arc<RangeDelete>> {
-        self.all.range(first.0..=last.0).map(|(_, delete)| delete)
+        self.all.range((first.0, 0)..=(last.0, usize::MAX)).map(|(_, delete)| delete)
     }
 
-    /// Adds one; its sequence number is its name.
+    /// Adds one, after those with the same sequence number.
     pub fn insert(&mut self, delete: Arc<RangeDelete>) {
-        for (start, end) in parts(&delete) {
+        let same = self.all.range((delete.seq, 0)..=(delete.seq, usize::MAX)).next_back();
+        let place = same.map_or(0, |((_, place), _)| place + 1);
+        for (start, end) in
+            parts(&delete).filter(|_| place == 0 || !beachdb_base::planted!(SharedRangeDeleteLost))
+        {
             self.cover(start, end, delete.seq);
         }
         self.cost += range_delete_cost(&delete.start, &delete.end);
-        self.all.insert(delete.seq, delete);
+        self.all.insert((delete.seq, place), delete);
     }
 
     /// Forgets those for which `gone` says so.
     pub fn forget(&mut self, gone: impl Fn(u64) -> bool) {
         let before = self.all.len();
-        self.all.retain(|seq, _| !gone(*seq));
+        self.all.retain(|(seq, _), _| !gone(*seq));
         if self.all.len() == before {
             return;
         }

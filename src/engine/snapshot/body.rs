@@ -4,7 +4,8 @@
 //! Version 1 has sstables of level 0 only, all of them disjoint in time, and nothing to clear: it
 //! is written whenever it can say everything, so that an older follower understands a leader that
 //! has not compacted. Version 3 has no first and last keys of sstables: it is written when they
-//! would make the description too long, and the receiver finds them in the sstables.
+//! would make the description too long, and the receiver finds them in the sstables. Versions 4 and
+//! 5 equal 2 and 3, except that range deletes may share a sequence number.
 //!
 //! Invariants: one spelling for each description; decoding never panics, and allocates no more than
 //! it was given; what decodes is consistent in itself, so that an install only has to compare it
@@ -12,7 +13,7 @@
 
 use crate::edit::{
     EditFault, Input, RangeDelete, State, TableMeta, VersionEdit, decode_keyless_sstable,
-    decode_range_delete, decode_sstable, encode_range_delete, encode_sstable,
+    decode_range_delete, decode_sstable, encode_range_delete, encode_sstable, share_a_seq,
 };
 use beachdb_base::limits::{MAX_FILE_NUMBER, MAX_SNAPSHOT_BODY_BYTES};
 use beachdb_base::{LogIndex, SequenceNumber, Term, checksum, varint};
@@ -20,13 +21,15 @@ use beachdb_base::{LogIndex, SequenceNumber, Term, checksum, varint};
 /// The first bytes of a description.
 pub const SNAPSHOT_MAGIC: [u8; 4] = *b"BSNP";
 /// The newest format version this code writes and reads.
-pub const SNAPSHOT_VERSION: u8 = KEYLESS_VERSION;
+pub const SNAPSHOT_VERSION: u8 = KEYLESS_VERSION + SHARED_STEP;
 /// The one without levels, clearing, and range deletes.
 const PLAIN_VERSION: u8 = 1;
 /// The one that has everything.
 const FULL_VERSION: u8 = 2;
 /// The one without the sstables' keys.
 const KEYLESS_VERSION: u8 = 3;
+/// Added to the version if range deletes share a sequence number.
+const SHARED_STEP: u8 = 2;
 const CRC_BYTES: usize = 4;
 /// No stream is longer; sums of offsets in it cannot overflow.
 const MAX_STREAM_BYTES: u64 = 1 << 62;
@@ -131,7 +134,7 @@ impl SnapshotBody {
             last_seq: state.last_seq,
             oldest_readable: state.oldest_readable,
             tables: sstables,
-            range_deletes: state.range_deletes.values().cloned().collect(),
+            range_deletes: state.all_range_deletes().cloned().collect(),
         }
     }
 
@@ -143,12 +146,13 @@ impl SnapshotBody {
     /// The oldest format version that can say it.
     #[must_use]
     pub fn version(&self) -> u8 {
+        let step = if share_a_seq(&self.range_deletes) { SHARED_STEP } else { 0 };
         if self.is_keyless() {
-            return KEYLESS_VERSION;
+            return KEYLESS_VERSION + step;
         }
         let plain = self.range_deletes.is_empty()
             && self.tables.iter().all(|sstable| sstable.level == 0 && sstable.cleared_to == 0);
-        if plain { PLAIN_VERSION } else { FULL_VERSION }
+        if plain { PLAIN_VERSION } else { FULL_VERSION + step }
     }
 
     /// Bytes of the stream.
@@ -237,8 +241,9 @@ impl SnapshotBody {
         let oldest_readable = input.seq()?;
         let stream_at = input.at;
         let stream_bytes = input.u64("the length of the stream")?;
+        let is_keyless = [KEYLESS_VERSION, KEYLESS_VERSION + SHARED_STEP].contains(&version);
         let decode: fn(&mut Input<'_>) -> Result<TableMeta, EditFault> =
-            if version == KEYLESS_VERSION { decode_keyless_sstable } else { decode_sstable };
+            if is_keyless { decode_keyless_sstable } else { decode_sstable };
         let mut sstables = Vec::new();
         for _ in 0..input.u32("a number of tables")? {
             let (at, sstable) = decode_part(content, &mut input, "a table", decode)?;
@@ -308,7 +313,7 @@ impl SnapshotBody {
                 ));
             }
         }
-        if let Some(pair) = self.range_deletes.windows(2).find(|pair| pair[0].seq >= pair[1].seq) {
+        if let Some(pair) = self.range_deletes.windows(2).find(|pair| pair[0].seq > pair[1].seq) {
             return contradiction(format!(
                 "range delete {} follows range delete {}, expected ascending sequence numbers",
                 pair[1].seq, pair[0].seq
@@ -517,7 +522,7 @@ mod tests {
         assert!(spelled(&empty, 2).contains("expected a number of range deletes"));
         assert!(spelled(&compacted(), 3).contains("expected a key of no bytes"));
         assert!(spelled(&keyless(), 2).contains("expected a key within the limits"));
-        assert!(spelled(&empty, 4).contains("unknown format version 4"));
+        assert!(spelled(&empty, 6).contains("unknown format version 6"));
     }
 
     proptest! {

@@ -156,7 +156,7 @@ impl Run {
             |random: &mut SimRandom, i| format!("{i}-{}", "x".repeat(random.below(90) as usize));
         for i in 0..1 + self.random.below(5) {
             let next = self.rig.engine.last_seq().next();
-            match self.random.below(12) {
+            match self.random.below(13) {
                 0 => {
                     let (start, end) = self.range();
                     self.rig.delete_range(&start, &end);
@@ -184,6 +184,7 @@ impl Run {
                         }
                     }
                 }
+                7 => self.large_txn(next),
                 6 => {
                     let index = LogIndex(self.rig.next_index);
                     self.rig.next_index += 1;
@@ -198,6 +199,39 @@ impl Run {
                 }
             }
         }
+    }
+
+    /// Range deletes, puts, and deletes under one number. They are disjoint, in a random order.
+    fn large_txn(&mut self, seq: SequenceNumber) {
+        let mut starts: Vec<u64> = (0..KEYS).step_by(3).collect();
+        let mut changes = Vec::new();
+        for _ in 0..2 + self.random.below(4) {
+            let first = starts.swap_remove(self.random.below(starts.len() as u64) as usize);
+            let start = key(first);
+            let change = match self.random.below(4) {
+                0 => {
+                    let before = self.model.get(&start, seq.0).map(|(version, _)| version);
+                    self.model.put(seq, &start, "large", true);
+                    TxnChange::Put { value: b"large".to_vec(), before, lease: Default::default() }
+                }
+                1 => {
+                    self.model.add(seq, &start, ChangeKind::Delete);
+                    TxnChange::Delete
+                }
+                _ => {
+                    let end = key(first + 1 + self.random.below(3));
+                    self.model.add(
+                        seq,
+                        &start,
+                        ChangeKind::DeleteRange { end: end.clone().into() },
+                    );
+                    TxnChange::DeleteRange { end: end.into() }
+                }
+            };
+            changes.push((start.into_bytes(), change));
+        }
+        self.rig.engine.apply_txn(LogIndex(self.rig.next_index), Term(1), &changes, &[]);
+        self.rig.next_index += 1;
     }
 
     fn raise_floor(&mut self) {

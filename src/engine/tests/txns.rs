@@ -215,3 +215,44 @@ fn versions_that_were_read_ahead_yield_to_later_changes() {
     rig.flush();
     assert_eq!(KEYS.map(|key| rig.version(key, None)), expected, "the result is of other tables");
 }
+
+/// A crash at any change of the flush leaves both range deletes of a transaction, or neither.
+#[test]
+fn txn_range_deletes_are_durable_together() {
+    use crate::snapshot::SnapshotBody;
+    use beachdb_env::sim::CrashKind;
+    let range = |start: &str, end: &str| (start.into(), TxnChange::DeleteRange { end: end.into() });
+    let mut outcomes = std::collections::BTreeSet::new();
+    for at in 0..40 {
+        let mut rig = Rig::new(at);
+        rig.write(&[("b", Some("1")), ("m", Some("1")), ("y", Some("1"))]);
+        rig.flush();
+        // No sstable needs the first one.
+        let changes = [range("0", "1"), range("x", ""), range("a", "c")];
+        rig.engine.apply_txn(LogIndex(rig.next_index), Term(1), &changes, &[]);
+        rig.sim.disk.crash_at(rig.sim.disk.op_count() + at);
+        rig.engine.freeze();
+        while rig.sim.jobs.run_all() > 0 {
+            let mut done = Vec::new();
+            rig.env.jobs.poll(&mut done);
+            done.into_iter().for_each(|done| drop(rig.engine.job_done(done)));
+        }
+        rig.sim.disk.crash(CrashKind::PowerLoss);
+        rig.sim.disk.restart();
+        // The second open reads the full edit that the first one has written.
+        rig.reopen().unwrap();
+        rig.reopen().unwrap();
+        let is_applied = rig.engine.last_seq().0 == 4;
+        let found = ["b", "m", "y"].map(|key| rig.get(key).is_some());
+        assert_eq!(found, [!is_applied, true, !is_applied], "crash at {at}");
+        let state = &rig.engine.durable;
+        let bodies = [SnapshotBody::of(state), SnapshotBody::keyless(state)];
+        let versions = (state.to_edit().version(), bodies.each_ref().map(SnapshotBody::version));
+        assert_eq!(versions, if is_applied { (2, [4, 5]) } else { (1, [1, 3]) });
+        for body in bodies {
+            assert_eq!(SnapshotBody::decode(&body.encode()), Ok(body));
+        }
+        outcomes.insert(is_applied);
+    }
+    assert_eq!(outcomes.len(), 2, "the crashes are before and after the edit");
+}

@@ -522,3 +522,25 @@ fn txn_updates_keep_value_or_lease_and_reads_count_the_past() {
     assert_eq!(cluster.get(leader, "k4"), None);
     cluster.same_state();
 }
+
+/// The lease is full, and its attachments stay behind.
+#[test]
+fn lease_loses_the_keys_of_a_large_delete() {
+    let (mut cluster, alone) = Cluster::with_leader(1, |_| {});
+    let id = cluster.grant(alone, 600_000);
+    let long = |n: usize| format!("k{n:04}{}", "x".repeat(MAX_KEY_BYTES - 5));
+    let full = MAX_LEASE_KEY_BYTES / MAX_KEY_BYTES;
+    for first in (0..full).step_by(128) {
+        let puts = (first..first + 128).map(|n| leased(&long(n), id)).collect();
+        cluster.txn(alone, &then(puts)).unwrap();
+    }
+    // With this key, the bytes are too many for tombstones.
+    cluster.put(alone, "k", "v");
+    let all = TxnOp::DeleteEach { start: b"k".to_vec(), end: b"l".to_vec() };
+    let result = cluster.large_txn(alone, &then(vec![all])).unwrap();
+    assert_eq!(result.ops, [OpResult::Deleted { count: full as u64 + 1 }]);
+    assert_eq!(crate::StateMachine::range_deletes(cluster.node(alone).machine()), 1);
+    assert_eq!(cluster.lease_keys(alone, id), Ok(Vec::new()));
+    cluster.txn(alone, &then(vec![leased("k", id)])).unwrap();
+    assert_eq!(cluster.lease_keys(alone, id), Ok(vec!["k".to_owned()]));
+}

@@ -3,13 +3,21 @@
 
 use super::*;
 use crate::testing::txn_model::{Keys, TxnModel, TxnSource};
+use crate::types::FEATURE_LARGE_TXNS;
 use crate::{FEATURE_TXNS, LOG_FEATURES, Lookup, SliceRange, StateMachine};
 use beachdb_base::batch::{BatchRef, WriteBatch};
-use beachdb_base::txn::{Txn, TxnOp, TxnResult};
+use beachdb_base::txn::{OpResult, Txn, TxnOp, TxnResult};
 
 impl Cluster {
     pub(super) fn txn(&mut self, node: u64, txn: &Txn) -> Result<TxnResult, ErrorReply> {
-        let batch = WriteBatch::txn(txn).unwrap();
+        self.ask_txn(node, &WriteBatch::txn(txn).unwrap())
+    }
+
+    pub(super) fn large_txn(&mut self, node: u64, txn: &Txn) -> Result<TxnResult, ErrorReply> {
+        self.ask_txn(node, &WriteBatch::large_txn(txn).unwrap())
+    }
+
+    fn ask_txn(&mut self, node: u64, batch: &WriteBatch) -> Result<TxnResult, ErrorReply> {
         match self.ask(node, Request::Txn(BatchRef::parse(batch.as_bytes()).unwrap())) {
             Response::Txn(result) => Ok(result),
             Response::Error(error) => Err(error),
@@ -46,7 +54,8 @@ impl Cluster {
         for _ in 0..count {
             let leader = self.elect();
             let txn = source.txn(self.node(leader).last_seq());
-            match self.txn(leader, &txn) {
+            let send = if source.below(2) == 0 { Self::txn } else { Self::large_txn };
+            match send(self, leader, &txn) {
                 Ok(result) => assert_eq!(result, model.txn(&txn, result.seq), "{txn:?}"),
                 Err(error) if error.code == ErrorCode::Busy => self.pass(100),
                 Err(error) => panic!("{error:?}"),
@@ -77,6 +86,12 @@ fn small(config: &mut NodeConfig) {
     tiny(config);
     config.memtable_bytes = (4 << 10) << (config.node_id.0 % 3);
     config.cache_bytes = 0;
+    config.max_tombstones = 1;
+}
+
+pub(super) fn few_tombstones(config: &mut NodeConfig) {
+    tiny(config);
+    config.max_tombstones = 1;
 }
 
 /// Guarantee: W4, A3
@@ -110,7 +125,7 @@ fn txn_branches_are_the_same_on_every_node_and_after_restarts() {
 
 #[test]
 fn versions_come_with_a_snapshot() {
-    let (mut cluster, leader) = Cluster::with_leader(3, tiny);
+    let (mut cluster, leader) = Cluster::with_leader(3, few_tombstones);
     let follower = cluster.another(leader);
     let mut source = TxnSource::new(7);
     let mut model = TxnModel::default();
@@ -163,4 +178,65 @@ fn txn_that_cannot_be_judged_stops_apply_until_the_disk_works() {
     let Response::Txn(result) = cluster.answer(alone, txn) else { panic!() };
     assert!(result.succeeded);
     assert_eq!(cluster.txn_keys(alone)[&b"txn-a"[..]].0.version, 2);
+}
+
+fn delete_each(start: &str, end: &str) -> TxnOp {
+    TxnOp::DeleteEach { start: start.into(), end: end.into() }
+}
+
+fn deleted(counts: &[u64]) -> Vec<OpResult> {
+    counts.iter().map(|count| OpResult::Deleted { count: *count }).collect()
+}
+
+#[test]
+fn large_txn_counts_each_key_once() {
+    let (mut cluster, leader) = Cluster::with_leader(3, few_tombstones);
+    let follower = cluster.another(leader);
+    (0..9).for_each(|n| cluster.put(leader, &format!("txn-{n}"), "v"));
+    let then_ops = vec![
+        delete_each("txn-8", "txn-9"),
+        TxnOp::Delete { key: "txn-3".into() },
+        delete_each("txn-1", "txn-6"),
+        delete_each("txn-5", "txn-9"),
+        TxnOp::Delete { key: "txn-2".into() },
+    ];
+    let txn = Txn { then_ops, ..Txn::default() };
+    let mut batch = WriteBatch::large_txn(&txn).unwrap();
+    batch.set_client(cluster.register(leader), 1, 1);
+    let first = cluster.ask_txn(leader, &batch).unwrap();
+    assert_eq!(first.ops, deleted(&[1, 1, 4, 2, 0]));
+    assert_eq!(cluster.node(leader).machine().range_deletes(), 3, "1..3, 3..6, and 6..8");
+
+    cluster.pass(500);
+    cluster.crash(follower, CrashKind::PowerLoss);
+    cluster.restart(follower);
+    cluster.pass(2_000);
+    assert_eq!(cluster.ask_txn(leader, &batch).unwrap(), first, "a retry");
+    assert_eq!(cluster.txn_keys(follower).into_keys().collect::<Vec<_>>(), [b"txn-0"]);
+
+    let last = cluster.node(leader).last_seq();
+    let empty = cluster.large_txn(leader, &txn).unwrap();
+    assert_eq!((empty.seq, empty.ops), (last, deleted(&[0; 5])));
+    cluster.same_state();
+}
+
+#[test]
+fn large_txn_is_plain_in_a_mixed_cluster() {
+    let (mut cluster, leader) = Cluster::with_leader(3, few_tombstones);
+    let follower = cluster.another(leader);
+    cluster.link(leader, follower, LOG_FEATURES & !FEATURE_LARGE_TXNS);
+    let long = Txn { then_ops: vec![delete_each("a", "b"); 129], ..Txn::default() };
+    let refused = cluster.large_txn(leader, &long).unwrap_err();
+    assert_eq!((refused.code, refused.effect), (ErrorCode::BatchTooLarge, Outcome::NotApplied));
+    let delete_two = |cluster: &mut Cluster| {
+        ["a1", "a2"].iter().for_each(|key| cluster.put(leader, key, "v"));
+        let txn = Txn { then_ops: vec![delete_each("a", "b")], ..Txn::default() };
+        assert_eq!(cluster.large_txn(leader, &txn).unwrap().ops, deleted(&[2]));
+        let node = cluster.node(leader);
+        (node.machine().range_deletes(), node.cx.replica.rows().features() & FEATURE_LARGE_TXNS)
+    };
+    assert_eq!(delete_two(&mut cluster), (0, 0));
+    cluster.link(leader, follower, LOG_FEATURES);
+    assert_eq!(delete_two(&mut cluster), (1, FEATURE_LARGE_TXNS));
+    assert!(cluster.large_txn(leader, &long).is_ok());
 }

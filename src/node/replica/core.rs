@@ -56,6 +56,13 @@ impl<L, S: MachineState> Core<L, S> {
 
     /// The state at `at`. A transaction may read older states from `oldest` on.
     pub const fn state_at(&self, at: SequenceNumber, oldest: SequenceNumber) -> Before<'_, S> {
-        Before { machine: &self.machine, leases: self.replicated.leases(), at, oldest }
+        let max_tombstones = self.config.max_tombstones;
+        Before {
+            machine: &self.machine,
+            leases: self.replicated.leases(),
+            at,
+            oldest,
+            max_tombstones,
+        }
     }
 }

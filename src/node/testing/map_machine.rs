@@ -55,7 +55,7 @@ pub struct MapMachine {
     installing: Option<(JobId, Arc<SnapshotMeta>)>,
 }
 
-/// No row has this key. Each of its versions is a range delete, encoded as a list of one change.
+/// No row has this key. Each of its versions lists the range deletes of one sequence number.
 const RANGE_DELETES: &[u8] = RESERVED_KEY_PREFIX;
 
 /// No row has this key either. Each of its versions lists the keys of a transaction that did not
@@ -164,13 +164,17 @@ impl MapMachine {
         versions.push((seq, stored));
     }
 
-    /// A tombstone on every key of the range, all under the next sequence number.
+    /// A tombstone on every key of the range, all under the last sequence number.
     fn delete_range(&mut self, start: &[u8], end: &[u8]) {
-        let seq = self.content.last_seq.next();
+        let seq = self.content.last_seq;
         let kind = ChangeKind::DeleteRange { end: Bytes::copy_from_slice(end) };
+        let versions = self.content.versions.get_mut(RANGE_DELETES);
+        let same = versions.and_then(|versions| versions.pop_if(|(at, _)| *at == seq)?.1);
+        let mut list = same.map_or(Vec::new(), |same| change::decode(&same.value).expect("a list"));
+        list.push(Change { seq, key: Bytes::copy_from_slice(start), kind });
         let mut encoded = Vec::new();
-        change::encode(&[Change { seq, key: Bytes::copy_from_slice(start), kind }], &mut encoded);
-        self.add(RANGE_DELETES, Some(encoded.into()));
+        change::encode(&list, &mut encoded);
+        self.set(RANGE_DELETES, Some(encoded.into()));
         let end = if end.is_empty() { Bound::Unbounded } else { Bound::Excluded(end) };
         let keys = self.content.versions.range_mut::<[u8], _>((Bound::Included(start), end));
         for (_, versions) in keys.filter(|(key, _)| !key.starts_with(RESERVED_KEY_PREFIX)) {
@@ -264,9 +268,13 @@ impl MapMachine {
         let ranges: BTreeMap<_, _> = ranges.collect();
         let decode = |encoded| change::decode(encoded).expect("it was encoded here");
         let mut changes: Vec<_> = ranges.values().copied().flat_map(decode).collect();
+        let ranges = changes.clone();
         let keys = self.content.versions.iter();
         for (key, versions) in keys.filter(|(key, _)| !key.starts_with(RESERVED_KEY_PREFIX)) {
-            for (seq, stored) in versions.iter().filter(|(seq, _)| !ranges.contains_key(seq)) {
+            let after = [key, &b"\0"[..]].concat();
+            let covers = |range: &&Change| Change::clone(range).within(key, Some(&after)).is_some();
+            let covered: Vec<_> = ranges.iter().filter(covers).map(|range| range.seq).collect();
+            for (seq, stored) in versions.iter().filter(|(seq, _)| !covered.contains(seq)) {
                 changes.push(match stored {
                     Some(Stored { version, value }) => {
                         Change::put(key.clone(), *version, value.clone())
@@ -355,7 +363,10 @@ impl StateMachine for MapMachine {
             match op {
                 Op::Put { key, value } => self.add(key, Some(Bytes::copy_from_slice(value))),
                 Op::Delete { key } => self.add(key, None),
-                Op::DeleteRange { start, end } => self.delete_range(start, end),
+                Op::DeleteRange { start, end } => {
+                    self.content.last_seq = self.content.last_seq.next();
+                    self.delete_range(start, end);
+                }
                 Op::Txn(_) => panic!("the owner applies the changes of a transaction"),
                 // The changes of these operations arrive in `internal`.
                 Op::NoOp
@@ -408,6 +419,10 @@ impl StateMachine for MapMachine {
                     Some(Stored { version, value: Bytes::copy_from_slice(value) })
                 }
                 txn::Change::Delete => None,
+                txn::Change::DeleteRange { end } => {
+                    self.delete_range(key, end);
+                    continue;
+                }
             };
             self.store(key, stored);
         }
@@ -520,8 +535,10 @@ impl StateMachine for MapMachine {
         let mut through = of.through.min(last).max(of.from.prev());
         let wanted =
             self.all_changes().into_iter().filter(|c| (of.from..=through).contains(&c.seq));
-        let mut changes: Vec<_> = wanted.filter_map(|c| c.within(of.start, of.end)).collect();
-        changes.sort_by_cached_key(|change| (change.seq, self.position(change)));
+        let mut wanted: Vec<_> = wanted.collect();
+        wanted.sort_by_cached_key(|change| (change.seq, self.position(change)));
+        let mut changes: Vec<_> =
+            wanted.into_iter().filter_map(|c| c.within(of.start, of.end)).collect();
         let mut bytes = 0;
         let too_much = changes.iter().find(|change| {
             bytes += change.size();

@@ -59,7 +59,7 @@ fn txn_results_equal_the_model() {
     for (seed, machine) in
         [(1, MapMachine::new()), (2, MapMachine::with_reads_on_disk()), (3, MapMachine::new())]
     {
-        let mut world = World::with(seed, machine, |_| {});
+        let mut world = World::with(seed, machine, |config| config.max_tombstones = 1);
         world.driver.settle();
         let mut source = TxnSource::new(seed);
         let mut model = TxnModel::default();
@@ -72,7 +72,8 @@ fn txn_results_equal_the_model() {
             if txns.iter().any(|txn| !txn.has_changes()) {
                 txns.truncate(1);
             }
-            let batches: Vec<_> = txns.iter().map(encoded).collect();
+            let encode = if source.below(2) == 0 { WriteBatch::txn } else { WriteBatch::large_txn };
+            let batches: Vec<_> = txns.iter().map(|txn| encode(txn).unwrap()).collect();
             let origins: Vec<_> = batches.iter().map(|b| world.send(request(b), 10_000)).collect();
             world.driver.settle();
             for (txn, origin) in txns.iter().zip(origins) {
@@ -436,4 +437,16 @@ fn queue_counts_the_memory_of_decoded_requests() {
         let bytes = world.driver.node.status(beachdb_base::Nanos::ZERO).queue.bytes;
         assert!(bytes > least as u64, "{}: {bytes}", request.opcode().name());
     }
+}
+
+#[test]
+fn large_txn_leaves_out_entries_without_room() {
+    let mut world = World::with(1, MapMachine::new(), |_| {});
+    world.driver.settle();
+    world.txn(&Txn { then_ops: vec![put("k", &"v".repeat(7 << 20))], ..Txn::default() });
+    let txn = Txn { then_ops: vec![get("k"), get("k"), put("k", "")], ..Txn::default() };
+    let origin = world.send(request(&WriteBatch::large_txn(&txn).unwrap()), 10_000);
+    let ops = result(world.answer(origin)).ops;
+    assert!(matches!(&ops[0], OpResult::Read { entries, more: false, .. } if entries.len() == 1));
+    assert_eq!(ops[1], OpResult::Read { entries: Vec::new(), more: true, count: None });
 }

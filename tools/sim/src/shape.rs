@@ -10,6 +10,9 @@ use beachdb_env::sim::SimRandom;
 /// Most nodes of a simulated cluster.
 pub const MAX_NODES: usize = 7;
 
+/// The most tombstones of a large transaction. It is so low that most use range deletes.
+pub(crate) const MAX_TOMBSTONES: usize = 1;
+
 const MS: u64 = 1_000_000;
 /// Longest run in which nodes are recovered: all that matters happens while clusters form.
 const RECOVERS_MINUTES: f64 = 0.3;

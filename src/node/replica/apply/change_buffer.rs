@@ -175,6 +175,10 @@ impl ChangeBuffer {
                 Change::put(self.keep(key), KeyVersion::next(before, seq, lease), self.keep(value))
             }
             txn::Change::Delete => Change { seq, key: self.keep(key), kind: ChangeKind::Delete },
+            txn::Change::DeleteRange { end } => {
+                let kind = ChangeKind::DeleteRange { end: self.keep(end) };
+                Change { seq, key: self.keep(key), kind }
+            }
         });
         let changes = match changes.len() {
             1 => TxnChanges::One(changes.next().expect("there is one")),
@@ -257,9 +261,12 @@ impl ChangeBuffer {
                 }
                 Source::Txn(changes) => {
                     *steps = steps.saturating_sub(changes.len());
-                    let inside = changes.iter().filter(|change| is_inside(&change.key, of));
+                    let inside = changes.iter().filter_map(|change| match range_end(change) {
+                        Some(_) => change.clone().within(of.start, of.end),
+                        None => is_inside(&change.key, of).then(|| change.clone()),
+                    });
                     let first = found.changes.len();
-                    found.changes.extend(inside.cloned());
+                    found.changes.extend(inside);
                     if !keep(&mut found.changes, first) {
                         return found;
                     }
@@ -297,7 +304,7 @@ impl ChangeBuffer {
                 }
                 Source::Txn(changes) => {
                     for change in changes.iter() {
-                        if each(entry.first, &change.key, None).is_break() {
+                        if each(entry.first, &change.key, range_end(change)).is_break() {
                             return;
                         }
                     }
@@ -314,6 +321,13 @@ impl ChangeBuffer {
             newer => self.entries.len() - newer,
         };
         self.entries.range(first..)
+    }
+}
+
+fn range_end(change: &Change) -> Option<&[u8]> {
+    match &change.kind {
+        ChangeKind::DeleteRange { end } => Some(end),
+        ChangeKind::Put { .. } | ChangeKind::Delete => None,
     }
 }
 

@@ -122,7 +122,7 @@ impl Txns {
         batch: &BatchRef<'_>,
     ) -> Result<TxnVerdict, ReadAnswers> {
         let txn = batch.txn().expect("the caller has looked");
-        let step = self.facts.plan(&txn, &state_before_entry(core));
+        let step = self.facts.plan(&txn, batch.is_large_txn(), &state_before_entry(core));
         self.decided(step)
     }
 

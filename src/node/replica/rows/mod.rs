@@ -619,6 +619,9 @@ impl Replicated {
         }
         if batch.is_txn() {
             self.uses(FEATURE_TXNS);
+            if batch.is_large_txn() {
+                self.uses(crate::types::FEATURE_LARGE_TXNS | FEATURE_RANGE_DELETES);
+            }
             let uses_leases = match judged {
                 Judged::Txn(Ok(decision)) => decision.uses_leases,
                 _ => batch.txn().is_some_and(|txn| txn.uses_leases()),

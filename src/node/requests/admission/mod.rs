@@ -38,13 +38,13 @@
 
 use crate::requests::admission::fair_queue::{Requester, UserId};
 use crate::requests::reads::size::ReadSize;
+use crate::requests::txns::ClientTxn;
 use crate::types::error_reply;
 use crate::{Action, Origin, Outcomes};
 use beachdb_base::Nanos;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
 use beachdb_base::trace::{Stage, StageStats};
-use beachdb_base::txn::Txn;
 use beachdb_proto as proto;
 use beachdb_proto::{ErrorCode, ErrorReply, Opcode, Response};
 use std::sync::Arc;
@@ -107,7 +107,7 @@ pub(crate) struct Ticket {
     /// The number of range deletes in a write.
     range_deletes: usize,
     /// A transaction with changes, without its values.
-    pub txn: Option<Arc<Txn>>,
+    pub txn: Option<Arc<ClientTxn>>,
 }
 
 impl Ticket {

@@ -33,13 +33,12 @@ use crate::requests::leadership;
 use crate::requests::leases::LeaseQuery;
 use crate::requests::leases::listings::Listings;
 use crate::requests::reads::wire_snapshots::WireSnapshots;
-use crate::requests::txns::Txns;
+use crate::requests::txns::{ClientTxn, Txns};
 use crate::types::error_reply;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::limits::{MAX_MULTI_GET_BYTES, READ_TURN_BYTES, SCAN_TURN_STEPS};
 use beachdb_base::memory::allocated_bytes;
 use beachdb_base::trace::Stage;
-use beachdb_base::txn::Txn;
 use beachdb_base::{LogIndex, Nanos, ReplicaId, SequenceNumber};
 use beachdb_env::Completion;
 use beachdb_proto::{ErrorCode, MultiGetReply, MultiGetRequest, Response, ScanRequest};
@@ -76,7 +75,7 @@ pub(crate) enum ReadWork {
     },
     Scan(Box<ScanPlan>),
     /// A transaction without changes.
-    Txn(Arc<Txn>),
+    Txn(Arc<ClientTxn>),
     Leases(LeaseQuery),
 }
 

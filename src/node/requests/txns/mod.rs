@@ -40,7 +40,7 @@ use crate::requests::reads::Reads;
 use crate::requests::reads::size::ReadSize;
 use crate::requests::reads::{ReadWork, aged, fault_code, value_bytes};
 use crate::requests::writes::Writes;
-use crate::types::error_reply;
+use crate::types::{FEATURE_LARGE_TXNS, error_reply};
 use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
 use beachdb_base::limits::{
     MAX_MULTI_GET_BYTES, MAX_SCAN_BYTES, MAX_SCAN_ENTRIES, MAX_TXN_READS, READ_TURN_BYTES,
@@ -62,6 +62,22 @@ use std::sync::Arc;
 const SLICES_PER_TURN: usize = 4;
 /// Keys of a range that are read without a job, if the tables with them are cached.
 const CACHED_KEYS: usize = 256;
+
+/// An admitted transaction.
+#[derive(Debug)]
+pub(crate) struct ClientTxn {
+    txn: Txn,
+    /// Whether the client has sent it as a [large](WriteBatch::large_txn) one.
+    is_large: bool,
+}
+
+impl std::ops::Deref for ClientTxn {
+    type Target = Txn;
+
+    fn deref(&self) -> &Txn {
+        &self.txn
+    }
+}
 
 /// A transaction that was applied in this event, or by an earlier entry of its session.
 pub(crate) struct AppliedTxn {
@@ -97,7 +113,7 @@ struct ReplyQueue {
 /// A reply that is being built.
 struct TxnReply {
     ticket: Ticket,
-    txn: Arc<Txn>,
+    txn: Arc<ClientTxn>,
     /// Whether the transaction has changed something.
     changed: bool,
     /// The sequence number of the state after the transaction, and of that before it. Both are the
@@ -184,7 +200,7 @@ impl Txns {
         &mut self,
         cx: &mut Context<impl LogStore, impl Reader>,
         ticket: Ticket,
-        txn: Arc<Txn>,
+        txn: Arc<ClientTxn>,
         stale: Option<StaleView>,
     ) {
         let seq = cx.replica.machine_mut().snapshot();
@@ -338,7 +354,11 @@ impl TxnReply {
         };
         let reading = match &mut self.stage {
             ReplyStage::Judge(facts) => {
-                match facts.plan(&self.txn, &replica.state_at(self.after, oldest)) {
+                match facts.plan(
+                    &self.txn,
+                    self.txn.is_large,
+                    &replica.state_at(self.after, oldest),
+                ) {
                     Step::Decided(Ok(Decision { plan, .. })) => {
                         let ops = self.txn.executed_ops(&plan.summary).expect("its own summary");
                         let snapshot = ops.oldest_snapshot();
@@ -365,6 +385,9 @@ impl TxnReply {
                 results,
             )));
         };
+        if read.parts.is_empty() {
+            return Next::Continue;
+        }
         let at = match read.snapshot {
             SequenceNumber::ZERO if read.parts[0].after => self.after,
             SequenceNumber::ZERO => self.before,
@@ -382,7 +405,7 @@ impl TxnReply {
 
     fn add(&mut self, slice: VersionedSlice) -> Next {
         let ReplyStage::Read(reading) = &mut self.stage else { unreachable!("it reads") };
-        if reading.add(slice) {
+        if reading.add(slice, self.txn.is_large) {
             return Next::Continue;
         }
         let message = format!(
@@ -397,9 +420,9 @@ impl Reading {
         Self { summary, results: Vec::new(), read: None, entries: Vec::new(), further: 0, bytes: 0 }
     }
 
-    /// Ends the reads that are complete, and returns the one whose first part is read next.
+    /// Ends the present read if it is complete, and returns the one that continues.
     fn next_read(&mut self, txn: &Txn) -> Option<&ExecutedRead> {
-        while self.read.as_ref().is_none_or(|read| read.parts.is_empty()) {
+        if self.read.as_ref().is_none_or(|read| read.parts.is_empty()) {
             self.end_read();
             let ops = txn.executed_ops(&self.summary).expect("its own summary");
             self.read = Some(ops.read(self.results.len())?);
@@ -456,8 +479,9 @@ impl Reading {
         })
     }
 
-    /// Adds a slice. `false`: the result does not fit in a reply.
-    fn add(&mut self, slice: VersionedSlice) -> bool {
+    /// Adds a slice. `false`: the result does not fit in a reply. A large transaction leaves the
+    /// entries out instead, and its client reads them afterwards.
+    fn add(&mut self, slice: VersionedSlice, is_large: bool) -> bool {
         let read = self.read.as_mut().expect("it has begun");
         for mut entry in slice.entries {
             if read.keys_only {
@@ -465,7 +489,7 @@ impl Reading {
             }
             let bytes = entry.reply_bytes();
             let is_full = self.bytes + bytes > MAX_MULTI_GET_BYTES;
-            if is_full && self.entries.is_empty() {
+            if is_full && self.entries.is_empty() && !is_large {
                 return false;
             }
             if is_full || self.further > 0 || self.entries.len() == entry_limit(read) {
@@ -581,26 +605,35 @@ pub(super) fn admit(
         error_reply(ErrorCode::of_batch(&error), not_applied, error.to_string())
     };
     let txn = batch.txn().ok_or_else(|| refused(BatchError::Empty))?;
-    txn.check_user(cx.replica.config().max_txn_ops).map_err(refused)?;
+    let is_large = batch.is_large_txn();
+    let max_ops = cx.replica.config().max_txn_ops;
+    if is_large { txn.check_large(max_ops) } else { txn.check_user(max_ops) }.map_err(refused)?;
     let read_ops = txn.reads();
-    if read_ops > MAX_TXN_READS {
+    if read_ops > MAX_TXN_READS && !is_large {
         return Err(refused(BatchError::TooManyTxnReads { found: read_ops }));
     }
     if !txn.has_changes() {
-        return reads.admit(cx, arrival, ReadWork::Txn(Arc::new(txn)), is_stale);
+        let work = ReadWork::Txn(Arc::new(ClientTxn { txn, is_large }));
+        return reads.admit(cx, arrival, work, is_stale);
     }
     if is_stale {
         let message = "a transaction with changes cannot have the flag STALE";
         return Err(error_reply(ErrorCode::BadRequest, proto::Effect::NotApplied, message));
     }
-    let without_reads = (read_ops > 0).then(|| {
-        let rest = WriteBatch::txn(&txn.clone().without_reads());
-        let mut rest = rest.expect("a part of a valid transaction");
+    // Until all members support large transactions, the entry has the limits of a plain one.
+    let is_demoted = is_large && cx.replica.lacks(FEATURE_LARGE_TXNS).is_some();
+    let mut without_reads = None;
+    if read_ops > 0 || is_demoted {
+        let rest = txn.clone().without_reads();
+        if is_demoted {
+            rest.check_user(max_ops).map_err(refused)?;
+        }
+        let encode = if is_large && !is_demoted { WriteBatch::large_txn } else { WriteBatch::txn };
+        let rest = without_reads.insert(encode(&rest).expect("a part of a valid transaction"));
         if batch.client_id() != 0 {
             rest.set_client(batch.client_id(), batch.client_sequence(), batch.acked_below());
         }
-        rest
-    });
+    }
     let entry = without_reads.as_ref().map_or(*batch, |rest| {
         BatchRef::parse(rest.as_bytes()).expect("a WriteBatch is a valid batch")
     });
@@ -611,7 +644,7 @@ pub(super) fn admit(
     let txn = txn.without_values();
     let bytes = arrival.bytes + txn.memory_bytes();
     let mut ticket = cx.admission.admit_decoded(cx.now, arrival, bytes, None)?;
-    ticket.txn = Some(Arc::new(txn));
+    ticket.txn = Some(Arc::new(ClientTxn { txn, is_large }));
     writes.add(ticket, entry);
     Ok(())
 }

@@ -9,7 +9,7 @@ use crate::requests::admission::fair_queue::UserId;
 use crate::requests::admission::session_pace::Registrant;
 use crate::requests::admission::{Arrival, BusyReason};
 use crate::requests::context::Context;
-use crate::types::error_reply;
+use crate::types::{FEATURE_LARGE_TXNS, error_reply};
 use crate::{
     FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_RANGE_DELETES, FEATURE_REGIONS,
     FEATURE_ROLES, FEATURE_SESSIONS, FEATURE_TXNS, FEATURE_USERS, NodeConfig,
@@ -49,6 +49,9 @@ pub(super) fn check(
         cx.check_feature("transactions", FEATURE_TXNS)?;
         // The first transaction begins the history.
         cx.check_feature("transactions", FEATURE_HISTORY)?;
+        if batch.is_large_txn() {
+            cx.check_feature("large transactions", FEATURE_LARGE_TXNS)?;
+        }
         return if txn.uses_leases() { cx.check_feature("leases", FEATURE_LEASES) } else { Ok(()) };
     }
     match batch.internal() {

@@ -237,8 +237,8 @@ impl<W: Write> Dump<W> {
             }
         }
         if !state.range_deletes.is_empty() {
-            writeln!(out, "    range deletes   {}", state.range_deletes.len())?;
-            for delete in state.range_deletes.values() {
+            writeln!(out, "    range deletes   {}", state.all_range_deletes().count())?;
+            for delete in state.all_range_deletes() {
                 writeln!(out, "      {}", range_delete_text(delete))?;
             }
         }
@@ -539,6 +539,6 @@ fn state_json(state: &State) -> Value {
         "next_file": state.next_file,
         "installed": state.installed.map(|(index, term)| json!({"index": index.0, "term": term.0})),
         "tables": state.tables.values().map(|table| &**table).collect::<Vec<_>>(),
-        "range_deletes": state.range_deletes.values().collect::<Vec<_>>(),
+        "range_deletes": state.all_range_deletes().collect::<Vec<_>>(),
     })
 }

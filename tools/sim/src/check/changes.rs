@@ -99,6 +99,8 @@ impl ChangeLog {
         }
         let asked = self.since(begins).iter().take_while(|change| change.seq <= found.through);
         let expected: Vec<Change> = asked.filter_map(|change| part(change, range)).collect();
+        let changes = found.changes.iter().flat_map(|change| self.key_by_key(change)).collect();
+        let found = Changes { changes, through: found.through };
         let differs = (0..found.changes.len().max(expected.len()))
             .find(|n| found.changes.get(*n) != expected.get(*n));
         let Some(differs) = differs else { return Ok(()) };
@@ -111,6 +113,18 @@ impl ChangeLog {
             expected.get(differs)
         );
         Err(Violation::new("watches-get-every-change-once", what))
+    }
+
+    /// The model deletes the keys of a transaction one by one. A range delete of a transaction
+    /// must therefore stand for all changes of its number in its range, and these must be deletes.
+    fn key_by_key(&self, change: &Change) -> Vec<Change> {
+        let ChangeKind::DeleteRange { end } = &change.kind else { return vec![change.clone()] };
+        let same = self.since(change.seq).iter().take_while(|other| other.seq == change.seq);
+        let range = KeyRange { start: change.key.clone(), end: end.clone() };
+        let inside: Vec<_> = same.clone().filter_map(|other| part(other, &range)).collect();
+        let is_delete = |other: &Change| other.kind == ChangeKind::Delete;
+        let is_of_txn = same.clone().any(is_delete) && inside.iter().all(is_delete);
+        if is_of_txn { inside } else { vec![change.clone()] }
     }
 
     /// A node refused to show the state, or the changes, as of `seq`, because they are too old.

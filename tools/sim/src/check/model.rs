@@ -232,7 +232,8 @@ impl Model {
                 if let Some(txn) = batch.txn() =>
             {
                 self.exactly_once(index, id)?;
-                let has_changes = self.apply_txn(&txn, outcome).map_err(|broken| {
+                let is_large = batch.is_large_txn();
+                let has_changes = self.apply_txn(&txn, is_large, outcome).map_err(|broken| {
                     let what = format!("entry {index}, applied by {by}: {}", broken.what);
                     Violation::new(broken.rule, what)
                 })?;
@@ -375,14 +376,19 @@ impl Model {
 
     /// All changes of a transaction have one sequence number, and one without changes has none.
     /// Returns whether it has changes.
-    fn apply_txn(&mut self, txn: &Txn, outcome: EntryOutcome) -> Result<bool, Violation> {
+    fn apply_txn(
+        &mut self,
+        txn: &Txn,
+        is_large: bool,
+        outcome: EntryOutcome,
+    ) -> Result<bool, Violation> {
         let at = match outcome {
             EntryOutcome::Written { first_seq, .. } => first_seq.prev(),
             _ => self.used(),
         };
         let before = self.before(self.changes.floor().unwrap_or(at), at);
         let mut execution = Execution::new(before, at.next());
-        let result = execution.run(txn);
+        let result = if is_large { execution.run_large(txn) } else { execution.run(txn) };
         let changes = execution.into_changes();
         let last_seq = match (outcome, &result) {
             (EntryOutcome::Written { last_seq, .. }, Ok(_)) => last_seq,

@@ -55,6 +55,12 @@ impl<'a> Execution<'a> {
         Ok(TxnResult { seq: self.seq, succeeded, ops })
     }
 
+    /// The same for a large transaction, which reports the errors of its changes first.
+    pub fn run_large(&mut self, txn: &Txn) -> Result<TxnResult, ErrorCode> {
+        Self::new(self.before, self.seq).run(&only_changes(txn))?;
+        self.run(txn)
+    }
+
     /// What was changed, in the order in which watches get it.
     #[must_use]
     pub fn into_changes(self) -> KeyChanges {
@@ -156,6 +162,19 @@ impl<'a> Execution<'a> {
         }
         found.all(|(_, modified, value)| holds(compare, Some((modified, value))))
     }
+}
+
+fn only_changes(txn: &Txn) -> Txn {
+    let changes = |ops: &[TxnOp]| {
+        let change = |op: &TxnOp| match op {
+            TxnOp::Read { .. } => None,
+            TxnOp::Txn(txn) => Some(TxnOp::Txn(only_changes(txn))),
+            op => Some(op.clone()),
+        };
+        ops.iter().filter_map(change).collect()
+    };
+    let compares = txn.compares.clone();
+    Txn { compares, then_ops: changes(&txn.then_ops), else_ops: changes(&txn.else_ops) }
 }
 
 fn entry(key: &Bytes, modified: SequenceNumber, value: &Value) -> Entry {

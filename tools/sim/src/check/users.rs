@@ -574,7 +574,8 @@ impl Client {
             _ => return batch,
         };
         if let Some(txn) = txn {
-            batch = WriteBatch::txn(txn).expect("within the limits");
+            let encode = if id.is_multiple_of(2) { WriteBatch::large_txn } else { WriteBatch::txn };
+            batch = encode(txn).expect("within the limits");
         }
         if let Some((session, sequence)) = *session {
             batch.set_client(session, sequence, self.acked_below(session, sequence));

@@ -17,6 +17,7 @@
 //! - The ranges of a transaction may contain [`MAX_TXN_RANGE_KEYS`] keys in total, and
 //!   [`MAX_BATCH_BYTES`] bytes of keys and compared values. With more it is refused, on every node,
 //!   because apply waits until all of them are read. Nothing is read after the limit is exceeded.
+//!   A large transaction may delete any number of keys, because it only [`counts`] most of them.
 
 use crate::replica::machine::Reader;
 use crate::replica::rows::leases::{Ending, Leases};
@@ -27,11 +28,13 @@ use beachdb_base::limits::{MAX_BATCH_BYTES, MAX_SCAN_BYTES, MAX_SCAN_ENTRIES, MA
 use beachdb_base::txn::{Compare, CompareTarget, Plan, State, Txn, TxnOp, TxnRefusal};
 use beachdb_base::{KeyVersion, LeaseId, SequenceNumber};
 use beachdb_engine::VersionedValue;
+use counts::{Bounds, Count, Counting};
 use stale_attachments::StaleAttachments;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 pub mod attachments;
+mod counts;
 pub mod stale_attachments;
 
 /// Keys of a range that are read without a job, if their sstables are cached.
@@ -57,6 +60,8 @@ pub(crate) struct Before<'a, S> {
     pub at: SequenceNumber,
     /// The oldest snapshot that the transaction may read.
     pub oldest: SequenceNumber,
+    /// See [`NodeConfig::max_tombstones`](crate::NodeConfig::max_tombstones).
+    pub max_tombstones: usize,
 }
 
 /// The answers that jobs have read for one transaction or lease entry.
@@ -66,6 +71,7 @@ pub(crate) struct TxnFacts {
     /// The values that updates keep.
     values: BTreeMap<Vec<u8>, Vec<u8>>,
     ranges: BTreeMap<RangeId, RangeProgress>,
+    counts: BTreeMap<Bounds, Count>,
     attachments: BTreeMap<LeaseId, attachments::AttachmentList>,
     /// The only facts that outlast an entry. The apply step keeps them up to date.
     stale_attachments: StaleAttachments,
@@ -119,6 +125,7 @@ enum Answer {
     Version(Vec<u8>, Option<KeyVersion>),
     Value(Vec<u8>, Vec<u8>),
     Range(RangeId, RangeProgress),
+    Count(Bounds, Count),
     Attachments(LeaseId, attachments::AttachmentList),
 }
 
@@ -136,9 +143,14 @@ pub(crate) enum Step<T> {
 }
 
 impl TxnFacts {
-    /// Judges `txn`.
-    pub fn plan<S: Reader>(&mut self, txn: &Txn, before: &Before<'_, S>) -> Step<TxnVerdict> {
-        let mut state = self.ask(before);
+    /// Judges `txn`, which may be [large](beachdb_base::batch::WriteBatch::large_txn).
+    pub fn plan<S: Reader>(
+        &mut self,
+        txn: &Txn,
+        is_large: bool,
+        before: &Before<'_, S>,
+    ) -> Step<TxnVerdict> {
+        let mut state = Attempt { is_large, ..self.ask(before) };
         let uses_leases = txn.uses_leases();
         let verdict = Plan::new(txn, &mut state).and_then(|plan| match plan {
             Ok(plan) => Ok(state.attachment_changes(&plan)?.map(|attachments| Decision {
@@ -156,7 +168,8 @@ impl TxnFacts {
                 let needed = state.reads.len();
                 // The job also reads the versions that may be needed after the compares.
                 state.ask_versions(txn);
-                let reads = state.reads;
+                let Attempt { reads, counting, .. } = state;
+                self.add(Answers(counting.advanced));
                 Step::Read(Box::new(move || read_all(reads, needed)))
             }
         };
@@ -179,13 +192,16 @@ impl TxnFacts {
     }
 
     fn ask<'a, S>(&'a self, before: &Before<'a, S>) -> Attempt<'a, S> {
-        let Before { machine, leases, at, oldest } = *before;
+        let Before { machine, leases, at, oldest, max_tombstones } = *before;
         Attempt {
             facts: self,
             machine,
             leases,
             at,
             oldest,
+            is_large: false,
+            max_tombstones,
+            counting: Counting::default(),
             last_version: None,
             reads: Vec::new(),
             size: RangeSize::default(),
@@ -198,6 +214,7 @@ impl TxnFacts {
             match answer {
                 Answer::Version(key, version) => drop(self.versions.insert(key, version)),
                 Answer::Range(id, progress) => drop(self.ranges.insert(id, progress)),
+                Answer::Count(bounds, count) => drop(self.counts.insert(bounds, count)),
                 Answer::Value(key, value) => drop(self.values.insert(key, value)),
                 Answer::Attachments(id, list) => drop(self.attachments.insert(id, list)),
             }
@@ -219,7 +236,7 @@ fn read_all(reads: Vec<ReadAnswer>, needed: usize) -> Result<Answers, ReadFault>
         match &answer {
             Answer::Range(_, progress) => size.add(progress.size),
             Answer::Value(_, value) => size.bytes += value.len(),
-            Answer::Version(..) | Answer::Attachments(..) => {}
+            Answer::Version(..) | Answer::Count(..) | Answer::Attachments(..) => {}
         }
         answers.push(answer);
         if size.is_too_large() {
@@ -240,6 +257,9 @@ struct Attempt<'a, S> {
     leases: &'a Leases,
     at: SequenceNumber,
     oldest: SequenceNumber,
+    is_large: bool,
+    max_tombstones: usize,
+    counting: Counting,
     /// The last version that memory had. Most transactions compare the key that they change.
     last_version: Option<(Vec<u8>, Option<KeyVersion>)>,
     /// For the answers that are missing.
@@ -262,6 +282,22 @@ impl<S: Reader> Attempt<'_, S> {
                 TxnOp::DeleteEach { .. } | TxnOp::Read { .. } => {}
             }
         }
+    }
+
+    fn compare(&mut self, compare: &Compare) -> Result<bool, Missing> {
+        let Some(end) = &compare.end else {
+            if needs_value(compare) {
+                return self.value_holds(compare);
+            }
+            let version = self.version(&compare.start)?;
+            return Ok(compare.holds_in(self.is_large, version.map(|version| (version, &b""[..]))));
+        };
+        let progress = self.range(RangeId::of(compare), (&compare.start, end), Some(compare))?;
+        Ok(if progress.size.keys == 0 {
+            compare.holds_in(self.is_large, None)
+        } else {
+            progress.holds
+        })
     }
 
     fn value_holds(&mut self, compare: &Compare) -> Result<bool, Missing> {
@@ -307,23 +343,17 @@ impl<S: Reader> Attempt<'_, S> {
             return Err(Missing);
         }
         if let Some(next) = progress.next.take() {
-            let (start, end, behind) = outside_reserved(&next, end);
-            let range = SliceRange {
-                start,
-                end,
-                limit: MAX_SCAN_ENTRIES,
-                max_bytes: MAX_SCAN_BYTES,
-                keys_only: !compare.is_some_and(needs_value),
-                reverse: false,
-                at: self.at,
-                cached: CACHED_KEYS,
-            };
+            let (range, behind) = key_slice(&next, end, self.at);
+            let range = SliceRange { keys_only: !compare.is_some_and(needs_value), ..range };
+            let is_large = self.is_large;
             match self.machine.scan_versioned(&range) {
-                Ok(Lookup::Ready(slice)) => self.size.add(progress.add(slice, behind, compare)),
+                Ok(Lookup::Ready(slice)) => {
+                    self.size.add(progress.add(slice, behind, compare, is_large))
+                }
                 Ok(Lookup::Disk(read)) => {
                     let compare = compare.cloned();
                     self.reads.push(Box::new(move || {
-                        progress.add(read()?, behind, compare.as_ref());
+                        progress.add(read()?, behind, compare.as_ref(), is_large);
                         Ok(Answer::Range(id, progress))
                     }));
                     return Err(Missing);
@@ -347,15 +377,7 @@ impl<S: Reader> State for Attempt<'_, S> {
     type Missing = Missing;
 
     fn holds(&mut self, compare: &Compare) -> Result<bool, Missing> {
-        let Some(end) = &compare.end else {
-            if needs_value(compare) {
-                return self.value_holds(compare);
-            }
-            let version = self.version(&compare.start)?;
-            return Ok(compare.holds(version.map(|version| (version, &b""[..]))));
-        };
-        let progress = self.range(RangeId::of(compare), (&compare.start, end), Some(compare))?;
-        Ok(if progress.size.keys == 0 { compare.holds(None) } else { progress.holds })
+        self.compare(compare).inspect_err(|_| self.counting.has_gaps = true)
     }
 
     fn version(&mut self, key: &[u8]) -> Result<Option<KeyVersion>, Missing> {
@@ -420,8 +442,43 @@ impl<S: Reader> State for Attempt<'_, S> {
 
     fn keys(&mut self, start: &[u8], end: &[u8]) -> Result<Vec<(Vec<u8>, LeaseId)>, Missing> {
         let id = RangeId::Delete(start.to_vec(), end.to_vec());
-        self.range(id, (start, end), None).map(|progress| progress.keys)
+        if !self.is_large {
+            return self.range(id, (start, end), None).map(|progress| progress.keys);
+        }
+        // The number of tombstones has its own limit, which the count has checked.
+        let compared = std::mem::take(&mut self.size.keys);
+        let progress = self.range(id, (start, end), None);
+        self.size.keys = compared;
+        progress.map(|progress| progress.keys)
     }
+
+    fn is_large(&self) -> bool {
+        self.is_large
+    }
+
+    fn count_if_many(&mut self, start: &[u8], end: &[u8]) -> Result<Option<u64>, Missing> {
+        self.count_range(start, end)
+    }
+}
+
+/// The first slice of the keys of a range, and where the range continues after the reserved keys.
+fn key_slice<'a>(
+    start: &'a [u8],
+    end: &'a [u8],
+    at: SequenceNumber,
+) -> (SliceRange<'a>, Option<Vec<u8>>) {
+    let (start, end, behind) = outside_reserved(start, end);
+    let range = SliceRange {
+        start,
+        end,
+        limit: MAX_SCAN_ENTRIES,
+        max_bytes: MAX_SCAN_BYTES,
+        keys_only: true,
+        reverse: false,
+        at,
+        cached: CACHED_KEYS,
+    };
+    (range, behind)
 }
 
 const fn needs_value(compare: &Compare) -> bool {
@@ -454,6 +511,7 @@ impl RangeProgress {
         slice: VersionedSlice,
         behind: Option<Vec<u8>>,
         compare: Option<&Compare>,
+        is_large: bool,
     ) -> RangeSize {
         self.next = slice.resume.or(behind);
         let mut size = RangeSize { keys: slice.entries.len(), bytes: 0 };
@@ -462,7 +520,8 @@ impl RangeProgress {
             size.bytes += entry.key.len() + compared;
             match compare {
                 Some(compare) => {
-                    self.holds &= compare.holds(Some((entry.key_version(), &entry.value)))
+                    self.holds &=
+                        compare.holds_in(is_large, Some((entry.key_version(), &entry.value)))
                 }
                 None => self.keys.push((entry.key.to_vec(), entry.lease)),
             }
@@ -505,7 +564,11 @@ mod tests {
         loop {
             let leases = &Leases::default();
             let at = machine.last_seq();
-            match facts.plan(txn, &Before { machine, leases, at, oldest: at }) {
+            match facts.plan(
+                txn,
+                false,
+                &Before { machine, leases, at, oldest: at, max_tombstones: 0 },
+            ) {
                 Step::Decided(verdict) => return Ok(verdict),
                 Step::Read(read) => facts.add(read()?),
             }

@@ -10,7 +10,8 @@
 //! - The keys of a searched lease stay in memory, until newer searches need the space. A plain
 //!   write to one of them makes its attachment stale.
 //!
-//! A *plain write* is one outside of a transaction. Nothing else makes an attachment stale.
+//! A *plain write* is one outside of a transaction. The range delete of a large transaction counts
+//! as one. Nothing else makes an attachment stale.
 //!
 //! Invariant: a cached answer equals the result of a search. So a node that has just started makes
 //! the same decisions as the others.
@@ -19,6 +20,7 @@ use crate::replica::apply::txn_facts::Decision;
 use crate::replica::rows::leases::Ending;
 use beachdb_base::LeaseId;
 use beachdb_base::batch::{BatchRef, Op};
+use beachdb_base::txn::Change;
 use bytes::Bytes;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -91,6 +93,13 @@ impl StaleAttachments {
 
     /// A transaction was applied.
     pub fn txn_applied(&mut self, decision: &Decision) {
+        for (start, change) in &decision.plan.changes {
+            if let Change::DeleteRange { end } = change {
+                self.clean.clear();
+                let op = Op::DeleteRange { start, end };
+                self.searched.iter_mut().for_each(|lease| lease.detach(op));
+            }
+        }
         for lease in &mut self.searched {
             let id = lease.id;
             for attachment in

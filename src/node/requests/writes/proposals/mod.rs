@@ -435,6 +435,7 @@ fn validate(batch: &BatchRef<'_>, max_txn_ops: usize) -> Result<Option<Txn>, Bat
         Some(Op::Access(change)) if AccessChange::decode(change.0).is_ok() => Ok(None),
         Some(Op::Lease(_)) if !matches!(batch.lease(), Some(LeaseChange::Clock { .. })) => Ok(None),
         _ => match batch.txn() {
+            Some(txn) if batch.is_large_txn() => txn.check_large(max_txn_ops).map(|()| Some(txn)),
             Some(txn) => txn.check_user(max_txn_ops).map(|()| Some(txn)),
             None => batch.check_user().map(|()| None),
         },

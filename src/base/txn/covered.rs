@@ -1,0 +1,85 @@
+//! [`Covered`]: the keys that the earlier deletes of a large transaction have named.
+//!
+//! ```text
+//!  earlier deletes      [c ── f)      k
+//!  this delete       [a ───────────────────── z)
+//!  its parts         [a c)    [f ─── k) [k\0 z)
+//! ```
+//!
+//! The parts of all deletes are disjoint. So each key is counted once, and watches see it once,
+//! although a range delete does not list its keys.
+
+use crate::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX, prefix_end};
+use crate::limits::MAX_KEY_BYTES;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+/// Disjoint ranges, as start and end. An empty end is after the last key.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Covered(BTreeMap<Vec<u8>, Vec<u8>>);
+
+impl Covered {
+    /// Adds a range, and returns its parts that were not covered, in order.
+    pub fn add(&mut self, start: &[u8], end: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let is_inside = |key: &[u8]| end.is_empty() || key < end;
+        let before = self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(start)));
+        let after = self.0.range::<[u8], _>((Bound::Excluded(start), Bound::Unbounded));
+        let mut parts = Vec::new();
+        // The first key that may still be uncovered.
+        let mut next = Some(start);
+        for (from, to) in before.rev().take(1).chain(after).take_while(|(from, _)| is_inside(from))
+        {
+            let Some(at) = next else { break };
+            if at < from.as_slice() {
+                parts.push((at.to_vec(), from.clone()));
+            }
+            next = (!to.is_empty()).then(|| at.max(to));
+        }
+        parts.extend(next.filter(|at| is_inside(at)).map(|at| (at.to_vec(), end.to_vec())));
+        self.0.extend(parts.iter().cloned());
+        parts
+    }
+
+    /// Adds a key, and returns whether it was not covered.
+    pub fn add_key(&mut self, key: &[u8]) -> bool {
+        self.add(key, &next_key(key)).first().is_some_and(|(start, _)| start == key)
+    }
+}
+
+/// The first key after `key` that a client can write; empty if there is none. So it is a valid
+/// bound of a range delete.
+fn next_key(key: &[u8]) -> Vec<u8> {
+    match [key, b"\0"].concat() {
+        next if next.len() > MAX_KEY_BYTES => prefix_end(key).unwrap_or_default(),
+        next if next == RESERVED_KEY_PREFIX => RESERVED_KEY_END.to_vec(),
+        next => next,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn add(covered: &mut Covered, start: &str, end: &str) -> String {
+        let parts = covered.add(start.as_bytes(), end.as_bytes());
+        parts.iter().map(|(a, b)| format!("[{}..{})", a.escape_ascii(), b.escape_ascii())).collect()
+    }
+
+    #[test]
+    fn covered_parts_are_disjoint() {
+        let mut covered = Covered::default();
+        assert_eq!(add(&mut covered, "c", "f"), "[c..f)");
+        assert_eq!([b"k", b"k", b"c"].map(|key| covered.add_key(key)), [true, false, false]);
+        assert_eq!(add(&mut covered, "d", "e"), "");
+        assert_eq!(add(&mut covered, "a", "z"), "[a..c)[f..k)[k\\x00..z)");
+        assert_eq!(add(&mut covered, "", ""), "[..a)[z..)");
+        assert_eq!(add(&mut covered, "zz", ""), "");
+    }
+
+    #[test]
+    fn covered_bounds_are_valid_keys() {
+        assert_eq!(next_key(&[7; MAX_KEY_BYTES]), [&[7; MAX_KEY_BYTES - 1][..], &[8]].concat());
+        assert_eq!(next_key(&[0xff; MAX_KEY_BYTES]), b"");
+        assert_eq!(next_key(b"\0beach"), RESERVED_KEY_END);
+    }
+}
