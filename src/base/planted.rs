@@ -152,6 +152,7 @@ bugs! {
     RowTakesRevision: "an entry that changes only internal rows, such as a lease renewal, takes a sequence number",
     HistoryBeginsLate: "a new cluster keeps no history before its first watch, transaction, or lease",
     HalfATxn: "a transaction whose later operation is refused keeps its earlier changes",
+    SharedRangeDeleteLost: "of the range deletes that share a sequence number, only the first one hides keys",
     NestedPutTwice: "a nested transaction may put a key that the one around it puts",
     RenewalAckedEarly: "the renewal of a lease is acknowledged when the leader receives it, before its entry is committed",
     LeaseEndsByOwnClock: "a node ends leases by its own clock, not by the clock in the log",

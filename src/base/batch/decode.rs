@@ -2,9 +2,9 @@
 //! fail. Layout: `proto-spec/batch.md`.
 
 use super::{
-    BATCH_HEADER_BYTES, BATCH_VERSION, BatchError, FLAG_CONDITIONS, FLAG_RANGE_DELETES,
-    FLAG_SESSION_SHARES, RESERVED_KEY_PREFIX, check_bound_len, check_key_len, check_range,
-    check_session, check_value_len, kind, range_delete_cost,
+    BATCH_HEADER_BYTES, BATCH_VERSION, BatchError, FLAG_CONDITIONS, FLAG_CREATION, FLAG_LARGE_TXN,
+    FLAG_RANGE_DELETES, FLAG_SESSION_SHARES, RESERVED_KEY_PREFIX, check_bound_len, check_key_len,
+    check_range, check_session, check_value_len, kind, range_delete_cost,
 };
 use crate::SequenceNumber;
 use crate::access::Secret;
@@ -90,9 +90,11 @@ impl<'a> BatchRef<'a> {
             }
         };
         expect("version", bytes[0].into(), BATCH_VERSION.into())?;
-        let is_no_op = bytes[BATCH_HEADER_BYTES..] == [kind::NO_OP];
-        let optional =
-            FLAG_CONDITIONS | if is_no_op { FLAG_SESSION_SHARES | super::FLAG_CREATION } else { 0 };
+        let optional = match bytes[BATCH_HEADER_BYTES..] {
+            [kind::NO_OP] => FLAG_CONDITIONS | FLAG_SESSION_SHARES | FLAG_CREATION,
+            [kind::TXN, ..] if bytes[1] & FLAG_CONDITIONS == 0 => FLAG_LARGE_TXN,
+            _ => FLAG_CONDITIONS,
+        };
         expect("flags", (bytes[1] & !(optional | FLAG_RANGE_DELETES)).into(), 0)?;
         let ops = BigEndian::read_u32(&bytes[4..8]);
         if ops as usize > MAX_BATCH_OPS {
@@ -224,6 +226,12 @@ impl<'a> BatchRef<'a> {
         self.bytes.get(self.ops_at) == Some(&kind::TXN)
     }
 
+    /// Whether it contains a [large transaction](super::WriteBatch::large_txn).
+    #[must_use]
+    pub const fn is_large_txn(&self) -> bool {
+        self.bytes[1] & FLAG_LARGE_TXN != 0
+    }
+
     /// The encoded bytes.
     #[must_use]
     pub const fn as_bytes(&self) -> &'a [u8] {
@@ -270,7 +278,7 @@ impl<'a> BatchRef<'a> {
     /// Whether it is the [first entry](super::WriteBatch::creation) of a new cluster.
     #[must_use]
     pub const fn is_creation(&self) -> bool {
-        self.bytes[1] & super::FLAG_CREATION != 0
+        self.bytes[1] & FLAG_CREATION != 0
     }
 
     /// Whether an operation deletes a range.
