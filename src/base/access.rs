@@ -5,14 +5,19 @@
 //!
 //! Invariants:
 //! - Tokens are never stored, only the data that verifies them ([`Verifier`]). One fast hash is
-//!   enough for a token of 256 random bits. It does not protect a short password from someone who
-//!   has the verifier.
+//!   enough for a token of 256 random bits. A password that a person has chosen is first
+//!   *stretched* with a slow hash ([`SlowSalt`]).
 //! - Neither is ever shown: their `Debug` is a placeholder.
 //! - There is one spelling of each change.
 
+mod login;
 mod refusal;
 mod role;
 
+pub use login::{
+    Account, AccountKey, COMMON_NAME, SERVER_USER, TOKEN_IDLE_S, TOKEN_USE_STEP_S, TokenHash,
+    TokenUse,
+};
 pub use refusal::AccessRefusal;
 pub use role::{ADMIN_ROLE, RoleChange, RoleStep};
 
@@ -94,6 +99,34 @@ impl Token {
     }
 }
 
+/// The salt of a verifier whose token is the Argon2id hash of a password. Its first bytes mark it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SlowSalt([u8; SALT_BYTES]);
+
+impl SlowSalt {
+    const MARK: &[u8] = b"argon2";
+
+    /// A new salt with 80 of these random bits.
+    #[must_use]
+    pub fn new(random: u128) -> Self {
+        let mut salt = random.to_be_bytes();
+        salt[..Self::MARK.len()].copy_from_slice(Self::MARK);
+        Self(salt)
+    }
+
+    /// Its bytes.
+    #[must_use]
+    pub const fn bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    /// The verifier of a password that was stretched with this salt.
+    #[must_use]
+    pub fn verifier(self, stretched: &[u8]) -> Verifier {
+        Verifier::salted(self.0, stretched)
+    }
+}
+
 /// What a token is checked with. It does not tell the token.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Verifier {
@@ -120,7 +153,18 @@ impl Verifier {
     pub fn of_password(password: &[u8], mut random: impl FnMut() -> u64) -> Self {
         let mut salt = [0; SALT_BYTES];
         salt.chunks_exact_mut(8).for_each(|part| part.copy_from_slice(&random().to_be_bytes()));
-        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &salt), password);
+        Self::salted(salt, password)
+    }
+
+    /// The salt with which a password must be stretched before [`Verifier::fits`]; `None` if the
+    /// verifier is fast.
+    #[must_use]
+    pub fn slow_salt(&self) -> Option<SlowSalt> {
+        self.salt.starts_with(SlowSalt::MARK).then_some(SlowSalt(self.salt))
+    }
+
+    fn salted(salt: [u8; SALT_BYTES], token: &[u8]) -> Self {
+        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &salt), token);
         let mut hash = [0; HASH_BYTES];
         hash.copy_from_slice(tag.as_ref());
         Self { salt, hash }
@@ -235,6 +279,8 @@ pub enum AccessChange {
         /// Whether the alarm is raised.
         on: bool,
     },
+    /// A login token of etcd's API was created or used.
+    TokenUse(TokenUse),
 }
 
 /// Why bytes are not a change of who may do what.
@@ -293,6 +339,7 @@ impl AccessChange {
             Self::Delete(user)
             | Self::Session(user)
             | Self::RequireFor(user)
+            | Self::TokenUse(TokenUse { user, .. })
             | Self::Grant { user, .. }
             | Self::Token { user, .. } => user,
             Self::Role(change) => change.user(),
@@ -303,7 +350,12 @@ impl AccessChange {
     /// Whether a [`Verifier`] is in it, behind the user's name.
     #[must_use]
     pub const fn has_verifier(&self) -> bool {
-        matches!(self, Self::Add(User { token: Some(_), .. }) | Self::Token { .. })
+        matches!(
+            self,
+            Self::Add(User { token: Some(_), .. })
+                | Self::Token { .. }
+                | Self::TokenUse(TokenUse { rehashed: Some(_), .. })
+        )
     }
 
     /// Its bytes. What is over the limits the decoder refuses.
@@ -337,6 +389,7 @@ impl AccessChange {
                 REQUIRE
             }
             Self::Role(change) => return change.encode(),
+            Self::TokenUse(change) => return change.encode(),
             Self::RequireFor(_) => REQUIRE_FOR,
             Self::Alarm { on, .. } => {
                 flags = u8::from(*on);
@@ -375,6 +428,7 @@ impl AccessChange {
             [VERSION, role::ROLE..=role::ASSIGN, ..] => {
                 Self::Role(RoleChange::read(fixed, &mut r)?)
             }
+            [VERSION, login::TOKEN_USE, ..] => Self::TokenUse(TokenUse::read(fixed, &mut r)?),
             [VERSION, ..] => Self::read(fixed, &mut r)?,
             [version, ..] => return Err(bad("version", "1", version.into())),
         };
@@ -394,7 +448,7 @@ impl AccessChange {
             GRANT => (0, 1..=MAX_USER_NAME_BYTES, 0, 1..=1),
             DELETE | TOKEN | SESSION | REQUIRE_FOR => (0, 1..=MAX_USER_NAME_BYTES, 0, 0..=0),
             REQUIRE | ALARM => (1, 0..=0, 0, 0..=0),
-            other => return Err(bad("kind", "1 to 11", other.into())),
+            other => return Err(bad("kind", "1 to 12", other.into())),
         };
         if flags > flags_max {
             return Err(bad("flags", "those of the kind", flags.into()));
@@ -466,14 +520,16 @@ impl AccessChange {
     }
 }
 
-/// Whether this entry of the log changes users. Sessions that begin do not count.
+/// Whether this entry of the log changes users. Sessions and login tokens do not count.
 #[must_use]
 pub fn changes_users(payload: &[u8]) -> bool {
     if payload.get(BATCH_HEADER_BYTES) != Some(&kind::ACCESS) {
         return false;
     }
     match BatchRef::parse(payload).map(|batch| batch.internal()) {
-        Ok(Some(Op::Access(Secret(change)))) => change.get(1) != Some(&SESSION),
+        Ok(Some(Op::Access(Secret(change)))) => {
+            !matches!(change, [_, SESSION | login::TOKEN_USE, ..])
+        }
         _ => false,
     }
 }
@@ -519,6 +575,9 @@ impl fmt::Display for AccessChange {
                 write!(f, "everybody {} log in", if *on { "must" } else { "need not" })
             }
             Self::Role(change) => change.fmt(f),
+            Self::TokenUse(TokenUse { user, used_s, .. }) => {
+                write!(f, "a login token of {user} is used at {used_s}")
+            }
             Self::RequireFor(user) => write!(f, "everybody must log in if {user} is an admin"),
             Self::Alarm { member, on } => {
                 write!(f, "{} the alarm of member {member}", if *on { "raise" } else { "clear" })

@@ -6,13 +6,13 @@
 //! the event occurs. A task may be polled spuriously, so every wait checks its condition.
 
 use crate::codec::{Input, MessageLimits, error_json};
-use crate::login::Login;
+use crate::login::{self, CallLogin, Logins};
 use crate::messages::{HeaderResponse, Message, ResponseHeader};
 use crate::range::CountCache;
 use crate::route::Method;
-use crate::token::{Credentials, Seal};
+use crate::token::Credentials;
 use crate::{Code, Codec, NodeView, Opening, Output, Status};
-use beachdb_base::access::{AccessChange, Secret};
+use beachdb_base::access::{AccessChange, SERVER_USER, Secret, SlowSalt};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::change::Change;
 use beachdb_base::limits::{DEFAULT_DEADLINE_MS, MAX_BATCH_BYTES, MAX_BATCH_OPS, MAX_TXN_LISTS};
@@ -23,7 +23,7 @@ use beachdb_proto::{
 };
 use serde::de::DeserializeOwned;
 use slotmap::{Key, SlotMap};
-use std::cell::{Cell, RefCell, RefMut};
+use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -71,9 +71,11 @@ pub(crate) enum Ask {
         range: Rc<(Vec<u8>, Vec<u8>)>,
     },
     Renew(Vec<[u8; 8]>),
-    Auth {
-        credentials: Credentials,
-        is_proven: bool,
+    Auth(Credentials),
+    /// The slow hash of a password. The server computes it without the node.
+    Stretch {
+        password: Vec<u8>,
+        salt: SlowSalt,
     },
     /// An encoded [`AccessChange`].
     Access(Vec<u8>),
@@ -97,7 +99,8 @@ impl Ask {
                 end: &range.1,
             },
             Self::Renew(ids) => Request::Lease(LeaseRequest::Renew(LeaseIds::new(ids))),
-            Self::Auth { credentials: Credentials { user, password }, .. } => {
+            Self::Stretch { .. } => unreachable!("it is no request to the node"),
+            Self::Auth(Credentials { user, password }) => {
                 Request::Auth(AuthRequest { user, token: Secret(password) })
             }
             Self::Access(change) => Request::Admin(AdminRequest::Access(Secret(change))),
@@ -116,7 +119,10 @@ impl Ask {
                 Self::Watch { range, .. } => range.0.len() + range.1.len(),
                 Self::Renew(ids) => ids.as_flattened().len(),
                 Self::Access(change) => change.len(),
-                Self::Auth { .. } | Self::Other(_) => 0,
+                Self::Auth(Credentials { password, .. }) | Self::Stretch { password, .. } => {
+                    password.len()
+                }
+                Self::Other(_) => 0,
             }
     }
 }
@@ -127,11 +133,14 @@ pub(crate) struct Sent {
     pub is_watch: bool,
 }
 
-/// A task that waits for the seal of a user.
-pub(crate) struct SealRequest {
+/// A request that waits to be sent.
+pub(crate) struct Unsent {
+    /// The null task for a detached request.
     pub task: TaskId,
-    pub user: String,
-    pub seal: Rc<Cell<Option<Seal>>>,
+    /// The id of its user; 0 without one.
+    pub user: u64,
+    pub ask: Ask,
+    pub deadline: Nanos,
 }
 
 #[derive(Default)]
@@ -152,8 +161,8 @@ pub(crate) struct CallState {
     pub has_sent: bool,
     /// The node has accepted one of its requests.
     pub is_served: bool,
-    /// The call has presented the login of its connection.
-    pub has_login: bool,
+    /// `None` without a token and a user.
+    pub login: Option<Box<CallLogin>>,
 }
 
 /// The state that the tasks of a connection share with [`Calls`](crate::Calls). No borrow of it
@@ -171,11 +180,10 @@ pub(crate) struct Shared {
     pub sleepers: BTreeSet<TaskId>,
     /// Tasks that are to be dropped.
     pub ended: Vec<TaskId>,
-    /// Requests that wait because too many are in flight, with their deadlines. A detached request
-    /// has the null task.
-    pub unsent: VecDeque<(TaskId, Ask, Nanos)>,
+    /// Requests that wait because too many are in flight.
+    pub unsent: VecDeque<Unsent>,
     /// Watches do not count as in flight, so they are all sent at the end of the run.
-    pub unsent_watches: VecDeque<(TaskId, Ask, Nanos)>,
+    pub unsent_watches: VecDeque<Unsent>,
     pub sent: BTreeMap<u64, Sent>,
     pub last_request: u64,
     /// Tasks whose watches the node must answer immediately.
@@ -190,8 +198,7 @@ pub(crate) struct Shared {
     pub reply_bytes: usize,
     /// The bytes of the messages that were decoded in this run.
     pub decoded_bytes: usize,
-    pub login: Login,
-    pub seal_requests: Vec<SealRequest>,
+    pub logins: Logins,
     pub counts: CountCache,
 }
 
@@ -201,14 +208,11 @@ impl Shared {
         self.calls.get_mut(id)?.as_deref_mut()
     }
 
-    /// Whether a call without a login would get the rights of another call.
-    const fn needs_login(&self) -> bool {
-        self.login.is_bound() && self.view.requires_login
-    }
-
-    /// Whether this call has no login, and would get the rights of another call.
-    fn borrows_login(&mut self, id: CallId) -> bool {
-        self.needs_login() && !self.call(id).is_some_and(|call| call.has_login)
+    /// Queues a request for whose reply no task waits.
+    pub fn send_detached(&mut self, user: u64, ask: Ask) {
+        self.held_bytes += ask.bytes();
+        let deadline = self.now.plus(DEFAULT_DEADLINE_MS * 1_000_000);
+        self.unsent.push_back(Unsent { task: TaskId::null(), user, ask, deadline });
     }
 
     pub fn add_task(&mut self, call: CallId, work: Work) -> TaskId {
@@ -236,6 +240,7 @@ impl Shared {
     pub fn shrink_if_idle(&mut self) {
         let has_ids = !self.calls.is_empty()
             || !self.tasks.is_empty()
+            || self.logins.has_pending()
             || !self.sent.is_empty()
             || !self.unsent.is_empty()
             || !self.outputs.is_empty();
@@ -320,6 +325,8 @@ pub(crate) struct Call {
     pub is_stream: bool,
     /// The client wants an error instead of a wait while there is no leader.
     pub needs_leader: bool,
+    /// Its requests have the rights of the server, not those of the call's user.
+    is_server: bool,
     /// The deadline of the call's requests to the node. In a long call, each request gets its own
     /// deadline instead.
     deadline: Nanos,
@@ -351,7 +358,7 @@ impl Drop for MemoryReservation {
 pub(crate) struct Undo {
     held: MemoryReservation,
     ask: Option<Ask>,
-    has_login: bool,
+    user: u64,
 }
 
 impl Undo {
@@ -363,14 +370,8 @@ impl Undo {
 
 impl Drop for Undo {
     fn drop(&mut self) {
-        let shared = &mut *self.held.shared.borrow_mut();
-        if let Some(ask) = self.ask.take().filter(|_| self.has_login || !shared.needs_login()) {
-            shared.held_bytes += ask.bytes();
-            shared.unsent.push_back((
-                TaskId::null(),
-                ask,
-                shared.now.plus(DEFAULT_DEADLINE_MS * 1_000_000),
-            ));
+        if let Some(ask) = self.ask.take() {
+            self.held.shared.borrow_mut().send_detached(self.user, ask);
         }
     }
 }
@@ -383,6 +384,7 @@ impl Call {
             codec: opening.codec,
             is_stream: opening.method.is_stream(),
             needs_leader: opening.needs_leader,
+            is_server: false,
             method: opening.method,
             deadline: now.plus(opening.timeout_ns),
         }
@@ -567,21 +569,26 @@ impl Call {
         }
     }
 
-    /// Records that the call has presented the login of its connection.
-    pub fn note_login(&self) {
-        self.shared().call(self.id).into_iter().for_each(|call| call.has_login = true);
+    pub const fn id(&self) -> CallId {
+        self.id
     }
 
-    /// Whether the call lacks a login that it needs.
-    pub fn is_unauthenticated(&self) -> bool {
-        let shared = &mut *self.shared();
-        shared.view.is_stranger || shared.borrows_login(self.id)
+    /// The same call with the rights of an admin. The caller checks the rights of the client.
+    pub fn as_server(&self) -> Self {
+        Self { is_server: true, ..self.clone() }
+    }
+
+    /// The id of the user of its requests.
+    fn user(&self, shared: &mut Shared) -> Result<u64, Status> {
+        let own = shared.call(self.id).and_then(|call| call.login.as_deref());
+        if self.is_server { Ok(SERVER_USER) } else { own.map_or(Ok(0), CallLogin::user_id) }
     }
 
     /// Refuses a client that is not an admin. The node checks this for each admin command, so only
     /// a call that sends none needs this check.
     pub fn require_admin(&self) -> Result<(), Status> {
-        if self.view().is_admin { Ok(()) } else { Err(Status::PERMISSION_DENIED) }
+        let is_admin = self.is_server || login::user_passes(self, |user| user.is_admin);
+        if is_admin { Ok(()) } else { Err(Status::PERMISSION_DENIED) }
     }
 
     /// Sends a request to the node, and waits for the reply.
@@ -597,9 +604,7 @@ impl Call {
     ) -> Result<Response, Status> {
         {
             let shared = &mut *self.shared();
-            if shared.borrows_login(self.id) {
-                return Err(Status::NO_USER);
-            }
+            let user = self.user(shared)?;
             let deadline = if self.method.is_long() {
                 shared.now.plus(DEFAULT_DEADLINE_MS * 1_000_000)
             } else {
@@ -611,7 +616,7 @@ impl Call {
             } else {
                 &mut shared.unsent
             };
-            queue.push_back((shared.running, ask, deadline));
+            queue.push_back(Unsent { task: shared.running, user, ask, deadline });
         }
         match self.wait(Shared::take_reply).await {
             Response::Error(error) => Err(translate(error)),
@@ -622,18 +627,9 @@ impl Call {
 
     /// Prepares a transaction that is sent if the task fails or is dropped.
     pub fn undo_with(&self, batch: WriteBatch) -> Undo {
-        let has_login = self.shared().call(self.id).is_some_and(|call| call.has_login);
+        let user = self.user(&mut self.shared()).unwrap_or(0);
         let ask = Ask::Txn { batch, is_stale: false };
-        Undo { held: self.hold(ask.bytes()), ask: Some(ask), has_login }
-    }
-
-    /// Asks the node for the [`Seal`] of a user.
-    pub async fn seal(&self, user: &str) -> Seal {
-        let task = self.shared().running;
-        let seal = Rc::default();
-        let request = SealRequest { task, user: user.to_owned(), seal: Rc::clone(&seal) };
-        self.shared().seal_requests.push(request);
-        self.wait(|_, _| seal.get()).await
+        Undo { held: self.hold(ask.bytes()), ask: Some(ask), user }
     }
 
     /// The JSON document with which the node answers a request.

@@ -9,13 +9,14 @@
 //!   Watches do not count.
 //! - [`Calls::held_bytes`] counts all memory whose size a client controls.
 
-use crate::call::{Ask, Call, CallId, CallState, SealRequest, Sent, Shared};
+use crate::call::{Ask, Call, CallId, CallState, Sent, Shared, Unsent};
+use crate::login::Logins;
 use crate::route::Method;
 use crate::{
-    Code, Codec, Opening, Refusal, Seal, Status, alarm, cluster, election, kv, lease, login, range,
-    roles, snapshot, users, watch,
+    Code, Codec, LoginInputs, Opening, Refusal, Status, alarm, cluster, election, kv, lease, login,
+    range, roles, snapshot, users, watch,
 };
-use beachdb_base::access::Verifier;
+use beachdb_base::access::{Account, AccountKey, SlowSalt};
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
 use beachdb_base::txn::Txn;
 use beachdb_base::{Nanos, RegionId, SequenceNumber};
@@ -54,10 +55,6 @@ pub struct NodeView {
     pub election_timeout_ns: u64,
     /// Whether clients must log in.
     pub requires_login: bool,
-    /// Whether the client of this connection must still log in.
-    pub is_stranger: bool,
-    /// Whether that client has the rights of an admin.
-    pub is_admin: bool,
     /// The maximum length of each list of a transaction.
     pub max_txn_ops: usize,
     /// The maximum memory that the calls of one connection may collect for their responses.
@@ -79,16 +76,25 @@ pub trait Backend {
     fn view(&self) -> NodeView;
     /// Sends a request, whose size is `bytes`. Its reply comes through [`Calls::reply`].
     fn request(&mut self, id: u64, request: Request<'_>, deadline: Nanos, bytes: usize);
-    /// Announces that the next AUTH is from a client with a valid login token. That client is not
-    /// guessing a password.
-    fn vouch_for_login(&mut self) {}
     /// Makes the node answer a watch immediately, even without a change.
     fn end_wait(&mut self, id: u64);
-    /// The user's verifier and the current time, which encrypt and check a login token. By default
-    /// there are no users.
-    fn seal(&self, _user: &str) -> Seal {
-        Seal { verifier: Verifier::NOBODY, unix_s: 0, salt: [0; 2] }
+    /// Looks up a user. By default there are no users, and the following methods have no effect.
+    fn account(&self, _key: AccountKey<'_>) -> Option<Account> {
+        None
     }
+    /// The next requests belong to the user with this id, or to nobody if it is 0.
+    fn act_as(&mut self, _user: u64) {}
+    /// The time in seconds since 1970.
+    fn unix_s(&self) -> u64 {
+        0
+    }
+    /// The inputs for a new token or password. The random bits differ in each call.
+    fn login_inputs(&mut self) -> LoginInputs {
+        LoginInputs::default()
+    }
+    /// Computes the slow hash of a password, which arrives through [`Calls::reply`] as a
+    /// [`Response::Value`]. It is called only if [`LoginInputs::has_login_tokens`].
+    fn stretch(&mut self, _id: u64, _password: &[u8], _salt: SlowSalt) {}
 }
 
 /// What the client of a call receives.
@@ -120,14 +126,15 @@ impl std::fmt::Debug for Calls {
 
 impl Calls {
     /// Begins a call.
-    pub fn open(&mut self, now: Nanos, opening: Opening) -> CallId {
+    pub fn open(&mut self, now: Nanos, mut opening: Opening) -> CallId {
         let shared = &mut *self.shared.borrow_mut();
         let id = shared.calls.insert(None);
         let call = Call::new(Rc::clone(&self.shared), id, &opening, now);
         let is_json = call.codec == Codec::Json;
         let is_stream = call.is_stream;
+        let login = shared.logins.open(id, opening.token.take());
         let first_task = shared.add_task(id, Box::pin(serve(call, opening)));
-        let state = CallState { is_json, is_stream, first_task, ..CallState::default() };
+        let state = CallState { is_json, is_stream, first_task, login, ..CallState::default() };
         shared.calls[id] = Some(Box::new(state));
         id
     }
@@ -187,6 +194,7 @@ impl Calls {
     pub fn tick(&mut self) {
         let shared = &mut *self.shared.borrow_mut();
         shared.ready.extend(std::mem::take(&mut shared.sleepers));
+        Logins::tick(shared);
         shared.shrink_if_idle();
     }
 
@@ -195,7 +203,10 @@ impl Calls {
     pub fn is_runnable(&self) -> bool {
         let shared = self.shared.borrow();
         let may_send = !shared.unsent.is_empty() && self.working < MAX_CONNECTION_IN_FLIGHT;
-        may_send || !shared.ready.is_empty() || !shared.ended.is_empty()
+        may_send
+            || shared.logins.has_pending()
+            || !shared.ready.is_empty()
+            || !shared.ended.is_empty()
     }
 
     /// Lets the tasks continue, and passes their requests to the node.
@@ -205,6 +216,7 @@ impl Calls {
             shared.now = now;
             shared.view = node.view();
             shared.decoded_bytes = 0;
+            Logins::run(&mut shared, node);
         }
         // 1. Poll the tasks. They only queue their requests.
         for _ in 0..TASKS_PER_RUN {
@@ -219,7 +231,7 @@ impl Calls {
         // 3. Send the requests. The node writes a document immediately, and it can have megabytes,
         //    so a run asks for at most one.
         let mut has_asked_for_document = false;
-        while let Some((task, ask, deadline)) = shared
+        while let Some(Unsent { task, user, ask, deadline }) = shared
             .unsent
             .pop_front_if(|_| self.working < MAX_CONNECTION_IN_FLIGHT && !has_asked_for_document)
             .or_else(|| shared.unsent_watches.pop_front())
@@ -235,19 +247,16 @@ impl Calls {
                 if is_watch {
                     shared.tasks[task].watching = Some(id);
                 }
-                if matches!(ask, Ask::Auth { is_proven: true, .. }) {
-                    node.vouch_for_login();
+                if let Ask::Stretch { password, salt } = &ask {
+                    node.stretch(id, password, *salt);
+                } else {
+                    shared.logins.act_as(node, user);
+                    node.request(id, ask.request(), deadline, ask.bytes());
                 }
-                node.request(id, ask.request(), deadline, ask.bytes());
             }
         }
         debug_assert!(self.working <= MAX_CONNECTION_IN_FLIGHT);
-        // 4. Fetch the seals. Their tasks continue in the next run.
-        for SealRequest { task, user, seal } in shared.seal_requests.drain(..) {
-            seal.set(Some(node.seal(&user)));
-            shared.ready.push_back(task);
-        }
-        // 5. End the waits last, because step 3 may just have sent these watches.
+        // 4. End the waits last, because step 3 may just have sent these watches.
         for task in std::mem::take(&mut shared.hurried) {
             shared
                 .abandoned
@@ -333,12 +342,6 @@ impl Calls {
         self.shared.borrow().sent.len()
     }
 
-    /// Whether a login has failed. The node then accepts no other login on this connection.
-    #[must_use]
-    pub fn has_failed_login(&self) -> bool {
-        self.shared.borrow().login.has_failed
-    }
-
     /// The memory of bodies, requests, replies, and tasks.
     #[must_use]
     pub fn held_bytes(&self) -> usize {
@@ -377,7 +380,6 @@ async fn serve(call: Call, opening: Opening) -> Result<(), Status> {
         }
         Method::Health => call.unary(cluster::health).await,
         Method::Authenticate => call.unary(login::authenticate).await,
-        Method::AuthStatus => call.unary(login::status).await,
         Method::MemberChange => {
             Err(Status::own(Code::Unimplemented, "use beachctl member for this"))
         }
@@ -389,11 +391,13 @@ async fn serve(call: Call, opening: Opening) -> Result<(), Status> {
             format!("this port belongs to region {region}, but only region 1 serves the etcd API"),
         )),
         method => {
-            login::use_token(call, opening.token).await?;
+            login::identify(call).await?;
             // etcd refuses each watch of a stream separately, and their requests are short.
-            if method != Method::Watch && call.is_unauthenticated() {
-                // The node refuses this read and counts the refusal, before the message is decoded.
+            if method != Method::Watch && !login::user_passes(call, |_| true) {
+                // This read is refused before the message is decoded. The node counts a missing
+                // login.
                 Box::pin(call.commit(Txn::default(), true)).await?;
+                return Err(Status::NO_USER);
             }
             serve_user(call, method).await
         }
@@ -407,7 +411,8 @@ async fn serve_user(call: &Call, method: Method) -> Result<(), Status> {
         Method::Put => call.unary(kv::put).await,
         Method::DeleteRange => call.unary(kv::delete_range).await,
         Method::Txn => call.unary(kv::txn).await,
-        Method::Compact => call.unary(kv::compact).await,
+        // In etcd, every user may compact.
+        Method::Compact => Box::pin(async { call.as_server().unary(kv::compact).await }).await,
         Method::Watch => Box::pin(watch::stream(call)).await,
         Method::LeaseGrant => call.unary(lease::grant).await,
         Method::LeaseRevoke => call.unary(lease::revoke).await,
@@ -428,6 +433,7 @@ async fn serve_user(call: &Call, method: Method) -> Result<(), Status> {
         Method::Leader => call.unary(election::leader).await,
         Method::Observe => Box::pin(election::observe(call)).await,
         Method::Resign => call.unary(election::resign).await,
+        Method::AuthStatus => call.unary(login::status).await,
         Method::AuthEnable => call.unary(users::enable).await,
         Method::AuthDisable => call.unary(users::disable).await,
         Method::UserAdd => call.unary(users::add).await,

@@ -1,91 +1,258 @@
-//! Logins. etcd's password is the token of a BeachDB user.
+//! Logins. Each call has its own user: that of its [token](crate::token), or else that of the
+//! client's certificate. A proxy can therefore share a connection between users.
 //!
-//! In etcd each call carries its login, but the node knows one user for each connection. So the
-//! first call with a login binds its connection to this user. A later call on this connection is
-//! refused unless it carries the same login. No call can therefore use the rights of another one,
-//! even if a proxy shares the connection between clients.
-//!
-//! A [token](crate::token) expires only for new logins. A connection that has logged in with it can
-//! keep using it, because several clients never ask for a new one.
+//! Invariants:
+//! - A call is [identified](Logins::run) before it sends a request of its user. It keeps the user's
+//!   id until it ends, and the node refuses this id after the password has changed.
+//! - A token is reported as invalid only after the node has applied all acknowledged logins.
+//! - An open call counts as a use of its token.
 
-use crate::call::{Ask, Call};
+use crate::call::{Ask, Call, CallId, Shared, unexpected};
 use crate::messages::{AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, Empty};
-use crate::token::{Credentials, LoginToken};
-use crate::{Code, Status};
+use crate::token::{Credentials, LoginInputs, SealedToken};
+use crate::{Backend, Code, Status};
+use beachdb_base::access::{
+    AccessChange, Account, AccountKey, SERVER_USER, SlowSalt, TOKEN_IDLE_S, TOKEN_USE_STEP_S,
+    TokenHash, TokenUse, Verifier,
+};
 use beachdb_base::txn::Txn;
+use beachdb_proto::Response;
+use std::collections::BTreeSet;
 
-/// The user of a connection.
+/// The tokens of open calls are looked up again after this many ticks, which take about a minute.
+const TICKS_PER_LOOKUP: u32 = 64;
+
+/// The login of one call.
 #[derive(Default)]
-pub(crate) struct Login {
-    /// The credentials that the node is checking or has accepted.
-    credentials: Option<Credentials>,
-    /// The token of the last successful login.
+pub(crate) struct CallLogin {
     token: Option<String>,
-    has_succeeded: bool,
-    pub has_failed: bool,
+    /// The user's name that Authenticate asks about.
+    name: Option<String>,
+    /// `None` while the call waits for [`Logins::run`].
+    answer: Option<Option<Account>>,
+    inputs: Option<LoginInputs>,
+    /// The user of the call's requests.
+    account: Option<Account>,
+    /// The token is invalid, so each request of the call is refused.
+    is_refused: bool,
 }
 
-impl Login {
-    /// Whether the connection is bound to a user who logs in with a token.
-    pub const fn is_bound(&self) -> bool {
-        self.credentials.is_some()
-    }
-}
-
-/// Logs the connection in, unless it is logged in already. `is_proven` means that the client has a
-/// valid token, so it is not guessing a password.
-async fn log_in(call: &Call, credentials: Credentials, is_proven: bool) -> Result<(), Status> {
-    if *call.shared().login.credentials.get_or_insert_with(|| credentials.clone()) != credentials {
-        // The client opens a new connection, and logs in there.
-        call.shared().login.has_failed = true;
-        return Err(Status::own(
-            Code::Unavailable,
-            "this connection has another login; retry on a new one",
-        ));
-    }
-    call.note_login();
-    if call.shared().login.has_succeeded {
-        return Ok(());
-    }
-    let result = call.ask(Ask::Auth { credentials, is_proven }).await;
-    let login = &mut call.shared().login;
-    login.has_succeeded |= result.is_ok();
-    login.has_failed |= result.is_err();
-    match result {
-        // The node lags, and may not know this user yet. A client retries only if the node is
-        // unavailable.
-        Err(status) if status == Status::TOO_MANY_REQUESTS => {
-            Err(Status { code: Code::Unavailable, ..status })
+impl CallLogin {
+    /// The id of the user; 0 without one.
+    pub fn user_id(&self) -> Result<u64, Status> {
+        if self.is_refused {
+            return Err(Status::BAD_TOKEN);
         }
-        result => result.map(drop),
+        Ok(self.account.as_ref().map_or(0, |account| account.id))
     }
 }
 
-async fn log_in_with_token(call: &Call, text: String) -> Result<(), Status> {
-    let token = LoginToken::parse(&text).ok_or(Status::AUTH_FAILED)?;
-    let seal = call.seal(token.user()).await;
-    let credentials = token.open(&seal).ok_or(Status::AUTH_FAILED)?;
-    let is_proven = !credentials.is_forged();
-    log_in(call, credentials, is_proven).await?;
-    call.shared().login.token = Some(text);
+/// The lookups of users for the calls of one connection.
+#[derive(Default)]
+pub(crate) struct Logins {
+    /// The calls that need a lookup.
+    pending: Vec<CallId>,
+    /// The user of the client's certificate.
+    certified: Option<Account>,
+    /// The user whose requests the node expects; 0 for none.
+    acting: u64,
+    /// The time of the last lookup, in seconds since 1970.
+    unix_s: u64,
+    /// The tokens whose use was sent to the node since the last periodic lookup.
+    recorded: BTreeSet<TokenHash>,
+    ticks: u32,
+}
+
+impl Logins {
+    /// The login of a new call.
+    pub fn open(&mut self, id: CallId, token: Option<String>) -> Option<Box<CallLogin>> {
+        let token = Some(token?);
+        self.pending.push(id);
+        Some(Box::new(CallLogin { token, ..CallLogin::default() }))
+    }
+
+    pub fn has_pending(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
+    /// Makes the node take the next requests as those of `user`.
+    pub fn act_as(&mut self, node: &mut impl Backend, user: u64) {
+        let previous = std::mem::replace(&mut self.acting, user);
+        let is_between_users = ![previous, user].iter().any(|id| matches!(*id, 0 | SERVER_USER));
+        if previous != user && !(beachdb_base::planted!(UserOfPreviousCall) && is_between_users) {
+            node.act_as(user);
+        }
+    }
+
+    pub fn tick(shared: &mut Shared) {
+        let Shared { logins, calls, .. } = shared;
+        logins.ticks = (logins.ticks + 1) % TICKS_PER_LOOKUP;
+        if logins.ticks == 0 {
+            logins.recorded.clear();
+            let open =
+                calls.iter().filter_map(|(id, call)| Some((id, call.as_ref()?.login.as_ref()?)));
+            logins
+                .pending
+                .extend(open.filter(|(_, login)| login.token.is_some()).map(|(id, _)| id));
+        }
+    }
+
+    /// Answers the pending lookups, and records the use of their tokens.
+    pub fn run(shared: &mut Shared, node: &mut impl Backend) {
+        shared.logins.certified = node.account(AccountKey::Certificate);
+        if let Some(id) = shared.logins.certified.as_ref().map(|account| account.id) {
+            // The limits for clients without a login end now.
+            shared.logins.act_as(node, id);
+        }
+        if shared.logins.pending.is_empty() {
+            return;
+        }
+        let unix_s = node.unix_s();
+        shared.logins.unix_s = unix_s;
+        for id in std::mem::take(&mut shared.logins.pending) {
+            let Some(Some(call)) = shared.calls.get_mut(id) else { continue };
+            let Some(login) = &mut call.login else { continue };
+            let name = login.name.take();
+            let found = match (&name, &login.token) {
+                (Some(name), _) => {
+                    login.inputs = Some(node.login_inputs());
+                    node.account(AccountKey::Name(name))
+                }
+                (None, Some(token)) => account_of(node, token, unix_s),
+                (None, None) => None,
+            };
+            if login.answer.is_none() {
+                login.answer = Some(found.clone());
+                shared.ready.push_back(call.first_task);
+            }
+            let (None, Some(token), Some(account)) = (name, &login.token, found) else { continue };
+            // The limits for clients without a login end now, even if the request is incomplete.
+            shared.logins.act_as(node, account.id);
+            if account
+                .used_s
+                .is_some_and(|used_s| unix_s.saturating_sub(used_s) >= TOKEN_USE_STEP_S)
+                && let hash = TokenHash::of(token)
+                && shared.logins.recorded.insert(hash)
+            {
+                let change = AccessChange::TokenUse(token_use(account, hash, unix_s));
+                shared.send_detached(SERVER_USER, Ask::Access(change.encode()));
+            }
+        }
+    }
+}
+
+/// The user of a valid token.
+fn account_of(node: &impl Backend, token: &str, unix_s: u64) -> Option<Account> {
+    match SealedToken::parse(token) {
+        Some(sealed) => node
+            .account(AccountKey::Name(sealed.user()))
+            .filter(|account| sealed.is_valid(&account.verifier, unix_s)),
+        None => node.account(AccountKey::Token(TokenHash::of(token))).filter(|account| {
+            account.used_s.is_some_and(|used_s| unix_s.saturating_sub(used_s) < TOKEN_IDLE_S)
+        }),
+    }
+}
+
+fn token_use(account: Account, hash: TokenHash, used_s: u64) -> TokenUse {
+    TokenUse {
+        user: account.name,
+        user_id: account.id,
+        hash,
+        used_s,
+        is_new: false,
+        rehashed: None,
+    }
+}
+
+/// Uses the login of a call; `None` if the call has ended.
+fn with_login<T>(call: &Call, work: impl FnOnce(&mut CallLogin) -> T) -> Option<T> {
+    Some(work(call.shared().call(call.id())?.login.get_or_insert_default()))
+}
+
+/// Waits for the result of the call's last lookup.
+async fn answer(call: &Call) -> Option<Account> {
+    call.wait(|shared, _| shared.call(call.id())?.login.as_ref()?.answer.clone()).await
+}
+
+/// Looks up the user with this name, or else the user of the call's token. Only the first task of a
+/// call may do this.
+async fn look_up(call: &Call, name: Option<&str>) -> Option<Account> {
+    with_login(call, |login| {
+        login.name = name.map(str::to_owned);
+        login.answer = None;
+    });
+    call.shared().logins.pending.push(call.id());
+    answer(call).await
+}
+
+/// The user with this name if there is one, and the inputs for a new token or password.
+pub(crate) async fn inputs(
+    call: &Call,
+    name: &str,
+) -> Result<(Option<Account>, LoginInputs), Status> {
+    let account = look_up(call, Some(name)).await;
+    Ok((account, with_login(call, |login| login.inputs.take()).flatten().ok_or_else(unexpected)?))
+}
+
+/// Waits until this node has applied all acknowledged changes.
+async fn catch_up(call: &Call) -> Result<(), Status> {
+    call.as_server().commit(Txn::default(), false).await.map(drop).map_err(retryable)
+}
+
+/// A client retries a login only if the node is unavailable.
+fn retryable(status: Status) -> Status {
+    if status == Status::TOO_MANY_REQUESTS {
+        Status { code: Code::Unavailable, ..status }
+    } else {
+        status
+    }
+}
+
+/// Gives a call its user, if it has one.
+pub(crate) async fn identify(call: &Call) -> Result<(), Status> {
+    let has_token = call.shared().call(call.id()).is_some_and(|call| call.login.is_some());
+    let account = match has_token {
+        true => Box::pin(user_of_token(call)).await?,
+        false => call.shared().logins.certified.clone(),
+    };
+    if account.is_some() {
+        with_login(call, |login| login.account = account);
+    }
     Ok(())
 }
 
-/// Makes sure that a call runs with the rights of its own token, or of the client's certificate if
-/// it has none.
-pub(crate) async fn use_token(call: &Call, token: Option<String>) -> Result<(), Status> {
-    match token {
-        Some(token) if call.shared().login.token.as_ref() == Some(&token) => {
-            call.note_login();
-            Ok(())
+/// An invalid token is ignored unless logins are required.
+async fn user_of_token(call: &Call) -> Result<Option<Account>, Status> {
+    if let Some(account) = answer(call).await {
+        return Ok(Some(account));
+    }
+    // Another node may just have issued the token.
+    let caught_up = catch_up(call).await;
+    match look_up(call, None).await {
+        None if call.view().requires_login => {
+            caught_up?;
+            with_login(call, |login| login.is_refused = true);
+            Ok(None)
         }
-        Some(token) if call.view().requires_login => {
-            let result = Box::pin(log_in_with_token(call, token)).await;
-            result.map_err(
-                |status| if status == Status::AUTH_FAILED { Status::BAD_TOKEN } else { status },
-            )
-        }
-        _ => Ok(()),
+        account => Ok(account),
+    }
+}
+
+/// Whether the user of a call passes `test`. Every call passes unless logins are required.
+pub(crate) fn user_passes(call: &Call, test: impl FnOnce(&Account) -> bool) -> bool {
+    !call.view().requires_login
+        || with_login(call, |login| login.account.as_ref().is_some_and(test)).unwrap_or(false)
+}
+
+/// Computes the slow verifier of a password. The server does the work on a lane.
+pub(crate) async fn slow_verifier(
+    call: &Call,
+    password: &[u8],
+    salt: SlowSalt,
+) -> Result<Verifier, Status> {
+    match call.ask(Ask::Stretch { password: password.to_vec(), salt }).await.map_err(retryable)? {
+        Response::Value { value, .. } => Ok(salt.verifier(&value)),
+        _ => Err(unexpected()),
     }
 }
 
@@ -93,32 +260,55 @@ pub(crate) async fn authenticate(
     call: &Call,
     request: AuthenticateRequest,
 ) -> Result<AuthenticateResponse, Status> {
+    // 1. Another node may just have enabled logins, or changed the password. A client continues
+    //    without a login after `AUTH_NOT_ENABLED`, so a node that is not sure must not reply that.
+    catch_up(call).await.map_err(|status| Status { code: Code::Unavailable, ..status })?;
     if !call.view().requires_login {
-        // Another node may just have enabled logins. A read makes this node apply that change,
-        // which then refuses the read.
-        match call.commit(Txn::default(), false).await {
-            _ if call.view().requires_login => {}
-            Ok(_) => return Err(Status::AUTH_NOT_ENABLED),
-            // The node does not know whether logins are required. After `AUTH_NOT_ENABLED`, the
-            // client would continue without a login.
-            Err(status) => return Err(Status { code: Code::Unavailable, ..status }),
-        }
+        return Err(Status::AUTH_NOT_ENABLED);
     }
+
+    // 2. Check the password. The user is looked up first, so that a token never belongs to a later
+    //    password than the one that was checked.
     let credentials = Credentials::new(request.name.as_bytes(), request.password.as_bytes());
     let credentials = credentials.ok_or(Status::AUTH_FAILED)?;
-    // The password is checked even if it was right before.
-    call.shared().login.has_succeeded = false;
-    log_in(call, credentials.clone(), false).await?;
-    let seal = call.seal(&credentials.user).await;
-    if !seal.verifier.fits(&credentials.password) {
-        // The password was replaced in the meantime.
-        return Err(Status::AUTH_FAILED);
+    let (account, inputs) = inputs(call, &credentials.user).await?;
+    let server = call.as_server();
+    server.ask(Ask::Auth(credentials.clone())).await.map_err(retryable)?;
+    let account = account.ok_or(Status::AUTH_FAILED)?;
+    let unix_s = call.shared().logins.unix_s;
+    if !inputs.has_login_tokens {
+        // A mask may only ever hide the right password.
+        if !account.verifier.fits(&credentials.password) {
+            return Err(Status::AUTH_FAILED);
+        }
+        let token = SealedToken::new(credentials, &account.verifier, unix_s).text();
+        return Ok(respond(call, token).await);
     }
-    let token = LoginToken::new(credentials, &seal).text();
-    call.shared().login.token = Some(token.clone());
-    Ok(AuthenticateResponse { header: call.last_header(), token })
+
+    // 3. Replicate the token, and replace a fast verifier in the same entry.
+    let rehashed = match account.verifier.slow_salt() {
+        None => Some(slow_verifier(call, &credentials.password, inputs.slow_salt()).await?),
+        Some(_) => None,
+    };
+    let token = inputs.token();
+    let change =
+        TokenUse { is_new: true, rehashed, ..token_use(account, TokenHash::of(&token), unix_s) };
+    match server.ask(Ask::Access(AccessChange::TokenUse(change).encode())).await {
+        Ok(_) => Ok(respond(call, token).await),
+        // The password was changed in the meantime.
+        Err(status) if status == Status::USER_NOT_FOUND => Err(Status::AUTH_FAILED),
+        Err(status) => Err(retryable(status)),
+    }
+}
+
+/// Uses the new token once, so that the limits for clients without a login end on this connection.
+async fn respond(call: &Call, token: String) -> AuthenticateResponse {
+    with_login(call, |login| login.token = Some(token.clone()));
+    look_up(call, None).await;
+    AuthenticateResponse { header: call.last_header(), token }
 }
 
 pub(crate) async fn status(call: &Call, _: Empty) -> Result<AuthStatusResponse, Status> {
+    call.require_admin()?;
     Ok(AuthStatusResponse { header: call.last_header(), enabled: call.view().requires_login })
 }

@@ -25,10 +25,18 @@ const EDGE: &[u8] = b"\0";
 
 async fn change(call: &Call, role: String, step: RoleStep) -> Result<HeaderResponse, Status> {
     if role.is_empty() {
-        return Err(if step == RoleStep::Add {
-            Status::NO_ROLE_NAME
-        } else {
-            Status::ROLE_NOT_FOUND
+        // No change can name this role. etcd checks the rights and the user first.
+        call.require_admin()?;
+        let Users { users, .. } = users::document(call).await?;
+        return Err(match step {
+            RoleStep::Add => Status::NO_ROLE_NAME,
+            RoleStep::Assign(name) | RoleStep::Unassign(name)
+                if users.iter().all(|user| user.name != name) =>
+            {
+                Status::USER_NOT_FOUND
+            }
+            RoleStep::Unassign(_) => Status::ROLE_NOT_GRANTED,
+            _ => Status::ROLE_NOT_FOUND,
         });
     }
     let changes_admins =
@@ -84,6 +92,9 @@ pub(crate) async fn unassign(
     call: &Call,
     request: UserRevokeRoleRequest,
 ) -> Result<HeaderResponse, Status> {
+    if request.role == ADMIN_ROLE {
+        users::protect_root(call, &request.name)?;
+    }
     change(call, request.role, RoleStep::Unassign(existing(request.name)?)).await
 }
 
@@ -97,6 +108,10 @@ pub(crate) async fn grant(
         .ok_or_else(|| Status::own(Code::InvalidArgument, "unknown type of permission"))?;
     if key.is_empty() {
         return Err(Status::EMPTY_KEY);
+    }
+    if !range_end.is_empty() && range_end != EDGE && range_end <= key {
+        call.require_admin()?;
+        return Err(Status::BAD_AUTH_CHANGE);
     }
     change(call, request.name, RoleStep::Permit(range(&key, &range_end), *rights)).await
 }
@@ -114,7 +129,8 @@ pub(crate) async fn revoke(
 }
 
 pub(crate) async fn get(call: &Call, request: RoleRequest) -> Result<RoleGetResponse, Status> {
-    let Users { roles, .. } = call.current_document(Request::Users).await?;
+    let Users { roles, users, .. } = users::document(call).await?;
+    users::require_admin_or(call, &users, |own| own.roles.contains(&request.role))?;
     let role = roles.iter().find(|role| role.name == request.role).ok_or(Status::ROLE_NOT_FOUND)?;
     let perm =
         role.permissions.iter().map(permission).collect::<Option<_>>().ok_or_else(unexpected)?;

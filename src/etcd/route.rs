@@ -185,7 +185,7 @@ pub fn route(
         );
     }
     let timeout_ns = head.header("grpc-timeout").and_then(parse_timeout);
-    let token = head.header("token").or_else(|| head.header("authorization"));
+    let token = crate::token::in_head(head, codec);
     let needs_leader = head.header(if is_grpc { "hasleader" } else { "grpc-metadata-hasleader" });
     Ok(Opening {
         method,
@@ -193,7 +193,7 @@ pub fn route(
         timeout_ns: timeout_ns
             .unwrap_or(DEFAULT_DEADLINE_MS * 1_000_000)
             .min(MAX_DEADLINE_MS * 1_000_000),
-        token: token.filter(|token| !token.is_empty()).map(str::to_owned),
+        token,
         needs_leader: needs_leader == Some("true"),
     })
 }

@@ -1,4 +1,7 @@
-//! The token that Authenticate returns: a password that is encrypted for one hour.
+//! The tokens that Authenticate returns.
+//!
+//! A token is 256 random bits, and the cluster stores its hash. While a member runs a version that
+//! cannot store it, the token is [sealed](SealedToken) instead, which every version accepts:
 //!
 //! ```text
 //! base64 of:  expiry in seconds since 1970 (8, big-endian) | name | space | password, masked
@@ -9,25 +12,54 @@
 //! but anyone who reads a backup could then make tokens. A backup together with any token, even an
 //! expired one, yields the password.
 
+use crate::{Codec, Head};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use beachdb_base::access::Verifier;
+use beachdb_base::access::{SlowSalt, Verifier};
 use beachdb_base::limits::{MAX_TOKEN_BYTES, MAX_USER_NAME_BYTES};
 
-/// How long a connection can log in with a token.
+/// How long a sealed token is valid.
 const LIFETIME_S: u64 = 3_600;
-/// A password that never matches, because valid passwords are UTF-8.
-const NO_PASSWORD: &[u8] = b"\xff";
+/// No valid token is as long as this.
+const MAX_TEXT_BYTES: usize = 512;
 
-/// The node's inputs for creating and checking the tokens of one user.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Seal {
-    /// The verifier of the user's password.
-    pub verifier: Verifier,
-    /// The present time, in seconds since 1970.
-    pub unix_s: u64,
-    /// Random bits for the verifier of a new password.
-    pub salt: [u64; 2],
+/// The server's inputs for a new token or a new password.
+#[derive(Clone, Copy, Default)]
+pub struct LoginInputs {
+    /// Whether every member can store login tokens and slow hashes.
+    pub has_login_tokens: bool,
+    /// Bits that nobody can predict, for a token.
+    pub token_bits: [u64; 4],
+    /// Further random bits, for a salt.
+    pub salt_bits: [u64; 2],
+}
+
+impl LoginInputs {
+    pub(crate) fn token(&self) -> String {
+        // The dot distinguishes it from a sealed token.
+        format!(
+            "b.{}",
+            URL_SAFE_NO_PAD.encode(self.token_bits.map(u64::to_be_bytes).as_flattened())
+        )
+    }
+
+    pub(crate) fn slow_salt(&self) -> SlowSalt {
+        SlowSalt::new(u128::from(self.salt_bits[0]) << 64 | u128::from(self.salt_bits[1]))
+    }
+}
+
+/// The token of a request. In JSON, the prefix `Grpc-Metadata-` marks the metadata of the call.
+pub(crate) fn in_head(head: &impl Head, codec: Codec) -> Option<String> {
+    let names: &[&str] = match codec {
+        Codec::Grpc => &["token", "authorization"],
+        Codec::Json => {
+            &["grpc-metadata-token", "token", "authorization", "grpc-metadata-authorization"]
+        }
+    };
+    let text = names.iter().find_map(|name| head.header(name).filter(|text| !text.is_empty()))?;
+    let bearer = text.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+    let token = bearer.map_or(text, |(_, token)| token);
+    Some(token.get(..MAX_TEXT_BYTES).unwrap_or(token).to_owned())
 }
 
 /// A user's name and password. Neither has been checked by the node.
@@ -47,29 +79,24 @@ impl Credentials {
         Some(Self { user, password: password.to_vec() })
     }
 
-    /// Whether the credentials come from a [`LoginToken`] that did not contain the user's password.
-    pub fn is_forged(&self) -> bool {
-        self.password == NO_PASSWORD
-    }
-
-    fn masked(mut self, seal: &Seal, expiry_s: u64) -> Self {
+    fn masked(mut self, verifier: &Verifier, expiry_s: u64) -> Self {
         let context = [b"etcd token", &expiry_s.to_be_bytes()[..], self.user.as_bytes()].concat();
-        seal.verifier.mask(&context, &mut self.password);
+        verifier.mask(&context, &mut self.password);
         self
     }
 }
 
 /// A user's name and masked password, with the time at which the token expires.
-pub(crate) struct LoginToken {
+pub(crate) struct SealedToken {
     expiry_s: u64,
     masked: Credentials,
 }
 
-impl LoginToken {
+impl SealedToken {
     /// The node must have accepted the credentials, so that a mask only ever hides one password.
-    pub fn new(credentials: Credentials, seal: &Seal) -> Self {
-        let expiry_s = seal.unix_s + LIFETIME_S;
-        Self { expiry_s, masked: credentials.masked(seal, expiry_s) }
+    pub fn new(credentials: Credentials, verifier: &Verifier, unix_s: u64) -> Self {
+        let expiry_s = unix_s + LIFETIME_S;
+        Self { expiry_s, masked: credentials.masked(verifier, expiry_s) }
     }
 
     pub fn parse(text: &str) -> Option<Self> {
@@ -90,56 +117,49 @@ impl LoginToken {
         &self.masked.user
     }
 
-    /// Decrypts the credentials; `None` if the token has expired. A wrong password is replaced by
-    /// [`NO_PASSWORD`]. A truncated token decrypts to a prefix of the password, and the reply must
-    /// not reveal anything about this prefix.
-    pub fn open(self, seal: &Seal) -> Option<Credentials> {
-        let mut credentials = self.masked.masked(seal, self.expiry_s);
-        if !seal.verifier.fits(&credentials.password) {
-            credentials.password = NO_PASSWORD.to_vec();
-        }
-        (seal.unix_s < self.expiry_s).then_some(credentials)
+    /// Whether the token has not expired, and contains the password of this verifier.
+    pub fn is_valid(self, verifier: &Verifier, unix_s: u64) -> bool {
+        unix_s < self.expiry_s
+            && verifier.fits(&self.masked.masked(verifier, self.expiry_s).password)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use beachdb_base::access::Token;
 
-    fn issued() -> (String, Credentials, Seal) {
-        let password = Token::new(|| 0x0123_4567_89ab_cdef);
-        let seal = Seal { verifier: Verifier::new(&password, || 7), unix_s: 1_000, salt: [0; 2] };
-        let credentials = Credentials::new(b"app", password.reveal().as_bytes()).unwrap();
-        (LoginToken::new(credentials.clone(), &seal).text(), credentials, seal)
+    const PASSWORD: &[u8] = b"sand and shells";
+
+    fn verifier() -> Verifier {
+        Verifier::of_password(PASSWORD, || 7)
     }
 
-    fn open(text: &str, seal: Seal) -> Option<Credentials> {
-        LoginToken::parse(text)?.open(&seal)
+    fn issued() -> Vec<u8> {
+        let credentials = Credentials::new(b"app", PASSWORD).unwrap();
+        URL_SAFE_NO_PAD.decode(SealedToken::new(credentials, &verifier(), 1_000).text()).unwrap()
     }
 
-    #[test]
-    fn token_hides_the_password_and_expires() {
-        let (text, credentials, seal) = issued();
-        let bytes = URL_SAFE_NO_PAD.decode(&text).unwrap();
-        assert!(!bytes.windows(8).any(|part| part == &credentials.password[..8]));
-        assert!(open(&text, Seal { unix_s: 4_599, ..seal }) == Some(credentials));
-        assert!(open(&text, Seal { unix_s: 4_600, ..seal }).is_none());
+    fn is_valid(bytes: &[u8], unix_s: u64) -> bool {
+        let token = SealedToken::parse(&URL_SAFE_NO_PAD.encode(bytes));
+        token.is_some_and(|token| token.is_valid(&verifier(), unix_s))
     }
 
     #[test]
-    fn changed_token_has_no_valid_password() {
-        let (text, _, seal) = issued();
-        let bytes = URL_SAFE_NO_PAD.decode(&text).unwrap();
+    fn sealed_token_hides_the_password_and_expires() {
+        let bytes = issued();
+        assert!(!bytes.windows(8).any(|part| part == &PASSWORD[..8]));
+        assert!(is_valid(&bytes, 4_599));
+        assert!(!is_valid(&bytes, 4_600));
+    }
+
+    #[test]
+    fn changed_token_is_invalid() {
+        let bytes = issued();
         for bit in 0..8 * bytes.len() {
             let mut changed = bytes.clone();
             changed[bit / 8] ^= 1 << (bit % 8);
-            let opened = open(&URL_SAFE_NO_PAD.encode(changed), seal);
-            assert!(opened.is_none_or(|opened| opened.password == NO_PASSWORD), "bit {bit}");
+            assert!(!is_valid(&changed, 1_000), "bit {bit}");
         }
-        for len in 0..bytes.len() {
-            let opened = open(&URL_SAFE_NO_PAD.encode(&bytes[..len]), seal);
-            assert!(opened.is_none_or(|opened| opened.password == NO_PASSWORD), "{len} bytes");
-        }
+        assert!((0..bytes.len()).all(|len| !is_valid(&bytes[..len], 1_000)));
     }
 }

@@ -6,11 +6,12 @@ use crate::messages::{
     AuthenticateRequest, Empty, HeaderResponse, NameRequest, RolesResponse, UserAddRequest,
     UsersResponse,
 };
-use crate::{Code, Status};
+use crate::{Code, Status, login};
 use beachdb_base::access::{ADMIN_ROLE, AccessChange, AccessRefusal, User, Verifier};
 use beachdb_base::limits::MAX_TOKEN_BYTES;
+use beachdb_base::txn::Txn;
 use beachdb_proto::Request;
-use beachdb_proto::documents::Users;
+use beachdb_proto::documents::{self, Users};
 
 /// etcd enables authentication only if this user is an admin.
 const ROOT_USER: &str = "root";
@@ -63,8 +64,42 @@ async fn verifier(call: &Call, user: &str, password: &str) -> Result<Verifier, S
             format!("a password must have 1 to {MAX_TOKEN_BYTES} bytes"),
         ));
     }
-    let mut salt = call.seal(user).await.salt.into_iter();
+    // The hash is expensive, so the node's own check of the rights would come too late.
+    call.require_admin()?;
+    let (_, inputs) = login::inputs(call, user).await?;
+    if inputs.has_login_tokens {
+        return login::slow_verifier(call, password.as_bytes(), inputs.slow_salt()).await;
+    }
+    let mut salt = inputs.salt_bits.into_iter();
     Ok(Verifier::of_password(password.as_bytes(), || salt.next().expect("a salt has 16 bytes")))
+}
+
+/// Refuses to delete or demote `root` while logins are required.
+pub(crate) fn protect_root(call: &Call, user: &str) -> Result<(), Status> {
+    call.require_admin()?;
+    if user == ROOT_USER && call.view().requires_login {
+        Err(Status::BAD_AUTH_CHANGE)
+    } else {
+        Ok(())
+    }
+}
+
+/// All users and roles, with every acknowledged change. The caller decides what the client sees.
+pub(crate) async fn document(call: &Call) -> Result<Users, Status> {
+    call.commit(Txn::default(), false).await?;
+    call.as_server().document(Request::Users).await
+}
+
+/// Refuses a client unless it is an admin, or its own user passes `test`.
+pub(crate) fn require_admin_or(
+    call: &Call,
+    users: &[documents::User],
+    test: impl Fn(&documents::User) -> bool,
+) -> Result<(), Status> {
+    let is_allowed = login::user_passes(call, |own| {
+        users.iter().any(|user| user.name == own.name && (user.admin || test(user)))
+    });
+    if is_allowed { Ok(()) } else { Err(Status::PERMISSION_DENIED) }
 }
 
 /// A user without a password logs in with a certificate for the user's name.
@@ -85,6 +120,7 @@ pub(crate) async fn add(call: &Call, request: UserAddRequest) -> Result<HeaderRe
 }
 
 pub(crate) async fn delete(call: &Call, request: NameRequest) -> Result<HeaderResponse, Status> {
+    protect_root(call, &request.name)?;
     change(call, AccessChange::Delete(existing(request.name)?)).await
 }
 
@@ -98,7 +134,8 @@ pub(crate) async fn change_password(
 }
 
 pub(crate) async fn get(call: &Call, request: NameRequest) -> Result<RolesResponse, Status> {
-    let Users { users, .. } = call.current_document(Request::Users).await?;
+    let Users { users, .. } = document(call).await?;
+    require_admin_or(call, &users, |own| own.name == request.name)?;
     let user =
         users.into_iter().find(|user| user.name == request.name).ok_or(Status::USER_NOT_FOUND)?;
     let mut roles = user.roles;

@@ -290,6 +290,7 @@ fn explain_access(rows: &mut Rows<'_>) {
     rows.rest(match change {
         AccessChange::Role(_) => "role, keys",
         AccessChange::Alarm { .. } => "member",
+        AccessChange::TokenUse(_) => "user id, time, hash",
         _ => "certificate, grants",
     });
 }

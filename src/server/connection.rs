@@ -34,7 +34,7 @@ use super::etcd::EtcdPort;
 use super::nanos;
 use super::output::Output;
 use beachdb_base::Nanos;
-use beachdb_base::access::Verifier;
+use beachdb_base::access::{Account, AccountKey, SlowSalt, Verifier};
 use beachdb_base::change::Change;
 use beachdb_base::limits::{
     CONNECTION_OUTPUT_SOFT_BYTES, DEFAULT_DEADLINE_MS, MAX_DEADLINE_MS, MAX_INLINE_BYTES,
@@ -94,7 +94,7 @@ pub trait Sink {
     fn refusal(&self, _request_id: u64) -> Option<ErrorCode> {
         None
     }
-    /// The next AUTH is known to be no guess, so it needs no delay.
+    /// No longer called, because a login token needs no AUTH.
     fn vouch_for_login(&mut self) {}
     /// The decision about the last AUTH.
     fn login_step(&self) -> LoginStep {
@@ -112,6 +112,18 @@ pub trait Sink {
     fn verifier(&self, _user: &str) -> Verifier {
         Verifier::NOBODY
     }
+    /// Looks up a user for a call of etcd's API.
+    fn account(&self, _key: AccountKey<'_>) -> Option<Account> {
+        None
+    }
+    /// The next requests belong to the user with this id, or to nobody if it is 0.
+    fn act_as(&mut self, _user: u64) {}
+    /// Whether every member can store login tokens and slow hashes.
+    fn has_login_tokens(&self) -> bool {
+        false
+    }
+    /// Computes the slow hash of a password, and replies with it as a [`Response::Value`].
+    fn stretch(&mut self, _request_id: u64, _password: &[u8], _salt: SlowSalt) {}
     /// Whether clients reach this node under this host name.
     fn is_own_name(&self, _name: &str) -> bool {
         false
@@ -774,7 +786,6 @@ impl Connection {
     fn drive_etcd(&mut self, now: Nanos, fresh: &[u8], sink: &mut impl Sink) {
         let Protocol::Etcd(etcd) = &mut self.protocol else { return };
         etcd.drive(now, fresh, sink, self.common.output_at(now));
-        self.common.awaits_login |= sink.login_step() == LoginStep::Delay;
         if etcd.is_finished() || self.common.input_ended && !etcd.has_work() {
             etcd.abandon(now, sink);
             self.close_gently();

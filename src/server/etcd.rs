@@ -21,10 +21,11 @@ mod http2;
 use super::connection::{Incoming, Sink};
 use super::output::Output;
 use beachdb_base::Nanos;
+use beachdb_base::access::{Account, AccountKey, SlowSalt};
 use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
 use beachdb_env::Random;
 use beachdb_env::os::{OsRandom, wall_clock};
-use beachdb_etcd::{Backend, Calls, NodeView, Seal, is_etcd_path};
+use beachdb_etcd::{Backend, Calls, LoginInputs, NodeView, is_etcd_path};
 use beachdb_proto::{Request, Response};
 use http1::Http1;
 use http2::Http2;
@@ -86,14 +87,29 @@ impl<S: Sink> Backend for Node<'_, S> {
         self.sink.request(Incoming { request_id, request, received_at: self.now, deadline, bytes });
     }
 
-    fn seal(&self, user: &str) -> Seal {
-        let mut random = OsRandom::new();
-        let salt = [random.next_u64(), random.next_u64()];
-        Seal { verifier: self.sink.verifier(user), unix_s: wall_clock().as_secs(), salt }
+    fn account(&self, key: AccountKey<'_>) -> Option<Account> {
+        self.sink.account(key)
     }
 
-    fn vouch_for_login(&mut self) {
-        self.sink.vouch_for_login();
+    fn act_as(&mut self, user: u64) {
+        self.sink.act_as(user);
+    }
+
+    fn unix_s(&self) -> u64 {
+        wall_clock().as_secs()
+    }
+
+    fn login_inputs(&mut self) -> LoginInputs {
+        let mut random = OsRandom::new();
+        LoginInputs {
+            has_login_tokens: self.sink.has_login_tokens(),
+            token_bits: std::array::from_fn(|_| random.next_u64()),
+            salt_bits: std::array::from_fn(|_| random.next_u64()),
+        }
+    }
+
+    fn stretch(&mut self, request_id: u64, password: &[u8], salt: SlowSalt) {
+        self.sink.stretch(request_id, password, salt);
     }
 
     fn end_wait(&mut self, request_id: u64) {
@@ -143,9 +159,6 @@ impl EtcdPort {
             self.transport.receive(now, &mut self.calls, sink);
         }
         self.calls.run(now, &mut Node { sink, now });
-        if self.calls.has_failed_login() {
-            self.transport.close();
-        }
         if self.calls.held_bytes() + self.transport.input_bytes() > MAX_UNAUTHENTICATED_BYTES
             && sink.is_stranger()
         {

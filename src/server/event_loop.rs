@@ -60,6 +60,7 @@ use super::counters::{CloseReason, Counters, Gauges, process_metrics};
 use super::http::{HttpPort, Pages};
 use super::login_delays::LoginDelays;
 use super::metrics::Scrape;
+use super::password_lane::PasswordLane;
 use super::peers::{Happened, PeerMetrics, Peers};
 use super::recorder::Recorder;
 use super::refused_clients::RefusedClients;
@@ -69,7 +70,7 @@ use super::service::Service;
 use super::socket_batch::SocketBatch;
 use super::tls_config::TlsConfig;
 use super::{ServerError, nanos};
-use beachdb_base::access::Verifier;
+use beachdb_base::access::{Account, AccountKey, SlowSalt};
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::limits::{CONNECTION_OUTPUT_HARD_BYTES, RequestMemory};
 use beachdb_base::trace::Stage;
@@ -161,6 +162,7 @@ pub struct EventLoop<S> {
     trace_cache: TraceCache,
     refused_clients: RefusedClients,
     login_delays: LoginDelays,
+    passwords: PasswordLane,
     questions: Questions,
     /// When the process began, in nanoseconds since 1970.
     started: u64,
@@ -194,6 +196,7 @@ struct Front<'a, S> {
     trace_cache: &'a mut TraceCache,
     refused_clients: &'a mut RefusedClients,
     login_delays: &'a mut LoginDelays,
+    passwords: &'a mut PasswordLane,
     questions: &'a mut Questions,
     peers: &'a Peers,
     now: Nanos,
@@ -204,8 +207,6 @@ struct Front<'a, S> {
     /// The client has logged in, or has shown a certificate.
     has_new_user: bool,
     is_tls: bool,
-    /// The next AUTH needs no delay.
-    is_vouched: bool,
     /// The decision about the last AUTH.
     login_step: LoginStep,
     /// The turn's budget is not used up.
@@ -232,10 +233,6 @@ impl<S: Service> Sink for Front<'_, S> {
         }
     }
 
-    fn vouch_for_login(&mut self) {
-        self.is_vouched = true;
-    }
-
     fn login_step(&self) -> LoginStep {
         self.login_step
     }
@@ -249,11 +246,24 @@ impl<S: Service> Sink for Front<'_, S> {
     }
 
     fn view(&self) -> NodeView {
-        NodeView { is_tls: self.is_tls, ..self.service.view(self.conn) }
+        NodeView { is_tls: self.is_tls, ..self.service.view() }
     }
 
-    fn verifier(&self, user: &str) -> Verifier {
-        self.service.verifier(user)
+    fn account(&self, key: AccountKey<'_>) -> Option<Account> {
+        self.service.account(self.conn, key)
+    }
+
+    fn act_as(&mut self, user: u64) {
+        self.service.act_as(self.conn, user);
+        self.has_new_user = true;
+    }
+
+    fn has_login_tokens(&self) -> bool {
+        self.service.has_login_tokens()
+    }
+
+    fn stretch(&mut self, request_id: u64, password: &[u8], salt: SlowSalt) {
+        self.begin_stretch(request_id, password, salt);
     }
 
     fn is_own_name(&self, name: &str) -> bool {
@@ -413,6 +423,7 @@ impl<S: Service> EventLoop<S> {
             trace_cache: TraceCache::default(),
             refused_clients: RefusedClients::default(),
             login_delays: LoginDelays::default(),
+            passwords: PasswordLane::default(),
             questions: Vec::new(),
             started,
             http2_bound: 0,
@@ -491,6 +502,7 @@ impl<S: Service> EventLoop<S> {
         self.check_due_logins(now);
         self.serve_ready(now);
         self.answer_questions(now);
+        self.start_stretch();
 
         // 5. The reads may have exceeded a memory limit.
         self.shed_input(now);
@@ -650,6 +662,7 @@ impl<S: Service> EventLoop<S> {
             let Some(completion) = self.peers.job_done(now, completion) else { continue };
             let Some(completion) = self.certified(completion) else { continue };
             let Some(completion) = self.reloaded(now, completion) else { continue };
+            let Some(completion) = self.stretched(now, completion) else { continue };
             let Some(completion) = self.recorder.job_done(completion) else { continue };
             self.service.step(done_at, Event::JobDone(completion), &mut self.effects);
         }

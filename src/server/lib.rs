@@ -51,6 +51,7 @@ mod login_delays;
 pub mod metrics;
 mod next_steps;
 mod output;
+mod password_lane;
 mod peer_link;
 mod peers;
 mod process;

@@ -6,8 +6,8 @@
 //!
 //! Invariants:
 //! - The delay does not depend on the name, so it does not reveal which users exist.
-//! - At most [`MAX_WAITING`] connections from one address wait to log in under the same name. This
-//!   bounds the guesses of a client with many connections.
+//! - At most [`MAX_WAITING`] logins from one address wait under the same name. This bounds the
+//!   guesses of a client with many connections or calls.
 
 use crate::connection::{Incoming, LoginStep};
 use beachdb_base::Nanos;
@@ -27,17 +27,27 @@ const MAX_WAITING: usize = 64;
 const MAX_ADDRESSES: usize = 4_096;
 
 /// An AUTH that waits.
-pub(crate) struct DelayedLogin {
+pub(crate) struct WaitingLogin {
     pub conn: u64,
-    address: IpAddr,
-    due_at: Nanos,
     user: String,
-    token: Vec<u8>,
+    pub token: Vec<u8>,
+    /// `token` is the slow hash of the client's password.
+    pub is_stretched: bool,
     /// The request without its credentials.
     envelope: Incoming<'static>,
 }
 
-impl DelayedLogin {
+impl WaitingLogin {
+    pub fn new(conn: u64, incoming: &Incoming<'_>, auth: AuthRequest<'_>) -> Self {
+        Self {
+            conn,
+            user: auth.user.to_owned(),
+            token: auth.token.0.to_vec(),
+            is_stretched: false,
+            envelope: Incoming { request: Request::Ping, ..*incoming },
+        }
+    }
+
     pub fn auth(&self) -> AuthRequest<'_> {
         AuthRequest { user: &self.user, token: Secret(&self.token) }
     }
@@ -57,10 +67,10 @@ struct Failures {
 #[derive(Default)]
 pub(crate) struct LoginDelays {
     failures: BTreeMap<IpAddr, Failures>,
-    /// In the order of arrival, which is that of `due_at`.
-    waiting: VecDeque<DelayedLogin>,
-    /// The number of logins in `waiting` of each connection, by address and name.
-    connections: BTreeMap<(IpAddr, String), BTreeMap<u64, usize>>,
+    /// In the order of arrival, which is that of the times at which they are due.
+    waiting: VecDeque<(Nanos, IpAddr, WaitingLogin)>,
+    /// The number of logins in `waiting`, by address and name.
+    counts: BTreeMap<(IpAddr, String), usize>,
 }
 
 impl LoginDelays {
@@ -75,19 +85,13 @@ impl LoginDelays {
         if self.recent_failures(now, address) < FREE_FAILURES {
             return LoginStep::Check;
         }
-        let connections = self.connections.entry((address, auth.user.to_owned())).or_default();
-        if connections.len() >= MAX_WAITING && !connections.contains_key(&conn) {
+        let count = self.counts.entry((address, auth.user.to_owned())).or_default();
+        if *count >= MAX_WAITING {
             return LoginStep::Refuse;
         }
-        *connections.entry(conn).or_default() += 1;
-        self.waiting.push_back(DelayedLogin {
-            conn,
-            address,
-            due_at: now.plus(DELAY_NS),
-            user: auth.user.to_owned(),
-            token: auth.token.0.to_vec(),
-            envelope: Incoming { request: Request::Ping, ..*incoming },
-        });
+        *count += 1;
+        let login = WaitingLogin::new(conn, incoming, auth);
+        self.waiting.push_back((now.plus(DELAY_NS), address, login));
         LoginStep::Delay
     }
 
@@ -107,18 +111,17 @@ impl LoginDelays {
     }
 
     pub fn next_due(&self) -> Option<Nanos> {
-        self.waiting.front().map(|login| login.due_at)
+        self.waiting.front().map(|(due_at, ..)| *due_at)
     }
 
     /// The next login whose delay is over. Its connection may be closed.
-    pub fn take_due(&mut self, now: Nanos) -> Option<DelayedLogin> {
-        let login = self.waiting.pop_front_if(|login| login.due_at <= now)?;
-        let key = (login.address, login.user.clone());
-        let connections = self.connections.get_mut(&key).expect("it was counted");
-        *connections.get_mut(&login.conn).expect("it was counted") -= 1;
-        connections.retain(|_, logins| *logins > 0);
-        if connections.is_empty() {
-            self.connections.remove(&key);
+    pub fn take_due(&mut self, now: Nanos) -> Option<WaitingLogin> {
+        let (_, address, login) = self.waiting.pop_front_if(|(due_at, ..)| *due_at <= now)?;
+        let key = (address, login.user.clone());
+        let count = self.counts.get_mut(&key).expect("it was counted");
+        *count -= 1;
+        if *count == 0 {
+            self.counts.remove(&key);
         }
         Some(login)
     }
@@ -162,9 +165,9 @@ mod tests {
         (0..3).for_each(|_| delays.failed(now, HERE));
         let steps = (0..100).map(|conn| arrive(&mut delays, now, (conn, HERE), "app"));
         assert_eq!(steps.filter(|step| *step == LoginStep::Delay).count(), MAX_WAITING);
-        assert_eq!(arrive(&mut delays, now, (0, HERE), "app"), LoginStep::Delay, "a further call");
+        assert_eq!(arrive(&mut delays, now, (0, HERE), "app"), LoginStep::Refuse, "a further call");
         assert_eq!(arrive(&mut delays, now, (100, HERE), "other"), LoginStep::Delay);
         let due = std::iter::from_fn(|| delays.take_due(Nanos(DELAY_NS))).count();
-        assert_eq!((due, delays.connections.len()), (MAX_WAITING + 2, 0));
+        assert_eq!((due, delays.counts.len()), (MAX_WAITING + 1, 0));
     }
 }

@@ -2,7 +2,7 @@
 
 use super::metrics::{Scrape, node_metrics};
 use super::peers::Standing;
-use beachdb_base::access::Verifier;
+use beachdb_base::access::{Account, AccountKey, Verifier};
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::region::Region;
 use beachdb_base::trace::Stage;
@@ -59,9 +59,22 @@ pub trait Service: Standing {
     /// Adds its figures.
     fn metrics(&self, now: Nanos, out: &mut Scrape);
 
-    /// What etcd's API needs to know without a request, on this connection.
-    fn view(&self, _conn: u64) -> NodeView {
+    /// What etcd's API needs to know without a request.
+    fn view(&self) -> NodeView {
         NodeView::default()
+    }
+
+    /// Looks up a user for a call of etcd's API on this connection.
+    fn account(&self, _conn: u64, _key: AccountKey<'_>) -> Option<Account> {
+        None
+    }
+
+    /// The next requests of this connection belong to the user with this id.
+    fn act_as(&mut self, _conn: u64, _user: u64) {}
+
+    /// Whether every member can store login tokens and slow hashes.
+    fn has_login_tokens(&self) -> bool {
+        false
     }
 
     /// The verifier of a user's token; [`Verifier::NOBODY`] if there is none.
@@ -95,7 +108,7 @@ impl<L: LogStore, S: StateMachine> Service for Node<L, S> {
         self.step(now, event, effects);
     }
 
-    fn view(&self, conn: u64) -> NodeView {
+    fn view(&self) -> NodeView {
         NodeView {
             cluster_id: self.cluster().0,
             member_id: self.identity().node_id.0,
@@ -106,8 +119,6 @@ impl<L: LogStore, S: StateMachine> Service for Node<L, S> {
             has_leader: self.raft().leader().is_some(),
             election_timeout_ns: self.config().raft.election_timeout_ns,
             requires_login: self.requires_login(),
-            is_stranger: self.is_stranger(conn),
-            is_admin: self.is_admin(conn),
             max_txn_ops: self.config().max_txn_ops,
             max_held_bytes: self.config().request_memory.input_bytes / 2,
             further_region: Some(self.region_id()).filter(|id| *id != RegionId::FIRST),
@@ -131,6 +142,18 @@ impl<L: LogStore, S: StateMachine> Service for Node<L, S> {
 
     fn verifier(&self, user: &str) -> Verifier {
         self.verifier(user)
+    }
+
+    fn account(&self, conn: u64, key: AccountKey<'_>) -> Option<Account> {
+        self.account(conn, key)
+    }
+
+    fn act_as(&mut self, conn: u64, user: u64) {
+        self.act_as(conn, user);
+    }
+
+    fn has_login_tokens(&self) -> bool {
+        self.has_login_tokens()
     }
 
     fn user_of(&self, conn: u64) -> Option<&str> {

@@ -6,6 +6,7 @@
 
 use crate::tls_config::Place;
 use beachdb_base::Nanos;
+use beachdb_base::access::COMMON_NAME;
 use beachdb_base::limits::TLS_HANDSHAKE_NS;
 use beachdb_tls::Session;
 use mio::event::Source;
@@ -87,7 +88,8 @@ impl Transport {
         match &self.tls {
             Some(tls) if !self.introduced && !tls.is_handshaking() => {
                 self.introduced = true;
-                tls.peer_names()
+                let common = tls.peer_common_name().map(|name| format!("{COMMON_NAME}{name}"));
+                tls.peer_names().into_iter().chain(common).collect()
             }
             _ => Vec::new(),
         }

@@ -21,6 +21,32 @@ pub(super) fn of(certificate: &CertificateDer<'_>) -> Vec<String> {
     own.valid_dns_names().filter(is_for).map(str::to_ascii_lowercase).collect()
 }
 
+/// The common name in the subject of a certificate; the last one if there are several.
+pub(super) fn common(certificate: &CertificateDer<'_>) -> Option<String> {
+    const COMMON_NAME_OID: &[u8] = &[0x55, 0x04, 0x03];
+    let own = webpki::EndEntityCert::try_from(certificate).ok()?;
+    // A subject is a list of sets of attributes. An attribute is an OID and a value.
+    let names = der_items(own.subject()).flat_map(der_items).filter_map(|attribute| {
+        let mut parts = der_items(attribute);
+        parts.next().filter(|oid| *oid == COMMON_NAME_OID).and(parts.next())
+    });
+    String::from_utf8(names.last()?.to_vec()).ok()
+}
+
+/// The contents of the DER items in `bytes`, up to the first malformed one.
+fn der_items(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let (len, rest) = match bytes {
+            [_, len @ ..=0x7f, rest @ ..] | [_, 0x81, len, rest @ ..] => (usize::from(*len), rest),
+            [_, 0x82, high, low, rest @ ..] => (u16::from_be_bytes([*high, *low]).into(), rest),
+            _ => return None,
+        };
+        let (content, rest) = rest.split_at_checked(len)?;
+        bytes = rest;
+        Some(content)
+    })
+}
+
 /// The first name of a certificate that is not trusted. Such a certificate may have thousands, and
 /// the time of [`of`] is quadratic.
 fn first(certificate: &CertificateDer<'_>) -> Option<String> {

@@ -240,6 +240,12 @@ impl Session {
         }
     }
 
+    /// The common name in the certificate of the other side, after the handshake.
+    #[must_use]
+    pub fn peer_common_name(&self) -> Option<String> {
+        names::common(self.tls.peer_certificates()?.first().filter(|_| !self.is_handshaking())?)
+    }
+
     /// Sends `close_notify`. After `WouldBlock`, the caller must call [`Session::flush`].
     pub fn close<S: Write>(&mut self, socket: &mut S) -> io::Result<()> {
         self.tls.send_close_notify();

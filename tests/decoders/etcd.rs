@@ -65,7 +65,6 @@ impl Sink for Node {
     fn view(&self) -> NodeView {
         NodeView {
             requires_login: true,
-            is_admin: true,
             has_leader: true,
             floor: Some(SequenceNumber(2)),
             max_txn_ops: 128,

@@ -10,15 +10,17 @@ use crate::replica::state_machine::StateMachine;
 use crate::replica::{Phase, Replica};
 use crate::requests::Requests;
 use crate::requests::admission::Arrival;
+use crate::requests::admission::fair_queue::UserId;
 use crate::requests::admission::{access, hello, regions};
 use crate::requests::context::Context;
 use crate::requests::leadership;
+use crate::types::FEATURE_LOGIN_TOKENS;
 use crate::types::{Event, FatalError, error_reply};
 use crate::{
     Action, CertificateExpiry, ConditionStats, Figures, Identity, LinkStatus, MembersStatus,
     Neighbors, NodeConfig, RegionVersion, Stats, Status, Tuning, status,
 };
-use beachdb_base::access::Verifier;
+use beachdb_base::access::{Account, AccountKey, Verifier};
 use beachdb_base::recorder::TraceRing;
 use beachdb_base::region::{Region, RegionMap};
 use beachdb_base::trace::StageStats;
@@ -324,7 +326,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     fn request(&mut self, arrival: &Arrival, request: Request<'_>) {
         let conn = arrival.origin.conn;
         let cx = &mut self.cx;
-        if let Err(denied) = access::check(cx, conn, &request) {
+        if let Err(denied) = access::check(cx, arrival.caller(), &request) {
             return cx.reply_unadmitted(arrival, denied);
         }
         let now = cx.now;
@@ -506,13 +508,44 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     /// # Errors
     /// The reply that refuses the request.
     pub fn check_access(&mut self, conn: u64, request: &Request<'_>) -> Result<(), Response> {
-        access::check(&mut self.cx, conn, request)
+        let caller = access::Caller { conn, user: self.cx.user_id(conn) };
+        access::check(&mut self.cx, caller, request)
     }
 
-    /// The name of the user of a connection, if it has a login.
+    /// The next requests of this connection belong to the user with this [id](Account::id), or to
+    /// nobody if it is 0. The driver has checked the login. Earlier requests keep their users.
+    pub fn act_as(&mut self, conn: u64, user: u64) {
+        self.cx.access.act_as(conn, UserId(user));
+    }
+
+    /// Looks up a user for a call of etcd's API on this connection.
+    #[must_use]
+    pub fn account(&self, conn: u64, key: AccountKey<'_>) -> Option<Account> {
+        let users = self.cx.replica.rows().users();
+        let (known, used_s) = match key {
+            AccountKey::Certificate => (self.cx.access.certified(conn, users)?, None),
+            AccountKey::Name(name) => (users.get(name)?, None),
+            AccountKey::Token(hash) => users.of_token(hash).map(|(known, at)| (known, Some(at)))?,
+        };
+        Some(Account {
+            id: known.since.0,
+            name: known.user.name.clone(),
+            is_admin: known.user.admin,
+            verifier: known.user.token.unwrap_or(Verifier::NOBODY),
+            used_s,
+        })
+    }
+
+    /// Whether every member is known to support login tokens and slow password hashes.
+    #[must_use]
+    pub fn has_login_tokens(&self) -> bool {
+        self.cx.replica.lacks(FEATURE_LOGIN_TOKENS).is_none()
+    }
+
+    /// The name of the last user of a connection, if it has a login.
     #[must_use]
     pub fn user_of(&self, conn: u64) -> Option<&str> {
-        self.cx.user_of(conn).map(|user| &user.name[..])
+        self.cx.user_of(self.cx.access.last_caller(conn)).map(|user| &user.name[..])
     }
 
     /// Whether the client of this connection must log in before it may ask for anything.
@@ -524,7 +557,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     /// Whether the client of this connection has the rights of an admin.
     #[must_use]
     pub fn is_admin(&self, conn: u64) -> bool {
-        self.cx.lease_user(conn).is_none()
+        self.cx.lease_user(self.cx.access.last_caller(conn)).is_none()
     }
 
     /// Whether this node is about to stop and has not transferred its leadership yet. The driver

@@ -4,7 +4,7 @@ use crate::replica::Replica;
 use crate::replica::apply::ReplayLack;
 use crate::replica::machine::MachineState;
 use crate::replica::raft::peers::{Lack, NO_LEADER_RETRY_MS};
-use crate::requests::admission::access::ConnectionAuth;
+use crate::requests::admission::access::{Caller, ConnectionAuth};
 use crate::requests::admission::fair_queue::UserId;
 use crate::requests::admission::regions::Routers;
 use crate::requests::admission::{Admission, Arrival, BusyReason, Ticket};
@@ -12,7 +12,7 @@ use crate::requests::freshness::Freshness;
 use crate::requests::leadership::Leadership;
 use crate::types::error_reply;
 use crate::{Action, FatalError};
-use beachdb_base::access::User;
+use beachdb_base::access::{SERVER_USER, User};
 use beachdb_base::{Nanos, ReplicaId};
 use beachdb_proto as proto;
 use beachdb_proto::{ErrorCode, ErrorReply, Opcode, Response};
@@ -82,20 +82,22 @@ impl<L: LogStore, S: MachineState> Context<L, S> {
         self.admission.reply_unadmitted(self.now, arrival, response, &mut self.out);
     }
 
-    /// The user of a connection, if there is a login.
-    pub fn user_of(&self, conn: u64) -> Option<&User> {
-        self.access.user(conn, self.replica.rows().users())
+    /// The user of a request, if there is a login. The server's own requests have none.
+    pub fn user_of(&self, caller: Caller) -> Option<&User> {
+        self.access
+            .user(caller, self.replica.rows().users())
+            .filter(|_| caller.user.0 != SERVER_USER)
     }
 
-    /// The user whose share of the node this connection uses.
+    /// The user of the next request on this connection.
     pub fn user_id(&self, conn: u64) -> UserId {
         self.access.user_id(conn, self.replica.rows().users())
     }
 
-    /// The name of the connection's user, if it may use only its own leases. `None`: it may use all
+    /// The name of the request's user, if it may use only its own leases. `None`: it may use all
     /// of them. A client that has lost its login gets a name that owns nothing.
-    pub fn lease_user(&self, conn: u64) -> Option<&str> {
-        match self.user_of(conn) {
+    pub fn lease_user(&self, caller: Caller) -> Option<&str> {
+        match self.access.user(caller, self.replica.rows().users()) {
             _ if !self.replica.requires_login() => None,
             Some(user) => (!user.admin).then_some(&user.name),
             None => Some(""),

@@ -80,7 +80,7 @@ impl Requests {
         match request {
             Request::Write { batch, .. } => writes.admit(cx, arrival, batch),
             Request::Register => {
-                let batch = access::new_session(cx, arrival.origin.conn);
+                let batch = access::new_session(cx, arrival.caller());
                 writes.admit(cx, arrival, BatchRef::of_valid(batch.as_bytes()))
             }
             Request::Get { key, snapshot } | Request::StaleGet { key, snapshot } => {

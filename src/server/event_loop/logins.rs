@@ -1,48 +1,80 @@
-//! Passes logins to the node, after their [delay](crate::login_delays), and counts those that fail.
+//! Passes logins to the node, after their [delay](crate::login_delays) and their
+//! [slow hash](crate::password_lane), and counts those that fail.
 
 use super::serving::Input;
 use super::{EventLoop, Front};
 use crate::client::ClientKey;
 use crate::connection::{Incoming, LoginStep, Sink};
-use crate::login_delays::DELAY_NS;
+use crate::login_delays::{DELAY_NS, WaitingLogin};
+use crate::password_lane::Waiter;
 use crate::refused_clients::Cause;
 use crate::service::Service;
-use beachdb_base::Nanos;
-use beachdb_base::access::Verifier;
+use beachdb_base::access::{SlowSalt, Verifier};
 use beachdb_base::breakdown::Breakdown;
+use beachdb_base::{Nanos, SequenceNumber};
+use beachdb_env::Completion;
 use beachdb_node::{Action, Origin};
 use beachdb_proto::{AuthRequest, Effect, ErrorCode, ErrorReply, Opcode, Response};
+
+const TOO_MANY_HASHES: &str =
+    "turn: too many passwords from this address wait for their hash; retry";
+
+fn reply(origin: Origin, received_at: Nanos, response: Response) -> Action {
+    Action::Reply { origin, opcode: Opcode::Auth, response, path: Breakdown::begun(received_at, 0) }
+}
 
 impl<S: Service> Front<'_, S> {
     /// An AUTH has arrived.
     pub(super) fn begin_login(&mut self, incoming: &Incoming<'_>, auth: AuthRequest<'_>) {
-        if std::mem::take(&mut self.is_vouched) {
-            return self.check_login(incoming, auth);
+        let address = self.address.ip();
+        let is_slow = self.service.verifier(auth.user).slow_salt().is_some();
+        if is_slow && self.passwords.is_full(address) {
+            return self.refuse_login(incoming.request_id, TOO_MANY_HASHES);
         }
-        let from = (self.conn, self.address.ip());
-        self.login_step = self.login_delays.arrive(self.at, from, incoming, auth);
+        self.login_step = self.login_delays.arrive(self.at, (self.conn, address), incoming, auth);
         match self.login_step {
-            LoginStep::Check => self.check_login(incoming, auth),
+            LoginStep::Check => self.continue_login(WaitingLogin::new(self.conn, incoming, auth)),
             LoginStep::Delay => {}
             LoginStep::Refuse => {
                 let message = "turn: logins from this address have failed, and too many logins as this \
                                user are waiting; retry";
-                let error = ErrorReply {
-                    retry_after_ms: (DELAY_NS / 1_000_000) as u32,
-                    ..ErrorReply::new(ErrorCode::Busy, Effect::None, message)
-                };
-                self.effects.push(Action::Reply {
-                    origin: Origin { conn: self.conn, request_id: incoming.request_id },
-                    opcode: Opcode::Auth,
-                    response: Response::Error(error),
-                    path: Breakdown::begun(incoming.received_at, incoming.bytes),
-                });
+                self.refuse_login(incoming.request_id, message);
             }
         }
     }
 
+    /// A login needs no further delay.
+    pub(super) fn continue_login(&mut self, login: WaitingLogin) {
+        match self.service.verifier(login.auth().user).slow_salt() {
+            Some(salt) if !login.is_stretched => {
+                self.login_step = LoginStep::Delay;
+                self.passwords.push(self.address.ip(), Waiter::Login(login), salt);
+            }
+            _ => self.check_login(&login.incoming(), login.auth()),
+        }
+    }
+
+    /// A call of etcd's API needs the slow hash of a password.
+    pub(super) fn begin_stretch(&mut self, request_id: u64, password: &[u8], salt: SlowSalt) {
+        if self.passwords.is_full(self.address.ip()) {
+            return self.refuse_login(request_id, TOO_MANY_HASHES);
+        }
+        let origin = Origin { conn: self.conn, request_id };
+        self.passwords.push(self.address.ip(), Waiter::Call(origin, password.to_vec()), salt);
+    }
+
+    fn refuse_login(&mut self, request_id: u64, message: &str) {
+        self.login_step = LoginStep::Refuse;
+        let error = ErrorReply {
+            retry_after_ms: (DELAY_NS / 1_000_000) as u32,
+            ..ErrorReply::new(ErrorCode::Busy, Effect::None, message)
+        };
+        let origin = Origin { conn: self.conn, request_id };
+        self.effects.push(reply(origin, self.at, Response::Error(error)));
+    }
+
     /// Lets the node check a login.
-    pub(super) fn check_login(&mut self, incoming: &Incoming<'_>, auth: AuthRequest<'_>) {
+    fn check_login(&mut self, incoming: &Incoming<'_>, auth: AuthRequest<'_>) {
         self.pass_on(incoming);
         self.has_new_user = true;
         let refusal = self.refusal(incoming.request_id);
@@ -59,6 +91,28 @@ impl<S: Service> Front<'_, S> {
 }
 
 impl<S: Service> EventLoop<S> {
+    pub(super) fn start_stretch(&mut self) {
+        self.passwords.start(&*self.jobs, |conn| self.clients.get(ClientKey::of(conn)).is_some());
+    }
+
+    /// Takes the completion of a slow hash, and returns any other one.
+    pub(super) fn stretched(&mut self, now: Nanos, done: Completion) -> Option<Completion> {
+        match self.passwords.job_done(done) {
+            Err(other) => return Some(other),
+            Ok((Waiter::Login(mut login), hash)) => {
+                login.token = hash;
+                login.is_stretched = true;
+                self.serve(now, self.clock.now(), ClientKey::of(login.conn), Input::Login(login));
+            }
+            Ok((Waiter::Call(origin, _), hash)) => {
+                let seq = SequenceNumber::ZERO;
+                let response = Response::Value { seq, applied: seq, value: hash.into() };
+                self.effects.push(reply(origin, now, response));
+            }
+        }
+        None
+    }
+
     pub(super) fn check_due_logins(&mut self, now: Nanos) {
         while let Some(login) = self.login_delays.take_due(now) {
             self.serve(now, self.clock.now(), ClientKey::of(login.conn), Input::Login(login));

@@ -4,7 +4,7 @@ use super::{EventLoop, Front, READ_BUDGET_BYTES, TURN_BUDGET, log_failed};
 use crate::client::{Client, ClientKey, SMALL_READ_BYTES};
 use crate::connection::LoginStep;
 use crate::counters::CloseReason;
-use crate::login_delays::DelayedLogin;
+use crate::login_delays::WaitingLogin;
 use crate::service::Service;
 use crate::socket_batch::{MAX_SOCKETS, Operation, Results};
 use beachdb_base::Nanos;
@@ -20,8 +20,8 @@ pub(super) enum Input {
     Socket,
     /// A batch has read for it, to this offset of the scratch buffer.
     Batch { start: usize, result: io::Result<usize>, has_time: bool },
-    /// Its delayed login is due.
-    Login(DelayedLogin),
+    /// Its login has waited for a delay or for a slow hash.
+    Login(WaitingLogin),
 }
 
 impl<S: Service> EventLoop<S> {
@@ -128,6 +128,7 @@ impl<S: Service> EventLoop<S> {
             trace_cache: &mut self.trace_cache,
             refused_clients: &mut self.refused_clients,
             login_delays: &mut self.login_delays,
+            passwords: &mut self.passwords,
             questions: &mut self.questions,
             peers: &self.peers,
             now,
@@ -135,7 +136,6 @@ impl<S: Service> EventLoop<S> {
             conn: key.number(),
             address: client.caller.address,
             has_new_user: false,
-            is_vouched: false,
             login_step: LoginStep::Check,
             is_tls: self.settings.tls.is_on_for_clients(),
             has_time: !matches!(input, Input::Batch { has_time: false, .. }),
@@ -162,7 +162,7 @@ impl<S: Service> EventLoop<S> {
                 (start, client.note_read(result, SMALL_READ_BYTES))
             }
             Input::Login(login) => {
-                front.check_login(&login.incoming(), login.auth());
+                front.continue_login(login);
                 (0, Ok(None))
             }
             Input::Socket | Input::Nothing => (0, Ok(None)),

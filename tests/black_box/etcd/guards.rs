@@ -265,7 +265,7 @@ fn etcd_commands_without_effect_need_an_admin() {
         Http::connect(daemon.listen).post_with(path, &header, &request.to_string()).0
     };
     for (path, request) in [
-        ("kv/compaction", json!({"revision": 1})),
+        ("auth/status", json!({})),
         ("maintenance/transfer-leadership", json!({"targetID": 1})),
         ("maintenance/alarm", json!({"action": "DEACTIVATE", "alarm": "NOSPACE"})),
         ("maintenance/alarm", json!({"action": "DEACTIVATE", "alarm": "CORRUPT"})),

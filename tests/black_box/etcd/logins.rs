@@ -1,1 +1,175 @@
 //! Passwords, tokens, certificates, and roles.
+
+use super::json::{Http, b64};
+use crate::certs::Authority;
+use serde_json::{Value, json};
+use std::fs::File;
+use std::io::Read;
+use std::net::SocketAddr;
+use std::path::Path;
+use testkit::Daemon;
+use testkit::cluster::Cluster;
+
+/// Adds `root`, and the users `a` and `b` with a role for the keys from their name to the next
+/// letter. Each password is the user's name. Returns the header with the token of `root`.
+fn require_logins(at: SocketAddr) -> String {
+    let mut http = Http::connect(at);
+    for (name, end) in [("root", "s"), ("a", "b"), ("b", "c")] {
+        let perm = json!({"permType": "READWRITE", "key": b64(name), "range_end": b64(end)});
+        http.ok("auth/user/add", &json!({"name": name, "password": name}));
+        http.ok("auth/role/add", &json!({"name": name}));
+        http.ok("auth/role/grant", &json!({"name": name, "perm": perm}));
+        http.ok("auth/user/grant", &json!({"user": name, "role": name}));
+    }
+    http.ok("auth/enable", &json!({}));
+    log_in(&mut http, "root", "root")
+}
+
+/// The header with a new token.
+fn log_in(http: &mut Http, name: &str, password: &str) -> String {
+    let reply = http.ok("auth/authenticate", &json!({"name": name, "password": password}));
+    format!("Authorization: {}\r\n", reply["token"].as_str().expect("a token"))
+}
+
+fn call(http: &mut Http, header: &str, path: &str, body: Value) -> u16 {
+    http.post_with(path, header, &body.to_string()).0
+}
+
+fn put(http: &mut Http, header: &str, key: &str) -> u16 {
+    call(http, header, "kv/put", json!({"key": b64(key)}))
+}
+
+/// Whether AUTH of BeachDB's own protocol accepts a password for the request that follows it.
+fn native_put(at: SocketAddr, name: &str, password: &str) -> bool {
+    let reply = testkit::netcat(at, format!("AUTH {name} {password}\nPUT {name} 1\n").as_bytes());
+    let reply = String::from_utf8(reply).expect("text");
+    reply.lines().count() == 2 && !reply.contains("ERR")
+}
+
+/// Whether the beginning of a file in this directory has the salt of a slow verifier.
+fn has_slow_salt(path: &Path) -> bool {
+    if let Ok(entries) = std::fs::read_dir(path) {
+        return entries.flatten().any(|entry| has_slow_salt(&entry.path()));
+    }
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(1 << 18).read_to_end(&mut bytes));
+    read.is_ok() && bytes.windows(6).any(|part| part == b"argon2")
+}
+
+/// Guarantee: E3
+#[test]
+fn etcd_users_share_a_connection() {
+    let (_dir, daemon, mut http) = super::json::start();
+    require_logins(daemon.listen);
+    let a = log_in(&mut http, "a", "a");
+    let b = log_in(&mut http, "b", "b");
+    let wrong = json!({"name": "a", "password": "b"});
+    assert_eq!(call(&mut http, "", "auth/authenticate", wrong), 400);
+    for (header, key, status) in [
+        (&a[..], "a", 200),
+        (&b, "a", 403),
+        (&b, "b", 200),
+        ("", "b", 400),
+        ("Authorization: nonsense\r\n", "b", 401),
+        (&a.replace("b.", "b.A"), "a", 401),
+        (&a.replace(": ", ": Bearer "), "a", 200),
+        (&b.replace("Authorization", "Grpc-Metadata-Token"), "b", 200),
+    ] {
+        assert_eq!(put(&mut http, header, key), status, "{header} {key}");
+    }
+}
+
+/// Guarantee: E3
+#[test]
+fn etcd_token_survives_a_crash_and_ends_with_its_password() {
+    let (dir, daemon, mut http) = super::json::start();
+    let root = require_logins(daemon.listen);
+    let a = log_in(&mut http, "a", "a");
+    let b = log_in(&mut http, "b", "b");
+    drop(daemon);
+    let daemon = Daemon::start(dir.path(), &[]);
+    let http = &mut Http::connect(daemon.listen);
+    assert_eq!((put(http, &a, "a"), put(http, &b, "b")), (200, 200));
+    assert!(native_put(daemon.listen, "a", "a"));
+    assert_eq!(call(http, &root, "auth/user/changepw", json!({"name": "a", "password": "x"})), 200);
+    assert_eq!((put(http, &a, "a"), put(http, &b, "b")), (401, 200));
+    assert!(!native_put(daemon.listen, "a", "a"));
+    assert_eq!(call(http, &root, "auth/user/delete", json!({"name": "b"})), 200);
+    assert_eq!(put(http, &b, "b"), 401);
+}
+
+#[test]
+#[ignore = "long"]
+fn etcd_login_keeps_a_native_token_valid() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = crate::users::guarded(dir.path());
+    let password = crate::users::token("root");
+    let http = &mut Http::connect(daemon.listen);
+    assert!(!has_slow_salt(dir.path()));
+    // The first login replaces the fast verifier, and the second one uses the slow one.
+    let headers = [(); 2].map(|()| log_in(http, "root", password.reveal()));
+    assert_eq!(headers.map(|header| put(http, &header, "k")), [200, 200]);
+    assert!(has_slow_salt(dir.path()));
+    assert!(native_put(daemon.listen, "root", password.reveal()));
+}
+
+#[test]
+fn etcd_roles_combine_and_users_see_their_own() {
+    let (_dir, daemon, mut http) = super::json::start();
+    let root = require_logins(daemon.listen);
+    let http = &mut http;
+    let a = log_in(http, "a", "a");
+    let range = |end| json!({"key": b64("a"), "range_end": b64(end)});
+    assert_eq!(call(http, &a, "kv/range", range("c")), 403);
+    for (path, field) in [("auth/user/get", "name"), ("auth/role/get", "role")] {
+        let statuses = ["a", "b", "none"].map(|name| call(http, &a, path, json!({field: name})));
+        assert_eq!(statuses, [200, 403, 403], "{path}");
+    }
+    assert_eq!(call(http, &root, "auth/user/grant", json!({"user": "a", "role": "b"})), 200);
+    assert_eq!(["c", "c0"].map(|end| call(http, &a, "kv/range", range(end))), [200, 403]);
+    assert_eq!(call(http, &root, "auth/user/grant", json!({"user": "b", "role": "root"})), 200);
+    assert_eq!(call(http, &root, "auth/user/delete", json!({"name": "root"})), 400);
+}
+
+/// Guarantee: E3
+#[test]
+#[ignore = "long"]
+fn etcd_token_works_on_every_node_at_once() {
+    let cluster = Cluster::start_patient(3);
+    require_logins(cluster.node(cluster.follower()).listen);
+    let mut nodes = [1, 2, 3].map(|node| Http::connect(cluster.node(node).listen));
+    for issuer in (0..3).cycle().take(12) {
+        let a = log_in(&mut nodes[issuer], "a", "a");
+        assert_eq!(nodes.each_mut().map(|http| put(http, &a, "a")), [200; 3]);
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn etcd_common_name_logs_a_user_in() {
+    if !super::has_etcdctl() {
+        return;
+    }
+    let (data, daemon, _) = super::json::start();
+    require_logins(daemon.listen);
+    daemon.terminate();
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let ca = Authority::new(dir.path(), "ca");
+    let server = ca.issue("server", &["127.0.0.1"]);
+    let [cert, key, ca_file] =
+        [&server.cert, &server.key, &ca.file].map(|file| file.to_str().expect("UTF-8"));
+    let daemon = Daemon::start(
+        data.path(),
+        &["--tls-cert", cert, "--tls-key", key, "--tls-client-ca", ca_file],
+    );
+    let put = |name: &str, key: &str| {
+        let client = ca.issue(name, &[name]);
+        let cert = format!("--cert={}", client.cert.display());
+        let secret = format!("--key={}", client.key.display());
+        let tls = ["--insecure-transport=false", "--insecure-skip-tls-verify", &cert, &secret];
+        super::etcdctl(daemon.listen, &[&tls[..], &["put", key, "v"]].concat())
+    };
+    assert_eq!(put("a", "a").as_deref(), Ok("OK\n"));
+    assert!(put("a", "b").expect_err("no right").contains("permission denied"));
+    assert!(put("z", "a").expect_err("no user").contains("user name is empty"));
+}

@@ -16,17 +16,21 @@
 use crate::replica::rows::roles::{Permissions, ROLE_ROWS, Roles};
 use crate::replica::rows::sessions::RowError;
 use crate::status::{GrantStatus, PermissionStatus, RoleStatus, UserStatus, UsersStatus};
-use crate::types::{FEATURE_ROLES, FEATURE_USERS};
+use crate::types::{FEATURE_LOGIN_TOKENS, FEATURE_ROLES, FEATURE_USERS};
 use beachdb_base::NodeId;
 use beachdb_base::access::{
-    ADMIN_ROLE, AccessChange, AccessRefusal, Rights, RoleChange, RoleStep, USER_ROWS, User,
-    Verifier,
+    ADMIN_ROLE, AccessChange, AccessRefusal, Rights, RoleChange, RoleStep, SERVER_USER, TokenHash,
+    USER_ROWS, User, Verifier,
 };
 use beachdb_base::limits::{MAX_GRANTS, MAX_USERS};
 use beachdb_base::{InternalOp, LogIndex};
 use beachdb_proto::text;
 use bytes::Bytes;
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
+use tokens::Tokens;
+
+mod tokens;
 
 /// The byte after [`RESERVED_KEY_PREFIX`](beachdb_base::batch::RESERVED_KEY_PREFIX) in the key of
 /// the row that turns on authentication.
@@ -41,14 +45,24 @@ pub(crate) struct Known {
     pub since: LogIndex,
 }
 
+/// The user of the server's own requests. No stored user can have its name.
+static SERVER: LazyLock<Known> = LazyLock::new(|| {
+    let name = "the server".to_owned();
+    let user = User { name, admin: true, token: None, certificate: None, grants: BTreeMap::new() };
+    Known { user, since: LogIndex(SERVER_USER) }
+});
+
 /// The users and their roles, and whether clients must log in.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Users {
     by_name: BTreeMap<String, Known>,
     /// Names of certificates, and of the users who have them.
     certificates: BTreeMap<String, String>,
+    /// The name of each user, by [`Known::since`].
+    names: BTreeMap<LogIndex, String>,
     required: bool,
     roles: Roles,
+    tokens: Tokens,
 }
 
 impl Users {
@@ -71,6 +85,10 @@ impl Users {
         match AccessChange::decode(encoded).map_err(|e| RowError::new(key, e.to_string()))? {
             AccessChange::Add(user) if user.name.as_bytes() == &name[1..] => {
                 self.keep(Known { user, since: LogIndex(u64::from_be_bytes(*index)) });
+                Ok(())
+            }
+            AccessChange::TokenUse(token) if tokens::row(&token.user, token.hash) == name => {
+                self.tokens.keep(LogIndex(u64::from_be_bytes(*index)), &token);
                 Ok(())
             }
             other => Err(RowError::new(key, format!("{other}: not the user of this key"))),
@@ -122,11 +140,24 @@ impl Users {
                 };
             }
             AccessChange::Role(change) => return self.change_role(&change, rows),
+            AccessChange::TokenUse(token) => {
+                let known = known.filter(|known| known.since.0 == token.user_id);
+                let mut known = known.ok_or(AccessRefusal::NoUser)?;
+                let is_fast = known.user.token.is_some_and(|old| old.slow_salt().is_none());
+                if is_fast && token.rehashed.is_some() {
+                    known.user.token = token.rehashed;
+                    self.store(known, rows);
+                }
+                self.tokens.record(index, token, rows);
+                return Ok(());
+            }
             // These are not about users. The caller applies them.
             AccessChange::Session(_) | AccessChange::Alarm { .. } => return Ok(()),
             AccessChange::Delete(_) => {
-                let Known { user, .. } = known.take().ok_or(AccessRefusal::NoUser)?;
+                let Known { user, since } = known.take().ok_or(AccessRefusal::NoUser)?;
                 self.by_name.remove(&name);
+                self.forget_id(since, &name);
+                self.tokens.end_all(&name, rows);
                 self.roles.forget_user(&name, rows);
                 if let Some(certificate) = &user.certificate {
                     self.certificates.remove(certificate);
@@ -146,6 +177,8 @@ impl Users {
             AccessChange::Token { token, .. } => {
                 let known = known.as_mut().ok_or(AccessRefusal::NoUser)?;
                 known.user.token = Some(token);
+                self.forget_id(known.since, &name);
+                self.tokens.end_all(&name, rows);
                 known.since = index;
             }
         }
@@ -204,8 +237,16 @@ impl Users {
         self.store(known, rows);
     }
 
-    /// Deletes all roles. The admins stay.
+    fn forget_id(&mut self, since: LogIndex, name: &str) {
+        // In a further region, an inherited user and a new one may have the same index.
+        if self.names.get(&since).is_some_and(|own| own == name) {
+            self.names.remove(&since);
+        }
+    }
+
+    /// Deletes all roles and login tokens. The admins stay.
     pub fn clear_roles(&mut self, rows: &mut Vec<InternalOp>) {
+        self.by_name.keys().for_each(|name| self.tokens.end_all(name, rows));
         self.roles.clear(rows);
     }
 
@@ -221,6 +262,7 @@ impl Users {
         if let Some(certificate) = known.user.certificate.clone() {
             self.certificates.insert(certificate, name.clone());
         }
+        self.names.insert(known.since, name.clone());
         self.by_name.insert(name, known);
     }
 
@@ -244,6 +286,17 @@ impl Users {
 
     pub fn get(&self, name: &str) -> Option<&Known> {
         self.by_name.get(name)
+    }
+
+    /// The user with this id; `None` after a deletion or a new password.
+    pub fn of_id(&self, id: u64) -> Option<&Known> {
+        if id == SERVER_USER { Some(&SERVER) } else { self.get(self.names.get(&LogIndex(id))?) }
+    }
+
+    /// The user of a login token, and the time of its recorded use.
+    pub fn of_token(&self, hash: TokenHash) -> Option<(&Known, u64)> {
+        let (name, used_s) = self.tokens.get(hash)?;
+        Some((self.get(name)?, used_s))
     }
 
     /// The user with this name and token. A wrong name takes as long as a wrong token.
@@ -299,10 +352,16 @@ impl Users {
 }
 
 /// The features that every member needs to apply a change.
-pub(crate) const fn features_of(change: &AccessChange) -> u64 {
+pub(crate) fn features_of(change: &AccessChange) -> u64 {
     match change {
         AccessChange::Role(_) | AccessChange::RequireFor(_) | AccessChange::Alarm { .. } => {
             FEATURE_USERS | FEATURE_ROLES
+        }
+        AccessChange::TokenUse(_) => FEATURE_USERS | FEATURE_LOGIN_TOKENS,
+        AccessChange::Add(User { token: Some(token), .. }) | AccessChange::Token { token, .. }
+            if token.slow_salt().is_some() =>
+        {
+            FEATURE_USERS | FEATURE_LOGIN_TOKENS
         }
         _ => FEATURE_USERS,
     }

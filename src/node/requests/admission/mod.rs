@@ -60,6 +60,7 @@ pub mod shares;
 mod unanswered;
 mod watch_places;
 
+use access::Caller;
 use overload_trace::OverloadTrace;
 use service_rate::{RETRY_AFTER_MS_MAX, ServiceRate, WINDOW_NS, Wait};
 use session_pace::SessionPace;
@@ -130,6 +131,10 @@ impl Ticket {
     pub const fn arrival(&self) -> Arrival {
         let Self { origin, user, opcode, deadline, admitted_at, bytes, .. } = *self;
         Arrival { origin, user, opcode, deadline, received_at: admitted_at, bytes }
+    }
+
+    pub const fn caller(&self) -> Caller {
+        Caller { conn: self.origin.conn, user: self.user }
     }
 
     /// Its place in a fair queue.
@@ -274,6 +279,10 @@ impl Arrival {
             received_at: now,
             bytes: COMMAND_BYTES,
         }
+    }
+
+    pub const fn caller(&self) -> Caller {
+        Caller { conn: self.origin.conn, user: self.user }
     }
 
     /// The request's time from its arrival until `now`, by stage.

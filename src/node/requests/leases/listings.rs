@@ -140,7 +140,7 @@ impl<L: LogStore, S: Reader> Feature<L, S> for Listings {
                     }
                     Step::Decided(leases) => {
                         let keys = leases.into_iter().flat_map(|lease| lease.keys);
-                        let keys = keys.filter(|key| access::may_read(cx, ticket.origin.conn, key));
+                        let keys = keys.filter(|key| access::may_read(cx, ticket.caller(), key));
                         Response::Leases(LeaseReply { keys: keys.collect(), ..list.reply })
                     }
                 }
@@ -158,7 +158,7 @@ fn lease_page(
     ticket: &Ticket,
     after: LeaseId,
 ) -> LeaseReply {
-    let user = cx.lease_user(ticket.origin.conn);
+    let user = cx.lease_user(ticket.caller());
     let mut own =
         cx.replica.rows().leases().after(after).filter(|(_, lease)| lease.is_open_to(user));
     let page = own.by_ref().take(MAX_REQUEST_LEASES);
@@ -177,7 +177,7 @@ fn one_lease(
     ticket: &Ticket,
     id: LeaseId,
 ) -> Result<LeaseReply, Response> {
-    let lease = cx.replica.rows().leases().owned(id, cx.lease_user(ticket.origin.conn));
+    let lease = cx.replica.rows().leases().owned(id, cx.lease_user(ticket.caller()));
     let lease = lease.map_err(|refusal| ticket.refusal(refusal.code(), refusal.to_string()))?;
     let seq = cx.replica.machine().last_seq();
     let leases = vec![lease_info(cx, id, lease)];

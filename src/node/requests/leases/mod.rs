@@ -46,16 +46,16 @@ pub(super) fn admit(
     arrival: &Arrival,
     request: LeaseRequest<'_>,
 ) -> Result<(), Response> {
-    let conn = arrival.origin.conn;
+    let who = arrival.caller();
     let change = match request {
         // A user could take the id of a lease that has just ended, and with it the keys that
         // its owner still attaches.
-        LeaseRequest::Grant { id, .. } if id != LeaseId::ZERO && cx.lease_user(conn).is_some() => {
+        LeaseRequest::Grant { id, .. } if id != LeaseId::ZERO && cx.lease_user(who).is_some() => {
             let message = "only admins may choose the id of a lease; let the server choose it";
             return Err(error_reply(ErrorCode::PermissionDenied, Effect::NotApplied, message));
         }
         LeaseRequest::Grant { id, ttl_ms } => {
-            let owner = cx.user_of(conn).map(|user| user.name.clone());
+            let owner = cx.user_of(who).map(|user| user.name.clone());
 
             LeaseChange::Grant {
                 id,
@@ -64,7 +64,7 @@ pub(super) fn admit(
             }
         }
         LeaseRequest::Revoke(id) => {
-            LeaseChange::Revoke { id, user: cx.lease_user(conn).map(str::to_owned) }
+            LeaseChange::Revoke { id, user: cx.lease_user(who).map(str::to_owned) }
         }
         LeaseRequest::Renew(ids) => {
             return rounds.admit(cx, arrival, ids.iter().collect());
@@ -90,7 +90,7 @@ pub(crate) fn check_owners(
     arrival: &Arrival,
     ids: &[LeaseId],
 ) -> Result<(), Response> {
-    let Some(user) = cx.lease_user(arrival.origin.conn) else { return Ok(()) };
+    let Some(user) = cx.lease_user(arrival.caller()) else { return Ok(()) };
     let leases = cx.replica.rows().leases();
     let is_foreign =
         |id: &&LeaseId| leases.get(**id).is_some_and(|lease| !lease.is_open_to(Some(user)));

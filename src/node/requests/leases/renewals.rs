@@ -206,7 +206,7 @@ impl Rounds {
         // This node may have applied grants, or changes of users, since it admitted the requests.
         let mut ids = Vec::new();
         for Renewal { ticket, ids: requested } in &round.requests {
-            let user = cx.lease_user(ticket.origin.conn);
+            let user = cx.lease_user(ticket.caller());
             let leases = cx.replica.rows().leases();
             let is_open =
                 |id: &&LeaseId| leases.get(**id).is_none_or(|lease| lease.is_open_to(user));
@@ -236,7 +236,7 @@ impl Rounds {
     fn answer(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
         let round = self.round.take();
         for Renewal { ticket, ids } in round.into_iter().flat_map(|round| round.requests) {
-            let user = cx.lease_user(ticket.origin.conn);
+            let user = cx.lease_user(ticket.caller());
             let renewed = |id| match cx.replica.rows().leases().owned(id, user) {
                 Ok(lease) => lease_info(cx, id, lease),
                 Err(_) => LeaseInfo { id, ..LeaseInfo::default() },

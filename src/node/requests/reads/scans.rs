@@ -358,7 +358,7 @@ impl Scans {
         let seq = scan.plan.snapshot;
         let release = match scan.pin {
             Pin::Own if more => {
-                let user = cx.user_of(scan.ticket.origin.conn);
+                let user = cx.user_of(scan.ticket.caller());
                 self.wire.keep(seq, cx.now, user.map_or("", |user| &user.name))
             }
             Pin::Own => Some(seq),

@@ -28,7 +28,7 @@ pub(crate) fn change_users(
         return refused("use REGISTER to register a session".into());
     }
     // Without a login as an admin, this would lock out the sender, and perhaps every user.
-    let admin = cx.user_of(arrival.origin.conn).cloned();
+    let admin = cx.user_of(arrival.caller()).cloned();
     if decoded == AccessChange::Require(true) && !admin.as_ref().is_some_and(|user| user.admin) {
         return refused("authentication was not enabled. Log in as an admin first, so that you cannot lock yourself out".into());
     }
@@ -41,8 +41,10 @@ pub(crate) fn change_users(
     let batch = WriteBatch::access(change);
     let batch = BatchRef::parse(batch.as_bytes()).expect("a WriteBatch is a valid batch");
     writes.admit(cx, arrival, batch)?;
-    let by = admin.map_or_else(|| "\"no login\"".to_owned(), |user| user.name);
-    log::info!("users: change requested by={by} change={:?}", decoded.to_string());
+    if !matches!(decoded, AccessChange::TokenUse(_)) {
+        let by = admin.map_or_else(|| "\"no login\"".to_owned(), |user| user.name);
+        log::info!("users: change requested by={by} change={:?}", decoded.to_string());
+    }
     Ok(())
 }
 

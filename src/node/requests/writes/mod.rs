@@ -119,7 +119,7 @@ impl Writes {
             forwarded: self.proposals.load(),
         };
         checks::check(cx, &backlog, &arrival, batch, txn)?;
-        access::check_session(cx, conn, batch, cx.replica.log().last().0.next())
+        access::check_session(cx, arrival.caller(), batch, cx.replica.log().last().0.next())
     }
 
     /// Adds a checked write to this turn.

@@ -4,6 +4,7 @@
 use crate::replica::rows::roles::{Permissions, Roles, ends_within};
 use beachdb_base::access::{Rights, User};
 use beachdb_base::batch::prefix_end;
+use std::borrow::Cow;
 
 /// A user with the cluster's roles. Its checks ignore whether the user is an admin.
 #[derive(Clone, Copy)]
@@ -32,17 +33,23 @@ impl<'a> Account<'a> {
             || self.permissions().any(|role| role.end_around(right.write, key).is_some())
     }
 
-    /// Whether one grant or one role covers all keys from `start` up to and without `end` (empty:
-    /// to the last one).
+    /// Whether the grants and roles together cover all keys from `start` up to and without `end`
+    /// (empty: to the last one).
     pub fn may_range(self, right: Rights, start: &[u8], end: &[u8]) -> bool {
-        let covers = |prefix: &[u8]| {
-            start.starts_with(prefix) && ends_within(end, &prefix_end(prefix).unwrap_or_default())
-        };
-        self.prefixes(right).any(covers)
-            || self
-                .permissions()
-                .filter_map(|role| role.end_around(right.write, start))
-                .any(|last| ends_within(end, last))
+        let mut covered: Option<Vec<u8>> = None;
+        // Each step passes the end of a permission, so the loop ends.
+        loop {
+            let from = covered.as_deref().unwrap_or(start);
+            let grants = self.prefixes(right).filter(|prefix| from.starts_with(prefix));
+            let grants = grants.map(|prefix| Cow::Owned(prefix_end(prefix).unwrap_or_default()));
+            let roles = self.permissions().filter_map(|role| role.end_around(right.write, from));
+            let ends = grants.chain(roles.map(Cow::Borrowed));
+            match ends.reduce(|a, b| if ends_within(&a, &b) { b } else { a }) {
+                None => return false,
+                Some(last) if ends_within(end, &last) => return true,
+                Some(last) => covered = Some(last.into_owned()),
+            }
+        }
     }
 
     fn prefixes(self, right: Rights) -> impl Iterator<Item = &'a [u8]> {

@@ -2,15 +2,15 @@
 //!
 //! ```text
 //!  AUTH user token ────────┐
-//!  a client's certificate ─┴─► the connection's user ─► is it allowed? ─► admission
-//!                                                       └ no: UNAUTHENTICATED or
-//!                                                         PERMISSION_DENIED; nothing was done
+//!  a client's certificate ─┼─► the request's user ─► is it allowed? ─► admission
+//!  a call of etcd's API ───┘                          └ no: UNAUTHENTICATED or
+//!                                                       PERMISSION_DENIED; nothing was done
 //! ```
 //!
 //! Invariants:
 //! - [`judge`] is the only table of what each request needs, and it names every request: a new
 //!   request does not compile before its permission is defined.
-//! - A connection remembers only the name of its user and the time of the login. Permissions are
+//! - A request remembers only its [`Caller`]. Permissions are
 //!   looked up with every request. So a change of them takes effect on every node as soon as the
 //!   node has applied it, even on open connections, and for requests that still wait to be read or
 //!   proposed.
@@ -18,9 +18,9 @@
 //!   applies the changes of users that are in its log
 //!   ([`Replica::knows_users`](crate::replica::Replica::knows_users)). Otherwise a node that
 //!   restarts would refuse every request until its log is replayed.
-//! - A wrong name and a wrong token are refused with the same message after the same work, and the
-//!   connection is closed. Only a node that has caught up can know that they are wrong. Another one
-//!   answers `BUSY`, and clients ask the next.
+//! - A wrong name and a wrong token are refused with the same message after the same work, and a
+//!   connection of BeachDB's protocol is closed. Only a node that has caught up can know that they
+//!   are wrong. Another one answers `BUSY`, and clients ask the next.
 //!
 //! The node that has the connection judges a request, even if it forwards the write. The leader
 //! then checks that this node has applied every change of users
@@ -36,7 +36,7 @@ use crate::requests::reads::ReadWork;
 use crate::types::error_reply;
 use account::Account;
 use beachdb_base::LogIndex;
-use beachdb_base::access::{AccessChange, Rights, Secret, User};
+use beachdb_base::access::{AccessChange, COMMON_NAME, Rights, SERVER_USER, Secret, User};
 use beachdb_base::batch::{BatchRef, Op, WriteBatch, prefix_end};
 use beachdb_base::txn::{Compare, Txn, TxnOp};
 use beachdb_proto as proto;
@@ -51,6 +51,14 @@ mod account;
 
 /// Bytes of a key that a refusal shows.
 const KEY_SHOWN_BYTES: usize = 64;
+
+/// The sender of a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Caller {
+    pub conn: u64,
+    /// The user when the request arrived.
+    pub user: UserId,
+}
 
 /// The user of a connection, from AUTH or from its certificate.
 #[derive(Clone, Debug, Default)]
@@ -72,6 +80,9 @@ enum Login {
     Undecided,
     /// A token that was wrong. The connection is about to be closed.
     Wrong,
+    /// The connection has no login, because the driver names the user of each request. `last` is
+    /// the last user who has sent one.
+    PerRequest { next: UserId, last: UserId },
 }
 
 /// The users of the connections.
@@ -86,6 +97,32 @@ impl ConnectionAuth {
         self.by_connection.entry(conn).or_default().certificate = names;
     }
 
+    /// The next requests of this connection belong to `user`.
+    pub fn act_as(&mut self, conn: u64, user: UserId) {
+        let login = &mut self.by_connection.entry(conn).or_default().login;
+        let last = match (user.0, &*login) {
+            (0 | SERVER_USER, Login::PerRequest { last, .. }) => *last,
+            (SERVER_USER, _) => UserId::default(),
+            _ => user,
+        };
+        *login = Login::PerRequest { next: user, last };
+    }
+
+    /// The user of this connection's certificate in etcd's API, where the common name counts first.
+    pub fn certified<'u>(&self, conn: u64, users: &'u Users) -> Option<&'u Known> {
+        let names = &self.by_connection.get(&conn)?.certificate;
+        let common = names.iter().find_map(|name| users.get(name.strip_prefix(COMMON_NAME)?));
+        common.or_else(|| users.of_certificate(names))
+    }
+
+    /// The connection with its last user, for reports and for the limits before a login.
+    pub fn last_caller(&self, conn: u64) -> Caller {
+        match self.login(conn) {
+            Login::PerRequest { last, .. } => Caller { conn, user: *last },
+            _ => Caller { conn, user: UserId::default() },
+        }
+    }
+
     pub fn closed(&mut self, conn: u64) {
         self.by_connection.remove(&conn);
     }
@@ -98,6 +135,7 @@ impl ConnectionAuth {
         }
         let known = users.log_in(auth.user, auth.token.0);
         credentials.login = match known {
+            _ if matches!(credentials.login, Login::PerRequest { .. }) => return known.is_some(),
             Some(known) => Login::User(known.user.name.clone(), known.since),
             None if is_sure => Login::Wrong,
             None => Login::Undecided,
@@ -109,26 +147,39 @@ impl ConnectionAuth {
         self.by_connection.get(&conn).map_or(&Login::Nothing, |client| &client.login)
     }
 
-    /// The user of a connection, with the current permissions.
-    fn who<'u>(&self, conn: u64, users: &'u Users) -> Option<Account<'u>> {
-        self.known(conn, users).map(|known| Account { user: &known.user, roles: users.roles() })
+    /// The user of a request, with the current permissions.
+    fn who<'u>(&self, caller: Caller, users: &'u Users) -> Option<Account<'u>> {
+        self.user(caller, users).map(|user| Account { user, roles: users.roles() })
     }
 
-    fn known<'u>(&self, conn: u64, users: &'u Users) -> Option<&'u Known> {
-        let credentials = self.by_connection.get(&conn)?;
+    fn known<'u>(&self, caller: Caller, users: &'u Users) -> Option<&'u Known> {
+        let credentials = self.by_connection.get(&caller.conn)?;
         match &credentials.login {
-            Login::Nothing | Login::Undecided => users.of_certificate(&credentials.certificate),
+            Login::PerRequest { .. } if caller.user != UserId::default() => {
+                users.of_id(caller.user.0)
+            }
+            Login::Nothing | Login::Undecided | Login::PerRequest { .. } => {
+                users.of_certificate(&credentials.certificate)
+            }
             Login::User(name, since) => users.get(name).filter(|known| known.since == *since),
             Login::Wrong => None,
         }
     }
 
-    pub fn user<'u>(&self, conn: u64, users: &'u Users) -> Option<&'u User> {
-        self.known(conn, users).map(|known| &known.user)
+    pub fn user<'u>(&self, caller: Caller, users: &'u Users) -> Option<&'u User> {
+        self.known(caller, users).map(|known| &known.user)
     }
 
+    /// The user of the next request on a connection.
     pub fn user_id(&self, conn: u64, users: &Users) -> UserId {
-        self.known(conn, users).map_or_else(UserId::default, |known| UserId(known.since.0))
+        let nobody = UserId::default();
+        match self.by_connection.get(&conn).map(|client| &client.login) {
+            None => nobody,
+            Some(Login::PerRequest { next, .. }) => *next,
+            Some(_) => self
+                .known(Caller { conn, user: nobody }, users)
+                .map_or(nobody, |known| UserId(known.since.0)),
+        }
     }
 }
 
@@ -327,13 +378,13 @@ impl Denied<'_> {
 /// The reply that refuses the request.
 pub(crate) fn check(
     cx: &mut Context<impl LogStore, impl MachineState>,
-    conn: u64,
+    caller: Caller,
     request: &Request<'_>,
 ) -> Result<(), Response> {
-    let user = cx.access.who(conn, cx.replica.rows().users());
+    let user = cx.access.who(caller, cx.replica.rows().users());
     // A client counts the requests after a refused login as refused, even if authentication is
     // off.
-    match cx.access.login(conn) {
+    match cx.access.login(caller.conn) {
         Login::Wrong if !cx.replica.requires_login() && judge(None, request).is_err() => {
             let effect = proto::Effect::refused(request.opcode());
             let message = "the login of this connection was refused";
@@ -363,7 +414,8 @@ pub(crate) fn is_unauthenticated(
     cx: &Context<impl LogStore, impl MachineState>,
     conn: u64,
 ) -> bool {
-    let is_known = || cx.access.who(conn, cx.replica.rows().users()).is_some();
+    let is_known =
+        || cx.access.who(cx.access.last_caller(conn), cx.replica.rows().users()).is_some();
     cx.replica.requires_login() && cx.replica.knows_users() && !is_known()
 }
 
@@ -430,21 +482,21 @@ pub(crate) fn check_write_again(
         _ => may_write(user, &batch),
     })?;
     if ticket.opcode == Opcode::Register
-        && new_session(cx, ticket.origin.conn).as_bytes() != batch.as_bytes()
+        && new_session(cx, ticket.caller()).as_bytes() != batch.as_bytes()
     {
         // The user was not known when the request arrived, so the session would have no owner.
         return Err(users_unknown(cx, ticket.opcode));
     }
-    check_session(cx, ticket.origin.conn, &batch, place)
+    check_session(cx, ticket.caller(), &batch, place)
 }
 
-/// Whether the client of a connection may read a key.
+/// Whether the sender of a request may read a key.
 pub(crate) fn may_read(
     cx: &Context<impl LogStore, impl MachineState>,
-    conn: u64,
+    caller: Caller,
     key: &[u8],
 ) -> bool {
-    let user = bounded(cx.access.who(conn, cx.replica.rows().users()));
+    let user = bounded(cx.access.who(caller, cx.replica.rows().users()));
     !cx.replica.requires_login()
         || user.is_ok_and(|user| user.is_none_or(|user| may(user, READ, key).is_ok()))
 }
@@ -459,7 +511,7 @@ fn check_again<'a>(
     {
         return Ok(());
     }
-    let user = cx.access.who(ticket.origin.conn, cx.replica.rows().users());
+    let user = cx.access.who(ticket.caller(), cx.replica.rows().users());
     let verdict = bounded(user).and_then(|user| user.map_or(Ok(()), judge));
     verdict.map_err(|denied| denied.response(user, ticket.opcode))
 }
@@ -469,7 +521,7 @@ fn check_again<'a>(
 /// open to every user. `place`: the index that the entry will have, if no other comes first.
 pub(crate) fn check_session(
     cx: &mut Context<impl LogStore, impl MachineState>,
-    conn: u64,
+    caller: Caller,
     batch: &BatchRef<'_>,
     place: LogIndex,
 ) -> Result<(), Response> {
@@ -490,7 +542,7 @@ pub(crate) fn check_session(
         let message = format!("the owner of session {id} is not known on this node yet; retry");
         return Err(cx.admission.busy(not_applied, BusyReason::Turn, 0, message));
     }
-    let user = cx.access.who(conn, cx.replica.rows().users()).map(Account::name);
+    let user = cx.access.who(caller, cx.replica.rows().users()).map(Account::name);
     match cx.replica.rows().session_owner(id) {
         Some(owner) if Some(owner) != user => {
             let message = format!("session {id} belongs to another user");
@@ -502,11 +554,14 @@ pub(crate) fn check_session(
 
 /// The entry by which the client of this connection begins a session, in the name of its user,
 /// if there is one.
-pub(crate) fn new_session(cx: &Context<impl LogStore, impl MachineState>, conn: u64) -> WriteBatch {
-    match cx.access.who(conn, cx.replica.rows().users()) {
+pub(crate) fn new_session(
+    cx: &Context<impl LogStore, impl MachineState>,
+    caller: Caller,
+) -> WriteBatch {
+    match cx.user_of(caller) {
         None => WriteBatch::register(),
         Some(user) => {
-            let session = AccessChange::Session(user.name().to_owned());
+            let session = AccessChange::Session(user.name.clone());
             WriteBatch::access(Secret(&session.encode()))
         }
     }

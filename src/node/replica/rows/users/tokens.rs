@@ -1,0 +1,118 @@
+//! [`Tokens`]: the login tokens of etcd's API. Each one is a row that follows the row of its user.
+//!
+//! Invariants:
+//! - A token belongs to a user who exists, and whose password has not changed since the login.
+//! - A user has at most [`MAX_USER_TOKENS`].
+
+use beachdb_base::access::{AccessChange, TOKEN_IDLE_S, TokenHash, TokenUse, USER_ROWS};
+use beachdb_base::{InternalOp, LogIndex};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A further login of a user ends the token with the oldest recorded use.
+const MAX_USER_TOKENS: usize = 1_024;
+
+/// The time of a token's recorded use, and the entry that recorded it.
+type Age = (u64, LogIndex);
+
+/// The tokens of all users.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Tokens {
+    by_hash: BTreeMap<TokenHash, (String, Age)>,
+    /// The oldest token comes first. No set is empty.
+    by_user: BTreeMap<String, BTreeSet<(Age, TokenHash)>>,
+}
+
+impl Tokens {
+    /// The user of a token, and the time of its recorded use.
+    pub fn get(&self, hash: TokenHash) -> Option<(&str, u64)> {
+        self.by_hash.get(&hash).map(|(user, (used_s, _))| (&user[..], *used_s))
+    }
+
+    /// Adds a token or replaces its age, without a row.
+    pub fn keep(&mut self, index: LogIndex, token: &TokenUse) {
+        let age = (token.used_s, index);
+        let own = self.by_user.entry(token.user.clone()).or_default();
+        if let Some((_, old)) = self.by_hash.insert(token.hash, (token.user.clone(), age)) {
+            own.remove(&(old, token.hash));
+        }
+        own.insert((age, token.hash));
+    }
+
+    /// Applies a use. A new token ends the user's tokens that are idle or exceed the limit.
+    pub fn record(&mut self, index: LogIndex, token: TokenUse, rows: &mut Vec<InternalOp>) {
+        let is_news = match self.get(token.hash) {
+            None => token.is_new,
+            Some((user, used_s)) => user == token.user && used_s < token.used_s,
+        };
+        if !is_news {
+            return;
+        }
+        let is_added = !self.by_hash.contains_key(&token.hash);
+        if let Some(own) = self.by_user.get_mut(&token.user).filter(|_| is_added) {
+            while let Some(&((used_s, _), hash)) = own.first()
+                && (own.len() >= MAX_USER_TOKENS
+                    || used_s.saturating_add(TOKEN_IDLE_S) <= token.used_s)
+            {
+                own.pop_first();
+                self.by_hash.remove(&hash);
+                rows.push(InternalOp::delete(&row(&token.user, hash)));
+            }
+        }
+        self.keep(index, &token);
+        let name = row(&token.user, token.hash);
+        let stored = AccessChange::TokenUse(TokenUse { is_new: true, rehashed: None, ..token });
+        rows.push(InternalOp::put(&name, [&index.0.to_be_bytes(), &stored.encode()[..]].concat()));
+    }
+
+    /// Ends all tokens of a user.
+    pub fn end_all(&mut self, user: &str, rows: &mut Vec<InternalOp>) {
+        for (_, hash) in self.by_user.remove(user).unwrap_or_default() {
+            self.by_hash.remove(&hash);
+            rows.push(InternalOp::delete(&row(user, hash)));
+        }
+    }
+}
+
+/// No name contains a space, so this is never the row of a user.
+pub(super) fn row(user: &str, hash: TokenHash) -> Vec<u8> {
+    [&[USER_ROWS], user.as_bytes(), b" ", &hash.0].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hash(number: usize) -> TokenHash {
+        TokenHash::of(&number.to_string())
+    }
+
+    fn record(tokens: &mut Tokens, number: usize, used_s: u64, is_new: bool) -> usize {
+        let user = "app".to_owned();
+        let token =
+            TokenUse { user, user_id: 1, hash: hash(number), used_s, is_new, rehashed: None };
+        let mut rows = Vec::new();
+        tokens.record(LogIndex(number as u64), token, &mut rows);
+        rows.len()
+    }
+
+    #[test]
+    fn limit_ends_the_least_recently_used_token() {
+        let mut tokens = Tokens::default();
+        (0..MAX_USER_TOKENS).for_each(|number| _ = record(&mut tokens, number, 5, true));
+        assert_eq!(record(&mut tokens, 0, 6, false), 1);
+        assert_eq!(record(&mut tokens, MAX_USER_TOKENS, 6, true), 2);
+        assert_eq!((tokens.get(hash(0)), tokens.get(hash(1))), (Some(("app", 6)), None));
+        assert_eq!(record(&mut tokens, 1, 7, false), 0, "a use does not revive a token");
+    }
+
+    #[test]
+    fn login_removes_idle_tokens() {
+        let mut tokens = Tokens::default();
+        record(&mut tokens, 0, 0, true);
+        record(&mut tokens, 1, 1, true);
+        record(&mut tokens, 2, TOKEN_IDLE_S, true);
+        assert_eq!((tokens.get(hash(0)), tokens.get(hash(1))), (None, Some(("app", 1))));
+        tokens.end_all("app", &mut Vec::new());
+        assert_eq!(tokens, Tokens::default());
+    }
+}
