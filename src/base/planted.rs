@@ -145,6 +145,7 @@ bugs! {
         it hides",
     SequenceGap: "a sequence number is skipped when a memtable is full: replicas differ",
     WrongBeforeApplied: "a token is reported as wrong while the entry that added its user is not applied yet",
+    UserOfPreviousCall: "a call of etcd's API runs as the user of an earlier call on its connection",
     StaleReadsLookNew: "a stale read is reported as recent, however old it is",
     FloorNotInstalled: "an installed snapshot brings no history floor",
     ChangesLostAfterJob: "a watch that found nothing in the tables continues at the present, not where its search ended",

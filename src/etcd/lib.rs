@@ -18,7 +18,7 @@
 //! | `call` | what a task can wait for |
 //! | `kv`, `range` | Put, DeleteRange, Txn, Compact; Range |
 //! | `watch`, `events` | streams of watches; changes as events |
-//! | `login`, `token` | the user of a connection; the token that Authenticate returns |
+//! | `login`, `token` | the user of a call; the token that Authenticate returns |
 //! | `users`, `roles` | the other calls of the service Auth |
 //! | `election` | the services Lock and Election |
 //! | `lease`, `cluster`, `alarm`, `snapshot` | the other services |
@@ -58,7 +58,7 @@ pub use calls::{Backend, Calls, NodeView, Output};
 pub use codec::Codec;
 pub use route::{Head, Opening, Refusal, is_etcd_path, route};
 pub use status::{Code, Status};
-pub use token::Seal;
+pub use token::LoginInputs;
 
 /// The version of etcd that BeachDB reports. Clients choose their features by it, and some accept
 /// only plain numbers.

@@ -177,7 +177,7 @@ fn unseen(bug: Bug) -> Option<&'static str> {
             "a table is being written back when it is named, and the commit of ext4's journal waits for that"
         }
         Bug::LeaseAfterTransfer => "these rounds do not read by lease",
-        Bug::WrongBeforeApplied | Bug::StaleReadsLookNew => {
+        Bug::WrongBeforeApplied | Bug::UserOfPreviousCall | Bug::StaleReadsLookNew => {
             "these clients do not log in, and do not use the age of stale reads"
         }
         Bug::HorizonIsFloor

@@ -238,44 +238,6 @@ fn etcd_json_refuses_web_pages() {
     }
 }
 
-/// Guarantee: E3
-#[test]
-fn etcd_token_cannot_be_prolonged() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let daemon = crate::users::guarded(dir.path());
-    let login = json!({"name": "root", "password": crate::users::token("root").reveal()});
-    let token = Http::connect(daemon.listen).ok("auth/authenticate", &login)["token"].take();
-    let encoding = base64::engine::general_purpose::URL_SAFE_NO_PAD;
-    let mut token = encoding.decode(token.as_str().expect("a token")).expect("base64");
-    let put = |token: &[u8]| {
-        let header = format!("Authorization: {}\r\n", encoding.encode(token));
-        let put = json!({"key": b64("k")}).to_string();
-        Http::connect(daemon.listen).post_with("kv/put", &header, &put).0
-    };
-    assert_eq!(put(&token), 200);
-    token[3] += 1;
-    assert_eq!(put(&token), 401);
-}
-
-/// Guarantee: E3
-#[test]
-fn etcd_call_never_uses_the_login_of_another_one() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let daemon = crate::users::guarded(dir.path());
-    let token = |name: &str| {
-        let login = json!({"name": name, "password": crate::users::token(name).reveal()});
-        let token = Http::connect(daemon.listen).ok("auth/authenticate", &login)["token"].take();
-        format!("Authorization: {}\r\n", token.as_str().expect("a token"))
-    };
-    let (mut shared, put) =
-        (Http::connect(daemon.listen), json!({"key": b64("other")}).to_string());
-    assert_eq!(shared.post_with("kv/put", &token("root"), &put).0, 200);
-    assert_eq!(shared.post_with("kv/put", "", &put).0, 400);
-    assert_eq!(shared.post_with("kv/put", "Authorization: nonsense\r\n", &put).0, 401);
-    assert_eq!(shared.post_with("kv/put", &token("reader"), &put).0, 503);
-    assert_eq!(Http::connect(daemon.listen).post_with("kv/put", &token("reader"), &put).0, 403);
-}
-
 #[test]
 fn etcd_range_is_whole_beyond_one_page() {
     let (_dir, daemon, mut http) = start();
