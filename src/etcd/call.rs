@@ -138,6 +138,8 @@ pub(crate) struct SealRequest {
 pub(crate) struct CallState {
     pub is_json: bool,
     pub is_stream: bool,
+    /// The call may never end by itself.
+    pub is_endless: bool,
     /// The call ends with this task.
     pub first_task: TaskId,
     pub further_tasks: BTreeSet<TaskId>,
@@ -463,20 +465,6 @@ impl Call {
         .await;
     }
 
-    /// Waits for a leader, but only for three election timeouts. An earlier error would do harm,
-    /// because a client does not retry a watch that fails with `NO_LEADER`.
-    pub async fn leader(&self) -> Result<(), Status> {
-        let until = self.now().plus(3 * self.view().election_timeout_ns);
-        loop {
-            self.sleep().await;
-            match self.view().has_leader {
-                true => return Ok(()),
-                false if self.now() >= until => return Err(Status::NO_LEADER),
-                false => {}
-            }
-        }
-    }
-
     /// Waits until the previous response has been sent.
     pub async fn room(&self) {
         self.wait(|shared, task| {
@@ -595,6 +583,10 @@ impl Call {
         ask: Ask,
         translate: impl FnOnce(ErrorReply) -> Status,
     ) -> Result<Response, Status> {
+        if crate::outage::must_wait(self, &ask) {
+            let deadline = if self.method.is_long() { Nanos::MAX } else { self.deadline };
+            Box::pin(crate::outage::wait_for_leader(self, &ask, deadline)).await?;
+        }
         {
             let shared = &mut *self.shared();
             if shared.borrows_login(self.id) {

@@ -50,6 +50,8 @@ pub struct NodeView {
     pub floor: Option<SequenceNumber>,
     /// Whether it knows a leader.
     pub has_leader: bool,
+    /// Whether it has just started, or waits to be added to a cluster.
+    pub is_starting: bool,
     /// How long an election may take.
     pub election_timeout_ns: u64,
     /// Whether clients must log in.
@@ -82,7 +84,8 @@ pub trait Backend {
     /// Announces that the next AUTH is from a client with a valid login token. That client is not
     /// guessing a password.
     fn vouch_for_login(&mut self) {}
-    /// Makes the node answer a watch immediately, even without a change.
+    /// Makes the node answer immediately: a watch without a change, or a list of leases without
+    /// asking the leader.
     fn end_wait(&mut self, id: u64);
     /// The user's verifier and the current time, which encrypt and check a login token. By default
     /// there are no users.
@@ -126,8 +129,10 @@ impl Calls {
         let call = Call::new(Rc::clone(&self.shared), id, &opening, now);
         let is_json = call.codec == Codec::Json;
         let is_stream = call.is_stream;
+        let is_endless = opening.method.is_long() && opening.method != Method::Snapshot;
         let first_task = shared.add_task(id, Box::pin(serve(call, opening)));
-        let state = CallState { is_json, is_stream, first_task, ..CallState::default() };
+        let state =
+            CallState { is_json, is_stream, is_endless, first_task, ..CallState::default() };
         shared.calls[id] = Some(Box::new(state));
         id
     }
@@ -239,6 +244,9 @@ impl Calls {
                     node.vouch_for_login();
                 }
                 node.request(id, ask.request(), deadline, ask.bytes());
+                if lease::is_list(&ask) {
+                    node.end_wait(id);
+                }
             }
         }
         debug_assert!(self.working <= MAX_CONNECTION_IN_FLIGHT);
@@ -304,6 +312,22 @@ impl Calls {
         self.shared.borrow_mut().outputs.pop_front_if(|(of, _)| *of == id).map(|(_, output)| output)
     }
 
+    /// Ends the calls that would outlast a drain, so that their clients continue at another node.
+    pub fn end_endless(&mut self) {
+        let shared = &mut *self.shared.borrow_mut();
+        for id in shared.calls.keys().collect::<Vec<CallId>>() {
+            if shared.call(id).is_some_and(|call| call.is_endless) {
+                shared.end(id, Status::STOPPED);
+            }
+        }
+    }
+
+    /// Whether a call has not been closed yet.
+    #[must_use]
+    pub fn has_calls(&self) -> bool {
+        !self.shared.borrow().calls.is_empty()
+    }
+
     /// Ends all calls at shutdown. A call whose reply has arrived is answered, and the others get
     /// an error.
     pub fn stop(&mut self) {
@@ -364,16 +388,13 @@ impl Drop for Calls {
 /// The first task of a call.
 async fn serve(call: Call, opening: Opening) -> Result<(), Status> {
     let call = &call;
-    if opening.needs_leader && !call.view().has_leader {
-        if !call.is_stream {
-            return Err(Status::NO_LEADER);
-        }
-        call.leader().await?;
+    if opening.needs_leader || call.shared().view.is_starting {
+        Box::pin(crate::outage::admit(call, &opening)).await?;
     }
     match opening.method {
         Method::Version => cluster::version(call),
-        Method::HttpHealth { ignores_alarm } => {
-            Box::pin(cluster::http_health(call, ignores_alarm)).await
+        Method::HttpHealth { ignores_alarm, is_serializable } => {
+            Box::pin(cluster::http_health(call, ignores_alarm, is_serializable)).await
         }
         Method::Health => call.unary(cluster::health).await,
         Method::Authenticate => call.unary(login::authenticate).await,

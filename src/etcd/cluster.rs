@@ -4,10 +4,10 @@
 use crate::call::{Ask, Call, unexpected};
 use crate::messages::{
     Empty, HashKvRequest, HashKvResponse, HeaderResponse, HealthCheckResponse, Member,
-    MemberListResponse, MoveLeaderRequest, StatusResponse,
+    MemberListRequest, MemberListResponse, MoveLeaderRequest, StatusResponse,
 };
 use crate::range::{Read, after, check_kept};
-use crate::{Code, ETCD_VERSION, Output, Status};
+use crate::{Code, ETCD_VERSION, Output, Status, watch};
 use beachdb_base::txn::Txn;
 use beachdb_base::{NodeId, SequenceNumber, checksum};
 use beachdb_proto::documents::{self, Members, Stats};
@@ -16,7 +16,13 @@ use beachdb_proto::{AdminRequest, Request};
 const SERVING: i32 = 1;
 const NOT_SERVING: i32 = 2;
 
-pub(crate) async fn member_list(call: &Call, _: Empty) -> Result<MemberListResponse, Status> {
+pub(crate) async fn member_list(
+    call: &Call,
+    request: MemberListRequest,
+) -> Result<MemberListResponse, Status> {
+    if request.linearizable {
+        call.commit(Txn::default(), false).await?;
+    }
     let Members { members, .. } = call.document(Request::Members).await?;
     let scheme = if call.view().is_tls { "https" } else { "http" };
     let urls = |address: &str| match address {
@@ -37,6 +43,10 @@ pub(crate) async fn member_list(call: &Call, _: Empty) -> Result<MemberListRespo
 pub(crate) async fn status(call: &Call, _: Empty) -> Result<StatusResponse, Status> {
     // The memory of a parsed document is not counted, so the task keeps none across a wait.
     let table_bytes = call.document::<Stats>(Request::Stats).await?.engine.table_bytes;
+    let is_learner = {
+        let Members { members, .. } = call.document(Request::Members).await?;
+        members.iter().any(|member| member.node == call.view().member_id && member.is_learner())
+    };
     let status: documents::Status = call.document(Request::Status).await?;
     let memtable_bytes = status.memory.as_ref().map_or(0, |memory| memory.memtable_bytes);
     let db_size = (table_bytes.unwrap_or(0) + memtable_bytes) as i64;
@@ -52,7 +62,7 @@ pub(crate) async fn status(call: &Call, _: Empty) -> Result<StatusResponse, Stat
         raft_applied_index: status.applied.unwrap_or(0),
         errors,
         db_size_in_use: db_size,
-        is_learner: status.role.as_deref() == Some("learner"),
+        is_learner,
     })
 }
 
@@ -118,30 +128,36 @@ pub(crate) async fn hash(call: &Call, request: HashKvRequest) -> Result<HashKvRe
             None => break,
         }
     }
-    let compact_revision = call.view().floor.map_or(-1, |floor| floor.0 as i64);
+    let compact_revision = watch::compact_revision(call);
     Ok(HashKvResponse { header: call.last_header(), hash, compact_revision })
 }
 
-/// Why the node is not healthy; `None` if a leader confirms a read. A node that refuses the read
-/// because the login is missing is healthy, too.
-async fn health_problem(call: &Call) -> Option<&'static str> {
-    if !call.view().has_leader {
+/// Why the node is not healthy; `None` if a read succeeds. A node that refuses the read because the
+/// login is missing is healthy, too.
+async fn health_problem(call: &Call, is_serializable: bool) -> Option<&'static str> {
+    if !is_serializable && !call.view().has_leader {
         return Some("RAFT NO LEADER");
     }
-    let failed = call.commit(Txn::default(), false).await.err();
+    let failed = call.commit(Txn::default(), is_serializable).await.err();
     failed.filter(|status| *status != Status::NO_USER).map(|_| "RANGE ERROR")
 }
 
+/// As in etcd, the health service of gRPC does not depend on a leader.
 pub(crate) async fn health(call: &Call, _: Empty) -> Result<HealthCheckResponse, Status> {
     Ok(HealthCheckResponse {
-        status: if health_problem(call).await.is_none() { SERVING } else { NOT_SERVING },
+        status: if health_problem(call, true).await.is_none() { SERVING } else { NOT_SERVING },
     })
 }
 
-pub(crate) async fn http_health(call: &Call, ignores_alarm: bool) -> Result<(), Status> {
-    let health_problem = health_problem(call)
-        .await
-        .or_else(|| (call.view().has_alarm && !ignores_alarm).then_some("ALARM NOSPACE"));
+pub(crate) async fn http_health(
+    call: &Call,
+    ignores_alarm: bool,
+    is_serializable: bool,
+) -> Result<(), Status> {
+    let health_problem = match call.view().has_alarm && !ignores_alarm {
+        true => Some("ALARM NOSPACE"),
+        false => health_problem(call, is_serializable).await,
+    };
     let body = format!(
         "{{\"health\":\"{}\",\"reason\":\"{}\"}}",
         health_problem.is_none(),

@@ -21,7 +21,7 @@ use crate::messages::{
     UnlockRequest,
 };
 use crate::range::{self, BY_CREATE, DESCEND, NO_ORDER, RangePage, Read};
-use crate::watch::{PROGRESS_MS, WAIT_MS};
+use crate::watch::WAIT_MS;
 use crate::{Code, Status, kv, lease};
 use beachdb_base::batch::{WriteBatch, prefix_end};
 use beachdb_base::txn::{Compare, CompareIs, CompareTarget, Txn, TxnOp};
@@ -102,11 +102,10 @@ fn revision(header: Option<&ResponseHeader>) -> Result<i64, Status> {
 async fn pause(call: &Call, status: Status) -> Result<(), Status> {
     let temporary =
         [Status::NO_LEADER, Status::TIMED_OUT, Status::TOO_MANY_REQUESTS, Status::COMPACTED];
-    match status {
-        _ if status == Status::NO_LEADER && call.needs_leader => call.leader().await?,
-        _ if temporary.contains(&status) => call.sleep().await,
-        _ => return Err(status),
+    if !temporary.contains(&status) {
+        return Err(status);
     }
+    call.sleep().await;
     Ok(())
 }
 
@@ -115,7 +114,7 @@ async fn next_change(call: &Call, range: (Vec<u8>, Vec<u8>), after: i64) -> Resu
     let range = Rc::new(range);
     let mut from = SequenceNumber(after as u64).next();
     let _held = call.hold(range.0.len() + range.1.len());
-    let wait_ms = if call.needs_leader { PROGRESS_MS } else { WAIT_MS };
+    let wait_ms = WAIT_MS;
     loop {
         match call.ask(Ask::Watch { from, wait_ms, max_bytes: 1, range: Rc::clone(&range) }).await {
             Ok(Response::Changes { changes, .. }) => match changes.changes.first() {

@@ -1,11 +1,11 @@
 //! The service Lease. etcd counts in seconds, and its ids are signed.
 
-use crate::Status;
 use crate::call::{Ask, Call, unexpected};
 use crate::messages::{
     self, Empty, HeaderResponse, LeaseGrantRequest, LeaseLeasesResponse, LeaseResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
+use crate::{Status, outage};
 use beachdb_base::LeaseId;
 use beachdb_base::limits::{MAX_LEASE_TTL_MS, MAX_REQUEST_LEASES};
 use beachdb_proto::{LeaseInfo, LeaseReply, LeaseRequest, Request, Response};
@@ -102,9 +102,16 @@ pub(crate) async fn time_to_live(
 }
 
 pub(crate) async fn list(call: &Call, _: Empty) -> Result<LeaseLeasesResponse, Status> {
-    let LeaseReply { seq, leases, .. } = all(call).await?;
+    outage::try_to_catch_up(call).await;
+    let LeaseReply { seq, mut leases, .. } = all(call).await?;
+    leases.sort_by_key(|lease| lease.remaining_ms);
     let leases = leases.iter().map(|lease| messages::LeaseId { id: lease.id.0 as i64 }).collect();
     Ok(LeaseLeasesResponse { header: call.header(seq), leases })
+}
+
+/// Whether this is a request for a page of leases. The node answers it from its own state.
+pub(crate) const fn is_list(ask: &Ask) -> bool {
+    matches!(ask, Ask::Other(Request::Lease(LeaseRequest::List { .. })))
 }
 
 /// All leases that the user may see.

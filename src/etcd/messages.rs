@@ -242,6 +242,10 @@ messages! {
         [string, repeated, tag = "4"] client_urls: Vec<String> = "clientURLs",
         [bool, tag = "5"] is_learner: bool = "isLearner",
     }
+    /// Cluster.MemberList.
+    MemberListRequest {
+        [bool, tag = "1"] linearizable: bool,
+    }
     /// The result of Cluster.MemberList.
     MemberListResponse {
         [message, optional, tag = "1"] header: Option<ResponseHeader>,

@@ -16,8 +16,8 @@ macro_rules! methods {
             $($name,)*
             /// `GET /version`.
             Version,
-            /// `GET /health`, and whether its query is `exclude=NOSPACE`.
-            HttpHealth { ignores_alarm: bool },
+            /// `GET /health`, and whether its query has `exclude=NOSPACE` and `serializable=true`.
+            HttpHealth { ignores_alarm: bool, is_serializable: bool },
             /// A change of the members. Only `beachctl` makes these.
             MemberChange,
             Unknown,
@@ -163,8 +163,9 @@ pub fn route(
         path if is_grpc => (Method::find(codec, path), "POST"),
         "/version" => (Method::Version, "GET"),
         "/health" => {
-            let ignores_alarm = head.query().split('&').any(|pair| pair == "exclude=NOSPACE");
-            (Method::HttpHealth { ignores_alarm }, "GET")
+            let [ignores_alarm, is_serializable] = ["exclude=NOSPACE", "serializable=true"]
+                .map(|wanted| head.query().split('&').any(|pair| pair == wanted));
+            (Method::HttpHealth { ignores_alarm, is_serializable }, "GET")
         }
         path => match PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix)) {
             Some(rest) => (Method::find(codec, rest), "POST"),

@@ -17,7 +17,7 @@ use crate::bolt::BoltWriter;
 use crate::call::{Ask, Call, MemoryReservation};
 use crate::messages::{SnapshotResponse, StoredLease};
 use crate::range::{Read, after, key_value};
-use crate::{Code, Status, lease, watch};
+use crate::{Code, Status, lease, outage, watch};
 use beachdb_base::SequenceNumber;
 use beachdb_base::txn::{Entry, Txn};
 use beachdb_proto::Request;
@@ -57,9 +57,12 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
             of region 1; use beachctl checkpoint, which saves all regions";
         return Err(Status::own(Code::FailedPrecondition, message));
     }
-    // Without a history, the node would drop this revision during the download.
-    watch::history_floor(call, Rc::default()).await?;
-    let revision = call.commit(Txn::default(), false).await?.seq;
+    if call.view().has_leader {
+        // Without a history, a write would drop this revision during the download.
+        watch::history_floor(call, Rc::default()).await?;
+    }
+    outage::try_to_catch_up(call).await;
+    let revision = call.commit(Txn::default(), true).await?.seq;
     let mut snapshot = Snapshot { call, revision, leases: BTreeMap::new(), held: call.hold(0) };
     for lease in lease::all(call).await?.leases {
         snapshot.add_lease(lease.id.0, lease.ttl_ms.div_ceil(1_000) as i64);

@@ -17,7 +17,7 @@
 //!   stream continue.
 //! - `created` responses are in the order of their requests.
 
-use crate::call::{Ask, Call, TaskId, unexpected};
+use crate::call::{Ask, Call, MemoryReservation, TaskId, unexpected};
 use crate::events::{EventFilter, events, retain_through};
 use crate::messages::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::range::keys;
@@ -32,13 +32,16 @@ use std::rc::Rc;
 
 /// The maximum bytes of changes in one response, unless a single revision is larger.
 const RESPONSE_BYTES: u32 = 256 << 10;
-/// The time between two progress notifications of an idle watch. Kubernetes needs 5 s. A missing
-/// leader is noticed after this time, too.
-pub(crate) const PROGRESS_MS: u32 = 5_000;
-/// How long a watch waits at the node if it needs no progress notifications and no leader.
+/// The time between two progress notifications of an idle watch. Kubernetes needs 5 s.
+const PROGRESS_MS: u32 = 5_000;
+/// How long a watch waits at the node if it needs no progress notifications.
 pub(crate) const WAIT_MS: u32 = 60_000;
 /// The watch id of a response that concerns no single watch.
 const NO_WATCH: i64 = -1;
+/// The approximate memory of one entry of [`Stream::compacted`].
+const ID_BYTES: usize = 64;
+/// etcd's compact revision before the first compaction.
+const NOT_COMPACTED: i64 = -1;
 /// The first revision that can have an event: a new cluster has revision 1.
 pub(crate) const FIRST_CHANGE: SequenceNumber = SequenceNumber(2);
 
@@ -47,6 +50,9 @@ pub(crate) const FIRST_CHANGE: SequenceNumber = SequenceNumber(2);
 struct Stream {
     /// Each watch with its task, and the revision at which it began.
     watches: BTreeMap<i64, (TaskId, SequenceNumber)>,
+    /// The watches that have ended as compacted. Their ids are in use until the client cancels
+    /// them.
+    compacted: BTreeMap<i64, MemoryReservation>,
     next_id: i64,
     progress: Option<Progress>,
 }
@@ -87,6 +93,8 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
                 call.stop_task(task);
                 call.send(&canceled(call, cancel.watch_id, &Status::OK));
                 stream.borrow_mut().remove(call, cancel.watch_id);
+            } else if stream.borrow_mut().compacted.remove(&cancel.watch_id).is_some() {
+                call.send(&canceled(call, cancel.watch_id, &Status::OK));
             }
         } else if request.progress_request.is_some() {
             stream.borrow_mut().request_progress(call);
@@ -113,6 +121,12 @@ fn canceled(call: &Call, watch_id: i64, status: &Status) -> WatchResponse {
         cancel_reason,
         ..WatchResponse::default()
     }
+}
+
+/// The revision of the last compaction. A history that begins at the first change is complete.
+pub(crate) fn compact_revision(call: &Call) -> i64 {
+    let oldest = call.view().oldest_seq;
+    if oldest <= FIRST_CHANGE { NOT_COMPACTED } else { oldest.0 as i64 }
 }
 
 /// The first key of a watch, and the first key after it; empty if there is none.
@@ -183,29 +197,35 @@ async fn create_watch(
             false => error.into(),
         }
     };
-    let floor = match ask_for_floor(call, Rc::clone(&range), translate).await {
-        Ok(floor) => floor,
-        // A client does not retry a refused watch, but it reopens a stream after `Unavailable`.
-        Err(status) if status == Status::TOO_MANY_REQUESTS => {
-            return Err(Status { code: Code::Unavailable, ..status });
+    let floor = loop {
+        match ask_for_floor(call, Rc::clone(&range), &translate).await {
+            Ok(floor) => break floor,
+            // A client does not retry a refused watch, but it reopens a stream after `Unavailable`.
+            Err(status) if status == Status::TOO_MANY_REQUESTS => {
+                return Err(Status { code: Code::Unavailable, ..status });
+            }
+            // Only a leader can begin the history.
+            Err(status) if status == Status::NO_LEADER => call.sleep().await,
+            Err(status) => return Err(status),
         }
-        Err(status) if status == Status::NO_LEADER && call.leader().await.is_ok() => {
-            return Err(Status::own(Code::Unavailable, "the leader has changed; retry"));
-        }
-        Err(status) => return Err(status),
     };
     let next = match start_revision {
-        0 => last.next().max(floor),
-        revision => SequenceNumber(revision.max(0) as u64).clamp(FIRST_CHANGE, SequenceNumber::MAX),
+        ..=0 => last.next().max(floor),
+        revision => SequenceNumber(revision as u64).clamp(FIRST_CHANGE, SequenceNumber::MAX),
     };
     let id = stream.borrow_mut().new_id(watch_id)?;
-    let revision = if start_revision == 0 { next.prev() } else { last };
+    let revision = if start_revision <= 0 { next.prev() } else { last };
     call.send(&WatchResponse {
         header: call.header(revision),
         watch_id: id,
         created: true,
         ..WatchResponse::default()
     });
+    // The node never sees a start before the first change, so it is checked here.
+    if start_revision != 0 && start_revision < compact_revision(call).min(FIRST_CHANGE.0 as i64) {
+        stream.borrow_mut().end_as_compacted(call, id, compact_revision(call));
+        return Ok(());
+    }
     let sent_at = progress_notify.then(|| call.now());
     let watch =
         Watch { call: call.clone(), stream: Rc::clone(stream), id, range, next, filter, sent_at };
@@ -215,16 +235,20 @@ async fn create_watch(
 }
 
 impl Stream {
+    fn has_id(&self, id: i64) -> bool {
+        self.watches.contains_key(&id) || self.compacted.contains_key(&id)
+    }
+
     /// `requested` is the id that the client has chosen, or 0.
     fn new_id(&mut self, requested: i64) -> Result<i64, Status> {
-        if requested != 0 && (requested == NO_WATCH || self.watches.contains_key(&requested)) {
+        if requested != 0 && (requested == NO_WATCH || self.has_id(requested)) {
             let message = "mvcc: duplicate watch ID provided on the WatchStream".into();
             return Err(Status { code: Code::InvalidArgument, message });
         }
         if requested != 0 {
             return Ok(requested);
         }
-        while self.watches.contains_key(&self.next_id) {
+        while self.has_id(self.next_id) {
             self.next_id += 1;
         }
         self.next_id += 1;
@@ -245,7 +269,17 @@ impl Stream {
         self.caught_up(call, id);
     }
 
+    fn end_as_compacted(&mut self, call: &Call, id: i64, compact_revision: i64) {
+        let header = call.header(SequenceNumber::ZERO);
+        call.send(&WatchResponse { header, compact_revision, ..canceled(call, id, &Status::OK) });
+        self.compacted.insert(id, call.hold(ID_BYTES));
+        self.remove(call, id);
+    }
+
     fn request_progress(&mut self, call: &Call) {
+        if self.watches.is_empty() {
+            return;
+        }
         let revision = call.view().last_seq;
         // The client would resume a watch of a future revision too early.
         if self.watches.values().any(|(_, start)| *start > revision.next()) {
@@ -291,24 +325,16 @@ impl Watch {
     async fn run(mut self) -> Result<(), Status> {
         let _held = self.call.hold(self.range.0.len() + self.range.1.len());
         let mut was_refused = false;
-        let last = loop {
+        loop {
             let had_waited = !was_refused;
             let result = self.step(had_waited).await;
             was_refused = result.is_err();
             match result {
                 Ok(()) => {}
                 Err(status) if status == Status::COMPACTED => {
-                    let compact_revision =
-                        self.call.view().oldest_seq.max(self.next.next()).0 as i64;
-                    let header = self.call.header(SequenceNumber::ZERO);
-                    break WatchResponse {
-                        header,
-                        compact_revision,
-                        ..canceled(&self.call, self.id, &Status::OK)
-                    };
-                }
-                Err(status) if status == Status::NO_LEADER && self.call.needs_leader => {
-                    self.call.leader().await?
+                    let revision = self.call.view().oldest_seq.max(self.next.next()).0 as i64;
+                    self.stream.borrow_mut().end_as_compacted(&self.call, self.id, revision);
+                    return Ok(());
                 }
                 // The next step does not wait, so it moves the cursor even without a leader.
                 // Otherwise the history floor could pass the cursor.
@@ -319,13 +345,21 @@ impl Watch {
                 {
                     self.call.sleep().await;
                 }
-                Err(status) if status.code == Code::Unavailable => return Err(status),
-                Err(status) => break canceled(&self.call, self.id, &status),
+                Err(status) => return Err(self.stream_error(status)),
             }
-        };
-        self.call.send(&last);
-        self.stream.borrow_mut().remove(&self.call, self.id);
-        Ok(())
+        }
+    }
+
+    /// The error with which a failed watch ends its stream. etcd's Go client drops the reason of a
+    /// canceled watch, but shows that of a stream or a refused watch. After `Unavailable`, it logs
+    /// in and creates its watches again, so only those without a right are refused.
+    fn stream_error(&self, status: Status) -> Status {
+        let is_final =
+            status.code == Code::PermissionDenied && self.stream.borrow().watches.len() == 1;
+        if is_final || status.code == Code::Unavailable {
+            return status;
+        }
+        Status::own(Code::Unavailable, format!("watch {} has ended: {}", self.id, status.message))
     }
 
     /// Asks the node once, and sends the resulting events.
@@ -334,7 +368,7 @@ impl Watch {
         let is_urgent = self.pause_for_progress().await;
         let wait_ms = match () {
             () if is_urgent || !may_wait => 0,
-            () if self.sent_at.is_some() || self.call.needs_leader => PROGRESS_MS,
+            () if self.sent_at.is_some() => PROGRESS_MS,
             () => WAIT_MS,
         };
         let ask = Ask::Watch {

@@ -234,6 +234,8 @@ pub struct Connection {
     most_etcd_bytes: usize,
     /// The server stops, and the goodbye is due after the last reply.
     leaving: bool,
+    /// The server is about to stop.
+    is_winding_down: bool,
     /// When the last byte arrived or was sent, or when the last request was answered.
     active_at: Nanos,
 }
@@ -259,6 +261,7 @@ impl Connection {
             most_output_bytes: memory.connection_output_bytes,
             most_etcd_bytes: memory.input_bytes / 2,
             leaving: false,
+            is_winding_down: false,
             active_at: now,
         }
     }
@@ -423,6 +426,22 @@ impl Connection {
             _ => binary::refuse(now, 0, error, &mut self.common),
         }
         self.close_gently();
+    }
+
+    /// The server is about to stop, so a client of etcd's API is asked to use another node.
+    pub(crate) fn wind_down(&mut self) {
+        self.is_winding_down = true;
+        if let Protocol::Etcd(etcd) = &mut self.protocol {
+            etcd.wind_down();
+            if etcd.is_finished() {
+                self.close_gently();
+            }
+        }
+    }
+
+    /// Whether such a client still has calls; `None` after it has left, and for other clients.
+    pub(crate) fn has_last_calls(&self) -> Option<bool> {
+        self.etcd()?.has_last_calls()
     }
 
     /// Sends the goodbye after the node's last reply, and takes no further input. The client learns
@@ -752,7 +771,14 @@ impl Connection {
                 step
             }
             Wire::Http if let Some(etcd) = EtcdPort::of_request(bytes) => {
+                // A gRPC client sends no call before the server's first frame. If the connection
+                // ends without one, the client uses its other nodes.
+                let is_refused =
+                    etcd.is_http2() && (self.is_winding_down || sink.view().is_starting);
                 self.protocol = Protocol::Etcd(Box::new(etcd));
+                if is_refused {
+                    self.close_gently();
+                }
                 self.drive_etcd(now, bytes, sink);
                 Step::Used(bytes.len())
             }

@@ -46,6 +46,10 @@ trait Transport: std::fmt::Debug {
     fn send(&mut self, calls: &mut Calls, output: &mut Output);
     /// Takes no further calls, and ends when the open ones have ended.
     fn close(&mut self);
+    /// Asks the client to use another node. Calls that it has already sent are still served.
+    fn wind_down(&mut self) {
+        self.close();
+    }
     /// Whether `receive` or `send` would do something without new bytes.
     fn is_runnable(&self) -> bool;
     /// Whether it would take more bytes.
@@ -107,6 +111,7 @@ pub struct EtcdPort {
     transport: Box<dyn Transport>,
     calls: Calls,
     is_http2: bool,
+    is_winding_down: bool,
     held_bytes: usize,
     /// Since when more than [`MAX_BLOCKED_BYTES`] have waited without progress.
     blocked_since: Option<Nanos>,
@@ -127,6 +132,7 @@ impl EtcdPort {
             transport,
             calls: Calls::default(),
             is_http2,
+            is_winding_down: false,
             held_bytes: 0,
             blocked_since: None,
         })
@@ -141,6 +147,9 @@ impl EtcdPort {
         }
         if output.len() < CONNECTION_OUTPUT_SOFT_BYTES {
             self.transport.receive(now, &mut self.calls, sink);
+        }
+        if self.is_winding_down {
+            self.calls.end_endless();
         }
         self.calls.run(now, &mut Node { sink, now });
         if self.calls.has_failed_login() {
@@ -182,6 +191,18 @@ impl EtcdPort {
     /// Time has passed.
     pub fn tick(&mut self) {
         self.calls.tick();
+    }
+
+    /// The server is about to stop. Streams end, and the connection ends after its other calls.
+    pub fn wind_down(&mut self) {
+        self.is_winding_down = true;
+        self.calls.end_endless();
+        self.transport.wind_down();
+    }
+
+    /// Whether it still has calls; `None` unless it [winds down](EtcdPort::wind_down).
+    pub fn has_last_calls(&self) -> Option<bool> {
+        (self.is_winding_down && !self.is_finished()).then(|| self.calls.has_calls())
     }
 
     /// Ends all calls, and appends the last bytes for the client.

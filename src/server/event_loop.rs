@@ -178,6 +178,7 @@ pub struct EventLoop<S> {
     sweep_at: Option<Nanos>,
     /// The log group that the loop polls for, and the end of the polling.
     awake: Option<(u64, Nanos)>,
+    created_at: Nanos,
     announced: bool,
     /// When the loop next logs why the node is not ready.
     explain_at: Option<Nanos>,
@@ -388,6 +389,7 @@ impl<S: Service> EventLoop<S> {
         let records = RequestRecords::new(NodeId(settings.node_id), settings.slow_log);
         let started = nanos(os::wall_clock()).saturating_sub(clock.now().0);
         Ok(Self {
+            created_at: clock.now(),
             poll,
             clock,
             jobs,
@@ -504,7 +506,7 @@ impl<S: Service> EventLoop<S> {
             self.service.step(self.clock.now(), Event::Tick, &mut self.effects);
         }
         self.service.step(self.clock.now(), Event::EndOfTurn, &mut self.effects);
-        self.stop_accepting();
+        self.continue_drain(self.clock.now());
         self.trace_cache = TraceCache::default();
 
         // 7. Send messages and replies while the disk writes the log group.
@@ -832,7 +834,10 @@ impl<S: Service> EventLoop<S> {
             self.explain(now);
             return Ok(());
         }
-        self.explain_at = None;
+        if self.explain_at.take().is_some() {
+            // The sweep wakes the calls of etcd's API that have waited for a leader.
+            self.sweep_at = Some(now);
+        }
         if self.announced {
             return Ok(());
         }

@@ -59,6 +59,11 @@ pub trait Service: Standing {
     /// Adds its figures.
     fn metrics(&self, now: Nanos, out: &mut Scrape);
 
+    /// Whether the node is the only voter, and has not elected itself yet.
+    fn is_about_to_lead(&self) -> bool {
+        false
+    }
+
     /// What etcd's API needs to know without a request, on this connection.
     fn view(&self, _conn: u64) -> NodeView {
         NodeView::default()
@@ -95,6 +100,10 @@ impl<L: LogStore, S: StateMachine> Service for Node<L, S> {
         self.step(now, event, effects);
     }
 
+    fn is_about_to_lead(&self) -> bool {
+        self.raft().leader().is_none() && self.raft().membership().voters().eq([self.replica()])
+    }
+
     fn view(&self, conn: u64) -> NodeView {
         NodeView {
             cluster_id: self.cluster().0,
@@ -104,6 +113,7 @@ impl<L: LogStore, S: StateMachine> Service for Node<L, S> {
             oldest_seq: self.oldest_readable_seq(),
             floor: self.history_floor(),
             has_leader: self.raft().leader().is_some(),
+            is_starting: self.is_starting(),
             election_timeout_ns: self.config().raft.election_timeout_ns,
             requires_login: self.requires_login(),
             is_stranger: self.is_stranger(conn),

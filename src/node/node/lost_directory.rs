@@ -61,7 +61,7 @@ fn route(node: &mut Node<impl LogStore, impl StateMachine>, event: Event<'_>) {
         }
         Event::Certificate { conn, names } => cx.access.certificate(conn, names),
         Event::ConnectionClosed { conn } => node.connection_closed(conn),
-        Event::EndWait(origin) => requests.watches_mut().end_wait(cx.now, origin),
+        Event::EndWait(origin) => _ = requests.watches_mut().end_wait(cx.now, origin),
         // The other jobs rely on the directory, so their completions are dropped.
         Event::JobDone(done) => {
             if let Some(owner) = cx.replica.jobs().done(done.id) {

@@ -136,7 +136,11 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             }
             Event::Certificate { conn, names } => cx.access.certificate(conn, names),
             Event::ConnectionClosed { conn } => self.connection_closed(conn),
-            Event::EndWait(origin) => requests.watches_mut().end_wait(cx.now, origin),
+            Event::EndWait(origin) => {
+                if !requests.watches_mut().end_wait(cx.now, origin) {
+                    requests.reads_mut().end_wait(origin);
+                }
+            }
             Event::JobDone(done) => return self.job_done(done),
             Event::Peer { message, cluster, after } => self.peer(message, cluster, after),
             Event::PeerUp(facts) => cluster.formation_mut().peer_up(cx, requests, facts),
@@ -448,6 +452,16 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.cx.replica.is_ready()
+    }
+
+    /// Whether the node has not caught up with a leader since it started. If its own state serves
+    /// stale reads, this ends after three election timeouts.
+    #[must_use]
+    pub fn is_starting(&self) -> bool {
+        let Context { replica, now, .. } = &self.cx;
+        let patience_ns = leadership::patience_ns(replica.config());
+        let is_new = || self.opened_at.is_none_or(|at| now.since(at) < patience_ns);
+        !replica.has_caught_up() && (is_new() || replica.lacks_replay().is_some())
     }
 
     /// Whether the node refuses all writes that need space. Reads and deletes still work.

@@ -6,8 +6,9 @@
 //! Invariants:
 //! - `h2` gets no more bytes of a response than the client's window takes, because it would buffer
 //!   them without a bound. The rest waits here, and the call sends nothing more until it has left.
-//! - `h2` bounds floods of resets, headers, and pings: it closes such a connection, or stops
-//!   reading it.
+//! - `h2` bounds floods of headers and pings: it closes such a connection, or stops reading it.
+//! - Resets never close a connection. `h2` reads [`RATION_BYTES`] at a time, which bounds the reset
+//!   streams that it keeps.
 
 use super::authority::AuthorityFilter;
 use super::{Host, Transport};
@@ -43,6 +44,8 @@ const WINDOW_BYTES: u32 = 1 << 20;
 /// connection. If they were served together, the client, the loop, and the disk would wait for each
 /// other.
 const CALLS_PER_ROUND: usize = 32;
+/// `h2` reads this many bytes before its new streams are taken.
+const RATION_BYTES: usize = 16 << 10;
 
 /// The bytes between `h2` and the socket.
 #[derive(Debug, Default)]
@@ -50,6 +53,8 @@ struct Buffers {
     input: BytesMut,
     /// The bytes of `input` that have passed `filter`.
     readable: usize,
+    /// The bytes that `h2` may still read in this step.
+    ration: usize,
     filter: AuthorityFilter,
     output: Vec<u8>,
     /// `h2` has more to write than `output` takes.
@@ -65,11 +70,12 @@ impl AsyncRead for Pipe {
         _: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Buffers { input, readable, .. } = &mut *self.0.borrow_mut();
-        if *readable == 0 {
+        let Buffers { input, readable, ration, .. } = &mut *self.0.borrow_mut();
+        let len = into.remaining().min(*readable).min(*ration);
+        if len == 0 {
             return Poll::Pending;
         }
-        let len = into.remaining().min(*readable);
+        *ration -= len;
         *readable -= len;
         into.put_slice(&input[..len]);
         input.advance(len);
@@ -350,8 +356,10 @@ impl Http2 {
             .max_header_list_size(MAX_HEADER_BYTES)
             .initial_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES)
-            // A client may cancel all of its calls at once.
-            .max_pending_accept_reset_streams(MAX_STREAMS as usize / 10)
+            // A client may cancel all of its calls at once, and may send data to calls that have
+            // ended.
+            .max_pending_accept_reset_streams(MAX_STREAMS as usize)
+            .max_local_error_reset_streams(None)
             // A client with many leases sends thousands of small frames at once. They are taken
             // after each read.
             .data_frame_budget(8 << 20)
@@ -375,6 +383,7 @@ impl Http2 {
     fn poll(&mut self) {
         self.has_fresh_input = false;
         self.buffers.borrow_mut().is_full = false;
+        self.buffers.borrow_mut().ration = RATION_BYTES;
         self.woken.connection.store(false, Ordering::Relaxed);
         let cx = &mut Context::from_waker(&self.waker);
         loop {
@@ -387,8 +396,17 @@ impl Http2 {
                     }
                 },
                 State::Open(open) => match open.poll_accept(cx) {
-                    Poll::Pending => return,
-                    Poll::Ready(Some(Ok((request, reply)))) => {
+                    Poll::Pending if self.buffers.borrow().ration > 0 => return,
+                    Poll::Pending => {
+                        self.buffers.borrow_mut().ration = RATION_BYTES;
+                        continue;
+                    }
+                    Poll::Ready(Some(Ok((request, mut reply)))) => {
+                        // In a burst, canceled calls must not use up the connection's memory.
+                        if self.accepted.len() >= CALLS_PER_ROUND && reply.poll_reset(cx).is_ready()
+                        {
+                            continue;
+                        }
                         self.accepted_bytes += head_bytes(&request);
                         self.accepted.push_back((request, reply));
                         continue;
@@ -521,12 +539,18 @@ impl Transport for Http2 {
     }
 
     fn close(&mut self) {
-        if let (false, State::Open(open)) =
-            (std::mem::replace(&mut self.is_closing, true), &mut self.state)
-        {
-            open.graceful_shutdown();
-            self.waker.wake_by_ref();
+        self.is_closing = true;
+        self.wind_down();
+    }
+
+    /// Sends GOAWAY and a ping. The client's answer follows its last call, and `h2` ends the
+    /// connection after all calls have ended.
+    fn wind_down(&mut self) {
+        match &mut self.state {
+            State::Open(open) => open.graceful_shutdown(),
+            State::Handshake(_) | State::Closed => self.is_closing = true,
         }
+        self.waker.wake_by_ref();
     }
 
     fn is_runnable(&self) -> bool {

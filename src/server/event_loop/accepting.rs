@@ -36,6 +36,11 @@ const LONG_HANDSHAKE: u64 = 1_000_000_000;
 
 /// After a search has found no connection to close, the next search waits this long.
 const LOOK_AGAIN: u64 = 100_000_000;
+/// The first clients of a single node wait this long at most until it has elected itself. A node
+/// with a failing disk must still report its status.
+const FIRST_ELECTION: u64 = 3_000_000_000;
+/// The time between two checks of that election.
+const ELECTION_CHECK: u64 = 1_000_000;
 
 /// A connection that may make room.
 struct Silent {
@@ -47,6 +52,10 @@ struct Silent {
 
 impl<S: Service> EventLoop<S> {
     pub(super) fn accept(&mut self, now: Nanos) {
+        let is_new = !self.announced && now.since(self.created_at) < FIRST_ELECTION;
+        if is_new && !self.stopping.is_asked() && self.service.is_about_to_lead() {
+            return self.listener.pause(now.plus(ELECTION_CHECK));
+        }
         // The silent connections are listed at most once a turn, and only at a limit.
         let mut silent = None;
         for _ in 0..ACCEPTS_PER_TURN {
@@ -111,7 +120,10 @@ impl<S: Service> EventLoop<S> {
         };
         let socket = Transport::greeted(now, socket, tls);
         let is_local = peer.ip().to_canonical().is_loopback();
-        let connection = Connection::new(now, is_local).within(&self.settings.memory);
+        let mut connection = Connection::new(now, is_local).within(&self.settings.memory);
+        if self.stopping.is_asked() {
+            connection.wind_down();
+        }
         let key = self.clients.insert(Client::new(now, socket, peer, connection));
         if let Err(e) =
             self.poll.registry().register(&mut self.clients[key].socket, key.token(), EVENTS)

@@ -1,8 +1,10 @@
 //! Ends connections, one at a time or all together when the server stops.
 //!
 //! A shutdown has these steps:
-//! 1. A signal starts the *drain*. The node finishes its requests, and a leader transfers
-//!    leadership. The loop still accepts clients, because followers redirect them to this node.
+//! 1. A signal starts the *drain*. Clients of etcd's API get GOAWAY first, and the node works as
+//!    usual until they have left, because they never repeat a refused write. The node then finishes
+//!    its requests, and a leader transfers leadership. The loop still accepts clients, because
+//!    followers redirect them to this node.
 //! 2. After the transfer, the listener closes, and the kernel refuses new clients.
 //! 3. The node reports that it has answered every request. Each connection then gets the
 //!    [goodbye](crate::connection::Connection::say_goodbye).
@@ -39,6 +41,9 @@ use std::time::Duration;
 pub(super) const LINGER: u64 = 1_000_000_000;
 /// The loop stops waiting for clients that have sent nothing for this long after the goodbye.
 const QUIET: u64 = 200_000_000;
+/// The longest wait for a gRPC client without calls to acknowledge GOAWAY. Open calls get a third
+/// of `drain-timeout`.
+const NOTICE: u64 = 1_000_000_000;
 
 /// A signal within this time of the first one does not count as a second request.
 const SAME_REQUEST: u64 = 100_000_000;
@@ -53,6 +58,8 @@ pub(super) struct Stopping {
     signal_turn_ended: bool,
     /// When the drain began.
     asked: Option<Nanos>,
+    /// Until when the node's own drain waits for clients of etcd's API; `None` after it has begun.
+    notice_until: Option<Nanos>,
     /// When the node reported that it is drained.
     drained: Option<Nanos>,
     /// When a client last sent something after its goodbye.
@@ -85,6 +92,9 @@ impl Stopping {
 
     /// When to check again whether the shutdown is over. It is `None` before a drain.
     pub fn next_wakeup(&self, now: Nanos, drain_timeout: u64) -> Option<Nanos> {
+        if self.notice_until.is_some() {
+            return self.notice_until;
+        }
         let Some(since) = self.drained else { return Some(self.asked?.plus(drain_timeout)) };
         [since.max(self.last_input).plus(QUIET), since.plus(LINGER)]
             .into_iter()
@@ -140,13 +150,41 @@ impl<S: Service> EventLoop<S> {
     }
 
     pub(super) fn begin_drain(&mut self, now: Nanos) {
-        self.stopping.asked.get_or_insert(now);
-        self.service.step(now, Event::Drain, &mut self.effects);
+        if self.stopping.is_asked() {
+            return;
+        }
+        self.stopping.asked = Some(now);
+        self.stopping.notice_until = Some(now);
+        for key in self.clients.keys() {
+            self.clients[key].connection.wind_down();
+            self.clients.recount(key);
+            self.requeue(now, key);
+        }
+        self.end_notice(now);
     }
 
-    /// New clients are refused as soon as another node leads, or if no other node can.
-    pub(super) fn stop_accepting(&mut self) {
-        if self.stopping.is_asked() && !self.service.is_handing_over() {
+    /// Begins the node's drain after the clients of etcd's API have left, or their time has passed.
+    fn end_notice(&mut self, now: Nanos) {
+        let (Some(asked), Some(_)) = (self.stopping.asked, self.stopping.notice_until) else {
+            return;
+        };
+        let longest = self.settings.drain_timeout / 3;
+        let staying = self.clients.values().filter_map(|client| client.connection.has_last_calls());
+        let notice = staying.map(|has_calls| if has_calls { longest } else { NOTICE.min(longest) });
+        self.stopping.notice_until = notice.max().map(|ns| asked.plus(ns)).filter(|at| *at > now);
+        if self.stopping.notice_until.is_none() {
+            self.service.step(now, Event::Drain, &mut self.effects);
+        }
+    }
+
+    /// Called in every turn. New clients are refused as soon as another node leads, or if no other
+    /// node can.
+    pub(super) fn continue_drain(&mut self, now: Nanos) {
+        if !self.stopping.is_asked() {
+            return;
+        }
+        self.end_notice(now);
+        if self.stopping.notice_until.is_none() && !self.service.is_handing_over() {
             self.listener.close();
         }
     }

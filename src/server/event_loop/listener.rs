@@ -46,6 +46,11 @@ impl Listener {
         self.paused_until
     }
 
+    /// Leaves new connections in the kernel's queue until this time.
+    pub const fn pause(&mut self, until: Nanos) {
+        self.paused_until = Some(until);
+    }
+
     /// Ends the pause early, because a closed connection has freed a descriptor.
     pub fn end_pause(&mut self, now: Nanos) {
         self.paused_until = self.paused_until.and(Some(now));

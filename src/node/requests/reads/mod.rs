@@ -177,6 +177,13 @@ impl Reads {
         self.turn.push((ticket, work));
     }
 
+    /// Makes a read of leases stale, if it has arrived in this turn.
+    pub fn end_wait(&mut self, origin: crate::Origin) {
+        self.stale.extend(self.turn.pop_if(|(ticket, work)| {
+            ticket.origin == origin && matches!(work, ReadWork::Leases(_))
+        }));
+    }
+
     /// Raft's answer to a round: the index to wait for, or that this node does not lead.
     pub fn ready(&mut self, now: Nanos, id: ReadId, index: Option<LogIndex>) {
         if let Some(round) = self.round.as_mut().filter(|round| round.id == id) {

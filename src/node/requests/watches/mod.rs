@@ -83,6 +83,8 @@ struct Watch {
     range: KeyRange,
     /// The first sequence number whose changes it does not know.
     next: SequenceNumber,
+    /// The first value of `next`.
+    from: SequenceNumber,
     /// Whether `next` was once in the history.
     has_begun: bool,
     was_delayed: bool,
@@ -155,12 +157,15 @@ impl Watches {
         !self.ready.is_empty() || self.authorized_to.is_some() || self.waiting.is_behind()
     }
 
-    /// Ends the time for which a watch waits.
-    pub fn end_wait(&mut self, now: Nanos, origin: crate::Origin) {
-        match self.waiting.take_now(now, origin).or_else(|| self.pacing.take(now, origin)) {
-            Some(watch) => self.ready.extend([Watch { until: watch.received_at, ..watch }]),
-            None => drop(self.impatient.insert(origin)),
-        }
+    /// Ends the time for which a watch waits. Returns false if no such watch waits yet.
+    pub fn end_wait(&mut self, now: Nanos, origin: crate::Origin) -> bool {
+        let watch = self.waiting.take_now(now, origin).or_else(|| self.pacing.take(now, origin));
+        let Some(watch) = watch else {
+            self.impatient.insert(origin);
+            return false;
+        };
+        self.ready.extend([Watch { until: watch.received_at, ..watch }]);
+        true
     }
 
     fn ask_for_history(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
@@ -218,6 +223,7 @@ impl Watches {
             ticket,
             range,
             next,
+            from: next,
             has_begun,
             was_delayed: false,
             max_bytes,
@@ -314,7 +320,9 @@ impl Watches {
         watch.has_begun = true;
         if watch.next > last {
             let has_waited = watch.until > watch.received_at && watch.until <= cx.now;
-            if has_waited && !is_stopping && cx.replica.raft().leader().is_none() {
+            // After an error, the client would ask from `from` again, which may be gone by now.
+            let can_repeat = watch.from >= first;
+            if has_waited && can_repeat && !is_stopping && cx.replica.raft().leader().is_none() {
                 // It may have been removed or cut off. Another node may know of changes.
                 let refused = cx.no_leader(ticket.opcode);
                 return cx.end(ticket, refused);

@@ -1,0 +1,97 @@
+//! Calls at a node that is starting or has no leader.
+//!
+//! etcd's clients never repeat a write that got a status. A request that needs a leader therefore
+//! waits for one, unless its call has the header `hasleader`:
+//!
+//! | the node | without `hasleader` | with `hasleader` |
+//! |---|---|---|
+//! | is starting | calls wait | calls wait |
+//! | has no leader | requests that need one wait | new calls fail, and open streams end soon |
+//!
+//! The server [ticks](crate::Calls::tick) when the node becomes ready, which ends these waits.
+
+use crate::call::{Ask, Call};
+use crate::route::Method;
+use crate::{NodeView, Opening, Status, lease};
+use beachdb_base::Nanos;
+use beachdb_base::txn::Txn;
+use beachdb_proto::Request;
+
+/// A stream with `hasleader` ends after this many election timeouts without a leader. A client does
+/// not reopen such a watch, so an ordinary election must not end it.
+const STREAM_TIMEOUTS: u64 = 2;
+/// A request waits this long for a leader at most, as in etcd.
+const MAX_WAIT_NS: u64 = 7_000_000_000;
+
+/// Waits while the node is starting, and then applies `hasleader`.
+pub(crate) async fn admit(call: &Call, opening: &Opening) -> Result<(), Status> {
+    let is_probe = matches!(
+        opening.method,
+        Method::Version | Method::HttpHealth { .. } | Method::Health | Method::Status
+    );
+    if !is_probe {
+        let is_patient = opening.method.is_long() && !opening.needs_leader;
+        let wait_ns = if is_patient { u64::MAX } else { opening.timeout_ns };
+        wait_until(call, wait_ns, |view| !view.is_starting).await;
+    }
+    match call.view() {
+        view if opening.needs_leader && !view.has_leader => return Err(Status::NO_LEADER),
+        view if view.is_starting && !is_probe => return Err(Status::TIMED_OUT),
+        _ => {}
+    }
+    if opening.needs_leader && opening.method.is_long() {
+        call.spawn(end_without_leader(call.clone()));
+    }
+    Ok(())
+}
+
+/// Ends the call after a while without a leader. As a separate task, it does not depend on what the
+/// client sends or reads.
+async fn end_without_leader(call: Call) -> Result<(), Status> {
+    let patience_ns = STREAM_TIMEOUTS * call.view().election_timeout_ns;
+    loop {
+        call.sleep().await;
+        if !wait_until(&call, patience_ns, |view| view.has_leader).await {
+            return Err(Status::NO_LEADER);
+        }
+    }
+}
+
+/// Whether the node might refuse this request only because it has no leader.
+pub(crate) fn must_wait(call: &Call, ask: &Ask) -> bool {
+    !call.shared().view.has_leader
+        && !call.needs_leader
+        && match ask {
+            Ask::Txn { is_stale, .. } => !is_stale,
+            Ask::Other(Request::Lease(_)) => !lease::is_list(ask),
+            ask => matches!(ask, Ask::Renew(_) | Ask::Access(_)),
+        }
+}
+
+pub(crate) async fn wait_for_leader(call: &Call, ask: &Ask, deadline: Nanos) -> Result<(), Status> {
+    let _held = call.hold(ask.bytes());
+    let wait_ns = deadline.since(call.now()).min(MAX_WAIT_NS);
+    let has_leader = wait_until(call, wait_ns, |view| view.has_leader).await;
+    if has_leader { Ok(()) } else { Err(Status::TIMED_OUT) }
+}
+
+/// Returns false if the time has passed first.
+async fn wait_until(call: &Call, wait_ns: u64, is_met: fn(NodeView) -> bool) -> bool {
+    let began = call.now();
+    while !is_met(call.view()) {
+        if call.now().since(began) >= wait_ns {
+            return false;
+        }
+        call.sleep().await;
+    }
+    true
+}
+
+/// Makes the node apply all acknowledged changes if it can, for a call that also works without a
+/// leader.
+pub(crate) async fn try_to_catch_up(call: &Call) {
+    if call.view().has_leader {
+        // The call's next request meets every error that matters to it, too.
+        drop(call.commit(Txn::default(), false).await);
+    }
+}
