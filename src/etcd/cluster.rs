@@ -69,32 +69,34 @@ pub(crate) async fn status(call: &Call, _: Empty) -> Result<StatusResponse, Stat
 /// Starts a compaction of all tables.
 pub(crate) async fn defragment(call: &Call, _: Empty) -> Result<HeaderResponse, Status> {
     call.ask(Ask::Other(Request::Admin(AdminRequest::Compact { start: b"", end: b"" }))).await?;
-    Ok(HeaderResponse { header: call.last_header() })
+    Ok(HeaderResponse { header: None })
 }
 
 pub(crate) async fn move_leader(
     call: &Call,
     request: MoveLeaderRequest,
 ) -> Result<HeaderResponse, Status> {
+    let bad_target = Status {
+        code: Code::FailedPrecondition,
+        message: "etcdserver: bad leader transferee".into(),
+    };
     if request.target_id == 0 {
-        return Err(Status::own(Code::InvalidArgument, "the id of the new leader is missing"));
+        return Err(bad_target);
     }
     let transfer = AdminRequest::Transfer(Some(NodeId(request.target_id)));
     match call.ask(Ask::Other(Request::Admin(transfer))).await {
-        Ok(_) => Ok(HeaderResponse { header: call.last_header() }),
+        Ok(_) => {}
         // In etcd, the leader may name itself.
-        Err(status)
-            if status.code == Code::InvalidArgument
-                && request.target_id == call.view().member_id =>
-        {
+        Err(status) if status.code == Code::InvalidArgument => {
+            if request.target_id != call.view().member_id {
+                return Err(bad_target);
+            }
             call.require_admin()?;
-            Ok(HeaderResponse { header: call.last_header() })
         }
-        Err(status) if status == Status::NO_LEADER && call.view().has_leader => {
-            Err(Status::NOT_LEADER)
-        }
-        Err(status) => Err(status),
+        Err(status) if status == Status::NO_LEADER => return Err(Status::NOT_LEADER),
+        Err(status) => return Err(status),
     }
+    Ok(HeaderResponse { header: None })
 }
 
 /// A checksum of all keys, values, and versions at a revision. It is equal on all nodes, and

@@ -16,6 +16,7 @@
 //! | `status` | etcd's errors |
 //! | `calls` | [`Calls`]: the calls of one connection, and their tasks |
 //! | `call` | what a task can wait for |
+//! | `outage` | calls at a node that is starting or has no leader |
 //! | `kv`, `range` | Put, DeleteRange, Txn, Compact; Range |
 //! | `watch`, `events` | streams of watches; changes as events |
 //! | `login`, `token` | the user of a connection; the token that Authenticate returns |
@@ -44,6 +45,7 @@ mod kv;
 mod lease;
 mod login;
 pub mod messages;
+mod outage;
 mod range;
 mod roles;
 mod route;

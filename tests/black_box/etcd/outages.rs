@@ -219,3 +219,22 @@ fn etcd_leases_are_listed_by_expiry() {
     let ids = [-5, i64::MIN, 1].map(|id| json!({"ID": id.to_string()}));
     assert_eq!(http.ok("lease/leases", &json!({}))["leases"], json!(ids));
 }
+
+#[test]
+#[ignore = "long"]
+fn etcd_status_marks_a_learner() {
+    let mut cluster = Cluster::start(2);
+    let id = cluster.add_place();
+    cluster.spawn_with(id, &["--join"]);
+    let member = format!("{id}={}", cluster.node(id).peer);
+    wait_until("member add", || cluster.ctl(&["member", "add", &member]).code == Some(0));
+    let is_learner = |id| {
+        let mut http = Http::connect(cluster.node(id).listen);
+        http.ok("maintenance/status", &json!({}))["isLearner"] == true
+    };
+    wait_until("the new node knows its role", || is_learner(id));
+    assert!(!is_learner(1));
+    let mut leader = Http::connect(cluster.node(cluster.leader()).listen);
+    let (_, refusal) = leader.post("maintenance/transfer-leadership", &json!({"targetID": id}));
+    assert_eq!(refusal["message"], "etcdserver: bad leader transferee");
+}
