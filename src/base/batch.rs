@@ -406,8 +406,12 @@ impl WriteBatch {
     pub fn lease(change: &LeaseChange) -> Self {
         let mut encoded = Vec::new();
         change.encode(&mut encoded);
+        Self::encoded_lease(&encoded)
+    }
+
+    pub(crate) fn encoded_lease(encoded: &[u8]) -> Self {
         let mut batch = Self::internal(kind::LEASE);
-        varint::put_slice(&mut batch.bytes, &encoded);
+        varint::put_slice(&mut batch.bytes, encoded);
         batch
     }
 

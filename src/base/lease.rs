@@ -6,10 +6,10 @@
 //!
 //! Layout: `proto-spec/leases.md`, *The entry*.
 //!
-//! Invariant: each change has exactly one encoding. Decoding refuses any other, and allocates in
-//! proportion to the bytes that it has read.
+//! Invariant: each change has exactly one encoding, apart from the [`id_base`] of a grant. Decoding
+//! refuses any other, and allocates in proportion to the bytes that it has read.
 
-use crate::batch::{BatchError, RESERVED_KEY_PREFIX};
+use crate::batch::{BatchError, BatchRef, Op, RESERVED_KEY_PREFIX, WriteBatch};
 use crate::limits::{
     MAX_LEASE_TTL_MS, MAX_RENEWAL_ROUNDS, MAX_RENEWED_LEASES, MAX_USER_NAME_BYTES,
 };
@@ -22,6 +22,11 @@ use std::ops::RangeInclusive;
 const GRANT: u8 = 1;
 const REVOKE: u8 = 2;
 const CLOCK: u8 = 3;
+const GRANT_WITH_BASE: u8 = 4;
+
+/// The bases of the ids that the server chooses. The ids stay above the numbers that people choose,
+/// and below 2^53, so that a floating-point number represents them exactly.
+pub const ID_BASES: RangeInclusive<u64> = 1 << 48..=1 << 52;
 
 /// The byte after [`RESERVED_KEY_PREFIX`] in the rows that attach a key to a lease.
 const LINK_ROWS: u8 = b'k';
@@ -39,7 +44,7 @@ const LINK_HASH_BYTES: usize = 16;
 pub enum LeaseChange {
     /// A lease begins. Its time runs from the next [`LeaseChange::Clock`] on.
     Grant {
-        /// Its id; 0 = the sequence number of this entry.
+        /// Its id; 0 = the apply step chooses one.
         id: LeaseId,
         /// Its time to live, from 1 to [`MAX_LEASE_TTL_MS`].
         ttl_ms: u64,
@@ -114,6 +119,11 @@ impl LeaseChange {
                 ttl_ms: read_number(reader, "TTL", 1..=MAX_LEASE_TTL_MS)?,
                 owner: read_name(reader)?,
             },
+            GRANT_WITH_BASE => Self::Grant {
+                id: read_number(reader, "base", ID_BASES).map(|_| LeaseId::ZERO)?,
+                ttl_ms: read_number(reader, "TTL", 1..=MAX_LEASE_TTL_MS)?,
+                owner: read_name(reader)?,
+            },
             REVOKE => Self::Revoke { id: LeaseId(reader.number()?), user: read_name(reader)? },
             CLOCK => Self::Clock {
                 // A deadline, which is this time and a TTL, must not overflow.
@@ -162,6 +172,23 @@ impl fmt::Display for LeaseChange {
             }
         }
     }
+}
+
+/// The entry that grants a lease whose id is `base` plus the index of the entry.
+#[must_use]
+pub fn grant_with_base(base: u64, ttl_ms: u64, owner: Option<&str>) -> WriteBatch {
+    let mut encoded = vec![GRANT_WITH_BASE];
+    varint::put_u64(&mut encoded, base);
+    varint::put_u64(&mut encoded, ttl_ms);
+    varint::put_slice(&mut encoded, owner.unwrap_or_default().as_bytes());
+    WriteBatch::encoded_lease(&encoded)
+}
+
+/// The base in an entry from [`grant_with_base`].
+#[must_use]
+pub fn id_base(batch: &BatchRef<'_>) -> Option<u64> {
+    let Op::Lease([GRANT_WITH_BASE, fields @ ..]) = batch.internal()? else { return None };
+    Reader::new(fields).number().ok()
 }
 
 /// The name of the row that attaches `key` to a lease, without [`RESERVED_KEY_PREFIX`]. The value
@@ -243,6 +270,7 @@ mod tests {
     fn lease_change_names_the_bad_field() {
         for (bytes, name) in [
             (&b"\x01\x00\x00\x00"[..], "TTL"),
+            (b"\x04\x7f\x01\x00", "base"),
             (b"\x02\x01\x01 ", "user"),
             (b"\x03\x00\x00\x02\x07\x00", "id"),
             (b"\x03\x00\xff\x7f", "number of rounds"),

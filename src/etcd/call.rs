@@ -323,6 +323,8 @@ pub(crate) struct Call {
     /// The deadline of the call's requests to the node. In a long call, each request gets its own
     /// deadline instead.
     deadline: Nanos,
+    /// When a long call ends, if its client has set a timeout.
+    pub ends_at: Option<Nanos>,
 }
 
 /// Memory that a task keeps across a wait. It is counted until this is dropped.
@@ -385,6 +387,7 @@ impl Call {
             needs_leader: opening.needs_leader,
             method: opening.method,
             deadline: now.plus(opening.timeout_ns),
+            ends_at: opening.limit_ns.map(|ns| now.plus(ns)),
         }
     }
 

@@ -364,6 +364,7 @@ impl Drop for Calls {
 /// The first task of a call.
 async fn serve(call: Call, opening: Opening) -> Result<(), Status> {
     let call = &call;
+    crate::timeout::start(call);
     if opening.needs_leader && !call.view().has_leader {
         if !call.is_stream {
             return Err(Status::NO_LEADER);

@@ -117,6 +117,7 @@ async fn next_change(call: &Call, range: (Vec<u8>, Vec<u8>), after: i64) -> Resu
     let _held = call.hold(range.0.len() + range.1.len());
     let wait_ms = if call.needs_leader { PROGRESS_MS } else { WAIT_MS };
     loop {
+        let wait_ms = wait_ms.min(crate::timeout::remaining_ms(call)?);
         match call.ask(Ask::Watch { from, wait_ms, max_bytes: 1, range: Rc::clone(&range) }).await {
             Ok(Response::Changes { changes, .. }) => match changes.changes.first() {
                 Some(change) => return Ok(change.seq.0 as i64),

@@ -16,6 +16,7 @@
 //! | `status` | etcd's errors |
 //! | `calls` | [`Calls`]: the calls of one connection, and their tasks |
 //! | `call` | what a task can wait for |
+//! | `timeout` | the time limit that a client sets for a call that waits |
 //! | `kv`, `range` | Put, DeleteRange, Txn, Compact; Range |
 //! | `watch`, `events` | streams of watches; changes as events |
 //! | `login`, `token` | the user of a connection; the token that Authenticate returns |
@@ -49,6 +50,7 @@ mod roles;
 mod route;
 mod snapshot;
 mod status;
+mod timeout;
 mod token;
 mod users;
 mod watch;

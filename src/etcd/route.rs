@@ -122,6 +122,8 @@ pub struct Opening {
     /// The form of its bodies.
     pub codec: Codec,
     pub(crate) timeout_ns: u64,
+    /// The client's time limit for a call that could otherwise wait forever.
+    pub(crate) limit_ns: Option<u64>,
     pub(crate) token: Option<String>,
     /// The client wants an error instead of a wait while there is no leader.
     pub(crate) needs_leader: bool,
@@ -181,7 +183,7 @@ pub fn route(
     if !is_grpc && http_method == "POST" && name().is_some_and(|name| !accepts_name(name)) {
         return refuse(
             (421, "Misdirected Request"),
-            "Without TLS or logins, the Host header must be an IP address, localhost, or the name in --advertise.\n",
+            "Without TLS or logins, the Host header must be an IP address, localhost, or a name in --advertise or --allow-hosts.\n",
         );
     }
     let timeout_ns = head.header("grpc-timeout").and_then(parse_timeout);
@@ -190,6 +192,7 @@ pub fn route(
     Ok(Opening {
         method,
         codec,
+        limit_ns: timeout_ns.filter(|_| method.is_long()),
         timeout_ns: timeout_ns
             .unwrap_or(DEFAULT_DEADLINE_MS * 1_000_000)
             .min(MAX_DEADLINE_MS * 1_000_000),

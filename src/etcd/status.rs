@@ -16,6 +16,8 @@ pub enum Code {
     Unknown = 2,
     /// The request is invalid in every state.
     InvalidArgument = 3,
+    /// The client's time limit has passed.
+    DeadlineExceeded = 4,
     /// The lease does not exist.
     NotFound = 5,
     /// The user may not do this.
@@ -52,6 +54,7 @@ impl Code {
             Self::Unknown | Self::Internal => (500, "Internal Server Error"),
             Self::Unimplemented => (501, "Not Implemented"),
             Self::Unavailable => (503, "Service Unavailable"),
+            Self::DeadlineExceeded => (504, "Gateway Timeout"),
         }
     }
 }

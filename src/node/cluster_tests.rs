@@ -17,6 +17,7 @@ mod drain;
 mod forwarding;
 mod harness;
 mod lease_reads;
+mod lease_time;
 mod leases;
 mod pressure;
 mod ranges;

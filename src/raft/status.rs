@@ -100,6 +100,12 @@ impl Raft {
         }
     }
 
+    /// When this replica last heard from a leader.
+    #[must_use]
+    pub const fn leader_heard(&self) -> Option<Nanos> {
+        self.timers.leader_heard
+    }
+
     /// Payload bytes that this leader appended and that are not committed yet.
     #[must_use]
     pub const fn uncommitted_bytes(&self) -> usize {

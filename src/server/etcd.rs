@@ -17,6 +17,7 @@
 mod authority;
 mod http1;
 mod http2;
+mod websocket;
 
 use super::connection::{Incoming, Sink};
 use super::output::Output;

@@ -69,6 +69,7 @@ use super::service::Service;
 use super::socket_batch::SocketBatch;
 use super::tls_config::TlsConfig;
 use super::{ServerError, nanos};
+use crate::config::exposure::allows_host;
 use beachdb_base::access::Verifier;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::limits::{CONNECTION_OUTPUT_HARD_BYTES, RequestMemory};
@@ -196,6 +197,7 @@ struct Front<'a, S> {
     login_delays: &'a mut LoginDelays,
     questions: &'a mut Questions,
     peers: &'a Peers,
+    reloader: Option<&'a Reloader>,
     now: Nanos,
     /// When the connection's turn began.
     at: Nanos,
@@ -259,6 +261,7 @@ impl<S: Service> Sink for Front<'_, S> {
     fn is_own_name(&self, name: &str) -> bool {
         let own = self.service.own_address().and_then(|address| address.rsplit_once(':'));
         own.is_some_and(|(host, _)| host.eq_ignore_ascii_case(name))
+            || self.reloader.is_some_and(|reloader| allows_host(reloader.config(), name))
     }
 
     fn end_wait(&mut self, request_id: u64) {
@@ -515,6 +518,7 @@ impl<S: Service> EventLoop<S> {
         self.input_rate.turn(now, self.clients.input_bytes() > 0);
         self.sweep(now);
         self.feed_recorder(now);
+        self.settings.tls.poll_files(now, &*self.jobs);
         self.exchange_regions(now)?;
         self.announce(now)?;
         self.stopping.turn_ends(self.clock.now());
@@ -570,6 +574,7 @@ impl<S: Service> EventLoop<S> {
             self.sweep_at,
             self.listener.next_wakeup(),
             self.explain_at,
+            self.settings.tls.next_poll(),
             self.stopping.next_wakeup(now, self.settings.drain_timeout),
         ];
         due.into_iter().flatten().min().map(|at| Duration::from_nanos(at.since(now)))

@@ -71,6 +71,8 @@ pub(crate) struct Unopened {
     signals: Signals,
     pub env: Env,
     pub certificates: Certificates,
+    /// Of the files of the certificates, before they were read.
+    fingerprint: u64,
 }
 
 impl Unopened {
@@ -100,8 +102,9 @@ impl Unopened {
         env.jobs.submit(Lane::Settings, Box::new(|| Box::new(())));
         env.jobs.wait(Duration::MAX);
         env.jobs.poll(&mut Vec::new());
+        let fingerprint = reloader.config().tls.fingerprint(&*env.disk);
         let certificates = reloader.config().tls.load(&*env.disk)?;
-        Ok(Self { poll, waker, ports, signals, env, certificates })
+        Ok(Self { poll, waker, ports, signals, env, certificates, fingerprint })
     }
 
     /// Opens the node, and runs its loop until it is drained. `opened` is called when the loop
@@ -113,7 +116,7 @@ impl Unopened {
         reloader: Reloader,
         opened: impl FnOnce(),
     ) -> Result<(), ServerError> {
-        let Self { poll, waker, ports, signals, env, certificates } = self;
+        let Self { poll, waker, ports, signals, env, certificates, fingerprint } = self;
         let config = &reloader.config().clone();
         let budget = Budget::new(config, regions.count());
         // 1. Recover the node. This may take long, and clients wait in the listen queue.
@@ -151,7 +154,8 @@ impl Unopened {
             node_id: config.get(&settings::NODE_ID),
             slow_log: nanos(config.get(&settings::SLOW_LOG)),
             data_dir: place.dir.display().to_string(),
-            tls: TlsConfig::new(config.tls.clone(), Arc::clone(&env.disk), certificates.client),
+            tls: TlsConfig::new(config.tls.clone(), Arc::clone(&env.disk), certificates.client)
+                .polling(fingerprint),
             io_uring: config.get(&settings::IO_URING),
         };
         // 3. Take over the stop signals before `opened` disarms their handlers, so that none is

@@ -1,10 +1,13 @@
 //! [`TlsConfig`]: the certificates that the ports use, and their replacement while the server runs.
 //!
-//! After SIGHUP, a job reads the files. If all of them are valid, new connections use them.
+//! A job compares the files with the loaded ones every second. It loads them after SIGHUP, and when
+//! they have changed and then stayed the same for one more comparison, because a file that is still
+//! being written can look valid. If all of them are valid, new connections use them.
 //! Otherwise the old certificates stay in use, and the log names the file and the reason.
 //!
 //! Existing connections keep the certificate that they began with.
 
+use beachdb_base::Nanos;
 use beachdb_base::limits::MAX_TLS_HANDSHAKES;
 use beachdb_env::os::wall_clock;
 use beachdb_env::{Completion, Disk, JobId, JobOutput, Jobs, Lane};
@@ -18,6 +21,8 @@ use std::time::Duration;
 /// node can change.
 pub const PEER_NAME: &str = "beachdb-node";
 
+/// The time between two comparisons of the files.
+const POLL_NS: u64 = 1_000_000_000;
 const DAY_S: u64 = 86_400;
 /// The log warns of a certificate that has fewer days left when it is read.
 const WARN_DAYS: u64 = 14;
@@ -120,6 +125,17 @@ impl TlsFiles {
             .try_for_each(|own| check_dates(disk, &own.cert, wall_clock()))
     }
 
+    /// A hash of their contents.
+    pub(crate) fn fingerprint(&self, disk: &dyn Disk) -> u64 {
+        let client =
+            self.client.iter().flat_map(|ClientPort { identity, client_ca, client_crl }| {
+                [&identity.cert, &identity.key].into_iter().chain(client_ca).chain(client_crl)
+            });
+        let peer =
+            self.peer.iter().flat_map(|port| [&port.identity.cert, &port.identity.key, &port.ca]);
+        beachdb_tls::fingerprint(disk, client.chain(peer).map(PathBuf::as_path))
+    }
+
     /// Reads all of them.
     pub fn load(&self, disk: &dyn Disk) -> Result<Certificates, TlsError> {
         let client = |port: &ClientPort| {
@@ -156,6 +172,26 @@ pub struct Place {
     _one_of: Arc<()>,
 }
 
+/// The result of a job that has read the files.
+struct Reading {
+    fingerprint: u64,
+    /// `None` if the job has only compared the files.
+    certificates: Option<Result<Certificates, TlsError>>,
+    is_requested: bool,
+}
+
+/// The fingerprints of the files.
+#[derive(Clone, Copy, Default)]
+struct Fingerprints {
+    /// Of the certificates in use.
+    loaded: u64,
+    /// At the last comparison.
+    seen: u64,
+    /// Of the files whose error is in the log. They are still tried again, because a certificate
+    /// may become valid.
+    refused: u64,
+}
+
 /// The certificates of the client port, its unfinished handshakes, and the jobs that reload all
 /// certificates.
 pub struct TlsConfig {
@@ -167,6 +203,8 @@ pub struct TlsConfig {
     client: Option<ServerTls>,
     /// Jobs that read them, the latest last.
     reading: Vec<JobId>,
+    fingerprints: Fingerprints,
+    poll_at: Option<Nanos>,
 }
 
 impl TlsConfig {
@@ -177,7 +215,36 @@ impl TlsConfig {
 
     /// With the certificates of the client port that were read from `files`.
     pub fn new(files: TlsFiles, disk: Arc<dyn Disk>, client: Option<ServerTls>) -> Self {
-        Self { files, disk, places: Arc::default(), client, reading: Vec::new() }
+        Self {
+            files,
+            disk,
+            places: Arc::default(),
+            client,
+            reading: Vec::new(),
+            fingerprints: Fingerprints::default(),
+            poll_at: None,
+        }
+    }
+
+    /// Reloads the files whenever they change. They had this fingerprint before they were loaded.
+    #[must_use]
+    pub(crate) fn polling(mut self, fingerprint: u64) -> Self {
+        self.fingerprints.loaded = fingerprint;
+        self.poll_at = (self.files != TlsFiles::default()).then_some(Nanos::ZERO);
+        self
+    }
+
+    /// When [`TlsConfig::poll_files`] has work. A file system that hangs gets only one job.
+    pub(crate) fn next_poll(&self) -> Option<Nanos> {
+        self.poll_at.filter(|_| self.reading.is_empty())
+    }
+
+    /// Starts the job that compares the files, if it is due.
+    pub(crate) fn poll_files(&mut self, now: Nanos, jobs: &dyn Jobs) {
+        if self.next_poll().is_some_and(|at| at <= now) {
+            self.poll_at = Some(now.plus(POLL_NS));
+            self.read(jobs, false);
+        }
     }
 
     /// Whether the limit on unfinished client handshakes is reached.
@@ -194,13 +261,21 @@ impl TlsConfig {
 
     /// Starts a job that reads the files again, if there are any.
     pub fn read_again(&mut self, jobs: &dyn Jobs) {
-        if self.files == TlsFiles::default() {
-            return;
+        if self.files != TlsFiles::default() {
+            self.read(jobs, true);
         }
+    }
+
+    fn read(&mut self, jobs: &dyn Jobs, is_requested: bool) {
         let files = self.files.clone();
         let disk = Arc::clone(&self.disk);
+        let Fingerprints { loaded, seen, .. } = self.fingerprints;
         let job = Box::new(move || -> JobOutput {
-            Box::new(files.check_dates(&*disk).and_then(|()| files.load(&*disk)))
+            let fingerprint = files.fingerprint(&*disk);
+            let is_due = is_requested || fingerprint != loaded && fingerprint == seen;
+            let certificates =
+                is_due.then(|| files.check_dates(&*disk).and_then(|()| files.load(&*disk)));
+            Box::new(Reading { fingerprint, certificates, is_requested })
         });
         self.reading.push(jobs.submit(Lane::Settings, job));
     }
@@ -212,28 +287,31 @@ impl TlsConfig {
             return Err(done);
         };
         self.reading.remove(at);
-        match done.output.downcast::<Result<Certificates, TlsError>>().map(|read| *read) {
-            Ok(Ok(Certificates { client: Some(new), .. }))
+        let reading = done.output.downcast().expect("the job returns a reading");
+        let Reading { fingerprint, certificates, is_requested } = *reading;
+        self.fingerprints.seen = fingerprint;
+        let error = match certificates {
+            None => return Ok(None),
+            Some(Ok(Certificates { client: Some(new), .. }))
                 if self.client.as_ref().is_some_and(|old| new.has_lost_a_list(old)) =>
             {
-                let error = "tls-client-crl no longer has the list of a CA in tls-client-ca, so all \
-                             clients of this CA would be refused: add its list, or remove the CA";
-                log::error!(
-                    "tls: cannot reload the certificates, the old ones stay in use error={error:?}"
-                );
+                "tls-client-crl no longer has the list of a CA in tls-client-ca, so all clients of \
+                 this CA would be refused: add its list, or remove the CA"
+                    .to_owned()
             }
-            Ok(Ok(read)) => {
+            Some(Ok(read)) => {
+                self.fingerprints = Fingerprints { loaded: fingerprint, ..Fingerprints::default() };
                 self.client.clone_from(&read.client);
                 log::info!("tls: certificates reloaded, new connections use them");
                 return Ok(Some(read));
             }
-            Ok(Err(e)) => {
-                log::error!(
-                    "tls: cannot reload the certificates, the old ones stay in use error={:?}",
-                    e.to_string()
-                );
-            }
-            Err(_) => log::error!("tls: cannot reload the certificates, the old ones stay in use"),
+            Some(Err(e)) => e.to_string(),
+        };
+        let refused = std::mem::replace(&mut self.fingerprints.refused, fingerprint);
+        if is_requested || refused != fingerprint {
+            log::error!(
+                "tls: cannot reload the certificates, the old ones stay in use error={error:?}"
+            );
         }
         Ok(None)
     }

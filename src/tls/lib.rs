@@ -5,18 +5,22 @@
 //! |---|---|
 //! | This one | The configuration of a server or a client, shared by all of its connections |
 //! | [`Session`] | One connection: plaintext in and out, with bounded buffers |
-//! | `names` | The names in a certificate, and the wording of errors |
+//! | `names` | The names in a certificate |
+//! | `explain` | The wording of errors |
 //! | [`SessionError`] | Why a session has failed, and whose certificate was refused |
 //! | `revocations` | Checks that a CA has signed a revocation list |
 //! | `pem` | Reads certificates and keys from files, and explains a file that has none |
 //!
 //! Invariants:
-//! - Only TLS 1.3 is used, without tickets, resumption, or early data. Every connection proves its
+//! - Nodes and BeachDB's clients use TLS 1.3. Other clients may use TLS 1.2, for which rustls has
+//!   only ciphers with forward secrecy and AEAD.
+//! - There are no tickets, no resumption, and no early data. Every connection proves its
 //!   identity, so a replaced or expired certificate stops working, and nothing can be replayed.
 //! - No private key reaches a log or an error message: errors name files.
 //!
 //! What it does not do: open sockets, watch files, or decide what a name may do.
 
+mod explain;
 mod names;
 mod pem;
 mod refusal;
@@ -25,10 +29,11 @@ mod session;
 #[cfg(test)]
 mod tests;
 
-pub use names::explain;
+pub use explain::explain;
 pub use refusal::{CertificateFault, SessionError};
 pub use session::Session;
 
+use beachdb_base::hash::key_hash;
 use beachdb_env::{Disk, IoError};
 use names::ClientVerifier;
 use pem::{bad, read_certificates, read_key, read_revocations};
@@ -47,9 +52,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use webpki::KeyUsage;
 
-/// The protocol versions that are offered and accepted, even if another crate enables older ones in
-/// the library.
+/// The protocol versions between BeachDB's own programs.
 const VERSIONS: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];
+/// The versions that clients may use. etcd's Go client up to 3.5.7 offers at most TLS 1.2.
+const CLIENT_VERSIONS: &[&SupportedProtocolVersion] =
+    &[&rustls::version::TLS13, &rustls::version::TLS12];
 
 /// Where systems keep the certificates of public authorities, for a client that names none.
 const SYSTEM_AUTHORITIES: [&str; 3] =
@@ -130,7 +137,7 @@ impl ServerTls {
         check_usage(&chain[0], &identity.cert, client_name.is_some())?;
         let not_after_s = chain.iter().filter_map(not_after_s).min();
         let builder = ServerConfig::builder_with_provider(provider())
-            .with_protocol_versions(VERSIONS)
+            .with_protocol_versions(if client_name.is_some() { VERSIONS } else { CLIENT_VERSIONS })
             .map_err(|e| bad(&identity.cert, &e))?;
         let refused = RefusedName::default();
         let mut has_list = BTreeMap::new();
@@ -297,7 +304,8 @@ fn mismatch(identity: &Identity, why: &rustls::Error) -> TlsError {
                 format!("it is not the key of the certificate in {}", identity.cert.display());
             bad(&identity.key, &why)
         }
-        why => bad(&identity.cert, why),
+        rustls::Error::General(_) => bad(&identity.key, &explain::of_file(why)),
+        why => bad(&identity.cert, &explain::of_file(why)),
     }
 }
 
@@ -316,6 +324,13 @@ pub fn check_dates(disk: &dyn Disk, path: &Path, now: Duration) -> Result<(), Tl
         _ => return Ok(()),
     };
     Err(bad(path, &why))
+}
+
+/// A hash of the contents of these files. A file that cannot be read counts as empty.
+#[must_use]
+pub fn fingerprint<'a>(disk: &dyn Disk, paths: impl Iterator<Item = &'a Path>) -> u64 {
+    let hash = |path| key_hash(&pem::read_bytes(disk, path).unwrap_or_default()).to_be_bytes();
+    key_hash(&paths.flat_map(hash).collect::<Vec<u8>>())
 }
 
 /// When a certificate expires, in seconds since 1970. The verifier reports this time for an expired
@@ -375,7 +390,7 @@ fn may_be_used(own: &CertificateDer<'_>, usage: KeyUsage) -> bool {
 fn read_authorities(disk: &dyn Disk, path: &Path) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     for certificate in read_certificates(disk, path)? {
-        roots.add(certificate).map_err(|e| bad(path, &e))?;
+        roots.add(certificate).map_err(|e| bad(path, &explain::of_file(&e)))?;
     }
     Ok(roots)
 }

@@ -1,12 +1,11 @@
-//! The names in a certificate, and TLS error messages that include a remedy.
+//! The names in a certificate, and the verifier of clients.
 
 use super::refusal::RefusedName;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
-    AlertDescription as Alert, CertificateError as Bad, DigitallySignedStruct, DistinguishedName,
-    Error, ExtendedKeyPurpose, SignatureScheme,
+    CertificateError as Bad, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
 };
 use std::sync::Arc;
 
@@ -50,6 +49,7 @@ impl ClientCertVerifier for ClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let verified = self.authority.verify_client_cert(own, others, now);
+        let verified = verified.and_then(|ok| super::explain::check_key(own).map(|()| ok));
         let verified = verified.inspect_err(|_| drop(self.refused.replace(first(own))))?;
         let Some(name) = &self.name else { return Ok(verified) };
         let own = webpki::EndEntityCert::try_from(own).map_err(|_| Bad::BadEncoding)?;
@@ -84,99 +84,5 @@ impl ClientCertVerifier for ClientVerifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.authority.supported_verify_schemes()
-    }
-}
-
-/// What went wrong, for people.
-#[must_use]
-pub fn explain(error: &Error) -> String {
-    let what = match error {
-        Error::InvalidMessage(_) => "the other side does not speak TLS here",
-        Error::NoCertificatesPresented => "the other side sent no certificate, but one is required",
-        Error::InvalidCertificate(why) => {
-            return format!("the other side's certificate {}", bad(why));
-        }
-        Error::AlertReceived(alert) => return refused(*alert),
-        Error::PeerIncompatible(_) => "the other side does not support TLS 1.3",
-        _ => return format!("TLS: {error}"),
-    };
-    what.to_owned()
-}
-
-fn bad(why: &Bad) -> String {
-    match why {
-        Bad::Expired | Bad::ExpiredContext { .. } => {
-            "has expired according to the local clock".into()
-        }
-        Bad::NotValidYet | Bad::NotValidYetContext { .. } => {
-            "is not valid yet: compare the clocks".into()
-        }
-        Bad::UnknownIssuer | Bad::BadSignature => {
-            "is not signed by a CA that is trusted here".into()
-        }
-        Bad::NotValidForNameContext { expected, presented } => {
-            let names: Vec<String> = presented.iter().map(|name| bare(name)).collect();
-            let names = if names.is_empty() { "no name".into() } else { names.join(", ") };
-            format!("is for {names}, but {} was expected", expected.to_str())
-        }
-        Bad::Revoked => "is revoked".into(),
-        Bad::UnknownRevocationStatus => {
-            "cannot be checked: --tls-client-crl has no revocation list from its CA".into()
-        }
-        Bad::NotValidForName => "is for another name".into(),
-        Bad::InvalidPurposeContext { required: ExtendedKeyPurpose::ClientAuth, .. } => {
-            "is for another purpose: its extendedKeyUsage lacks clientAuth".into()
-        }
-        Bad::InvalidPurposeContext { required: ExtendedKeyPurpose::ServerAuth, .. } => {
-            "is for another purpose: its extendedKeyUsage lacks serverAuth".into()
-        }
-        Bad::InvalidPurpose | Bad::InvalidPurposeContext { .. } => "is for another purpose".into(),
-        why => format!("is not accepted: {why}"),
-    }
-}
-
-/// Extracts `a.example` from `DnsName("a.example")`, the form in which errors have names. The
-/// certificate's owner chose these names.
-fn bare(name: &str) -> String {
-    let inner = name.split_once('(').and_then(|(_, rest)| rest.strip_suffix(')')).unwrap_or(name);
-    inner.trim_matches('"').escape_debug().to_string()
-}
-
-/// Explains an alert from the other side.
-fn refused(alert: Alert) -> String {
-    let what = match alert {
-        Alert::CertificateRequired => "the other side requires a certificate, but none was sent",
-        Alert::UnknownCA | Alert::DecryptError => {
-            "the other side does not trust the CA that signed the certificate it received"
-        }
-        // The same alert is used for a certificate that is not valid yet.
-        Alert::CertificateExpired => {
-            "the other side reports that the certificate it received has expired or is not valid yet: compare the clocks"
-        }
-        Alert::UnsupportedCertificate => {
-            "the other side does not accept the certificate it received for this purpose: a client needs one whose extendedKeyUsage has \
-             clientAuth"
-        }
-        Alert::BadCertificate
-        | Alert::CertificateRevoked
-        | Alert::CertificateUnknown
-        | Alert::AccessDenied => "the other side does not accept the certificate it received",
-        Alert::ProtocolVersion => {
-            "the other side does not speak TLS here, or does not support TLS 1.3"
-        }
-        alert => return format!("the other side ended the connection: {alert:?}"),
-    };
-    what.to_owned()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_are_shown_bare_and_cannot_begin_a_line_of_the_log() {
-        let names =
-            ["DnsName(\"a.example\")", "IpAddress(10.0.0.1)", "DnsName(\"a\nb\")", "DirectoryName"];
-        assert_eq!(names.map(bare), ["a.example", "10.0.0.1", "a\\nb", "DirectoryName"]);
     }
 }

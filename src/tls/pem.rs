@@ -71,7 +71,7 @@ pub(super) fn read_revocations(
     Ok(found)
 }
 
-fn read_bytes(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, TlsError> {
+pub(super) fn read_bytes(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, TlsError> {
     let file = disk.open(path, OpenMode::Read)?;
     let len = file.len()?;
     if len > MAX_PEM_BYTES {

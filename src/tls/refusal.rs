@@ -1,6 +1,6 @@
 //! [`SessionError`]: why a session has failed, and whose certificate was refused.
 
-use super::names;
+use super::explain;
 use rustls::{CertificateError as Bad, Error};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -39,7 +39,7 @@ impl SessionError {
             }),
             _ => None,
         };
-        Self { message: names::explain(error), fault, name: refused.replace(None) }
+        Self { message: explain(error), fault, name: refused.replace(None) }
     }
 }
 

@@ -453,3 +453,33 @@ fn a_server_certificate_permits_what_it_is_used_for() {
         }
     }
 }
+
+#[test]
+fn tls_1_2_is_only_for_clients() {
+    let handles = files(&["beach", "alice"]);
+    for (name, is_accepted) in [(None, true), (Some("alice.example"), false)] {
+        let (chain, key) = read_identity(&handles.disk, &identity("alice")).unwrap();
+        let config = ClientConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[&rustls::version::TLS12])
+            .unwrap()
+            .with_root_certificates(read_authorities(&handles.disk, Path::new("/ca.pem")).unwrap())
+            .with_client_auth_cert(chain, key)
+            .unwrap();
+        let old = ClientTls { config: Arc::new(config), name: None, called: BTreeMap::new() };
+        let mut client = old.connect("beach.example:7400").unwrap();
+        let mut server = pair(&handles, name).1;
+        let shaken = shake(&mut client, &mut server, &mut [End::default(), End::default()]);
+        assert_eq!(shaken.is_ok(), is_accepted, "{shaken:?}");
+    }
+}
+
+#[test]
+fn ca_as_end_certificate_is_explained() {
+    let handles = files(&[]);
+    let chain = read_certificates(&handles.disk, Path::new("/ca.pem")).unwrap();
+    let roots = Arc::new(read_authorities(&handles.disk, Path::new("/ca.pem")).unwrap());
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).build().unwrap();
+    let now = UnixTime::since_unix_epoch(Duration::from_secs(not_after_s(&chain[0]).unwrap()));
+    let why = explain(&verifier.verify_client_cert(&chain[0], &[], now).unwrap_err());
+    assert!(why.contains("is that of a CA") && why.contains("`openssl x509 -req"), "{why}");
+}

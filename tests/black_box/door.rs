@@ -210,6 +210,24 @@ fn sighup_brings_new_certificates_and_bad_ones_change_nothing() {
 
 /// Guarantee: T5
 #[test]
+#[ignore = "long"]
+fn changed_certificates_need_no_signal() {
+    let dir = temp();
+    let (ca, next) = (Authority::new(dir.path(), "ca"), Authority::new(dir.path(), "next"));
+    let (server, alice) = (ca.issue("server", &["127.0.0.1"]), ca.issue("alice", &["alice"]));
+    let daemon = start(dir.path(), &server, &ca);
+    // The new certificate is written, but its key is not yet.
+    let other = next.issue("other", &["127.0.0.1"]);
+    fs::copy(&other.cert, &server.cert).expect("copied");
+    wait_until("a complaint", || daemon.log().contains("it is not the key of the certificate"));
+    client(daemon.listen, &ca.file, Some(&alice), None).expect("the old pair is in use");
+    fs::copy(&other.key, &server.key).expect("copied");
+    wait_until("new certificates", || daemon.log().contains("certificates reloaded"));
+    client(daemon.listen, &next.file, Some(&alice), None).expect("the new pair is in use");
+}
+
+/// Guarantee: T5
+#[test]
 fn sighup_refuses_wrong_dates_and_a_named_pipe() {
     let dir = temp();
     let ca = Authority::new(dir.path(), "ca");

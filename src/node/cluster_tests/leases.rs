@@ -1,7 +1,6 @@
 //! Leases among several nodes: when they end, which keys end with them, and who may use them.
 
 use super::*;
-use crate::replica::apply::lease_clock::ENTRY_EVERY_NS;
 use crate::{FEATURE_LEASES, LOG_FEATURES};
 use beachdb_base::LeaseId;
 use beachdb_base::access::AccessChange;
@@ -218,17 +217,18 @@ fn lease_renewals_share_entries_and_no_lease_means_no_entry() {
     let (mut cluster, leader) = Cluster::with_leader(3, tiny);
     let ids: Vec<_> = (0..20).map(|_| cluster.grant(leader, 3_000)).collect();
     let first = cluster.node(leader).applied();
-    let began = cluster.now();
     let mut origins = Vec::new();
+    cluster.others(leader).into_iter().for_each(|node| cluster.hold(node, Lane::Log, true));
     for id in ids.iter().cycle().take(200) {
         origins.push(cluster.send_renewal(leader, *id));
-        cluster.pass(10);
+        cluster.pass(1);
     }
+    cluster.others(leader).into_iter().for_each(|node| cluster.hold(node, Lane::Log, false));
     for origin in origins {
         assert_eq!(leases(cluster.answer(leader, origin)).unwrap().leases[0].ttl_ms, 3_000);
     }
     let entries = cluster.node(leader).applied().0 - first.0;
-    assert!(entries <= cluster.now().since(began) / ENTRY_EVERY_NS + 1, "{entries}");
+    assert!(entries <= 3, "{entries}");
     cluster.pass(4_000);
     let last = cluster.node(leader).applied();
     cluster.pass(400_000);
@@ -362,15 +362,22 @@ fn full_lease_is_judged_alike_after_restarts() {
 #[test]
 fn lease_id_and_ttl_rules() {
     let (mut cluster, leader) = Cluster::with_leader(1, |_| {});
-    let next = cluster.node(leader).last_seq().0 + 3;
+    // No clock entry follows a grant for a while after this one.
+    let other = cluster.grant(leader, 60_000);
+    cluster.renew(leader, other);
     let mut grant = |id| {
         let request = LeaseRequest::Grant { id: LeaseId(id), ttl_ms: 1 };
         let granted = leases(cluster.ask(leader, Request::Lease(request)));
-        cluster.pass(200);
         granted.map(|reply| (reply.leases[0].id.0, reply.leases[0].ttl_ms))
     };
-    assert_eq!(grant(next), Ok((next, 2_000)), "a lease outlasts an election");
-    assert_eq!(grant(0), Ok((1 << 56 | next, 2_000)), "its sequence number is taken");
+    let (first, ttl_ms) = grant(0).unwrap();
+    assert!((1 << 48..1 << 53).contains(&first));
+    assert_eq!(ttl_ms, 2_000, "a lease outlasts an election");
+    assert_eq!(grant(u64::MAX), Ok((u64::MAX, 2_000)));
+    let next = first + 4;
+    assert_eq!(grant(next), Ok((next, 2_000)));
+    assert_eq!(grant(0), Ok((first + 3, 2_000)));
+    assert_eq!(grant(0), Ok((next + (1 << 44), 2_000)), "a client has chosen its id");
     assert_eq!(grant(next), Err(ErrorCode::LeaseExists));
 }
 

@@ -193,6 +193,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         match action {
             RaftAction::Persist(persist) => {
                 apply.logged(core, &persist);
+                apply.lease_clock_mut().logged(step.now, &persist.entries);
                 let hard_state = persist.hard_state.map(|_| persist.io);
                 io.persist(&mut core.log, persist);
                 if let Some(id) = hard_state {
@@ -224,7 +225,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
                     apply.user_changes_mut().leads(core.log.last().0);
                 } else {
                     sender.clear();
-                    apply.lease_clock_mut().forget_renewals();
+                    apply.lease_clock_mut().step_down(core, step.now);
                 }
                 step.consequences.role_changes.push(change);
             }
@@ -282,7 +283,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             self.can_apply().then_some(Nanos::ZERO),
             is_open.then(|| core.raft.next_deadline()),
             apply.next_wakeup().filter(|_| is_open),
-            apply.lease_clock().due_at(core),
+            apply.lease_clock().due_at(core, || space.is_read_only(core)),
             sender.next_deadline(timeout),
             receiver.next_deadline(timeout),
             retention.next_expiry(),
@@ -322,10 +323,11 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
     /// history floor.
     pub fn end_turn(&mut self, now: Nanos, out: &mut Vec<Action>) -> Consequences {
         let mut step = Step::new(now, out);
-        if let Some(entry) = self.apply.lease_clock_mut().take_due(&self.core, now)
+        let lacks_space = || self.space.is_read_only(&self.core);
+        if let Some(entry) = self.apply.lease_clock_mut().take_due(&self.core, now, lacks_space)
             && self.propose_own(&mut step, entry)
         {
-            self.apply.lease_clock_mut().proposed(self.core.log.last().0);
+            self.apply.lease_clock_mut().proposed(now, self.core.log.last().0);
         }
         if self.apply.history().is_awaited(&self.core) {
             self.propose_due_floor(&mut step);
@@ -593,6 +595,7 @@ impl<L: LogStore, S: MachineState> Replica<L, S> {
 
     pub fn peer_up(&mut self, now: Nanos, facts: PeerFacts) {
         let node = facts.replica.node.0;
+        self.apply.lease_clock_mut().hasten_checkpoint();
         if self.peers.up(self.core.raft.membership(), facts) {
             self.core.trace.record(now, TraceEvent::PeerUp { node });
         }

@@ -1,10 +1,10 @@
 //! Which certificates the ports use, and on which addresses a port may listen without any.
 
 use super::settings::{
-    Key, PEER_TLS_CA, PEER_TLS_CERT, PEER_TLS_KEY, PEER_TLS_NAME, TLS_CERT, TLS_CLIENT_CA,
-    TLS_CLIENT_CRL, TLS_KEY,
+    ALLOW_HOSTS, INSECURE, Key, PEER_TLS_CA, PEER_TLS_CERT, PEER_TLS_KEY, PEER_TLS_NAME, TLS_CERT,
+    TLS_CLIENT_CA, TLS_CLIENT_CRL, TLS_KEY,
 };
-use super::{ConfigError, Values};
+use super::{Config, ConfigError, Values};
 use crate::tls_config::{ClientPort, PeerPort, TlsFiles};
 use beachdb_node::Logins;
 use beachdb_tls::Identity;
@@ -56,6 +56,15 @@ fn identity(
 fn lacks(key: &Key<PathBuf>, value: &Path, what: &str) -> ConfigError {
     let why = format!("this setting requires {what}");
     ConfigError::BadValue { setting: key.setting.name, value: value.display().to_string(), why }
+}
+
+/// Whether the operator allows JSON calls to this host name without TLS or logins.
+pub(crate) fn allows_host(config: &Config, name: &str) -> bool {
+    let is_listed = |names: String| {
+        let hosts = names.split(',').filter_map(|entry| entry.split(':').next());
+        hosts.map(str::trim).any(|host| host == "*" || host.eq_ignore_ascii_case(name))
+    };
+    config.get(&INSECURE) || config.settings.find(&ALLOW_HOSTS).is_some_and(is_listed)
 }
 
 /// Whether other machines can reach a port with this address.

@@ -144,7 +144,7 @@ settings! {
 
     TLS_CERT: PathBuf = { name: "tls-cert",
         help: "Use TLS for clients, with the certificate chain in this PEM file. If the certificate has an extendedKeyUsage, it must \
-               include serverAuth. SIGHUP reloads all certificates and keys",
+               include serverAuth. All certificates and keys are reloaded when their files change",
         manual: "Use [TLS for clients](security.md), with the certificate chain in this PEM file", ..FILE }
     TLS_KEY: PathBuf = { name: "tls-key", help: "Private key of --tls-cert", ..FILE }
     TLS_CLIENT_CA: PathBuf = { name: "tls-client-ca",
@@ -163,6 +163,8 @@ settings! {
         help: "DNS name that the certificates of all nodes must contain, regardless of their addresses", ..SECURITY }
     INSECURE: bool = { name: "insecure", form: Switch, metavar: "INSECURE", default: Fixed("false"),
         help: "Allow connections from other machines without authentication", ..SECURITY }
+    ALLOW_HOSTS: String = { name: "allow-hosts", metavar: "NAME,...",
+        help: "Further host names for etcd's JSON calls without TLS or logins. --insecure allows all names", ..SECURITY }
     AUTH: Logins = { name: "auth", form: Choice(|name| name.parse::<Logins>().map(drop)), metavar: "cluster|on|off",
         default: Fixed("cluster"),
         help: "When clients must log in: always (`on`), never (`off`), or as set with beachctl auth (`cluster`). Use `off` to regain \

@@ -2,8 +2,9 @@
 //!
 //! A request's body has a length or chunks, and is passed on as it arrives, because the requests of
 //! a watch may be a stream. Each message of a response stream is one chunk: some clients parse
-//! every chunk alone.
+//! every chunk alone. A request may also turn the connection into a [`WebSocket`].
 
+use super::websocket::{Handshake, WebSocket, write_close};
 use super::{Host, Transport};
 use crate::http_framing::{Body, Head, Syntax, field_space, write_chunk, write_head};
 use crate::output::Output;
@@ -63,6 +64,8 @@ pub(super) struct Http1 {
     is_stuck: bool,
     /// The call waits until the output has room.
     waits_for_room: bool,
+    /// The frames of the last call, after a handshake.
+    websocket: Option<WebSocket>,
 }
 
 impl etcd::Head for Head<'_, '_> {
@@ -92,6 +95,15 @@ fn has_header(head: &impl etcd::Head, name: &str, value: &str) -> bool {
 impl Http1 {
     /// Takes the next part of a request. Returns `Ok(false)` if it has not arrived yet.
     fn step(&mut self, now: Nanos, calls: &mut Calls, host: &dyn Host) -> Result<bool, Refusal> {
+        if let Some(websocket) = &mut self.websocket {
+            let step = websocket.step(&mut self.input, (calls, self.call), &mut self.own);
+            return Ok(step.unwrap_or_else(|code| {
+                write_close(code, &mut self.own);
+                calls.close(self.call);
+                self.writing = Writing::Done;
+                false
+            }));
+        }
         match &mut self.reading {
             Reading::Done if self.writing == Writing::Done && !self.is_last => {
                 self.reading = Reading::Head;
@@ -130,10 +142,16 @@ impl Http1 {
             return self.wait_for_input();
         };
         let body = head.body(Syntax::Lenient).map_err(|_| BAD_REQUEST)?;
-        let opening = etcd::route(&head, |name| host.accepts_name(name))?;
+        let handshake = Handshake::of(&head);
+        let opening = match &handshake {
+            Some(handshake) => etcd::route(handshake, |name| host.accepts_name(name))?,
+            None => etcd::route(&head, |name| host.accepts_name(name))?,
+        };
         if opening.codec == Codec::Grpc {
             return Err(NEEDS_HTTP2);
         }
+        self.websocket = handshake.map(|handshake| handshake.accept(&mut self.own)).transpose()?;
+        self.is_last |= self.websocket.is_some();
         self.is_old = !head.is_1_1();
         self.is_last |= self.is_old || has_header(&head, "connection", "close");
         if has_header(&head, "expect", "100-continue") && !self.is_old {
@@ -204,6 +222,14 @@ impl Transport for Http1 {
             out.append(&mut self.own);
             while let Some((_, next)) = calls.take_output() {
                 match next {
+                    // Nothing follows the frame that closes a WebSocket.
+                    _ if self.websocket.is_some() && self.writing == Writing::Done => {}
+                    _ if let Some(websocket) = &mut self.websocket => {
+                        if !websocket.send(&next, out) {
+                            self.waits_for_room = true;
+                            continue;
+                        }
+                    }
                     etcd::Output::Message(bytes) => {
                         self.chunk(&bytes, out);
                         self.waits_for_room = true;

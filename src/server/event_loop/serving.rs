@@ -130,6 +130,7 @@ impl<S: Service> EventLoop<S> {
             login_delays: &mut self.login_delays,
             questions: &mut self.questions,
             peers: &self.peers,
+            reloader: self.reloader.as_ref(),
             now,
             at,
             conn: key.number(),

@@ -4,16 +4,18 @@
 //! ```text
 //!  rounds of renewals, from this node and from others ─┐
 //!  a lease was granted, or its deadline has passed ────┼─▶ CLOCK (time, rounds, leases) ─▶ log
-//!  five minutes have passed, and there are leases ─────┘   at most every 100 ms
+//!  a checkpoint is due, and there are leases ──────────┘   one in flight at a time
 //! ```
 //!
-//! A leader continues at the time of the last entry, from the moment at which it has applied an
-//! entry of its own term. So the clock stands still during an election, and it never runs faster
-//! than the clocks of the leaders.
+//! Every node continues the time of the last CLOCK entry, from the moment at which it received the
+//! entry. Its clock runs while it leads or hears a leader, and stops soon after that. A new leader
+//! therefore loses only the time without a leader. A restarted node cannot know when it received
+//! the entry, so the leader writes checkpoints.
 //!
 //! Invariants:
 //! - The time in an entry is taken after all of its renewals have arrived. So a lease lasts for its
 //!   TTL from the moment at which its client sent the renewal.
+//! - Between two entries, the clock advances by at most the time between their proposals.
 //! - An entry contains all renewals that wait here. So a lease does not end while its renewal waits
 //!   for an entry.
 //! - Without leases and renewals nothing is proposed.
@@ -26,59 +28,129 @@ use beachdb_base::lease::{LeaseChange, Renewals};
 use beachdb_base::limits::{MAX_RENEWAL_ROUNDS, MAX_RENEWED_LEASES};
 use beachdb_base::{LeaseId, LogIndex, Nanos, Term};
 use beachdb_engine::WriteRoom;
-use beachdb_raft::{LogStore, Role};
-use std::collections::BTreeSet;
+use beachdb_raft::{Entry, LogStore, Role};
+use std::collections::{BTreeSet, VecDeque};
 
 const MS: u64 = 1_000_000;
-/// The shortest time between two entries. It bounds the syncs that leases cause.
-pub(crate) const ENTRY_EVERY_NS: u64 = 100 * MS;
-/// The longest time between two entries while there are leases. It bounds the time that a change of
-/// leaders adds to a lease.
-const CHECKPOINT_MS: u64 = 300_000;
+/// The shortest time before an entry for which no client waits, and before a second attempt.
+const PAUSE_NS: u64 = 100 * MS;
+/// The longest time between two entries while there are leases. A restart of all nodes prolongs
+/// leases by at most this time.
+const CHECKPOINT_NS: u64 = 1_000 * MS;
+/// In a young term, checkpoints are at most this fraction of its age apart. Frequent restarts
+/// therefore lose little time each.
+const CHECKPOINTS_PER_AGE: u64 = 16;
+/// The clock runs for this many heartbeats after the last message of a leader, who may have led
+/// until its next heartbeat was due.
+const GRACE_HEARTBEATS: u64 = 2;
+/// The most log writes whose time is kept. An older entry counts as received later.
+const MAX_RECEIPTS: usize = 64;
+
+/// Measures the time during which the cluster had a leader, as far as this node knows.
+#[derive(Debug, Default)]
+struct Stopwatch {
+    /// It showed this many ns at `since`, and runs from there to `until`.
+    ns: u64,
+    since: Nanos,
+    until: Nanos,
+}
+
+impl Stopwatch {
+    fn read(&self, now: Nanos) -> u64 {
+        self.ns + now.min(self.until).since(self.since)
+    }
+
+    fn run(&mut self, from: Nanos, until: Nanos) {
+        let since = from.max(self.since);
+        *self = Self { ns: self.read(since), since, until };
+    }
+}
 
 /// The time of leases, and the renewals that wait for the next entry.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseClock {
-    /// The term of the last applied entry.
-    term: Term,
-    /// The lease clock showed this many ms at this time.
-    set: (u64, Nanos),
+    stopwatch: Stopwatch,
+    /// The lease clock showed this many ms at this reading of the stopwatch.
+    set: Option<(u64, u64)>,
+    /// The last index of each recent write to the log, and the reading of the stopwatch then.
+    receipts: VecDeque<(LogIndex, u64)>,
+    /// The term in which this node leads, and since when it has applied an entry of this term.
+    leads: Option<(Term, Nanos)>,
     /// The rounds that wait for the next entry, and their leases.
     rounds: BTreeSet<u64>,
     ids: BTreeSet<LeaseId>,
     /// Nothing is proposed before this time.
     next_entry: Nanos,
-    /// The last entry that this node has proposed in `term`.
+    /// No entry without rounds is proposed before this time.
+    next_timer: Nanos,
+    next_checkpoint: Nanos,
+    /// The last entry that this node has proposed since it leads.
     proposed: LogIndex,
 }
 
 impl LeaseClock {
     /// What the lease clock shows. On a follower this is an estimate.
     pub fn now_ms(&self, now: Nanos) -> u64 {
-        self.set.0.saturating_add(now.since(self.set.1) / MS)
+        let (ms, reading) = self.set.unwrap_or_default();
+        ms.saturating_add(self.stopwatch.read(now).saturating_sub(reading) / MS)
     }
 
-    /// Entries were applied: the last one has `term`, and the log's clock shows `clock_ms`.
-    pub fn applied(&mut self, now: Nanos, term: Term, clock_ms: u64) {
-        if term != self.term {
-            self.term = term;
-            self.set = (clock_ms, now);
-            self.proposed = LogIndex::ZERO;
-        } else if clock_ms > self.set.0 && clock_ms > self.now_ms(now) {
-            self.set = (clock_ms, now);
+    /// When the lease clock of this leader will show `ms`.
+    fn time_of(&self, ms: u64) -> Nanos {
+        let (set_ms, reading) = self.set.unwrap_or_default();
+        let reading = reading.saturating_add(ms.saturating_sub(set_ms).saturating_mul(MS));
+        self.stopwatch.since.plus(reading.saturating_sub(self.stopwatch.ns))
+    }
+
+    /// The log gets these entries.
+    pub fn logged(&mut self, now: Nanos, entries: &[Entry]) {
+        let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
+        while self.receipts.pop_back_if(|(replaced, _)| *replaced >= first.index).is_some() {}
+        if self.receipts.len() == MAX_RECEIPTS {
+            self.receipts.pop_front();
+        }
+        self.receipts.push_back((last.index, self.stopwatch.read(now)));
+    }
+
+    /// A CLOCK entry was applied.
+    pub fn entry_applied(
+        &mut self,
+        core: &Core<impl LogStore, impl MachineState>,
+        now: Nanos,
+        entry: &Entry,
+    ) {
+        // The leader keeps its own clock, because the time in each entry is rounded down.
+        if self.leads.is_some_and(|(term, _)| term == entry.term) {
+            return;
+        }
+        let receipt = self.receipts.iter().find(|(last, _)| *last >= entry.index);
+        let reading = receipt.map_or_else(|| self.stopwatch.read(now), |(_, reading)| *reading);
+        self.set = Some((core.replicated.leases().clock_ms(), reading));
+    }
+
+    /// A snapshot has replaced the state.
+    pub fn installed(&mut self, core: &Core<impl LogStore, impl MachineState>, now: Nanos) {
+        self.set = None;
+        self.receipts.clear();
+        self.follow(core, now);
+    }
+
+    /// A link to another node is up. This node may have restarted, and needs the time.
+    pub const fn hasten_checkpoint(&mut self) {
+        self.next_checkpoint = Nanos::ZERO;
+    }
+
+    /// This node does not lead. The nodes that wait for their rounds send them to the next leader.
+    pub fn step_down(&mut self, core: &Core<impl LogStore, impl MachineState>, now: Nanos) {
+        self.rounds.clear();
+        self.ids.clear();
+        if self.leads.take().is_some() {
+            self.had_leader(core, now);
         }
     }
 
-    /// When the lease clock will show `ms`.
-    fn time_of(&self, ms: u64) -> Nanos {
-        self.set.1.plus(ms.saturating_sub(self.set.0).saturating_mul(MS))
-    }
-
-    /// This node no longer leads. The nodes that wait for their rounds send them to the next
-    /// leader.
-    pub fn forget_renewals(&mut self) {
-        self.rounds.clear();
-        self.ids.clear();
+    fn had_leader(&mut self, core: &Core<impl LogStore, impl MachineState>, at: Nanos) {
+        self.stopwatch.run(at, at.plus(GRACE_HEARTBEATS * core.config.raft.heartbeat_ns));
     }
 
     /// Takes renewals for the next entry. They are dropped if the entry is full, and their node
@@ -94,35 +166,50 @@ impl LeaseClock {
 
     /// When this node may propose its next entry; `None`: it cannot propose one now.
     pub fn next_entry(&self, core: &Core<impl LogStore, impl MachineState>) -> Option<Nanos> {
-        let leads = core.raft.role() == Role::Leader && self.term == core.raft.term();
+        let leads = self.leads.is_some_and(|(term, _)| term == core.raft.term());
         // With one entry in flight at a time, a slow disk gets larger entries and not more of them.
         let is_free = self.proposed <= core.machine.applied().0;
         let runs = matches!(core.phase, Phase::Running | Phase::Draining);
         (leads && is_free && runs).then_some(self.next_entry)
     }
 
-    /// When this node has an entry to propose.
-    pub fn due_at(&self, core: &Core<impl LogStore, impl MachineState>) -> Option<Nanos> {
-        let leases = core.replicated.leases();
+    /// When this node has an entry to propose. Checkpoints wait while it `lacks_space`.
+    pub fn due_at(
+        &self,
+        core: &Core<impl LogStore, impl MachineState>,
+        lacks_space: impl FnOnce() -> bool,
+    ) -> Option<Nanos> {
         let due = if self.rounds.is_empty() {
-            self.time_of(leases.next_due_ms()?.min(leases.clock_ms().saturating_add(CHECKPOINT_MS)))
+            let mut due = self.time_of(core.replicated.leases().next_due_ms()?);
+            if core.machine.room() == WriteRoom::Ok && !lacks_space() {
+                due = due.min(self.next_checkpoint);
+            }
+            due.max(self.next_timer)
         } else {
             Nanos::ZERO
         };
         self.next_entry(core).map(|next| next.max(due))
     }
 
-    /// Returns the entry that this node is to propose now.
+    /// Ends a turn, and returns the entry that this node is to propose now.
     pub fn take_due(
         &mut self,
         core: &Core<impl LogStore, impl MachineState>,
         now: Nanos,
+        lacks_space: impl FnOnce() -> bool,
     ) -> Option<WriteBatch> {
-        if self.due_at(core).is_none_or(|due| now < due) {
+        if self.leads.is_none() {
+            if let Some(at) = core.raft.leader_heard().filter(|at| *at > self.stopwatch.since) {
+                self.had_leader(core, at);
+            }
+            return None;
+        }
+        if self.due_at(core, lacks_space).is_none_or(|due| now < due) {
             return None;
         }
 
-        self.next_entry = now.plus(ENTRY_EVERY_NS);
+        // This pause stays unless the entry is proposed.
+        self.next_entry = now.plus(PAUSE_NS);
         // Renewals write rows, so they wait for room like other writes. Nothing ends meanwhile.
         if !self.ids.is_empty()
             && core.machine.room() != WriteRoom::Ok
@@ -136,19 +223,32 @@ impl LeaseClock {
         Some(WriteBatch::lease(&change))
     }
 
-    /// Entries were applied, or a snapshot was installed.
+    /// Entries were applied.
     pub fn follow(&mut self, core: &Core<impl LogStore, impl MachineState>, now: Nanos) {
         let leases = core.replicated.leases();
-        self.applied(now, core.machine.applied().1, leases.clock_ms());
-        if self.proposed == core.machine.applied().0 && leases.has_overdue() {
+        let (index, term) = core.machine.applied();
+        self.set.get_or_insert_with(|| (leases.clock_ms(), self.stopwatch.read(now)));
+        if self.leads.is_none() && core.raft.role() == Role::Leader && term == core.raft.term() {
+            self.leads = Some((term, now));
+            self.stopwatch.run(now, Nanos::MAX);
+            self.proposed = LogIndex::ZERO;
+            self.next_timer = now;
+            self.next_checkpoint = now;
+        }
+        if self.proposed == index && leases.has_overdue() {
             // More leases were due than one entry ends.
-            self.next_entry = now;
+            self.next_timer = now;
         }
     }
 
     /// The entry of [`LeaseClock::take_due`] is in the log.
-    pub fn proposed(&mut self, index: LogIndex) {
-        self.forget_renewals();
+    pub fn proposed(&mut self, now: Nanos, index: LogIndex) {
+        self.rounds.clear();
+        self.ids.clear();
         self.proposed = index;
+        self.next_entry = now;
+        self.next_timer = now.plus(PAUSE_NS);
+        let age_ns = self.leads.map_or(0, |(_, since)| now.since(since));
+        self.next_checkpoint = now.plus(CHECKPOINT_NS.min(age_ns / CHECKPOINTS_PER_AGE));
     }
 }

@@ -362,7 +362,10 @@ impl Applier {
     ) -> Applied {
         self.txns.follow_attachments(core, batch, &judged, outcome);
         let rounds = match &judged {
-            Judged::Leases(LeaseChange::Clock { renewals, .. }, _) => renewals.rounds.clone(),
+            Judged::Leases(LeaseChange::Clock { renewals, .. }, _) => {
+                self.lease_clock.entry_applied(core, now, entry);
+                renewals.rounds.clone()
+            }
             _ => Vec::new(),
         };
         let txn = self.judged_applied(core, batch, judged, outcome);
@@ -525,7 +528,7 @@ impl Applier {
         self.conditions.installed();
         self.txns.installed();
         self.begin_history(core);
-        self.lease_clock.follow(core, now);
+        self.lease_clock.installed(core, now);
         self.user_changes.applied(now);
     }
 

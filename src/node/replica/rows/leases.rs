@@ -22,11 +22,12 @@
 
 use crate::replica::apply::txn_facts::attachments::AttachmentChange;
 use crate::replica::rows::sessions::RowError;
+use crate::types::FEATURE_REVISIONS;
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
-use beachdb_base::lease::{LeaseChange, link_name};
+use beachdb_base::lease::{ID_BASES, LeaseChange, link_name};
 use beachdb_base::limits::{MAX_LEASE_KEY_BYTES, MAX_LEASE_KEYS, MAX_LEASE_TTL_MS, MAX_LEASES};
 use beachdb_base::txn::Change;
-use beachdb_base::{InternalOp, LeaseId, SequenceNumber};
+use beachdb_base::{InternalOp, LeaseId, LogIndex, SequenceNumber};
 use beachdb_proto::ErrorCode;
 use byteorder::{BigEndian, ByteOrder};
 use bytes::Bytes;
@@ -264,12 +265,12 @@ impl Leases {
         lease.is_open_to(user).then_some(lease).ok_or(LeaseRefusal::NotOwner(id))
     }
 
-    /// Begins a lease under the sequence number `seq`, and returns its id. The changed rows are
-    /// appended to `rows`, here and below.
+    /// Begins a lease, and returns its id. If `id` is 0, it takes the first unused one of `ids`.
+    /// The changed rows are appended to `rows`, here and below.
     pub fn grant(
         &mut self,
         (id, ttl_ms, owner): (LeaseId, u64, Option<&str>),
-        seq: SequenceNumber,
+        mut ids: impl Iterator<Item = LeaseId>,
         rows: &mut Vec<InternalOp>,
     ) -> Result<LeaseId, LeaseRefusal> {
         if self.by_id.contains_key(&id) {
@@ -279,12 +280,9 @@ impl Leases {
             return Err(LeaseRefusal::TooMany);
         }
         let id = match id {
-            // A client may have chosen this number. The others differ from it only in bits that no
-            // sequence number has.
-            LeaseId::ZERO => (0..0x80)
-                .map(|high: u64| LeaseId(high << 56 | seq.0))
-                .find(|id| !self.by_id.contains_key(id))
-                .ok_or(LeaseRefusal::TooMany)?,
+            LeaseId::ZERO => {
+                ids.find(|id| !self.by_id.contains_key(id)).ok_or(LeaseRefusal::TooMany)?
+            }
             id => id,
         };
         let owner = owner.map(Box::from);
@@ -363,6 +361,20 @@ impl Leases {
         }
         self.by_id.insert(id, lease);
     }
+}
+
+/// The ids that the server may choose for the grant at `index`, in order. There are several,
+/// because a client may have chosen the first one. No other entry gets any of them.
+pub(crate) fn free_ids(
+    base: Option<u64>,
+    features: u64,
+    index: LogIndex,
+    seq: SequenceNumber,
+) -> impl Iterator<Item = LeaseId> {
+    // A grant without a base gets its sequence number, but only while it has one of its own.
+    let base = base.or((features & FEATURE_REVISIONS != 0).then_some(*ID_BASES.start()));
+    let (first, step) = base.map_or((seq.0, 1 << 56), |base| (base + index.0, 1 << 44));
+    (0..0x80).map(move |n: u64| LeaseId(first + n * step))
 }
 
 fn row_name(id: LeaseId) -> [u8; 9] {

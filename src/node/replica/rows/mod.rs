@@ -437,7 +437,7 @@ impl Replicated {
             return Ok(self.apply_session_write(machine, (index, term), batch, write, judged));
         }
         if let Judged::Leases(change, endings) = judged {
-            return Ok(self.apply_leases(machine, (index, term), change, endings));
+            return Ok(self.apply_leases(machine, (index, term), batch, change, endings));
         }
         match batch.internal() {
             Some(Op::Register) => Ok(self.begin_session(machine, (index, term), None)),
@@ -526,6 +526,7 @@ impl Replicated {
         &mut self,
         machine: &mut impl Writer,
         (index, term): (LogIndex, Term),
+        batch: BatchRef<'_>,
         change: &LeaseChange,
         endings: &[Ending],
     ) -> Outcome {
@@ -534,8 +535,11 @@ impl Replicated {
         let seq = machine.last_seq().next();
         let outcome = match change {
             LeaseChange::Grant { id, ttl_ms, owner } => {
+                let base = beachdb_base::lease::id_base(&batch);
+                self.uses(base.map_or(0, |_| crate::types::FEATURE_LEASE_IDS));
+                let ids = leases::free_ids(base, self.features, index, seq);
                 let granted =
-                    self.leases.grant((*id, *ttl_ms, owner.as_deref()), seq, &mut self.rows);
+                    self.leases.grant((*id, *ttl_ms, owner.as_deref()), ids, &mut self.rows);
                 granted.map(|id| Some(Outcome::Granted { id, ttl_ms: *ttl_ms, seq }))
             }
             LeaseChange::Revoke { id, user } => {

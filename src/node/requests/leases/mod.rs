@@ -19,10 +19,11 @@ use crate::requests::context::Context;
 use crate::requests::reads::ReadWork;
 use crate::requests::reads::Reads;
 use crate::requests::writes::Writes;
-use crate::types::error_reply;
+use crate::types::{FEATURE_LEASE_IDS, FEATURE_LEASES, FEATURE_REVISIONS, error_reply};
 use beachdb_base::LeaseId;
 use beachdb_base::batch::{BatchRef, WriteBatch};
-use beachdb_base::lease::LeaseChange;
+use beachdb_base::hash::key_hash;
+use beachdb_base::lease::{self, ID_BASES, LeaseChange};
 use beachdb_proto::{Effect, ErrorCode, LeaseInfo, LeaseRequest, Response};
 use beachdb_raft::LogStore;
 use renewals::Rounds;
@@ -78,9 +79,38 @@ pub(super) fn admit(
             return reads.admit(cx, arrival, work, false);
         }
     };
-    let batch = WriteBatch::lease(&change);
+    let batch = match (&change, id_base(cx)) {
+        (LeaseChange::Grant { id: LeaseId::ZERO, ttl_ms, owner }, Some(base)) => {
+            lease::grant_with_base(base, *ttl_ms, owner.as_deref())
+        }
+        _ => WriteBatch::lease(&change),
+    };
     let batch = BatchRef::parse(batch.as_bytes()).expect("a WriteBatch is a valid batch");
     writes.admit(cx, arrival, batch)
+}
+
+/// The base of the ids that this cluster chooses. It follows from the cluster's random uid, so a
+/// restored or recovered cluster and each region have their own.
+///
+/// A base prevents a downgrade. A cluster whose leases have had ids without a base therefore keeps
+/// such ids until it uses revisions, which prevent a downgrade too.
+fn id_base(cx: &Context<impl LogStore, impl MachineState>) -> Option<u64> {
+    let used = cx.replica.rows().features();
+    let has_base = used & (FEATURE_LEASE_IDS | FEATURE_REVISIONS) != 0
+        || used & FEATURE_LEASES == 0 && cx.replica.lacks(FEATURE_LEASE_IDS).is_none();
+    let random = key_hash(&cx.replica.cluster_uid().0.to_be_bytes());
+    has_base.then(|| ID_BASES.start() + random % (ID_BASES.end() - ID_BASES.start()))
+}
+
+/// Refuses a grant whose base a member could not apply. Every version with revisions knows bases.
+pub(crate) fn check_id_base(
+    cx: &mut Context<impl LogStore, impl MachineState>,
+    batch: &BatchRef<'_>,
+) -> Result<(), Response> {
+    if lease::id_base(batch).is_none() || cx.replica.rows().features() & FEATURE_REVISIONS != 0 {
+        return Ok(());
+    }
+    cx.check_feature("random lease ids", FEATURE_LEASE_IDS)
 }
 
 /// Refuses a request that names the lease of another user. A lease that this node does not know

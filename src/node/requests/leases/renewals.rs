@@ -152,7 +152,7 @@ impl Rounds {
             Some(Round { repeat: (at, term), .. }) if *term == cx.replica.raft().term() => {
                 Some(*at)
             }
-            // A leader collects until its next entry.
+            // A leader collects while its last entry is in flight.
             None if cx.replica.raft().role() == Role::Leader => cx.replica.next_lease_entry(),
             _ => Some(Nanos::ZERO),
         }

@@ -75,6 +75,7 @@ pub(super) fn check(
             if let Some(LeaseChange::Grant { owner, .. }) = batch.lease() {
                 check_lease_share(cx, backlog.forwarded, owner.as_deref())?;
             }
+            crate::requests::leases::check_id_base(cx, batch)?;
             cx.check_feature("leases", FEATURE_LEASES)
         }
         Some(Op::Floor(_)) => cx.check_feature("histories", FEATURE_HISTORY),

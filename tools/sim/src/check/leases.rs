@@ -1,8 +1,8 @@
 //! [`Leases`]: the leases as the log made them, by sequence number. [`lifetimes`](super::lifetimes)
 //! judges them in real time.
 //!
-//! - grant: a lease begins, unless its id is in use. Without an id, it gets the sequence number of
-//!   the entry
+//! - grant: a lease begins, unless its id is in use. Without an id, it gets its base plus the index
+//!   of the entry, or the sequence number if it has no base
 //! - revoke: the lease ends, if it exists
 //! - clock: the listed leases and the new ones get a deadline. Then all leases end whose deadline
 //!   has passed, the earliest first
@@ -12,8 +12,9 @@
 
 use super::versions::Versions;
 use crate::hooks::{Verdict, Violation};
-use beachdb_base::lease::LeaseChange;
-use beachdb_base::{LeaseId, SequenceNumber};
+use beachdb_base::batch::BatchRef;
+use beachdb_base::lease::{LeaseChange, id_base};
+use beachdb_base::{LeaseId, LogIndex, SequenceNumber};
 use beachdb_node::EntryOutcome;
 use beachdb_proto::{ErrorCode, LeaseInfo};
 use bytes::Bytes;
@@ -57,9 +58,16 @@ pub struct Leases {
     /// The leases that have ended, each with the sequence number of its end.
     ended: BTreeMap<LeaseId, Vec<(Lease, SequenceNumber)>>,
     last_ended: Option<LeaseId>,
+    /// The id that the current entry grants, if it has a base.
+    based_id: Option<LeaseId>,
 }
 
 impl Leases {
+    /// The next entry about leases is `batch`.
+    pub fn begin_entry(&mut self, index: LogIndex, batch: &BatchRef<'_>) {
+        self.based_id = id_base(batch).map(|base| LeaseId(base + index.0));
+    }
+
     /// The next entry about leases came to `outcome`. At least the numbers up to `before` were in
     /// use before it.
     pub fn apply(
@@ -114,7 +122,7 @@ impl Leases {
     }
 
     fn grant(&mut self, id: LeaseId, ttl_ms: u64, granted: SequenceNumber) -> Lease {
-        let id = if id == LeaseId::ZERO { LeaseId(granted.0) } else { id };
+        let id = if id == LeaseId::ZERO { self.based_id.unwrap_or(LeaseId(granted.0)) } else { id };
         let lease = Lease { id, granted, ttl_ms };
         self.live.insert(id, (lease, None));
         lease

@@ -97,6 +97,10 @@ impl WriteId {
                     Txn { compares: Vec::new(), ..txn.without_reads() }.encode(&mut changes);
                     key_hash(&changes)
                 }
+                // The node adds the base of the id to a grant.
+                None if let Some(change) = batch.lease() => {
+                    key_hash(beachdb_base::batch::WriteBatch::lease(&change).as_bytes())
+                }
                 None => key_hash(batch.as_bytes()),
             }),
             client => Self::Session(client, batch.client_sequence()),
@@ -242,6 +246,7 @@ impl Model {
                 has_changes.then_some(id)
             }
             _ if let Some(change) = batch.lease() => {
+                self.leases.begin_entry(index, &batch);
                 self.apply_leases(&change, outcome).map_err(|what| {
                     let what = format!("entry {index} ({change}), applied by {by}: {what}");
                     Violation::new("lease-rules", what)

@@ -123,7 +123,8 @@ impl SentCall {
         let mut keys = Vec::new();
         let ids = match self.call {
             Call::Grant { id, ttl_ms, .. } => {
-                let id = if id == LeaseId::ZERO { LeaseId(seq.0) } else { id };
+                let chosen = reply.leases.first().filter(|_| id == LeaseId::ZERO);
+                let id = chosen.map_or(id, |lease| lease.id);
                 let lease = model.leases.at(id, seq).map(|lease| (lease.granted, lease.ttl_ms));
                 if lease != Some((seq, ttl_ms)) || seq <= self.floor.seq {
                     return self.unfit(reply);
