@@ -390,6 +390,7 @@ impl Drop for Calls {
 /// The first task of a call.
 async fn serve(call: Call, opening: Opening) -> Result<(), Status> {
     let call = &call;
+    crate::timeout::start(call);
     if opening.needs_leader || call.shared().view.is_starting {
         Box::pin(crate::outage::admit(call, &opening)).await?;
     }

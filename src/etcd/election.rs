@@ -116,6 +116,7 @@ async fn next_change(call: &Call, range: (Vec<u8>, Vec<u8>), after: i64) -> Resu
     let _held = call.hold(range.0.len() + range.1.len());
     let wait_ms = WAIT_MS;
     loop {
+        let wait_ms = wait_ms.min(crate::timeout::remaining_ms(call)?);
         match call.ask(Ask::Watch { from, wait_ms, max_bytes: 1, range: Rc::clone(&range) }).await {
             Ok(Response::Changes { changes, .. }) => match changes.changes.first() {
                 Some(change) => return Ok(change.seq.0 as i64),

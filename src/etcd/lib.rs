@@ -17,6 +17,7 @@
 //! | `calls` | [`Calls`]: the calls of one connection, and their tasks |
 //! | `call` | what a task can wait for |
 //! | `outage` | calls at a node that is starting or has no leader |
+//! | `timeout` | the time limit that a client sets for a call that waits |
 //! | `kv`, `range` | Put, DeleteRange, Txn, Compact; Range |
 //! | `watch`, `events` | streams of watches; changes as events |
 //! | `login`, `token` | the user of a call; the token that Authenticate returns |
@@ -51,6 +52,7 @@ mod roles;
 mod route;
 mod snapshot;
 mod status;
+mod timeout;
 mod token;
 mod users;
 mod watch;

@@ -131,6 +131,7 @@ impl<S: Service> EventLoop<S> {
             passwords: &mut self.passwords,
             questions: &mut self.questions,
             peers: &self.peers,
+            reloader: self.reloader.as_ref(),
             now,
             at,
             conn: key.number(),

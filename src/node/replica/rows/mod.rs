@@ -44,7 +44,7 @@ use crate::replica::rows::sessions::{
 use crate::replica::rows::users::{REQUIRED_ROW, Users, features_of};
 use crate::types::{
     EntryOutcome, FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_RANGE_DELETES,
-    FEATURE_REVISIONS, FEATURE_SEQ_STEP, FEATURE_SESSION_SHARES, FEATURE_TXNS, LOG_FEATURES,
+    FEATURE_LARGE_TXNS, FEATURE_LEASE_IDS, FEATURE_REVISIONS, FEATURE_SEQ_STEP, FEATURE_SESSION_SHARES, FEATURE_TXNS, LOG_FEATURES,
     error_reply,
 };
 use beachdb_base::access::{AccessChange, AccessRefusal, Secret, USER_ROWS};
@@ -448,7 +448,7 @@ impl Replicated {
             return Ok(self.apply_session_write(machine, (index, term), batch, write, judged));
         }
         if let Judged::Leases(change, endings) = judged {
-            return Ok(self.apply_leases(machine, (index, term), change, endings));
+            return Ok(self.apply_leases(machine, (index, term), batch, change, endings));
         }
         match batch.internal() {
             Some(Op::Register) => Ok(self.begin_session(machine, (index, term), None)),
@@ -548,6 +548,7 @@ impl Replicated {
         &mut self,
         machine: &mut impl Writer,
         (index, term): (LogIndex, Term),
+        batch: BatchRef<'_>,
         change: &LeaseChange,
         endings: &[Ending],
     ) -> Outcome {
@@ -556,8 +557,11 @@ impl Replicated {
         let seq = SequenceNumber(machine.last_seq().0 + u64::from(!self.numbers_keys_only()));
         let outcome = match change {
             LeaseChange::Grant { id, ttl_ms, owner } => {
+                let base = beachdb_base::lease::id_base(&batch);
+                self.uses(base.map_or(0, |_| FEATURE_LEASE_IDS));
+                let ids = leases::free_ids(base, self.features, index, seq);
                 let granted =
-                    self.leases.grant((*id, *ttl_ms, owner.as_deref()), seq, &mut self.rows);
+                    self.leases.grant((*id, *ttl_ms, owner.as_deref()), ids, &mut self.rows);
                 granted.map(|id| Some(Outcome::Granted { id, ttl_ms: *ttl_ms, seq }))
             }
             LeaseChange::Revoke { id, user } => {
@@ -642,7 +646,8 @@ impl Replicated {
         if batch.is_txn() {
             self.uses(FEATURE_TXNS);
             if batch.is_large_txn() {
-                self.uses(crate::types::FEATURE_LARGE_TXNS | FEATURE_RANGE_DELETES);
+                // Only etcd's API sends these. Software with the first feature has the others.
+                self.uses(FEATURE_LARGE_TXNS | FEATURE_REVISIONS | FEATURE_RANGE_DELETES);
             }
             let uses_leases = match judged {
                 Judged::Txn(Ok(decision)) => decision.uses_leases,
