@@ -1,0 +1,196 @@
+package main
+
+// This file has every difference that the test allows. docs/etcd.md lists them for users.
+
+import (
+	"bytes"
+	"sort"
+	"strings"
+
+	"github.com/golang/protobuf/proto"
+	pb "go.etcd.io/etcd/etcdserver/etcdserverpb"
+	"go.etcd.io/etcd/mvcc/mvccpb"
+)
+
+const (
+	maxKeyBytes    = 8 << 10
+	reservedPrefix = "\x00beach\x00"
+)
+
+// An allowedRefusal describes requests that only beachd may refuse. etcd does not get such a
+// request if beachd has refused it with this text.
+type allowedRefusal struct {
+	name, text string
+	applies    func(request proto.Message) bool
+}
+
+var allowedRefusals = []allowedRefusal{
+	// The engine's keys have a limit.
+	{"long key", "the limit is", func(request proto.Message) bool {
+		return anyKey(request, func(key, end []byte) bool { return len(key) > maxKeyBytes || len(end) > maxKeyBytes })
+	}},
+	// BeachDB keeps its users, leases, and members under this prefix.
+	{"reserved prefix", "reserved", func(request proto.Message) bool {
+		return anyKey(request, func(key, _ []byte) bool { return bytes.HasPrefix(key, []byte(reservedPrefix)) })
+	}},
+	// etcd means to refuse these too, but its check misses open ranges and some nested transactions.
+	{"key changed twice", "duplicate key", func(request proto.Message) bool {
+		txn, is := request.(*pb.TxnRequest)
+		return is && (changesKeyTwice(txn.Success) || changesKeyTwice(txn.Failure))
+	}},
+}
+
+func (a *allowedRefusal) matches(actual answer) bool {
+	return !actual.ok() && strings.Contains(actual.message, a.text)
+}
+
+func allowedRefusalOf(request proto.Message) *allowedRefusal {
+	for i := range allowedRefusals {
+		if allowedRefusals[i].applies(request) {
+			return &allowedRefusals[i]
+		}
+	}
+	return nil
+}
+
+// A differentRight describes requests for which the two servers need different rights. Only root
+// sends them.
+type differentRight struct {
+	name    string
+	applies func(r *round, part proto.Message, user string) bool
+}
+
+// One more difference is the lost right: BeachDB ends a watch whose user may no longer read its
+// keys, and etcd continues it. The test closes its watches before it changes rights.
+var differentRights = []differentRight{
+	// In etcd, anyone can keep another user's lock alive, or revoke a lease that has no keys yet.
+	{"lease of another user", func(r *round, part proto.Message, user string) bool {
+		isForeign := func(id int64) bool { return r.owners[id] != "" && r.owners[id] != user }
+		switch part := part.(type) {
+		case *pb.PutRequest:
+			return isForeign(part.Lease)
+		case interface{ GetID() int64 }:
+			return isForeign(part.GetID())
+		}
+		_, isList := part.(*pb.LeaseLeasesRequest)
+		return isList
+	}},
+	// A user could otherwise take the id of another user's lease that has just ended.
+	{"chosen lease id", func(_ *round, part proto.Message, _ string) bool {
+		grant, is := part.(*pb.LeaseGrantRequest)
+		return is && grant.ID != 0
+	}},
+	// A lease needs an owner.
+	{"lease without a login", func(r *round, part proto.Message, user string) bool {
+		_, namesLease := part.(interface{ GetID() int64 })
+		return namesLease && !r.isLoggedIn[user]
+	}},
+	// An empty range reveals and changes nothing, so BeachDB checks no right for it.
+	{"empty range", func(_ *round, part proto.Message, _ string) bool { return anyKey(part, isEmptyRange) }},
+	// etcd 3.5.16 checks no rights in a nested transaction, and none for the lease or the previous
+	// value of a put in a transaction. BeachDB does not copy these holes.
+	{"unchecked part of a transaction", func(_ *round, part proto.Message, _ string) bool {
+		if txn, is := part.(*pb.TxnRequest); is {
+			for _, op := range bothBranches(txn) {
+				if put := op.GetRequestPut(); op.GetRequestTxn() != nil || put.GetPrevKv() || put.GetLease() != 0 {
+					return true
+				}
+			}
+		}
+		return false
+	}},
+}
+
+func isEmptyRange(key, end []byte) bool {
+	return len(end) > 0 && string(end) != "\x00" && bytes.Compare(key, end) >= 0
+}
+
+// comparableUser returns the user as whom both servers must give the same answer.
+func (r *round) comparableUser(c call, user string) string {
+	for _, difference := range differentRights {
+		visit(c.request, func(part proto.Message) {
+			if r.hasAuth && user != "root" && difference.applies(r, part, user) {
+				totals.add("difference: "+difference.name, 1)
+				user = "root"
+			}
+		})
+	}
+	return user
+}
+
+// forReference returns the request with which etcd must give the subject's answer.
+func forReference(c call, actual answer) call {
+	// Lease ids: each server chooses its own, so etcd is asked for the subject's.
+	if grant, is := c.request.(*pb.LeaseGrantRequest); is && grant.ID == 0 && actual.ok() {
+		return grantCall(actual.response.(*pb.LeaseGrantResponse).ID, grant.TTL)
+	}
+	// Sort without an order: etcd sorts only the first `limit` + 1 keys, and BeachDB sorts all.
+	original := encode(c.request)
+	c.request = emptyLike(c.request)
+	check(proto.Unmarshal(original, c.request))
+	visit(c.request, func(part proto.Message) {
+		if read, is := part.(*pb.RangeRequest); is && read.SortTarget != pb.RangeRequest_KEY && read.SortOrder == pb.RangeRequest_NONE && read.Limit > 0 {
+			read.SortOrder = pb.RangeRequest_ASCEND
+		}
+	})
+	return c
+}
+
+type hasHeader interface{ GetHeader() *pb.ResponseHeader }
+
+func (m *authStatusResponse) GetHeader() *pb.ResponseHeader { return m.Header }
+
+// normalize removes the parts of a response that may differ.
+func normalize(request, response proto.Message) {
+	if response == nil {
+		return
+	}
+	// Ids and terms belong to one cluster.
+	if header := response.(hasHeader).GetHeader(); header != nil {
+		*header = pb.ResponseHeader{Revision: header.Revision}
+	}
+	switch response := response.(type) {
+	case *pb.AuthenticateResponse: // Tokens are random.
+		response.Token = ""
+	case *authStatusResponse: // BeachDB's tokens depend on no such counter, so it stores none.
+		response.AuthRevision = 0
+	case *pb.LeaseLeasesResponse: // The order is unspecified.
+		sort.Slice(response.Leases, func(i, j int) bool { return response.Leases[i].ID < response.Leases[j].ID })
+	case *pb.LeaseTimeToLiveResponse: // The order is unspecified, and time passes.
+		sort.Slice(response.Keys, func(i, j int) bool { return bytes.Compare(response.Keys[i], response.Keys[j]) < 0 })
+		if age := response.GrantedTTL - response.TTL; response.TTL > 0 && 0 <= age && age < 3_600 {
+			response.TTL = response.GrantedTTL
+		}
+	case *pb.RangeResponse:
+		if read, is := request.(*pb.RangeRequest); is {
+			hideTies(read, response)
+		}
+	case *pb.TxnResponse:
+		txn, _ := request.(*pb.TxnRequest)
+		ops := txn.GetFailure()
+		if response.Succeeded {
+			ops = txn.GetSuccess()
+		}
+		for i, result := range response.Responses {
+			if i < len(ops) {
+				normalize(operation(ops[i]), resultOf(result))
+			}
+		}
+	}
+}
+
+// hideTies keeps only the sorted field. etcd's sort is stable only for up to 12 keys, so the order
+// of equal keys is unspecified in larger ranges.
+func hideTies(request *pb.RangeRequest, response *pb.RangeResponse) {
+	if request.SortTarget == pb.RangeRequest_KEY || response.Count <= 12 {
+		return
+	}
+	for i, kv := range response.Kvs {
+		response.Kvs[i] = map[pb.RangeRequest_SortTarget]*mvccpb.KeyValue{
+			pb.RangeRequest_VERSION: {Version: kv.Version},
+			pb.RangeRequest_CREATE:  {CreateRevision: kv.CreateRevision},
+			pb.RangeRequest_MOD:     {ModRevision: kv.ModRevision},
+			pb.RangeRequest_VALUE:   {Value: kv.Value},
+		}[request.SortTarget]
+	}
+}
