@@ -87,6 +87,11 @@ var differentRights = []differentRight{
 	}},
 	// An empty range reveals and changes nothing, so BeachDB checks no right for it.
 	{"empty range", func(_ *round, part proto.Message, _ string) bool { return anyKey(part, isEmptyRange) }},
+	// BeachDB refuses a call without a login before it decodes the request, to bound its memory.
+	// etcd first checks the form of a request, and accepts an empty transaction.
+	{"malformed request without a login", func(r *round, part proto.Message, user string) bool {
+		return !r.isLoggedIn[user] && isMalformed(part)
+	}},
 	// etcd 3.5.16 checks no rights in a nested transaction, and none for the lease or the previous
 	// value of a put in a transaction. BeachDB does not copy these holes.
 	{"unchecked part of a transaction", func(_ *round, part proto.Message, _ string) bool {
@@ -99,6 +104,21 @@ var differentRights = []differentRight{
 		}
 		return false
 	}},
+}
+
+func isMalformed(part proto.Message) bool {
+	switch part := part.(type) {
+	case nil:
+		return true
+	case *pb.PutRequest:
+		if part.IgnoreValue && len(part.Value) > 0 || part.IgnoreLease && part.Lease != 0 {
+			return true
+		}
+	case *pb.TxnRequest:
+		count := len(part.Compare) + len(bothBranches(part))
+		return count == 0 || count > 128 || changesKeyTwice(part.Success) || changesKeyTwice(part.Failure)
+	}
+	return anyKey(part, func(key, _ []byte) bool { return len(key) == 0 })
 }
 
 func isEmptyRange(key, end []byte) bool {

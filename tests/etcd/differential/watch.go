@@ -126,14 +126,24 @@ func (r *round) create(s *watchStream, request *pb.WatchCreateRequest) {
 	r.receive(s, func() bool { return s.log.creations > before }, func() {})
 }
 
-// cancel may get no response. The refusal of an invalid watch shows that the server has read it.
+// roundTrip is a barrier: the server refuses an invalid watch after all earlier requests.
+func (r *round) roundTrip(s *watchStream) {
+	r.create(s, &pb.WatchCreateRequest{Key: []byte("b"), RangeEnd: []byte("a")})
+	if lines := s.log.lines[-1]; len(lines) > 1 {
+		s.log.lines[-1] = lines[:len(lines)-1]
+	} else {
+		delete(s.log.lines, -1)
+	}
+}
+
+// cancel gets no response if the server does not know the id.
 func (r *round) cancel(s *watchStream, id int64) {
 	isLive := s.log.live[id]
 	s.stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{WatchId: id}}})
 	if isLive {
 		r.receive(s, func() bool { return !s.log.live[id] }, func() {})
 	} else {
-		r.create(s, &pb.WatchCreateRequest{Key: []byte("b"), RangeEnd: []byte("a")})
+		r.roundTrip(s)
 	}
 }
 
@@ -155,8 +165,6 @@ func (r *round) drain(s *watchStream) {
 		}
 		s.log.compacted = nil
 	}
-	// The answers to repeated progress requests must not satisfy the next barrier.
-	r.create(s, &pb.WatchCreateRequest{Key: []byte("b"), RangeEnd: []byte("a")})
 }
 
 // stepWatches creates or cancels a watch, or closes the stream.
@@ -190,6 +198,12 @@ func (r *round) stepWatches() {
 		return // See "empty range" in differences.go.
 	}
 	w.requests = append(w.requests, fmt.Sprintf("{%v at revision %d}", request, r.revision))
+	if request.StartRevision != 0 && len(w.requests) > 1 {
+		// etcd does not order progress responses with the response to a create request. After a new
+		// revision, a late one is too old for the barrier.
+		r.compare(putCall(&pb.PutRequest{Key: []byte("a")}), r.rootRoute())
+		r.catchUp(w.via.node)
+	}
 	r.create(w.reference, request)
 	r.create(w.subject, request)
 	r.count("Watch/create")
@@ -199,8 +213,8 @@ func (r *round) stepWatches() {
 	}
 }
 
-// reachStart writes until the newest watch has begun, or cancels it. Later versions of etcd 3.5, like
-// BeachDB, answer no progress request before that.
+// reachStart writes until the newest watch has begun, or cancels it. Later versions of etcd 3.5,
+// like BeachDB, answer no progress request before that.
 func (r *round) reachStart(start int64) {
 	for puts := 0; puts < 3 && r.revision < start; puts++ {
 		r.compare(putCall(&pb.PutRequest{Key: []byte(pick(&r.generator, commonKeys...))}), r.rootRoute())
