@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `connection` | the real [`beachdb_etcd::Calls`], connected to a simulated node |
 //! | `kv` | a call of the service KV, and how its response is judged |
+//! | `locks` | a call of the service Lock, and the rule that a lock has one holder |
 //! | `txns` | transactions as etcd's messages, and back |
 //! | `watches` | a stream of watches, and which events it must get |
 //!
@@ -17,6 +18,7 @@
 
 mod connection;
 mod kv;
+mod locks;
 mod txns;
 mod watches;
 
@@ -30,8 +32,10 @@ use beachdb_etcd::messages::{self, LeaseResponse, ResponseHeader};
 use beachdb_etcd::{CallId, Code, Output, Status};
 use beachdb_node::Origin;
 use beachdb_proto::Response;
+use bytes::Bytes;
 use connection::{Connection, decode};
 use kv::KvCall;
+use locks::LockCall;
 use std::cell::RefCell;
 use std::rc::Rc;
 use watches::Watches;
@@ -56,6 +60,8 @@ struct Client {
     /// The call that has not ended, and the time at which the client stops waiting.
     asked: Option<(CallId, Asked, Nanos)>,
     watches: Watches,
+    /// Its key in the queue of the lock.
+    queued: Option<Bytes>,
     /// The number of its last call. Other clients have other numbers.
     operation: u64,
     next_at: Nanos,
@@ -63,6 +69,7 @@ struct Client {
 
 enum Asked {
     Kv(Box<KvCall>),
+    Lock(LockCall),
     /// It was sent at this time of the fastest clock.
     KeepAlive(LeaseId, Nanos),
 }
@@ -78,6 +85,7 @@ impl EtcdClients {
             connection: None,
             asked: None,
             watches: Watches::new(random.fork()),
+            queued: None,
             operation: (n + 1) << 40,
             next_at: Nanos(millis(1 + random.below(3_000))),
         });
@@ -102,13 +110,23 @@ impl Client {
         self.watches.act(now, connection, history);
         if self.asked.is_none() {
             let leases = history.model.leases.recent();
-            let (call, asked) = match leases.get(self.random.below(40) as usize) {
-                Some(&id) => {
+            let lease = leases.get(self.random.below(20) as usize).copied();
+            let lock = match self.queued.take_if(|_| self.random.chance(1, 3)) {
+                Some(key) => Some(LockCall::unlock(key, history)),
+                None if self.queued.is_some() || self.random.chance(1, 2) => None,
+                None => lease.map(|lease| LockCall::lock(lease, history)),
+            };
+            let (call, asked) = match (lock, lease) {
+                (Some(lock), _) => {
+                    self.queued = lock.queued_key();
+                    (lock.send(now, connection), Asked::Lock(lock))
+                }
+                (None, Some(id)) => {
                     let call = connection.open(now, "Lease/LeaseKeepAlive", None);
                     connection.send(call, &messages::LeaseId { id: id.0 as i64 }, true);
                     (call, Asked::KeepAlive(id, port.fastest_clock()))
                 }
-                None => {
+                (None, None) => {
                     self.operation += 1;
                     let kv = KvCall::draw(self.operation, &mut self.random, history);
                     let timeout_ms = 100 + self.random.below(3_900);
@@ -124,7 +142,7 @@ impl Client {
     fn run(&mut self, port: &mut dyn ClientPort, history: &mut History) {
         // A slow client takes its responses in its next turn.
         let is_slow = self.random.chance(1, 4);
-        let outputs = self.connection.as_mut().and_then(|c| c.run(port, is_slow));
+        let outputs = self.connection.as_mut().and_then(|c| c.run(port, is_slow, history));
         let Some(outputs) = outputs else { return self.leave(port) };
         let mut has_failed = false;
         for (call, output) in outputs {
@@ -132,6 +150,7 @@ impl Client {
                 self.asked.as_ref().filter(|(id, ..)| *id == call).map(|(_, asked, _)| asked);
             let verdict = match (&output, asked) {
                 (Output::Message(bytes), Some(Asked::Kv(kv))) => kv.answered(bytes, history),
+                (Output::Message(bytes), Some(Asked::Lock(lock))) => lock.answered(bytes, history),
                 (Output::Message(bytes), Some(&Asked::KeepAlive(id, sent))) => {
                     decode(bytes).and_then(|response| check_renewal(id, sent, &response, history))
                 }
@@ -140,6 +159,7 @@ impl Client {
                 }
                 (Output::End(status), Some(_)) if status.code == Code::Ok => Ok(()),
                 (Output::End(status), Some(Asked::Kv(kv))) => kv.failed(status, history),
+                (Output::End(status), Some(Asked::Lock(lock))) => lock.failed(status, history),
                 (Output::End(status), _) => check_passing(status),
                 (Output::Whole(..), _) => Err(unfit(&output)),
             };

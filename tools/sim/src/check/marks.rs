@@ -141,6 +141,12 @@ marks! {
     ETCD_PROGRESS = "progress reported through etcd's API";
     /// A watch of etcd's API was canceled because its revision is compacted.
     ETCD_COMPACTED = "compacted watch canceled through etcd's API";
+    /// A call of Lock succeeded.
+    ETCD_LOCKED = "lock taken through etcd's API";
+    /// It had waited for another holder.
+    ETCD_LOCK_AWAITED = "lock awaited through etcd's API";
+    /// A call of Unlock succeeded.
+    ETCD_UNLOCKED = "lock released through etcd's API";
     /// Several keys were read at one moment.
     MULTI_GET = "keys read together";
     /// A page of a snapshot scan was read after later writes.

@@ -101,6 +101,8 @@ mod tests {
             marks::ETCD_EVENTS,
             marks::ETCD_PROGRESS,
             marks::ETCD_COMPACTED,
+            marks::ETCD_LOCK_AWAITED,
+            marks::ETCD_UNLOCKED,
         ];
         for seed in 100.. {
             let report = run(&RunOptions::given(seed, 3, 0.2), None, harness, false);

@@ -1,7 +1,10 @@
 //! [`Connection`]: the real [`Calls`] of one connection. It does the job of the server's HTTP/2
 //! transport.
 
+use super::locks::changes_queue;
 use super::unfit;
+use crate::check::history::History;
+use crate::check::model::WriteId;
 use crate::check::users::millis;
 use crate::hooks::{ClientPort, Violation};
 use beachdb_base::Nanos;
@@ -9,6 +12,7 @@ use beachdb_etcd::messages::Message;
 use beachdb_etcd::{Backend, CallId, Calls, Head, NodeView, Output, route};
 use beachdb_node::Origin;
 use beachdb_proto::{Request, Response};
+use std::collections::BTreeMap;
 
 /// The flag for compression, and the length of a gRPC message.
 const PREFIX_BYTES: usize = 5;
@@ -20,6 +24,8 @@ pub struct Connection {
     calls: Calls,
     /// The calls that may send nothing more until the client has taken their responses.
     full: Vec<CallId>,
+    /// The pieces of the messages that are not complete yet.
+    pieces: BTreeMap<CallId, Vec<u8>>,
 }
 
 /// The head of a gRPC request.
@@ -51,6 +57,7 @@ struct Node<'a> {
     port: &'a mut dyn ClientPort,
     conn: u64,
     view: NodeView,
+    history: &'a mut History,
 }
 
 impl Backend for Node<'_> {
@@ -59,6 +66,11 @@ impl Backend for Node<'_> {
     }
 
     fn request(&mut self, id: u64, request: Request<'_>, deadline: Nanos, _bytes: usize) {
+        if let Request::Txn(batch) = &request
+            && batch.txn().is_some_and(|txn| changes_queue(&txn))
+        {
+            self.history.sent(WriteId::of(*batch));
+        }
         let deadline_ms = 1 + deadline.since(self.port.now()) / millis(1);
         self.port.send(self.conn, id, &request, deadline_ms as u32);
     }
@@ -70,13 +82,14 @@ impl Backend for Node<'_> {
 
 impl Connection {
     pub fn new(conn: u64) -> Self {
-        Self { conn, calls: Calls::default(), full: Vec::new() }
+        Self { conn, calls: Calls::default(), full: Vec::new(), pieces: BTreeMap::new() }
     }
 
-    /// Begins a call of a method such as `KV/Put`.
+    /// Begins a call of a method such as `KV/Put`. A method of another package needs its path.
     pub fn open(&mut self, now: Nanos, method: &str, timeout_ms: Option<u64>) -> CallId {
         let timeout = timeout_ms.map(|ms| format!("{ms}m"));
-        let head = GrpcHead { path: format!("/etcdserverpb.{method}"), timeout };
+        let package = if method.starts_with('/') { "" } else { "/etcdserverpb." };
+        let head = GrpcHead { path: format!("{package}{method}"), timeout };
         self.calls.open(now, route(&head, |_| true).expect("a call of the API"))
     }
 
@@ -100,23 +113,37 @@ impl Connection {
         self.full.drain(..).for_each(|call| self.calls.has_room(call));
     }
 
+    /// Adds a piece to the message of a call. Returns the message if it is complete.
+    fn complete(&mut self, call: CallId, piece: &[u8]) -> Option<Output> {
+        let message = self.pieces.entry(call).or_default();
+        message.extend(piece);
+        let length = u32::from_be_bytes(message.get(1..PREFIX_BYTES)?.try_into().ok()?);
+        let is_complete = message.len() >= PREFIX_BYTES + length as usize;
+        is_complete.then(|| Output::Message(std::mem::take(message).into()))
+    }
+
     /// Runs the calls until all of them wait, and returns their outputs; `None`: the node's process
     /// has ended.
     pub fn run(
         &mut self,
         port: &mut dyn ClientPort,
         is_slow: bool,
+        history: &mut History,
     ) -> Option<Vec<(CallId, Output)>> {
         let (now, view) = (port.now(), port.view(self.conn)?);
-        let (mut node, mut outputs) = (Node { port, conn: self.conn, view }, Vec::new());
+        let mut node = Node { port, conn: self.conn, view, history };
+        let mut outputs = Vec::new();
         while self.calls.is_runnable() {
             self.calls.run(now, &mut node);
             while let Some((call, output)) = self.calls.take_output() {
-                match output {
-                    Output::Message(_) => self.full.push(call),
-                    Output::End(_) | Output::Whole(..) => self.calls.close(call),
+                if let Output::Message(piece) = output {
+                    self.full.push(call);
+                    outputs.extend(self.complete(call, &piece).map(|message| (call, message)));
+                } else {
+                    self.calls.close(call);
+                    self.pieces.remove(&call);
+                    outputs.push((call, output));
                 }
-                outputs.push((call, output));
             }
             if !is_slow {
                 self.make_room();
