@@ -105,8 +105,8 @@ func main() {
 	sent, failures := totals.get("requests"), totals.get("failures")
 	totals.print()
 	fmt.Printf("%d requests in %.0f s, %d failures\n", sent, time.Since(start).Seconds(), failures)
-	if totals.get("rounds abandoned") == totals.get("rounds") {
-		log.Fatal("every round was abandoned")
+	if 2*totals.get("rounds abandoned") > totals.get("rounds") {
+		log.Fatal("most rounds were abandoned")
 	}
 	if failures > 0 {
 		os.Exit(1)

@@ -242,6 +242,7 @@ func (g *generator) authCall() call {
 	if user == "root" && g.oneIn(2) {
 		role = "root"
 	}
+	// etcd replaces the hash with that of the password.
 	password, hash, options := rootPassword, "", rarely(g, 2, &authpb.UserAddOptions{})
 	if user != "root" && g.oneIn(6) {
 		password, hash, options = pick(g, "shell", "späť"), rarely(g, 3, "not a hash"), rarely(g, 2, &authpb.UserAddOptions{NoPassword: true})

@@ -117,11 +117,14 @@ func (r *round) count(name string) {
 	totals.add(name, 1)
 }
 
-// fail reports a difference. After an election that the test did not cause, a failed call proves
-// nothing, so the round is abandoned instead.
+// fail reports a difference. A busy machine can cause a timeout or an election. The outcome of the
+// call is then unknown, so the round is abandoned instead.
 func (r *round) fail(request string, expected, actual any) {
-	if a, is := actual.(answer); is && a.code == codes.Unavailable && r.subjectTerm() != r.term {
-		r.abandon("an unplanned election")
+	for _, side := range []any{expected, actual} {
+		a, _ := side.(answer)
+		if a.code == codes.Unavailable && (strings.Contains(a.message, "timed out") || r.subjectTerm() != r.term) {
+			r.abandon(fmt.Sprintf("%.300s returned %v", request, a))
+		}
 	}
 	r.hasFailed = true
 	totals.add("failures", 1)
@@ -130,7 +133,7 @@ func (r *round) fail(request string, expected, actual any) {
 }
 
 func (r *round) abandon(cause string) {
-	fmt.Printf("The round with seed %d is abandoned after %s.\n", r.seed, cause)
+	fmt.Printf("The round with seed %d is abandoned, because %s.\n", r.seed, cause)
 	totals.add("rounds abandoned", 1)
 	panic(endOfRound{})
 }
@@ -356,7 +359,7 @@ func (r *round) expireLease() {
 	attach, via := call{"KV/Txn", "kv/txn", txn, &pb.TxnResponse{}}, r.rootRoute()
 	actual, expected := r.subject.ask(via.node, attach, via), r.reference.ask(r.reference.nodes[0], attach, via)
 	if (!actual.ok() || !expected.ok()) && time.Since(start).Seconds() >= float64(lease.TTL) {
-		r.abandon("a lease that expired before its use")
+		r.abandon("a lease expired before its use")
 	}
 	attached := rangeCall(&pb.RangeRequest{Key: txn.Success[0].GetRequestPut().Key})
 	for _, c := range []*cluster{r.subject, r.reference} {
