@@ -134,6 +134,7 @@ impl Engine {
             snapshots: BTreeMap::new(),
             dropped_at: beachdb_base::SequenceNumber::ZERO,
             history: None,
+            numbers_rows: true,
             range_deletes_kept_above: None,
             manifest: Some(manifest),
             has_manifest: false,

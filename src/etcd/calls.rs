@@ -138,7 +138,8 @@ impl Calls {
         let is_endless = opening.method.is_long() && opening.method != Method::Snapshot;
         let login = shared.logins.open(id, opening.token.take());
         let first_task = shared.add_task(id, Box::pin(serve(call, opening)));
-        let state = CallState { is_json, is_stream, is_endless, first_task, login, ..CallState::default() };
+        let state =
+            CallState { is_json, is_stream, is_endless, first_task, login, ..CallState::default() };
         shared.calls[id] = Some(Box::new(state));
         id
     }

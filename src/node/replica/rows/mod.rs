@@ -43,9 +43,9 @@ use crate::replica::rows::sessions::{
 };
 use crate::replica::rows::users::{REQUIRED_ROW, Users, features_of};
 use crate::types::{
-    EntryOutcome, FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_RANGE_DELETES,
-    FEATURE_LARGE_TXNS, FEATURE_LEASE_IDS, FEATURE_REVISIONS, FEATURE_SEQ_STEP, FEATURE_SESSION_SHARES, FEATURE_TXNS, LOG_FEATURES,
-    error_reply,
+    EntryOutcome, FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LARGE_TXNS, FEATURE_LEASE_IDS,
+    FEATURE_LEASES, FEATURE_RANGE_DELETES, FEATURE_REVISIONS, FEATURE_SEQ_STEP,
+    FEATURE_SESSION_SHARES, FEATURE_TXNS, LOG_FEATURES, error_reply,
 };
 use beachdb_base::access::{AccessChange, AccessRefusal, Secret, USER_ROWS};
 use beachdb_base::batch::{BatchRef, Op, RESERVED_KEY_PREFIX};
