@@ -10,6 +10,7 @@
 //! ```
 
 use super::shape::Begin;
+use beachdb_base::access::{Account, AccountKey};
 use beachdb_base::{ClusterUid, LogIndex, Nanos, ReplicaId};
 use beachdb_env::Lane;
 use beachdb_env::sim::{CrashKind, SimDisk};
@@ -233,6 +234,11 @@ pub trait ClientPort {
     /// What the layer `etcd` knows of the node without a request; `None`: the process of this
     /// connection has ended.
     fn view(&mut self, conn: u64) -> Option<NodeView>;
+    /// The next requests of this connection belong to the user with this id. After the first call
+    /// in a run, the requests of all other connections have an admin's rights.
+    fn act_as(&mut self, conn: u64, user: u64);
+    /// Looks up a user at the node of this connection.
+    fn account(&self, conn: u64, key: AccountKey<'_>) -> Option<Account>;
     /// Closes the connection; nothing more comes from it.
     fn close(&mut self, conn: u64);
 }

@@ -9,13 +9,13 @@
 //! A node that does not know the user yet may reply so, and clients try the next node. It must not
 //! reply that a valid token is wrong: [`super::check::fresh`] checks this.
 //!
-//! Authentication is not required in these runs, so other clients are served as before. Access
-//! rights have their own tests.
+//! Only [`Tenants`](super::check::etcd::Tenants) make logins required. [`Callers`] then gives all
+//! other clients an admin's rights, so that they are served as before.
 
 use super::slot::Item;
 use super::world::{Core, OPERATOR_CONN};
 use beachdb_base::LogIndex;
-use beachdb_base::access::{AccessChange, Secret, Token, User, Verifier};
+use beachdb_base::access::{AccessChange, SERVER_USER, Secret, Token, User, Verifier};
 use beachdb_node::Origin;
 use beachdb_proto::{AdminRequest, AuthRequest, ErrorCode, Request, Response};
 use std::collections::BTreeMap;
@@ -27,6 +27,31 @@ pub const LOGIN_CONN: u64 = OPERATOR_CONN | 1 << 62;
 pub const LOGGED_IN: &str = "new user logged in";
 /// The mark of a login at a node that did not know the user yet.
 pub const ASKED_AGAIN: &str = "new user told to ask again";
+
+/// The users of the requests that are on their way to a node.
+#[derive(Debug, Default)]
+pub(super) struct Callers {
+    /// The user of the next request, for each connection that has named one.
+    acting: BTreeMap<u64, u64>,
+    /// By connection and request.
+    in_flight: BTreeMap<(u64, u64), u64>,
+}
+
+impl Callers {
+    pub fn act_as(&mut self, conn: u64, user: u64) {
+        self.acting.insert(conn, user);
+    }
+
+    pub fn sent(&mut self, Origin { conn, request_id }: Origin) {
+        self.in_flight.extend(self.acting.get(&conn).map(|user| ((conn, request_id), *user)));
+    }
+
+    /// The user of a request that has arrived; `None` if its connection decides.
+    pub fn take(&mut self, Origin { conn, request_id }: Origin) -> Option<u64> {
+        let is_admin = !self.acting.is_empty() && conn <= LOGIN_CONN;
+        self.in_flight.remove(&(conn, request_id)).or(is_admin.then_some(SERVER_USER))
+    }
+}
 
 /// A user's name and token.
 fn user(number: u64) -> (String, String) {

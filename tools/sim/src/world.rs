@@ -22,12 +22,13 @@ use super::hooks::{
 };
 use super::late_copies::LateCopies;
 use super::links::{LinkEvent, Links};
-use super::logins::LOGIN_CONN;
+use super::logins::{Callers, LOGIN_CONN};
 use super::net::Net;
 use super::operator::Operator;
 use super::shape::{Begin, RunOptions, Shape, between};
 use super::slot::{CrashPlan, Health, Item, LocalClock, Slot};
 use super::trace::Tracer;
+use beachdb_base::access::{Account, AccountKey};
 use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos};
 use beachdb_env::sim::{CrashKind, SimRandom};
 use beachdb_env::{Completion, Jobs, Lane};
@@ -124,6 +125,7 @@ pub struct Core {
     pub(super) operator: Operator,
     pub(super) conns: BTreeMap<u64, Conn>,
     next_conn: u64,
+    callers: Callers,
     clients_at: Nanos,
     pub(super) first_members: Membership,
     pub(super) calm: bool,
@@ -330,6 +332,7 @@ impl ClientPort for Core {
             .encode_with_flags(&mut bytes, request_id, deadline_ms, frame::FLAG_NO_CRC)
             .is_ok()
         {
+            self.callers.sent(Origin { conn, request_id });
             self.at(at, What::Request { conn, frame: bytes });
         }
     }
@@ -355,9 +358,18 @@ impl ClientPort for Core {
             has_leader: node.raft().leader().is_some(),
             election_timeout_ns: self.shape.election_timeout_ns,
             max_txn_ops: node.config().max_txn_ops,
+            requires_login: node.requires_login(),
             max_held_bytes: usize::MAX,
             ..NodeView::default()
         })
+    }
+
+    fn act_as(&mut self, conn: u64, user: u64) {
+        self.callers.act_as(conn, user);
+    }
+
+    fn account(&self, conn: u64, key: AccountKey<'_>) -> Option<Account> {
+        self.slots[self.conns.get(&conn)?.slot].node.as_ref()?.account(conn, key)
     }
 
     fn close(&mut self, conn: u64) {
@@ -418,6 +430,7 @@ impl World {
             operator: Operator::default(),
             conns: BTreeMap::new(),
             next_conn: 1,
+            callers: Callers::default(),
             clients_at: Nanos::MAX,
             calm: false,
             established: options.begin == Begin::Given,
@@ -673,6 +686,11 @@ impl World {
             return Err(Violation::new("sim-frame", "an incomplete frame"));
         };
         let origin = Origin { conn, request_id: header.request_id };
+        if let Some(user) = self.core.callers.take(origin)
+            && let Some(node) = &mut self.core.slots[slot].node
+        {
+            node.act_as(conn, user);
+        }
         match Request::decode_frame(&header, body) {
             Ok(request) => {
                 if self.core.tracer.is_text() {

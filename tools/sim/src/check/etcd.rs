@@ -10,6 +10,7 @@
 //! | `connection` | the real [`beachdb_etcd::Calls`], connected to a simulated node |
 //! | `kv` | a call of the service KV, and how its response is judged |
 //! | `locks` | a call of the service Lock, and the rule that a lock has one holder |
+//! | `tenants` | users with roles who share a connection |
 //! | `txns` | transactions as etcd's messages, and back |
 //! | `watches` | a stream of watches, and which events it must get |
 //!
@@ -19,6 +20,7 @@
 mod connection;
 mod kv;
 mod locks;
+mod tenants;
 mod txns;
 mod watches;
 
@@ -38,6 +40,7 @@ use kv::KvCall;
 use locks::LockCall;
 use std::cell::RefCell;
 use std::rc::Rc;
+pub use tenants::Tenants;
 use watches::Watches;
 
 /// Clients of this kind.

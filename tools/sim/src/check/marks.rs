@@ -147,6 +147,10 @@ marks! {
     ETCD_LOCK_AWAITED = "lock awaited through etcd's API";
     /// A call of Unlock succeeded.
     ETCD_UNLOCKED = "lock released through etcd's API";
+    /// A user's roles allowed a call.
+    ETCD_PERMITTED = "call permitted by roles through etcd's API";
+    /// They did not.
+    ETCD_DENIED = "call denied by roles through etcd's API";
     /// Several keys were read at one moment.
     MULTI_GET = "keys read together";
     /// A page of a snapshot scan was read after later writes.

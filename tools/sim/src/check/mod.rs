@@ -59,6 +59,7 @@ pub fn harness(setup: &Setup) -> Harness {
             Box::new(pipelines::Pipelines::new(setup, Rc::clone(&history))),
             Box::new(overwriter::Overwriter::new(setup, Rc::clone(&history))),
             Box::new(etcd::EtcdClients::new(setup, Rc::clone(&history))),
+            Box::new(etcd::Tenants::new(setup, Rc::clone(&history))),
             Box::new(watchers::Watchers::new(setup, history)),
         ]),
     }
@@ -103,6 +104,8 @@ mod tests {
             marks::ETCD_COMPACTED,
             marks::ETCD_LOCK_AWAITED,
             marks::ETCD_UNLOCKED,
+            marks::ETCD_PERMITTED,
+            marks::ETCD_DENIED,
         ];
         for seed in 100.. {
             let report = run(&RunOptions::given(seed, 3, 0.2), None, harness, false);
