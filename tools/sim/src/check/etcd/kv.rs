@@ -13,10 +13,10 @@ use crate::check::model::WriteId;
 use crate::check::replies::{check_refusal, is_refusal_of_apply, read_txn, wrote_txn};
 use crate::check::txn_source::{MAX_OPS, TxnSource, possible_changes, snapshots};
 use crate::check::users::What;
-use crate::hooks::Verdict;
-use beachdb_base::Nanos;
+use crate::hooks::{Verdict, Violation};
 use beachdb_base::batch::{BatchRef, WriteBatch};
-use beachdb_base::txn::Txn;
+use beachdb_base::txn::{Txn, TxnResult};
+use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_env::sim::SimRandom;
 use beachdb_etcd::messages::{
     DeleteRangeResponse, PutResponse, RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse,
@@ -32,6 +32,9 @@ const REFUSALS: [(Status, ErrorCode); 4] = [
     (Status::FUTURE_REVISION, ErrorCode::SnapshotTooNew),
     (Status::COMPACTED, ErrorCode::SnapshotTooOld),
 ];
+
+/// The revision of a new cluster.
+const FIRST_REVISION: SequenceNumber = SequenceNumber(1);
 
 /// A call of etcd's KV service.
 pub struct KvCall {
@@ -129,6 +132,7 @@ impl KvCall {
             _ => decode(bytes)?,
         };
         let result = result_of(&self.request, &response, revision(response.header.as_ref())?)?;
+        check_dense(&result, history)?;
         let first = self.request.success.first().and_then(|op| op.request_range.as_ref());
         let (call, floor) = self.began;
         match self.write {
@@ -178,4 +182,19 @@ impl KvCall {
         history.end(self.operation, Fate::Never);
         Ok(())
     }
+}
+
+/// Only a change of keys adds a revision, and it adds one. The revision of a response must
+/// therefore belong to a change. After a write, the previous revision must also belong to one.
+fn check_dense(result: &TxnResult, history: &History) -> Verdict {
+    let before = result.has_changes().then(|| result.seq.prev());
+    for seq in before.into_iter().chain([result.seq]) {
+        let has_change = history.model.changes.since(seq).first().is_some_and(|c| c.seq == seq);
+        if seq != FIRST_REVISION && !has_change && history.model.known(seq, "a call")? {
+            let what =
+                format!("a call returned revision {}, but no key changed at {seq}", result.seq);
+            return Err(Violation::new("revisions-are-dense", what));
+        }
+    }
+    Ok(())
 }
