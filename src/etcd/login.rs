@@ -312,3 +312,6 @@ pub(crate) async fn status(call: &Call, _: Empty) -> Result<AuthStatusResponse, 
     call.require_admin()?;
     Ok(AuthStatusResponse { header: call.last_header(), enabled: call.view().requires_login })
 }
+
+#[cfg(test)]
+mod tests;

@@ -96,6 +96,10 @@ fn etcd_token_survives_a_crash_and_ends_with_its_password() {
     assert!(!native_put(daemon.listen, "a", "a"));
     assert_eq!(call(http, &root, "auth/user/delete", json!({"name": "b"})), 200);
     assert_eq!(put(http, &b, "b"), 401);
+    for path in ["auth/disable", "auth/enable"] {
+        assert_eq!(call(http, &root, path, json!({})), 200);
+    }
+    assert_eq!(put(http, &root, "r"), 401);
 }
 
 #[test]

@@ -116,6 +116,9 @@ impl Users {
                     let row = &[REQUIRED_ROW];
                     rows.push(if on { InternalOp::put(row, ON) } else { InternalOp::delete(row) });
                 }
+                if self.required && !on {
+                    self.by_name.keys().for_each(|name| self.tokens.end_all(name, rows));
+                }
                 self.required = on;
                 return Ok(());
             }
