@@ -2,7 +2,6 @@
 
 use super::compaction::tiny_rig;
 use super::*;
-use beachdb_env::Random;
 
 impl Rig {
     fn set_rows(&mut self, rows: &[InternalOp]) {

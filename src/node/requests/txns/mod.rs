@@ -253,7 +253,7 @@ impl Txns {
             }
             if reading.is_cut {
                 pins.pop();
-                let user = cx.user_of(reply.ticket.origin.conn);
+                let user = cx.user_of(reply.ticket.caller());
                 pins.extend(self.paged.keep(oldest, cx.now, user.map_or("", |user| &user.name)));
             }
         }

@@ -255,6 +255,10 @@ impl Model {
                 let is_request = !matches!(change, LeaseChange::Clock { .. });
                 (is_request && matches!(outcome, EntryOutcome::Written { .. })).then_some(id)
             }
+            EntryOutcome::Written { last_seq, .. } if batch.is_creation() => {
+                self.changes.need_history(last_seq);
+                None
+            }
             EntryOutcome::Written { last_seq, .. }
                 if let Some(Op::Floor(asked)) = batch.ops().next() =>
             {
