@@ -66,7 +66,12 @@ pub(super) fn bad_form(why: &webpki::Error) -> String {
 pub fn explain(error: &Error) -> String {
     let what = match error {
         Error::InvalidMessage(_) => "the other side does not speak TLS here",
-        Error::NoCertificatesPresented => "the other side sent no certificate, but one is required",
+        Error::NoCertificatesPresented => {
+            return format!(
+                "the other side sent no certificate, but one is required. A client also sends none if its key has an unsupported type, \
+                 such as P-521: {NEW_KEY}"
+            );
+        }
         Error::InvalidCertificate(why) => {
             return format!("the other side's certificate {}", bad(why));
         }
