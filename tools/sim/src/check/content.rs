@@ -56,7 +56,7 @@ impl Sampler {
     /// cannot be read says nothing.
     pub fn compare(&mut self, model: &Model, view: &SlotView<'_>) -> Verdict {
         let Some(node) = view.node else { return Ok(()) };
-        if node.last_seq() > model.shown() {
+        if node.last_seq() > model.shown() || node.applied() > model.applied() {
             // It replays what it had applied before the observer knew its place; a later sample
             // will see it.
             return Ok(());
@@ -66,7 +66,7 @@ impl Sampler {
             verdict.map_err(|v| Violation::new(v.rule, format!("{}: {}", view.replica, v.what)))?;
         }
         if let Ok(links) = rows(node, LINKS_START, Some(LINKS_END)) {
-            check_links(model, view.replica, node.last_seq(), &links)?;
+            check_links(model, view.replica, (node.applied(), node.last_seq()), &links)?;
         }
         let Ok(rows) = node.machine().internal_rows() else { return Ok(()) };
         let mut bytes = Vec::new();
@@ -104,12 +104,12 @@ impl Sampler {
 fn check_links(
     model: &Model,
     replica: ReplicaId,
-    seq: SequenceNumber,
+    (index, seq): (LogIndex, SequenceNumber),
     links: &[ScanEntry],
 ) -> Verdict {
     let broken = |what| Err(Violation::new("links-follow-their-lease", what));
     let mut of_live_leases = 0;
-    for id in model.leases.all_at(seq).into_keys() {
+    for id in model.leases.all_at(index).into_keys() {
         let (start, end) = links_of(id);
         let own = links.iter().filter(|link| link.key >= start && link.key < end);
         let linked: Vec<_> = own.map(|link| &link.value).collect();

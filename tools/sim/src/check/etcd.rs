@@ -24,7 +24,7 @@ mod tenants;
 mod txns;
 mod watches;
 
-use super::history::History;
+use super::history::{Floor, History};
 use super::marks;
 use super::users::millis;
 use crate::hooks::{ClientPort, Clients, Setup, Verdict, Violation};
@@ -73,8 +73,8 @@ struct Client {
 enum Asked {
     Kv(Box<KvCall>),
     Lock(LockCall),
-    /// It was sent at this time of the fastest clock.
-    KeepAlive(LeaseId, Nanos),
+    /// It was sent at this time of the fastest clock, and above this floor.
+    KeepAlive(LeaseId, (Nanos, Floor)),
 }
 
 impl EtcdClients {
@@ -127,7 +127,7 @@ impl Client {
                 (None, Some(id)) => {
                     let call = connection.open(now, "Lease/LeaseKeepAlive", None);
                     connection.send(call, &messages::LeaseId { id: id.0 as i64 }, true);
-                    (call, Asked::KeepAlive(id, port.fastest_clock()))
+                    (call, Asked::KeepAlive(id, (port.fastest_clock(), history.floor())))
                 }
                 (None, None) => {
                     self.operation += 1;
@@ -215,19 +215,19 @@ fn check_passing(status: &Status) -> Verdict {
 /// then last for this TTL.
 fn check_renewal(
     id: LeaseId,
-    sent: Nanos,
+    (sent, floor): (Nanos, Floor),
     response: &LeaseResponse,
     history: &mut History,
 ) -> Verdict {
     let seq = revision(response.header.as_ref())?;
     history.model.known(seq, "a renewal")?;
-    let lease = history.model.leases.at(id, seq);
-    if (response.id as u64, response.ttl as u64) != (id.0, lease.map_or(0, |l| l.ttl_ms / 1_000)) {
-        let what = format!("the renewal of {id:?} returned {response:?}, expected {lease:?}");
-        return Err(Violation::new("leases-are-the-state-at-their-place", what));
-    }
-    history.marks.add(marks::ETCD_RENEWED, lease.is_some().into());
-    lease.map_or(Ok(()), |lease| history.lifetimes.acknowledged(lease, sent))
+    let states = history.leases_read((floor, seq), response, |leases, index| {
+        let ttl_s = leases.at(id, index).map_or(0, |lease| lease.ttl_ms / 1_000);
+        (response.id as u64, response.ttl as u64) == (id.0, ttl_s)
+    })?;
+    let exists = history.lease_acknowledged(id, &states, sent)?;
+    history.marks.add(marks::ETCD_RENEWED, exists.into());
+    Ok(())
 }
 
 impl Clients for EtcdClients {

@@ -11,7 +11,7 @@
 //! with `refused` refusals at most `sent - refused` are ever applied (and with a session at most
 //! one, see [`super::model`]).
 
-use super::leases::LeaseEvent;
+use super::leases::{LeaseEvent, Leases};
 use super::lifetimes::Lifetimes;
 use super::marks;
 use super::model::{Model, WriteId};
@@ -19,7 +19,7 @@ use super::users::KEY_PREFIX;
 use crate::hooks::{Marks, Verdict, Violation};
 use beach_register::{Action, Answer, Operation};
 use beachdb_base::txn::{Txn, TxnResult};
-use beachdb_base::{LogIndex, Nanos, SequenceNumber};
+use beachdb_base::{LeaseId, LogIndex, Nanos, SequenceNumber};
 use beachdb_proto::ErrorCode;
 use std::collections::BTreeMap;
 
@@ -171,7 +171,8 @@ impl History {
     ) {
         let verdict = self.model.check_written(id, index, first_seq, last_seq);
         self.judge(verdict);
-        if index <= floor.index || first_seq <= floor.seq {
+        let may_share = self.model.leases.is_unnumbered(index);
+        if index <= floor.index || first_seq.0 + u64::from(may_share) <= floor.seq.0 {
             let what = format!(
                 "{id:?} is entry {index}, sequence {first_seq}, but it began after {floor:?} was acknowledged"
             );
@@ -236,6 +237,43 @@ impl History {
         }
         self.acknowledged += 1;
         self.floor.seq = self.floor.seq.max(seq);
+    }
+
+    /// A `reply` about leases that began above `floor` describes a state with the number `seq`.
+    /// Returns the states that it `fits`, of which there is at least one.
+    pub fn leases_read(
+        &mut self,
+        (floor, seq): (Floor, SequenceNumber),
+        reply: &dyn std::fmt::Debug,
+        fits: impl Fn(&Leases, LogIndex) -> bool,
+    ) -> Result<Vec<LogIndex>, Violation> {
+        let leases = &self.model.leases;
+        let states = leases.states(seq, floor.index);
+        let fitting: Vec<_> = states.iter().copied().filter(|index| fits(leases, *index)).collect();
+        let Some(earliest) = fitting.first() else {
+            let expected: Vec<_> = states.iter().map(|index| leases.all_at(*index)).collect();
+            let what = format!("after {floor:?}: found {reply:?}, expected one of {expected:?}");
+            return Err(Violation::new("leases-are-the-state-at-their-place", what));
+        };
+        self.floor.index = self.floor.index.max(*earliest);
+        Ok(fitting)
+    }
+
+    /// A grant or a renewal that was `sent` at this time was acknowledged in one of these `states`.
+    /// Returns whether the lease exists there.
+    pub fn lease_acknowledged(
+        &mut self,
+        id: LeaseId,
+        states: &[LogIndex],
+        sent: Nanos,
+    ) -> Result<bool, Violation> {
+        let mut leases = states.iter().map(|index| self.model.leases.at(id, *index));
+        let Some(lease) = leases.next().flatten() else { return Ok(false) };
+        // If the id was granted twice under one number, the reply may mean either lease.
+        if leases.all(|other| other == Some(lease)) {
+            self.lifetimes.acknowledged(lease, sent)?;
+        }
+        Ok(true)
     }
 
     /// Adds to the history of a key.

@@ -104,9 +104,9 @@ impl Lifetimes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use beachdb_base::{LeaseId, SequenceNumber};
+    use beachdb_base::{LeaseId, LogIndex, SequenceNumber};
 
-    const LEASE: Lease = Lease { id: LeaseId(1), granted: SequenceNumber(1), ttl_ms: 900 };
+    const LEASE: Lease = Lease { id: LeaseId(1), granted: LogIndex(1), ttl_ms: 900 };
 
     fn end(lifetimes: &mut Lifetimes, expired: bool, ms: u64) -> Verdict {
         let seq = SequenceNumber(2);

@@ -241,6 +241,7 @@ impl Model {
                     let what = format!("entry {index}, applied by {by}: {}", broken.what);
                     Violation::new(broken.rule, what)
                 })?;
+                self.leases.has_revisions |= is_large;
                 self.txns.entry(id).or_default().push(index);
                 self.prune(index);
                 // Its client may receive "not applied" if nothing was changed.
@@ -256,6 +257,8 @@ impl Model {
                 (is_request && matches!(outcome, EntryOutcome::Written { .. })).then_some(id)
             }
             EntryOutcome::Written { last_seq, .. } if batch.is_creation() => {
+                self.leases.has_revisions = true;
+                self.last_seq = last_seq;
                 self.changes.need_history(last_seq);
                 None
             }
@@ -380,7 +383,7 @@ impl Model {
 
     /// The state as of `at`, for a transaction that may read the snapshots from `floor` on.
     const fn before(&self, floor: SequenceNumber, at: SequenceNumber) -> Before<'_> {
-        Before { keys: &self.keys, leases: &self.leases, floor, at }
+        Before { keys: &self.keys, leases: &self.leases, index: self.applied, floor, at }
     }
 
     /// All changes of a transaction have one sequence number, and one without changes has none.
@@ -579,7 +582,9 @@ impl Model {
         if !self.known(found.seq, "a transaction")? || at < self.oldest {
             return Ok(index);
         }
-        let expected = Execution::new(self.before(SequenceNumber::ZERO, at), found.seq).run(txn);
+        let before = self.before(SequenceNumber::ZERO, at);
+        let before = Before { index: index.unwrap_or(before.index), ..before };
+        let expected = Execution::new(before, found.seq).run(txn);
         if expected.as_ref() == Ok(found) {
             return Ok(index);
         }

@@ -9,7 +9,7 @@ use beachdb_base::change::{Change, ChangeKind};
 use beachdb_base::txn::{
     Compare, CompareIs, CompareTarget, Entry, OpResult, Txn, TxnOp, TxnResult,
 };
-use beachdb_base::{LeaseId, SequenceNumber};
+use beachdb_base::{LeaseId, LogIndex, SequenceNumber};
 use beachdb_proto::ErrorCode;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -24,6 +24,8 @@ pub struct Before<'a> {
     pub keys: &'a Versions,
     /// All leases.
     pub leases: &'a Leases,
+    /// The transaction sees the leases after this entry.
+    pub index: LogIndex,
     /// The oldest snapshot that may be read.
     pub floor: SequenceNumber,
     /// The last sequence number before the transaction.
@@ -95,8 +97,8 @@ impl<'a> Execution<'a> {
     }
 
     fn put(&mut self, key: &[u8], value: &[u8], lease: LeaseId) -> Result<OpResult, ErrorCode> {
-        let Before { keys, leases, at, .. } = self.before;
-        if lease != LeaseId::ZERO && leases.at(lease, at).is_none() {
+        let Before { keys, leases, index, at, .. } = self.before;
+        if lease != LeaseId::ZERO && leases.at(lease, index).is_none() {
             return Err(ErrorCode::LeaseNotFound);
         }
         let mut new = Value { lease, ..Value::first(Bytes::copy_from_slice(value), self.seq) };
@@ -251,7 +253,10 @@ mod tests {
             keys.set(key.into(), seq, Some(Value::first("old".into(), seq)));
         }
         let [floor, at, seq] = [1, 8, 9].map(SequenceNumber);
-        let mut execution = Execution::new(Before { keys: &keys, leases: &leases, floor, at }, seq);
+        let mut execution = Execution::new(
+            Before { keys: &keys, leases: &leases, index: LogIndex::ZERO, floor, at },
+            seq,
+        );
         (execution.run(txn), execution.into_changes())
     }
 

@@ -99,7 +99,7 @@ impl LockCall {
 
     /// A Lock also fails if its lease ends, or if another client unlocks its key.
     pub fn failed(&self, status: &Status, history: &History) -> Verdict {
-        let now = history.model.last_seq();
+        let now = history.model.applied();
         let is_explained = self.lease.is_some_and(|lease| match status.code {
             Code::NotFound => history.model.leases.at(lease, now).is_none(),
             Code::Unknown => {

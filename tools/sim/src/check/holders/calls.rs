@@ -2,6 +2,7 @@
 
 use crate::check::caller::Caller;
 use crate::check::history::{Floor, History};
+use crate::check::leases::{Lease, Leases};
 use crate::check::marks;
 use crate::check::model::WriteId;
 use crate::check::replies::is_refusal_of_apply;
@@ -9,7 +10,7 @@ use crate::hooks::{ClientPort, Verdict, Violation};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::lease::LeaseChange;
 use beachdb_base::txn::Txn;
-use beachdb_base::{LeaseId, Nanos};
+use beachdb_base::{LeaseId, LogIndex, Nanos};
 use beachdb_proto::{
     Effect, ErrorCode, ErrorReply, LeaseIds, LeaseReply, LeaseRequest, Opcode, Request, Response,
 };
@@ -118,32 +119,31 @@ impl SentCall {
     }
 
     fn check_leases(&self, reply: &LeaseReply, history: &mut History) -> Verdict {
-        let (seq, model) = (reply.seq, &history.model);
-        model.known(seq, "a request about leases")?;
-        let mut keys = Vec::new();
-        let ids = match self.call {
+        let (seq, found) = (reply.seq, &reply.leases[..]);
+        history.model.known(seq, "a request about leases")?;
+        let fits = |leases: &Leases, index: LogIndex| match self.call {
             Call::Grant { id, ttl_ms, .. } => {
-                let chosen = reply.leases.first().filter(|_| id == LeaseId::ZERO);
+                let chosen = found.first().filter(|_| id == LeaseId::ZERO);
                 let id = chosen.map_or(id, |lease| lease.id);
-                let lease = model.leases.at(id, seq).map(|lease| (lease.granted, lease.ttl_ms));
-                if lease != Some((seq, ttl_ms)) || seq <= self.floor.seq {
-                    return self.unfit(reply);
-                }
-                vec![id]
+                leases.at(id, index) == Some(Lease { id, granted: index, ttl_ms })
+                    && index > self.floor.index
+                    && leases.matches(&[id], index, found)
             }
-            Call::Renew(ref ids) => ids.clone(),
-            Call::Get { id, with_keys } if model.leases.at(id, seq).is_some() => {
-                if with_keys {
-                    keys = model.keys_of(id, seq);
-                }
-                vec![id]
+            Call::Renew(ref ids) => leases.matches(ids, index, found),
+            Call::Get { id, .. } => {
+                leases.at(id, index).is_some() && leases.matches(&[id], index, found)
             }
             Call::List { after } => {
-                model.leases.all_at(seq).into_keys().filter(|id| *id > after).collect()
+                let ids = leases.all_at(index).into_keys().filter(|id| *id > after);
+                leases.matches(&ids.collect::<Vec<_>>(), index, found)
             }
-            _ => return self.unfit(reply),
+            _ => false,
         };
-        model.leases.check(&ids, seq, &reply.leases)?;
+        let states = history.leases_read((self.floor, seq), &(&self.call, reply), fits)?;
+        let keys = match self.call {
+            Call::Get { id, with_keys: true } => history.model.keys_of(id, seq),
+            _ => Vec::new(),
+        };
         if reply.keys != keys || reply.more {
             let what = format!("{:?} returned {reply:?}, expected the keys {keys:?}", self.call);
             return Err(Violation::new("leases-are-the-state-at-their-place", what));
@@ -154,20 +154,19 @@ impl SentCall {
                 history.marks.add(marks::LEASE_KEYS_READ, (!keys.is_empty()).into())
             }
             Call::List { .. } => history.marks.add(marks::LEASES_LISTED, 1),
-            _ => return self.renewed(&ids, reply, history),
+            _ => return self.renewed(&states, reply, history),
         }
         Ok(())
     }
 
     /// Each of these leases that the reply reports as alive must last for its TTL.
-    fn renewed(&self, ids: &[LeaseId], reply: &LeaseReply, history: &mut History) -> Verdict {
-        for id in ids {
-            let Some(lease) = history.model.leases.at(*id, reply.seq) else {
+    fn renewed(&self, states: &[LogIndex], reply: &LeaseReply, history: &mut History) -> Verdict {
+        for lease in &reply.leases {
+            if history.lease_acknowledged(lease.id, states, self.sent)? {
+                history.marks.add(marks::LEASE_RENEWED, matches!(self.call, Call::Renew(_)).into());
+            } else {
                 history.marks.add(marks::RENEWED_TOO_LATE, 1);
-                continue;
-            };
-            history.marks.add(marks::LEASE_RENEWED, matches!(self.call, Call::Renew(_)).into());
-            history.lifetimes.acknowledged(lease, self.sent)?;
+            }
         }
         Ok(())
     }
@@ -183,10 +182,10 @@ impl SentCall {
         }
         let fits = match (error.code, &self.call) {
             (ErrorCode::LeaseNotFound, Call::Get { id, .. } | Call::Revoke(id)) => {
-                return history.model.leases.check_not_found(*id, self.floor.seq);
+                return history.model.leases.check_not_found(*id, self.floor);
             }
             (ErrorCode::LeaseExists, Call::Grant { id, .. }) => {
-                history.model.leases.has_existed(*id, self.floor.seq)
+                history.model.leases.has_existed(*id, self.floor)
             }
             // A node without space still reads and deletes.
             (ErrorCode::NoSpace, Call::Get { .. } | Call::List { .. } | Call::Revoke(_)) => false,
