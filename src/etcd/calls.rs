@@ -49,6 +49,8 @@ pub struct NodeView {
     pub oldest_seq: SequenceNumber,
     /// The history floor; `None`: the history has not begun.
     pub floor: Option<SequenceNumber>,
+    /// Whether only changes of keys add a revision.
+    pub numbers_keys_only: bool,
     /// Whether it knows a leader.
     pub has_leader: bool,
     /// Whether it has just started, or waits to be added to a cluster.

@@ -152,7 +152,8 @@ async fn txn(call: &Call, request: TxnRequest) -> Result<(TxnResponse, Lists), S
         .await
     {
         Err(status) if status == Status::FUTURE_REVISION && translation.has_negative(&request) => {
-            return Err(Status::COMPACTED);
+            let taken = Box::pin(call.commit(only_compares(&request)?, false)).await?;
+            return Err(translation.bad_revision(&request, &taken, taken.seq).unwrap_or(status));
         }
         result => result?,
     };
@@ -266,6 +267,26 @@ impl Translation {
             || nested(request).any(|txn| self.has_negative(txn))
     }
 
+    /// The error of the first range in the taken branches whose revision is negative or in the
+    /// future. `taken` is the result of [`only_compares`].
+    fn bad_revision(
+        self,
+        request: &TxnRequest,
+        taken: &TxnResult,
+        last: SequenceNumber,
+    ) -> Option<Status> {
+        let ops = if taken.succeeded { &request.success } else { &request.failure };
+        let mut results = taken.ops.iter();
+        ops.iter().find_map(|op| match (&op.request_range, &op.request_txn) {
+            (Some(range), _) if self.is_too_old(range) => Some(Status::COMPACTED),
+            (Some(range), _) if range.revision > last.0 as i64 => Some(Status::FUTURE_REVISION),
+            (_, Some(txn)) if let Some(OpResult::Txn(taken)) = results.next() => {
+                self.bad_revision(txn, taken, last)
+            }
+            _ => None,
+        })
+    }
+
     /// The read of a range, and whether its range is empty. The node has no negative revisions, so
     /// a revision that it never reaches makes it refuse the branch.
     fn read(self, range: &RangeRequest) -> Result<(Option<Read>, bool), Status> {
@@ -311,6 +332,20 @@ impl Translation {
         }
         Ok(())
     }
+}
+
+/// A transaction that only finds out which branches a request takes.
+fn only_compares(request: &TxnRequest) -> Result<Txn, Status> {
+    let branch = |ops: &[RequestOp]| -> Result<Vec<TxnOp>, Status> {
+        let nested = ops.iter().filter_map(|op| op.request_txn.as_ref());
+        nested.map(|txn| only_compares(txn).map(TxnOp::Txn)).collect()
+    };
+    let compares = request.compare.iter().filter_map(|one| translate_compare(one).transpose());
+    Ok(Txn {
+        compares: compares.collect::<Result<_, _>>()?,
+        then_ops: branch(&request.success)?,
+        else_ops: branch(&request.failure)?,
+    })
 }
 
 /// Returns `None` if the compare always holds.
@@ -530,7 +565,6 @@ pub(crate) async fn compact(
     let revision = SequenceNumber(request.revision.max(0) as u64);
     // After a linearizable read, this node knows the floor and the last revision.
     let last = call.commit(Txn::default(), false).await?.seq;
-    call.require_admin()?;
     if revision > last {
         return Err(Status::FUTURE_REVISION);
     }

@@ -306,9 +306,13 @@ async fn first_page(
     let known = call.shared().counts.take(&read);
     read.count &= known.is_none();
     let (mut found, seq) = match read.page(call, request.serializable).await {
-        // A client has seen the revision of a new cluster, and then the first write has begun the
-        // history. Nothing is compacted yet.
-        Err(status) if status == Status::COMPACTED && call.view().floor == Some(FIRST_CHANGE) => {
+        // A client has seen revision 1 of an older version's cluster, and then the first write has
+        // begun the history. Nothing is compacted yet.
+        Err(status)
+            if status == Status::COMPACTED
+                && call.view().floor == Some(FIRST_CHANGE)
+                && !call.view().numbers_keys_only =>
+        {
             read.page(call, true).await?
         }
         // `etcdctl endpoint health` reads this key, which a split has moved. It treats a denial as

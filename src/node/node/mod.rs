@@ -711,6 +711,12 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.cx.replica.rows().floor()
     }
 
+    /// Whether only changes of keys take sequence numbers.
+    #[must_use]
+    pub const fn numbers_keys_only(&self) -> bool {
+        self.cx.replica.rows().numbers_keys_only()
+    }
+
     /// Whether clients must log in.
     #[must_use]
     pub fn requires_login(&self) -> bool {

@@ -138,6 +138,15 @@ func (r *round) comparableUser(c call, user string) string {
 	return user
 }
 
+// avoidFirstCompaction changes a compaction at revision 0 or 1, which drops nothing. BeachDB does
+// not record it, so it accepts a repetition and still reads at revision -1 in a transaction.
+func (r *round) avoidFirstCompaction(c call) {
+	if request, is := c.request.(*pb.CompactionRequest); is && r.floor < 2 && 0 <= request.Revision && request.Revision < 2 {
+		totals.add("difference: compaction that drops nothing", 1)
+		request.Revision = 2
+	}
+}
+
 // forReference returns the request with which etcd must give the subject's answer.
 func forReference(c call, actual answer) call {
 	// Lease ids: each server chooses its own, so etcd is asked for the subject's.

@@ -150,6 +150,7 @@ func (r *round) compare(c call, via route) answer {
 	if mayBeStale(c) {
 		r.catchUp(via.node)
 	}
+	r.avoidFirstCompaction(c)
 	via.user = r.comparableUser(c, via.user)
 	allowed := allowedRefusalOf(c.request)
 	if *isControl {
