@@ -65,6 +65,11 @@ def count(beachd: str, name: str, requests: list[tuple[int, bytes]]) -> int:
     with tempfile.TemporaryDirectory(dir="/dev/shm" if shutil.disk_usage("/dev/shm").free > 1 << 30 else OUT) as work, Launcher(Path(work)) as launcher:
         valgrind = ["valgrind", "--quiet", "--tool=callgrind", f"--callgrind-out-file={profile}"]
         address = launcher.start_beachd("beachd", *valgrind, beachd, "--slow-log=off", "--p99-bound=off", "--log=error")
+        # An earlier release begins its history only at the first transaction.
+        with socket.create_connection(address) as server:
+            server.sendall(b"TXN put history on\n")
+            if not server.recv(100).startswith(b"PUT"):
+                sys.exit("instructions.py: the first transaction has failed")
         with socket.create_connection(address) as server:
             for at in range(0, len(requests), BURST):
                 ask(server, requests[at:at + BURST])

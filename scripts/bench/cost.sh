@@ -4,7 +4,7 @@
 #   bash scripts/bench/cost.sh            monitoring: all requests in the slow log (--slow-log 0ms), a latency bound (--p99-bound 1s), and one read of
 #                                         /metrics per round. Exit code 1 if the ratio is below 0.97
 #   bash scripts/bench/cost.sh tls        TLS for clients, with a new certificate (needs openssl)
-#   bash scripts/bench/cost.sh history    a history, which one transaction starts. With BASE=FILE the other server is that beachd, such as a release
+#   bash scripts/bench/cost.sh history    the default history, beside the shortest one. With BASE=FILE the other server is that beachd, such as a release
 #   bash scripts/bench/cost.sh io-uring   batches of socket calls; they matter with CLIENTS=64 PIPELINE=1
 #   bash scripts/bench/cost.sh nothing    two equal servers, to see the noise of the machine
 #
@@ -54,7 +54,7 @@ print(per_s, (int(sys.argv[3]) - int(sys.argv[2])) / (per_s * float(sys.argv[4])
 }
 
 start off "${BASE:-$BIN/beachd}" --http off $([ -n "$BASE" ] || [ "$what" = history ] || echo --slow-log off --p99-bound off) \
-  $([ "$what" != io-uring ] || echo --io-uring=false)
+  $([ "$what" != io-uring ] || echo --io-uring=false) $([ -n "$BASE" ] || [ "$what" != history ] || echo --history 0s)
 least=0
 case $what in
   observed)
@@ -67,7 +67,6 @@ case $what in
     ;;
   history)
     start on "$BIN/beachd" --http off
-    echo 'put history on' | "$BIN/beachctl" --endpoints "$(address_in "$OUT/on.log" listen)" txn - > /dev/null
     ;;
   io-uring | nothing) start on "$BIN/beachd" --http off --slow-log off --p99-bound off ;;
   *) echo "cost.sh: unknown feature $what; see --help" >&2; exit 2 ;;

@@ -177,6 +177,9 @@ fn a_compaction_that_is_asked_for_gives_space_back() {
     let before = bytes(&engine());
     assert!(before > 900_000, "three versions of each: {before}");
     daemon.ctl(&["delete-range", "k10", "k20"]).ok();
+    // The history keeps the value before a change at its floor.
+    let last: Value = serde_json::from_str(&daemon.ctl(&["del", "none", "--json"]).ok()).unwrap();
+    daemon.ctl(&["history", "trim", &last["last_seq"].to_string()]).ok();
     let ran = daemon.ctl(&["compact"]).ok();
     assert!(ran.starts_with("OK compacted in "), "{ran}");
     let after = engine();

@@ -4,7 +4,7 @@
 use beachdb::base::SequenceNumber;
 use beachdb::base::limits::DEFAULT_TXN_OPS;
 use beachdb::base::txn::{OpResult, Txn, TxnOp, TxnResult};
-use beachdb::client::{Client, ClientOptions, WatchOptions};
+use beachdb::client::{Client, ClientOptions};
 use beachdb::proto::ErrorCode;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,14 +18,6 @@ fn client(at: SocketAddr) -> Client {
     Client::with_options(options).expect("beachd listens")
 }
 
-/// A node that already has a history. The start of the history has a sequence number of its own, so
-/// those of the next writes are known.
-fn with_history(dir: &tempfile::TempDir) -> Daemon {
-    let daemon = Daemon::start(&dir.path().join("data"), &[]);
-    client(daemon.listen).changes(&WatchOptions::key(b"k")).expect("the history begins");
-    daemon
-}
-
 fn text(daemon: &Daemon, lines: &str) -> String {
     String::from_utf8(netcat(daemon.listen, lines.as_bytes())).expect("text")
 }
@@ -33,7 +25,7 @@ fn text(daemon: &Daemon, lines: &str) -> String {
 #[test]
 fn transactions_in_netcat() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let daemon = with_history(&dir);
+    let daemon = Daemon::start(&dir.path().join("data"), &[]);
     let said = text(
         &daemon,
         "PUT tide high\n\
@@ -42,22 +34,22 @@ fn transactions_in_netcat() {
          TXN if-each surf/* version = 1; del-each surf/*; begin if tide exists then del tide else put x y; end\n\
          SCAN\n",
     );
-    let expected = "OK seq=3 index=3
+    let expected = "OK seq=2 index=2
 PUT
 PUT
 READ count=1
-  ENTRY tide low seq=4 version=2 created=3
-END then seq=4
+  ENTRY tide low seq=3 version=2 created=2
+END then seq=3
 READ count=1
-  ENTRY tide low seq=4 version=2 created=3
+  ENTRY tide low seq=3 version=2 created=2
 READ count=1 more=true
-  ENTRY surf/1 \"\" seq=4 version=1 created=4
-END else seq=4
+  ENTRY surf/1 \"\" seq=3 version=1 created=3
+END else seq=3
 DEL count=1
 TXN then
   DEL count=1
-END then seq=5
-END count=0 snapshot=5
+END then seq=4
+END count=0 snapshot=4
 ";
     assert_eq!(said, expected);
     let refused = text(&daemon, "TXN put k 1; del k\nTXN put k v");
@@ -140,10 +132,10 @@ fn versions(client: &mut Client) -> [u64; 2] {
 #[test]
 fn transactions_of_the_client_library() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let daemon = with_history(&dir);
+    let daemon = Daemon::start(&dir.path().join("data"), &[]);
     let mut client = client(daemon.listen);
     let first = client.txn().if_absent(b"k").put(b"k", b"1").commit().expect("it is applied");
-    let expected = TxnResult { seq: SequenceNumber(3), succeeded: true, ops: vec![OpResult::Put] };
+    let expected = TxnResult { seq: SequenceNumber(2), succeeded: true, ops: vec![OpResult::Put] };
     assert_eq!(first, expected);
     // GET shows the number that a compare needs.
     let seq = client.get(b"k").expect("a read").expect("it was set").seq;
@@ -211,7 +203,7 @@ fn session_transactions_over_killed_leaders() {
 #[test]
 fn transaction_in_a_file_of_beachctl() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let daemon = with_history(&dir);
+    let daemon = Daemon::start(&dir.path().join("data"), &[]);
     let file = dir.path().join("change.txt");
     let run = |content: &str, options: &[&str]| {
         std::fs::write(&file, content).expect("a file");
@@ -226,10 +218,10 @@ fn transaction_in_a_file_of_beachctl() {
         (output.status.code(), text(output.stdout), text(output.stderr))
     };
     let change = "# a comment\nif tide absent\nthen\n  put tide 'very high'\nelse\n  get tide\n  scan t* keys-only\n";
-    assert_eq!(run(change, &[]), (Some(0), "PUT\nEND then seq=3\n".into(), String::new()));
+    assert_eq!(run(change, &[]), (Some(0), "PUT\nEND then seq=2\n".into(), String::new()));
     let (code, said, _) = run(change, &["--exactly-once"]);
-    let entry = "ENTRY tide \"very high\" seq=3 version=1 created=3";
-    let keys = "ENTRY tide seq=3 version=1 created=3";
+    let entry = "ENTRY tide \"very high\" seq=2 version=1 created=2";
+    let keys = "ENTRY tide seq=2 version=1 created=2";
     assert_eq!(code, Some(0), "both outcomes are answers");
     let expected = format!("READ count=1\n  {entry}\nREAD count=1\n  {keys}\nEND else seq=");
     assert!(said.starts_with(&expected), "{said}");

@@ -8,6 +8,8 @@
 //! meet run in one cluster, so nodes are upgraded one by one, and one can go back as long as
 //! nothing new was used.
 
+mod etcd;
+
 use crate::load::{Habits, any_seed, client, given_seed, run_seeded};
 use beachdb_base::{NodeId, RegionId};
 use beachdb_client::RegionRequest;
@@ -24,8 +26,8 @@ fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// `beachd` of an earlier commit, with `beachctl` beside it; built now, unless an earlier run did.
-/// `Err` says why it cannot be.
+/// `beachd` of an earlier commit; built now, unless an earlier run did. The first release also has
+/// `beachctl` beside it. `Err` says why it cannot be.
 fn build(commit: &str) -> Result<PathBuf, testkit::Lack> {
     let upgrade = repository().join("target/upgrade");
     let (at, program) = (upgrade.join(commit), upgrade.join(commit).join("beachd"));
@@ -48,10 +50,14 @@ fn build(commit: &str) -> Result<PathBuf, testkit::Lack> {
     let unpacked = Command::new("tar").arg("-xC").arg(&sources).stdin(tar).status();
     let archived = archive.wait().expect("our child");
     assert!(unpacked.is_ok_and(|status| status.success()) && archived.success(), "its sources");
-    let target = upgrade.join("build");
+    let target = at.join("build");
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["build", "--quiet", "--locked", "--package", "beachdb", "--bin", "beachd"]);
-    cargo.args(["--package", "beach-tools", "--bin", "beachctl"]);
+    let mut names = vec!["beachd"];
+    if commit == OLD {
+        cargo.args(["--package", "beach-tools", "--bin", "beachctl"]);
+        names.insert(0, "beachctl");
+    }
     cargo.arg("--target-dir").arg(&target).current_dir(&sources);
     // Without optimization, most dependencies are built already. The old `beach-register` is not
     // mistaken for ours, because ours is optimized and therefore has another hash.
@@ -59,7 +65,7 @@ fn build(commit: &str) -> Result<PathBuf, testkit::Lack> {
     cargo.args(["--config", "profile.dev.opt-level=0", "--config", "profile.dev.debug=false"]);
     cargo.args(["--config", "profile.dev.package.crc32c.opt-level=1"]);
     assert!(cargo.status().expect("cargo runs").success(), "beachd of {commit} does not build");
-    for name in ["beachctl", "beachd"] {
+    for name in names {
         std::fs::rename(target.join("debug").join(name), at.join(name)).expect("the program");
     }
     Ok(program)

@@ -466,7 +466,7 @@ mod tests {
         };
         for (change, what) in [
             (
-                (|b| b.tables[1].smallest_seq = 9) as fn(&mut SnapshotBody),
+                (|b| b.tables[1].smallest_seq = 8) as fn(&mut SnapshotBody),
                 "table 0000000000000006 is not newer",
             ),
             (|b| b.tables[1].number = 4, "is not newer"),

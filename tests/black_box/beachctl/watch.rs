@@ -113,7 +113,6 @@ fn watch_ends_when_its_output_is_closed_without_another_change() {
 #[test]
 fn watch_counts_and_begins_where_it_is_told() {
     let daemon = Beachd::start();
-    daemon.ctl(&["history", "tide"]).code.expect("it ends");
     let first = seq(daemon.ctl(&["put", "tide", "low"]));
     daemon.ctl(&["put", "tidy", "no"]).ok();
     let second = seq(daemon.ctl(&["put", "tide", "high"]));
@@ -136,7 +135,6 @@ fn watch_counts_and_begins_where_it_is_told() {
 fn watch_that_ended_within_a_transaction_continues_without_a_loss() {
     let daemon = Beachd::start();
     let before = seq(daemon.ctl(&["put", "job/0", "before"]));
-    daemon.ctl(&["history", "job/0"]).ok();
     daemon.ctl_with(&["txn", "-"], b"put job/1 a; put job/2 b").ok();
     let after = seq(daemon.ctl(&["put", "job/3", "c"]));
     let txn = after - 1;
@@ -159,7 +157,6 @@ fn watch_that_ended_within_a_transaction_continues_without_a_loss() {
 #[test]
 fn history_does_not_wait_for_a_change() {
     let mut daemon = Beachd::start();
-    daemon.ctl(&["history", "tide"]).code.expect("it ends");
     let written = seq(daemon.ctl(&["put", "tide", "low"]));
     daemon.ctl(&["checkpoint", "flushed"]).ok();
     daemon.ctl(&["put", "surf", "up"]).ok();
@@ -183,7 +180,6 @@ fn history_does_not_wait_for_a_change() {
 fn past_is_read_until_it_is_trimmed() {
     let daemon = Beachd::start();
     let old = seq(daemon.ctl(&["put", "tide", "old"]));
-    // The first use starts the history.
     assert_eq!(daemon.ctl(&["history", "tide"]).ok(), format!("{old}\tput\ttide\told\n"));
     let low = seq(daemon.ctl(&["put", "tide", "low"]));
     let gone = seq(daemon.ctl(&["del", "tide"]));

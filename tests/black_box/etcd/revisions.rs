@@ -20,7 +20,9 @@ fn etcd_revision_counts_only_changes_of_keys() {
     for id in [1, 2] {
         assert_eq!(revision(&http.ok("lease/grant", &json!({"ID": id, "TTL": 600}))), 1);
     }
-    http.ok("lease/keepalive", &json!({"ID": 1}));
+    // The response of a stream has chunks, which this client leaves unread.
+    let mut renewal = Http::connect(daemon.listen);
+    assert_eq!(renewal.post_with("lease/keepalive", "", r#"{"ID": 1}"#).0, 200);
     http.ok("auth/role/add", &json!({"name": "reader"}));
     http.ok("kv/deleterange", &json!({"key": b64("k")}));
     assert_eq!(revision(&http.ok("kv/put", &json!({"key": b64("k"), "lease": 2}))), 2);
