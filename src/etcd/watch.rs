@@ -21,7 +21,7 @@ use crate::call::{Ask, Call, MemoryReservation, TaskId, unexpected};
 use crate::events::{EventFilter, events};
 use crate::messages::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::range::keys;
-use crate::{Code, Status};
+use crate::{Code, NodeView, Status};
 use beachdb_base::batch::{BatchError, RESERVED_KEY_PREFIX};
 use beachdb_base::limits::MAX_KEY_BYTES;
 use beachdb_base::{Nanos, SequenceNumber};
@@ -123,10 +123,12 @@ fn canceled(call: &Call, watch_id: i64, status: &Status) -> WatchResponse {
     }
 }
 
-/// The revision of the last compaction. A history that begins at the first change is complete.
+/// The revision of the last compaction.
 pub(crate) fn compact_revision(call: &Call) -> i64 {
-    let oldest = call.view().oldest_seq;
-    if oldest <= FIRST_CHANGE { NOT_COMPACTED } else { oldest.0 as i64 }
+    let NodeView { oldest_seq, numbers_keys_only, .. } = call.view();
+    // In the older numbering, a complete history begins at the first change.
+    let start = if numbers_keys_only { FIRST_CHANGE.prev() } else { FIRST_CHANGE };
+    if oldest_seq <= start { NOT_COMPACTED } else { oldest_seq.0 as i64 }
 }
 
 /// The first key of a watch, and the first key after it; empty if there is none.

@@ -126,6 +126,7 @@ impl<L: LogStore, S: StateMachine> Service for Node<L, S> {
             oldest_seq: self.oldest_readable_seq(),
             floor: self.history_floor(),
             has_leader: self.raft().leader().is_some(),
+            numbers_keys_only: self.numbers_keys_only(),
             is_starting: self.is_starting(),
             election_timeout_ns: self.config().raft.election_timeout_ns,
             requires_login: self.requires_login(),

@@ -198,6 +198,8 @@ fn etcd_watch_before_the_first_revision() {
     let third = http.put("k", "3");
     assert_eq!(first(live), third.to_string());
     assert_eq!(from(-2).next()["compact_revision"], "-1");
+    http.ok("kv/compaction", &json!({"revision": revisions[0]}));
+    assert_eq!(from(1).next()["compact_revision"], "2");
     http.ok("kv/compaction", &json!({"revision": revisions[1]}));
     for revision in [-1, 1, 2] {
         let mut watch = from(revision);
