@@ -409,3 +409,27 @@ fn a_follower_that_cannot_read_the_key_of_a_condition_stops_taking_entries_at_it
     cluster.pass(5_000);
     cluster.same_state();
 }
+
+#[test]
+fn history_auto_ends_only_beyond_its_budget() {
+    const MINUTE_MS: u64 = 60_000;
+    let (mut cluster, node) = Cluster::with_leader(1, |config| {
+        config.history_ns = beachdb_base::limits::AUTO_HISTORY_NS;
+        config.memtable_bytes = 16 << 10;
+    });
+    let floor = |cluster: &Cluster| cluster.node(node).history_floor().expect("a history").0;
+    let write_all = |cluster: &mut Cluster| {
+        (0..100).for_each(|n| cluster.put(node, &format!("k{n}"), &"v".repeat(4 << 10)));
+    };
+    write_all(&mut cluster);
+    cluster.pass(12 * MINUTE_MS);
+    assert_eq!(floor(&cluster), 1, "live keys do not count");
+    write_all(&mut cluster);
+    cluster.crash(node, CrashKind::PowerLoss);
+    cluster.restart(node);
+    cluster.pass(9 * MINUTE_MS);
+    assert_eq!(floor(&cluster), 1, "the last ten minutes stay");
+    cluster.pass(3 * MINUTE_MS);
+    // The budget has room for 16 values, and the last writes may not be flushed.
+    assert!((170..=190).contains(&floor(&cluster)), "{} of 201", floor(&cluster));
+}

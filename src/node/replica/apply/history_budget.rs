@@ -16,6 +16,8 @@ use beachdb_raft::LogStore;
 
 /// The shortest time between two measurements.
 const MEASURE_EVERY_NS: u64 = 30_000_000_000;
+/// Unit tests need a budget that few writes exceed.
+const BUDGET_BYTES: u64 = if cfg!(test) { 64 << 10 } else { HISTORY_BUDGET_BYTES };
 /// The history takes at most one of this many parts of the disk.
 const DISK_SHARE: u64 = 10;
 
@@ -26,8 +28,9 @@ pub(crate) struct Budget {
     floor: SequenceNumber,
     job: Option<JobId>,
     next_job: Nanos,
-    /// The last sequence number and the last flushed entry that the last job has seen.
-    measured: (SequenceNumber, LogIndex),
+    /// The last flushed entry and the live range deletes at the last measurement. Nothing else
+    /// changes its result.
+    measured: (LogIndex, usize),
 }
 
 impl Budget {
@@ -38,15 +41,20 @@ impl Budget {
         space: &Space,
         now: Nanos,
     ) -> SequenceNumber {
-        let state = (core.machine.last_seq(), core.machine.durable_applied().0);
+        let state = (core.machine.durable_applied().0, core.machine.range_deletes());
         if self.job.is_none() && self.next_job <= now && self.measured != state {
             self.measured = state;
             self.next_job = now.plus(MEASURE_EVERY_NS);
-            let share = space.total_bytes().map_or(u64::MAX, |bytes| bytes / DISK_SHARE);
-            self.job = core.machine.sample_history(share.min(HISTORY_BUDGET_BYTES)).map(|read| {
+            // All regions may be on this disk.
+            let parts = DISK_SHARE * (core.replicated.regions().others().iter().count() as u64 + 1);
+            let share = space.total_bytes().map_or(u64::MAX, |bytes| bytes / parts);
+            self.job = core.machine.sample_history(share.min(BUDGET_BYTES)).map(|read| {
                 let job = Box::new(move || Box::new(read()) as JobOutput);
                 core.jobs.submit(JobOwner::of::<History>(), Lane::Checkpoint, job)
             });
+            if self.job.is_none() {
+                self.floor = SequenceNumber::ZERO;
+            }
         }
         self.floor
     }
@@ -59,7 +67,14 @@ impl Budget {
         let floor = done.output.downcast::<Result<SequenceNumber, ReadFault>>();
         match *floor.expect("the output of a history sample") {
             Ok(floor) => self.floor = floor,
-            Err(fault) => log::warn!("history: cannot be measured error={:?}", fault.to_string()),
+            Err(fault) => {
+                // The size is unknown, and the history must not fill the disk.
+                self.floor = SequenceNumber::MAX;
+                log::warn!(
+                    "history: cannot be measured, so it is kept for ten minutes error={:?}",
+                    fault.to_string()
+                );
+            }
         }
     }
 }

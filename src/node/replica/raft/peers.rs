@@ -3,7 +3,8 @@
 use crate::replica::core::Core;
 use crate::replica::machine::MachineState;
 use crate::types::{
-    FEATURE_PRESSURE, FEATURE_PROPOSE, FEATURE_REVISIONS, FEATURE_SESSIONS, PeerFacts,
+    FEATURE_LARGE_TXNS, FEATURE_LEASE_IDS, FEATURE_LEASES, FEATURE_LOGIN_TOKENS, FEATURE_PRESSURE,
+    FEATURE_PROPOSE, FEATURE_REVISIONS, FEATURE_ROLES, FEATURE_SESSIONS, FEATURE_TXNS, PeerFacts,
 };
 use beachdb_base::limits::NEW_CLUSTER_MS;
 use beachdb_base::{LogIndex, Member, Membership, Nanos, NodeId, ReplicaId};
@@ -13,6 +14,14 @@ use std::collections::BTreeMap;
 
 /// The retry delay for a client that found no leader: about the duration of an election.
 pub(crate) const NO_LEADER_RETRY_MS: u32 = 100;
+
+/// The features that a node with [`FEATURE_REVISIONS`] also has, and that etcd's API needs.
+const IMPLIED_BY_REVISIONS: u64 = FEATURE_TXNS
+    | FEATURE_LEASES
+    | FEATURE_ROLES
+    | FEATURE_LOGIN_TOKENS
+    | FEATURE_LARGE_TXNS
+    | FEATURE_LEASE_IDS;
 
 /// Why a feature cannot be used. The last one is the strongest reason.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -130,9 +139,11 @@ impl Peers {
         }
         let members = core.raft.membership().members().map(|member| member.replica);
         let others = members.filter(|replica| *replica != core.id());
+        let has_revisions = core.replicated.numbers_keys_only();
         let lack = others.map(|replica| match self.features.get(&replica) {
             Some(features) if features & feature != 0 => None,
             Some(_) => Some(Lack::Feature(replica)),
+            None if feature & IMPLIED_BY_REVISIONS == feature && has_revisions => None,
             None => Some(Lack::Unknown(replica)),
         });
         lack.flatten().max()
