@@ -130,7 +130,7 @@ pub struct Shape {
     /// Capacity of the block cache. With none, whatever is in tables only is read from the disk
     /// each time.
     pub cache_bytes: u64,
-    /// How long the history is. `None`: no client asks for one, so nodes drop old versions at once.
+    /// How long the history is. `None`: no client reads it, and it is as short as possible.
     pub history_ns: Option<u64>,
     /// As in `NodeConfig`. With few bytes, watches search the tables all the time, and the searches
     /// stop at their limit.

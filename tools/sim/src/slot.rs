@@ -303,7 +303,7 @@ impl Slot {
         config.raft.max_uncommitted_bytes = shape.max_uncommitted_bytes;
         config.max_sessions = shape.max_sessions;
         config.max_tombstones = super::shape::MAX_TOMBSTONES;
-        config.history_ns = shape.history_ns.unwrap_or(config.history_ns);
+        config.history_ns = shape.history_ns.unwrap_or(0);
         config.change_buffer_bytes = shape.change_buffer_bytes;
         // A node may assume twice what a clock is off: one is fast, the other slow.
         let drift = u32::try_from(2 * shape.clock_drift_ppm + 1_000).unwrap_or(u32::MAX);

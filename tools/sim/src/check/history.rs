@@ -19,7 +19,7 @@ use super::users::KEY_PREFIX;
 use crate::hooks::{Marks, Verdict, Violation};
 use beach_register::{Action, Answer, Operation};
 use beachdb_base::txn::{Txn, TxnResult};
-use beachdb_base::{LeaseId, LogIndex, Nanos, SequenceNumber};
+use beachdb_base::{LeaseId, LogIndex, Nanos, SequenceNumber, Term};
 use beachdb_proto::ErrorCode;
 use std::collections::BTreeMap;
 
@@ -131,10 +131,13 @@ impl History {
         self.check_attempts(id);
     }
 
-    /// An entry was applied at the virtual time `now`, when the fastest clock showed `fastest`. The
-    /// end of a lease deletes its keys at the moment at which the first replica applies it.
-    pub fn leases_applied(&mut self, now: Nanos, fastest: Nanos) -> Verdict {
+    /// An entry of `term` was applied at the virtual time `now`, when the fastest clock showed
+    /// `fastest`. The end of a lease deletes its keys when the first replica applies it.
+    pub fn leases_applied(&mut self, term: Term, now: Nanos, fastest: Nanos) -> Verdict {
         for event in self.model.take_lease_events() {
+            if event == LeaseEvent::Clock {
+                self.lifetimes.clock_applied(term, now)?;
+            }
             self.lifetimes.applied(&event, now, fastest)?;
             let LeaseEvent::Ended { expired, keys, .. } = event else { continue };
             self.marks.add(if expired { marks::LEASE_EXPIRED } else { marks::LEASE_REVOKED }, 1);

@@ -547,7 +547,7 @@ impl Judge {
                 if let Some(id) = id {
                     history.applied(id);
                 }
-                history.leases_applied(step.at, world.fastest_clock())
+                history.leases_applied(*term, step.at, world.fastest_clock())
             }
             Observed::Installed { index, term } => {
                 let history = self.history.borrow();

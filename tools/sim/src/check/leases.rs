@@ -36,6 +36,8 @@ pub struct Lease {
 /// What an entry did to a lease.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LeaseEvent {
+    /// The entry is a CLOCK. This event precedes its others.
+    Clock,
     /// It was granted or renewed.
     Renewed(Lease),
     /// It has ended.
@@ -135,7 +137,8 @@ impl Leases {
             let is_numbered = own || of_endings > 0;
             self.steps.push(Step { index: self.index, seq: last, is_numbered });
         }
-        let mut events: Vec<_> = renewed.into_iter().map(LeaseEvent::Renewed).collect();
+        let mut events = Vec::from_iter(expired.then_some(LeaseEvent::Clock));
+        events.extend(renewed.into_iter().map(LeaseEvent::Renewed));
         let mut seq = SequenceNumber(last.0 - of_endings);
         for (id, keys) in ending {
             seq.0 += numbers(&keys);
@@ -288,7 +291,7 @@ mod tests {
         let events = leases.apply(change, outcome, SequenceNumber(6), &keys).ok()?;
         let ended = |event| match event {
             LeaseEvent::Ended { lease, seq, keys, .. } => Some((lease.id.0, seq.0, keys)),
-            LeaseEvent::Renewed(_) => None,
+            LeaseEvent::Clock | LeaseEvent::Renewed(_) => None,
         };
         Some(events.into_iter().filter_map(ended).collect())
     }

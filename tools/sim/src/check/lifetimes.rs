@@ -6,6 +6,8 @@
 //!   acknowledged
 //! - a lease ends: without faults, it ends within its TTL and [`LATE_TIMEOUTS`] election timeouts
 //!   after its last renewal was applied
+//! - a lease ends on time: with any faults, it ends before the cluster has had a leader for its TTL
+//!   and [`LATE_NS`], summed over all terms since its last renewal
 //!
 //! Clocks drift and jump, so the first two rules measure with
 //! [`WorldView::fastest_clock`](crate::hooks::WorldView::fastest_clock).
@@ -13,11 +15,30 @@
 use super::leases::{Lease, LeaseEvent};
 use crate::faults::MAX_CLOCK_ERROR_PPM;
 use crate::hooks::{Verdict, Violation};
-use beachdb_base::Nanos;
+use beachdb_base::{Nanos, Term};
 use std::collections::BTreeMap;
 
 /// A lease may end this many shortest election timeouts late.
 pub const LATE_TIMEOUTS: u64 = 3;
+/// A lease may end this late, in addition to the time without a leader.
+pub const LATE_NS: u64 = 2_000_000_000;
+
+/// A lower bound on the time during which the cluster had a leader. A leader proposes a CLOCK entry
+/// only after it has applied the previous one. So the time between two entries counts once a third
+/// one of the same term is applied.
+#[derive(Debug, Default)]
+struct LedTime {
+    /// The term of the last CLOCK entry, and when it was applied.
+    last: (Term, Nanos),
+    proven_ns: u64,
+    /// The time between the last two entries.
+    pending_ns: u64,
+}
+
+/// The time in which the slowest clock measures the TTL of a lease.
+const fn slowest_ttl_ns(lease: &Lease) -> u64 {
+    Nanos::from_millis((lease.ttl_ms * 1_000_000).div_ceil(1_000_000 - MAX_CLOCK_ERROR_PPM)).0
+}
 
 /// Checks that each lease ends neither too early nor too late.
 #[derive(Debug, Default)]
@@ -30,6 +51,9 @@ pub struct Lifetimes {
     sent: BTreeMap<Lease, Nanos>,
     /// When each lease expired, by the fastest clock. An acknowledgement may arrive after that.
     expired: BTreeMap<Lease, Nanos>,
+    led: LedTime,
+    /// The time with a leader at the first CLOCK entry after each live lease's last renewal.
+    led_before: BTreeMap<Lease, u64>,
 }
 
 impl Lifetimes {
@@ -37,17 +61,44 @@ impl Lifetimes {
     /// fastest clock showed `fastest`.
     pub fn applied(&mut self, event: &LeaseEvent, now: Nanos, fastest: Nanos) -> Verdict {
         match *event {
+            LeaseEvent::Clock => {}
             LeaseEvent::Renewed(lease) => {
+                self.led_before.remove(&lease);
                 self.live.insert(lease, now);
                 self.renewed.insert(lease, fastest);
             }
             LeaseEvent::Ended { lease, expired, .. } => {
                 self.live.remove(&lease);
+                self.led_before.remove(&lease);
                 if expired {
                     self.expired.insert(lease, fastest);
                     return self.check_lasted(lease);
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// The first node applies a CLOCK entry of `term`. Its events follow.
+    pub fn clock_applied(&mut self, term: Term, now: Nanos) -> Verdict {
+        for (lease, before_ns) in &self.led_before {
+            let led_ns = self.led.proven_ns.saturating_sub(*before_ns);
+            if led_ns > slowest_ttl_ns(lease) + LATE_NS {
+                let what = format!(
+                    "{lease:?} still exists at {now}, after {} ms with a leader and without a renewal",
+                    led_ns / 1_000_000
+                );
+                return Err(Violation::new("leases-end-on-time", what));
+            }
+        }
+        let (last_term, last_at) = std::mem::replace(&mut self.led.last, (term, now));
+        if term == last_term {
+            self.led.proven_ns += std::mem::replace(&mut self.led.pending_ns, now.since(last_at));
+        } else {
+            self.led.pending_ns = 0;
+        }
+        for lease in self.live.keys() {
+            self.led_before.entry(*lease).or_insert(self.led.proven_ns + self.led.pending_ns);
         }
         Ok(())
     }
@@ -88,8 +139,7 @@ impl Lifetimes {
         election_timeout_ns: u64,
     ) -> Result<bool, Violation> {
         for (lease, renewed) in &self.live {
-            let slowest_ms = (lease.ttl_ms * 1_000_000).div_ceil(1_000_000 - MAX_CLOCK_ERROR_PPM);
-            let allowed = Nanos::from_millis(slowest_ms).0 + LATE_TIMEOUTS * election_timeout_ns;
+            let allowed = slowest_ttl_ns(lease) + LATE_TIMEOUTS * election_timeout_ns;
             if now.since(calm_since.max(*renewed)) > allowed {
                 let what = format!(
                     "{lease:?} still exists at {now}; it was last renewed at {renewed}, and all nodes have been healthy since {calm_since}"
@@ -143,6 +193,16 @@ mod tests {
         assert_eq!(end(&mut lifetimes, true, 1_000), Ok(()));
         let late = lifetimes.acknowledged(LEASE, Nanos::from_millis(500));
         assert_eq!(late.expect_err("it has expired").rule, "leases-last-their-ttl");
+    }
+
+    #[test]
+    fn lease_time_adds_up_over_terms() {
+        let mut lifetimes = renewed();
+        // Each term has five entries, which prove 300 ms.
+        let mut apply = |n: u64| {
+            lifetimes.clock_applied(Term(1 + n / 5), Nanos::from_millis(1_000 + 100 * n)).is_ok()
+        };
+        assert_eq!((0..100).find(|n| !apply(*n)), Some(53));
     }
 
     #[test]
